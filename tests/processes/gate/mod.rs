@@ -1,6 +1,7 @@
 //! Redis clients use a cluster through the gate, while its nodes fail.
 
 mod etcd;
+mod pipelines;
 mod real_etcd;
 mod users;
 

@@ -26,7 +26,7 @@ use crate::etcd::Etcd;
 use crate::farewell;
 use crate::gate::{Gate, Now, Settings};
 use crate::polls::Polls;
-use crate::resp::Filled;
+use crate::resp::{Filled, Reader};
 use crate::socket::Socket;
 use crate::upstream::{Dialer, Ended, Io, LANES, Lane, Lanes};
 
@@ -52,6 +52,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client that takes none of its replies for so many times the timeout is disconnected.
 const PATIENCE: u32 = 10;
+
+/// A client that reads nothing for so long, and of which no more is kept, waits until it has sent all.
+/// Clients time out after 3 s and more.
+const DEADLOCK: Duration = Duration::from_secs(1);
 
 /// After this silence the system asks a client's host whether the connection still exists, as with Redis.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(300);
@@ -371,6 +375,8 @@ impl Server {
     fn read_clients(&mut self, now: Now) {
         while let Some(client) = self.gate.woken.pop() {
             self.mark_busy(client.place);
+            // Its turn may come much later.
+            self.weigh(client.place);
         }
         let is_over = |since| now.time.since(since) >= self.gate.timeout();
         let reads = !self.stopping.is_some_and(is_over);
@@ -380,8 +386,15 @@ impl Server {
         {
             let Some(Some(socket)) = self.sockets.get_mut(place) else { continue };
             socket.is_busy = false;
-            self.gate.clients[place].is_ending |= !reads;
-            if let Err(error) = self.read(place) {
+            if !reads {
+                let client = &mut self.gate.clients[place];
+                client.is_ending = true;
+                // No time is left for a long pipeline, and each command that is begun needs its reply.
+                if client.input.buffered() > READ_BYTES {
+                    client.input = Reader::default();
+                }
+            }
+            if let Err(error) = self.read(place, now) {
                 self.close(place, Some(&error));
                 continue;
             }
@@ -391,34 +404,32 @@ impl Server {
         }
     }
 
-    /// Reads once from a client, unless what it has sent before must be done first.
-    fn read(&mut self, place: usize) -> io::Result<()> {
+    /// Reads once from a client, unless too much of what it has sent before waits.
+    fn read(&mut self, place: usize, now: Now) -> io::Result<()> {
         let wants_input = self.gate.wants_input(place);
         let Some(socket) = self.sockets[place].as_mut().filter(|it| it.is_readable && wants_input)
         else {
             return Ok(());
         };
-        let client = &mut self.gate.clients[place];
-        let before = client.input.buffered();
-        match client.input.fill(socket, &mut self.scratch)? {
-            Filled::Some => {}
-            Filled::Blocked => socket.is_readable = socket.has_ended,
-            Filled::Closed => client.is_ending = true,
+        match self.gate.receive(place, socket, &mut self.scratch, now) {
+            Ok(Filled::Some) => {}
+            Ok(Filled::Blocked) => socket.is_readable = socket.has_ended,
+            Err(error) if socket.is_in_handshake() => return Err(error),
+            // What has arrived before is still carried out.
+            Ok(Filled::Closed) | Err(_) => self.gate.clients[place].is_ending = true,
         }
-        self.gate.counters.input_bytes += (client.input.buffered() - before) as u64;
         Ok(())
     }
 
     /// Takes note of the memory that a client takes. If all take too much, the heaviest is disconnected.
     fn weigh(&mut self, place: usize) {
-        while let Some(heaviest) = self.gate.weigh(place) {
+        while self.gate.clients.contains(place)
+            && let Some(heaviest) = self.gate.weigh(place)
+        {
             self.expel(
                 heaviest,
                 "all clients together take too much memory, and this one the most",
             );
-            if heaviest == place {
-                return;
-            }
         }
     }
 
@@ -453,11 +464,23 @@ impl Server {
                 self.expel(place, "it doesn't read its replies");
             } else if socket.is_in_handshake() && is_stuck(socket.since) {
                 self.expel(place, "it doesn't finish the TLS handshake");
-            } else if self.gate.has_next_turn(place) {
+            } else if self.is_deadlocked(place, now) {
+                self.gate.drop_requests(place);
+                self.mark_busy(place);
+            } else if self.gate.has_next_turn(place) || socket.is_readable {
                 // It may have waited for memory that is free now.
                 self.mark_busy(place);
             }
         }
+    }
+
+    /// Whether a client can't send because the gate doesn't read, and the gate can't go on because the
+    /// client doesn't read.
+    fn is_deadlocked(&self, place: usize, now: Time) -> bool {
+        self.sockets[place].as_ref().is_some_and(|socket| {
+            let is_blocked = socket.blocked_since.is_some_and(|it| now.since(it) >= DEADLOCK);
+            is_blocked && socket.is_readable && !socket.has_ended && self.gate.is_stalled(place)
+        })
     }
 
     /// Gives idle lanes the next pieces of work.
@@ -483,6 +506,9 @@ impl Server {
             self.gate.counters.output_bytes += count as u64;
             let has_output = !client.output.is_empty() || socket.blocked_since.is_some();
             client.socket_bytes = socket.held_bytes();
+            if !has_output && !socket.is_readable {
+                client.caught_up();
+            }
             let has_sent_all =
                 !socket.is_readable && client.input.buffered() == 0 && !socket.is_in_handshake();
             let ends = client.is_ending || self.stopping.is_some() && has_sent_all;
@@ -494,8 +520,6 @@ impl Server {
             let can_read = socket.is_readable && self.gate.wants_input(place);
             if can_write || can_read || self.gate.has_next_turn(place) {
                 self.mark_busy(place);
-            } else {
-                self.gate.clients[place].release();
             }
             self.weigh(place);
         }

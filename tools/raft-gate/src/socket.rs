@@ -23,6 +23,8 @@ pub(crate) struct Socket {
     pub(crate) is_readable: bool,
     /// Whether the client has stopped sending. What it has sent before is still to be read.
     pub(crate) has_ended: bool,
+    /// Whether replies can no longer be written.
+    is_broken: bool,
     pub(crate) is_busy: bool,
     /// When it connected.
     pub(crate) since: Time,
@@ -37,6 +39,7 @@ impl Socket {
             tls: tls.map(Box::new),
             is_readable: false,
             has_ended: false,
+            is_broken: false,
             is_busy: false,
             since: now,
             blocked_since: None,
@@ -62,8 +65,23 @@ impl Socket {
         }
     }
 
-    /// Writes replies, and returns how many bytes the client's side has taken.
+    /// Writes replies, and returns how many bytes the client's side has taken. Those for a client that
+    /// has gone are dropped: its commands are still carried out. Fails only during the TLS handshake.
     pub(crate) fn write(&mut self, output: &mut Buffer, now: Time) -> io::Result<usize> {
+        if !self.is_broken {
+            match self.try_write(output, now) {
+                Err(_) if !self.is_in_handshake() => self.is_broken = true,
+                written => return written,
+            }
+        }
+        // The next reads return what has arrived before, and then the end.
+        let _ = self.stream.shutdown(Shutdown::Read);
+        (self.is_readable, self.has_ended, self.blocked_since) = (true, true, None);
+        output.skip(output.len());
+        Ok(0)
+    }
+
+    fn try_write(&mut self, output: &mut Buffer, now: Time) -> io::Result<usize> {
         let Some(session) = &mut self.tls else { return self.write_plain(output, now) };
         if let Some(failure) = session.failure() {
             return Err(io::Error::other(failure.clone()));

@@ -19,6 +19,7 @@ use crate::resp::Reply;
 impl Gate {
     /// Takes the answer to what was asked.
     pub(crate) fn answered(&mut self, work: Work, result: Result<ReplyBody, Failure>, now: Now) {
+        self.now = now.time;
         match (work, result) {
             (Work::Changes(batch), Ok(ReplyBody::Done { answer, .. })) => {
                 self.changed(batch, &answer, now);
@@ -74,11 +75,21 @@ impl Gate {
                 self.send_rest(batch.rest);
             }
             Work::Lookups(batch) => {
-                batch.slots.iter().for_each(|slot| self.finish(slot.client, error));
+                for slot in &batch.slots {
+                    self.note_failed_lookup(slot);
+                    self.finish(slot.client, error);
+                }
             }
             Work::Page(page) => self.finish_failed(page.client, error),
             Work::Once(once) => self.finish(once.client, error),
             Work::Logins(logins) => self.fail_logins(&logins, error),
+        }
+    }
+
+    /// Keeps a transaction from running without its `WATCH`, if these keys were for that.
+    pub(super) fn note_failed_lookup(&mut self, slot: &LookupSlot) {
+        if let Some(client) = self.client(slot.client) {
+            client.pipeline.has_failed_watch |= matches!(slot.then, AfterLookup::Watch);
         }
     }
 
@@ -95,6 +106,12 @@ impl Gate {
 
     /// Replies to the client, and lets its next commands begin.
     pub(super) fn finish(&mut self, id: ClientId, reply: &Reply) {
+        // Each later command would wait as long, until the client times out and sends everything again.
+        if matches!(reply, Reply::Error(text) if text.starts_with("UNKNOWN "))
+            && let Some(client) = self.client(id)
+        {
+            client.refuse_rest(not_ready());
+        }
         match self.client(id).and_then(|client| client.stage.program()) {
             Some(program) => self.finish_all(id, &program.failed(reply)),
             None => self.finish_all(id, std::slice::from_ref(reply)),
@@ -110,8 +127,8 @@ impl Gate {
         let is_denied =
             |reply: &Reply| matches!(reply, Reply::Error(text) if **text == *NOT_PERMITTED);
         client.was_denied = replies.iter().any(is_denied);
-        client.has_given_up |= replies.contains(&not_ready());
-        replies.iter().for_each(|reply| client.reply(reply));
+        client.found_bytes = 0;
+        replies.iter().for_each(|reply| self.deliver(id.place, reply));
         self.wake(id);
     }
 
@@ -190,14 +207,20 @@ impl Gate {
             batch.answered = batch.first;
         }
         let bytes: usize = batch.found.iter().flatten().map(|record| record.value.len()).sum();
-        if bytes > MAX_VALUES_BYTES
-            && let Some(slot) = batch.slots.pop_front()
-        {
-            batch.first += slot.keys;
-            batch.answered = batch.first;
-            batch.found.clear();
-            let error = Reply::error("these values are too long for one reply");
-            self.fail_lookup(slot.client, &error, now);
+        if let Some(id) = batch.slots.front().map(|slot| slot.client).filter(|_| bytes > 0) {
+            match self.client(id) {
+                Some(client) if bytes <= MAX_VALUES_BYTES => {
+                    // They will be copied into the reply.
+                    client.found_bytes = 2 * bytes;
+                    self.wake(id);
+                }
+                // Values for a client that has gone would count for nobody.
+                _ => {
+                    batch.skip_first();
+                    let error = Reply::error("these values are too long for one reply");
+                    self.fail_lookup(id, &error, now);
+                }
+            }
         }
         if !batch.slots.is_empty() {
             self.look_up_rest(batch, now);
@@ -271,6 +294,7 @@ impl Gate {
             let found = std::mem::take(&mut batch.found);
             let is_torn = std::mem::take(&mut batch.is_torn);
             if is_torn && let Some(client) = self.client(slot.client) {
+                client.found_bytes = 0;
                 client.stage.tear();
             }
             self.finish_lookup(slot, keys, found, log_time, now);

@@ -289,6 +289,13 @@ impl Lookups {
         self.keys.is_empty() || self.keys.len() + keys <= MAX_LOOKUPS
     }
 
+    /// Gives up the first command.
+    pub(super) fn skip_first(&mut self) {
+        self.first += self.slots.pop_front().map_or(0, |slot| slot.keys);
+        self.answered = self.first;
+        self.found.clear();
+    }
+
     /// What the cluster is asked next.
     pub(crate) fn next(&self) -> Lookup<'_> {
         let keys = self.keys[self.answered..].iter().take(self.most).map(|key| &key[..]);

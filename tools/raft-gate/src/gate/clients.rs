@@ -8,6 +8,7 @@ use raft_node::model::Time;
 
 use super::batch::Lookups;
 use super::login::Login;
+use super::pipeline::Pipeline;
 use super::program::{Gathered, Program, Queued};
 use super::users::UserId;
 use super::walk::Walk;
@@ -55,18 +56,17 @@ pub(crate) struct Client {
     /// How many of them aren't gathered with others, since together they were refused.
     pub(super) singles: usize,
     pub(crate) backlog: Backlog,
-    /// Whether the command that it has sent last may change keys.
-    pub(super) has_sent_change: bool,
-    /// Whether it has sent something after a change without waiting for the reply.
-    pub(super) has_pipelined: bool,
+    pub(super) pipeline: Pipeline,
+    /// How many requests were dropped and wait for their error, if the client has sent too much without
+    /// reading. All later ones are refused, too.
+    pub(super) dropped: Option<usize>,
     /// Whether its last command was denied. Then others don't share an entry with its next changes: if
     /// the cluster refuses one command of an entry, all of them must be sent again.
     pub(super) was_denied: bool,
-    /// Whether a command has waited in vain for the cluster. What has arrived since then isn't tried, since
-    /// each command would wait as long.
-    pub(super) has_given_up: bool,
     /// About how much memory the requests take that are under way.
     pub(super) begun_bytes: usize,
+    /// The memory for the values found so far, if the keys of a command come in several answers.
+    pub(super) found_bytes: usize,
     /// About how much memory the connection took when it was weighed last.
     pub(super) held_bytes: usize,
     /// The memory that its socket takes.
@@ -115,10 +115,6 @@ pub(super) struct Queue {
     pub(super) is_broken: bool,
 }
 
-/// Clients repeat what is answered with the first code of each pair, and redis-py and go-redis then
-/// repeat the whole pipeline, also the changes in it that were done. They don't repeat the second one.
-const REPEATED: [(&str, &str); 2] = [("LOADING ", "NOTREADY "), ("NOAUTH ", "NOPERM ")];
-
 impl Client {
     pub(super) fn new(id: ClientId, address: String, needs_login: bool) -> Client {
         Client {
@@ -139,11 +135,11 @@ impl Client {
             held: VecDeque::new(),
             singles: 0,
             backlog: Backlog::Empty,
-            has_sent_change: false,
-            has_pipelined: false,
+            pipeline: Pipeline::default(),
+            dropped: None,
             was_denied: false,
-            has_given_up: false,
             begun_bytes: 0,
+            found_bytes: 0,
             held_bytes: 0,
             socket_bytes: 0,
             is_ending: false,
@@ -151,15 +147,7 @@ impl Client {
     }
 
     pub(super) fn reply(&mut self, reply: &Reply) {
-        match reply {
-            Reply::Error(text) if self.has_pipelined => {
-                let repeated = REPEATED.iter().find(|(code, _)| text.starts_with(code));
-                let text = repeated
-                    .map_or(text.clone(), |(code, other)| text.replacen(code, other, 1).into());
-                Reply::Error(text).encode(self.version, &mut self.output);
-            }
-            reply => reply.encode(self.version, &mut self.output),
-        }
+        self.pipeline.screen(reply).encode(self.version, &mut self.output);
     }
 
     pub(super) const fn is_free(&self) -> bool {
@@ -188,8 +176,10 @@ impl Client {
         self.is_free() && self.held.is_empty() && self.backlog == Backlog::Empty
     }
 
-    /// About how much memory the connection takes.
-    pub(super) fn weigh(&self) -> usize {
+    /// Frees the memory of what was parsed and sent, and returns about how much the connection takes.
+    pub(super) fn weigh(&mut self) -> usize {
+        self.input.release();
+        self.output.release();
         let stage = match &self.stage {
             Stage::Program(program) => program.held_bytes(),
             Stage::Walk(walk) => walk.held_bytes(),
@@ -202,14 +192,8 @@ impl Client {
         let watched: usize = self.watched.iter().map(|(key, _)| key.len()).sum();
         let queue = self.queue.as_ref().map_or(0, |queue| queue.bytes);
         let held = self.held.iter().map(Request::held_bytes).sum::<usize>();
-        let buffers = self.input.held_bytes() + self.output.len() + self.socket_bytes;
-        buffers + held + self.begun_bytes + queue + watched + stage
-    }
-
-    /// Frees memory that isn't needed while the connection is idle.
-    pub(crate) fn release(&mut self) {
-        self.input.release();
-        self.output.release();
+        let buffers = self.input.held_bytes() + self.output.held_bytes() + self.socket_bytes;
+        buffers + held + self.begun_bytes + self.found_bytes + queue + watched + stage
     }
 
     /// Puts the connection into the state of a new one, as `RESET` asks.

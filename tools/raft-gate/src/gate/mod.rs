@@ -15,6 +15,7 @@ mod login;
 mod once;
 mod outbox;
 mod parts;
+mod pipeline;
 mod program;
 mod programs;
 mod requests;
@@ -141,6 +142,8 @@ pub(crate) struct Gate {
     held_bytes: usize,
     pub(crate) counters: Counters,
     started: Time,
+    /// The time of the present turn.
+    now: Time,
 }
 
 impl Gate {
@@ -161,6 +164,7 @@ impl Gate {
             held_bytes: 0,
             counters: Counters::default(),
             started: now,
+            now,
         }
     }
 
@@ -226,6 +230,7 @@ impl Gate {
 
     /// Gives up what has waited for longer than the timeout. None of it was sent.
     pub(crate) fn expire(&mut self, now: Now) {
+        self.now = now.time;
         let timeout = self.settings.timeout;
         let is_late = |since: Time| now.time.since(since) >= timeout;
         while let Some((id, _)) = pop_if(&mut self.logins, |(_, since)| is_late(*since)) {

@@ -133,7 +133,13 @@ impl Outbox {
                 || self.under_way.iter().any(|sent| sent.number == batch.number)
         };
         self.changes.retain(|batch| is_awaited(batch) || batch.clients().any(&is_there));
-        self.lookups.retain(|batch| batch.slots.iter().any(|slot| is_there(slot.client)));
+        self.lookups.retain_mut(|batch| {
+            if batch.slots.front().is_some_and(|slot| !is_there(slot.client)) {
+                // What was found for it so far is freed.
+                batch.skip_first();
+            }
+            batch.slots.iter().any(|slot| is_there(slot.client))
+        });
         self.once.retain(|once| is_there(once.client));
     }
 

@@ -59,10 +59,8 @@ impl Gate {
             }
             return;
         }
-        batch.slots.pop_front();
-        batch.first += keys;
-        batch.answered = batch.first;
-        batch.found.clear();
+        self.note_failed_lookup(slot);
+        batch.skip_first();
         batch.most = MAX_KEYS as usize;
         self.fail_lookup(client, error, now);
         if !batch.slots.is_empty() {

@@ -8,8 +8,8 @@ use super::batch::{AfterChange, AfterLookup, ChangeSlot, Changes, LookupSlot, Lo
 use super::clients::Stage;
 use super::program::Source;
 use super::walk::{self, Area, Task, Walk};
-use super::{Gate, NOT_LOGGED_IN, Now, not_ready};
-use crate::command::{Command, Mistake, QUOTED_BYTES, Words, direct, find, parse, quoted};
+use super::{Gate, NOT_LOGGED_IN, Now};
+use crate::command::{Command, Entry, Mistake, QUOTED_BYTES, Words, direct, find, parse, quoted};
 use crate::resp::{MAX_REQUEST_BYTES, MAX_WORDS, Reply, Request};
 
 /// Whether a request was begun.
@@ -45,7 +45,8 @@ impl Gate {
             Request::Words(words) => self.carry_out(place, words, now),
             Request::TooLarge => {
                 self.give_up_transaction(place);
-                Ok(too_large().into())
+                let has_dropped = self.clients[place].dropped.is_some();
+                Ok(if has_dropped { Reply::error(UNREAD) } else { too_large() }.into())
             }
             Request::Malformed(error) => {
                 Ok(Reply::error(format_args!("Protocol error: {error}")).into())
@@ -70,6 +71,8 @@ impl Gate {
         }
         if matches!(reply, Reply::Error(_)) {
             self.counters.errors += 1;
+            let is_watch = matches!(&request, Request::Words(words) if is_watch(words));
+            client.pipeline.has_failed_watch |= is_watch && client.queue.is_none();
         }
         client.reply(&reply);
         Begun::Yes
@@ -129,16 +132,36 @@ impl Gate {
         if client.queue.is_some() && !is_immediate(entry.name) {
             return Ok(self.queue(place, entry, rest).into());
         }
-        if client.has_given_up && entry.needs_cluster() {
+        if let Some(refusal) = client.pipeline.refusal()
+            && entry.needs_cluster()
+            && !client.queue.as_ref().is_some_and(|queue| queue.is_broken)
+        {
             if entry.name == "exec" {
                 client.queue = None;
                 client.watched.clear();
             }
-            return Ok(not_ready().into());
+            return Ok(refusal.into());
         }
-        let may_change = entry.writes || entry.name == "exec";
-        client.has_pipelined |= may_change && client.input.buffered() > 0;
-        client.has_sent_change = may_change;
+        if matches!(entry.name, "exec" | "discard" | "unwatch" | "reset")
+            && std::mem::take(&mut client.pipeline.has_failed_watch)
+        {
+            self.give_up_transaction(place);
+        }
+        let outcome = self.dispatch(place, entry, rest, now);
+        if matches!(outcome, Ok(Outcome::Begun)) {
+            self.clients[place].pipeline.begin(entry.writes || entry.name == "exec");
+        }
+        outcome
+    }
+
+    fn dispatch(
+        &mut self,
+        place: usize,
+        entry: &'static Entry,
+        rest: &[Bytes],
+        now: Now,
+    ) -> Handled {
+        let client = &self.clients[place];
         let database = client.database;
         let is_next = match entry.name {
             "eval" | "evalsha" => client.is_free() || client.is_gathering(),
@@ -392,6 +415,14 @@ fn login_needed(name: &str) -> Reply {
         }
         _ => Reply::Error(NOT_LOGGED_IN.into()),
     }
+}
+
+/// The error for the requests of a client that has sent too much without reading.
+const UNREAD: &str = "the pipeline is too long; this command and all later ones of this connection \
+                      were not carried out. Read the replies before you send more";
+
+fn is_watch(words: &[Bytes]) -> bool {
+    words.len() > 1 && words[0].eq_ignore_ascii_case(b"watch")
 }
 
 fn too_large() -> Reply {

@@ -1,9 +1,12 @@
 //! How much each client may do and hold, so that there is enough for the others.
 
+use std::io::{self, Read};
+
 use super::batch::Changes;
 use super::clients::{Backlog, Stage};
 use super::requests::Begun;
 use super::{Gate, Now};
+use crate::resp::{Filled, Request};
 
 /// The most commands that are sent together. Those without steps take no room in an entry.
 const MAX_COMMANDS: usize = 1024;
@@ -20,10 +23,40 @@ const MAX_OUTPUT_BYTES: usize = 32 << 20;
 /// The same while the clients take more than half of the memory that they may.
 const FEW_OUTPUT_BYTES: usize = 1 << 20;
 
-/// While a client has more requests than could begin, no more than this is read from it.
-const AHEAD_BYTES: usize = 64 << 10;
+/// The most bytes of a client's requests that wait to begin. Many clients send a whole pipeline before
+/// they read, and send it again if that takes too long.
+const MAX_INPUT_BYTES: usize = 64 << 20;
 
 impl Gate {
+    /// Reads once from a client, as much as fits into `scratch`.
+    pub(crate) fn receive(
+        &mut self,
+        place: usize,
+        socket: &mut impl Read,
+        scratch: &mut [u8],
+        now: Now,
+    ) -> io::Result<Filled> {
+        let client = &mut self.clients[place];
+        let before = client.input.buffered();
+        let filled = client.input.fill(socket, scratch)?;
+        if client.input.buffered() > before {
+            client.pipeline.arrived = now.time;
+            self.counters.input_bytes += (client.input.buffered() - before) as u64;
+        }
+        if let Some(dropped) = &mut client.dropped {
+            while client.input.buffered() > before && client.input.next().is_some() {
+                *dropped += 1;
+            }
+        }
+        Ok(filled)
+    }
+
+    /// Ends the deadlock with a client that sends more than is kept before it reads: its requests are
+    /// dropped, and each gets an error. If it were disconnected, it would repeat its changes.
+    pub(crate) fn drop_requests(&mut self, place: usize) {
+        self.clients[place].dropped.get_or_insert(0);
+    }
+
     /// Begins what has arrived from a client, as far as that is possible now, and no more than is fair to
     /// the others. [`Backlog`] says what is left.
     pub(crate) fn serve(&mut self, place: usize, now: Now) {
@@ -31,8 +64,6 @@ impl Gate {
         let client = &mut self.clients[place];
         if client.is_free() {
             client.begun_bytes = 0;
-        } else {
-            client.has_pipelined |= client.has_sent_change && client.input.buffered() > 0;
         }
         let enough = client.output.len() + TURN_OUTPUT_BYTES;
         let backlog = self.begin_some(place, enough.min(self.max_output()), now);
@@ -49,15 +80,7 @@ impl Gate {
             if !self.can_begin(place) {
                 return Backlog::Waits;
             }
-            let client = &mut self.clients[place];
-            let Some(request) = client.held.pop_front().or_else(|| {
-                let next = client.input.next();
-                self.counters.commands += u64::from(next.is_some());
-                next
-            }) else {
-                client.has_given_up = false;
-                return Backlog::Empty;
-            };
+            let Some(request) = self.next_request(place) else { return Backlog::Empty };
             match self.begin(place, request, now) {
                 Begun::Yes => {
                     let client = &mut self.clients[place];
@@ -70,6 +93,25 @@ impl Gate {
             }
         }
         Backlog::NextTurn
+    }
+
+    fn next_request(&mut self, place: usize) -> Option<Request> {
+        let client = &mut self.clients[place];
+        if let Some(request) = client.held.pop_front() {
+            return Some(request);
+        }
+        client.end_refusal();
+        let request = match &mut client.dropped {
+            None => client.input.next()?,
+            Some(0) => client.input.next().map(|_| Request::TooLarge)?,
+            Some(dropped) => {
+                *dropped -= 1;
+                Request::TooLarge
+            }
+        };
+        client.pipeline.follow();
+        self.counters.commands += 1;
+        Some(request)
     }
 
     /// Whether another request of this client can begin, or join those that were gathered.
@@ -107,8 +149,23 @@ impl Gate {
     /// Whether more may be read from this client.
     pub(crate) fn wants_input(&self, place: usize) -> bool {
         let client = &self.clients[place];
-        let is_ahead = || client.input.buffered() >= if self.is_full() { 1 } else { AHEAD_BYTES };
-        !client.is_ending && (client.backlog == Backlog::Empty || !is_ahead())
+        let takes_all = client.backlog == Backlog::Empty || client.dropped.is_some();
+        !client.is_ending && (takes_all || !self.is_ahead(place))
+    }
+
+    /// Whether nothing more is read from this client, or done for it, until it reads its replies.
+    pub(crate) fn is_stalled(&self, place: usize) -> bool {
+        let client = &self.clients[place];
+        client.output.len() >= self.max_output() && !client.is_ending && !self.wants_input(place)
+    }
+
+    /// Whether as many requests of this client wait as may.
+    pub(super) fn is_ahead(&self, place: usize) -> bool {
+        let client = &self.clients[place];
+        // One that must read first may be unable to until it has sent everything.
+        let quarters = if client.output.len() >= self.max_output() { 3 } else { 2 };
+        let has_room = self.held_bytes <= self.settings.max_held_bytes / 4 * quarters;
+        client.input.buffered() >= if has_room { MAX_INPUT_BYTES } else { 1 }
     }
 
     /// Whether more of what this client has sent can begin in the next turn.

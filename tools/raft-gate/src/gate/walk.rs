@@ -153,7 +153,7 @@ impl Walk {
 
     /// About how much memory its result takes so far.
     pub(super) fn held_bytes(&self) -> usize {
-        if let Task::Keys { found, .. } = &self.task { found.len() } else { 0 }
+        if let Task::Keys { found, .. } = &self.task { found.capacity() } else { 0 }
     }
 
     /// What is needed first.
@@ -241,11 +241,19 @@ fn last(keys: &mut Vec<Bytes>) -> Vec<Bytes> {
 }
 
 /// Where scans continue. Clients expect a number.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Cursors {
     /// The first key of each page, and the number of the page before it.
     pages: BTreeMap<u64, (Bytes, u64)>,
     last: u64,
+}
+
+impl Default for Cursors {
+    /// The numbers begin at random, so that a cursor of another gate, or from before a restart, is refused
+    /// and doesn't continue another client's scan. They stay below 2^53, which JavaScript holds exactly.
+    fn default() -> Cursors {
+        Cursors { pages: BTreeMap::new(), last: rand::random_range(1 << 32..1 << 52) }
+    }
 }
 
 impl Cursors {

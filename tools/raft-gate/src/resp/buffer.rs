@@ -14,6 +14,22 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
+    /// Adds bytes at the end.
+    pub(crate) fn append(&mut self, more: &[u8]) {
+        if self.bytes.capacity() - self.len() < more.len() {
+            // While parts that were taken are in use, `BytesMut` would copy everything for each addition.
+            let mut bytes = BytesMut::with_capacity(self.len() / 4 * 5 + more.len());
+            bytes.extend_from_slice(&self.bytes);
+            *self = Buffer { bytes, taken: 0 };
+        }
+        self.bytes.extend_from_slice(more);
+    }
+
+    /// About how much memory it takes.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.taken + self.bytes.capacity()
+    }
+
     /// Drops the first bytes.
     pub(crate) fn skip(&mut self, count: usize) {
         self.bytes.advance(count);

@@ -6,6 +6,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::number::digits;
 
+/// What the encoding adds to a value of up to 100 MB.
+const FRAMING_BYTES: usize = "$99999999\r\n\r\n".len();
+
 /// The version of the protocol that a connection uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Version {
@@ -99,7 +102,7 @@ impl Reply {
             }
             Reply::Array(items) | Reply::Set(items) => {
                 // Growing in steps would copy long values several times.
-                out.reserve(self.bytes());
+                out.reserve(self.bytes() + (items.len() + 1) * FRAMING_BYTES);
                 let is_set = version == Version::Three && matches!(self, Reply::Set(_));
                 head(if is_set { b'~' } else { b'*' }, items.len() as i64, out);
                 items.iter().for_each(|item| item.encode(version, out));
@@ -148,6 +151,8 @@ impl Reply {
 
 /// Appends the encoding of a key or value, which both versions have in common.
 pub(crate) fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
+    // Otherwise the line's end would double the memory for a long value.
+    out.reserve(bytes.len() + FRAMING_BYTES);
     head(b'$', bytes.len() as i64, out);
     out.put_slice(bytes);
     out.put_slice(b"\r\n");

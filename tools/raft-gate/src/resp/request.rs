@@ -70,6 +70,8 @@ pub(crate) enum ProtocolError {
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
     input: Buffer,
+    /// How many bytes have arrived altogether.
+    received: u64,
     /// How much of the input belongs to complete arguments of the present request.
     at: usize,
     /// How much of the line after them was searched for its end.
@@ -106,7 +108,8 @@ impl Reader {
         match socket.read(scratch) {
             Ok(0) => Ok(Filled::Closed),
             Ok(count) => {
-                self.input.extend_from_slice(&scratch[..count]);
+                self.input.append(&scratch[..count]);
+                self.received += count as u64;
                 Ok(if count < scratch.len() { Filled::Blocked } else { Filled::Some })
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Filled::Blocked),
@@ -120,6 +123,21 @@ impl Reader {
         self.input.len()
     }
 
+    /// How many bytes have arrived before those that wait.
+    pub(crate) fn position(&self) -> u64 {
+        self.received - self.input.len() as u64
+    }
+
+    /// Whether a request was begun and isn't complete.
+    pub(crate) const fn is_in_request(&self) -> bool {
+        self.missing > 0
+    }
+
+    /// Whether all that has arrived was returned as requests.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.input.is_empty() && !self.is_in_request()
+    }
+
     /// How many bytes fit into the memory of the input.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
@@ -128,7 +146,7 @@ impl Reader {
 
     /// About how much memory the input takes.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.input.len() + self.arguments.len() * size_of::<(usize, usize)>()
+        self.input.held_bytes() + self.arguments.len() * size_of::<(usize, usize)>()
     }
 
     /// Frees memory that earlier requests have left.

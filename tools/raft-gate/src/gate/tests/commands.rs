@@ -291,36 +291,23 @@ fn a_transaction_that_only_reads_sees_one_moment_even_if_the_values_come_in_part
 }
 
 #[test]
-fn only_a_command_that_came_alone_may_be_repeated_by_clients_themselves() {
-    let mut store = Store::new();
-    let (single, pipeline) = (store.connect(), store.connect());
-    store.give(single, &encode(&["INCR", "a"]));
-    store.give(pipeline, &[encode(&["INCR", "a"]), encode(&["INCR", "b"])].concat());
-    store.pass(Duration::from_secs(4));
-    store.gate.expire(store.now);
-    let mut output = |client: ClientId| {
-        let output = store.gate.clients[client.place].output.split();
-        String::from_utf8_lossy(&output).into_owned()
-    };
-    assert!(output(single).starts_with("-LOADING "));
-    let replies = output(pipeline);
-    assert_eq!(replies.matches("-NOTREADY ").count(), 2, "{replies}");
-}
-
-#[test]
-fn a_command_that_arrives_while_a_change_is_under_way_did_not_come_alone() {
+fn a_cursor_from_before_a_restart_does_not_continue_the_scan_of_another_client() {
     let mut store = Store::new();
     let client = store.connect();
-    store.give(client, &encode(&["INCR", "a"]));
-    let change = store.next_work().unwrap();
-    store.give(client, &encode(&["GET", "b"]));
-    let answer = store.answer(&change);
-    store.gate.answered(change, Ok(answer), store.now);
-    store.go_on();
-    store.pass(Duration::from_secs(4));
-    store.gate.expire(store.now);
-    let replies = store.gate.clients[client.place].output.split();
-    assert!(replies.starts_with(b":1\r\n-NOTREADY "), "{replies:?}");
+    assert_eq!(store.call(client, &["MSET", "a", "", "b", "", "c", ""]), "+OK\r\n");
+    let scan = |store: &mut Store, client, count| {
+        let reply = store.call(client, &["SCAN", "0", "COUNT", count]);
+        reply.lines().nth(2).unwrap().to_owned()
+    };
+    let cursor = scan(&mut store, client, "1");
+    assert!(cursor.parse::<u64>().unwrap() < 1 << 53, "JavaScript would round {cursor}");
+    store.gate = Store::new().gate;
+    let (client, other) = (store.connect(), store.connect());
+    scan(&mut store, other, "2");
+    assert_eq!(
+        store.call(client, &["SCAN", &cursor]),
+        "-ERR invalid cursor; begin again with 0\r\n"
+    );
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn the_heaviest_client_is_named_once_all_together_take_too_much() {
     store.gate.settings.max_held_bytes = 100_000;
     let clients: Vec<ClientId> = (0..4).map(|_| store.connect()).collect();
     let mut heaviest = Vec::new();
-    for (client, length) in clients.iter().zip([20_000, 50_000, 25_000, 10_000]) {
+    for (client, length) in clients.iter().zip([20_000, 40_000, 15_000, 30_000]) {
         // The rest of the argument never comes.
         store.give(*client, format!("*1\r\n$60000\r\n{}", "x".repeat(length)).as_bytes());
         heaviest.push(store.gate.weigh(client.place));
@@ -142,6 +142,22 @@ fn what_a_client_has_sent_counts_until_it_is_answered() {
     assert!(weigh(&mut store) >= VALUE);
     store.give(client, &encode(&["DISCARD"]));
     assert!(weigh(&mut store) < 100);
+}
+
+#[test]
+fn values_count_while_they_are_gathered_for_one_reply() {
+    let (mut store, client) = with_long_value();
+    let other = store.connect();
+    store.give(client, &encode(&[&["MGET"][..], &["k"; 60]].concat()));
+    store.give(other, &encode(&["GET", "none"]));
+    for _ in 0..10 {
+        assert!(store.step());
+    }
+    store.gate.weigh(client.place);
+    assert!(store.gate.held_bytes >= 10 * VALUE, "{} bytes", store.gate.held_bytes);
+    store.gate.disconnect(client.place);
+    assert!(store.step() && !store.step(), "the other values aren't fetched");
+    assert_eq!(store.read(other), "$-1\r\n");
 }
 
 #[test]
@@ -311,7 +327,7 @@ fn commands_that_were_sent_together_wait_only_once_for_a_leader() {
     store.pass(Duration::from_secs(3));
     store.gate.expire(store.now);
     store.go_on();
-    let replies = store.gate.clients[client.place].output.split();
+    let replies = store.read(client);
     let replies = String::from_utf8_lossy(&replies);
     let errors = replies.matches("-LOADING").count() + replies.matches("-NOTREADY").count();
     assert_eq!((errors, replies.matches("+QUEUED").count()), (15, 5), "{replies}");

@@ -3,6 +3,7 @@
 mod commands;
 mod limits;
 mod order;
+mod pipelines;
 mod programs;
 mod redis;
 mod scripts;
@@ -59,7 +60,14 @@ impl Store {
     fn send(&mut self, client: ClientId, bytes: &[u8]) -> Bytes {
         self.give(client, bytes);
         while self.step() {}
-        self.gate.clients[client.place].output.split().freeze()
+        self.read(client)
+    }
+
+    /// The replies that a client has got so far.
+    fn read(&mut self, client: ClientId) -> Bytes {
+        let client = &mut self.gate.clients[client.place];
+        client.caught_up();
+        client.output.split().freeze()
     }
 
     /// Sends a command, and returns its reply.
@@ -70,7 +78,7 @@ impl Store {
 
     fn give(&mut self, client: ClientId, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            self.gate.clients[client.place].input.fill(&mut bytes, &mut [0; 1 << 12]).unwrap();
+            self.gate.receive(client.place, &mut bytes, &mut [0; 1 << 12], self.now).unwrap();
             self.gate.serve(client.place, self.now);
             self.go_on();
         }

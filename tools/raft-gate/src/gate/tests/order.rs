@@ -349,6 +349,7 @@ impl Network {
         if !unsent.is_empty() {
             let part: Vec<u8> = unsent.drain(..=self.dice.below(unsent.len())).collect();
             self.turn_to(gate);
+            self.store.gate.clients[id.place].caught_up();
             self.store.give(id, &part);
         }
     }
@@ -440,7 +441,7 @@ fn take_any<T>(dice: &mut Dice, items: &mut Vec<T>) -> Option<T> {
 }
 
 /// The answer of the cluster was lost.
-fn unknown() -> Failure {
+pub(super) fn unknown() -> Failure {
     let doubt = Doubt::TimedOut(Duration::from_secs(3));
     Failure::Unknown(Box::new(Unknown { doubt, tried: Vec::new() }))
 }

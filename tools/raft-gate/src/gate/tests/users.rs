@@ -247,10 +247,7 @@ fn the_commands_of_different_users_never_mix() {
                 store.give(client, &request);
             }
             while store.step() {}
-            let mut reply = |client: ClientId| {
-                let output = store.gate.clients[client.place].output.split();
-                String::from_utf8_lossy(&output).into_owned()
-            };
+            let mut reply = |client| String::from_utf8_lossy(&store.read(client)).into_owned();
             let (own, other) = if owner == "bot" { (bot, cat) } else { (cat, bot) };
             let own = reply(own);
             assert!(!own.starts_with('-'), "{command}: {own}");

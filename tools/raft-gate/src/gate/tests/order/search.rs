@@ -101,6 +101,8 @@ pub(super) struct Client {
     pub(super) queue: Option<Vec<Words>>,
     /// The watched keys, as they were.
     pub(super) watched: Vec<(Bytes, Option<Record>)>,
+    /// Whether a `WATCH` was refused, which may abort a transaction.
+    has_failed_watch: bool,
 }
 
 impl Client {
@@ -216,7 +218,10 @@ impl Search<'_> {
         let commands = queue.as_deref().unwrap_or(std::slice::from_ref(request));
         let refused =
             self.errors(&client, commands).find_map(|it| client.clone().receive(talk, it));
-        if let Some(client) = refused {
+        let may_abort = queue.is_some() && client.has_failed_watch;
+        let aborted = client.clone().receive(talk, "-EXECABORT ").filter(|_| may_abort);
+        if let Some(mut client) = refused.or(aborted) {
+            client.has_failed_watch |= request[0] == "WATCH";
             return vec![(model.clone(), client)];
         }
         let unknown = client.clone().receive(talk, "-UNKNOWN ");

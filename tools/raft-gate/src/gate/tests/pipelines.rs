@@ -1,0 +1,233 @@
+//! Pipelines of clients that retry as redis-py and go-redis do, while the cluster fails.
+
+use raft_node::client::{Failure, Reason, Refused};
+use raft_node::wire::{NOT_A_USER, PERMISSION_DENIED, RefusalCode};
+
+use super::order::unknown;
+use super::programs::full;
+use super::*;
+
+/// What pipelines are made of. `N` is a counter that only this place of the pipeline increments.
+const PARTS: &[&str] = &[
+    "GET x",
+    "EXISTS x",
+    "SCAN 0",
+    "PING",
+    "INCR N",
+    "APPEND N 1",
+    "EVAL redis.call('INCR',KEYS[1]) 1 N",
+    "MULTI; INCR N; EXEC",
+    "WATCH x; MULTI; INCR N; EXEC",
+];
+
+/// The ways in which a question to the cluster fails.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    /// It is never sent.
+    Expired,
+    NoLeader,
+    /// A node doesn't know the token.
+    NoUser,
+    Denied,
+    Full,
+    /// It is carried out, and the answer is lost.
+    Lost,
+}
+
+const FAULTS: [Fault; 6] =
+    [Fault::Expired, Fault::NoLeader, Fault::NoUser, Fault::Denied, Fault::Full, Fault::Lost];
+
+fn requests(text: &str) -> Vec<u8> {
+    text.split("; ").flat_map(|words| encode(&words.split(' ').collect::<Vec<_>>())).collect()
+}
+
+fn refused(reason: Reason) -> Failure {
+    Failure::Refused(Box::new(Refused { reason, tried: Vec::new() }))
+}
+
+fn is_retried(replies: &str) -> bool {
+    replies.lines().any(|line| line.starts_with("-LOADING ") || line.starts_with("-NOAUTH "))
+}
+
+impl Store {
+    /// Lets the next question fail. Returns false if there is none.
+    fn fail(&mut self, fault: Fault) -> bool {
+        self.go_on();
+        let timeout = self.gate.timeout();
+        if let Fault::Expired = fault {
+            let waits = self.gate.deadline().is_some();
+            self.pass(timeout);
+            self.gate.expire(self.now);
+            self.go_on();
+            return waits;
+        }
+        let Some(work) = self.next_work() else { return false };
+        let by_node = |text: &str| {
+            refused(Reason::Node { code: RefusalCode::Unsupported, text: text.to_owned() })
+        };
+        let failure = match fault {
+            Fault::Expired | Fault::NoLeader => refused(Reason::TimedOut(timeout)),
+            Fault::NoUser => by_node(NOT_A_USER),
+            Fault::Denied => by_node(PERMISSION_DENIED),
+            Fault::Full => full(),
+            Fault::Lost => {
+                self.answer(&work);
+                unknown()
+            }
+        };
+        self.gate.answered(work, Err(failure), self.now);
+        self.go_on();
+        true
+    }
+
+    /// Answers all questions, and returns the replies that a client has got.
+    fn replies(&mut self, client: ClientId) -> String {
+        while self.step() {}
+        String::from_utf8_lossy(&self.read(client)).into_owned()
+    }
+
+    /// The first word of each line of the replies.
+    fn codes(&mut self, client: ClientId) -> String {
+        let replies = self.replies(client);
+        replies.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Sends a pipeline, and again if its replies say so. The question of this number fails. Returns false if
+/// there aren't so many.
+fn check(store: &mut Store, parts: [&str; 3], fault: Fault, question: usize) -> bool {
+    let parts = [0, 1, 2].map(|at| parts[at].replace(" N", &format!(" n{at}")));
+    let pipeline = requests(&parts.join("; "));
+    let (client, other) = (store.connect(), store.connect());
+    store.give(client, &pipeline);
+    let has_failed = (0..question).all(|_| store.step()) && store.fail(fault);
+    let replies = store.replies(client);
+    let is_repeated = is_retried(&replies);
+    if is_repeated {
+        store.give(client, &pipeline);
+        let again = store.replies(client);
+        let has_error = again.lines().any(|line| line.starts_with('-'));
+        assert!(!has_error, "{parts:?}, {fault:?} at {question}: {again}");
+    }
+    for (at, part) in parts.iter().enumerate().filter(|(_, part)| part.contains(" n")) {
+        let value = store.call(other, &["GETDEL", &format!("n{at}")]);
+        let may_be_undone = has_failed && !is_repeated && value == "$-1\r\n";
+        assert!(
+            value == "$1\r\n1\r\n" || may_be_undone,
+            "{part} of {parts:?}, {fault:?} at {question}: {value:?} after {replies}"
+        );
+    }
+    store.gate.disconnect(client.place);
+    store.gate.disconnect(other.place);
+    has_failed
+}
+
+#[test]
+fn no_change_is_made_twice_whatever_fails_at_whichever_place() {
+    let mut store = Store::new();
+    let count = PARTS.len();
+    for number in 0..count.pow(3) {
+        let parts = [1, count, count * count].map(|step| PARTS[number / step % count]);
+        for fault in FAULTS {
+            let mut question = 0;
+            while check(&mut store, parts, fault, question) {
+                question += 1;
+            }
+        }
+    }
+}
+
+#[test]
+fn what_has_done_nothing_may_be_retried() {
+    for (pipeline, expected) in [
+        ("INCR n", "-LOADING"),
+        ("GET x; INCR n", "-LOADING -LOADING"),
+        ("MULTI; INCR n; EXEC", "+OK +QUEUED -LOADING"),
+        ("WATCH x; MULTI; INCR n; EXEC", "-LOADING +OK +QUEUED -LOADING"),
+        ("INCR n; INCR n", "-NOTREADY -NOTREADY"),
+    ] {
+        let mut store = Store::new();
+        let client = store.connect();
+        // Single changes before it don't count.
+        assert_eq!(store.call(client, &["SET", "x", "1"]), "+OK\r\n");
+        store.give(client, &requests(pipeline));
+        assert!(store.fail(Fault::Expired));
+        assert_eq!(store.codes(client), expected, "{pipeline}");
+        assert_eq!(store.call(client, &["INCR", "n"]), ":1\r\n", "{pipeline}");
+    }
+}
+
+#[test]
+fn the_rest_of_a_pipeline_is_refused_if_the_error_overtakes_it() {
+    let pipeline = requests("GET x; MULTI; INCR n; EXEC; INCR n");
+    let whole = ["GET x", "GET x; MULTI; INCR n; EXEC"].map(|sent| requests(sent).len());
+    // Between two commands, the rest can't be told from a new pipeline.
+    for cut in (whole[0]..pipeline.len()).filter(|cut| !whole.contains(cut)) {
+        let mut store = Store::new();
+        let client = store.connect();
+        store.give(client, &pipeline[..cut]);
+        assert!(store.fail(Fault::Expired));
+        assert!(is_retried(&store.replies(client)));
+        store.send(client, &pipeline[cut..]);
+        assert_eq!(store.call(client, &["INCR", "n"]), ":1\r\n", "cut at {cut}");
+    }
+}
+
+#[test]
+fn a_client_that_is_still_sending_is_not_told_to_retry() {
+    let mut store = Store::new();
+    let client = store.connect();
+    store.give(client, &requests("GET x"));
+    store.pass(store.gate.timeout());
+    store.give(client, &requests("GET y; SCAN 0"));
+    store.gate.expire(store.now);
+    assert_eq!(store.codes(client), "-NOTREADY -NOTREADY -NOTREADY");
+}
+
+#[test]
+fn a_change_is_not_forgotten_when_it_is_answered_before_the_rest_arrives() {
+    for first in ["GET x; INCR n", "INCR n; GET x"] {
+        let mut store = Store::new();
+        let client = store.connect();
+        store.send(client, &requests(first));
+        store.give(client, &requests("GET y"));
+        assert!(store.fail(Fault::Expired));
+        assert_eq!(store.codes(client), "-NOTREADY", "{first}");
+    }
+}
+
+#[test]
+fn a_command_that_arrives_before_the_reply_to_a_change_is_written_did_not_come_alone() {
+    let mut store = Store::new();
+    let client = store.connect();
+    store.give(client, &requests("INCR n"));
+    assert!(store.step());
+    store.give(client, &requests("GET x"));
+    assert!(store.fail(Fault::Expired));
+    assert_eq!(store.codes(client), ":1 -NOTREADY");
+}
+
+#[test]
+fn nothing_waits_for_the_cluster_again_after_a_lost_answer() {
+    let mut store = Store::new();
+    let client = store.connect();
+    store.give(client, &requests("INCR n; GET x; INCR n"));
+    assert!(store.fail(Fault::Lost));
+    assert!(store.next_work().is_none());
+    assert_eq!(store.codes(client), "-UNKNOWN -NOTREADY -NOTREADY");
+}
+
+#[test]
+fn a_transaction_does_not_run_without_the_watch_that_was_sent_with_it() {
+    let mut store = Store::with_users();
+    let client = store.logged_in("bot");
+    let too_long = format!("WATCH bot{}", "x".repeat(5000));
+    for (watch, code) in [("WATCH cat", "-NOPERM"), (&too_long, "-ERR")] {
+        store.give(client, &requests(&format!("{watch}; WATCH bot; MULTI; INCR bot; EXEC")));
+        assert_eq!(store.codes(client), format!("{code} +OK +OK +QUEUED -EXECABORT"));
+    }
+    // A client that has seen the error knows what it does.
+    store.send(client, &requests("WATCH cat"));
+    store.give(client, &requests("MULTI; INCR bot; EXEC"));
+    assert_eq!(store.codes(client), "+OK +QUEUED *1 :1");
+}
