@@ -299,13 +299,20 @@ fn open_or_repair(
             return Err(Exit::Corrupt(format!("{refused}. The repair didn't help")));
         }
         manager.status("repairing its data with the help of the other nodes");
+        // The repair may wait for the other nodes without limit, and the host's boot must not.
+        manager.watch(false);
+        manager.ready();
         let repairing = Repairing {
             config: &start.config,
             access: certificates::access(&start.tls, start.me)?,
             node,
             directory: whole_directory(&start.config, node),
             options: options(&start.config, node, (rand::random(), rand::random())),
-            is_told_to_stop: &mut || signals.tell_to_stop(),
+            is_told_to_stop: &mut || {
+                // Sends again what the service manager had no room for.
+                manager.feed();
+                signals.tell_to_stop()
+            },
         };
         repaired.push(repairing.repair(&refused)?);
         refused_before = refused;

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::bench::{Cluster, PATIENCE, Shape};
+use crate::damage::damage_first_segment;
 
 /// The socket on which systemd would listen.
 struct Manager {
@@ -66,6 +67,26 @@ fn a_service_is_ready_before_its_cluster_forms_and_reports_what_it_does() {
     cluster.node(1).signal(Signal::TERM);
     manager.wait_for("STOPPING=1\n");
     assert_eq!(cluster.node(1).wait(), 0);
+}
+
+/// Otherwise its host wouldn't finish booting before the others are back.
+#[test]
+fn a_damaged_node_is_ready_and_unwatched_while_it_waits_for_the_others() {
+    let manager = Manager::new();
+    let mut cluster = Cluster::start(&Shape::default());
+    cluster.client().put_until_done("greeting", "hello");
+    cluster.wait_until_all_have_caught_up();
+    damage_first_segment(&mut cluster, 1);
+    cluster.node(2).kill();
+    cluster.node(3).kill();
+    cluster.start_node_under(1, &manager.start().each_ref().map(String::as_str));
+    let heard = manager.wait_for("READY=1\n");
+    assert!(heard.contains("STATUS=repairing its data "), "{heard}");
+    assert!(heard.contains("WATCHDOG_USEC=0\n"), "{heard}");
+
+    cluster.start_all();
+    let heard = manager.wait_for(" in term ");
+    assert!(heard.contains("WATCHDOG_USEC=100000\n"), "{heard}");
 }
 
 /// Tells a program that its standard error is the journal, and becomes that program.
