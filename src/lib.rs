@@ -33,6 +33,9 @@ pub mod client;
 pub mod config;
 #[cfg(feature = "server")]
 pub mod daemon;
+#[cfg(test)]
+#[path = "../tests/deadline/mod.rs"]
+mod deadline;
 pub mod kv;
 #[cfg(feature = "server")]
 pub mod metrics;

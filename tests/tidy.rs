@@ -236,7 +236,7 @@ fn nothing_is_left_unfinished_and_sources_are_ascii() {
     let mut findings = Vec::new();
     for source in sources() {
         for (number, line) in source.text.lines().enumerate() {
-            for mark in ["todo!(", "unimplemented!(", "FIXME", "dbg!(", "#[ignore"] {
+            for mark in ["todo!(", "unimplemented!(", "FIXME", "dbg!("] {
                 if line.contains(mark) {
                     findings.push(format!("{}:{}: {mark}", source.path, number + 1));
                 }
@@ -254,9 +254,49 @@ fn the_readme_and_ci_have_the_same_test_command() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |name| fs::read_to_string(root.join(name)).expect("the file is there");
     let (readme, script) = (read("README.md"), read(".ci/run"));
-    let is_test = |line: &&str| line.starts_with("cargo test");
-    let command = readme.lines().find(is_test).expect("the README has a test command");
-    assert_eq!(script.lines().find(is_test), Some(command));
+    for text in [readme, script] {
+        assert!(text.lines().any(|line| line == "tools/test"), "{text}");
+    }
+}
+
+/// What a test that calls this can't do without.
+const NEEDS: &[(&str, &str)] = &[
+    ("Earlier::find", "the git history"),
+    ("Image::mount", "root"),
+    ("Python::start", "redis-py"),
+    ("Redis::start", "redis-server"),
+    ("SmallDisk::mount", "root"),
+    (" python()", "redis-py"),
+    ("(python()", "redis-py"),
+    ("new(\"redis-cli\")", "redis-cli"),
+    ("new(\"strace\")", "strace"),
+];
+
+#[test]
+fn a_test_that_needs_something_is_ignored_for_that_reason_and_none_skips_itself() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let (mut found, mut findings) = (Vec::new(), Vec::new());
+    ["src", "tests", "tools"].iter().for_each(|folder| collect(&root.join(folder), &mut found));
+    for path in found.iter().filter(|path| !path.ends_with("tidy.rs")) {
+        let text = fs::read_to_string(path).expect("a source is readable UTF-8");
+        let mut find = |what: String| findings.push(format!("{}: {what}", path.display()));
+        if text.contains("\"not tested") || text.contains("\"skipped:") {
+            find("a test passes without having checked anything".to_owned());
+        }
+        let mut ignores = text.lines().filter(|line| line.trim_start().starts_with("#[ignore"));
+        if let Some(line) = ignores.find(|line| !line.starts_with("#[ignore = \"needs ")) {
+            find(format!("{line} isn't at the top level, or doesn't say what the test needs"));
+        }
+        for test in text.split("\n#[test]\n").skip(1).filter_map(|it| it.split("\n}\n").next()) {
+            let first = test.lines().next().unwrap_or_default();
+            for (_, need) in NEEDS.iter().filter(|(call, _)| test.contains(call)) {
+                if !(first.starts_with("#[ignore") && first.contains(need)) {
+                    find(format!("{first} lacks #[ignore = \"needs {need}\"]"));
+                }
+            }
+        }
+    }
+    report(&findings);
 }
 
 /// The text of a page without its code blocks.

@@ -240,6 +240,7 @@ mod tests {
 
     #[test]
     fn the_thread_ends_if_the_snapshot_is_not_read_to_its_end() {
+        crate::deadline::start();
         let (_, content) = example();
         let mut sink = LoadingThread::start().unwrap();
         sink.take(&content[..100]);

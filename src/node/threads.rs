@@ -124,6 +124,7 @@ mod tests {
 
     #[test]
     fn a_panic_on_a_disk_thread_ends_the_process() {
+        crate::deadline::start();
         if env::var_os(CHILD).is_some() {
             start_thread("raft-log", || panic!("a broken rule")).unwrap();
             thread::sleep(Duration::from_secs(60));

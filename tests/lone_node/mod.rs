@@ -1,6 +1,9 @@
 // A cluster of one node in this process. Examples in the library's documentation include this file,
 // so that they have a node to connect to.
 
+#[path = "../deadline/mod.rs"]
+pub(crate) mod deadline;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::mpsc::channel;
@@ -40,6 +43,7 @@ pub(crate) fn start() -> (SocketAddr, JoinHandle<Exit>) {
 
 /// Starts node 1 of this raft.ini.
 pub(crate) fn start_from(file: &str, begin: Begin) -> (SocketAddr, JoinHandle<Exit>) {
+    deadline::start();
     let environment: [(&str, &str); 0] = [];
     let loaded = config::parse("raft.ini", file.as_bytes(), &Overrides::default(), environment)
         .expect("it works");

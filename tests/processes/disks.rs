@@ -6,14 +6,15 @@ use crate::bench::{Cluster, Image, Load, Shape, lead, wait_for};
 const POWER_CUTS: u32 = 3;
 
 /// Gives each node its own file system.
-fn on_images(cluster: &Cluster, mebibytes: u64) -> Option<Vec<Image>> {
+fn on_images(cluster: &Cluster, mebibytes: u64) -> Vec<Image> {
     cluster.ids().map(|id| Image::mount(&cluster.data_directory(id), mebibytes)).collect()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_power_goes_under_all_nodes_at_once_and_nothing_acknowledged_is_lost() {
     let mut cluster = Cluster::new(&Shape::default());
-    let Some(images) = on_images(&cluster, 160) else { return };
+    let images = on_images(&cluster, 160);
     let cuts = std::env::var("RAFT_POWER_CUTS").ok().and_then(|cuts| cuts.parse().ok());
     cluster.start_all();
     cluster.wait_for_leader();
@@ -39,9 +40,10 @@ fn the_power_goes_under_all_nodes_at_once_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_ext4_refuses_by_name_hands_over_and_goes_on_with_room() {
     let mut cluster = Cluster::new(&Shape::default());
-    let Some(image) = Image::mount(&cluster.data_directory(1), 96) else { return };
+    let image = Image::mount(&cluster.data_directory(1), 96);
     cluster.start_all();
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");
@@ -77,9 +79,10 @@ fn a_full_ext4_refuses_by_name_hands_over_and_goes_on_with_room() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_stands_still_under_a_leader_costs_the_leadership_and_under_a_follower_nothing() {
     let mut cluster = Cluster::new(&Shape::default());
-    let Some(image) = Image::mount(&cluster.data_directory(1), 96) else { return };
+    let image = Image::mount(&cluster.data_directory(1), 96);
     cluster.start_all();
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");
@@ -106,9 +109,10 @@ fn a_disk_that_stands_still_under_a_leader_costs_the_leadership_and_under_a_foll
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_stands_still_for_too_long_ends_the_node_with_a_code_of_its_own() {
     let mut cluster = Cluster::new(&Shape::default());
-    let Some(image) = Image::mount(&cluster.data_directory(1), 96) else { return };
+    let image = Image::mount(&cluster.data_directory(1), 96);
     cluster.start_all();
     lead(&cluster, 2);
     let load = Load::start(&cluster, 2);

@@ -13,13 +13,14 @@ use crate::bench::{Cluster, Shape, lead, raft_ctl, wait_for};
 pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts one at `path`, if the test may mount file systems.
-    pub(crate) fn mount(path: &Path, mebibytes: u32) -> Option<SmallDisk> {
+    /// Mounts one at `path`, which needs root.
+    pub(crate) fn mount(path: &Path, mebibytes: u32) -> SmallDisk {
         fs::create_dir_all(path).expect("a directory can be made");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "raft-test"]).arg(path);
         let mounted = mount.stderr(Stdio::null()).status().is_ok_and(|status| status.success());
-        mounted.then(|| SmallDisk(path.to_owned()))
+        assert!(mounted, "this test needs root, with the right to mount a file system");
+        SmallDisk(path.to_owned())
     }
 
     /// Fills the free space.
@@ -44,14 +45,10 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_leader_whose_disk_is_full_hands_over_and_goes_on_without_a_restart_when_it_has_room() {
     let mut cluster = Cluster::new(&Shape::default());
-    let Some(disk) = SmallDisk::mount(&cluster.data_directory(1), 96) else {
-        println!(
-            "not tested: no file system can be mounted here; driver/tests/room.rs has the logic"
-        );
-        return;
-    };
+    let disk = SmallDisk::mount(&cluster.data_directory(1), 96);
     cluster.start_all();
     cluster.wait_for_leader();
     lead(&cluster, 1);
@@ -81,14 +78,10 @@ fn a_leader_whose_disk_is_full_hands_over_and_goes_on_without_a_restart_when_it_
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cluster_without_any_room_refuses_writes_by_name_answers_reads_and_goes_on_with_room() {
     let mut cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
-    let Some(disk) = SmallDisk::mount(&cluster.data_directory(1), 96) else {
-        println!(
-            "not tested: no file system can be mounted here; driver/tests/room.rs has the logic"
-        );
-        return;
-    };
+    let disk = SmallDisk::mount(&cluster.data_directory(1), 96);
     cluster.start_all();
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");

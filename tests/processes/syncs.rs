@@ -1,20 +1,10 @@
 //! Syncs that fail or take long. `strace` injects the faults.
 
 use std::fs;
-use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
 use crate::bench::{Cluster, Load, Outcome, Shape, wait_for};
-
-pub(crate) fn has_strace() -> bool {
-    let version = Command::new("strace").arg("-V").stdout(Stdio::null()).status();
-    let found = version.is_ok_and(|status| status.success());
-    if !found {
-        println!("not tested: strace isn't there; storage/tests/crash.rs has the logic");
-    }
-    found
-}
 
 /// Starts a node under `strace`, which injects `injected` into the syncs of each thread. The file
 /// `trace` gets the node's syncs, what it sends, and its exit.
@@ -27,10 +17,8 @@ fn start_with(cluster: &mut Cluster, id: u16, injected: &str) {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn whichever_sync_fails_the_node_ends_at_once_and_loses_nothing() {
-    if !has_strace() {
-        return;
-    }
     let mut cluster = Cluster::start(&Shape::default());
     cluster.wait_for_leader();
     let load = Load::start(&cluster, 2);
@@ -60,10 +48,8 @@ fn seconds(line: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn a_failed_sync_is_told_in_one_line_nothing_is_answered_behind_it_and_the_node_ends() {
-    if !has_strace() {
-        return;
-    }
     // Waiting for an election or for a clean shutdown would exceed the time that the test allows.
     let election_timeout = "10s";
     let mut cluster = Cluster::new(&Shape { nodes: 1, election_timeout, ..Shape::default() });
@@ -101,10 +87,8 @@ fn a_failed_sync_is_told_in_one_line_nothing_is_answered_behind_it_and_the_node_
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn the_log_tells_how_long_a_slow_sync_took() {
-    if !has_strace() {
-        return;
-    }
     let mut cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
     start_with(&mut cluster, 1, "delay_exit=300000:when=20+");
     let mut client = cluster.client();

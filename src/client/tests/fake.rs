@@ -75,6 +75,7 @@ impl FakeNode {
         accept: impl Fn(TcpStream) -> Box<dyn Stream> + Send + Sync + 'static,
         handler: impl FnMut(&Request) -> Reaction + Send + 'static,
     ) -> FakeNode {
+        crate::deadline::start();
         let accept: Arc<Accept> = Arc::new(accept);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         let node = FakeNode {

@@ -120,7 +120,8 @@ fn plain(hexadecimal: &str) -> String {
 }
 
 /// What Python makes of each file; `None` where it refuses it.
-fn read_by_python(files: &[String]) -> Option<Vec<Option<Content>>> {
+fn read_by_python(files: &[String]) -> Vec<Option<Content>> {
+    crate::deadline::start();
     let directory = tempfile::tempdir().unwrap();
     for (number, text) in files.iter().enumerate() {
         std::fs::write(directory.path().join(number.to_string()), text).unwrap();
@@ -129,7 +130,7 @@ fn read_by_python(files: &[String]) -> Option<Vec<Option<Content>>> {
     let output = Command::new("python3")
         .args(["-c", PYTHON, directory.path().to_str().unwrap(), &count])
         .output()
-        .ok()?;
+        .expect("this test needs python3; tools/test installs it");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut contents: Vec<Option<Content>> = vec![None; files.len()];
     for line in String::from_utf8(output.stdout).unwrap().lines() {
@@ -148,7 +149,7 @@ fn read_by_python(files: &[String]) -> Option<Vec<Option<Content>>> {
             _ => panic!("{line}"),
         }
     }
-    Some(contents)
+    contents
 }
 
 /// The mistakes that aren't any to Python.
@@ -220,6 +221,7 @@ fn random_file(random: &mut StdRng) -> String {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn whatever_is_accepted_means_the_same_to_python() {
     let mut files: Vec<String> = [
         ORIGINAL,
@@ -240,10 +242,7 @@ fn whatever_is_accepted_means_the_same_to_python() {
     files.push(load(ORIGINAL).unwrap().effective());
     let mut random = StdRng::seed_from_u64(3111);
     files.extend((0..3000).map(|_| random_file(&mut random)));
-    let Some(theirs) = read_by_python(&files) else {
-        println!("skipped: there is no python3 to compare with");
-        return;
-    };
+    let theirs = read_by_python(&files);
     let mut accepted = 0;
     for (file, theirs) in files.iter().zip(theirs) {
         let document = ini::read(file.as_bytes());

@@ -66,6 +66,7 @@ fn the_workers_can_go_to_threads_of_their_own() {
 
 #[test]
 fn a_log_that_is_being_written_is_never_taken_for_damaged() {
+    crate::deadline::start();
     let folder = tempfile::tempdir().unwrap();
     let Recovered { mut writer, mut files, .. } = open(folder.path());
     let path = folder.path().to_owned();
@@ -129,18 +130,21 @@ fn what_is_stored_through_a_mapping_or_a_write_is_read_back_past_the_cache() {
     assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
 }
 
-/// How many bytes of the file are in the page cache. `None` if `fincore` isn't installed.
-fn cached_bytes(path: &std::path::Path) -> Option<u64> {
+/// How many bytes of the file are in the page cache.
+fn cached_bytes(path: &std::path::Path) -> u64 {
+    crate::deadline::start();
     let arguments = ["--bytes", "--noheadings", "--output", "RES"];
-    let output = Command::new("fincore").args(arguments).arg(path).output().ok()?;
+    let output = Command::new("fincore").args(arguments).arg(path).output();
+    let output = output.expect("this test needs fincore; tools/test installs it");
     let text = String::from_utf8_lossy(&output.stdout);
-    Some(text.trim().parse().unwrap_or_else(|error| panic!("{error}: {output:?}")))
+    text.trim().parse().unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
 /// If a store brings other pages into the cache, they can share a folio with its own page, and a
 /// sync writes the whole folio. See `docs/file-formats.md`, "Preallocation, alignment and how
 /// blocks are stored".
 #[test]
+#[ignore = "needs fincore"]
 fn a_store_through_a_mapping_leaves_the_rest_of_the_file_out_of_the_cache() {
     const LENGTH: usize = 16 << 20;
     let folder = tempfile::tempdir().unwrap();
@@ -150,9 +154,7 @@ fn a_store_through_a_mapping_leaves_the_rest_of_the_file_out_of_the_cache() {
     let mut region = file.map(LENGTH).unwrap();
     region.store(5 << 20, &[7; 100]).unwrap();
     region.sync(5 << 20, 100).unwrap();
-    let Some(cached) = cached_bytes(&path) else {
-        return println!("skipped: no fincore here (package util-linux-extra or util-linux)");
-    };
+    let cached = cached_bytes(&path);
     // One page. On some machines pages are larger than 4 KiB.
     assert!((4096..=65_536).contains(&cached), "{cached} bytes are in the cache");
 }
@@ -173,6 +175,7 @@ fn a_bus_error_ends_the_process_with_one_line_and_the_exit_code_of_the_disk() {
         unreachable!("the store has no page to go to");
     }
     let folder = tempfile::tempdir().unwrap();
+    crate::deadline::start();
     let name = "storage::tests::real_disk::a_bus_error_ends_the_process_with_one_line_and_the_exit_code_of_the_disk";
     let output = Command::new(std::env::current_exe().unwrap())
         .args([name, "--exact", "--nocapture", "--test-threads=1"])

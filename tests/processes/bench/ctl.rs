@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use super::{Cluster, program, wait_for};
+use super::{Cluster, deadline, program, wait_for};
 
 /// The tool, set to use the nodes of `cluster`.
 pub(crate) fn raft_ctl(cluster: &Cluster) -> Command {
@@ -57,6 +57,7 @@ pub(crate) fn cargo() -> Command {
 /// to date, but may take minutes if not: call this before anything that has a time limit.
 pub(crate) fn tool(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+    deadline::start();
     let folder = FOLDER.get_or_init(|| {
         let folder = Path::new(env!("CARGO_BIN_EXE_raft")).parent().expect("it is in a folder");
         let target = folder.parent().expect("the folder of a profile is in the target directory");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use super::{Cluster, ctl};
+use super::{Cluster, ctl, deadline};
 
 /// The commit of version 0.1.
 const COMMIT: &str = "f7046d5d12263bd6c9f055720d5de40f7875a688";
@@ -19,11 +19,12 @@ pub(crate) struct Earlier {
 }
 
 impl Earlier {
-    /// Unpacks the sources if they aren't there yet. If this project came without its history, as in
-    /// an archive or a shallow clone, prints that and returns `None`.
-    pub(crate) fn find() -> Option<&'static Earlier> {
-        static FOUND: OnceLock<Option<Earlier>> = OnceLock::new();
-        FOUND.get_or_init(unpack).as_ref()
+    /// Unpacks the sources if they aren't there yet. That needs the git history, which an archive or
+    /// a shallow clone lacks.
+    pub(crate) fn find() -> &'static Earlier {
+        static FOUND: OnceLock<Earlier> = OnceLock::new();
+        deadline::start();
+        FOUND.get_or_init(unpack)
     }
 
     /// Builds `raft` and `raft-ctl`, which takes minutes the first time.
@@ -112,7 +113,7 @@ fn target() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it is in the target directory")
 }
 
-fn unpack() -> Option<Earlier> {
+fn unpack() -> Earlier {
     let folder = target().join("0.1");
     let sources = folder.join("sources");
     if !sources.exists() {
@@ -121,14 +122,15 @@ fn unpack() -> Option<Earlier> {
         let mut git = Command::new("git");
         git.current_dir(env!("CARGO_MANIFEST_DIR"));
         git.args(["archive", "--output"]).arg(&archive).arg(COMMIT);
-        if !git.output().is_ok_and(|output| output.status.success()) {
-            println!("not tested: the history with version 0.1 isn't here");
-            return None;
-        }
+        let archived = git.output();
+        assert!(
+            archived.as_ref().is_ok_and(|output| output.status.success()),
+            "this test needs the git history: use a clone, and `git fetch --unshallow`: {archived:?}"
+        );
         succeed(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&unpacked));
         fs::rename(unpacked, &sources).expect("it can be renamed");
     }
-    Some(Earlier { folder })
+    Earlier { folder }
 }
 
 fn link(target: &Path, name: &Path) {

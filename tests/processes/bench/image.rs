@@ -23,20 +23,17 @@ for handle in handles:
 ";
 
 impl Image {
-    /// Creates one and mounts it at `path`. If that isn't possible here, prints the reason and
-    /// returns `None`.
-    pub(crate) fn mount(path: &Path, mebibytes: u64) -> Option<Image> {
+    /// Creates one and mounts it at `path`, which needs root.
+    pub(crate) fn mount(path: &Path, mebibytes: u64) -> Image {
         fs::create_dir_all(path).expect("a directory can be made");
         let file = path.with_extension("ext4");
         let image = File::create(&file).expect("a file can be made");
         image.set_len(mebibytes << 20).expect("it can be given its length");
         let made = quietly(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&file));
+        assert!(made, "this test needs mkfs.ext4; tools/test installs it");
         let image = Image { file, mounted: path.to_owned() };
-        if made && image.try_mount() {
-            return Some(image);
-        }
-        println!("not tested: no ext4 image can be made and mounted here");
-        None
+        assert!(image.try_mount(), "this test needs root, with the right to mount a loop device");
+        image
     }
 
     fn try_mount(&self) -> bool {

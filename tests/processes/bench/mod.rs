@@ -3,6 +3,8 @@
 mod client;
 mod cluster;
 mod ctl;
+#[path = "../../deadline/mod.rs"]
+pub(crate) mod deadline;
 mod earlier;
 mod image;
 mod load;
@@ -52,6 +54,7 @@ pub(crate) fn raft() -> Command {
 
 /// A program of this project, without the environment variables that choose a configuration.
 pub(crate) fn program(path: &Path) -> Command {
+    deadline::start();
     let mut command = Command::new(path);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("RAFT_") {

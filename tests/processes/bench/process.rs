@@ -8,7 +8,7 @@ use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::wait_for;
+use super::{deadline, wait_for};
 
 /// How much of a process's output is shown when a test fails.
 const SHOWN_BYTES: usize = 16 << 10;
@@ -26,10 +26,13 @@ impl Process {
     /// Starts `command`, whose output goes to the file `output`.
     #[track_caller]
     pub(crate) fn start(mut command: Command, name: &str, output: PathBuf) -> Process {
+        deadline::start();
         let file = File::create(&output).expect("the file of the output can be made");
         let errors = file.try_clone().expect("a file descriptor");
         command.stdin(Stdio::null()).stdout(file).stderr(errors);
-        let child = command.spawn().expect("the process starts");
+        let child = command.spawn().unwrap_or_else(|error| {
+            panic!("this test needs {}: {error}", command.get_program().display())
+        });
         Process { name: name.to_owned(), child, output, status: None }
     }
 

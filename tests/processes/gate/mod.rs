@@ -121,20 +121,23 @@ fn count(answer: Result<(), RedisError>, done: &mut u64, unknown: &mut u64) {
     }
 }
 
+fn wait_for_more(successes: &AtomicU64, count: u64) {
+    let enough = successes.load(Ordering::Relaxed) + count;
+    wait_for("changes", || (successes.load(Ordering::Relaxed) >= enough).then_some(()));
+}
+
 fn in_project(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// A Python that has redis-py; `None` if there is none.
-fn python() -> Option<PathBuf> {
+/// A Python that has redis-py.
+fn python() -> PathBuf {
     let own = in_project("target/python/bin/python");
     let python = if own.exists() { own } else { "python3".into() };
     let has_client = Command::new(&python).args(["-c", "import redis"]).output();
-    if !has_client.is_ok_and(|output| output.status.success()) {
-        println!("not tested: redis-py isn't there; .ci/run installs it");
-        return None;
-    }
-    Some(python)
+    let has_client = has_client.is_ok_and(|output| output.status.success());
+    assert!(has_client, "this test needs redis-py; tools/test installs it");
+    python
 }
 
 /// A script that uses redis-py, in a process.
@@ -145,10 +148,8 @@ struct Python {
 }
 
 impl Python {
-    /// `None` if redis-py isn't installed.
-    fn start(gate: &Gate, script: &str, arguments: &[&str]) -> Option<Python> {
-        let python = python()?;
-        let mut child = Command::new(python)
+    fn start(gate: &Gate, script: &str, arguments: &[&str]) -> Python {
+        let mut child = Command::new(python())
             .arg(in_project("tests/processes/gate").join(script))
             .args([gate.host.to_string(), gate.port.to_string()])
             .args(arguments)
@@ -167,13 +168,12 @@ impl Python {
             }
             last
         });
-        Some(Python { child, successes, last })
+        Python { child, successes, last }
     }
 
     /// Waits until it reports so many more successes.
     fn wait_for_changes(&self, count: u64) {
-        let enough = self.successes.load(Ordering::Relaxed) + count;
-        wait_for("changes", || (self.successes.load(Ordering::Relaxed) >= enough).then_some(()));
+        wait_for_more(&self.successes, count);
     }
 
     /// Ends it, and returns its last line.
@@ -213,43 +213,49 @@ fn kill_leaders(cluster: &mut Cluster, count: usize, wait_for_changes: impl Fn()
     }
 }
 
+/// Compares the keys of the client with this name with what it was told.
+#[track_caller]
+fn assert_once(gate: &Gate, name: &str, counts: Counts) {
+    let mut connection = gate.connect();
+    let mut get = |key: &str| connection.get::<_, u64>(format!("{name}:{key}"));
+    assert_eq!(counts.doubled, 0, "{counts:?}");
+    let found = get("incr").expect("it was incremented");
+    let most = counts.increments + counts.unknown_increments;
+    assert!((counts.increments..=most).contains(&found), "{found}, {counts:?}");
+    let found = get("exec:1").expect("it was incremented");
+    let most = counts.transactions + counts.unknown_transactions;
+    assert!((counts.transactions..=most).contains(&found), "{found}, {counts:?}");
+    assert_eq!(get("exec:2").ok(), Some(found), "half of a transaction took effect");
+}
+
 #[test]
-fn commands_of_unchanged_clients_take_effect_once_while_leaders_are_killed() {
+fn commands_of_redis_rs_take_effect_once_while_leaders_are_killed() {
     let mut cluster = Cluster::start(&Shape::default());
     cluster.wait_until_all_answer();
     let gate = Gate::start(&cluster);
     let rust = Rust::start(&gate);
-    let python = Python::start(&gate, "worker.py", &[]);
-    let all = [Some(&rust.successes), python.as_ref().map(|python| &python.successes)];
-    let wait_for_changes = || {
-        for successes in all.iter().flatten() {
-            let enough = successes.load(Ordering::Relaxed) + CHANGES;
-            wait_for("changes", || (successes.load(Ordering::Relaxed) >= enough).then_some(()));
-        }
-    };
-    kill_leaders(&mut cluster, 3, wait_for_changes);
-    let mut connection = gate.connect();
-    let rust = Some(("rust", rust.stop()));
-    let python = python.map(|python| ("python", python.stop_and_count()));
-    for (name, counts) in rust.into_iter().chain(python) {
-        let mut get = |key: &str| connection.get::<_, u64>(format!("{name}:{key}"));
-        assert_eq!(counts.doubled, 0, "{name}: {counts:?}");
-        let found = get("incr").expect("it was incremented");
-        let most = counts.increments + counts.unknown_increments;
-        assert!((counts.increments..=most).contains(&found), "{name}: {found}, {counts:?}");
-        let found = get("exec:1").expect("it was incremented");
-        let most = counts.transactions + counts.unknown_transactions;
-        assert!((counts.transactions..=most).contains(&found), "{name}: {found}, {counts:?}");
-        assert_eq!(get("exec:2").ok(), Some(found), "{name}: half of a transaction took effect");
-    }
+    kill_leaders(&mut cluster, 3, || wait_for_more(&rust.successes, CHANGES));
+    assert_once(&gate, "rust", rust.stop());
 }
 
 #[test]
+#[ignore = "needs redis-py"]
+fn commands_of_redis_py_take_effect_once_while_leaders_are_killed() {
+    let mut cluster = Cluster::start(&Shape::default());
+    cluster.wait_until_all_answer();
+    let gate = Gate::start(&cluster);
+    let python = Python::start(&gate, "worker.py", &[]);
+    kill_leaders(&mut cluster, 3, || python.wait_for_changes(CHANGES));
+    assert_once(&gate, "python", python.stop_and_count());
+}
+
+#[test]
+#[ignore = "needs redis-py"]
 fn scripts_that_clients_send_at_once_take_effect_once_while_leaders_are_killed() {
     let mut cluster = Cluster::start(&Shape::default());
     cluster.wait_until_all_answer();
     let gate = Gate::start(&cluster);
-    let Some(python) = Python::start(&gate, "scripts.py", &[]) else { return };
+    let python = Python::start(&gate, "scripts.py", &[]);
     kill_leaders(&mut cluster, 3, || python.wait_for_changes(CHANGES));
     let last = python.stop();
     let numbers: Vec<u64> = last.split(' ').map(|word| word.parse().expect("a number")).collect();
@@ -259,6 +265,7 @@ fn scripts_that_clients_send_at_once_take_effect_once_while_leaders_are_killed()
 }
 
 #[test]
+#[ignore = "needs redis-cli"]
 fn redis_cli_reads_what_it_has_written_after_the_leader_is_killed() {
     let mut cluster = Cluster::start(&Shape::default());
     cluster.wait_until_all_answer();
@@ -266,30 +273,28 @@ fn redis_cli_reads_what_it_has_written_after_the_leader_is_killed() {
     let redis_cli = |words: &[&str]| {
         let mut command = Command::new("redis-cli");
         command.args(["-h", &gate.host.to_string(), "-p", &gate.port.to_string()]);
-        let output = command.args(words).output().ok()?;
-        Some(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
+        let output = command.args(words).output();
+        let output = output.expect("this test needs redis-cli; tools/test installs it");
+        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
     };
-    let Some(answer) = redis_cli(&["set", "greeting", "hello"]) else {
-        println!("not tested: redis-cli isn't there; .ci/run installs it");
-        return;
-    };
-    assert_eq!(answer, "OK");
+    assert_eq!(redis_cli(&["set", "greeting", "hello"]), "OK");
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
     // The election may take longer than a command waits.
     wait_for("the next leader to answer", || {
-        let answer = redis_cli(&["get", "greeting"]).expect("it was there before");
+        let answer = redis_cli(&["get", "greeting"]);
         assert!(answer == "hello" || answer.starts_with("LOADING "), "{answer}");
         (answer == "hello").then_some(())
     });
 }
 
 #[test]
+#[ignore = "needs redis-py"]
 fn a_holder_that_was_paused_for_longer_than_its_lock_is_refused() {
     let cluster = Cluster::start(&Shape::default());
     cluster.wait_until_all_answer();
     let gate = Gate::start(&cluster);
-    let Some(python) = python() else { return };
+    let python = python();
     let example = in_project("examples/redis_lock.py");
     let mut command = Command::new(python);
     command.arg(example).args([gate.host.to_string(), gate.port.to_string()]);

@@ -6,11 +6,12 @@ use super::in_project;
 use crate::bench::tool;
 
 #[test]
+#[ignore = "needs etcd and python3"]
 fn the_gate_answers_as_a_real_etcd_does() {
-    if Command::new("etcd").arg("--version").output().is_err() {
-        println!("not tested: etcd isn't there; .ci/run installs it");
-        return;
-    }
+    Command::new("etcd")
+        .arg("--version")
+        .output()
+        .expect("this test needs etcd; tools/test installs it");
     let gate = tool("raft-gate");
     let mut command = Command::new("python3");
     command.arg(in_project("tools/raft-gate/compare_etcd.py"));

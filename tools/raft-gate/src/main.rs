@@ -3,6 +3,9 @@
 mod cli;
 mod cluster;
 mod command;
+#[cfg(test)]
+#[path = "../../../tests/deadline/mod.rs"]
+mod deadline;
 mod etcd;
 mod farewell;
 mod gate;

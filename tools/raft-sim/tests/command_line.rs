@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
+#[path = "../../../tests/deadline/mod.rs"]
+mod deadline;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -11,6 +14,7 @@ use std::thread;
 const SHORT: [&str; 6] = ["--time", "200ms", "--clients", "1", "--faults", "none"];
 
 fn program(arguments: &[&str]) -> Command {
+    deadline::start();
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-sim"));
     command.args(arguments).stdin(Stdio::null());
     command
@@ -126,7 +130,8 @@ fn a_sweep_that_is_interrupted_tells_what_it_has_run() {
     while !waits_for_an_interruption(child.id()) {
         thread::yield_now();
     }
-    let interrupted = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
+    let interrupted =
+        Command::new("sh").args(["-c", &format!("kill -INT {}", child.id())]).status();
     assert!(interrupted.unwrap().success());
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130));

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
+#[path = "../../../tests/deadline/mod.rs"]
+mod deadline;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,6 +35,7 @@ fn listed(name: &str) -> Vec<String> {
 
 #[test]
 fn every_patch_fits_the_tree() {
+    deadline::start();
     for mutant in read_all(&root()).unwrap() {
         let mut command = Command::new("git");
         command.args(["apply", "--check"]).arg(&mutant.path).current_dir(root());
@@ -104,6 +108,7 @@ fn every_row_has_a_planted_bug_or_a_reason() {
 /// A tree whose simulator is a script. With the patch it has findings from seed 3 on, and in seed 5
 /// always.
 fn fake_tree(patch: &str) -> tempfile::TempDir {
+    deadline::start();
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     let mutants = root.join(DIRECTORY);
@@ -240,6 +245,7 @@ fn a_bench_that_an_earlier_run_has_left_is_set_right() {
 
 /// A tree with one product file and a patch for it. Returns the patch after a refresh.
 fn refreshed(source: &str, now: &[(&str, &str)]) -> (Refreshed, String) {
+    deadline::start();
     let patch = "Row: C1\nBreaks: it.\nLoses: all.\n\ndiff --git a/src/a.rs b/src/a.rs\n\
                  --- a/src/a.rs\n+++ b/src/a.rs\n@@ -1,5 +1,5 @@\n // Old words.\n fn vote() {\n\
                  -    sync();\n+    forget();\n     answer();\n }\n";

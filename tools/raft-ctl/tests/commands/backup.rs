@@ -12,7 +12,7 @@ use raft_node::wire::{KeptSnapshot, RefusalCode};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::snapshot_files::stored;
-use crate::support::{FakeCluster, Giving, Mood, Ran, raft_ctl};
+use crate::support::{FakeCluster, Giving, Mood, Ran, interruptible, raft_ctl};
 
 const PIECE: u64 = MAX_PIECE_BYTES as u64;
 
@@ -178,7 +178,7 @@ fn a_save_that_is_interrupted_leaves_nothing() {
     let leader = leader(&file, Giving::SilentFrom(PIECE));
     let endpoint = format!("127.0.0.1:{}", leader.port);
     for signal in [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM] {
-        let mut save = Process::new(env!("CARGO_BIN_EXE_raft-ctl"))
+        let mut save = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
             .args(["-e", &endpoint, "snapshot", "save"])
             .arg(&place.file)
             .spawn()

@@ -7,7 +7,7 @@ use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{FakeCluster, Mood, on_terminal, with_terminal};
+use crate::support::{FakeCluster, Mood, interruptible, on_terminal, with_terminal};
 
 /// Runs the program on a terminal, with what is typed there.
 fn typed(cluster: &FakeCluster, command: &str, typed: &str, state: &str) -> (i32, String) {
@@ -117,7 +117,7 @@ fn a_shell_refuses_what_would_surprise() {
 #[test]
 fn ctrl_c_ends_a_request_that_has_no_answer() {
     let cluster = FakeCluster::start(Mood::Silent);
-    let mut shell = Command::new(env!("CARGO_BIN_EXE_raft-ctl"))
+    let mut shell = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
         .args(["-e", &format!("127.0.0.1:{}", cluster.port), "-t", "1h", "shell", "--keep-going"])
         .env_clear()
         .stdin(Stdio::piped())
@@ -138,7 +138,7 @@ fn ctrl_c_ends_a_request_that_has_no_answer() {
 
 /// Runs a shell whose commands know its process id.
 fn known_shell(cluster: &FakeCluster) -> Command {
-    let mut program = Command::new("sh");
+    let mut program = interruptible("sh");
     program
         .args(["-c", "export SHELL_ID=$$; exec \"$0\" -e \"$1\" shell"])
         .arg(env!("CARGO_BIN_EXE_raft-ctl"))

@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::support::{FakeCluster, Mood};
+use crate::support::{FakeCluster, Mood, interruptible};
 
 fn run(cluster: &FakeCluster, arguments: &[&str], code: i32) -> String {
     let ran = cluster.run(arguments);
@@ -225,7 +225,7 @@ fn who_is_elected_is_seen_by_others_as_long_as_the_command_runs() {
 fn start(cluster: &FakeCluster, by: &[&str], arguments: &[&str]) -> (Child, String) {
     let endpoint = format!("127.0.0.1:{}", cluster.port);
     let all = [by, &[env!("CARGO_BIN_EXE_raft-ctl"), "-e", &endpoint], arguments].concat();
-    let mut process = Command::new(all[0])
+    let mut process = interruptible(all[0])
         .args(&all[1..])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -304,15 +304,13 @@ fn a_command_does_not_outlive_its_lock_when_the_process_that_started_it_is_kille
 const WITHOUT_KILL: [&str; 3] = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"];
 
 #[test]
+#[ignore = "needs root"]
 fn a_lock_is_held_as_long_as_a_command_runs_that_cannot_be_signalled() {
     // As with a command that sudo runs: another user's, which raft-ctl may not signal.
     let other = "setpriv --reuid 65534 --clear-groups sh -c 'echo $$; exec sleep 600'";
     let possible = ["--reuid", "65534", "--clear-groups", "true"];
     let possible = Command::new(WITHOUT_KILL[0]).args(&WITHOUT_KILL[1..]).args(possible).status();
-    if !possible.is_ok_and(|status| status.success()) {
-        eprintln!("not tested: that takes root");
-        return;
-    }
+    assert!(possible.is_ok_and(|status| status.success()), "this test needs root");
     let cluster = FakeCluster::start(Mood::Good);
     let script = format!("{other} & wait");
     let (mut holder, pid) =
@@ -365,7 +363,7 @@ fn on_own_terminal(cluster: &FakeCluster, script: &str) -> (Child, File) {
     let name = ptsname(&terminal, Vec::new()).unwrap();
     let end = File::options().read(true).write(true).open(name.to_str().unwrap()).unwrap();
     let raft_ctl = format!("{} -e 127.0.0.1:{}", env!("CARGO_BIN_EXE_raft-ctl"), cluster.port);
-    let process = Command::new("setsid")
+    let process = interruptible("setsid")
         .args(["--ctty", "sh", "-c", &script.replace("RAFT_CTL", &raft_ctl)])
         .stdin(end.try_clone().unwrap())
         .stdout(end.try_clone().unwrap())

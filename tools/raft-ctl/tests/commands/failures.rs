@@ -1,13 +1,13 @@
 //! How commands fail: the exit code, the JSON object, and the text.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_node::wire::{HelloRefusal, RefusalCode};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{FakeCluster, Mood, Ran, raft_ctl, voter};
+use crate::support::{FakeCluster, Mood, Ran, interruptible, raft_ctl, voter};
 
 /// Checks that the command fails with this exit code and error code, in both forms.
 #[track_caller]
@@ -323,7 +323,7 @@ fn an_import_into_a_disk_that_becomes_full_leaves_no_doubt() {
 fn signals_do_not_lengthen_the_time_that_a_node_is_waited_for() {
     let cluster = FakeCluster::start(Mood::Silent);
     let endpoint = format!("127.0.0.1:{}", cluster.port);
-    let mut waiting = Command::new(env!("CARGO_BIN_EXE_raft-ctl"))
+    let mut waiting = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
         .args(["-e", &endpoint, "-t", "1s", "lock", "l", "--", "true"])
         .stdin(Stdio::null())
         .stderr(Stdio::null())

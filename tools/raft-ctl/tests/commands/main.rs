@@ -10,6 +10,11 @@ mod console;
 #[cfg(test)]
 mod coordination;
 #[cfg(test)]
+#[path = "../../../../tests/deadline/mod.rs"]
+mod deadline;
+#[cfg(test)]
+mod debian;
+#[cfg(test)]
 mod failures;
 #[cfg(test)]
 mod inspection;

@@ -218,8 +218,18 @@ pub(crate) struct Ran {
     pub(crate) raw: Vec<u8>,
 }
 
+/// A program that a test will send signals to. It would otherwise ignore those that the test
+/// ignores, as under `nohup` or in the background of a script.
+pub(crate) fn interruptible(program: &str) -> Process {
+    let mut process = Process::new("/usr/bin/env");
+    // `env` would take a path with `=` for a variable.
+    process.args(["--default-signal", "/bin/sh", "-c", "exec \"$0\" \"$@\"", program]);
+    process
+}
+
 /// Runs the program.
 pub(crate) fn raft_ctl(arguments: &[&str], input: &[u8]) -> Ran {
+    crate::deadline::start();
     let mut process = Process::new(env!("CARGO_BIN_EXE_raft-ctl"))
         .args(arguments)
         .env_clear()
@@ -259,6 +269,7 @@ pub(crate) fn with_terminal(
     typed: Option<&str>,
     program: &mut Process,
 ) -> (i32, String) {
+    crate::deadline::start();
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::offline::directory;
-use crate::support::{FakeCluster, Mood, on_terminal, raft_ctl};
+use crate::support::{FakeCluster, Mood, interruptible, on_terminal, raft_ctl};
 
 /// Bytes that aren't text and would control a terminal.
 const BYTES: &[u8] = b"\x1b[2J\x07\xff\x80\x00";
@@ -123,7 +123,7 @@ fn what_goes_on_until_interrupted_succeeds_when_it_is() {
         &["-e", endpoint.as_str(), "watch", "--since", "2"],
     ] {
         for signal in [Signal::INT, Signal::TERM] {
-            let mut process = Command::new(env!("CARGO_BIN_EXE_raft-ctl"))
+            let mut process = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
                 .args(arguments)
                 .env_clear()
                 .stdout(Stdio::piped())

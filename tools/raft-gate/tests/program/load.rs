@@ -129,12 +129,12 @@ fn resident(gate: &Gate) -> usize {
 }
 
 #[test]
+#[ignore = "needs 10,000 open files"]
 fn five_thousand_connections_work_and_idle_ones_take_little_memory() {
     const CLIENTS: usize = 5_000;
     let limit = getrlimit(Resource::Nofile);
-    if limit.maximum.is_some_and(|most| most < 2 * CLIENTS as u64) {
-        return println!("not tested: the process may open too few files; raise `ulimit -Hn`");
-    }
+    let is_enough = limit.maximum.is_none_or(|most| most >= 2 * CLIENTS as u64);
+    assert!(is_enough, "this test needs {} open files: raise `ulimit -Hn`", 2 * CLIENTS);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
     let mut gate = serving();
     let mut first = gate.connect();

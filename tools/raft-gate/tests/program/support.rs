@@ -19,6 +19,7 @@ pub(crate) mod lone_node;
 #[path = "../../../../tests/processes/bench/process.rs"]
 mod process;
 
+use lone_node::deadline;
 use process::Process;
 
 /// How long a test waits for something before it fails.
@@ -39,6 +40,7 @@ pub(crate) fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) 
 
 /// The program, without environment variables that would change its settings.
 pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
+    deadline::start();
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-gate"));
     command.args(arguments).env_clear();
     command

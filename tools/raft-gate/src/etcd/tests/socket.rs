@@ -18,6 +18,7 @@ mod certificates;
 /// A watch looks for the end of its connection, and may send nothing for hours.
 #[test]
 fn a_connection_is_open_although_its_time_is_over() {
+    crate::deadline::start();
     let directory = TempDir::new().unwrap();
     let path = |name: &str| directory.path().join(name);
     let authority = certificates::Authority::new("CA");

@@ -14,15 +14,12 @@ pub(super) struct Redis {
 }
 
 impl Redis {
-    /// `None` if Redis isn't installed.
-    pub(super) fn start() -> Option<Redis> {
+    pub(super) fn start() -> Redis {
+        crate::deadline::start();
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let arguments = ["--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"];
         let child = Program::new("redis-server").args(arguments).stdout(Stdio::null()).spawn();
-        let Ok(child) = child else {
-            println!("not tested: redis-server isn't there; .ci/run installs it");
-            return None;
-        };
+        let child = child.expect("this test needs redis-server; tools/test installs it");
         let deadline = Instant::now() + Duration::from_secs(20);
         let stream = loop {
             match TcpStream::connect(("127.0.0.1", port)) {
@@ -32,7 +29,7 @@ impl Redis {
             }
         };
         stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        Some(Redis { child, stream })
+        Redis { child, stream }
     }
 
     /// Sends bytes on a connection of its own, and returns all replies until Redis closes it.
@@ -158,8 +155,9 @@ fn command<'a>(dice: &mut Dice, seconds: &'a str) -> Vec<&'a str> {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn replies_are_those_of_redis() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     let mut dice = Dice(7);
     let seconds: Vec<String> = (0..40).map(|at| (1100 + at * 37 % 40 * 20).to_string()).collect();
     for round in 0..200 {
@@ -299,8 +297,9 @@ const CONNECTION: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "needs redis-server"]
 fn replies_about_the_connection_are_those_of_redis() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     for version in ["2", "3"] {
         let mut store = Store::new();
         let client = store.connect();

@@ -1,0 +1,246 @@
+//! The README's two commands, `tools/run` and `tools/test`, and what follows them there.
+
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::Duration;
+use std::{env, fs};
+
+use rustix::process::{Signal, kill_process_group};
+use tempfile::TempDir;
+
+use crate::bench::{Process, deadline, program, tool, wait_for};
+
+const README: &str = include_str!("../../README.md");
+
+/// A clone with the scripts and raft.ini. Its folder `bin` has mock programs.
+struct Checkout(TempDir);
+
+impl Checkout {
+    fn new() -> Checkout {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
+        let checkout = Checkout(directory.expect("a directory can be made"));
+        for folder in ["bin", "src", "target", "tests", "tools"] {
+            fs::create_dir(checkout.path(folder)).expect("a directory can be made");
+        }
+        for file in ["raft.ini", "tools/run", "tools/test", "tools/install-test-tools"] {
+            let original = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
+            symlink(original, checkout.path(file)).expect("a link can be made");
+        }
+        checkout
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn write_script(&self, name: &str, text: &str) {
+        // Nobody may have the file open for writing when it runs, so this process never opens it.
+        let mut write = Command::new("sh");
+        write.args(["-c", "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\""]).arg(self.path(name));
+        assert!(write.arg(text).status().expect("sh starts").success());
+        let executable = fs::Permissions::from_mode(0o755);
+        fs::set_permissions(self.path(name), executable).expect("it was written");
+    }
+}
+
+/// A clone on a machine of its own, on which the README's ports are free: a network namespace.
+struct Machine {
+    /// Keeps the namespace.
+    network: Process,
+    checkout: Checkout,
+}
+
+impl Machine {
+    fn new() -> Machine {
+        let (gate, checkout) = (tool("raft-gate"), Checkout::new());
+        // The programs under test stand in for a release build.
+        let built = gate.parent().expect("it is in a folder").display();
+        let build = format!("[ \"$1\" = build ] && ln -sfn '{built}' target/release");
+        checkout.write_script("bin/cargo", &build);
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep infinity"]);
+        let mut network = Process::start(unshare, "unshare", checkout.path("network.log"));
+        network.wait_for_output("up\n");
+        Machine { network, checkout }
+    }
+
+    /// Types commands in the clone. As at a terminal, they have a process group of their own.
+    fn terminal(&self, name: &str, commands: &str) -> Process {
+        let mut shell = program(Path::new("nsenter"));
+        shell.args(["--net", "--target", &self.network.pid().to_string()]);
+        shell.args(["setsid", "env", "--default-signal", "bash", "-ec", commands]);
+        let path = env::var("PATH").expect("there is one");
+        shell.env("PATH", format!("{}:{path}", self.checkout.path("bin").display()));
+        shell.current_dir(self.checkout.path(""));
+        Process::start(shell, name, self.checkout.path(&format!("{name}.log")))
+    }
+
+    /// What the commands print. All must succeed.
+    #[track_caller]
+    fn output(&self, commands: &str) -> String {
+        let mut terminal = self.terminal("other", commands);
+        assert_eq!(terminal.wait(), 0, "{commands}");
+        terminal.output()
+    }
+
+    /// Types the README's first command. Also returns the commands that it says to type next.
+    fn run(&self) -> (Process, String) {
+        let mut run = self.terminal("run", &format!("exec {}", blocks()[0]));
+        run.wait_for_output("  redis-cli -p ");
+        let output = run.output();
+        let next: Vec<&str> = output.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+        (run, next.join("\n"))
+    }
+
+    fn listeners(&self) -> String {
+        self.output("ss -Hltn")
+    }
+}
+
+/// The README's commands for one machine.
+fn blocks() -> Vec<&'static str> {
+    let (text, _) = README.split_once("## Three hosts").expect("it has this heading");
+    text.split("```").filter_map(|part| part.strip_prefix("sh\n")).collect()
+}
+
+#[track_caller]
+fn press_ctrl_c(terminal: &mut Process) {
+    kill_process_group(terminal.pid(), Signal::INT).expect("it takes signals");
+    assert_eq!(terminal.wait(), 0);
+}
+
+#[test]
+#[ignore = "needs root, ss and redis-cli"]
+fn the_readme_works_from_top_to_bottom() {
+    let machine = Machine::new();
+    let (mut run, next) = machine.run();
+    let printed = machine.output(&format!("cd /\n{next}"));
+    assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 2, "{printed}");
+
+    let [_, first, redis, "tools/test\n", kill, stop] = blocks()[..] else {
+        panic!("the README has other commands now: {:?}", blocks())
+    };
+    // A reader looks at the result before typing the next command.
+    let restarted = "until raft-ctl wait --applied 1 > /dev/null; do :; done\n";
+    let printed = machine.output(&[first, redis, kill, restarted, stop].concat());
+    assert_eq!(printed.lines().filter(|line| *line == "hello").count(), 3, "{printed}");
+    run.wait_for_output("4 nodes are up");
+    press_ctrl_c(&mut run);
+    assert_eq!(machine.listeners(), "");
+
+    let (mut run, _) = machine.run();
+    assert_eq!(machine.output("redis-cli -p 6390 get greeting"), "hello\n");
+    run.kill();
+    wait_for("the nodes and the gate to end", || machine.listeners().is_empty().then_some(()));
+}
+
+#[test]
+#[ignore = "needs root, ss, redis-server and redis-cli"]
+fn a_gate_whose_port_is_in_use_gets_another_and_nodes_are_not_started_twice() {
+    let machine = Machine::new();
+    let mut redis = machine.terminal("redis", "exec redis-server --port 6390 --save ''");
+    redis.wait_for_output("Ready to accept connections");
+    let (mut run, next) = machine.run();
+    assert!(machine.output(&next).ends_with("\nhello\n"), "{next}");
+
+    let mut second = machine.terminal("second", "exec tools/run");
+    assert_eq!(second.wait(), 75);
+    let output = second.output();
+    assert!(output.contains("the nodes run already") && !output.contains("is ready"), "{output}");
+    assert!(machine.output(&next).ends_with("\nhello\n"), "{next}");
+    press_ctrl_c(&mut run);
+}
+
+/// A clone in which `tools/test` finds only mock programs, and none of these.
+fn checkout_without(missing: &[&str]) -> Checkout {
+    let checkout = Checkout::new();
+    let script = fs::read_to_string(checkout.path("tools/install-test-tools"));
+    let script = script.expect("it is there");
+    let wanted = script.lines().filter_map(|line| Some(line.split_once("  command -v ")?.1));
+    let wanted = wanted.filter_map(|rest| rest.split(' ').next());
+    for name in wanted.chain(["python3"]).filter(|name| !missing.contains(name)) {
+        checkout.write_script(&format!("bin/{name}"), "");
+    }
+    for name in ["bash", "dirname", "grep", "sed"] {
+        let path = env::var("PATH").expect("there is one");
+        let real = env::split_paths(&path).map(|folder| folder.join(name)).find(|it| it.exists());
+        symlink(real.expect("Linux has it"), checkout.path("bin").join(name)).expect("a link");
+    }
+    fs::create_dir_all(checkout.path("target/python/bin")).expect("a directory can be made");
+    checkout.write_script("target/python/bin/pip", "");
+    checkout.write_script("bin/cargo", "echo cargo \"$@\"");
+    checkout.write_script("bin/id", "echo 0");
+    checkout
+}
+
+fn run_tests(checkout: &Checkout) -> (Option<i32>, String) {
+    let mut script = program(&checkout.path("tools/test"));
+    let output = script.env("PATH", checkout.path("bin")).output();
+    let Output { status, stdout, stderr } = output.expect("it starts");
+    (status.code(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
+}
+
+#[test]
+fn the_test_command_names_what_it_cannot_install_and_runs_nothing() {
+    let checkout = checkout_without(&["strace", "etcd"]);
+    let (code, output) = run_tests(&checkout);
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.ends_with(": strace etcd-server\n") && !output.contains("cargo"), "{output}");
+
+    checkout.write_script("bin/id", "echo 1000");
+    let (code, output) = run_tests(&checkout);
+    assert!(code == Some(1) && output.contains("need root, and sudo is missing"), "{output}");
+}
+
+#[test]
+fn the_test_command_runs_the_ignored_tests_too_and_fails_with_them() {
+    let checkout = checkout_without(&[]);
+    let all = "cargo test --locked --workspace --no-fail-fast -- --include-ignored\n";
+    assert_eq!(run_tests(&checkout), (Some(0), all.to_owned()));
+    checkout.write_script("bin/cargo", "exit 101");
+    assert_eq!(run_tests(&checkout).0, Some(101));
+}
+
+#[test]
+fn a_user_installs_through_sudo_and_runs_only_the_tests_that_need_root_through_it() {
+    let checkout = checkout_without(&["strace"]);
+    checkout.write_script("bin/id", "echo 1000");
+    checkout.write_script("bin/apt-get", "exit 1");
+    let install = "case $3 in *'install_packages strace') /bin/ln -s jq bin/strace; esac";
+    checkout.write_script("bin/sudo", install);
+    let tests =
+        "#[ignore = \"needs root\"]\nfn mounts() {}\n#[ignore = \"needs jq\"]\nfn other() {}\n";
+    fs::write(checkout.path("tests/some.rs"), tests).expect("a file can be written");
+    let (code, output) = run_tests(&checkout);
+    assert_eq!(code, Some(0), "{output}");
+    let runs: Vec<&str> = output.lines().filter(|line| line.starts_with("cargo")).collect();
+    let [of_user, of_root] = runs[..] else { panic!("{output}") };
+    assert!(of_user.ends_with("--no-fail-fast -- --include-ignored --skip=mounts"), "{of_user}");
+    assert!(of_root.contains("sudo") && of_root.ends_with("-- --ignored mounts"), "{of_root}");
+
+    checkout.write_script("bin/cargo", "case $* in *--skip*) exit 101; esac");
+    assert_eq!(run_tests(&checkout).0, Some(101));
+}
+
+#[test]
+fn a_test_that_waits_for_ever_fails_by_name_and_leaves_no_process() {
+    /// Set in the process that hangs.
+    const CHILD: &str = "RAFT_TEST_HANGS";
+    if env::var_os(CHILD).is_some() {
+        let sleep = Command::new("sleep").arg("infinity").spawn();
+        deadline::start_with(Duration::from_millis(1));
+        let _ = sleep.expect("it starts").wait();
+        // The deadline kills the processes first.
+        loop {
+            std::thread::park();
+        }
+    }
+    let name = std::thread::current().name().expect("a test has one").to_owned();
+    let mut test = program(&env::current_exe().expect("it is running"));
+    // The pipes close only when `sleep` has ended, too.
+    let output = test.args(["--exact", &name]).env(CHILD, "1").output().expect("it starts");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(101), "{errors}");
+    assert!(errors.contains(&format!("test {name} FAILED: it still runs")), "{errors}");
+}
