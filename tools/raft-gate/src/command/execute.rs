@@ -32,7 +32,10 @@ pub(crate) fn execute(command: &Command, view: &mut View<'_>) -> Result<Reply, M
         Command::GetRange { key, start, end } => {
             Reply::Bulk(range::part(&view.get(key)?.unwrap_or_default(), *start, *end))
         }
-        Command::SetRange { key, offset, value } => set_range(key, *offset, value, view)?,
+        Command::SetRange { key, offset, value } => match check_offset(command) {
+            Some(refusal) => refusal,
+            None => set_range(key, *offset, value, view)?,
+        },
         Command::Increment { key, by } => increment(key, *by, view)?,
         Command::Delete { keys } => {
             let mut count = 0;
@@ -166,6 +169,13 @@ fn put_part(key: &Bytes, value: Bytes, view: &mut View<'_>) -> Result<Reply, Mis
 /// The longest value that a cluster can be set to accept.
 const LONGEST_VALUE: usize = 4 << 20;
 
+/// Refuses a command that would make a longer value than any cluster accepts.
+pub(crate) fn check_offset(command: &Command) -> Option<Reply> {
+    let Command::SetRange { offset, value, .. } = command else { return None };
+    let is_too_long = !value.is_empty() && offset.saturating_add(value.len()) > LONGEST_VALUE;
+    is_too_long.then(|| Reply::error("string exceeds maximum allowed size (MaxValueSize)"))
+}
+
 fn set_range(
     key: &Bytes,
     offset: usize,
@@ -175,9 +185,6 @@ fn set_range(
     let old = view.get(key)?;
     if part.is_empty() {
         return Ok(length(old.as_ref()));
-    }
-    if offset.saturating_add(part.len()) > LONGEST_VALUE {
-        return Ok(Reply::error("string exceeds maximum allowed size (MaxValueSize)"));
     }
     put_part(key, range::with_part(&old.unwrap_or_default(), offset, part), view)
 }

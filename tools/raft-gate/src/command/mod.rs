@@ -21,7 +21,7 @@ use crate::resp::Reply;
 
 pub(crate) use direct::{Direct, Told, direct};
 pub(crate) use docs::docs;
-pub(crate) use execute::execute;
+pub(crate) use execute::{check_offset, execute};
 pub(crate) use expiry::Expiry;
 pub(crate) use parse::parse;
 pub(crate) use subcommand::{help, subcommand};

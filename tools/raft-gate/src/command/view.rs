@@ -44,8 +44,6 @@ pub(crate) struct View<'a> {
     before: &'a Drafts,
     /// The same with the changes of this program.
     changed: Drafts,
-    /// The changes that [`View::undo`] leaves.
-    kept: Drafts,
     /// The keys that must be read before the program can go on.
     pub(crate) missing: Vec<Bytes>,
     /// Whether the program has written something, or seen what an earlier one has changed.
@@ -69,9 +67,8 @@ impl<'a> View<'a> {
 
     /// The same, as earlier programs have left the keys.
     pub(crate) fn after(before: &'a Drafts, known: &'a Known, now: LogTime, wall: i64) -> View<'a> {
-        let (changed, kept) = (before.clone(), Drafts::new());
-        let missing = Vec::new();
-        View { known, now, wall, before, changed, kept, missing, must_commit: false }
+        let (changed, missing) = (before.clone(), Vec::new());
+        View { known, now, wall, before, changed, missing, must_commit: false }
     }
 
     /// The value of a key, with the changes so far.
@@ -150,19 +147,9 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    /// Keeps the changes so far, whatever the next part of the program does.
-    pub(crate) fn keep(&mut self) {
-        self.kept.clone_from(&self.changed);
-    }
-
     /// Takes back all changes of this program.
     pub(crate) fn undo_all(&mut self) {
         self.changed.clone_from(self.before);
-    }
-
-    /// Takes back the changes since the last [`View::keep`].
-    pub(crate) fn undo(&mut self) {
-        self.changed.clone_from(&self.kept);
     }
 
     /// What was changed. Keys that are absent as before don't count.

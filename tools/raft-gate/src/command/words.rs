@@ -48,6 +48,13 @@ pub(crate) enum Mistake {
     Other(&'static str),
 }
 
+impl Mistake {
+    /// Whether Redis would accept the request.
+    pub(crate) const fn is_limit(&self) -> bool {
+        matches!(self, Mistake::Key | Mistake::MarkedKey)
+    }
+}
+
 impl From<Mistake> for Reply {
     fn from(mistake: Mistake) -> Reply {
         Reply::error(mistake)

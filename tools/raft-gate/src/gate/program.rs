@@ -7,6 +7,7 @@
 //! What a client sends at once is one program with several parts.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use super::batch::Class;
 use super::commit::Commit;
 use crate::command::{Command, Drafts, Known, Missing, Record, View, execute};
 use crate::resp::{Reply, Request};
-use crate::script::{Invocation, Scripts, Start};
+use crate::script::{Halt, Invocation, Script, Scripts, Start};
 
 /// Commands, transactions and scripts of a client that are under way.
 #[derive(Debug)]
@@ -54,6 +55,8 @@ pub(super) enum Source {
     /// What came between `MULTI` and `EXEC`.
     Queue(Vec<Queued>),
     Script(Invocation),
+    /// `SCRIPT LOAD`. To compile a script can take as long as to run one.
+    Load(Rc<Script>),
 }
 
 /// What a client has sent at once, before it begins.
@@ -86,6 +89,8 @@ const MAX_PARTS_BYTES: usize = 1 << 20;
 pub(super) enum Queued {
     Command(Command),
     Script(Invocation),
+    /// A script that is missing, or what passes a limit that Redis doesn't have. Nothing is done.
+    Refused(Reply),
 }
 
 impl Queued {
@@ -93,18 +98,15 @@ impl Queued {
         match self {
             Queued::Command(command) => command.keys(),
             Queued::Script(script) => script.keys.clone(),
+            Queued::Refused(_) => Vec::new(),
         }
     }
 
-    fn run(
-        &self,
-        view: &mut View<'_>,
-        scripts: &mut Scripts,
-        start: Start,
-    ) -> Result<Reply, Missing> {
+    fn run(&self, view: &mut View<'_>, scripts: &mut Scripts, start: Start) -> Result<Reply, Halt> {
         match self {
-            Queued::Command(command) => execute(command, view),
+            Queued::Command(command) => Ok(execute(command, view)?),
             Queued::Script(script) => scripts.run(script, view, start),
+            Queued::Refused(error) => Err(Halt::Limit(error.clone())),
         }
     }
 }
@@ -130,6 +132,7 @@ impl Source {
             Source::One(command) => command.keys(),
             Source::Queue(commands) => commands.iter().flat_map(Queued::keys).collect(),
             Source::Script(script) => script.keys.clone(),
+            Source::Load(_) => Vec::new(),
         }
     }
 
@@ -139,11 +142,19 @@ impl Source {
     }
 
     fn run(&self, view: &mut View<'_>, scripts: &mut Scripts) -> Result<Reply, Missing> {
-        match self {
-            Source::One(command) => execute(command, view),
+        let ran = match self {
+            Source::One(command) => return execute(command, view),
             Source::Queue(commands) => run_all(commands, view, scripts),
             Source::Script(script) => scripts.run(script, view, Start::now()),
-        }
+            Source::Load(script) => return Ok(scripts.compile(script)),
+        };
+        ran.or_else(|halt| match halt {
+            Halt::Missing => Err(Missing),
+            Halt::Limit(error) => {
+                view.undo_all();
+                Ok(error)
+            }
+        })
     }
 }
 
@@ -423,15 +434,15 @@ impl Program {
 }
 
 /// Runs the commands of a transaction. Few of them can answer or write a long value many times.
-fn run_all(
-    commands: &[Queued],
-    view: &mut View<'_>,
-    scripts: &mut Scripts,
-) -> Result<Reply, Missing> {
+fn run_all(commands: &[Queued], view: &mut View<'_>, scripts: &mut Scripts) -> Result<Reply, Halt> {
     let start = Start::now();
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {
-        let reply = command.run(view, scripts, start)?;
+        let reply = command.run(view, scripts, start).map_err(|halt| match halt {
+            // Clients look for the error in the place of their command.
+            Halt::Limit(error) => Halt::Limit(for_each(error, commands.len())),
+            Halt::Missing => Halt::Missing,
+        })?;
         bytes += match (command, &reply) {
             // The whole value was made anew.
             (
@@ -441,13 +452,20 @@ fn run_all(
             (_, reply) => reply.bytes(),
         };
         if bytes > MAX_VALUES_BYTES {
-            view.undo_all();
             let text = "the transaction answers or writes too many bytes; nothing was done";
-            return Ok(Reply::error(text));
+            return Err(Halt::Limit(Reply::error(text)));
         }
         replies.push(reply);
     }
     Ok(Reply::Array(replies))
+}
+
+/// The same error for each command of a transaction, unless they would be too long together.
+fn for_each(error: Reply, commands: usize) -> Reply {
+    match error.bytes() * commands {
+        ..=MAX_VALUES_BYTES => Reply::Array(vec![error; commands]),
+        _ => error,
+    }
 }
 
 /// Whether a key is as it was, also when it expires.

@@ -11,7 +11,7 @@ use super::clients::{Queue, Stage};
 use super::program::{Queued, Source};
 use super::requests::{Handled, Outcome};
 use super::{Gate, Now};
-use crate::command::{Command, Entry, Mistake, Record, Told, Words, direct, parse};
+use crate::command::{Command, Entry, Mistake, Record, Told, Words, check_offset, direct, parse};
 use crate::resp::Reply;
 
 /// The most memory that commands between `MULTI` and `EXEC` take. An entry of the log takes less.
@@ -34,10 +34,14 @@ impl Gate {
         let bytes: usize = words.iter().map(|word| word.len() + size_of::<Bytes>()).sum();
         // A mistaken command is only answered when the transaction is carried out.
         let command = self.queued(place, entry, &words);
-        let command = command.unwrap_or_else(|mistake| Some(answer(mistake.into())));
+        let command = command.unwrap_or_else(|mistake| match mistake.is_limit() {
+            true => Some(Queued::Refused(mistake.into())),
+            false => Some(Queued::Command(Command::Answer(mistake.into()))),
+        });
         let (too_long, bytes) = match &command {
             Some(Queued::Command(command)) => (self.check_size(command), bytes),
             Some(Queued::Script(script)) => (None, script.bytes()),
+            Some(Queued::Refused(_)) => (None, bytes),
             None => (None, 0),
         };
         let bytes = bytes + size_of::<Queued>();
@@ -73,9 +77,12 @@ impl Gate {
             None if matches!(entry.name, "eval" | "evalsha") => {
                 let words = &mut Words::new(words, database);
                 let script = self.invocation(place, entry.name == "eval", words)?;
-                Ok(Some(script.map_or_else(answer, Queued::Script)))
+                Ok(Some(script.map_or_else(Queued::Refused, Queued::Script)))
             }
-            command => Ok(command.map(Queued::Command)),
+            None => Ok(None),
+            Some(command) => {
+                Ok(Some(check_offset(&command).map_or(Queued::Command(command), Queued::Refused)))
+            }
         }
     }
 
@@ -214,8 +221,4 @@ impl Direct {
         let nests = transaction.transaction()?.actions(true).any(has_steps);
         Ok(Some(Direct { transaction, nests, commands, size, bytes }))
     }
-}
-
-fn answer(reply: Reply) -> Queued {
-    Queued::Command(Command::Answer(reply))
 }

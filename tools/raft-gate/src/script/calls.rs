@@ -3,14 +3,16 @@
 use bytes::Bytes;
 use mlua::Value;
 
-use super::limits::MAX_WRITTEN_BYTES;
+use super::limits::{Limit, MAX_WRITTEN_BYTES};
+use super::state::{End, State};
 use super::values::{Room, number};
-use crate::command::{Command, Database, Missing, View, execute, find, parse, quoted};
+use crate::command::{Command, Database, View, check_offset, execute, find, parse, quoted};
 use crate::resp::{Reply, digits};
 
 /// The commands of a script that runs.
 pub(super) struct Calls<'a, 'b> {
     pub(super) view: &'a mut View<'b>,
+    pub(super) state: &'a State,
     pub(super) database: Database,
     /// Whether the script may change keys.
     pub(super) may_write: bool,
@@ -19,11 +21,11 @@ pub(super) struct Calls<'a, 'b> {
 }
 
 impl Calls<'_, '_> {
-    /// Carries out a command, or says that it needs a key that wasn't read.
-    pub(super) fn call(&mut self, values: &[Value]) -> Result<Reply, Missing> {
-        let words = match words(values) {
-            Ok(words) => words,
-            Err(error) => return Ok(error),
+    /// Carries out a command, or says why the script must end.
+    pub(super) fn call(&mut self, values: &[Value]) -> Result<Reply, End> {
+        let Some(words) = words(values).map_err(End::Limit)? else {
+            let text = "Lua redis lib command arguments must be strings or integers";
+            return Ok(Reply::error(text));
         };
         let Some((name, rest)) = words.split_first() else {
             let text = "Please specify at least one argument for this redis lib call";
@@ -32,7 +34,7 @@ impl Calls<'_, '_> {
         let Some(entry) = find(name) else {
             let name = quoted(name);
             let text = format!("Unknown Redis command called from script: '{name}'");
-            return Ok(Reply::error(text));
+            return Ok(self.refuse(Reply::error(text)));
         };
         if !entry.takes(words.len()) {
             return Ok(Reply::error("Wrong number of args calling Redis command from script"));
@@ -42,16 +44,28 @@ impl Calls<'_, '_> {
                 Ok(Reply::error("Write commands are not allowed from read-only scripts."))
             }
             Ok(Some(command)) => self.execute(&command, entry.writes),
-            Ok(None) if is_about_all_keys(entry.name) => Ok(Reply::error(format_args!(
-                "unlike in Redis, a script can't use {}: it would need all keys",
-                entry.name.to_uppercase()
-            ))),
+            Ok(None) if is_about_all_keys(entry.name) => {
+                Ok(self.refuse(Reply::error(format_args!(
+                    "unlike in Redis, a script can't use {}: it would need all keys",
+                    entry.name.to_uppercase()
+                ))))
+            }
             Ok(None) => Ok(Reply::error("This Redis command is not allowed from script")),
+            Err(mistake) if mistake.is_limit() => Ok(self.refuse(mistake.into())),
             Err(mistake) => Ok(mistake.into()),
         }
     }
 
-    fn execute(&mut self, command: &Command, writes: bool) -> Result<Reply, Missing> {
+    /// The reply to a command that Redis may carry out. The script can do without it, or fail.
+    fn refuse(&self, error: Reply) -> Reply {
+        self.state.was_refused.set(true);
+        error
+    }
+
+    fn execute(&mut self, command: &Command, writes: bool) -> Result<Reply, End> {
+        if let Some(error) = check_offset(command) {
+            return Ok(self.refuse(error));
+        }
         if writes {
             let written = match command {
                 // The bytes before the offset are made here.
@@ -60,8 +74,7 @@ impl Calls<'_, '_> {
             };
             self.written = self.written.saturating_add(written);
             if self.written > MAX_WRITTEN_BYTES {
-                let text = format!("a script can write at most {MAX_WRITTEN_BYTES} bytes");
-                return Ok(Reply::error(text));
+                return Err(End::Limit(Limit::Written));
             }
         }
         let reply = execute(command, self.view);
@@ -71,7 +84,7 @@ impl Calls<'_, '_> {
                 let _ = self.view.get(&key);
             }
         }
-        reply
+        reply.map_err(|_| End::Missing)
     }
 }
 
@@ -79,22 +92,19 @@ fn is_about_all_keys(name: &str) -> bool {
     matches!(name, "keys" | "scan" | "dbsize" | "flushdb" | "flushall")
 }
 
-/// The words of a command as the script gives them. The error is its reply.
-fn words(values: &[Value]) -> Result<Vec<Bytes>, Reply> {
+/// The words of a command as the script gives them; `None` if one is neither a string nor a number.
+fn words(values: &[Value]) -> Result<Option<Vec<Bytes>>, Limit> {
     let mut room = Room::new();
     let word = |value: &Value| match value {
         Value::String(string) => {
             let bytes = string.as_bytes();
-            room.take(bytes.len()).map_err(Reply::error)?;
-            Ok(Bytes::copy_from_slice(&bytes))
+            room.take(bytes.len())?;
+            Ok(Some(Bytes::copy_from_slice(&bytes)))
         }
-        value => match number(value) {
-            Some(number) => Ok(digits(number).into()),
-            None => {
-                let text = "Lua redis lib command arguments must be strings or integers";
-                Err(Reply::error(text))
-            }
-        },
+        value => {
+            room.take(0)?;
+            Ok(number(value).map(|number| digits(number).into()))
+        }
     };
     values.iter().map(word).collect()
 }

@@ -1,26 +1,55 @@
 //! The library `cjson`. Texts are bytes, as everywhere in Redis, so that a value which isn't UTF-8
 //! can be encoded and comes back as it was.
 
+mod settings;
+
+use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Error, Lua, LuaString, Result, Table, Value};
+use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
 
-use super::limits::{LONGEST_TEXT, MAX_NESTING};
+pub(super) use self::settings::Settings;
+use self::settings::Switch;
+use super::limits::{LONGEST_TEXT, Limit, MAX_JSON_NESTING};
 use super::state::State;
 
+/// The field of a metatable that makes an empty table an array.
+const ARRAY_MARK: &str = "__is_cjson_array";
+
+/// What all copies of the library use.
+struct Shared {
+    state: Rc<State>,
+    /// Lua's `string.format`.
+    format: Function,
+    /// Lua's `getmetatable`. That of `mlua` panics without memory.
+    metatable: Function,
+}
+
 pub(super) fn library(lua: &Lua, state: &Rc<State>) -> Result<Table> {
+    let format = lua.globals().get::<Table>("string")?.get("format")?;
+    let metatable = lua.globals().get("getmetatable")?;
+    copy(lua, &Rc::new(Shared { state: Rc::clone(state), format, metatable }), &state.json)
+}
+
+/// A copy of the library with these settings.
+fn copy(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result<Table> {
     let library = lua.create_table()?;
-    let own = Rc::clone(state);
+    let (own, chosen) = (Rc::clone(shared), Rc::clone(settings));
     let encode = move |lua: &Lua, value| {
-        let mut writer = Writer { lua, state: &own, text: Vec::new() };
+        let mut writer = Writer { lua, shared: &own, settings: chosen.get(), text: Vec::new() };
         writer.value(&value, 0)?;
         lua.create_string(&writer.text)
     };
     library.set("encode", lua.create_function(encode)?)?;
-    let own = Rc::clone(state);
+    let (own, chosen) = (Rc::clone(shared), Rc::clone(settings));
     let decode = move |lua: &Lua, text: LuaString| {
-        let text = text.as_bytes();
-        let mut reader = Reader { lua, state: &own, text: &text, at: 0 };
+        let (text, settings) = (text.as_bytes(), chosen.get());
+        let array_mark = match settings.marks_arrays {
+            Switch::On => Some(lua.create_table_from([(ARRAY_MARK, true)])?),
+            _ => None,
+        };
+        let mut reader =
+            Reader { lua, state: &own.state, settings, array_mark, text: &text, at: 0 };
         let value = reader.value(0)?;
         match reader.next() {
             None => Ok(value),
@@ -28,19 +57,26 @@ pub(super) fn library(lua: &Lua, state: &Rc<State>) -> Result<Table> {
         }
     };
     library.set("decode", lua.create_function(decode)?)?;
+    let own = Rc::clone(shared);
+    library.set("new", lua.create_function(move |lua, ()| copy(lua, &own, &Rc::default()))?)?;
+    settings::add_to(&library, lua, settings)?;
     library.set("null", Value::NULL)?;
+    library.set("_NAME", "cjson")?;
+    library.set("_VERSION", "2.1.0")?;
     Ok(library)
 }
 
 struct Writer<'a> {
     lua: &'a Lua,
-    state: &'a State,
+    shared: &'a Shared,
+    settings: Settings,
     text: Vec<u8>,
 }
 
 impl Writer<'_> {
     fn value(&mut self, value: &Value, nesting: usize) -> Result<()> {
-        self.state.check(self.lua)?;
+        self.shared.state.check(self.lua)?;
+        self.check_room(0)?;
         match value {
             Value::Nil => self.text.extend_from_slice(b"null"),
             value if value.is_null() => self.text.extend_from_slice(b"null"),
@@ -48,49 +84,82 @@ impl Writer<'_> {
             Value::Boolean(false) => self.text.extend_from_slice(b"false"),
             Value::Integer(_) | Value::Number(_) => self.number(value)?,
             Value::String(string) => self.string(&string.as_bytes())?,
-            Value::Table(_) if nesting == MAX_NESTING => {
-                return Err(Error::runtime("Cannot serialise, excessive depth"));
-            }
-            Value::Table(table) => match self.array_length(table)? {
-                Some(length @ 1..) => self.array(table, length, nesting + 1)?,
-                _ => self.object(table, nesting + 1)?,
-            },
+            Value::Table(table) => self.table(table, nesting + 1)?,
             other => return Err(unsuitable(other, "type not supported")),
         }
         Ok(())
+    }
+
+    fn check_room(&self, bytes: usize) -> Result<()> {
+        if self.text.len() + bytes > LONGEST_TEXT { Err(Limit::Text.into()) } else { Ok(()) }
+    }
+
+    fn table(&mut self, table: &Table, nesting: usize) -> Result<()> {
+        if nesting > self.settings.encode_depth {
+            return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({nesting})")));
+        }
+        if nesting > MAX_JSON_NESTING {
+            return Err(Limit::Nesting.into());
+        }
+        match self.array_length(table)? {
+            Some(length) if length > 0 || self.is_marked(table)? => {
+                self.array(table, length, nesting)
+            }
+            _ => self.object(table, nesting),
+        }
+    }
+
+    fn is_marked(&self, table: &Table) -> Result<bool> {
+        match self.shared.metatable.call(table)? {
+            Value::Table(metatable) => metatable.raw_get(ARRAY_MARK),
+            _ => Ok(false),
+        }
     }
 
     /// The length of a table that is an array; `None` for others.
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
         let (mut last, mut count) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
-            self.state.check(self.lua)?;
+            self.shared.state.check(self.lua)?;
             match pair?.0 {
                 Value::Integer(at @ 1..) => last = last.max(at as usize),
                 _ => return Ok(None),
             }
             count += 1;
         }
-        if last > 10 && last > 2 * count {
-            return Err(Error::runtime("Cannot serialise table: excessively sparse array"));
+        let Settings { converts_sparse, sparse_ratio, sparse_safe, .. } = self.settings;
+        if sparse_ratio == 0 || last <= sparse_safe.max(sparse_ratio.saturating_mul(count)) {
+            return Ok(Some(last));
         }
-        Ok(Some(last))
+        match converts_sparse {
+            Switch::On => Ok(None),
+            _ => Err(Error::runtime("Cannot serialise table: excessively sparse array")),
+        }
     }
 
     fn number(&mut self, value: &Value) -> Result<()> {
-        if value.as_f64().is_some_and(|number| !number.is_finite()) {
-            return Err(unsuitable(value, "must not be NaN or Inf"));
+        if let Some(number) = value.as_f64().filter(|number| !number.is_finite()) {
+            self.text.extend_from_slice(match self.settings.encodes_invalid {
+                Switch::Off => return Err(unsuitable(value, "must not be NaN or Inf")),
+                Switch::Null => b"null",
+                Switch::On if number.is_nan() => b"nan",
+                Switch::On if number > 0.0 => b"inf",
+                Switch::On => b"-inf",
+            });
+            return Ok(());
         }
-        if let Some(digits) = self.lua.coerce_string(value.clone())? {
+        let digits = match self.settings.precision {
+            settings::MAX_PRECISION => self.lua.coerce_string(value.clone())?,
+            precision => self.shared.format.call((format!("%.{precision}g"), value))?,
+        };
+        if let Some(digits) = digits {
             self.text.extend_from_slice(&digits.as_bytes());
         }
         Ok(())
     }
 
     fn string(&mut self, string: &[u8]) -> Result<()> {
-        if self.text.len() + string.len() > LONGEST_TEXT {
-            return Err(Error::runtime("Cannot serialise: the text is too long to be stored"));
-        }
+        self.check_room(string.len())?;
         self.text.push(b'"');
         for byte in string {
             match byte {
@@ -100,7 +169,10 @@ impl Writer<'_> {
                 b'\t' => self.text.extend_from_slice(b"\\t"),
                 0x08 => self.text.extend_from_slice(b"\\b"),
                 0x0c => self.text.extend_from_slice(b"\\f"),
-                0..0x20 | 0x7f => self.text.extend(format!("\\u{byte:04x}").bytes()),
+                0..0x20 | 0x7f => {
+                    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+                    self.text.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
+                }
                 _ => self.text.push(*byte),
             }
         }
@@ -109,8 +181,11 @@ impl Writer<'_> {
     }
 
     fn array(&mut self, table: &Table, length: usize, nesting: usize) -> Result<()> {
+        self.text.push(b'[');
         for at in 1..=length {
-            self.text.push(if at == 1 { b'[' } else { b',' });
+            if at > 1 {
+                self.text.push(b',');
+            }
             self.value(&table.raw_get(at)?, nesting)?;
         }
         self.text.push(b']');
@@ -150,6 +225,9 @@ fn unsuitable(value: &Value, reason: &str) -> Error {
 struct Reader<'a> {
     lua: &'a Lua,
     state: &'a State,
+    settings: Settings,
+    /// The metatable of arrays, if they get one.
+    array_mark: Option<Table>,
     text: &'a [u8],
     at: usize,
 }
@@ -171,27 +249,67 @@ impl Reader<'_> {
 
     fn value(&mut self, nesting: usize) -> Result<Value> {
         self.state.check(self.lua)?;
-        if nesting > MAX_NESTING {
-            return Err(Error::runtime("Found too many nested data structures"));
-        }
         match self.next() {
             Some(b'{') => self.object(nesting + 1),
             Some(b'[') => self.array(nesting + 1),
             Some(b'"') => self.string().map(Value::String),
-            Some(b'-' | b'0'..=b'9') => self.number(),
-            _ => {
-                let rest = &self.text[self.at..];
-                let words = [
-                    (&b"true"[..], Value::Boolean(true)),
-                    (b"false", Value::Boolean(false)),
-                    (b"null", Value::NULL),
-                ];
-                let word = words.into_iter().find(|(word, _)| rest.starts_with(word));
-                let (word, value) = word.ok_or_else(|| self.expected("value"))?;
-                self.at += word.len();
-                Ok(value)
-            }
+            _ => self.word(),
         }
+    }
+
+    /// Reads the first character of an array or an object, and makes its table.
+    fn open(&mut self, nesting: usize) -> Result<Table> {
+        self.at += 1;
+        if nesting > self.settings.decode_depth {
+            let text = "Found too many nested data structures";
+            return Err(Error::runtime(format!("{text} ({nesting}) at character {}", self.at)));
+        }
+        if nesting > MAX_JSON_NESTING {
+            Err(Limit::Nesting.into())
+        } else {
+            self.lua.create_table()
+        }
+    }
+
+    /// Reads a constant or a number.
+    fn word(&mut self) -> Result<Value> {
+        let rest = &self.text[self.at..];
+        let words = [
+            (&b"true"[..], Value::Boolean(true)),
+            (b"false", Value::Boolean(false)),
+            (b"null", Value::NULL),
+        ];
+        if let Some((word, value)) = words.into_iter().find(|(word, _)| rest.starts_with(word)) {
+            self.at += word.len();
+            return Ok(value);
+        }
+        match rest.strip_prefix(b"-").unwrap_or(rest) {
+            [b'0', b'0'..=b'9' | b'x' | b'X', ..] | [b'+' | b'i' | b'I' | b'n' | b'N', ..] => {
+                self.invalid_number()
+            }
+            _ if matches!(rest, [b'-' | b'0'..=b'9', ..]) => self.number(),
+            _ => Err(self.expected("value")),
+        }
+    }
+
+    /// Reads a number that C knows and JSON doesn't, such as `NaN`, `0x1f` or `+1`.
+    fn invalid_number(&mut self) -> Result<Value> {
+        let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+        let rest = &self.text[self.at..];
+        let word = &rest[..rest.iter().take_while(|byte| is_part(byte)).count()];
+        let number = match self.settings.decodes_invalid {
+            Switch::On => self.lua.coerce_number(Value::String(self.lua.create_string(word)?))?,
+            _ => None,
+        };
+        let number = number.ok_or_else(|| match word {
+            [b'-' | b'0', ..] => {
+                let text = "Expected value but found invalid number at character";
+                Error::runtime(format_args!("{text} {}", self.at + 1))
+            }
+            _ => self.expected("value"),
+        })?;
+        self.at += word.len();
+        Ok(Value::Number(number))
     }
 
     fn number(&mut self) -> Result<Value> {
@@ -205,8 +323,10 @@ impl Reader<'_> {
     }
 
     fn array(&mut self, nesting: usize) -> Result<Value> {
-        let table = self.lua.create_table()?;
-        self.at += 1;
+        let table = self.open(nesting)?;
+        if let Some(mark) = &self.array_mark {
+            table.set_metatable(Some(mark.clone()))?;
+        }
         if self.next() == Some(b']') {
             self.at += 1;
             return Ok(Value::Table(table));
@@ -224,8 +344,7 @@ impl Reader<'_> {
     }
 
     fn object(&mut self, nesting: usize) -> Result<Value> {
-        let table = self.lua.create_table()?;
-        self.at += 1;
+        let table = self.open(nesting)?;
         if self.next() == Some(b'}') {
             self.at += 1;
             return Ok(Value::Table(table));

@@ -5,8 +5,9 @@ use std::rc::Rc;
 use mlua::{Error, Lua, LuaString, Result, Table, Value, Variadic};
 use sha1_smol::Sha1;
 
-use super::errors::{caught, coded, fatal};
-use super::state::State;
+use super::errors::{caught, coded, fatal, limit};
+use super::limits::{LONGEST_TEXT, Limit, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES};
+use super::state::{End, State};
 use super::{bits, json, strings};
 use crate::command::{VERSION, VERSION_NUMBER};
 use crate::resp::Version;
@@ -17,16 +18,8 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     native.set("bit", bits::library(lua)?)?;
     native.set("cjson", json::library(lua, state)?)?;
     native.set("redis", redis(lua, state)?)?;
-    native.set("caught", lua.create_function(caught)?)?;
-    let own = Rc::clone(state);
-    let fatal = move |lua: &Lua, problem: Value| {
-        own.failure.replace(Some(fatal(lua, &problem)));
-        Ok(())
-    };
-    native.set("fatal", lua.create_function(fatal)?)?;
-    let own = Rc::clone(state);
-    let has_ended = move |_: &Lua, ()| Ok(own.end.get().is_some());
-    native.set("has_ended", lua.create_function(has_ended)?)?;
+    add_errors(&native, lua, state)?;
+    add_limits(&native, lua, state)?;
     let own = Rc::clone(state);
     let random = move |_: &Lua, (low, high)| random(&own, low, high);
     native.set("random", lua.create_function(random)?)?;
@@ -39,6 +32,48 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     let own = Rc::clone(state);
     native.set("clock", lua.create_function(move |_, ()| Ok(own.clock()))?)?;
     Ok(native)
+}
+
+/// Every error passes `caught` or `fatal` before the script can go on. They end it if a limit is the cause.
+fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
+    let own = Rc::clone(state);
+    let caught = move |lua: &Lua, problem: Value| match limit(lua, &problem) {
+        Some(limit) => Err(own.end(lua, End::Limit(limit))),
+        None => caught(lua, problem),
+    };
+    native.set("caught", lua.create_function(caught)?)?;
+    let own = Rc::clone(state);
+    let fatal = move |lua: &Lua, problem: Value| {
+        own.end.set(own.end.get().or(limit(lua, &problem).map(End::Limit)));
+        if own.end.get().is_none() {
+            own.failure.replace(Some(fatal(lua, &problem)));
+        }
+        Ok(())
+    };
+    native.set("fatal", lua.create_function(fatal)?)?;
+    let own = Rc::clone(state);
+    let has_ended = move |_: &Lua, ()| Ok(own.end.get().is_some());
+    native.set("has_ended", lua.create_function(has_ended)?)
+}
+
+/// The limits that the prelude checks: each is a number of bytes, and a function that fails.
+fn add_limits(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
+    let limits = [
+        ("text", LONGEST_TEXT, Limit::Text),
+        ("script", MAX_SCRIPT_BYTES, Limit::Script),
+        ("arguments", MAX_MESSAGE_BYTES, Limit::Arguments),
+    ];
+    for (name, bytes, limit) in limits {
+        native.set(format!("max_{name}"), bytes)?;
+        let fail = lua.create_function(move |_, ()| Err::<(), _>(limit.into()))?;
+        native.set(format!("refuse_{name}"), fail)?;
+    }
+    let own = Rc::clone(state);
+    let note_refusal = move |_: &Lua, ()| {
+        own.was_refused.set(true);
+        Ok(())
+    };
+    native.set("note_refusal", lua.create_function(note_refusal)?)
 }
 
 /// The library `redis`, without what depends on the keys of a script.

@@ -4,22 +4,26 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value, Variadic};
 
 use super::calls::Calls;
-use super::errors::{Coded, PRELUDE, reason};
-use super::limits::{LONGEST_TEXT, MAX_MEMORY, MAX_MEMORY_KEPT, MAX_SCRIPT_BYTES, MAX_TIME};
+use super::errors::{Coded, PRELUDE, limit, limit_of_error, reason};
+use super::limits::{MAX_MEMORY, MAX_MEMORY_KEPT};
 use super::state::{End, Start, State};
 use super::values::{Room, to_lua, to_reply};
-use super::{Invocation, Script, library};
-use crate::command::{Missing, View};
+use super::{Halt, Invocation, Script, library};
+use crate::command::View;
 use crate::resp::Reply;
+
+/// A script as a function, or the reply that names its syntax error.
+type Compiled = std::result::Result<Function, Reply>;
 
 #[derive(Debug)]
 pub(super) struct Machine {
     lua: Lua,
-    /// What `prelude.lua` returns: it runs a script.
+    /// The function of `prelude.lua` that compiles a script.
+    compile: Function,
+    /// The one that runs it.
     start: Function,
     /// The scripts that were compiled, by their digests.
     compiled: Table,
@@ -37,10 +41,10 @@ impl Machine {
         let state = Rc::new(State::new());
         let native = library::native(&lua, &state)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name(format!("={PRELUDE}"));
-        let start = prelude.call((native, LONGEST_TEXT, MAX_SCRIPT_BYTES))?;
+        let (compile, start) = prelude.call(native)?;
         let compiled = lua.create_table()?;
         lua.set_memory_limit(MAX_MEMORY)?;
-        Ok(Machine { lua, start, compiled, state })
+        Ok(Machine { lua, compile, start, compiled, state })
     }
 
     /// Whether enough memory is left for the next script.
@@ -48,51 +52,73 @@ impl Machine {
         self.lua.used_memory() <= MAX_MEMORY_KEPT
     }
 
-    /// Compiles a script, unless that was done before.
-    pub(super) fn compile(&self, script: &Script) -> Result<Function> {
+    /// Begins a script, and compiles it unless that was done before.
+    pub(super) fn compile(
+        &self,
+        script: &Script,
+        start: Start,
+    ) -> std::result::Result<Compiled, Halt> {
+        self.outcome(self.state.begin(&self.lua, start).and_then(|()| self.function(script)))
+    }
+
+    fn function(&self, script: &Script) -> Result<Compiled> {
         let digest = script.digest.as_str();
         if let Some(function) = self.compiled.raw_get(digest)? {
-            return Ok(function);
+            return Ok(Ok(function));
         }
-        let chunk = self.lua.load(&script.text[..]).set_name("@user_script");
-        let function = chunk.set_mode(ChunkMode::Text).into_function()?;
+        let text = self.lua.create_string(&script.text)?;
+        let (function, problem): (Option<Function>, Value) =
+            self.compile.call((text, "@user_script"))?;
+        let Some(function) = function else {
+            let text = format!("Error compiling script (new function): {}", problem.to_string()?);
+            return Ok(Err(Reply::error(text)));
+        };
         self.compiled.raw_set(digest, &function)?;
-        Ok(function)
+        Ok(Ok(function))
     }
 
-    /// Runs a script. Its error is its reply.
+    /// Runs the script that [`Machine::compile`] has begun. Its error is its reply.
     pub(super) fn run(
         &self,
+        function: Function,
         invocation: &Invocation,
         view: &mut View<'_>,
-        start: Start,
-    ) -> std::result::Result<Reply, Missing> {
-        view.keep();
-        let reply = self.call(invocation, view, start);
-        match self.state.end.get() {
-            Some(End::Missing) => Err(Missing),
-            Some(End::Late) => {
-                view.undo();
-                let text = "the script was ended after";
-                Ok(Reply::error(format_args!("{text} {MAX_TIME:?}, and nothing was done")))
-            }
-            None => Ok(reply.unwrap_or_else(|error| Reply::error(reason(&error)))),
+    ) -> std::result::Result<Reply, Halt> {
+        match self.outcome(self.call(function, invocation, view))? {
+            error @ Reply::Error(_) if self.state.was_refused.get() => Err(Halt::Limit(error)),
+            reply => Ok(reply),
         }
     }
 
-    fn call(&self, invocation: &Invocation, view: &mut View<'_>, start: Start) -> Result<Reply> {
+    /// The result, unless the script was ended. An error that comes as far as here isn't the script's own.
+    fn outcome<T>(&self, result: Result<T>) -> std::result::Result<T, Halt> {
+        match self.state.end.get() {
+            Some(End::Missing) => Err(Halt::Missing),
+            Some(End::Limit(limit)) => Err(Halt::Limit(limit.into())),
+            None => result.map_err(|error| {
+                let limit = limit_of_error(&self.lua, &error);
+                Halt::Limit(limit.map_or_else(|| Reply::error(reason(&error)), Reply::from))
+            }),
+        }
+    }
+
+    fn call(
+        &self,
+        function: Function,
+        invocation: &Invocation,
+        view: &mut View<'_>,
+    ) -> Result<Reply> {
         let Invocation { script, names, arguments, database, seed, .. } = invocation;
-        let (lua, state) = (&self.lua, &self.state);
-        state.begin(lua, *seed, start)?;
-        let function = self.compile(script)?;
-        let (names, arguments) = (strings(lua, names)?, strings(lua, arguments)?);
-        let calls = Calls { view, database: *database, may_write: script.may_write, written: 0 };
-        let calls = RefCell::new(calls);
+        let (lua, state) = (&self.lua, &*self.state);
+        state.seed(*seed);
+        let (names, arguments) = (self.strings(names)?, self.strings(arguments)?);
+        let (database, may_write) = (*database, script.may_write);
+        let calls = RefCell::new(Calls { view, state, database, may_write, written: 0 });
         let call = |lua: &Lua, words: &[Value]| {
             // A command runs no function of the script that could call another one.
-            calls.borrow_mut().call(words).map_err(|Missing| state.end(lua, End::Missing))
+            calls.borrow_mut().call(words).map_err(|end| state.end(lua, end))
         };
-        let value = |lua: &Lua, reply| to_lua(lua, &reply, state.version.get(), &mut Room::new());
+        let value = |lua: &Lua, reply| to_lua(lua, &reply, state, &mut Room::new());
         let (is_done, value) = lua.scope(|scope| {
             let call_or_fail =
                 scope.create_function(|lua, words: Variadic<Value>| match call(lua, &words)? {
@@ -106,23 +132,28 @@ impl Machine {
         if is_done {
             return to_reply(lua, &value, state);
         }
-        Ok(match state.failure.take() {
+        match state.failure.take().filter(|_| value.is_nil()) {
             Some((text, Some(place))) => {
-                Reply::Error(format!("{text} script: {}, on {place}.", script.digest).into())
+                Ok(Reply::Error(format!("{text} script: {}, on {place}.", script.digest).into()))
             }
-            Some((text, None)) => Reply::Error(text.into()),
+            Some((text, None)) => Ok(Reply::Error(text.into())),
             // Lua had no memory, or no stack, to ask what has happened.
-            None => Reply::error(value.to_string()?),
-        })
+            None => match limit(lua, &value) {
+                Some(limit) => Err(limit.into()),
+                None => Err(Error::runtime(value.to_string()?)),
+            },
+        }
     }
-}
 
-fn strings(lua: &Lua, texts: &[Bytes]) -> Result<Table> {
-    let table = lua.create_table_with_capacity(texts.len(), 0)?;
-    for (at, text) in texts.iter().enumerate() {
-        table.raw_set(at + 1, lua.create_string(text)?)?;
+    fn strings(&self, texts: &[Bytes]) -> Result<Table> {
+        let table = self.lua.create_table_with_capacity(texts.len(), 0)?;
+        for (at, text) in texts.iter().enumerate() {
+            // Lua compares a new string with all that have its hash, which leaves out most bytes.
+            self.state.check(&self.lua)?;
+            table.raw_set(at + 1, self.lua.create_string(text)?)?;
+        }
+        Ok(table)
     }
-    Ok(table)
 }
 
 #[cfg(test)]
@@ -153,11 +184,12 @@ mod tests {
             let machine = Machine::new();
             machine.lua.set_memory_limit(machine.lua.used_memory() + room).unwrap();
             let mut view = View::new(&known, LogTime(0), 0);
-            let reply = machine.run(&invocation, &mut view, Start::now()).unwrap();
-            let Reply::Error(text) = reply else { panic!("{reply:?} isn't an error") };
-            let last = "ERR value is not an integer or out of range script: x, on @user_script:7.";
-            let is_expected = text == last || text.contains("not enough memory");
-            assert!(is_expected && text.starts_with("ERR "), "{room} bytes: {text}");
+            let reply = machine
+                .compile(&invocation.script, Start::now())
+                .and_then(|function| machine.run(function.unwrap(), &invocation, &mut view));
+            let last = "value is not an integer or out of range script: x, on @user_script:7.";
+            let lack = Halt::Limit(Reply::error("not enough memory; nothing was done"));
+            assert!(reply == Ok(Reply::error(last)) || reply == Err(lack), "{room}: {reply:?}");
         }
     }
 }

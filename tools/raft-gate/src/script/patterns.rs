@@ -56,18 +56,20 @@ pub(super) struct Found {
     pub(super) captures: Vec<Capture>,
 }
 
-/// Finds the first place in the text, from `start` on, that fits the pattern. If the pattern begins
-/// with `^`, only `start` itself counts.
+/// A pattern without the `^` at its beginning, and whether it had one.
+pub(super) fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
+    pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
+}
+
+/// Finds the first place in the text, from `start` on, that fits the pattern. If it is anchored, only
+/// `start` itself counts.
 pub(super) fn search(
     text: &[u8],
-    pattern: &[u8],
+    (pattern, is_anchored): (&[u8], bool),
     start: usize,
     is_late: &dyn Fn() -> bool,
 ) -> Result<Option<Found>, BadPattern> {
-    let (pattern, last) = match pattern {
-        [b'^', rest @ ..] => (rest, start),
-        pattern => (pattern, text.len()),
-    };
+    let last = if is_anchored { start } else { text.len() };
     let mut search = Search { text, pattern, is_late, captures: Vec::new(), steps: 0, depth: 0 };
     for start in start..=last {
         search.captures.clear();
@@ -124,6 +126,7 @@ impl Search<'_> {
                         return Err(BadPattern::Frontier);
                     }
                     let next = self.item_end(item + 2)?;
+                    self.count(next - item)?;
                     let is_in = |byte: Option<&u8>| {
                         is_in_set(*byte.unwrap_or(&0), &self.pattern[item + 3..next - 1])
                     };
@@ -139,7 +142,7 @@ impl Search<'_> {
                 }
                 _ => {
                     let next = self.item_end(item)?;
-                    let fits = self.fits_one(at, item..next);
+                    let fits = self.fits_one(at, item..next)?;
                     match self.pattern.get(next) {
                         Some(b'*') => return self.longest(at, item..next),
                         Some(b'+') if fits => return self.longest(at + 1, item..next),
@@ -193,23 +196,24 @@ impl Search<'_> {
     }
 
     /// Whether the character at this place fits an item.
-    fn fits_one(&self, at: usize, item: Range<usize>) -> bool {
-        let Some(&byte) = self.text.get(at) else { return false };
-        match &self.pattern[item] {
+    fn fits_one(&mut self, at: usize, item: Range<usize>) -> Result<bool, BadPattern> {
+        // A set can be as long as any string.
+        self.count(item.len())?;
+        let Some(&byte) = self.text.get(at) else { return Ok(false) };
+        Ok(match &self.pattern[item] {
             [b'.'] => true,
             [b'%', class] => is_in_class(byte, *class),
             [b'[', set @ .., b']'] => is_in_set(byte, set),
             item => item == [byte],
-        }
+        })
     }
 
     /// As many repetitions of the item as possible, such that the rest fits too.
     fn longest(&mut self, at: usize, item: Range<usize>) -> End {
         let mut end = at;
-        while self.fits_one(end, item.clone()) {
+        while self.fits_one(end, item.clone())? {
             end += 1;
         }
-        self.count(end - at)?;
         for end in (at..=end).rev() {
             if let Some(end) = self.fit(end, item.end + 1)? {
                 return Ok(Some(end));
@@ -224,7 +228,7 @@ impl Search<'_> {
             if let Some(end) = self.fit(at, item.end + 1)? {
                 return Ok(Some(end));
             }
-            if !self.fits_one(at, item.clone()) {
+            if !self.fits_one(at, item.clone())? {
                 return Ok(None);
             }
             at += 1;
@@ -349,7 +353,7 @@ mod tests {
     }
 
     fn by_search(text: &str, pattern: &str) -> Option<Vec<String>> {
-        let found = search(text.as_bytes(), pattern.as_bytes(), 0, &|| false).ok()?;
+        let found = search(text.as_bytes(), split_anchor(pattern.as_bytes()), 0, &|| false).ok()?;
         let Some(Found { place, captures }) = found else { return Some(vec!["nil".into()]) };
         let captures = captures.into_iter().map(|capture| match capture {
             Capture::Text(range) => text[range].to_owned(),

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use mlua::{Error, HookTriggers, Lua, Result, VmState};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::limits::{INSTRUCTIONS_PER_CHECK, MAX_TIME};
+use super::json::Settings;
+use super::limits::{INSTRUCTIONS_PER_CHECK, Limit, MAX_TIME};
 use crate::resp::Version;
 
 /// When scripts began to run. Those of a transaction share the time that they may take.
@@ -23,6 +24,10 @@ pub(super) struct State {
     start: Cell<Start>,
     /// Why the script was ended, if it was.
     pub(super) end: Cell<Option<End>>,
+    /// Whether it was refused something that Redis has. If it then fails, nothing is done.
+    pub(super) was_refused: Cell<bool>,
+    /// The settings of the library `cjson`.
+    pub(super) json: Rc<Cell<Settings>>,
     /// The version of the protocol whose types the script uses.
     pub(super) version: Cell<Version>,
     /// What the next random number is made from.
@@ -36,8 +41,7 @@ pub(super) struct State {
 pub(super) enum End {
     /// It needs a key that wasn't read.
     Missing,
-    /// It has computed for too long.
-    Late,
+    Limit(Limit),
 }
 
 impl Start {
@@ -51,6 +55,8 @@ impl State {
         State {
             start: Cell::new(Start::now()),
             end: Cell::new(None),
+            was_refused: Cell::new(false),
+            json: Rc::default(),
             version: Cell::new(Version::Two),
             random: Cell::new(0),
             failure: RefCell::new(None),
@@ -58,11 +64,12 @@ impl State {
     }
 
     /// Begins a script, which is ended when it has computed for too long.
-    pub(super) fn begin(self: &Rc<State>, lua: &Lua, seed: u32, start: Start) -> Result<()> {
+    pub(super) fn begin(self: &Rc<State>, lua: &Lua, start: Start) -> Result<()> {
         self.start.set(start);
         self.end.set(None);
         self.version.set(Version::Two);
-        self.seed(seed);
+        self.was_refused.set(false);
+        self.json.set(Settings::default());
         self.failure.replace(None);
         let state = Rc::clone(self);
         let often = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
@@ -80,12 +87,12 @@ impl State {
     /// Ends the script if it has computed for too long. A function that handles many values in a single
     /// instruction calls this for each of them.
     pub(super) fn check(&self, lua: &Lua) -> Result<()> {
-        if self.is_late() { Err(self.end(lua, End::Late)) } else { Ok(()) }
+        if self.is_late() { Err(self.end(lua, End::Limit(Limit::Time))) } else { Ok(()) }
     }
 
-    /// Ends the script.
+    /// Ends the script. The first reason counts: others may follow from it.
     pub(super) fn end(&self, lua: &Lua, end: End) -> Error {
-        self.end.set(Some(end));
+        self.end.set(self.end.get().or(Some(end)));
         fail_always(lua)
     }
 

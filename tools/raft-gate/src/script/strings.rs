@@ -1,37 +1,63 @@
-//! The functions of Lua's string library that search. `prelude.lua` makes `gmatch` and `gsub` of
-//! `seek` and `expand`, since these call functions of the script.
+//! The functions of Lua's string library that search. `prelude.lua` makes `gmatch` of `seek`, and `gsub`
+//! of `replace`, or of `captures` and `splice`, so that no function of the script is called from here.
 
 use std::ops::Range;
 use std::rc::Rc;
 
 use memchr::memmem;
-use mlua::{Error, IntoLua, Lua, LuaString, MultiValue, Result, Table, Value, Variadic};
+use mlua::{Error, IntoLua, Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::limits::LONGEST_TEXT;
-use super::patterns::{BadPattern, Capture, Found, search};
+use super::limits::{Limit, MAX_MEMORY};
+use super::patterns::{self, BadPattern, Capture, Found, split_anchor};
 use super::state::State;
 
+/// The longest result of `gsub`. It is in memory twice when it is given to Lua.
+const MAX_REPLACED_BYTES: usize = MAX_MEMORY / 2;
+
+/// A text, a pattern, where the search begins, and whether the pattern is plain text.
 type Arguments = (LuaString, LuaString, Option<f64>, bool);
+
+/// The ends of a match, as `captures` gives them to `splice`.
+type Ends = [[u8; size_of::<usize>()]; 2];
 
 pub(super) fn add_to(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
     let own = Rc::clone(state);
     native.set("find", lua.create_function(move |lua, arguments| find(lua, arguments, &own))?)?;
     let own = Rc::clone(state);
     let matched = move |lua: &Lua, (text, pattern, start, _): Arguments| {
-        let start = place(start, text.as_bytes().len());
-        Ok(seek(lua, &text, &pattern, start, &own)?.map_or(nil(), |(_, captures)| captures))
+        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+        match search(lua, &text, split_anchor(&pattern), place(start, text.len()), &own)? {
+            Some(found) => values(lua, &text, &or_whole(found)),
+            None => Ok(nil()),
+        }
     };
     native.set("match", lua.create_function(matched)?)?;
     let own = Rc::clone(state);
-    // The place of the next match, from this one on, and its captures.
+    // Where the search goes on after the next match, and its captures. For `gmatch`, `^` is no anchor.
     let seek = move |lua: &Lua, (text, pattern, start): (LuaString, LuaString, usize)| {
-        let Some((place, captures)) = seek(lua, &text, &pattern, start - 1, &own)? else {
-            return Ok(nil());
+        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+        let Some(found) = search(lua, &text, (&pattern, false), start, &own)? else {
+            return Ok((None, MultiValue::new()));
         };
-        with_ends(lua, place, captures)
+        Ok((Some(after(&found.place)), values(lua, &text, &or_whole(found))?))
     };
     native.set("seek", lua.create_function(seek)?)?;
-    native.set("expand", lua.create_function(expand)?)
+    add_gsub(native, lua, state)
+}
+
+fn add_gsub(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
+    let own = Rc::clone(state);
+    let replace = move |lua: &Lua, (text, pattern, template, most): (_, _, LuaString, _)| {
+        replace(&Matches { lua, state: &own, text, pattern, most }, &template.as_bytes())
+    };
+    native.set("replace", lua.create_function(replace)?)?;
+    let own = Rc::clone(state);
+    let captures = move |lua: &Lua, (text, pattern, _, most): (_, _, Value, _)| {
+        captures(&Matches { lua, state: &own, text, pattern, most })
+    };
+    native.set("captures", lua.create_function(captures)?)?;
+    let own = Rc::clone(state);
+    native.set("splice", lua.create_function(move |lua, arguments| splice(lua, arguments, &own))?)
 }
 
 /// `string.find`.
@@ -49,62 +75,149 @@ fn find(
             None => Ok(nil()),
         };
     }
-    match search(&text, &pattern, start, &|| state.check(lua).is_err()).map_err(Error::runtime)? {
+    match search(lua, &text, split_anchor(&pattern), start, state)? {
         Some(Found { place, captures }) => with_ends(lua, place, values(lua, &text, &captures)?),
         None => Ok(nil()),
     }
 }
 
-/// The next match, from this place on, and its captures. If the pattern has none, the whole match is
-/// one.
-fn seek(
+fn search(
     lua: &Lua,
-    text: &LuaString,
-    pattern: &LuaString,
+    text: &[u8],
+    pattern: (&[u8], bool),
     start: usize,
     state: &State,
-) -> Result<Option<(Range<usize>, MultiValue)>> {
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    if start > text.len() {
-        return Ok(None);
-    }
-    let found =
-        search(&text, &pattern, start, &|| state.check(lua).is_err()).map_err(Error::runtime)?;
-    let Some(Found { place, mut captures }) = found else { return Ok(None) };
-    if captures.is_empty() {
-        captures.push(Capture::Text(place.clone()));
-    }
-    Ok(Some((place, values(lua, &text, &captures)?)))
+) -> Result<Option<Found>> {
+    patterns::search(text, pattern, start, &|| state.check(lua).is_err()).map_err(|bad| match bad {
+        BadPattern::TooComplex => Limit::Pattern.into(),
+        bad => Error::runtime(bad),
+    })
 }
 
-/// What replaces a match: a text in which `%0` stands for the whole match, and `%1` for a capture.
-fn expand(
-    lua: &Lua,
-    (replacement, whole, captures): (LuaString, LuaString, Variadic<LuaString>),
-) -> Result<LuaString> {
-    let replacement = replacement.as_bytes();
-    let mut text = Vec::new();
-    let mut rest = &replacement[..];
-    while text.len() <= LONGEST_TEXT {
-        rest = match rest {
-            [] => return lua.create_string(&text),
-            [b'%', b'0', rest @ ..] => {
-                text.extend_from_slice(&whole.as_bytes());
-                rest
-            }
-            [b'%', digit @ b'1'..=b'9', rest @ ..] => {
-                let capture = captures.get(usize::from(digit - b'1'));
-                let capture = capture.ok_or_else(|| Error::runtime(BadPattern::Index))?;
-                text.extend_from_slice(&capture.as_bytes());
-                rest
-            }
-            [b'%', byte, rest @ ..] | [byte, rest @ ..] => {
-                text.push(*byte);
-                rest
-            }
+/// The captures of a match. If the pattern has none, the whole match is one.
+fn or_whole(found: Found) -> Vec<Capture> {
+    if found.captures.is_empty() { vec![Capture::Text(found.place)] } else { found.captures }
+}
+
+/// Where the search goes on after a match.
+fn after(place: &Range<usize>) -> usize {
+    place.end + usize::from(place.is_empty())
+}
+
+/// The matches that `gsub` replaces.
+struct Matches<'a> {
+    lua: &'a Lua,
+    state: &'a State,
+    text: LuaString,
+    pattern: LuaString,
+    most: Option<f64>,
+}
+
+impl Matches<'_> {
+    /// Returns how many they are.
+    fn for_each(&self, mut visit: impl FnMut(Found) -> Result<()>) -> Result<usize> {
+        let (text, pattern) = (self.text.as_bytes(), self.pattern.as_bytes());
+        let (text, pattern @ (_, is_anchored)) = (&text[..], split_anchor(&pattern));
+        let most = self.most.map_or(usize::MAX, |most| most as usize);
+        let most = if is_anchored { most.min(1) } else { most };
+        let (mut count, mut start) = (0, 0);
+        while count < most
+            && let Some(found) = search(self.lua, text, pattern, start, self.state)?
+        {
+            self.state.check(self.lua)?;
+            (count, start) = (count + 1, after(&found.place));
+            visit(found)?;
         }
+        Ok(count)
     }
-    Err(Error::runtime("resulting string too large"))
+}
+
+/// `string.gsub` with a string as replacement.
+fn replace(matches: &Matches<'_>, template: &[u8]) -> Result<(LuaString, usize)> {
+    let (text, mut result, mut copied) = (matches.text.as_bytes(), Vec::new(), 0);
+    let count = matches.for_each(|found| {
+        append(&text[copied..found.place.start], &mut result)?;
+        copied = found.place.end;
+        expand(template, &text, &found, &mut result)
+    })?;
+    append(&text[copied..], &mut result)?;
+    Ok((matches.lua.create_string(result)?, count))
+}
+
+/// The captures of all matches in one list, how many matches there are, how many captures each has, and
+/// the [`Ends`] of all matches.
+fn captures(matches: &Matches<'_>) -> Result<(Table, usize, usize, LuaString)> {
+    let (lua, text) = (matches.lua, matches.text.as_bytes());
+    let (list, mut length, mut ends) = (lua.create_table()?, 0, Vec::<Ends>::new());
+    // With a limit, `mlua` makes a protected call for each value, which takes longer than the search.
+    let limit = lua.set_memory_limit(0)?;
+    let count = matches.for_each(|found| {
+        ends.push([found.place.start.to_ne_bytes(), found.place.end.to_ne_bytes()]);
+        or_whole(found).iter().try_for_each(|capture| {
+            length += 1;
+            list.raw_set(length, value(lua, &text, capture)?)?;
+            if lua.used_memory() > limit { Err(Limit::Memory.into()) } else { Ok(()) }
+        })
+    });
+    lua.set_memory_limit(limit)?;
+    let count = count?;
+    let ends = lua.create_string(ends.as_flattened().as_flattened())?;
+    Ok((list, count, length / count.max(1), ends))
+}
+
+/// Replaces the matches that have these [`Ends`] with the values of a list.
+fn splice(
+    lua: &Lua,
+    (text, ends, list): (LuaString, LuaString, Table),
+    state: &State,
+) -> Result<LuaString> {
+    let (text, ends) = (text.as_bytes(), ends.as_bytes());
+    let ends: &[Ends] = ends.as_chunks().0.as_chunks().0;
+    let (mut result, mut copied) = (Vec::new(), 0);
+    for (at, ends) in ends.iter().enumerate() {
+        state.check(lua)?;
+        let value = match list.raw_get(at + 1)? {
+            Value::Nil | Value::Boolean(false) => continue,
+            value => value,
+        };
+        let kind = value.type_name();
+        let invalid = || Error::runtime(format_args!("invalid replacement value (a {kind})"));
+        let value = lua.coerce_string(value)?.ok_or_else(invalid)?;
+        let [start, end] = ends.map(usize::from_ne_bytes);
+        append(&text[copied..start], &mut result)?;
+        append(&value.as_bytes(), &mut result)?;
+        copied = end;
+    }
+    append(&text[copied..], &mut result)?;
+    lua.create_string(result)
+}
+
+/// Appends what replaces a match: a text in which `%0` stands for the whole match, and `%1` for a capture.
+fn expand(mut template: &[u8], text: &[u8], found: &Found, result: &mut Vec<u8>) -> Result<()> {
+    while let Some(at) = template.iter().position(|byte| *byte == b'%') {
+        append(&template[..at], result)?;
+        // After a `%` at the end, Lua reads the zero that ends its strings.
+        match template.get(at + 1).copied().unwrap_or(0) {
+            b'0' => append(&text[found.place.clone()], result)?,
+            b'1' if found.captures.is_empty() => append(&text[found.place.clone()], result)?,
+            digit @ b'1'..=b'9' => match found.captures.get(usize::from(digit - b'1')) {
+                Some(Capture::Text(range)) => append(&text[range.clone()], result)?,
+                Some(Capture::Position(at)) => append((at + 1).to_string().as_bytes(), result)?,
+                _ => return Err(Error::runtime(BadPattern::Index)),
+            },
+            byte => result.push(byte),
+        }
+        template = template.get(at + 2..).unwrap_or_default();
+    }
+    append(template, result)
+}
+
+fn append(part: &[u8], result: &mut Vec<u8>) -> Result<()> {
+    if result.len() + part.len() > MAX_REPLACED_BYTES {
+        return Err(Limit::Text.into());
+    }
+    result.extend_from_slice(part);
+    Ok(())
 }
 
 /// Where a search begins. Lua counts from 1, or with negative numbers from the end.
@@ -127,9 +240,12 @@ fn with_ends(lua: &Lua, place: Range<usize>, captures: MultiValue) -> Result<Mul
 }
 
 fn values(lua: &Lua, text: &[u8], captures: &[Capture]) -> Result<MultiValue> {
-    let value = |capture: &Capture| match capture {
+    captures.iter().map(|capture| value(lua, text, capture)).collect()
+}
+
+fn value(lua: &Lua, text: &[u8], capture: &Capture) -> Result<Value> {
+    match capture {
         Capture::Text(range) => lua.create_string(&text[range.clone()]).map(Value::String),
         Capture::Position(at) | Capture::Open(at) => (at + 1).into_lua(lua),
-    };
-    captures.iter().map(value).collect()
+    }
 }

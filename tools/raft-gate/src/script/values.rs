@@ -2,7 +2,7 @@
 
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
-use super::limits::{MAX_MESSAGE_BYTES, MAX_NESTING};
+use super::limits::{Limit, MAX_MESSAGE_BYTES, MAX_NESTING};
 use super::state::State;
 use crate::resp::{Reply, Version};
 
@@ -10,34 +10,24 @@ use crate::resp::{Reply, Version};
 /// the same text many times.
 pub(super) struct Room(usize);
 
-/// A message has no more room.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("a command or a reply of a script can have at most {MAX_MESSAGE_BYTES} bytes")]
-pub(super) struct TooLong;
-
-impl From<TooLong> for Error {
-    fn from(error: TooLong) -> Error {
-        Error::runtime(error)
-    }
-}
-
 impl Room {
     pub(super) const fn new() -> Room {
         Room(MAX_MESSAGE_BYTES)
     }
 
     /// Uses room for a text of this length.
-    pub(super) fn take(&mut self, length: usize) -> std::result::Result<(), TooLong> {
+    pub(super) fn take(&mut self, length: usize) -> std::result::Result<(), Limit> {
         /// What a value needs besides its text.
         const VALUE_BYTES: usize = 32;
-        self.0 = self.0.checked_sub(length + VALUE_BYTES).ok_or(TooLong)?;
+        self.0 = self.0.checked_sub(length + VALUE_BYTES).ok_or(Limit::Message)?;
         Ok(())
     }
 }
 
 /// The reply to a command as a value of Lua. What is absent is `false` in version 2 of the protocol,
 /// and `nil` in version 3.
-pub(super) fn to_lua(lua: &Lua, reply: &Reply, version: Version, room: &mut Room) -> Result<Value> {
+pub(super) fn to_lua(lua: &Lua, reply: &Reply, state: &State, room: &mut Room) -> Result<Value> {
+    state.check(lua)?;
     let mut string = |bytes: &[u8]| {
         room.take(bytes.len())?;
         lua.create_string(bytes)
@@ -52,12 +42,12 @@ pub(super) fn to_lua(lua: &Lua, reply: &Reply, version: Version, room: &mut Room
         Reply::Error(text) => field("err", string(text.as_bytes())?),
         Reply::Integer(number) => Ok(Value::Integer(*number)),
         Reply::Bulk(bytes) => string(bytes).map(Value::String),
-        Reply::Null if version == Version::Three => Ok(Value::Nil),
+        Reply::Null if state.version.get() == Version::Three => Ok(Value::Nil),
         Reply::Null => Ok(Value::Boolean(false)),
         Reply::Array(items) => {
             let table = lua.create_table()?;
             for (at, item) in items.iter().enumerate() {
-                table.raw_set(at + 1, to_lua(lua, item, version, room)?)?;
+                table.raw_set(at + 1, to_lua(lua, item, state, room)?)?;
             }
             Ok(Value::Table(table))
         }
@@ -101,9 +91,7 @@ impl Converter<'_> {
                 Reply::Boolean(*value)
             }
             Value::Boolean(true) => Reply::Integer(1),
-            Value::Table(_) if nesting == MAX_NESTING => {
-                return Err(Error::runtime("the reply is nested too deep"));
-            }
+            Value::Table(_) if nesting == MAX_NESTING => return Err(Limit::Nesting.into()),
             Value::Table(table) => self.table(table, nesting + 1)?,
             _ => Reply::Null,
         })

@@ -292,8 +292,10 @@ const CONNECTION: &[&str] = &[
     "EVAL return(redis.call('get','n')) 0",
     "EVAL return( 0",
     "EVAL return x",
-    "EVALSHA foo 0",
     "GET n",
+    "EXEC",
+    "MULTI",
+    "EVALSHA foo 0",
     "EXEC",
     "RESET",
 ];

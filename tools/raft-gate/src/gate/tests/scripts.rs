@@ -1,5 +1,7 @@
 //! Scripts as clients run them, and as a real Redis does.
 
+mod limits;
+
 use super::redis::Redis;
 use super::*;
 
@@ -180,6 +182,75 @@ const SCRIPTS: &[&str] = &[
     "return cjson.decode('[1, 2')",
     "return cjson.decode('x')",
     "return cjson.encode(function() end)",
+    // Functions that the gate guards or replaces.
+    "return {string.gsub('aaa', 'a', 'b', #ARGV .. '')}",
+    "return {string.gsub('aaa', 'a', string.upper, '2')}",
+    "return {string.gsub('aaa', 'a', 'b', 1.9), string.gsub('aaa', 'a', 'b', -1), string.gsub('aaa', 'a', 'b', 0)}",
+    "return {string.gsub(1221, 2, 3), string.gsub('abc', '()b()', '%1%2'), string.gsub('abc', 'b', 'x%')}",
+    "return {string.gsub('abc', '%w', '%1'), string.gsub('aab', '^a', {a = 1.5}), string.gsub('', '', 'x')}",
+    "return {string.gsub('a=1,b=2', '(%w)=(%w)', function(k, v) return v .. k end)}",
+    "return {string.gsub('abc', '()(.)', {'x', false, 'z'}), string.gsub('abc', 'x*', function() return '-' end)}",
+    "return {string.gsub('abc', '.', setmetatable({}, {__index = function(_, c) return c .. c end}))}",
+    "return {string.gsub('ab', '.', function(c) return (c:gsub('.', '<%0>')) end)}",
+    "local changed = string.gsub('abc', 'b', {b = {}})",
+    "local changed = string.gsub('abc', 'x', true)",
+    "local changed = string.gsub('abc', 'b', function() redis.call('incr', 'text') end)",
+    "local r = {} for w in string.gmatch('^a^a', '^a') do r[#r + 1] = w end return r",
+    "local r = {} for w in string.gmatch('a^^b', '^*') do r[#r + 1] = w end return r",
+    "local r = {} for w in string.gmatch(121, 1) do r[#r + 1] = w end return r",
+    "return {string.rep('ab', '2'), string.rep(1, 2.9), string.rep('x', -1), string.rep('x', 2^32 + 1)}",
+    "return {unpack({1, 2, 3}, '2'), unpack({1, 2, 3}, 2.9, 3), unpack({1, 2, 3}, 2^32 + 1, 2^32 + 2)}",
+    "local all = {unpack({}, 1, 1e4)}",
+    "local all = {unpack({}, 'x')}",
+    "local all = {unpack(1, 1, 1)}",
+    "local t = {1, 2} table.insert(t, 0, 'x') table.insert(t, '2', 'y') return {t[0], t[1] or 0, t[2], t[3], t[4]}",
+    "local t = {1, 2} table.insert(t, -6e4, 'x') return {t[-6e4], t[1] or 0, t[2], t[3]}",
+    "local t = {} for i = 1, 6e4 do t[i] = i end table.insert(t, 2, 0) return {#t, t[1], t[2], t[3], t[#t]}",
+    "local t = {} for i = 1, 6e4 do t[i] = i end return {table.remove(t, 2), #t, t[1], t[2], t[#t]}",
+    "local t = {1, 2, 3} return {select('#', table.remove(t, -1e9)), table.remove(t, '1'), table.remove(t), #t}",
+    "table.insert({}, 'x', 1)",
+    "table.insert({}, 1, 1, 1)",
+    "table.remove(nil, 1)",
+    "local t = {} for i = 1, 6e4 do t[i] = 'x' end t[5e4 + 1] = 1 return redis.sha1hex(table.concat(t, ',', '1'))",
+    "return {table.concat({1, 2, 3}, ',', 2), table.concat({1, 2, 3}, nil, 3, 2), table.concat({})}",
+    "local text = table.concat({1}, ',', 1, 2^31 - 1)",
+    "return {table.foreach({a = 1}, type), table.foreachi({5, 6}, function(i, v) if i == 2 then return v end end)}",
+    "table.foreach({}, 1)",
+    "table.sort({1, 2}, 1)",
+    "return {math.max(1, '7', 3, 4, 5, 6), math.min(9, 8, 7, 6, 5, 4), string.char(97, 98, 99, 100, 101)}",
+    "local n = math.max(1, 'x')",
+    "local text = string.format('%d', 'x')",
+    "local c = coroutine.wrap(function() error('x') end) c()",
+    "local c = coroutine.wrap(function() end) c() c()",
+    "return select(2, loadstring('\\27Lua'))",
+    "return {loadstring('')() == nil, loadstring('return ' .. ('1 + '):rep(500) .. '1')()}",
+    "\x1bLua",
+    "",
+    // The settings of cjson. Redis keeps them for the next scripts, so these use copies.
+    "return {cjson._NAME, cjson._VERSION, cjson.encode_max_depth(), cjson.decode_max_depth(), cjson.encode_number_precision(),
+       cjson.encode_keep_buffer(), cjson.encode_invalid_numbers(), cjson.decode_invalid_numbers(), cjson.encode_sparse_array()}",
+    "local j = cjson.new() return {j.encode_keep_buffer(false), j.encode_keep_buffer('on'), j.encode_max_depth('5'), cjson.encode_max_depth()}",
+    "local j = cjson.new() j.encode_sparse_array(true) return j.encode({[100] = 1})",
+    "local j = cjson.new() j.encode_sparse_array(nil, 0) return j.encode({[20] = 1})",
+    "local j = cjson.new() j.encode_sparse_array('on', 1, 2) return {j.encode({[2] = 1}), j.encode({[3] = 1})}",
+    "local j = cjson.new() j.encode_number_precision(3) return j.encode({math.pi, 12345, 100, [4] = {[0.12345] = 1}})",
+    "local j = cjson.new() j.encode_max_depth(2) j.encode({{1}}) redis.call('set', 'k', 1) j.encode({{{}}})",
+    "local j = cjson.new() j.decode_max_depth(2) j.decode('[[1]]') redis.call('set', 'k', 1) j.decode('[{\"a\": []}]')",
+    "local j = cjson.new() j.encode_invalid_numbers(true) return j.encode({0 / 0, 1 / 0, -1 / 0})",
+    "local j = cjson.new() return {j.encode_invalid_numbers('null'), j.encode({0 / 0, 1 / 0})}",
+    "return cjson.encode(1 / 0)",
+    "return table.concat(cjson.decode('[Infinity, -inf, NaN, 0x1F, -0X10, +1, 007]'), ' ')",
+    "local j = cjson.new() j.decode_invalid_numbers(false) return j.decode('[0, -0.5, 10]')",
+    "local j = cjson.new() j.decode_invalid_numbers(false) return j.decode('[01]')",
+    "local j = cjson.new() j.decode_invalid_numbers(false) return j.decode('-inf')",
+    "local j = cjson.new() j.decode_invalid_numbers(false) return j.decode('NaN')",
+    "cjson.encode_number_precision(15)",
+    "cjson.encode_max_depth(0)",
+    "cjson.encode_max_depth('x')",
+    "cjson.encode_max_depth(1, 2)",
+    "cjson.encode_keep_buffer('null')",
+    "cjson.encode_keep_buffer({})",
+    // The first line.
     "#!lua\nreturn 1",
     "#!lua flags=no-writes\nreturn redis.call('get', 'text')",
     "#!lua flags=no-writes\nreturn redis.call('set', 'text', 1)",
@@ -305,23 +376,33 @@ fn keys_of_a_script_belong_to_the_database_of_its_client() {
     assert_eq!(store.call(client, &["GET", "k"]), "$-1\r\n");
 }
 
+const LATE: &str = "the script was ended after 200ms";
+
+/// Sends a script that needs a good part of its time. On a busy machine it may need all, and has then done
+/// nothing.
+fn call_until_in_time(store: &mut Store, client: ClientId, words: &[&str]) -> String {
+    let in_time = (0..10).map(|_| store.call(client, words)).find(|reply| !reply.contains(LATE));
+    in_time.expect("the script is always ended")
+}
+
 #[test]
-fn scripts_that_are_ended_take_back_nothing_of_their_transaction() {
+fn gsub_replaces_100_000_matches() {
     let mut store = Store::new();
     let client = store.connect();
-    let endless = "redis.call('set', KEYS[1], 'x') while true do end";
-    store.call(client, &["MULTI"]);
-    store.call(client, &["SET", "k", "v"]);
-    // They share the time that one script may take. Otherwise this test would take minutes, and other
-    // clients would wait as long.
-    for _ in 0..1000 {
-        store.call(client, &["EVAL", endless, "1", "k"]);
-    }
-    store.call(client, &["GET", "k"]);
-    let reply = store.call(client, &["EXEC"]);
-    assert_eq!(reply.matches("-ERR the script was ended").count(), 1000);
-    assert!(reply.starts_with("*1002\r\n+OK\r\n") && reply.ends_with("\r\n$1\r\nv\r\n"), "{reply}");
-    assert_eq!(store.call(client, &["GET", "k"]), "$1\r\nv\r\n");
+    let script = "local text, count = ARGV[1]:gsub('a', 'bc') return {count, text == ARGV[2]}";
+    let words = ["EVAL", script, "0", &"a".repeat(100_000), &"bc".repeat(100_000)];
+    assert_eq!(call_until_in_time(&mut store, client, &words), "*2\r\n:100000\r\n:1\r\n");
+}
+
+#[test]
+fn settings_of_cjson_last_for_one_script() {
+    let mut store = Store::new();
+    let client = store.connect();
+    let script = "cjson.decode_array_with_array_mt(true) cjson.encode_number_precision(1)
+        return cjson.encode(cjson.decode('[[], {}, 0.75]'))";
+    assert_eq!(store.call(client, &["EVAL", script, "0"]), "$11\r\n[[],{},0.8]\r\n");
+    let script = "return cjson.encode(cjson.decode('[[], {}, 0.75]'))";
+    assert_eq!(store.call(client, &["EVAL", script, "0"]), "$12\r\n[{},{},0.75]\r\n");
 }
 
 #[test]
