@@ -10,7 +10,6 @@ use crate::bench::{Cluster, Load, Process, Shape, Withheld, lead, raft_ctl, wait
 use crate::changing::Tapped;
 use crate::members::change;
 use crate::room::SmallDisk;
-use crate::syncs::has_strace;
 
 /// Waits until `explain` names this cause in the first line about some incident. Returns all that it
 /// says.
@@ -73,10 +72,8 @@ fn a_leader_that_is_told_to_stop_is_named_as_such() {
 }
 
 #[test]
+#[ignore = "needs root and strace"]
 fn a_slow_disk_is_named_with_the_time_that_it_took() {
-    if !has_strace() {
-        return;
-    }
     let mut cluster = start();
     lead(&cluster, 1);
     let load = Load::start(&cluster, 2);
@@ -94,12 +91,10 @@ fn a_slow_disk_is_named_with_the_time_that_it_took() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_is_named() {
     let mut cluster = Cluster::new(&Shape::default());
-    let Some(disk) = SmallDisk::mount(&cluster.data_directory(1), 96) else {
-        println!("not tested: no file system can be mounted here");
-        return;
-    };
+    let disk = SmallDisk::mount(&cluster.data_directory(1), 96);
     cluster.start_all();
     cluster.wait_for_leader();
     lead(&cluster, 1);

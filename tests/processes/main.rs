@@ -12,6 +12,7 @@ mod exits;
 mod expired_keys;
 mod explaining;
 mod forming;
+mod fresh_machine;
 mod gate;
 mod histories;
 mod import;

@@ -111,8 +111,9 @@ fn restart(cluster: &mut Cluster, old: &Old<'_>, id: u16, version: Version, lead
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() {
-    let Some(programs) = Earlier::find() else { return };
+    let programs = Earlier::find();
     programs.build();
     // The same leader must stay while a request is tried.
     let mut cluster = Cluster::new(&Shape { election_timeout: "2s", ..Shape::default() });
@@ -160,22 +161,21 @@ fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() 
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn programs_that_were_written_for_version_0_1_compile() {
-    if let Some(programs) = Earlier::find() {
-        programs.check_programs();
-    }
+    Earlier::find().check_programs();
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn the_library_has_everything_that_version_0_1_had() {
-    if let Some(programs) = Earlier::find() {
-        programs.compare_library();
-    }
+    Earlier::find().compare_library();
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn an_old_client_gets_no_answer_that_it_cannot_read() {
-    let Some(programs) = Earlier::find() else { return };
+    let programs = Earlier::find();
     programs.build();
     let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
     wait_for("the new commands", || newest(&cluster).is_none().then_some(()));
@@ -208,8 +208,9 @@ fn messages(pages: &str) -> BTreeMap<&str, Vec<&str>> {
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn every_message_has_the_bytes_that_it_had_in_version_0_1() {
-    let Some(earlier) = Earlier::find() else { return };
+    let earlier = Earlier::find();
     let before = earlier.read("docs/wire-protocol.md");
     let now =
         concat!(include_str!("../../docs/wire-protocol.md"), include_str!("../wire-vectors.md"));
@@ -276,8 +277,9 @@ fn options(help: &str) -> BTreeSet<&str> {
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn raft_ctl_keeps_the_options_exit_codes_and_json_keys_of_version_0_1() {
-    let Some(programs) = Earlier::find() else { return };
+    let programs = Earlier::find();
     programs.build();
     let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
     cluster.client().put_until_done("greeting", "hello");

@@ -40,13 +40,12 @@ fn number_after(text: &str, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs redis-py"]
 fn pipelines_that_redis_py_repeats_take_effect_once() {
     let mut cluster = Cluster::start(&Shape::default());
     cluster.wait_until_all_answer();
     let gate = Gate::start(&cluster);
-    let Some(mut python) = Python::start(&gate, "pipelines.py", &["without_leader"]) else {
-        return;
-    };
+    let mut python = Python::start(&gate, "pipelines.py", &["without_leader"]);
     wait_for("connections", || (python.successes.load(Ordering::Relaxed) > 0).then_some(()));
     let leader = cluster.wait_for_leader();
     let followers: Vec<u16> = cluster.ids().filter(|id| *id != leader).collect();
@@ -60,16 +59,18 @@ fn pipelines_that_redis_py_repeats_take_effect_once() {
 }
 
 #[test]
+#[ignore = "needs redis-py"]
 fn a_pipeline_with_100_mb_of_replies_is_carried_out_once() {
     let (_cluster, gate) = start();
-    let Some(python) = Python::start(&gate, "pipelines.py", &["long"]) else { return };
+    let python = Python::start(&gate, "pipelines.py", &["long"]);
     python.stop();
 }
 
 #[test]
+#[ignore = "needs redis-py"]
 fn the_end_of_a_pipeline_that_is_too_long_is_refused_and_nothing_is_repeated() {
     let (_cluster, gate) = start();
-    let Some(python) = Python::start(&gate, "pipelines.py", &["too_long"]) else { return };
+    let python = Python::start(&gate, "pipelines.py", &["too_long"]);
     python.stop();
 }
 

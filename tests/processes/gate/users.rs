@@ -41,9 +41,10 @@ fn start() -> (Cluster, Gate, [String; 2]) {
 }
 
 #[test]
+#[ignore = "needs redis-py"]
 fn users_may_use_only_their_own_keys_also_while_leaders_are_killed() {
     let (mut cluster, gate, [bot, cat]) = start();
-    let Some(python) = Python::start(&gate, "users.py", &[&bot, &cat]) else { return };
+    let python = Python::start(&gate, "users.py", &[&bot, &cat]);
     kill_leaders(&mut cluster, 2, || python.wait_for_changes(20));
     python.stop();
     let output = gate.output();

@@ -13,8 +13,9 @@ fn assert_calls_node_3_without_tls(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn a_cluster_with_a_node_of_version_0_1_changes_to_tls_without_a_failed_request() {
-    let Some(programs) = Earlier::find() else { return };
+    let programs = Earlier::find();
     programs.build();
     let mut cluster = Cluster::new(&SHAPE);
     certify(&cluster, &Authority::new("CA"));

@@ -62,7 +62,7 @@ impl Gate {
                 Ok(Reply::OK.into())
             }
             "eval" | "evalsha" => self.evaluate(place, name == "eval", words),
-            "script" => self.about_scripts(words),
+            "script" => self.about_scripts(place, words),
             "raft.once" => self.once(place, words, now),
             "scan" => self.scan(place, words, now),
             "keys" => {
@@ -202,7 +202,7 @@ impl Gate {
             arguments.push(words.next()?);
         }
         let script = match has_text {
-            true => self.scripts.load(&script),
+            true => self.scripts.add(&script),
             false => self.scripts.find(&script).ok_or_else(|| {
                 Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())
             }),
@@ -211,10 +211,10 @@ impl Gate {
         Ok(script.map(|script| Invocation { script, seed, names, keys, arguments, database }))
     }
 
-    fn about_scripts(&mut self, words: &mut Words<'_>) -> Handled {
+    fn about_scripts(&mut self, place: usize, words: &mut Words<'_>) -> Handled {
         let reply = match subcommand("script", words)? {
             "script|load" => match self.scripts.load(&words.next()?) {
-                Ok(script) => Reply::bulk(script.digest.clone()),
+                Ok(script) => return Ok(self.program(place, Source::Load(script))),
                 Err(error) => error,
             },
             "script|exists" => {

@@ -354,8 +354,9 @@ fn patterns_that_take_long_to_compare_are_compared_with_few_keys_at_a_time() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn mistakes_end_the_connection_with_the_words_of_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let long = "1".repeat(70_000);
     for mistake in [
         "*x\r\n",

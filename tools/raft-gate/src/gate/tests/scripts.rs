@@ -261,8 +261,9 @@ const SCRIPTS: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "needs redis-server"]
 fn scripts_have_the_replies_of_redis() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     for version in ["2", "3"] {
         let mut store = Store::new();
         let client = store.connect();

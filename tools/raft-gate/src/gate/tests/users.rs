@@ -160,8 +160,9 @@ const COMMANDS: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "needs redis-server"]
 fn replies_about_users_are_those_of_redis() {
-    let Some(mut redis) = Redis::start() else { return };
+    let mut redis = Redis::start();
     for rule in [
         "bot on >bot-token ~bot* +@all",
         "cat on >cat-token ~cat* +@all",
