@@ -12,6 +12,10 @@ use super::once::Once;
 use super::{Work, pop_if};
 use crate::command::Known;
 
+/// While programs have written so much that the cluster hasn't answered, the next ones wait. A short
+/// script can write megabytes, so the size of the requests doesn't bound this.
+const MAX_WRITTEN_BYTES: usize = 16 << 20;
+
 /// What waits to be sent to the cluster for the clients of one user.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
@@ -35,6 +39,8 @@ struct Sent {
     /// The keys of these programs.
     keys: BTreeSet<Bytes>,
     class: Class,
+    /// About how much the programs have written.
+    bytes: usize,
 }
 
 /// A program that waits.
@@ -65,10 +71,11 @@ impl Outbox {
 
     /// Notes which keys are about to change.
     fn seal(&mut self, mut batch: Changes) -> Changes {
+        let bytes = batch.commit.bytes();
         let keys = batch.seal();
         if !keys.is_empty() {
             let Changes { number, class, .. } = batch;
-            self.under_way.push(Sent { number, keys, class });
+            self.under_way.push(Sent { number, keys, class, bytes });
         }
         batch
     }
@@ -90,7 +97,17 @@ impl Outbox {
         });
         let uses_any = |commit: &Commit| known.keys().any(|key| commit.uses(key));
         let mut others = others.filter(|(_, batch)| uses_any(&batch.commit));
-        sent.next().map(|it| it.number).or_else(|| others.next().map(|(_, batch)| batch.number))
+        let number = sent.next().map(|it| it.number);
+        number.or_else(|| others.next().map(|(_, batch)| batch.number)).or_else(|| self.jammed())
+    }
+
+    /// The number of the oldest changes of programs, if these have written too much that isn't answered.
+    fn jammed(&self) -> Option<u64> {
+        let sent = self.under_way.iter().map(|sent| (sent.number, sent.bytes));
+        let unsent = self.changes.iter().map(|batch| (batch.number, batch.commit.bytes()));
+        let mut all = sent.chain(unsent).filter(|(_, bytes)| *bytes > 0);
+        let bytes: usize = all.clone().map(|(_, bytes)| bytes).sum();
+        all.next().filter(|_| bytes > MAX_WRITTEN_BYTES).map(|(number, _)| number)
     }
 
     /// The program of this client must wait for the outcome of these changes.

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::kv::{MAX_KEYS, MAX_STEPS};
@@ -73,7 +73,7 @@ pub(super) struct Gathered {
 /// The most parts of a program.
 const MAX_PARTS: usize = 256;
 
-/// After this time, the parts of a program that have run are enough for one turn.
+/// After this processor time, the parts of a program that have run are enough for one turn.
 const PARTS_TIME: Duration = Duration::from_millis(5);
 
 /// The most bytes of values that a command, a transaction or a script reads, and the most that a
@@ -302,7 +302,7 @@ impl Program {
         wall: i64,
         scripts: &mut Scripts,
     ) -> Result<Drafts, Next> {
-        let began = Instant::now();
+        let began = Start::now();
         let mut drafts = before.drafts.clone();
         let mut must_commit = self.answers > 1 || self.is_torn;
         let mut missing = Vec::new();
@@ -324,7 +324,7 @@ impl Program {
                 // The next parts show which keys they need.
                 missing.append(&mut view.missing);
             }
-            if began.elapsed() > PARTS_TIME && part.ends_request() {
+            if began.has_worked_for(PARTS_TIME) && part.ends_request() {
                 self.parts.truncate(at + 1);
                 break;
             }

@@ -48,6 +48,13 @@ impl Start {
     pub(crate) fn now() -> Start {
         Start { at: Instant::now(), worked: processor_time() }
     }
+
+    /// Whether the thread has computed for longer than this since. Only processor time counts, since the
+    /// machine may have done something else. It takes longer to ask for, and is never more than the time
+    /// that has passed.
+    pub(crate) fn has_worked_for(self, time: Duration) -> bool {
+        self.at.elapsed() > time && processor_time() - self.worked > time
+    }
 }
 
 impl State {
@@ -76,18 +83,11 @@ impl State {
         lua.set_global_hook(often, move |lua, _| state.check(lua).map(|()| VmState::Continue))
     }
 
-    /// Whether the script has computed for too long. Only processor time counts, since the machine may
-    /// have done something else. It takes longer to ask for, and is never more than the time that has
-    /// passed.
-    fn is_late(&self) -> bool {
-        let Start { at, worked } = self.start.get();
-        at.elapsed() > MAX_TIME && processor_time() - worked > MAX_TIME
-    }
-
     /// Ends the script if it has computed for too long. A function that handles many values in a single
     /// instruction calls this for each of them.
     pub(super) fn check(&self, lua: &Lua) -> Result<()> {
-        if self.is_late() { Err(self.end(lua, End::Limit(Limit::Time))) } else { Ok(()) }
+        let is_late = self.start.get().has_worked_for(MAX_TIME);
+        if is_late { Err(self.end(lua, End::Limit(Limit::Time))) } else { Ok(()) }
     }
 
     /// Ends the script. The first reason counts: others may follow from it.

@@ -447,3 +447,22 @@ fn a_script_that_writes_too_much_does_nothing() {
     assert_eq!(store.call(client, &["EVAL", script, "0"]), refused);
     assert_eq!(store.call(client, &["DBSIZE"]), ":0\r\n");
 }
+
+#[test]
+fn scripts_wait_while_what_others_have_written_piles_up() {
+    let mut store = Store::new();
+    let script = "local v = ('x'):rep(1e6) for i = 1, 7 do redis.call('SET', ARGV[1] .. i, v) end";
+    let clients: Vec<ClientId> = (0..8).map(|_| store.connect()).collect();
+    for client in &clients {
+        store.give(*client, &encode(&["EVAL", script, "0", &client.to_string()]));
+    }
+    let sent: Vec<Work> = std::iter::from_fn(|| store.next_work()).collect();
+    assert_eq!(sent.len(), 3);
+    for work in sent {
+        let answer = store.answer(&work);
+        store.gate.answered(work, Ok(answer), store.now);
+    }
+    while store.step() {}
+    assert!(clients.iter().all(|client| store.read(*client) == "$-1\r\n"));
+    assert_eq!(store.call(clients[0], &["DBSIZE"]), ":56\r\n");
+}
