@@ -39,7 +39,8 @@ pub use terminal::{has_colour, is_attached};
 /// The target of log records that are a plain line for the operator's terminal, not an event.
 pub const TO_TERMINAL: &str = "raft_node::terminal";
 
-/// The target of events that are only recorded, because the log tells people the same in other words.
+/// The target of events that are only recorded: the log tells people the same in other words, or has
+/// just done so.
 pub const TO_RECORD: &str = "raft_node::record";
 
 /// A second signal within this time belongs to the same request: `timeout`, for example, signals

@@ -142,7 +142,9 @@ impl EventLoop {
     fn turn(&mut self, events: &mut Events) -> Result<(), Exit> {
         let look = (self.parts.reload.tls.settings.mode != TlsMode::Off).then_some(LOOK);
         let http = self.parts.http.timeout(self.server.now);
-        let timeouts = [self.server.timeout(), look, http, self.parts.manager.patience()];
+        // A pause is noticed only if it lasts beyond the wait. One that can cost a leader must be.
+        let awake = Some(self.server.config.cluster.election_timeout / 4);
+        let timeouts = [self.server.timeout(), look, http, awake, self.parts.manager.patience()];
         let timeout = timeouts.into_iter().flatten().min();
         if let Err(error) = self.parts.poll.poll(events, timeout)
             && error.kind() != io::ErrorKind::Interrupted

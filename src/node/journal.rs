@@ -1,22 +1,21 @@
 //! The node's log events, each with the role and the term. Repeated events are counted.
 
 mod elections;
+mod repeats;
 mod snapshots;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use log::{Level, debug, error, info, log, warn};
 
+use self::repeats::{REPEAT, Repeats};
 use super::driver::Notice;
 use super::outside::ThreadTime;
+use crate::daemon::TO_RECORD;
 use crate::model::{Configuration, Member, NodeId, Term, Time};
 use crate::raft::{Event, RoleKind};
 use crate::wire::Awaited;
-
-/// An event that repeats is logged at most once in this time.
-const REPEAT: Duration = Duration::from_secs(10);
 
 /// How long a node waits before it logs which nodes are missing. Nodes that are started together
 /// find each other in less.
@@ -24,9 +23,6 @@ const SETTLING: Duration = Duration::from_secs(2);
 
 /// How long an election may lack votes before that is logged. A normal election takes less.
 const ELECTION: Duration = Duration::from_secs(3);
-
-/// The most different events whose last time is remembered.
-const KEPT: usize = 256;
 
 /// The log targets of most events, so that each can have a level of its own. The others have the
 /// target of this module.
@@ -43,6 +39,8 @@ pub(crate) struct Journal {
     /// Counts events that unknown nodes and clients cause. They are counted apart, so that any
     /// number of them can't suppress the node's own.
     refused: Repeats,
+    /// Counts stalls of this node and silences of others. Nothing else can suppress them.
+    troubles: Repeats,
     /// The longest sync since `slow_sync` was last logged.
     slowest_sync: Duration,
     waits: Vec<Awaited>,
@@ -59,6 +57,7 @@ impl Journal {
             role: "forming",
             repeats: Repeats::default(),
             refused: Repeats::default(),
+            troubles: Repeats::default(),
             slowest_sync: Duration::ZERO,
             waits: Vec::new(),
             waits_since: None,
@@ -113,24 +112,14 @@ impl Journal {
         let (term, role) = (self.term.0, self.role);
         match notice {
             Notice::Core(event) => self.core(now, event),
-            Notice::SlowSync(took) => {
-                self.slowest_sync = self.slowest_sync.max(*took);
-                let most = magnitude(self.slowest_sync);
-                if let Some(more) = self.repeats.allow(now, "slow_sync", &most) {
-                    let longest = std::mem::take(&mut self.slowest_sync).as_secs_f64();
-                    warn!(
-                        target: STORAGE,
-                        term = term, role = role, took_seconds = longest,
-                        last_seconds = took.as_secs_f64(), repeated = more;
-                        "slow_sync"
-                    );
-                }
-            }
+            Notice::SlowSync(took) => self.slow_sync(now, *took),
             Notice::DiskWaits(age) => {
-                if let Some(more) = self.repeats.allow(now, "disk_waits", role) {
+                if let Some((target, more)) =
+                    self.troubles.target(now, ("disk_waits", role), STORAGE)
+                {
                     let age = age.as_secs_f64();
                     warn!(
-                        target: STORAGE,
+                        target: target,
                         term = term, role = role, since_seconds = age, repeated = more;
                         "disk_waits"
                     );
@@ -179,6 +168,22 @@ impl Journal {
         }
     }
 
+    fn slow_sync(&mut self, now: Time, took: Duration) {
+        self.slowest_sync = self.slowest_sync.max(took);
+        let target = self.troubles.target(now, ("slow_sync", &magnitude(took)), STORAGE);
+        let Some((target, more)) = target else { return };
+        let longest = match target {
+            TO_RECORD => took,
+            _ => std::mem::take(&mut self.slowest_sync),
+        };
+        warn!(
+            target: target,
+            term = self.term.0, role = self.role, took_seconds = longest.as_secs_f64(),
+            last_seconds = took.as_secs_f64(), repeated = more;
+            "slow_sync"
+        );
+    }
+
     /// Logs that a connection has ended or couldn't be made.
     pub(crate) fn dropped(
         &mut self,
@@ -188,7 +193,10 @@ impl Journal {
         node: Option<NodeId>,
         reason: &str,
     ) {
-        self.connection_dropped(|journal| &mut journal.repeats, level, now, (remote, node), reason);
+        let more = self.repeats.allow(now, "connection_dropped", &drop_key(remote, node, reason));
+        // The node may have been connected meanwhile. If not, the record leaves this out itself.
+        let target = more.map(|more| (WIRE, more)).or(node.map(|_| (TO_RECORD, 0)));
+        self.connection_dropped(target, level, (remote, node), reason);
     }
 
     /// Logs that this node has refused an incoming connection.
@@ -200,31 +208,24 @@ impl Journal {
         node: Option<NodeId>,
         reason: &str,
     ) {
-        self.connection_dropped(|journal| &mut journal.refused, level, now, (remote, node), reason);
+        let more = self.refused.allow(now, "connection_dropped", &drop_key(remote, node, reason));
+        self.connection_dropped(more.map(|more| (WIRE, more)), level, (remote, node), reason);
     }
 
-    /// `lines` selects the counter.
+    /// `target` is the log target with the number of suppressed lines, or `None` to suppress this one.
     fn connection_dropped(
-        &mut self,
-        lines: fn(&mut Journal) -> &mut Repeats,
+        &self,
+        target: Option<(&str, u64)>,
         level: Level,
-        now: Time,
         (remote, node): (Option<SocketAddr>, Option<NodeId>),
         reason: &str,
     ) {
-        // Without the port, since that differs each time.
-        let who = match (node, remote) {
-            (Some(node), _) => format!("node {node}"),
-            (None, Some(remote)) => remote.ip().to_string(),
-            (None, None) => String::new(),
-        };
-        let key = format!("{who} {reason}");
-        let Some(more) = lines(self).allow(now, "connection_dropped", &key) else { return };
+        let Some((target, more)) = target else { return };
         let (term, role) = (self.term.0, self.role);
-        let from = remote.map_or(who, |remote| remote.to_string());
+        let from = remote.map_or_else(|| sender(None, node), |remote| remote.to_string());
         let node = node.map_or(0, NodeId::number);
         log!(
-            target: WIRE,
+            target: target,
             level, term = term, role = role, peer = node, address = from.as_str(), reason = reason,
             repeated = more;
             "connection_dropped"
@@ -234,11 +235,13 @@ impl Journal {
     /// Logs that the event loop didn't turn for a while, and what its thread did in that time, if
     /// that is known.
     pub(crate) fn was_away(&mut self, now: Time, passed: Duration, spent: Option<ThreadTime>) {
-        if let Some(more) = self.repeats.allow(now, "was_away", &magnitude(passed)) {
+        let event = ("was_away", &*magnitude(passed));
+        if let Some((target, more)) = self.troubles.target(now, event, module_path!()) {
             let ran = spent.map(|spent| spent.ran.as_secs_f64());
             let waited = spent.map(|spent| spent.waited.as_secs_f64());
             let passed = passed.as_secs_f64();
             warn!(
+                target: target,
                 term = self.term.0, role = self.role, seconds = passed, ran_seconds = ran,
                 waited_seconds = waited, repeated = more;
                 "was_away"
@@ -249,8 +252,11 @@ impl Journal {
     /// Logs that the wall clock was set, by this many seconds. `raft-ctl explain` corrects times by
     /// that, so a correction soon after a mistake is logged, too.
     pub(crate) fn clock_set(&mut self, now: Time, by_seconds: f64) {
-        if let Some(more) = self.repeats.allow(now, "clock_set", &format!("{by_seconds:.0}")) {
+        let key = format!("{by_seconds:.0}");
+        if let Some((target, more)) = self.repeats.target(now, ("clock_set", &key), module_path!())
+        {
             warn!(
+                target: target,
                 term = self.term.0, role = self.role, by_seconds = by_seconds, repeated = more;
                 "clock_set"
             );
@@ -329,6 +335,8 @@ impl Journal {
             }
             Event::Leader { leader, term } => {
                 self.term = *term;
+                // Whatever has caused this change may cause the next one.
+                self.troubles.record_again();
                 let leader = leader.map_or(0, |leader| leader.id.number());
                 match leader {
                     0 => info!(target: RAFT, term = term.0, role = self.role; "leader_lost"),
@@ -417,49 +425,23 @@ fn magnitude(time: Duration) -> String {
     (u128::BITS - time.as_millis().leading_zeros()).to_string()
 }
 
-/// When events were last logged, and how many were suppressed since.
-#[derive(Debug, Default)]
-struct Repeats {
-    lines: BTreeMap<(&'static str, String), (Time, u64)>,
+/// The other side of a connection. Without the port, since that differs each time.
+fn sender(remote: Option<SocketAddr>, node: Option<NodeId>) -> String {
+    match (node, remote) {
+        (Some(node), _) => format!("node {node}"),
+        (None, Some(remote)) => remote.ip().to_string(),
+        (None, None) => String::new(),
+    }
 }
 
-impl Repeats {
-    /// Whether an event may be logged now. Returns how many like it were suppressed since the last.
-    fn allow(&mut self, now: Time, event: &'static str, key: &str) -> Option<u64> {
-        let key = (event, key.to_owned());
-        if let Some((written, count)) = self.lines.get_mut(&key) {
-            if *written + REPEAT > now {
-                *count += 1;
-                return None;
-            }
-            *written = now;
-            return Some(std::mem::take(count));
-        }
-        if self.lines.len() >= KEPT {
-            self.lines.retain(|_, (written, _)| *written + REPEAT > now);
-        }
-        if self.lines.len() >= KEPT {
-            return None;
-        }
-        self.lines.insert(key, (now, 0));
-        Some(0)
-    }
+/// Ends of connections count as repeats if this is the same.
+fn drop_key(remote: Option<SocketAddr>, node: Option<NodeId>, reason: &str) -> String {
+    format!("{} {reason}", sender(remote, node))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_event_that_repeats_is_counted_and_logged_again_after_a_while() {
-        let mut repeats = Repeats::default();
-        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
-        assert_eq!(repeats.allow(at(0), "dropped", "a"), Some(0));
-        assert_eq!(repeats.allow(at(1), "dropped", "a"), None);
-        assert_eq!(repeats.allow(at(2), "dropped", "b"), Some(0));
-        assert_eq!(repeats.allow(at(9), "dropped", "a"), None);
-        assert_eq!(repeats.allow(at(11), "dropped", "a"), Some(2));
-    }
 
     #[test]
     fn a_node_that_has_just_started_does_not_complain_that_others_are_missing() {
@@ -478,7 +460,7 @@ mod tests {
             let reason = format!("refused, wrong_name: the cluster is called {number}");
             journal.rejected(Level::Warn, Time::ZERO, None, None, &reason);
         }
-        assert_eq!(journal.repeats.allow(Time::ZERO, "slow_sync", ""), Some(0));
+        assert_eq!(journal.repeats.allow(Time::ZERO, "no_spare", ""), Some(0));
     }
 
     #[test]
@@ -486,14 +468,8 @@ mod tests {
         let mut journal = Journal::new();
         journal.clock_set(Time::ZERO, 3600.0);
         journal.clock_set(Time::ZERO, -3600.0);
-        assert!(journal.repeats.lines.values().all(|(_, left_out)| *left_out == 0));
-    }
-
-    #[test]
-    fn events_that_are_all_different_are_bounded_too() {
-        let mut repeats = Repeats::default();
-        let written = (0..1000)
-            .filter(|number| repeats.allow(Time::ZERO, "dropped", &number.to_string()).is_some());
-        assert_eq!(written.count(), KEPT);
+        let later = Time::ZERO + REPEAT;
+        let left_out = ["3600", "-3600"].map(|by| journal.repeats.allow(later, "clock_set", by));
+        assert_eq!(left_out, [Some(0); 2]);
     }
 }

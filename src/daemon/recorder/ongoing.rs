@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 use log::{Record, kv};
 
 /// The names of these events.
-const NAMES: [&str; 5] =
-    ["connection_dropped", "message_dropped", "peer_silent", "role", "vote_refused"];
+const NAMES: [&str; 4] = ["connection_dropped", "message_dropped", "role", "vote_refused"];
 
 /// After this time without such an event, the next one begins a new series. So it does once the node
-/// was connected again.
+/// was connected again, and for elections once there is a leader again.
 const PAUSE: Duration = Duration::from_secs(60);
 
 /// The most series that are remembered.
@@ -27,8 +26,8 @@ impl Ongoing {
     /// Whether this event only continues a series.
     pub(super) fn continues(&self, now: Instant, record: &Record<'_>) -> bool {
         let name = record.args().to_string();
-        let is_connected = name == "connected";
-        if !is_connected && !NAMES.contains(&name.as_str()) {
+        let (is_connected, has_leader) = (name == "connected", name == "leader");
+        if !is_connected && !has_leader && !NAMES.contains(&name.as_str()) {
             return false;
         }
         let detail = |key: &str| record.key_values().get(key.into());
@@ -38,6 +37,11 @@ impl Ongoing {
         let mut series = series.lock().unwrap_or_else(PoisonError::into_inner);
         if is_connected {
             series.retain(|(other, _), _| *other != peer);
+            return false;
+        }
+        if has_leader {
+            series
+                .retain(|(_, it), _| !it.starts_with("role ") && !it.starts_with("vote_refused "));
             return false;
         }
         let told = ["reason", "term", "role"]
@@ -76,6 +80,9 @@ mod tests {
         assert!(!continues(200, "connection_dropped", 1), "a minute without any is a pause");
         assert!(!continues(201, "connected", 1) && !continues(202, "connection_dropped", 1));
         assert!(!continues(0, "slow_sync", 1) && !continues(1, "slow_sync", 1));
+        assert!(!continues(0, "peer_silent", 1) && !continues(1, "peer_silent", 1));
+        assert!(!continues(300, "role", 0) && continues(301, "role", 0));
+        assert!(!continues(302, "leader", 0) && !continues(303, "role", 0), "it was lost again");
     }
 
     #[test]
@@ -99,7 +106,7 @@ mod tests {
             let pairs = [("peer", Value::from(peer))];
             let mut record = Record::builder();
             record.key_values(&pairs);
-            assert!(!ongoing.continues(now, &record.args(format_args!("peer_silent")).build()));
+            assert!(!ongoing.continues(now, &record.args(format_args!("message_dropped")).build()));
         }
         assert_eq!(ongoing.0.lock().unwrap().len(), KEPT);
     }

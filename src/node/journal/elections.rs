@@ -37,9 +37,10 @@ impl Journal {
             Event::PeerSilent { peer, heard_ago, is_connected } => {
                 let peer = peer.id.number();
                 let key = peer.to_string();
-                let Some(more) = self.repeats.allow(now, "peer_silent", &key) else { return };
+                let target = self.troubles.target(now, ("peer_silent", &key), RAFT);
+                let Some((target, more)) = target else { return };
                 info!(
-                    target: RAFT,
+                    target: target,
                     term = own, role = role, peer = peer, seconds = heard_ago.as_secs_f64(),
                     connected = *is_connected, repeated = more;
                     "peer_silent"
