@@ -60,7 +60,7 @@ impl Tapped {
         tapped
     }
 
-    fn start_node(&mut self, id: u16, flags: &[&str]) {
+    pub(crate) fn start_node(&mut self, id: u16, flags: &[&str]) {
         let (_, listen) = &self.nodes[&id];
         let flags = [&["--set", listen], flags].concat();
         self.cluster.start_node_with(id, &flags);

@@ -1,5 +1,7 @@
 //! `raft-ctl explain` names the cause after trouble of each kind.
 
+mod misleading;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -35,6 +37,15 @@ fn start() -> Cluster {
 /// Waits until another node than `old` leads.
 fn wait_for_another_leader(cluster: &Cluster, old: u16) -> u16 {
     wait_for("another leader", || Some(cluster.wait_for_leader()).filter(|leader| *leader != old))
+}
+
+/// Lets each sync of a node take 1.5 s longer, until the returned process ends.
+fn slow_down_disk(cluster: &mut Cluster, id: u16) -> Process {
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync,msync", "-e"]);
+    strace.arg("inject=fsync,fdatasync,msync:delay_exit=1500000");
+    strace.arg("-p").arg(cluster.node(id).pid().as_raw_pid().to_string());
+    Process::start(strace, "strace", cluster.directory().join(format!("strace-{id}")))
 }
 
 #[test]
@@ -81,11 +92,7 @@ fn a_slow_disk_is_named_with_the_time_that_it_took() {
     lead(&cluster, 1);
     let load = Load::start(&cluster, 2);
     load.wait_for_writes(10);
-    let mut strace = Command::new("strace");
-    strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync,msync", "-e"]);
-    strace.arg("inject=fsync,fdatasync,msync:delay_exit=1500000");
-    strace.arg("-p").arg(cluster.node(1).pid().as_raw_pid().to_string());
-    let mut strace = Process::start(strace, "strace", cluster.directory().join("strace"));
+    let mut strace = slow_down_disk(&mut cluster, 1);
     wait_for_another_leader(&cluster, 1);
     wait_for_cause(&cluster, &[], "the disk of node 1, the leader, ");
     strace.signal(Signal::TERM);

@@ -22,6 +22,8 @@ pub(crate) enum Withheld {
     EntriesFor(u16),
     /// Everything that this node sends to other members.
     From(u16),
+    /// Everything that these two members send to each other.
+    Between(u16, u16),
 }
 
 /// All taps of a cluster.
@@ -99,9 +101,12 @@ impl Taps {
         let appends = ear.appends_in(bytes);
         let mut heard = self.heard();
         let is_in = |what: Withheld| appends.iter().any(|append| what.is_in(append, ear.hears));
-        let between = ear.speaks.filter(|_| ear.hears.is_some());
-        let is_sender = |what: Withheld| between.is_some_and(|from| what == Withheld::From(from));
-        let is_withheld = heard.withhold.is_some_and(|what| is_in(what) || is_sender(what));
+        let is_cut = |what: Withheld| match (what, ear.speaks.zip(ear.hears)) {
+            (Withheld::From(node), Some((from, _))) => from == node,
+            (Withheld::Between(a, b), Some(link)) => link == (a, b) || link == (b, a),
+            _ => false,
+        };
+        let is_withheld = heard.withhold.is_some_and(|what| is_in(what) || is_cut(what));
         if is_withheld {
             heard.from = ear.speaks;
         }

@@ -1,5 +1,6 @@
 //! Reads the events of running nodes, again and again.
 
+use std::collections::HashSet;
 use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::SystemTime;
@@ -7,7 +8,7 @@ use std::time::SystemTime;
 use raft_node::client::{Client, Failure, Reason};
 use raft_node::wire::EventPage;
 
-use super::{Event, Missing};
+use super::{Event, Missing, Recorded};
 use crate::commands::nodes::{Node, Nodes};
 use crate::context::Context;
 use crate::error::CliError;
@@ -121,6 +122,21 @@ impl Source {
                 return events;
             }
         }
+    }
+}
+
+impl Recorded {
+    /// The nodes that don't answer, although their processes may be there.
+    pub(crate) fn hanging(&self) -> HashSet<u16> {
+        let missing = self.sources.iter().filter_map(Source::missing);
+        missing.filter(|it| !it.is_port_closed()).filter_map(|it| it.node).collect()
+    }
+}
+
+impl Missing {
+    /// Whether the node's host says that nothing listens at its port.
+    pub(crate) fn is_port_closed(&self) -> bool {
+        self.reason == "connection refused"
     }
 }
 

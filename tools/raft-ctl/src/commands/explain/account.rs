@@ -3,8 +3,9 @@
 use serde::Serialize;
 
 use super::cause::Cause;
-use super::change::Change;
-use super::timeline::{LATE_VOTE, Timeline};
+use super::change::{Change, Leadership};
+use super::timeline::{LATE_VOTE, Moment, Timeline};
+use super::trouble::{LASTS, Span};
 use super::words::{clock, lasted, moment, nodes, sentence};
 use crate::output::{Seconds, counted};
 
@@ -16,7 +17,7 @@ pub(super) struct Account {
     /// The new leader's term.
     term: Option<u64>,
     leader: Option<u16>,
-    previous_term: Option<u64>,
+    pub(super) previous_term: Option<u64>,
     previous_leader: Option<u16>,
     cause: Cause,
     votes: Vec<Vote>,
@@ -31,6 +32,9 @@ pub(super) struct Account {
     pub(super) lost_at: i64,
     #[serde(skip)]
     pub(super) ready_at: Option<i64>,
+    /// Until when the old leader is known to have worked.
+    #[serde(skip)]
+    pub(super) worked_until: i64,
 }
 
 /// How a node answered a candidate.
@@ -57,7 +61,8 @@ impl Change<'_> {
         let cause = self.cause();
         let stand = self.stand();
         let ready = self.new.and_then(|new| new.ready);
-        let stopped = ready.zip(cause.since).map(|(ready, since)| (ready - since).max(0));
+        let since = cause.since.filter(|_| !self.old_never_served());
+        let stopped = ready.zip(since).map(|(ready, since)| (ready - since).max(0));
         let lost_at = cause.since.or(stand.map(|stand| stand.at));
         let at = match (self.new, stand) {
             (Some(_), Some(stand)) => Some(stand.at),
@@ -81,11 +86,13 @@ impl Change<'_> {
         sentences.extend(self.who_stood());
         sentences.extend(self.who_failed());
         sentences.extend(self.how_they_voted(&votes));
+        let names_others = cause.node.is_none() || cause.code == "lost_majority";
+        sentences.extend(self.obstacles(lost_at, names_others));
         sentences.extend(self.clock_settings(lost_at));
         sentences.extend(match (stopped, self.new) {
             (Some(0), _) => None,
             (Some(stopped), _) => Some(format!("Writes stopped for {}.", lasted(stopped))),
-            (None, None) => Some("Writes fail until a majority of the voters is up.".to_owned()),
+            (None, None) => Some(self.outlook().to_owned()),
             (None, Some(_)) if self.old.is_none() => None,
             (None, Some(_)) => ready.map(|ready| {
                 format!(
@@ -100,6 +107,7 @@ impl Change<'_> {
             leader: self.new.map(|new| new.leader),
             previous_term: self.old.map(|old| old.term),
             previous_leader: self.old.map(|old| old.leader),
+            worked_until: cause.since.or(self.last_as_leader()).unwrap_or(i64::MIN).min(lost_at),
             cause,
             votes,
             writes_stopped_seconds: stopped.map(Seconds::of_millis),
@@ -108,6 +116,28 @@ impl Change<'_> {
             lost_at,
             ready_at: self.new.map(|new| new.ready.unwrap_or(new.began)),
         }
+    }
+
+    /// The events of the old leader while it led.
+    fn as_leader(&self) -> impl Iterator<Item = &Moment<'_>> {
+        self.old.into_iter().flat_map(|old| {
+            let own = self.timeline.record(old.leader).iter();
+            own.filter(move |it| it.role() == "leader" && it.term() == old.term)
+        })
+    }
+
+    fn last_as_leader(&self) -> Option<i64> {
+        self.as_leader().map(|it| it.at).max()
+    }
+
+    /// Whether the old leader was lost before it had committed anything, so that writes had stopped
+    /// before it was elected. A killed one may just not have stored its last events.
+    fn old_never_served(&self) -> bool {
+        let is_replaced = |old: &Leadership| {
+            self.since_following(old.leader).iter().any(|it| it.is("leader_lost"))
+        };
+        self.old.is_some_and(|old| old.ready.is_none() && is_replaced(&old))
+            && self.as_leader().any(|it| it.is("role"))
     }
 
     fn who_stood(&self) -> Option<String> {
@@ -119,12 +149,11 @@ impl Change<'_> {
         if stand.reason == "the leader transfers leadership" {
             return Some(format!("Node {leader} took over from node {}.", old.leader));
         }
-        let silence = self.silence().filter(|silence| silence.node == leader);
-        Some(match silence {
+        Some(match self.silence_of(leader) {
             Some(silence) => format!(
                 "Node {leader} stood because it had heard nothing from node {} for {}.",
                 old.leader,
-                lasted(silence.lasted)
+                lasted(silence.span.length())
             ),
             None if leader == old.leader => format!("Node {leader} was elected again."),
             None => format!("Node {leader} stood because it knew no leader."),
@@ -225,6 +254,21 @@ const RECENT: i64 = 600_000;
 
 /// By how much a clock must differ for people to be told, in milliseconds.
 const WORTH_TELLING: i64 = 100;
+
+/// What has been wrong since `begin`, whether or not it has stopped writes.
+pub(super) fn warnings(timeline: &Timeline<'_>, begin: i64) -> Vec<String> {
+    let nodes: Vec<u16> = timeline.nodes().collect();
+    let waits = nodes.iter().filter_map(|node| {
+        let mut record = timeline.record(*node).iter();
+        let last = record.rfind(|it| it.slow_sync().is_some() || it.is("node_started"))?;
+        let (span, _) = last.slow_sync().filter(|(span, is_over)| !is_over && span.to >= begin)?;
+        Some(format!(
+            "The disk of node {node} was stuck from {} on; no event says for how long.",
+            clock(span.from)
+        ))
+    });
+    timeline.cuts_in(&nodes, Span { from: begin, to: LASTS }).into_iter().chain(waits).collect()
+}
 
 /// What the reader must know about the sources.
 pub(super) fn remarks(timeline: &Timeline<'_>) -> Vec<String> {

@@ -1,14 +1,12 @@
 //! Why the leader was lost.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 
-use super::change::{Change, Leadership, Silence};
+use super::change::{Change, Leadership};
 use super::evidence::Parting;
 use super::timeline::Moment;
 use super::trouble::{Span, Trouble};
-use super::words::{clock, listed, nodes};
+use super::words::{fates, nodes};
 
 /// How long after a transfer a node may say that it stops, in milliseconds. It was the reason then.
 const GOODBYE: i64 = 5000;
@@ -16,6 +14,7 @@ const GOODBYE: i64 = 5000;
 /// Reasons for a transfer, as the leader gives them.
 const STOPS: &str = "the node shuts down";
 const REMOVED: &str = "this node is no longer a voter";
+const STALLED: &str = "the local disk is stalled";
 
 /// Why the leader was lost.
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
@@ -32,18 +31,24 @@ pub(super) struct Cause {
 }
 
 impl Cause {
-    fn new(code: &'static str, node: u16, message: String, since: Option<i64>) -> Cause {
+    pub(super) fn new(code: &'static str, node: u16, message: String, since: Option<i64>) -> Cause {
         Cause { code, node: Some(node), message, since }
     }
 
     /// The cause, if only this is known of the leader's end.
-    fn of_parting(leader: u16, parting: Option<Parting>) -> Cause {
+    pub(super) fn of_parting(leader: u16, parting: Option<Parting>) -> Cause {
         let (code, what) = match parting {
             Some(Parting::Stopped) => ("stopped", "was told to stop"),
             Some(Parting::Failed) => ("failed", "ended with an error; its last events say which"),
-            Some(Parting::Closed) => {
-                ("killed", "ended without shutting down: it was killed or crashed")
-            }
+            Some(Parting::Vanished) => (
+                "killed",
+                "ended without shutting down: it was killed or crashed, as far as the others can tell",
+            ),
+            Some(Parting::Closed) => (
+                "unreachable",
+                "lost its connections; the events don't show whether it has ended, or something \
+                 else has closed them",
+            ),
             None => {
                 ("unreachable", "fell silent: its process hangs, or its host or network is down")
             }
@@ -57,13 +62,7 @@ impl Cause {
             Trouble::FullDisk { from, .. } => since.min(*from),
             _ => since,
         };
-        let what = trouble.in_short();
-        let message = match trouble {
-            Trouble::FullDisk { .. } | Trouble::SlowDisk { .. } => {
-                format!("the disk of node {leader}, the leader, {what}")
-            }
-            _ => format!("node {leader}, the leader, {what}"),
-        };
+        let message = trouble.of(&format!("node {leader}, the leader,"));
         Cause::new(trouble.code(), leader, message, Some(since))
     }
 }
@@ -77,6 +76,7 @@ impl Change<'_> {
         };
         self.restart(&old)
             .or_else(|| self.transfer(&old))
+            .or_else(|| self.stepped_down(&old))
             .or_else(|| self.lost_quorum(&old))
             .or_else(|| self.silence().map(|silence| self.silent_leader(&old, &silence)))
             .or_else(|| self.own_end(&old))
@@ -87,7 +87,7 @@ impl Change<'_> {
     fn restart(&self, old: &Leadership) -> Option<Cause> {
         let own = self.timeline.record(old.leader);
         let led = own.iter().rfind(|it| it.role() == "leader" && it.term() == old.term)?.at;
-        let until = self.new.map_or(i64::MAX, |new| new.began);
+        let until = self.until();
         let has_ended = |node: &u16| {
             let record = self.timeline.record(*node).iter();
             let mut meanwhile = record.filter(|moment| moment.at >= led && moment.at <= until);
@@ -96,7 +96,7 @@ impl Change<'_> {
                 moment.is("node_started") || moment.is("leader") && moment.term() == old.term
             });
             last.is_some_and(|last| last.is("node_started"))
-                || self.new.is_none() && !self.timeline.runs(*node)
+                || self.new.is_none() && self.timeline.is_down(*node)
         };
         let ended: Vec<u16> = self.timeline.nodes().filter(has_ended).collect();
         let all = self.timeline.nodes().count() + self.timeline.missing.len();
@@ -107,23 +107,39 @@ impl Change<'_> {
             true => "all nodes".to_owned(),
             false => nodes(&ended),
         };
-        let episode = self.episode(old.leader);
-        let stopping = episode.iter().find(|it| it.is("stopping") || it.is("stopped"));
-        let error = stopping.filter(|it| it.number("code").is_some_and(|code| code != 0));
-        let how = match (stopping, error) {
+        let ending = |node: u16| {
+            self.since_following(node).iter().find(|it| it.is("stopping") || it.is("stopped"))
+        };
+        let error =
+            |node: u16| ending(node).filter(|it| it.number("code").is_some_and(|it| it != 0));
+        let fate = |node: u16| match (ending(node), error(node)) {
             (_, Some(_)) => "ended with an error",
-            (Some(_), None) => "were told to stop",
-            (None, None) => "ended without shutting down, as when the power fails",
+            (Some(_), None) => "shut down",
+            (None, None) => "ended without shutting down",
+        };
+        let how = match fate(old.leader) {
+            same if ended.iter().any(|node| fate(*node) != same) => {
+                fates(ended.iter().map(|node| (*node, fate(*node))))
+            }
+            "shut down" => format!("{who} were told to stop"),
+            "ended without shutting down" => {
+                format!("{who} ended without shutting down, as when the power fails")
+            }
+            same => format!("{who} {same}"),
         };
         let (code, again) = match self.new {
             Some(_) => ("restart", ", and were started again"),
             None => ("down", ""),
         };
-        let said = error.map_or_else(String::new, |error| {
-            format!("; node {} said: {}", old.leader, error.text("reason"))
-        });
-        let since = stopping.map(|moment| moment.at);
-        Some(Cause { code, node: None, message: format!("{who} {how}{again}{said}"), since })
+        let said = ended.iter().filter_map(|node| Some((*node, error(*node)?)));
+        let said = said
+            .min_by_key(|(node, _)| *node != old.leader)
+            .map(|(node, error)| format!("; node {node} said: {}", error.text("reason")));
+        // The leader may have been the last one to end.
+        let alone = self.without_quorum(old).map(|(span, _)| span.from);
+        let since = ending(old.leader).map(|it| it.at).into_iter().chain(alone).min();
+        let message = format!("{how}{again}{}", said.unwrap_or_default());
+        Some(Cause { code, node: None, message, since })
     }
 
     /// The leader has transferred leadership.
@@ -156,6 +172,15 @@ impl Change<'_> {
         Some(self.transfer_for(last.text("reason"), leader, to, begun))
     }
 
+    /// The leader has given up by itself, and no node took over at once.
+    fn stepped_down(&self, old: &Leadership) -> Option<Cause> {
+        let mut roles = self.since_following(old.leader).iter().filter(|it| it.is("role"));
+        let end = roles.find(|it| it.term() == old.term && it.role() == "follower")?;
+        let mut reasons = [STALLED, REMOVED].into_iter();
+        let reason = reasons.find(|reason| end.text("reason").starts_with(reason))?;
+        Some(self.transfer_for(reason, old.leader, 0, end.at))
+    }
+
     /// Why a leader transferred leadership. `reason` is what it gave in its event.
     fn transfer_for(&self, reason: &str, leader: u16, to: u16, begun: i64) -> Cause {
         let (code, message) = match reason {
@@ -172,7 +197,7 @@ impl Change<'_> {
                     format!("node {leader}, the leader, was removed from the cluster's voters");
                 ("removed", message)
             }
-            "the local disk is stalled" => {
+            STALLED => {
                 let now = Span { from: begun, to: begun };
                 return match self.timeline.disk_trouble(leader, now) {
                     Some(trouble) => Cause::of_leader(leader, &trouble, begun),
@@ -209,129 +234,20 @@ impl Change<'_> {
         }
     }
 
-    /// The leader has stepped down because no majority answered it.
-    fn lost_quorum(&self, old: &Leadership) -> Option<Cause> {
-        let leader = old.leader;
-        let lost = self
-            .episode(leader)
-            .iter()
-            .rfind(|moment| moment.is("quorum_lost") && moment.term() == old.term)?;
-        let span = Span { from: lost.at - lost.millis("seconds")?.max(0), to: lost.at };
-        if let Some(trouble) = self.timeline.trouble(leader, span).filter(Trouble::stops_all) {
-            return Some(self.standstill(leader, &trouble, span));
-        }
-        let silent = lost.text("silent").split(", ").filter_map(|node| node.parse().ok());
-        let silent: Vec<u16> = silent.collect();
-        let mut fates: BTreeMap<&str, Vec<u16>> = BTreeMap::new();
-        for node in &silent {
-            let trouble = self.timeline.trouble(*node, span).filter(Trouble::stops_all);
-            let fate = match trouble {
-                Some(trouble) => trouble.fate(),
-                None if self.timeline.runs(*node) => continue,
-                None => "can't be reached",
-            };
-            fates.entry(fate).or_default().push(*node);
-        }
-        if fates.is_empty() {
-            return Some(self.network(leader, &silent, span));
-        }
-        let fates = fates.iter().map(|(fate, who)| format!("{} {fate}", nodes(who)));
-        let fates = listed(&fates.collect::<Vec<_>>());
-        let message = format!("node {leader}, the leader, lost its majority, because {fates}");
-        Some(Cause::new("lost_majority", leader, message, Some(span.from)))
-    }
-
-    /// The others have heard nothing from the leader.
-    fn silent_leader(&self, old: &Leadership, silence: &Silence) -> Cause {
-        let leader = old.leader;
-        let span = Span { from: silence.at - silence.lasted, to: silence.at };
-        if let Some(since) = self.refused_as_wiped(leader, span) {
-            let message = format!(
-                "node {leader}, the leader, came back without its data directory, so the others \
-                 have refused it since {}: put the directory back, or run `raft-ctl members \
-                 replace {leader}`",
-                clock(since)
-            );
-            return Cause::new("wiped", leader, message, Some(span.from));
-        }
-        let parting = self.parting(leader, span);
-        match self.timeline.trouble(leader, span) {
-            Some(Trouble::Killed { again: Some(again) })
-                if silence.is_connected && parting.is_none() =>
-            {
-                let message = format!(
-                    "node {leader}, the leader, fell silent, and was started again at {}: its host \
-                     had crashed, or its process hung and was killed",
-                    clock(again)
-                );
-                return Cause::new("killed", leader, message, Some(span.from));
-            }
-            Some(trouble) => return self.standstill(leader, &trouble, span),
-            None => {}
-        }
-        if !self.timeline.record(leader).is_empty() {
-            return self.network(leader, &[silence.node], span);
-        }
-        let parting = parting.or((!silence.is_connected).then_some(Parting::Closed));
-        Cause { since: Some(span.from), ..Cause::of_parting(leader, parting) }
-    }
-
-    /// The leader had this trouble. If most nodes stood still with it, that is said of all of them.
-    fn standstill(&self, leader: u16, trouble: &Trouble<'_>, span: Span) -> Cause {
-        let cause = Cause::of_leader(leader, trouble, span.from);
-        let stood_still = |node: &u16| {
-            self.timeline.trouble(*node, span).is_some_and(|trouble| trouble.is_standstill())
-        };
-        let together: Vec<u16> = self.timeline.nodes().filter(stood_still).collect();
-        let all = self.timeline.nodes().count();
-        if !trouble.is_standstill() || together.len() < 2 || together.len() * 2 <= all {
-            return cause;
-        }
-        let who = if together.len() == all { "all nodes".to_owned() } else { nodes(&together) };
-        let message = format!("{who} stood still at once; {}", cause.message);
-        Cause { node: None, message, ..cause }
-    }
-
-    /// Nothing was wrong with the leader, so the network must have lost messages. `others` are the
-    /// nodes that didn't hear it, or that it didn't hear.
-    fn network(&self, leader: u16, others: &[u16], span: Span) -> Cause {
-        let heard_new = self.new.is_some_and(|new| {
-            let heard = |moment: &Moment<'_>| {
-                moment.is("leader")
-                    && moment.term() == new.term
-                    && moment.at <= new.began + span.length().max(1000)
-            };
-            let is_deaf = |moment: &Moment<'_>| {
-                moment.is("peer_silent") && moment.node("peer") == Some(leader)
-            };
-            let of_new = self.timeline.record(new.leader).iter();
-            new.leader != leader
-                && self.timeline.record(leader).iter().any(heard)
-                && of_new.filter(|moment| moment.term() == new.term).any(is_deaf)
-        });
-        let others = nodes(others);
-        let message = match heard_new {
-            true => format!(
-                "the network lost what node {leader}, the leader, sent to {others}; the other \
-                 direction worked"
-            ),
-            false => format!(
-                "the network between node {leader}, the leader, and {others} lost or delayed \
-                 messages: all of them were running"
-            ),
-        };
-        Cause::new("network", leader, message, Some(span.from))
-    }
-
     /// What happened to a leader of which only its connections tell.
     fn unheard_end(&self, old: &Leadership) -> Cause {
-        let lost = |node: u16| self.episode(node).iter().find(|moment| moment.is("leader_lost"));
-        let lost = self.timeline.nodes().filter_map(lost).map(|moment| moment.at).min();
-        let parting = lost.and_then(|at| {
-            self.parting(old.leader, Span { from: at.saturating_sub(GOODBYE), to: at })
-        });
-        if parting.is_some() {
-            return Cause::of_parting(old.leader, parting);
+        let lost = |node: u16| self.since_following(node).iter().find(|it| it.is("leader_lost"));
+        let lost = self.timeline.nodes().filter_map(|node| Some((lost(node)?.at, node))).max();
+        // A leader that has recorded something later hasn't ended.
+        let last = self.timeline.record(old.leader).last();
+        if let Some((at, node)) = lost.filter(|(at, _)| last.is_none_or(|last| last.at < *at)) {
+            let span = Span { from: at.saturating_sub(GOODBYE), to: at };
+            if let Some(cause) = self.certificate(old.leader, node, span) {
+                return Cause { since: None, ..cause };
+            }
+            if let parting @ Some(_) = self.parting(old.leader, span) {
+                return Cause::of_parting(old.leader, parting);
+            }
         }
         let message = format!("node {}, the leader, was lost; no event says why", old.leader);
         Cause::new("unknown", old.leader, message, None)
@@ -342,8 +258,7 @@ impl Change<'_> {
     fn own_end(&self, old: &Leadership) -> Option<Cause> {
         let record = self.timeline.record(old.leader);
         let led = record.iter().rfind(|it| it.role() == "leader" && it.term() == old.term)?;
-        let to = self.new.map_or(i64::MAX / 4, |new| new.began);
-        let trouble = self.timeline.trouble(old.leader, Span { from: led.at, to })?;
+        let trouble = self.timeline.halt(old.leader, Span { from: led.at, to: self.until() })?;
         let since = match trouble {
             Trouble::Stopped { at, .. } | Trouble::Failed { at, .. } => Some(at),
             _ => None,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::timeline::{Moment, Timeline};
+use super::trouble::LASTS;
 
 /// The time for which a node led, or is known to have led.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,18 +35,8 @@ pub(super) struct Candidacy<'a> {
     pub(super) reason: &'a str,
 }
 
-/// A node that has heard nothing from its leader.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Silence {
-    pub(super) node: u16,
-    pub(super) at: i64,
-    pub(super) lasted: i64,
-    /// Whether the node still had a connection to its leader.
-    pub(super) is_connected: bool,
-}
-
 /// All leaders that the events name, by their terms.
-fn leaderships(timeline: &Timeline<'_>) -> BTreeMap<u64, Leadership> {
+pub(super) fn leaderships(timeline: &Timeline<'_>) -> BTreeMap<u64, Leadership> {
     let mut leaderships: BTreeMap<u64, Leadership> = BTreeMap::new();
     for moment in timeline.all() {
         let node = moment.event.node.number();
@@ -116,6 +107,11 @@ fn is_over(timeline: &Timeline<'_>, last: &Leadership) -> bool {
 }
 
 impl<'a> Change<'a> {
+    /// When the new leader was elected, if there is one.
+    pub(super) fn until(&self) -> i64 {
+        self.new.map_or(LASTS, |new| new.began)
+    }
+
     /// Whether a term lies between the old leader's, exclusive, and the new one's.
     pub(super) fn covers(&self, term: u64) -> bool {
         self.old.is_none_or(|old| term > old.term) && self.new.is_none_or(|new| term <= new.term)
@@ -140,7 +136,7 @@ impl<'a> Change<'a> {
     /// How the new leader came to stand for election. Without one, how the first node did.
     pub(super) fn stand(&self) -> Option<Candidacy<'a>> {
         let stands = |node: u16| {
-            let episode = self.episode(node);
+            let episode = self.since_following(node);
             let roles: Vec<&Moment<'a>> = episode.iter().filter(|it| it.is("role")).collect();
             let place = match self.new {
                 Some(new) => roles
@@ -163,23 +159,5 @@ impl<'a> Change<'a> {
             Some(new) => stands(new.leader),
             None => self.timeline.nodes().filter_map(stands).min_by_key(|stand| stand.at),
         }
-    }
-
-    /// What the new leader had last heard from the old one. If that isn't known, what another node
-    /// had.
-    pub(super) fn silence(&self) -> Option<Silence> {
-        let old = self.old?;
-        let of_node = |node: u16| {
-            let moment = self.episode(node).iter().rfind(|moment| {
-                moment.is("leader_silent")
-                    && moment.term() == old.term
-                    && moment.node("leader") == Some(old.leader)
-            })?;
-            let lasted = moment.millis("seconds")?.max(0);
-            let is_connected = moment.flag("connected").unwrap_or_default();
-            Some(Silence { node, at: moment.at, lasted, is_connected })
-        };
-        let own = self.new.and_then(|new| of_node(new.leader));
-        own.or_else(|| self.timeline.nodes().filter_map(of_node).min_by_key(|it| it.at))
     }
 }

@@ -7,8 +7,10 @@ use super::trouble::Span;
 /// How a node took leave of the others. The clearest sign comes last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Parting {
-    /// Its connections were closed without a word, as the system does when a process ends.
+    /// Its connections were closed without a word. A node does that, too, and so does a proxy.
     Closed,
+    /// Then nothing listened at its port any more, as when a process has ended.
+    Vanished,
     /// It said that it ends, and not that it was told to.
     Failed,
     /// It said that it has shut down as it was told to.
@@ -44,17 +46,24 @@ impl Change<'_> {
 
     /// How the node took leave of the others in this time. `None` if it didn't.
     pub(super) fn parting(&self, node: u16, when: Span) -> Option<Parting> {
-        let signs = self.timeline.all().filter(|moment| {
-            moment.is("connection_dropped")
-                && moment.node("peer") == Some(node)
-                && (when.from - 1000..=when.to).contains(&moment.at)
+        let is_then = |moment: &&Moment<'_>| (when.from - 1000..=when.to).contains(&moment.at);
+        let signs = self.timeline.nodes().flat_map(|other| {
+            let then = self.timeline.record(other).iter().filter(is_then);
+            // If the node was connected again before that time, it hadn't left.
+            then.rev().take_while(move |it| {
+                !(it.is("connected") && it.node("peer") == Some(node) && it.at <= when.from)
+            })
         });
-        let meaning = |moment: &Moment<'_>| match moment.text("reason") {
+        let meaning = |reason: &str| match reason {
             "the other side says: the node has stopped" => Some(Parting::Stopped),
             "the other side says: the node is stopping" => Some(Parting::Failed),
             "the other side has closed the connection" => Some(Parting::Closed),
-            reason => reason.starts_with("Connection reset").then_some(Parting::Closed),
+            _ if reason.starts_with("Connection reset") => Some(Parting::Closed),
+            _ => None,
         };
-        signs.filter_map(meaning).max()
+        let signs: Vec<&Moment<'_>> = signs.collect();
+        let parting = signs.iter().filter_map(|it| meaning(it.dropped(node)?)).max()?;
+        let has_vanished = signs.iter().any(|it| it.finds_port_closed(node));
+        Some(if has_vanished { parting.max(Parting::Vanished) } else { parting })
     }
 }

@@ -67,6 +67,6 @@ fn refusal(span: Span, (term, leader): (u64, Option<u16>), who: &[u16]) -> Pause
         cause: Cause { code: "full_memory", node, message, since: Some(span.from) },
         writes_stopped_seconds: stopped.map(Seconds::of_millis),
         sentences,
-        at: span.from,
+        span,
     }
 }

@@ -3,9 +3,14 @@
 mod account;
 mod cause;
 mod change;
+mod contact;
+mod delay;
 mod evidence;
+mod links;
 mod memory;
 mod pause;
+mod silence;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -16,10 +21,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 
-use self::account::{Account, remarks};
+use self::account::{Account, remarks, warnings};
 use self::change::{Change, changes};
 use self::memory::refusals;
 use self::pause::{Pause, pauses};
+use self::stall::stalls;
 use self::timeline::Timeline;
 use super::events;
 use crate::cli::{ExplainArgs, Global};
@@ -49,7 +55,7 @@ impl Incident {
     fn at(&self) -> i64 {
         match self {
             Incident::Election(account) => account.at,
-            Incident::Pause(pause) => pause.at,
+            Incident::Pause(pause) => pause.span.from,
         }
     }
 
@@ -63,10 +69,10 @@ impl Incident {
 
 pub(super) fn run(args: &ExplainArgs, global: Global, out: &mut Output) -> Result<Exit, CliError> {
     let recorded = events::read(global, &args.directories)?;
-    let timeline = Timeline::new(&recorded.events, &recorded.missing, &recorded.running);
+    let hanging = recorded.hanging();
+    let timeline = Timeline::new(&recorded.events, &recorded.missing, &recorded.running, &hanging);
     let since = args.since.and_then(|since| SystemTime::now().checked_sub(since));
-    let incidents = incidents(&timeline, args.term, since);
-    let remarks = remarks(&timeline);
+    let (incidents, remarks) = explain(&timeline, args.term, since);
     if out.is_json() {
         out.json(&Answer { v: VERSION, incidents: &incidents, remarks: &remarks })?;
     } else {
@@ -84,17 +90,18 @@ pub(super) fn run(args: &ExplainArgs, global: Global, out: &mut Output) -> Resul
 }
 
 /// The incidents since this time, in their order. Without a time, the last change of the leader and
-/// what came after it, or the change that led to this term.
-fn incidents(
+/// what came after it, or the change that led to this term. Then the remarks.
+fn explain(
     timeline: &Timeline<'_>,
     term: Option<u64>,
     since: Option<SystemTime>,
-) -> Vec<Incident> {
+) -> (Vec<Incident>, Vec<String>) {
     let changes = changes(timeline);
     if let Some(term) = term {
         let has_begun = timeline.all().any(|moment| moment.term() >= term);
         let change = changes.iter().find(|change| has_begun && change.covers(term));
-        return change.map(|change| Incident::Election(change.account())).into_iter().collect();
+        let incident = change.map(|change| Incident::Election(change.account()));
+        return (incident.into_iter().collect(), remarks(timeline));
     }
     let since = since.map(|since| since.duration_since(UNIX_EPOCH).unwrap_or_default());
     let since = since.map(|since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
@@ -107,12 +114,16 @@ fn incidents(
     let accounts: Vec<Account> = changes[chosen..].iter().map(Change::account).collect();
     let begin = since.or(accounts.first().map(|first| first.lost_at)).unwrap_or(i64::MIN);
     let mut pauses = pauses(timeline, &accounts);
-    pauses.retain(|pause| pause.at >= begin);
+    let stalls = stalls(timeline, &accounts, &pauses, begin);
+    pauses.retain(|pause| pause.span.from >= begin);
+    pauses.extend(stalls);
     pauses.extend(refusals(timeline, begin));
     let mut incidents: Vec<Incident> = accounts.into_iter().map(Incident::Election).collect();
     incidents.extend(pauses.into_iter().map(Incident::Pause));
     incidents.sort_by_key(Incident::at);
-    incidents
+    let mut warnings = warnings(timeline, begin);
+    warnings.retain(|warning| incidents.iter().all(|it| !it.sentences().contains(warning)));
+    (incidents, [warnings, remarks(timeline)].concat())
 }
 
 /// The lines of the text, the answer first.

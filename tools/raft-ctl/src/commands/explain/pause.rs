@@ -23,7 +23,7 @@ pub(super) struct Pause {
     /// The same in sentences, the answer first.
     pub(super) sentences: Vec<String>,
     #[serde(skip)]
-    pub(super) at: i64,
+    pub(super) span: Span,
 }
 
 /// All such times that the leaders' events tell of. Those in `accounts` have led to another leader.
@@ -106,7 +106,7 @@ impl Pause {
             cause,
             writes_stopped_seconds: stopped.map(Seconds::of_millis),
             sentences: vec![first, second],
-            at: span.from,
+            span,
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Explains recorded events. `tests/elections/` has a list for each kind of trouble, as nodes have
 //! recorded it, and what `explain` says of it. With `UPDATE_GOLDEN=1`, this writes the latter anew.
 
+mod doubts;
+
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,10 +17,12 @@ use super::*;
 use crate::commands::events::{Event, Missing};
 
 /// What a file has of the nodes.
+#[derive(Default)]
 struct List {
     events: Vec<Event>,
     missing: Vec<Missing>,
     running: HashSet<u16>,
+    hanging: HashSet<u16>,
 }
 
 impl List {
@@ -37,19 +41,21 @@ impl List {
         let mut running: HashSet<u16> = events.iter().map(|it| it.node.number()).collect();
         let recorded = running.clone();
         running.retain(|node| missing.iter().all(|missing| missing.node != Some(*node)));
+        let hanging = missing.iter().filter(|it| !it.is_port_closed()).filter_map(|it| it.node);
+        let hanging = hanging.collect();
         missing.retain(|missing| missing.node.is_none_or(|node| !recorded.contains(&node)));
-        List { events, missing, running }
+        List { events, missing, running, hanging }
     }
 
     fn timeline(&self) -> Timeline<'_> {
-        Timeline::new(&self.events, &self.missing, &self.running)
+        Timeline::new(&self.events, &self.missing, &self.running, &self.hanging)
     }
 
     /// What `explain --since` says of the list.
     fn told(&self) -> Vec<String> {
         let timeline = self.timeline();
-        let incidents = incidents(&timeline, None, Some(UNIX_EPOCH));
-        let lines = lines(&incidents, &remarks(&timeline));
+        let (incidents, remarks) = explain(&timeline, None, Some(UNIX_EPOCH));
+        let lines = lines(&incidents, &remarks);
         lines.iter().map(|line| anstream::adapter::strip_str(line).to_string()).collect()
     }
 }
@@ -88,7 +94,7 @@ fn clocks_that_differ_by_seconds_change_neither_the_causes_nor_the_order() {
         let mut list = List::read(&path);
         let causes = |list: &List| {
             let timeline = list.timeline();
-            let incidents = incidents(&timeline, None, Some(UNIX_EPOCH));
+            let (incidents, _) = explain(&timeline, None, Some(UNIX_EPOCH));
             let causes = incidents.iter().filter_map(|incident| match incident {
                 Incident::Election(account) => Some(account.kind()),
                 Incident::Pause(_) => None,
@@ -134,7 +140,7 @@ fn a_full_disk_stops_writes_until_another_node_leads() {
         event(2, 311, new, "\"role\",\"reason\":\"won the vote\""),
         event(2, 311, new, "\"leader_ready\""),
     ];
-    let told = List { events, missing: Vec::new(), running: [1, 2].into() }.told();
+    let told = List { events, running: [1, 2].into(), ..List::default() }.told();
     let expected = "Writes stopped for 5m 0s from 2026-11-23T13:00:10.000Z on: the disk of node 1, \
                     the leader, has been full since 13:00:10.000.";
     assert_eq!(told[0], expected);
@@ -150,10 +156,11 @@ fn nodes_that_all_end_with_an_error_were_not_told_to_stop() {
         event(1, 12, forming, "\"node_started\""),
         event(1, 14, (2, "follower"), "\"leader\",\"leader\":2"),
         event(2, 0, (1, "follower"), "\"leader\",\"leader\":1"),
+        event(2, 11, (1, "follower"), "\"stopped\",\"code\":134,\"reason\":\"a bug\""),
         event(2, 12, forming, "\"node_started\""),
         event(2, 13, (2, "leader"), won),
     ];
-    let told = List { events, missing: Vec::new(), running: [1, 2].into() }.told();
+    let told = List { events, running: [1, 2].into(), ..List::default() }.told();
     let expected = ": all nodes ended with an error, and were started again; node 1 said: a bug.";
     assert!(told[0].ends_with(expected), "{told:?}");
 }
@@ -166,8 +173,8 @@ fn data_that_is_still_refused_is_named_although_another_node_leads_since() {
         event(2, 20, (2, "leader"), won),
         event(3, 10, (1, "follower"), "\"memory_full\""),
     ];
-    let list = List { events, missing: Vec::new(), running: [1, 2, 3].into() };
-    let incidents = incidents(&list.timeline(), None, None);
+    let list = List { events, running: [1, 2, 3].into(), ..List::default() };
+    let (incidents, _) = explain(&list.timeline(), None, None);
     let Incident::Pause(pause) = &incidents[0] else { panic!("{incidents:?}") };
     let expected = "Writes that add data may have been refused since 2026-11-23T13:00:10.000Z: node 3 \
                     has little or no memory for more data.";
@@ -211,7 +218,7 @@ fn times_before_a_clock_was_set_from_1970_are_corrected() {
     let mut first = event(1, 0, (1, "follower"), "\"connected\"");
     first.time = UNIX_EPOCH + Duration::from_secs(5);
     let set = event(1, 10, (1, "follower"), "\"clock_set\",\"by_seconds\":1.7e9");
-    let list = List { events: vec![first, set], missing: Vec::new(), running: [1].into() };
+    let list = List { events: vec![first, set], running: [1].into(), ..List::default() };
     assert_eq!(list.timeline().record(1)[0].at, 1_700_000_005_000);
 }
 
@@ -235,7 +242,7 @@ fn the_directory_of_one_node_does_not_tell_that_another_one_is_down() {
 #[test]
 fn a_term_that_has_not_begun_is_not_explained() {
     let list = List::read(&folder().join("no_majority.jsonl"));
-    let found = |term| incidents(&list.timeline(), Some(term), None).len();
+    let found = |term| explain(&list.timeline(), Some(term), None).0.len();
     assert_eq!((found(1), found(99)), (1, 0));
 }
 
@@ -260,7 +267,8 @@ fn no_event_is_so_odd_that_it_ends_the_command() {
             }
         }
         let missing = Missing { node: Some(1), name: String::new(), reason: String::new() };
-        let list = List { events, missing: vec![missing], running: [2, 3].into() };
+        let list =
+            List { events, missing: vec![missing], running: [2, 3].into(), ..List::default() };
         assert!(!list.told().is_empty());
     }
 }

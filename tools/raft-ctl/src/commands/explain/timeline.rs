@@ -4,7 +4,7 @@
 //! votes after it was asked, and hears of a leader after that one was elected. This bounds how far
 //! the clocks are apart, and what they differ beyond these bounds is corrected.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
@@ -72,10 +72,14 @@ impl<'a> Moment<'a> {
 #[derive(Debug)]
 pub(super) struct Timeline<'a> {
     records: BTreeMap<u16, Vec<Moment<'a>>>,
+    /// The changes of the members, from all records.
+    configurations: Vec<Moment<'a>>,
     /// The nodes without events, and why they have none.
     pub(super) missing: &'a [Missing],
     /// The nodes that answer. The events of others come from their directories.
     running: &'a HashSet<u16>,
+    /// The nodes that don't answer, although their processes may be there.
+    hanging: &'a HashSet<u16>,
     /// By how many milliseconds the clock of each node is ahead of that of the latest leader.
     pub(super) ahead: BTreeMap<u16, i64>,
 }
@@ -86,6 +90,7 @@ impl<'a> Timeline<'a> {
         events: &'a [Event],
         missing: &'a [Missing],
         running: &'a HashSet<u16>,
+        hanging: &'a HashSet<u16>,
     ) -> Timeline<'a> {
         let mut records: BTreeMap<u16, Vec<Moment<'a>>> = BTreeMap::new();
         for event in events {
@@ -99,7 +104,9 @@ impl<'a> Timeline<'a> {
             let ahead = ahead.get(node).copied().unwrap_or_default();
             record.iter_mut().for_each(|moment| moment.at -= ahead);
         }
-        Timeline { records, missing, running, ahead }
+        let changes = records.values().flatten().filter(|moment| moment.is("configuration"));
+        let configurations = changes.copied().collect();
+        Timeline { records, configurations, missing, running, hanging, ahead }
     }
 
     /// What this node has recorded; nothing if its events are missing.
@@ -120,6 +127,30 @@ impl<'a> Timeline<'a> {
     /// Whether the node answers now.
     pub(super) fn runs(&self, node: u16) -> bool {
         self.running.contains(&node)
+    }
+
+    /// Whether the node doesn't answer now, although its process may be there.
+    pub(super) fn hangs(&self, node: u16) -> bool {
+        self.hanging.contains(&node)
+    }
+
+    /// Whether the node has no process now.
+    pub(super) fn is_down(&self, node: u16) -> bool {
+        let has_stopped = self.record(node).last().is_some_and(|last| last.is("stopped"));
+        !self.runs(node) && (has_stopped || !self.hangs(node))
+    }
+
+    /// The voters at this time. All nodes, if no event tells of a change of the members before.
+    pub(super) fn voters(&self, at: i64) -> Vec<u16> {
+        let configurations = self.configurations.iter().filter(|it| it.at <= at);
+        let Some(last) = configurations.max_by_key(|it| it.number("index")) else {
+            let all = self.nodes().chain(self.missing.iter().filter_map(|it| it.node));
+            return all.collect::<BTreeSet<_>>().into_iter().collect();
+        };
+        let votes = |seat: &&str| !seat.split(' ').any(|it| it == "learner" || it == "joining");
+        let seats = last.text("members").split(", ").filter(votes);
+        let voters = seats.filter_map(|seat| seat.split(' ').next()?.parse().ok());
+        voters.collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
 

@@ -6,6 +6,13 @@ use super::words::{clock, lasted};
 /// How far the times of two nodes may be apart after the correction, in milliseconds.
 const INEXACT: i64 = 50;
 
+/// The end of what hasn't ended.
+pub(super) const LASTS: i64 = i64::MAX / 4;
+
+/// What happened to one node or several, as the end of a sentence.
+pub(super) const SLOW_DISK: &str = "waited for a slow disk";
+pub(super) const FULL_DISK: &str = "had a full disk";
+
 /// A span of time, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Span {
@@ -18,12 +25,18 @@ impl Span {
         self.to.saturating_sub(self.from).max(0)
     }
 
+    /// The part that lies within `other`, if there is one.
+    pub(super) fn within(self, other: Span) -> Option<Span> {
+        let part = Span { from: self.from.max(other.from), to: self.to.min(other.to) };
+        (part.from < part.to).then_some(part)
+    }
+
     /// Whether something that lasted for `other` can be the reason for what happened in this span.
     /// Something short can't be the reason for a long silence.
-    fn is_due_to(self, other: Span) -> bool {
+    pub(super) fn is_due_to(self, other: Span) -> bool {
         let from = self.from.max(other.from) - INEXACT;
         let common = Span { from, to: self.to.min(other.to) + INEXACT };
-        common.to >= common.from && common.length() * 3 >= self.length()
+        common.to >= common.from && common.length() >= self.length() / 3
     }
 }
 
@@ -53,19 +66,22 @@ pub(super) enum Trouble<'a> {
 impl<'a> Timeline<'a> {
     /// What was wrong with a node in this span. `None` if its events show nothing, or are missing.
     pub(super) fn trouble(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
-        let record = self.record(node);
-        let ended = self.end_of_process(node, when);
-        let away = || longest(record.iter().filter_map(Moment::away), when, |(span, _)| *span);
-        let disk = || self.disk_trouble(node, when);
-        ended.or_else(|| away().map(|(_, trouble)| trouble)).or_else(disk)
+        self.halt(node, when).or_else(|| self.disk_trouble(node, when))
+    }
+
+    /// The same, for the troubles with which a node does nothing at all.
+    pub(super) fn halt(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
+        let pauses = self.record(node).iter().filter_map(Moment::away);
+        let away = || longest(pauses, when, |(span, _)| *span).map(|(_, trouble)| trouble);
+        self.end_of_process(node, when).or_else(away)
     }
 
     /// How the process ended, if it wasn't running at some time of this span.
-    fn end_of_process(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
+    pub(super) fn end_of_process(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
         let record = self.record(node);
         let starts = record.iter().enumerate().filter(|(_, moment)| moment.is("node_started"));
         let starts = starts.map(|(place, moment)| (place, Some(moment.at)));
-        let is_down = !self.runs(node);
+        let is_down = self.is_down(node);
         let mut begin = 0;
         for (end, again) in starts.chain(is_down.then_some((record.len(), None))) {
             // A process may log something before `node_started`, but it has no such role then.
@@ -162,7 +178,7 @@ impl<'a> Moment<'a> {
         let trouble = match (ran, waited) {
             (Some(_), Some(waited)) if is_most(waited) => Trouble::Starved { span, waited },
             (Some(ran), Some(_)) if is_most(ran) => Trouble::Busy(span),
-            (Some(_), Some(_)) => Trouble::Paused(span),
+            (Some(ran), Some(waited)) if !is_most(ran + waited) => Trouble::Paused(span),
             _ => Trouble::Away(span),
         };
         Some((span, trouble))
@@ -170,11 +186,6 @@ impl<'a> Moment<'a> {
 }
 
 impl Trouble<'_> {
-    /// Whether the node does nothing at all while it has this trouble.
-    pub(super) fn stops_all(&self) -> bool {
-        !matches!(self, Trouble::FullDisk { .. } | Trouble::SlowDisk { .. })
-    }
-
     pub(super) fn code(&self) -> &'static str {
         match self {
             Trouble::Killed { .. } => "killed",
@@ -202,12 +213,20 @@ impl Trouble<'_> {
             Trouble::Killed { .. } => "ended without shutting down",
             Trouble::Stopped { .. } => "shut down",
             Trouble::Failed { .. } => "ended with an error",
+            Trouble::FullDisk { .. } => FULL_DISK,
+            Trouble::SlowDisk { .. } => SLOW_DISK,
             _ => "stood still",
         }
     }
 
+    /// What happened to the node with this name.
+    pub(super) fn of(&self, node: &str) -> String {
+        let is_disk = matches!(self, Trouble::FullDisk { .. } | Trouble::SlowDisk { .. });
+        format!("{}{node} {}", if is_disk { "the disk of " } else { "" }, self.in_short())
+    }
+
     /// What happened, as the end of a sentence about the node, or about its disk.
-    pub(super) fn in_short(&self) -> String {
+    fn in_short(&self) -> String {
         let again = |again: &Option<i64>| {
             again.map_or(String::new(), |at| format!(", and was started again at {}", clock(at)))
         };
@@ -218,7 +237,7 @@ impl Trouble<'_> {
             Trouble::Stopped { again: at, .. } => format!("was told to stop{}", again(at)),
             Trouble::Failed { code, reason, .. } => format!("ended with code {code}: {reason}"),
             Trouble::Paused(span) => format!(
-                "stood still for {}: its process was stopped, or its host was suspended",
+                "stood still for {}: its process was stopped, or its host was suspended or swapping",
                 lasted(span.length())
             ),
             Trouble::Starved { span, waited } => format!(

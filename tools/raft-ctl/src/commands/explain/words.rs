@@ -32,8 +32,20 @@ pub(super) fn nodes(numbers: &[u16]) -> String {
     }
 }
 
+/// What happened to each node: `nodes 2 and 3 stood still and node 4 shut down`.
+pub(super) fn fates<'a>(of_each: impl IntoIterator<Item = (u16, &'a str)>) -> String {
+    let mut groups: Vec<(&str, Vec<u16>)> = Vec::new();
+    for (node, fate) in of_each {
+        match groups.iter_mut().find(|(other, _)| *other == fate) {
+            Some((_, who)) => who.push(node),
+            None => groups.push((fate, vec![node])),
+        }
+    }
+    listed(&groups.iter().map(|(fate, who)| format!("{} {fate}", nodes(who))).collect::<Vec<_>>())
+}
+
 /// `a, b and c`.
-pub(super) fn listed(parts: &[String]) -> String {
+fn listed(parts: &[String]) -> String {
     match parts {
         [] => String::new(),
         [only] => only.clone(),

@@ -1,0 +1,223 @@
+//! Recorded events with one thing changed, so that they no longer show the same cause.
+
+use super::*;
+
+fn recorded(name: &str) -> List {
+    List::read(&folder().join(name).with_extension("jsonl"))
+}
+
+impl List {
+    fn without(mut self, node: u16, name: &str) -> List {
+        let before = self.events.len();
+        self.events.retain(|it| it.node.number() != node || it.name != name);
+        assert!(self.events.len() < before, "node {node} has no {name}");
+        self
+    }
+
+    /// Adds an event of a node, so many milliseconds after its last event with the name `after`.
+    fn with(mut self, node: u16, (after, millis): (&str, u64), rest: &str) -> List {
+        let is_own = |it: &Event| it.node.number() == node;
+        let before = self.events.iter().rfind(|it| is_own(it) && it.name == after).expect(after);
+        let standing =
+            (before.term.unwrap_or_default(), before.role.as_deref().unwrap_or_default());
+        let time = before.time + Duration::from_millis(millis);
+        let added = Event { time, ..event(node, 0, standing, rest) };
+        let place = self.events.iter().rposition(|it| is_own(it) && it.time <= time).expect(after);
+        self.events.insert(place + 1, added);
+        self
+    }
+
+    #[track_caller]
+    fn says(&self, words: &str) -> &List {
+        let told = self.told().join("\n");
+        assert!(told.contains(words), "{told}");
+        self
+    }
+
+    #[track_caller]
+    fn never_says(&self, words: &str) -> &List {
+        let told = self.told().join("\n");
+        assert!(!told.contains(words), "{told}");
+        self
+    }
+}
+
+const WON: &str = "\"role\",\"reason\":\"won the vote\"";
+
+/// An event with which a follower gives up node 1 after a second.
+const SILENT: &str = "\"leader_silent\",\"leader\":1,\"seconds\":1,\"connected\":true";
+
+/// Node 1 leads and the others follow, from 13:00 on. Then come these events.
+fn after_an_election(later: Vec<Event>) -> List {
+    let mut events = vec![event(1, 0, (1, "leader"), WON)];
+    for (node, role) in [(1, "leader"), (2, "follower"), (3, "follower")] {
+        events.push(event(node, 0, (1, role), "\"leader\",\"leader\":1"));
+    }
+    events.push(event(1, 0, (1, "leader"), "\"leader_ready\""));
+    events.extend(later);
+    List { events, running: [1, 2, 3].into(), ..List::default() }
+}
+
+/// Node 2 is elected in this second.
+fn elected(second: u32) -> Vec<Event> {
+    vec![event(2, second, (2, "leader"), WON), event(2, second, (2, "leader"), "\"leader_ready\"")]
+}
+
+#[test]
+fn a_leader_that_shows_no_sign_of_life_does_not_prove_that_the_network_failed() {
+    let list = recorded("paused").without(1, "was_away");
+    list.says("lost contact with ").says("the events don't show why").never_says("network");
+}
+
+#[test]
+fn closed_connections_alone_do_not_prove_that_a_process_has_ended() {
+    let mut list = recorded("killed_and_down");
+    list.events.retain(|it| !it.line.contains("Connection refused"));
+    list.says("the events don't show whether it has ended").never_says("killed");
+}
+
+#[test]
+fn the_directory_of_a_node_that_hangs_does_not_prove_that_it_was_killed() {
+    let mut list = recorded("paused");
+    let is_back = |it: &Event| it.node.number() == 1 && it.name == "was_away";
+    let back = list.events.iter().find(|it| is_back(it)).expect("it was paused").time;
+    list.events.retain(|it| it.time < back - Duration::from_millis(100));
+    (list.running, list.hanging) = ([2, 3].into(), [1].into());
+    list.says("node 1, the leader, fell silent").never_says("killed");
+    (list.running, list.hanging) = ([].into(), [1, 2, 3].into());
+    list.never_says("ended without shutting down");
+}
+
+#[test]
+fn a_full_disk_does_not_explain_a_silence() {
+    let list =
+        recorded("paused").without(1, "was_away").with(1, ("leader_ready", 1), "\"disk_full\"");
+    let told = list.told();
+    let election = told.iter().find(|line| line.starts_with("term 2 ")).expect("there was one");
+    assert!(!election.contains("disk"), "{election}");
+}
+
+#[test]
+fn a_leader_that_steps_down_for_its_disk_is_not_taken_for_a_silent_one() {
+    let stalled = "\"role\",\"reason\":\"the local disk is stalled and no other node took over\"";
+    let events =
+        vec![event(1, 10, (1, "follower"), stalled), event(2, 11, (1, "follower"), SILENT)];
+    after_an_election([events, elected(11)].concat())
+        .says("the disk of node 1, the leader, was stuck");
+}
+
+#[test]
+fn a_leader_that_said_goodbye_was_not_killed_although_it_did_not_record_its_end() {
+    let mut list = recorded("failed").without(1, "stopped");
+    list.says("node 1, the leader, ended with an error").never_says("killed");
+    list.events.retain(|it| it.name != "connection_dropped");
+    list.says("killed");
+}
+
+#[test]
+fn nodes_that_ended_in_different_ways_are_told_apart() {
+    let list = recorded("restart").without(2, "stopping").without(2, "stopped");
+    list.says("nodes 1 and 3 shut down and node 2 ended without shutting down");
+}
+
+#[test]
+fn a_silent_follower_is_named_although_another_one_is_down() {
+    let mut list = recorded("both_directions");
+    list.events.retain(|it| it.node.number() != 3);
+    list.running.remove(&3);
+    list.says("node 3 can't be reached and node 2 didn't answer; no event says why not");
+}
+
+#[test]
+fn a_follower_that_was_paused_can_not_tell_since_when_writes_stopped() {
+    let list = recorded("paused_follower").without(2, "leader_silent");
+    list.says("no event says since when not").never_says("Writes stopped for");
+}
+
+#[test]
+fn writes_went_on_while_only_one_follower_missed_the_leader() {
+    let lost = "\"leader_lost\"";
+    let events = vec![
+        event(2, 10, (1, "follower"), SILENT),
+        event(2, 10, (1, "pre_candidate"), lost),
+        event(3, 50, (2, "follower"), lost),
+    ];
+    after_an_election([events, elected(50)].concat()).says("no event says since when not");
+}
+
+#[test]
+fn a_silence_that_has_ended_does_not_date_a_later_election() {
+    let events = vec![
+        event(2, 10, (1, "follower"), SILENT),
+        event(2, 11, (1, "follower"), "\"leader\",\"leader\":1"),
+    ];
+    after_an_election([events, elected(50)].concat()).says("no event says why").never_says("41");
+}
+
+#[test]
+fn a_leader_that_never_committed_does_not_shorten_the_time_without_writes() {
+    let list = recorded("both_directions").without(1, "leader_ready");
+    list.says("no event says since when not");
+}
+
+#[test]
+fn one_slow_follower_stops_no_writes_and_neither_does_a_learner() {
+    let slow = "\"slow_sync\",\"last_seconds\":2";
+    let one = vec![event(2, 10, (1, "follower"), slow)];
+    after_an_election(one.clone()).never_says("Writes stopped");
+    let members = "\"configuration\",\"index\":5,\"members\":\"1 voter a:1, 2 voter b:1, 3 voter c:1, \
+                   4 learner d:1\"";
+    let learner = vec![event(1, 1, (1, "leader"), members), event(4, 10, (1, "follower"), slow)];
+    after_an_election([one.clone(), learner].concat()).never_says("Writes stopped");
+    let other = vec![event(3, 11, (1, "follower"), slow)];
+    after_an_election([one, other].concat())
+        .says("Writes stopped for 1.0 s from 2026-11-23T13:00:09");
+}
+
+#[test]
+fn full_disks_of_both_followers_stop_writes_until_one_has_room() {
+    let full = [2, 3].map(|node| event(node, 10, (1, "follower"), "\"disk_full\"")).to_vec();
+    let cause = ": no majority stored them, because nodes 2 and 3 had a full disk.";
+    after_an_election(full.clone()).says("Writes have been waiting since ").says(cause);
+    let room = vec![event(3, 15, (1, "follower"), "\"disk_has_room\"")];
+    after_an_election([full, room].concat()).says("Writes stopped for 5.0 s ").says(cause);
+}
+
+#[test]
+fn a_disk_that_is_still_stuck_is_remarked() {
+    let waits = vec![event(2, 10, (1, "follower"), "\"disk_waits\",\"since_seconds\":1")];
+    after_an_election(waits).says("The disk of node 2 was stuck from 13:00:09.000 on");
+}
+
+#[test]
+fn a_connection_that_was_replaced_is_no_cut_link() {
+    let dropped = |node, peer, reason: &str| {
+        let rest = format!("\"connection_dropped\",\"peer\":{peer},\"reason\":\"{reason}\"");
+        event(node, 10, (1, "follower"), &rest)
+    };
+    let closed = dropped(3, 2, "the other side has closed the connection");
+    let replaced = dropped(2, 3, "a newer connection to the same node replaces it");
+    after_an_election(vec![closed.clone(), replaced]).never_says("Connections");
+    let lost = dropped(2, 3, "Connection timed out (os error 110)");
+    after_an_election(vec![closed, lost]).says("Connections between nodes 2 and 3 have failed");
+}
+
+#[test]
+fn a_process_that_ran_and_waited_in_turns_was_not_stopped() {
+    let away = "\"was_away\",\"seconds\":1,\"ran_seconds\":0.45,\"waited_seconds\":0.45";
+    let list = after_an_election(vec![event(1, 10, (1, "leader"), away)]);
+    list.says("stood still for 1.0 s.");
+}
+
+#[test]
+fn the_certificate_of_one_follower_hides_no_trouble_of_the_other() {
+    let revoked = "\"connection_dropped\",\"peer\":3,\"reason\":\"its certificate was revoked\"";
+    let lost = "\"quorum_lost\",\"seconds\":1,\"silent\":\"2, 3\"";
+    let events = vec![
+        event(1, 5, (1, "leader"), revoked),
+        event(1, 20, (1, "leader"), lost),
+        event(2, 21, (1, "follower"), "\"was_away\",\"seconds\":2"),
+    ];
+    after_an_election([events, elected(22)].concat())
+        .says("node 2 stood still and node 3 lost the connection because of a certificate");
+}
