@@ -113,6 +113,7 @@ impl Journal {
         match notice {
             Notice::Core(event) => self.core(now, event),
             Notice::SlowSync(took) => self.slow_sync(now, *took),
+            Notice::SlowCommit(took) => self.slow_commit(now, *took),
             Notice::DiskWaits(age) => {
                 if let Some((target, more)) =
                     self.troubles.target(now, ("disk_waits", role), STORAGE)
@@ -181,6 +182,16 @@ impl Journal {
             term = self.term.0, role = self.role, took_seconds = longest.as_secs_f64(),
             last_seconds = took.as_secs_f64(), repeated = more;
             "slow_sync"
+        );
+    }
+
+    fn slow_commit(&mut self, now: Time, took: Duration) {
+        let target = self.troubles.target(now, ("slow_commit", &magnitude(took)), RAFT);
+        let Some((target, more)) = target else { return };
+        debug!(
+            target: target,
+            term = self.term.0, role = self.role, seconds = took.as_secs_f64(), repeated = more;
+            "slow_commit"
         );
     }
 

@@ -36,7 +36,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const LAST_EVENTS_WAIT: Duration = Duration::from_secs(1);
 
 /// Events of level debug that are recorded, too: they help to explain elections.
-const EXPLAINING: [&str; 3] = ["connected", "connection_dropped", "message_dropped"];
+const EXPLAINING: [&str; 4] = ["connected", "connection_dropped", "message_dropped", "slow_commit"];
 
 /// Whether an event is recorded. Connections of programs that aren't nodes are left out: the health
 /// checks of a load balancer alone would push out everything else within hours.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Driver;
+use super::{Driver, Notice};
 use crate::metrics::Histogram;
 use crate::model::{Append, Body, Index, Member, Message, NodeId, Span, Term};
 
@@ -16,6 +16,9 @@ const UNREADY: &[&str] = &["votes_missing", "no_leader", "disk_still", "clients_
 /// this node would wait for long.
 const LAGGING_ENTRIES: u64 = 1000;
 const LAGGING_TIME: Duration = Duration::from_secs(5);
+
+/// A write that isn't committed sooner is reported.
+const SLOW_COMMIT: Duration = Duration::from_millis(250);
 
 /// Counters and histograms since the node was started.
 #[derive(Debug, Default)]
@@ -103,8 +106,14 @@ impl Driver {
 
     /// Notes that entries are committed, some of which may be clients' writes.
     pub(super) fn note_commit(&mut self, span: Span) {
+        let mut longest = Duration::ZERO;
         for since in self.requests.proposals.waiting_in(span) {
-            self.figures.commits.record(self.now.since(since));
+            let waited = self.now.since(since);
+            self.figures.commits.record(waited);
+            longest = longest.max(waited);
+        }
+        if longest >= SLOW_COMMIT {
+            self.notice(Notice::SlowCommit(longest));
         }
     }
 

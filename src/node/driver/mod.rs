@@ -259,6 +259,8 @@ pub enum Notice {
     Core(Event),
     /// A write to the log took long.
     SlowSync(Duration),
+    /// A client's write was committed only after this long.
+    SlowCommit(Duration),
     /// The disk has been busy with one operation for this long.
     DiskWaits(Duration),
     /// The disk has no space for the log.

@@ -7,7 +7,6 @@ use rustix::process::Signal;
 use super::{slow_down_disk, start, wait_for_cause};
 use crate::bench::{Cluster, Load, Shape, Withheld, lead, raft_ctl, wait_for};
 use crate::changing::Tapped;
-use crate::syncs::has_strace;
 
 /// What `raft-ctl` prints.
 fn ctl(cluster: &Cluster, arguments: &[&str]) -> String {
@@ -78,10 +77,8 @@ fn a_leader_whose_certificate_was_revoked_was_not_killed() {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn slow_disks_of_both_followers_are_named() {
-    if !has_strace() {
-        return;
-    }
     let mut cluster = led_by_node_1("2s");
     let load = Load::start(&cluster, 1);
     load.wait_for_writes(3);
@@ -148,6 +145,25 @@ fn a_follower_that_costs_the_leader_its_majority_again_and_again_is_named_each_t
         assert!(text.contains(&format!("node {follower} stood still")), "{text}");
         assert!(text.contains("node 3 can't be reached"), "{text}");
     }
+}
+
+#[test]
+fn writes_that_wait_are_told_although_no_event_shows_why() {
+    // The follower doesn't notice a pause that is so much shorter than the timeout.
+    let mut cluster = led_by_node_1("8s");
+    cluster.node(3).kill();
+    let load = Load::start(&cluster, 1);
+    let text = wait_for("a write to wait", || {
+        load.wait_for_writes(1);
+        cluster.node(2).signal(Signal::STOP);
+        let_it_last(Duration::from_millis(600));
+        cluster.node(2).signal(Signal::CONT);
+        load.wait_for_writes(1);
+        let text = ctl(&cluster, &["explain"]);
+        text.contains("node 3 couldn't be reached, so every write needed nodes 1 and 2")
+            .then_some(text)
+    });
+    assert!(text.contains("no majority stored them sooner; the events don't show why"), "{text}");
 }
 
 /// A cluster that node 1 leads, and in which nothing gets from one follower to the other.
