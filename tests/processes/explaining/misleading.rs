@@ -77,7 +77,7 @@ fn a_leader_whose_certificate_was_revoked_was_not_killed() {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "needs root and strace"]
 fn slow_disks_of_both_followers_are_named() {
     let mut cluster = led_by_node_1("2s");
     let load = Load::start(&cluster, 1);
