@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mio::net::TcpStream;
 
-use super::request::{HEAD_BYTES, Parsed, Question, Response, parse};
+use super::request::{HEAD_BYTES, Parsed, Question, Response, is_head, parse};
 use crate::model::Time;
 
 /// How long a connection may take from its beginning to its end.
@@ -63,9 +63,10 @@ impl Exchange {
     fn try_to_advance(&mut self, answer: impl FnOnce(&Question) -> Response) -> io::Result<()> {
         if let Stage::Reading(head) = &mut self.stage {
             let response = match read_head(&mut self.stream, head)? {
-                Ok(question) => answer(&question).encode(question.is_head),
-                Err(refusal) => refusal.encode(false),
+                Ok(question) => answer(&question),
+                Err(refusal) => refusal,
             };
+            let response = response.encode(is_head(head));
             self.stage = Stage::Writing { response, sent: 0 };
         }
         if let Stage::Writing { response, sent } = &mut self.stage {

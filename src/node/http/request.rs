@@ -15,8 +15,6 @@ const HEADERS: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Question {
     pub(super) page: Page,
-    /// Whether only the head of the response is wanted.
-    pub(super) is_head: bool,
 }
 
 /// A page that the node has.
@@ -95,15 +93,18 @@ pub(super) fn parse(head: &[u8]) -> Parsed {
         }
         Err(error) => return refused("400 Bad Request", &format!("not HTTP/1.1: {error}")),
     }
-    let is_head = match request.method {
-        Some("GET") => false,
-        Some("HEAD") => true,
-        _ => return refused("405 Method Not Allowed", "only GET and HEAD are possible"),
-    };
+    if !matches!(request.method, Some("GET" | "HEAD")) {
+        return refused("405 Method Not Allowed", "only GET and HEAD are possible");
+    }
     match page(request.path.unwrap_or_default()) {
-        Ok(page) => Parsed::Question(Question { page, is_head }),
+        Ok(page) => Parsed::Question(Question { page }),
         Err(response) => Parsed::Refused(response),
     }
+}
+
+/// Whether a request that begins like this wants only the head of the response, even of a refusal.
+pub(super) fn is_head(request: &[u8]) -> bool {
+    request.trim_ascii_start().starts_with(b"HEAD ")
 }
 
 fn refused(status: &'static str, line: &str) -> Parsed {
@@ -112,12 +113,12 @@ fn refused(status: &'static str, line: &str) -> Parsed {
 
 /// The page at a target such as `/metrics?names=etcd`.
 fn page(target: &str) -> Result<Page, Response> {
-    // A proxy may name the whole address.
-    let target = match target.strip_prefix("http://") {
-        Some(rest) => rest.find('/').map_or("", |at| &rest[at..]),
-        None => target,
-    };
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    // A proxy may name the whole address.
+    let path = match path.split_once("://").filter(|_| !path.starts_with('/')) {
+        Some((_, rest)) => rest.find('/').map_or("", |at| &rest[at..]),
+        None => path,
+    };
     match path {
         "/livez" => return Ok(Page::Live),
         "/readyz" => return Ok(Page::Ready),
@@ -163,19 +164,19 @@ mod tests {
             ("/metrics?x=1&names=etcd", Page::Metrics(Names::Etcd)),
             ("/metrics?names=raft", own),
             ("http://10.0.0.1:3112/metrics?x", own),
+            ("HTTPS://10.0.0.1:3112/livez", Page::Live),
             ("/livez", Page::Live),
             ("/readyz?verbose", Page::Ready),
         ] {
             let head = format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n");
-            assert_eq!(question(&head), Question { page, is_head: false }, "{target}");
+            assert_eq!(question(&head), Question { page }, "{target}");
         }
-        assert!(question("HEAD /livez HTTP/1.0\r\n\r\n").is_head);
     }
 
     #[test]
     fn other_requests_are_refused() {
         assert_eq!(status("POST /metrics HTTP/1.1\r\n\r\n"), "405");
-        for target in ["/", "/metric", "http://10.0.0.1", "*"] {
+        for target in ["/", "/metric", "http://10.0.0.1", "http://10.0.0.1?x=/livez", "*"] {
             assert_eq!(status(&format!("GET {target} HTTP/1.1\r\n\r\n")), "404", "{target}");
         }
         assert_eq!(status("GET /metrics?names=redis HTTP/1.1\r\n\r\n"), "400");

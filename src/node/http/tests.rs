@@ -141,3 +141,34 @@ fn a_request_that_has_no_end_is_refused() {
     assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
     assert_eq!(port.answers, 0);
 }
+
+#[test]
+fn a_refusal_of_head_has_no_body() {
+    let mut port = Port::open();
+    for (request, status) in [
+        ("HEAD /nope HTTP/1.1\r\n\r\n", "404"),
+        ("\r\nHEAD /metrics?names=x HTTP/1.1\r\n\r\n", "400"),
+        ("HEAD /livez HTTP/1.1\r\nno header\r\n\r\n", "400"),
+        (&format!("HEAD /livez HTTP/1.1\r\nA: {}", "b".repeat(20_000)), "431"),
+    ] {
+        let mut client = port.ask(request);
+        let response = port.response(&mut client);
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
+        assert!(response.ends_with("\r\nConnection: close\r\n\r\n"), "{response}");
+    }
+}
+
+#[test]
+fn every_client_gets_one_response_and_is_told_that_the_connection_ends() {
+    let mut port = Port::open();
+    for rest in [
+        "HTTP/1.1\r\nConnection: TE, close",
+        "HTTP/1.0\r\nConnection: keep-alive",
+        "HTTP/1.0\r\nExpect: 100-continue",
+    ] {
+        let mut client = port.ask(&format!("GET /livez {rest}\r\n\r\n"));
+        let response = port.response(&mut client);
+        assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+        assert!(response.ends_with("\r\nConnection: close\r\n\r\nthe answer\n"), "{response}");
+    }
+}
