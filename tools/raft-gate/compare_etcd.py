@@ -172,13 +172,12 @@ class Revisions:
 
 
 # Fields whose values belong to one server. Where they are equal at etcd, they are so at the gate.
-IDS = {"cluster_id", "member_id", "ID", "lease"}
+IDS = {"cluster_id", "member_id", "ID", "lease", "leader"}
 REVISIONS = {"revision", "create_revision", "mod_revision", "compact_revision"}
 # Fields that only need the same type.
 OWN = {
     *("etcdserver", "etcdcluster", "version", "name", "peerURLs", "clientURLs", "raft_term"),
     *("dbSize", "dbSizeInUse", "raftIndex", "raftTerm", "raftAppliedIndex"),
-    "leader",
 }
 
 

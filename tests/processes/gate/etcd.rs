@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::{Gate, kill_leaders};
-use crate::bench::{Cluster, Shape, wait_for};
+use crate::bench::{Cluster, Shape, lead, wait_for};
 
 /// "counter" and "leader" in base64.
 const COUNTER: &str = "Y291bnRlcg==";
@@ -25,9 +25,14 @@ impl Client {
     }
 
     fn send(&mut self, path: &str, body: &str) {
-        let length = body.len();
-        let head =
-            format!("POST /v3/{path} HTTP/1.1\r\nHost: gate\r\nContent-Length: {length}\r\n\r\n");
+        self.send_with("", path, body);
+    }
+
+    fn send_with(&mut self, headers: &str, path: &str, body: &str) {
+        let (length, host) = (body.len(), self.0.get_ref().peer_addr().expect("it is connected"));
+        let head = format!(
+            "POST /v3/{path} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n"
+        );
         self.0.get_mut().write_all((head + body).as_bytes()).expect("the gate reads it");
     }
 
@@ -41,6 +46,15 @@ impl Client {
     /// The answer to a request.
     pub(super) fn ask(&mut self, path: &str, body: &str) -> String {
         self.send(path, body);
+        self.answer()
+    }
+
+    /// The first answer that has this field. Until then the cluster may lack a leader.
+    fn ask_for(&mut self, name: &str, path: &str, body: &str) -> String {
+        wait_for(name, || Some(self.ask(path, body)).filter(|it| field(it, name).is_some()))
+    }
+
+    fn answer(&mut self) -> String {
         let mut length = 0;
         loop {
             let line = self.line();
@@ -208,4 +222,115 @@ fn a_gate_goes_on_when_the_cluster_has_forgotten_its_sessions() {
         admin.end_session(name).expect("the cluster answers");
     }
     wait_for("another put", || client.ask("kv/put", &put).contains("revision").then_some(()));
+}
+
+fn term(answer: &str) -> Option<u64> {
+    field(answer, "raft_term").map(|term| term.parse().expect("a number"))
+}
+
+/// A request to watch the counter; 0 is from now on.
+fn watch_counter(from: u64) -> String {
+    format!(r#"{{"create_request":{{"key":"{COUNTER}","start_revision":"{from}"}}}}"#)
+}
+
+/// Writes the counter, and returns the answer.
+fn put_counter(client: &mut Client) -> String {
+    client.ask_for("revision", "kv/put", &format!(r#"{{"key":"{COUNTER}","value":"YQ=="}}"#))
+}
+
+#[test]
+fn no_gate_tells_a_lower_term_than_another_one_has_told() {
+    let mut cluster = Cluster::start(&Shape::default());
+    cluster.wait_until_all_answer();
+    let [busy, idle, watching] = [(); 3].map(|()| Gate::start(&cluster));
+    let [mut busy, mut idle, mut watch] = [&busy, &idle, &watching].map(Client::connect);
+    let before = term(&put_counter(&mut idle));
+    watch.send("watch", &watch_counter(0));
+    watch.wait_for("\"created\"");
+
+    lead(&cluster, cluster.wait_for_leader() % 3 + 1);
+    let told = term(&put_counter(&mut busy));
+    assert!(told > before, "{told:?} after {before:?}");
+    let members = idle.ask_for("raft_term", "cluster/member/list", "{}");
+    assert!(term(&members) >= told, "{members} after {told:?}");
+    // An overloaded machine may not confirm the term in time.
+    wait_for("an event with a term", || {
+        let event = watch.wait_for("\"events\"");
+        assert!(term(&event).is_none() || term(&event) >= told, "{event} after {told:?}");
+        put_counter(&mut busy);
+        term(&event)
+    });
+
+    // A gate that reaches no majority can't know what the others have told.
+    [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
+    let members = idle.ask("cluster/member/list", "{}");
+    assert!(members.contains("clientURLs") && term(&members).is_none(), "{members}");
+}
+
+#[test]
+fn a_watch_outlives_any_time_without_a_leader_unless_it_requires_one() {
+    const HAS_LEADER: &str = "Grpc-Metadata-hasleader: true\r\n";
+    const NO_LEADER: &str = r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable"}}"#;
+    let mut cluster = Cluster::start(&Shape::default());
+    cluster.wait_until_all_answer();
+    let gate = Gate::start(&cluster);
+    let [mut client, mut early, mut late, mut from_now, mut strict] =
+        [&gate; 5].map(Client::connect);
+    let first = revision(&put_counter(&mut client));
+    early.send("watch", &watch_counter(0));
+    early.wait_for("\"created\"");
+    strict.send_with(HAS_LEADER, "watch", &watch_counter(0));
+    strict.wait_for("\"created\"");
+
+    [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
+    assert_eq!(strict.wait_for("{").trim_end(), NO_LEADER);
+    assert_eq!(strict.line(), "0\r\n", "the answer ends");
+    from_now.send("watch", &watch_counter(0));
+    late.send("watch", &watch_counter(first + 1));
+    assert_eq!(late.line(), "HTTP/1.1 200 OK\r\n");
+    // This takes another timeout, after which the first watch has certainly lost its node.
+    let mut strict = Client::connect(&gate);
+    strict.send_with(HAS_LEADER, "watch", &watch_counter(0));
+    assert_eq!(strict.answer(), NO_LEADER);
+    client.send_with(HAS_LEADER, "cluster/member/list", "{}");
+    assert_eq!(field(&client.answer(), "error"), Some("etcdserver: no leader"));
+
+    [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+    let missed = put_counter(&mut client);
+    assert!(late.wait_for("{").contains("\"created\""));
+    for watch in [&mut early, &mut late] {
+        // A put that has timed out may have taken effect, too.
+        let expected = format!("\"mod_revision\":\"{}\"", revision(&missed));
+        wait_for("the event", || {
+            let message = watch.wait_for("{");
+            assert!(message.contains("\"events\""), "{message}");
+            message.contains(&expected).then_some(())
+        });
+    }
+    assert!(from_now.wait_for("{").contains("\"created\""));
+    let last = revision(&put_counter(&mut client));
+    from_now.wait_for(&format!("\"mod_revision\":\"{last}\""));
+}
+
+#[test]
+fn the_leader_and_the_gate_that_answers_are_members() {
+    let cluster = Cluster::start(&Shape::default());
+    cluster.wait_until_all_answer();
+    let alone = Gate::start(&cluster);
+    let mut client = Client::connect(&alone);
+    let status = client.ask_for("leader", "maintenance/status", "{}");
+    let members = client.ask("cluster/member/list", "{}");
+    assert_eq!(field(&status, "leader"), field(&members, "ID"), "{status}{members}");
+    assert_eq!(field(&status, "member_id"), field(&members, "ID"), "{status}{members}");
+    assert_eq!(field(&status, "raftTerm"), field(&status, "raft_term"), "{status}");
+
+    // Nothing connects to these. The second one is on the leader's host.
+    let host = cluster.address(cluster.wait_for_leader()).0;
+    let urls = format!("http://gate.invalid:1,http://{host}:1");
+    let listed = Gate::start_with(&cluster, &["--etcd-urls", &urls]);
+    let mut client = Client::connect(&listed);
+    let status = client.ask_for("leader", "maintenance/status", "{}");
+    let members = client.ask("cluster/member/list", "{}");
+    let (_, second) = members.split_once("clientURLs").expect("there are two");
+    assert_eq!(field(&status, "leader"), field(second, "ID"), "{status}{members}");
 }

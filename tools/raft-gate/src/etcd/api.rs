@@ -8,12 +8,13 @@ use super::fields::Long;
 use super::header::Headers;
 use super::http::{Head, Method};
 use super::kv::Answered;
+use super::members::Members;
 use super::messages::{
-    AuthenticateRequest, AuthenticateResponse, Headed, LeaseRequest, Member, MemberListResponse,
-    StatusResponse, Streamed,
+    AuthenticateRequest, AuthenticateResponse, EmptyRequest, Headed, LeaseRequest,
+    MemberListResponse, StatusResponse, Streamed,
 };
 use super::pool::{Pool, User};
-use super::problem::{AUTH_FAILED, AUTH_OFF, Code, Problem, USER_EMPTY};
+use super::problem::{AUTH_FAILED, AUTH_OFF, Code, NO_LEADER, Problem, USER_EMPTY};
 use super::store::Store;
 use super::{kv, lease};
 
@@ -28,10 +29,7 @@ const MAX_OBJECTS: usize = 4096;
 pub(super) struct Api {
     pub(super) pool: Pool,
     pub(super) headers: Headers,
-    /// How the URL of this gate begins.
-    pub(super) scheme: &'static str,
-    /// The addresses of all gates; empty if they aren't configured.
-    pub(super) urls: Vec<String>,
+    pub(super) members: Members,
     /// Whether only clients are served that have logged in.
     pub(super) requires_login: bool,
 }
@@ -52,26 +50,26 @@ impl Api {
 
     fn call(&self, path: &str, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
         match path {
-            "auth/authenticate" => return self.authenticate(body),
+            "auth/authenticate" => return self.authenticate(head, body),
             // Patroni asks for this before it logs in.
-            "cluster/member/list" => return Ok(self.members(head)),
+            "cluster/member/list" => return self.members(head, body),
             _ => {}
         }
-        let user = &self.user(head)?;
+        self.user(head)?;
         match path {
-            "kv/range" => self.with(user, body, |store, it| kv::range(store, &it)),
-            "kv/put" => self.with(user, body, kv::put),
-            "kv/deleterange" => self.with(user, body, kv::delete_range),
-            "kv/txn" => self.with(user, body, |store, it| kv::txn(store, &it)),
-            "lease/grant" => self.with(user, body, |store, it| lease::grant(store, &it)),
+            "kv/range" => self.with(head, body, |store, it| kv::range(store, &it)),
+            "kv/put" => self.with(head, body, kv::put),
+            "kv/deleterange" => self.with(head, body, kv::delete_range),
+            "kv/txn" => self.with(head, body, |store, it| kv::txn(store, &it)),
+            "lease/grant" => self.with(head, body, |store, it| lease::grant(store, &it)),
             "lease/revoke" | "kv/lease/revoke" => {
-                self.with(user, body, |store, it| lease::revoke(store, &it))
+                self.with(head, body, |store, it| lease::revoke(store, &it))
             }
             "lease/timetolive" | "kv/lease/timetolive" => {
-                self.with(user, body, |store, it| lease::time_to_live(store, &it))
+                self.with(head, body, |store, it| lease::time_to_live(store, &it))
             }
-            "lease/keepalive" => self.keep_alive(user, body),
-            "maintenance/status" => self.status(user),
+            "lease/keepalive" => self.keep_alive(head, body),
+            "maintenance/status" => self.status(head, body),
             _ => Err(not_served(&head.path)),
         }
     }
@@ -85,7 +83,7 @@ impl Api {
     }
 
     /// The password of a user is its token, which the client sends from then on.
-    fn authenticate(&self, body: &[u8]) -> Result<Vec<u8>, Problem> {
+    fn authenticate(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
         let request: AuthenticateRequest = one(body)?;
         let AuthenticateRequest { name, password: token } = request;
         let (owner, has_permissions) = self.pool.with(&None, |store| store.owner(&token))?;
@@ -96,34 +94,34 @@ impl Api {
             return Err(AUTH_FAILED);
         }
         let id = self.pool.with(&Some(token.as_str().into()), |store| store.now())?;
-        Ok(to_json(&self.headed((id, AuthenticateResponse { header: None, token }))))
+        Ok(to_json(&self.headed(head, (id, AuthenticateResponse { header: None, token }))))
     }
 
     /// Reads a request, and carries it out with a connection to the cluster.
     fn with<Q: DeserializeOwned + Default, A: Headed>(
         &self,
-        user: &User,
+        head: &Head,
         body: &[u8],
         act: impl FnOnce(&mut Store<'_>, Q) -> Answered<A>,
     ) -> Result<Vec<u8>, Problem> {
         let request = one(body)?;
         self.pool
-            .with(user, |store| act(store, request))
-            .map(|answer| to_json(&self.headed(answer)))
+            .with(&head.token, |store| act(store, request))
+            .map(|answer| to_json(&self.headed(head, answer)))
     }
 
-    fn headed<A: Headed>(&self, (id, mut answer): (LogId, A)) -> A {
-        answer.set_header(self.headers.of(id));
+    fn headed<A: Headed>(&self, head: &Head, (id, mut answer): (LogId, A)) -> A {
+        answer.set_header(self.headers.of(self.members.own_id(head), id));
         answer
     }
 
     /// Each object in the request has one in the answer.
-    fn keep_alive(&self, user: &User, body: &[u8]) -> Result<Vec<u8>, Problem> {
+    fn keep_alive(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
         let mut answers = Vec::new();
         for request in requests::<LeaseRequest>(body)? {
             let request = request?;
-            let answer = self.pool.with(user, |store| lease::keep_alive(store, &request))?;
-            answers.extend(to_json(&Streamed { result: self.headed(answer) }));
+            let answer = self.pool.with(&head.token, |store| lease::keep_alive(store, &request))?;
+            answers.extend(to_json(&Streamed { result: self.headed(head, answer) }));
             answers.push(b'\n');
         }
         Ok(answers)
@@ -135,38 +133,37 @@ impl Api {
 
     /// Names the gates, also while the cluster has no leader. Clients ask another one of them when this one
     /// doesn't answer.
-    fn members(&self, head: &Head) -> Vec<u8> {
-        // The address at which the client has just reached this gate is certainly right.
-        let own = head.host.iter().map(|host| format!("{}://{host}", self.scheme));
-        let urls = if self.urls.is_empty() { own.collect() } else { self.urls.clone() };
-        let member = |url: String| Member {
-            id: Headers::member(&url),
-            name: url.split("//").last().unwrap_or_default().to_owned(),
-            // Some clients rely on the field.
-            peer_urls: vec![url.clone()],
-            client_urls: vec![url],
-        };
-        let members = urls.into_iter().map(member).collect();
+    fn members(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
+        one::<EmptyRequest>(body)?;
         // As that of etcd, this header has no revision.
-        let header = Some(self.headers.as_of(Index::ZERO));
-        to_json(&MemberListResponse { header, members })
+        let header = self.headers.as_of(self.members.own_id(head), Index::ZERO, &self.pool);
+        if head.requires_leader && header.raft_term == Long(0) {
+            return Err(NO_LEADER);
+        }
+        Ok(to_json(&MemberListResponse { header: Some(header), members: self.members.list(head) }))
     }
 
-    fn status(&self, user: &User) -> Result<Vec<u8>, Problem> {
+    fn status(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
+        one::<EmptyRequest>(body)?;
         let ask = |store: &mut Store<'_>| Ok((store.now()?, store.status()?));
-        let (id, status) = self.pool.with(user, ask)?;
+        let (id, status) = self.pool.with(&head.token, ask)?;
+        let header = self.headers.of(self.members.own_id(head), id);
+        let leader = status.leader.map(|node| {
+            let seat = status.configuration.seats().iter().find(|seat| seat.id == node);
+            self.members.leader_id(head, seat.map_or("", |seat| seat.address.as_str()))
+        });
         let bytes = Long::of(status.state_bytes);
         let response = StatusResponse {
-            header: None,
+            raft_term: header.raft_term,
+            header: Some(header),
             version: VERSION.to_owned(),
             db_size: bytes,
             db_size_in_use: bytes,
-            leader: status.leader.map(|node| Long::of(node.number().into())).unwrap_or_default(),
+            leader: leader.unwrap_or_default(),
             raft_index: Long::of(status.commit.0),
             raft_applied_index: Long::of(status.applied.0),
-            raft_term: Long::of(status.term.0),
         };
-        Ok(to_json(&self.headed((id, response))))
+        Ok(to_json(&response))
     }
 }
 

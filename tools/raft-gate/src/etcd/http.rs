@@ -51,7 +51,10 @@ pub(super) struct Head {
     pub(super) token: Option<Token>,
     /// Whether a web page has sent it.
     pub(super) is_from_page: bool,
-    is_last: bool,
+    /// Whether the client wants an error while there is no leader, where it would otherwise wait.
+    pub(super) requires_leader: bool,
+    asks_to_close: bool,
+    asks_to_keep_alive: bool,
     is_old: bool,
     /// Whether the client waits for a sign before it sends the body.
     awaits_sign: bool,
@@ -108,8 +111,9 @@ impl<S: Read + Write> Connection<S> {
         // If the request can't be read, nothing that follows can be trusted.
         self.is_last = true;
         let head = self.read_head()?;
-        (self.is_old, self.wants_head) = (head.is_old, head.method == Method::Head);
-        if head.awaits_sign {
+        self.is_old = head.is_old;
+        // A client of HTTP/1.0 would take the sign for the answer.
+        if head.awaits_sign && !head.is_old {
             if head.length.is_some_and(|length| length > MAX_BODY_BYTES) {
                 return Err(Unread::TooLarge);
             }
@@ -121,7 +125,7 @@ impl<S: Read + Write> Connection<S> {
             Some(length) => self.read_part(length, &mut request, places)?,
             None => self.read_chunks(&mut request, places)?,
         }
-        self.is_last = request.head.is_last;
+        self.is_last = request.head.is_last();
         Ok(request)
     }
 
@@ -129,7 +133,10 @@ impl<S: Read + Write> Connection<S> {
         let mut lines = Vec::new();
         loop {
             let start = lines.len();
-            self.read_line(&mut lines)?;
+            let read = self.read_line(&mut lines);
+            // This also holds for a refusal of the head.
+            self.wants_head = lines.starts_with(b"HEAD ");
+            read?;
             match &lines[start..] {
                 // Empty lines before a request don't count.
                 b"\r\n" | b"\n" if start == 0 => lines.clear(),
@@ -211,7 +218,11 @@ impl<S: Read + Write> Connection<S> {
     pub(super) fn answer(&mut self, status: u16, kind: &str, body: &[u8]) -> io::Result<()> {
         let mut answer = head(status, kind);
         answer.extend(format!("Content-Length: {}\r\n", body.len()).bytes());
-        answer.extend_from_slice(if self.is_last { CLOSE } else { b"\r\n" });
+        answer.extend_from_slice(match (self.is_last, self.is_old) {
+            (true, _) => CLOSE,
+            (false, true) => b"Connection: keep-alive\r\n\r\n",
+            (false, false) => b"\r\n",
+        });
         if !self.wants_head {
             answer.extend_from_slice(body);
         }
@@ -273,6 +284,18 @@ fn head(status: u16, kind: &str) -> Vec<u8> {
     format!("HTTP/1.1 {status} {reason}\r\nContent-Type: {kind}\r\n").into_bytes()
 }
 
+/// The host and the path of a target. It has a host in the absolute form, which proxies get.
+fn split_target(target: &str) -> (Option<&str>, &str) {
+    let target = target.split('?').next().unwrap_or_default();
+    match target.split_once("://").filter(|_| !target.starts_with('/')) {
+        Some((_, rest)) => {
+            let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            (Some(host), path)
+        }
+        None => (None, target),
+    }
+}
+
 impl Head {
     fn parse(lines: &[u8]) -> Result<Head, Unread> {
         let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
@@ -283,7 +306,7 @@ impl Head {
             ));
         }
         let is_old = request.version == Some(0);
-        let path = request.path.unwrap_or_default();
+        let (host, path) = split_target(request.path.unwrap_or_default());
         let mut head = Head {
             method: match request.method {
                 Some("GET") => Method::Get,
@@ -291,11 +314,13 @@ impl Head {
                 Some("POST") => Method::Post,
                 _ => Method::Other,
             },
-            path: path.split('?').next().unwrap_or_default().to_owned(),
-            host: None,
+            path: path.to_owned(),
+            host: host.map(str::to_owned),
             token: None,
             is_from_page: false,
-            is_last: is_old,
+            requires_leader: false,
+            asks_to_close: false,
+            asks_to_keep_alive: false,
             is_old,
             awaits_sign: false,
             length: Some(0),
@@ -313,6 +338,12 @@ impl Head {
         }
     }
 
+    /// Whether the connection ends after the answer.
+    fn is_last(&self) -> bool {
+        // HTTP/1.0 has no chunks, so a proxy may see the end of such a request elsewhere.
+        self.asks_to_close || self.is_old && (!self.asks_to_keep_alive || self.length.is_none())
+    }
+
     /// Takes note of a header. Returns whether it says how long the body is.
     fn take(&mut self, name: &str, value: &str) -> Result<bool, Unread> {
         match name {
@@ -326,13 +357,19 @@ impl Head {
             "transfer-encoding" => {
                 return Err(Unread::Malformed("the only Transfer-Encoding is chunked"));
             }
-            "host" => self.host = Some(value.to_owned()),
+            // The host in a target counts more.
+            "host" if self.host.is_none() => self.host = Some(value.to_owned()),
+            "grpc-metadata-hasleader" => self.requires_leader = value == "true",
             "authorization" => self.token = (!value.is_empty()).then(|| Token::from(value)),
             "origin" => self.is_from_page = true,
             "expect" if value.eq_ignore_ascii_case("100-continue") => self.awaits_sign = true,
             "expect" => return Err(Unread::Malformed("the only Expect is 100-continue")),
-            "connection" if value.eq_ignore_ascii_case("close") => self.is_last = true,
-            "connection" if value.eq_ignore_ascii_case("keep-alive") => self.is_last = false,
+            "connection" => {
+                let has =
+                    |option| value.split(',').any(|it| it.trim().eq_ignore_ascii_case(option));
+                self.asks_to_close |= has("close");
+                self.asks_to_keep_alive |= has("keep-alive");
+            }
             _ => {}
         }
         Ok(matches!(name, "content-length" | "transfer-encoding"))

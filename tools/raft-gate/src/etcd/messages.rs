@@ -1,19 +1,32 @@
 //! The messages of etcd's API, with the fields that are used here. Others are ignored.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use super::fields::{Bytes, Choice, Long, is_default, nullable};
+use super::fields::{Bytes, Choice, Fields, Long, is_default, nullable, object};
 
 /// Declares requests. Each field may be missing.
 macro_rules! requests {
     ($($name:ident { $($(#[$how:meta])* $field:ident: $kind:ty,)* })*) => {$(
         #[derive(Clone, PartialEq, Default, Debug, Deserialize)]
-        #[serde(default)]
+        #[serde(default, remote = "Self")]
         pub(super) struct $name {$(
             #[serde(deserialize_with = "nullable")]
             $(#[$how])*
             pub(super) $field: $kind,
         )*}
+
+        impl Fields for $name {
+            fn from_fields<'de, D: Deserializer<'de>>(fields: D) -> Result<$name, D::Error> {
+                // This is the derived function, which `remote` keeps out of the trait.
+                $name::deserialize(fields)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<$name, D::Error> {
+                object(deserializer)
+            }
+        }
     )*};
 }
 
@@ -45,6 +58,8 @@ macro_rules! answers {
 }
 
 requests! {
+    EmptyRequest {}
+
     RangeRequest {
         key: Bytes,
         #[serde(alias = "rangeEnd")]
@@ -288,7 +303,7 @@ answers! {
 headed! {
     RangeResponse PutResponse DeleteRangeResponse TxnResponse
     LeaseGrantResponse LeaseKeepAliveResponse LeaseRevokeResponse LeaseTimeToLiveResponse
-    AuthenticateResponse StatusResponse
+    AuthenticateResponse
 }
 
 impl From<PutRequest> for RequestOp {

@@ -10,6 +10,7 @@ mod header;
 mod http;
 mod kv;
 mod lease;
+mod members;
 mod messages;
 mod metrics;
 mod places;

@@ -85,8 +85,18 @@ impl Pool {
         user: &User,
         request: impl FnOnce(&mut Store<'_>) -> Result<T, Problem>,
     ) -> Result<T, Problem> {
+        self.within(self.options.timeout, user, request)
+    }
+
+    /// The same within this time, if it is shorter.
+    pub(super) fn within<T>(
+        &self,
+        time: Duration,
+        user: &User,
+        request: impl FnOnce(&mut Store<'_>) -> Result<T, Problem>,
+    ) -> Result<T, Problem> {
         let began = Instant::now();
-        let left = || self.options.timeout.saturating_sub(began.elapsed());
+        let left = || self.options.timeout.min(time).saturating_sub(began.elapsed());
         if let Some(token) = user {
             self.check(user, token)?;
         }

@@ -81,6 +81,22 @@ impl Problem {
         }
     }
 
+    /// Why a lease isn't granted.
+    pub(super) fn of_grant(failure: Failure) -> Problem {
+        let Failure::Refused(refused) = &failure else { return failure.into() };
+        match refused.reason {
+            // The store has as many leases as it keeps. This is etcd's answer to a grant when it is full.
+            Reason::Store(CommandRefusal::TooManyKeys) => NO_SPACE,
+            Reason::Store(CommandRefusal::SessionInUse { .. }) => LEASE_EXISTS,
+            _ => failure.into(),
+        }
+    }
+
+    /// Whether the cluster has no leader, or none that the gate reaches.
+    pub(super) fn is_outage(&self) -> bool {
+        [NO_LEADER, TIMED_OUT].contains(self)
+    }
+
     pub(super) fn to_json(&self) -> Vec<u8> {
         #[derive(Serialize)]
         struct Told<'a> {
@@ -129,6 +145,27 @@ impl From<Failure> for Problem {
                 Problem::new(Code::Unavailable, reason.to_string())
             }
             reason => Problem::new(Code::Internal, reason.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node::client::Refused;
+    use raft_node::model::LogTime;
+
+    use super::*;
+
+    #[test]
+    fn a_lease_that_the_store_refuses_gets_an_error_of_etcd() {
+        let refused = |reason| Failure::Refused(Box::new(Refused { reason, tried: Vec::new() }));
+        let in_use = CommandRefusal::SessionInUse { opened_at: LogTime(1) };
+        for (reason, problem) in [
+            (Reason::Store(CommandRefusal::TooManyKeys), NO_SPACE),
+            (Reason::Store(in_use), LEASE_EXISTS),
+            (Reason::NoLeader, NO_LEADER),
+        ] {
+            assert_eq!(Problem::of_grant(refused(reason)), problem);
         }
     }
 }

@@ -16,6 +16,7 @@ use socket2::SockRef;
 use super::api::Api;
 use super::header::Headers;
 use super::http::{Connection, JSON, Method, Request, TEXT, Unread};
+use super::members::Members;
 use super::metrics::Metrics;
 use super::places::{Place, Places};
 use super::pool::Pool;
@@ -87,9 +88,12 @@ impl Etcd {
         let address = listener.local_addr().map_err(refused)?;
         let api = Api {
             pool: Pool::new(options.clone(), access.clone()),
-            headers: Headers::new(cluster, &format!("http://{address}")),
-            scheme: if certificate.is_some() { "https" } else { "http" },
-            urls: settings.etcd_urls.clone(),
+            headers: Headers::new(cluster),
+            members: Members {
+                scheme: if certificate.is_some() { "https" } else { "http" },
+                address: address.to_string(),
+                urls: settings.etcd_urls.clone(),
+            },
             requires_login: settings.require_login,
         };
         let (connections, watches) = (Places::new(MAX_CONNECTIONS), Places::new(MAX_WATCHES));

@@ -8,12 +8,12 @@ use raft_node::kv::{
     Action, Comparand, Condition, Inspection, KeyRange, MAX_KEYS, Operation, RangeQuery, Sign,
     TokenHash, TransactionBuilder,
 };
-use raft_node::model::{Index, LogId, LogTime};
+use raft_node::model::{Index, LogId, LogTime, Term};
 use raft_node::wire::StatusReply;
 
 use super::fields::{Bytes, Long};
 use super::messages::KeyValue;
-use super::problem::{Code, LEASE_NOT_FOUND, Problem, TOO_MANY_OPS};
+use super::problem::{Code, LEASE_NOT_FOUND, NO_LEADER, Problem, TOO_MANY_OPS};
 use super::txn::{Change, Changes, Keys, within};
 
 /// The most bytes of keys and values that one answer has.
@@ -150,6 +150,15 @@ impl Store<'_> {
         Ok(self.client.status()?)
     }
 
+    /// The term of the leader that a majority follows. Unlike [`Store::now`], this needs no permission.
+    pub(super) fn term(&mut self) -> Result<Term, Problem> {
+        let confirmed = self.client.known_users(&[])?.read_index;
+        let status = self.status()?;
+        // Another node may have answered, which lags. And the term of a candidate may never get a leader.
+        let is_current = status.applied >= confirmed && status.leader.is_some();
+        is_current.then_some(status.term).ok_or(NO_LEADER)
+    }
+
     /// Succeeds if the cluster has a leader that a majority follows.
     pub(super) fn check(&mut self) -> Result<(), Problem> {
         match self.client.get(&[b"raft-gate"]) {
@@ -254,7 +263,7 @@ impl Store<'_> {
         lease: Long,
         time: Duration,
     ) -> Result<Option<Done<Duration>>, Problem> {
-        Ok(self.client.create_session(&session_name(lease), time)?)
+        self.client.create_session(&session_name(lease), time).map_err(Problem::of_grant)
     }
 
     /// Keeps a lease alive. Returns for how long; `None` if there is no such lease.

@@ -163,6 +163,65 @@ fn answers_suit_the_request() {
 }
 
 #[test]
+fn the_connection_stays_open_as_the_version_and_the_options_say() {
+    for (head, told) in [
+        ("HTTP/1.1\r\nConnection: TE, close", Some("close")),
+        ("HTTP/1.1\r\nConnection: Close\r\nConnection: keep-alive", Some("close")),
+        ("HTTP/1.1\r\nConnection: TE, closed", None),
+        ("HTTP/1.0\r\nConnection: keep-alive", Some("keep-alive")),
+        ("HTTP/1.0\r\nConnection: TE,Keep-Alive", Some("keep-alive")),
+        ("HTTP/1.0\r\nConnection: keep-alive, close", Some("close")),
+        (
+            "HTTP/1.0\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n0",
+            Some("close"),
+        ),
+    ] {
+        let mut connection = client(format!("POST / {head}\r\n\r\n").as_bytes(), usize::MAX);
+        read(&mut connection).unwrap();
+        connection.answer(200, JSON, b"{}").unwrap();
+        let answer = String::from_utf8(connection.stream().output.clone()).unwrap();
+        assert_eq!(answer.lines().find_map(|it| it.strip_prefix("Connection: ")), told, "{head}");
+        assert_eq!(connection.is_last, told == Some("close"), "{head}");
+    }
+}
+
+#[test]
+fn a_client_of_http_1_0_gets_no_sign() {
+    let request = b"POST / HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\nbody";
+    let mut connection = client(request, usize::MAX);
+    assert_eq!(read(&mut connection).unwrap().body, b"body");
+    assert_eq!(connection.stream().output, b"");
+}
+
+#[test]
+fn a_target_may_name_the_host() {
+    for (target, host, path) in [
+        ("http://gate:2379/version?x", "gate:2379", "/version"),
+        ("HTTPS://[::1]:2379/v3/kv/put", "[::1]:2379", "/v3/kv/put"),
+        ("http://gate?x=/version", "gate", ""),
+        ("/a?b=http://gate/version", "other", "/a"),
+        ("/http://gate/version", "other", "/http://gate/version"),
+    ] {
+        let request = format!("GET {target} HTTP/1.1\r\nHost: other\r\n\r\n");
+        let head = first(request.as_bytes()).unwrap().head;
+        assert_eq!((head.host.as_deref(), head.path.as_str()), (Some(host), path));
+    }
+}
+
+#[test]
+fn a_refusal_has_a_body_unless_its_own_request_is_head() {
+    for (before, refused, has_body) in [("GET", "HEAD", false), ("HEAD", "GET", true)] {
+        let stream =
+            format!("{before} / HTTP/1.1\r\n\r\n{refused} / HTTP/1.1\r\nExpect: x\r\n\r\n");
+        let mut connection = client(stream.as_bytes(), usize::MAX);
+        read(&mut connection).unwrap();
+        read(&mut connection).unwrap_err();
+        connection.answer(400, JSON, b"{}").unwrap();
+        assert_eq!(connection.stream().output.ends_with(b"{}"), has_body, "{refused}");
+    }
+}
+
+#[test]
 fn parts_are_chunks_unless_the_client_is_too_old() {
     let answer = |version: &str| {
         let mut connection = client(format!("POST / {version}\r\n\r\n").as_bytes(), usize::MAX);
