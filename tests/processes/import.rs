@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use crate::bench::{Cluster, PATIENCE, Shape, raft_ctl, wait_for};
 
@@ -74,4 +74,41 @@ fn an_import_outlives_two_leaders_and_comes_out_as_it_went_in() {
     let imported = raft_ctl(&other).arg("import").arg(&file).output().expect("raft-ctl starts");
     assert!(imported.status.success(), "{}", String::from_utf8_lossy(&imported.stderr));
     assert!(other.client().scan() == records.meaning, "what was exported isn't what was stored");
+}
+
+#[test]
+fn exports_of_consul_and_etcd_arrive_decoded_if_the_advice_is_followed() {
+    const ETCD: &str = r#"[{"key":"YXBwL2Ri","create_revision":2,"mod_revision":2,"version":1,"value":"cG9zdGdyZXM6Ly94"},{"key":"ZW1wdHk=","create_revision":3,"mod_revision":3,"version":1}]"#;
+    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+    cluster.wait_for_leader();
+    let file = cluster.directory().join("keys.json");
+    for export in [
+        "[\n\t{\n\t\t\"key\": \"app/db\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"cG9zdGdyZXM6Ly94\"\n\t},\n\t\
+         {\n\t\t\"key\": \"empty\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"\"\n\t}\n]",
+        r#"[{"Key":"app/db","Flags":0,"Value":"cG9zdGdyZXM6Ly94"},{"Key":"empty","Flags":0,"Value":null}]"#,
+        &format!(r#"{{"header":{{"revision":3}},"kvs":{ETCD},"count":2}}"#),
+        ETCD,
+    ] {
+        std::fs::write(&file, export).expect("a file can be written");
+        for attempt in 0.. {
+            let ran = raft_ctl(&cluster).arg("import").arg(&file).output().expect("it starts");
+            if ran.status.success() {
+                break;
+            }
+            let said = String::from_utf8_lossy(&ran.stderr);
+            assert!(attempt < 2 && ran.status.code() == Some(2), "{export}: {said}");
+            let advice = said.split('`').nth(1).expect("it advises a command");
+            let mut shell = Command::new("sh");
+            shell.args(["-c", advice]).stdin(File::open(&file).expect("it was written"));
+            let converted = shell.output().expect("the shell starts");
+            assert!(converted.status.success(), "{advice}: {converted:?}");
+            std::fs::write(&file, converted.stdout).expect("a file can be written");
+        }
+        let expected = [("app/db", "postgres://x"), ("empty", "")];
+        let expected = BTreeMap::from(expected.map(|(key, value)| (key.into(), value.into())));
+        assert_eq!(cluster.client().scan(), expected, "{export}");
+        for key in expected.keys() {
+            cluster.library_client().delete(key.as_bytes()).expect("the node answers");
+        }
+    }
 }

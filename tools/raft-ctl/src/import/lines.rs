@@ -5,6 +5,7 @@ use std::io::{self, BufRead};
 use raft_node::kv::MAX_COMMAND_BYTES;
 use serde::de::{Deserialize, Deserializer, Error as _};
 
+use super::foreign;
 use crate::input;
 use crate::output::OwnedBlob;
 use crate::text::{BYTE_ORDER_MARK, Text};
@@ -102,7 +103,7 @@ impl<R: BufRead> Lines<R> {
         loop {
             let after_return = std::mem::take(&mut self.after_return);
             self.buffer.clear();
-            if !self.fill()? {
+            if self.ended || !self.fill()? {
                 self.ended = true;
                 return Ok(None);
             }
@@ -111,6 +112,13 @@ impl<R: BufRead> Lines<R> {
             }
             self.has_returns |= after_return;
             self.number += 1;
+            if self.number == 1
+                && let Some(reason) = foreign::binary_file(&self.buffer)
+            {
+                // What follows aren't lines, even where an archive has some.
+                self.ended = true;
+                return Ok(Some(Err(WrongLine { number: 1, reason })));
+            }
             // Joined files have a byte order mark in the middle, too.
             let text = self.buffer.strip_prefix(BYTE_ORDER_MARK.as_bytes());
             let text = text.unwrap_or(&self.buffer).trim_ascii();
@@ -151,6 +159,19 @@ impl<R: BufRead> Lines<R> {
 
 fn parse(text: &[u8], number: u64) -> Result<Line, WrongLine> {
     let wrong = |reason| WrongLine { number, reason };
+    // serde would also take an array for the fields of an object.
+    if !text.starts_with(b"{") {
+        let what = match text.starts_with(b"[") {
+            true => {
+                "a JSON array, but import takes one object per line: convert it with `jq -c '.[]'`"
+            }
+            false => "expected an object such as {\"key\":\"user:1\",\"value\":\"ann\"}",
+        };
+        return Err(wrong(not_text(text).unwrap_or(what).to_owned()));
+    }
+    if let Some(advice) = foreign::other_store(text) {
+        return Err(wrong(advice.to_owned()));
+    }
     let record: Record =
         serde_json::from_slice(text).map_err(|error| wrong(explain(text, &error)))?;
     let Record { key: OwnedBlob(key), value: OwnedBlob(value) } = record;
@@ -158,21 +179,24 @@ fn parse(text: &[u8], number: u64) -> Result<Line, WrongLine> {
     Ok(Line { number, key, value })
 }
 
-/// Why a line can't be read: what the line is instead, or the JSON library's message without its
+/// What a line is, if it isn't text in UTF-8.
+fn not_text(text: &[u8]) -> Option<&'static str> {
+    match text.contains(&0) {
+        true if foreign::is_utf16(text) => {
+            Some("UTF-16 without a byte order mark: save the file as UTF-8")
+        }
+        true => Some("binary data, but import takes one JSON object per line"),
+        false => std::str::from_utf8(text)
+            .is_err()
+            .then_some("not UTF-8: save the file as that, or write bytes as {\"b64\":\"...\"}"),
+    }
+}
+
+/// Why an object can't be read: what the line is instead, or the JSON library's message without its
 /// line number, which is always 1.
 fn explain(text: &[u8], error: &serde_json::Error) -> String {
-    if text.contains(&0) {
-        return "UTF-16 without a byte order mark: save the file as UTF-8".to_owned();
-    }
-    if std::str::from_utf8(text).is_err() {
-        return "not UTF-8: save the file as that, or write bytes as {\"b64\":\"...\"}".to_owned();
-    }
-    if text.starts_with(b"[") {
-        return "a JSON array, but import takes one object per line: convert it with `jq -c '.[]'`"
-            .to_owned();
-    }
-    if !text.starts_with(b"{") {
-        return "expected an object such as {\"key\":\"user:1\",\"value\":\"ann\"}".to_owned();
+    if let Some(what) = not_text(text) {
+        return what.to_owned();
     }
     if error.is_eof() {
         return "the object spans several lines: `jq -c .` writes one per line".to_owned();
@@ -218,6 +242,10 @@ mod tests {
             ("{\"key\":\"a\",\"value\":{\"b64\":\"Z\"}}", "\"value\" must have base64"),
             ("[{\"key\":\"a\",\"value\":\"1\"}]", "a JSON array"),
             ("{\0\"\0k\0e\0y\0", "UTF-16 without a byte order mark"),
+            ("\0{\0\"\0k\0e\0y\0", "UTF-16 without a byte order mark"),
+            ("\x7fELF\x02\x01\x01\0\0", "binary data"),
+            ("[\"a\",\"1\"]", "a JSON array"),
+            ("{\"key\":\"a\",\"value\":[\"true\"]}", "\"value\" must be a string or"),
             ("nonsense", "expected an object"),
             ("{", "spans several lines"),
             ("{\"key\":\"a\",\"value\":\"1\"} {}", "trailing"),
@@ -230,6 +258,53 @@ mod tests {
             assert!(error.reason.contains(reason), "{wrong}: {}", error.reason);
             assert!(!error.reason.contains("line 1"), "{}", error.reason);
             assert_eq!(lines[1].as_ref().unwrap().key, b"b");
+        }
+    }
+
+    #[test]
+    fn base64_of_other_stores_is_never_taken_for_text() {
+        for (line, reason) in [
+            (r#"{"key":"app/db","flags":0,"value":"cG9zdGdyZXM6Ly94"}"#, "of Consul,"),
+            (r#"{"Key":"a","Flags":0,"Value":null}"#, "Consul's HTTP API"),
+            (
+                r#"{"key":"YQ==","create_revision":2,"mod_revision":2,"value":"Yg=="}"#,
+                "key of etcd",
+            ),
+            (r#"{"key":"YQ==","mod_revision":"2"}"#, "key of etcd"),
+            (r#"{"key":"YQ==","modRevision":"2","value":"decoded!"}"#, "key of etcd"),
+            (r#"{"key":"decoded!","create_revision":2,"value":"Yg=="}"#, "key of etcd"),
+            (r#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#, "answer of etcd"),
+        ] {
+            let found = all(line.as_bytes()).remove(0).unwrap_err().reason;
+            assert!(found.contains(reason), "{line}: {found}");
+        }
+        for (line, value) in [
+            (r#"{"key":"a","flags":0,"value":""}"#, ""),
+            (r#"{"key":"a","flags":0,"value":"plain text"}"#, "plain text"),
+            (r#"{"key":"a","flags":0,"value":{"b64":"dHJ1ZQ=="}}"#, "true"),
+            (r#"{"key":{"b64":"YQ=="},"mod_revision":2,"value":{"b64":"Yg=="}}"#, "b"),
+            (r#"{"key":"a","value":"Yg==","version":1,"mod_index":2}"#, "Yg=="),
+        ] {
+            let found = all(line.as_bytes()).remove(0).unwrap();
+            assert_eq!((&found.key[..], &found.value[..]), (&b"a"[..], value.as_bytes()), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_binary_file_is_named_and_not_read_further() {
+        let bolt = b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed\x02\0\0\0";
+        let tar = [&b"keys.jsonl"[..], &[0; 247], b"ustar\0"].concat();
+        for (start, name) in [
+            (&bolt[..], "database of etcd"),
+            (b"\x1f\x8b\x08\0\0\0", "gzip"),
+            (b"RAFTSNAP\x01\0", "a snapshot"),
+            (&tar, "tar archive"),
+        ] {
+            let file = [start, b"\n{\"key\":\"a\",\"value\":\"1\"}\n"].concat();
+            let mut lines = Lines::new(io::BufReader::with_capacity(7, &file[..]));
+            let reason = lines.next().unwrap().unwrap().unwrap_err().reason;
+            assert!(reason.contains(name), "{reason}");
+            assert_eq!(lines.next().unwrap(), None);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Imports keys: lines are distributed over several connections by their keys, and each is put
 //! exactly once.
 
+mod foreign;
 mod lines;
 mod worker;
 

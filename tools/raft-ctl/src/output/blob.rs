@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::Error as _;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 
 /// Bytes to write as JSON.
 #[derive(Clone, Copy, Debug)]
@@ -29,18 +30,18 @@ pub(crate) struct OwnedBlob(pub(crate) Vec<u8>);
 
 impl<'de> Deserialize<'de> for OwnedBlob {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(untagged, expecting = "must be a string or {\"b64\":\"...\"}")]
-        enum Either {
-            Text(String),
-            Base64 { b64: String },
-        }
-        match Either::deserialize(deserializer)? {
-            Either::Text(text) => Ok(OwnedBlob(text.into_bytes())),
-            Either::Base64 { b64 } => STANDARD
-                .decode(&b64)
-                .map(OwnedBlob)
-                .map_err(|_| D::Error::custom("must have base64 with padding as \"b64\"")),
+        // What serde derives would also take an array in place of the object.
+        match Value::deserialize(deserializer)? {
+            Value::String(text) => Ok(OwnedBlob(text.into_bytes())),
+            other => {
+                let base64 = other.get("b64").and_then(Value::as_str);
+                let base64 = base64
+                    .ok_or_else(|| D::Error::custom("must be a string or {\"b64\":\"...\"}"))?;
+                STANDARD
+                    .decode(base64)
+                    .map(OwnedBlob)
+                    .map_err(|_| D::Error::custom("must have base64 with padding as \"b64\""))
+            }
         }
     }
 }
@@ -63,7 +64,7 @@ mod tests {
 
     #[test]
     fn other_values_are_refused_with_what_is_expected() {
-        for wrong in ["1", "null", "[]", "{}", "{\"b64\":1}"] {
+        for wrong in ["1", "null", "[]", "[\"YQ==\"]", "{}", "{\"b64\":1}"] {
             let error = serde_json::from_str::<OwnedBlob>(wrong).unwrap_err();
             assert!(error.to_string().contains("a string or"), "{wrong}: {error}");
         }
