@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::codes::Code;
 use crate::exit::Exit;
-use crate::output::{BAD, BOLD, VERSION, error_width, styled, wrapped};
+use crate::output::{BAD, BOLD, VERSION, error_width, printable, printable_json, styled, wrapped};
 
 /// A failed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -145,7 +145,7 @@ impl CliError {
             text.push('\n');
         }
         // If this can't be printed either, the exit code still shows the failure.
-        let _ = anstream::stderr().write_all(text.as_bytes());
+        let _ = anstream::stderr().write_all(printable(&text).as_bytes());
         if json {
             let _ = writeln!(io::stdout(), "{}", self.json());
         }
@@ -165,7 +165,8 @@ impl CliError {
                 retry_safe: self.code.retry_safe(),
             },
         };
-        serde_json::to_string(&object).expect("texts and numbers have a JSON form")
+        let json = serde_json::to_string(&object).expect("texts and numbers have a JSON form");
+        printable_json(&json).into_owned()
     }
 }
 

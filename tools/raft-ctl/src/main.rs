@@ -23,6 +23,7 @@ mod transaction;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
@@ -60,8 +61,18 @@ fn main() -> ExitCode {
 
 /// Prints help, the version, or what is wrong with the command line.
 fn refuse(error: &clap::Error, arguments: &[OsString]) -> Exit {
-    // If this can't be printed, there is nothing else to do.
-    let _ = error.print();
+    // clap quotes arguments and variables as they are, between its own styles.
+    let variables = std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"RAFT_"));
+    let mut given = arguments.iter().cloned().chain(variables.map(|(_, value)| value));
+    if given.all(|text| output::is_harmless(text.to_string_lossy().as_bytes())) {
+        // If this can't be printed, there is nothing else to do.
+        let _ = error.print();
+    } else if error.use_stderr() {
+        output::note(error.render().to_string().trim_end());
+    } else {
+        // As above.
+        let _ = write!(io::stdout(), "{}", output::printable(&error.render().to_string()));
+    }
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Exit::Done,
         _ => {

@@ -75,7 +75,7 @@ impl Progress {
     }
 
     pub(crate) fn say(&mut self, message: String) {
-        self.bar.set_message(message);
+        self.bar.set_message(crate::output::printable(&message));
     }
 
     /// Removes the line, for example before an error.

@@ -4,6 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use unicode_width::UnicodeWidthStr;
 
+use super::escape::{is_harmful, is_harmless};
+
 /// A number with commas between its thousands.
 pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
@@ -185,7 +187,7 @@ fn each_letter(bytes: &[u8], mut each: impl FnMut(&str) -> bool) {
             if matches!(letter, '"' | '\\') {
                 escaped.push('\\');
                 escaped.push(letter);
-            } else if letter.is_control() || steers(letter) {
+            } else if letter.is_control() || is_harmful(letter) {
                 escaped.extend(letter.escape_default());
             } else {
                 escaped.push(letter);
@@ -200,19 +202,6 @@ fn each_letter(bytes: &[u8], mut each: impl FnMut(&str) -> bool) {
             }
         }
     }
-}
-
-/// Whether a character changes how its neighbours are displayed.
-fn steers(letter: char) -> bool {
-    matches!(letter, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
-}
-
-/// Whether these bytes are text that has no effect on a terminal except for new lines and tabs.
-pub(crate) fn is_harmless(bytes: &[u8]) -> bool {
-    std::str::from_utf8(bytes).is_ok_and(|text| {
-        text.chars()
-            .all(|letter| matches!(letter, '\n' | '\t') || !(letter.is_control() || steers(letter)))
-    })
 }
 
 /// Quotes bytes as one argument for a shell.

@@ -4,15 +4,17 @@
 //! standard error. Colours appear on a terminal only.
 
 mod blob;
+mod escape;
 mod human;
 mod json;
 mod svg;
 mod table;
 
 pub(crate) use blob::{Blob, OwnedBlob};
+pub(crate) use escape::{is_harmless, printable, printable_json, styled};
 pub(crate) use human::{
-    ago, bytes, columns, count, counted, duration, flowed, is_harmless, quoted, quoted_within,
-    seconds, shell_quoted, since, wall_time, wrapped,
+    ago, bytes, columns, count, counted, duration, flowed, quoted, quoted_within, seconds,
+    shell_quoted, since, wall_time, wrapped,
 };
 pub(crate) use json::{Seconds, VERSION};
 pub(crate) use svg::Svg;
@@ -93,13 +95,17 @@ impl Output {
 
     /// Prints one JSON object on a line of its own.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
-        serde_json::to_writer(&mut self.out, value).map_err(|error| written(error.into()))?;
-        self.out.write_all(b"\n").map_err(written)
+        self.json_text(&serde_json::to_string(value).map_err(|error| written(error.into()))?)
+    }
+
+    /// The same for an object that is text already.
+    pub(crate) fn json_text(&mut self, json: &str) -> Result<(), CliError> {
+        writeln!(self.out, "{}", printable_json(json)).map_err(written)
     }
 
     /// Prints a line of text, which may contain styles.
     pub(crate) fn line(&mut self, text: impl fmt::Display) -> Result<(), CliError> {
-        let text = text.to_string();
+        let text = printable(&text.to_string());
         let text =
             if self.styled() { text } else { anstream::adapter::strip_str(&text).to_string() };
         writeln!(self.out, "{text}").map_err(written)
@@ -190,10 +196,5 @@ fn width_of(terminal: impl AsFd) -> usize {
 /// Prints a note beside the answer, on standard error.
 pub(crate) fn note(text: &str) {
     // If this can't be printed, the exit code still shows the outcome.
-    let _ = writeln!(anstream::stderr(), "{text}");
-}
-
-/// Adds a style to `text`. [`Output::line`] removes it if styles aren't shown.
-pub(crate) fn styled(style: Style, text: impl fmt::Display) -> String {
-    format!("{style}{text}{style:#}")
+    let _ = writeln!(anstream::stderr(), "{}", printable(text));
 }

@@ -79,9 +79,9 @@ impl Table {
     }
 }
 
-/// Keeps a cell from breaking its row in two.
+/// Keeps a cell from breaking its row in two. It is escaped here, because that changes its width.
 fn one_line(cell: &str) -> String {
-    cell.replace(['\n', '\r', '\t'], " ")
+    super::escape::escaped(&cell.replace(['\n', '\r', '\t'], " ")).into_owned()
 }
 
 #[cfg(test)]

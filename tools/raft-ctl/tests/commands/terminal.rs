@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::offline::directory;
-use crate::support::{FakeCluster, Mood, on_terminal, raft_ctl};
+use crate::support::{FakeCluster, Mood, on_terminal, raft_ctl, with_terminal};
 
 /// Bytes that aren't text and would control a terminal.
 const BYTES: &[u8] = b"\x1b[2J\x07\xff\x80\x00";
@@ -155,4 +155,37 @@ fn a_shell_and_the_manual_are_told_of_every_command() {
     for page in ["raft-ctl.1", "raft-ctl-log-verify.1", "raft-ctl-bench.1"] {
         assert!(pages.join(page).exists(), "{page}");
     }
+}
+
+#[test]
+fn no_text_of_a_user_or_a_node_controls_the_terminal() {
+    const TEXT: &str = "a\x1b[32m\x1b]0;title\x07\r\x7f\u{9b}2J\u{202e}z";
+    let cluster = FakeCluster::start(Mood::Good);
+    assert_eq!(cluster.run(&["put", TEXT, TEXT]).code, 0);
+    assert_eq!(cluster.run(&["session", "open", TEXT]).code, 0);
+    let endpoint = format!("127.0.0.1:{}", cluster.port);
+    let commands: [&[&str]; 8] = [
+        &["export"],
+        &["scan"],
+        &["get", TEXT],
+        &["du", "--delimiter", "z"],
+        &["session", "ls"],
+        &["log-level", TEXT],
+        &["import", TEXT],
+        &[TEXT],
+    ];
+    for (command, format) in commands.iter().flat_map(|it| [(it, "text"), (it, "json")]) {
+        let mut program = Command::new(env!("CARGO_BIN_EXE_raft-ctl"));
+        program.env_clear().args(["-e", &endpoint, "-o", format]).args(*command);
+        let (_, shown) = with_terminal(200, None, &mut program);
+        let shown = shown.replace("\r\n", "\n");
+        assert!(shown.contains("[32m"), "{command:?} {format}: {shown:?}");
+        // These commands print nothing in green.
+        for harmful in ["\x1b[32m", "\x1b]", "\x07", "\x7f", "\u{9b}", "\u{202e}"] {
+            assert!(!shown.contains(harmful), "{command:?} {format}: {shown:?}");
+        }
+    }
+    let json = r#""a\u001b[32m\u001b]0;title\u0007\r\u007f\u009b2J\u202ez""#;
+    let exported = cluster.run(&["export"]).out;
+    assert!(exported.starts_with(&format!("{{\"key\":{json},\"value\":{json},")), "{exported}");
 }

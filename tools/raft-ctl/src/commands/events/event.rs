@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
-use crate::output::{BAD, GOOD, WARN};
+use crate::output::{BAD, BOLD, GOOD, WARN, styled};
 
 /// An event. docs/monitoring.md lists them.
 #[derive(Clone, PartialEq, Debug)]
@@ -126,12 +126,18 @@ impl Event {
         write_event(
             &mut line,
             &time,
-            style,
+            Style::new(),
             &speaker,
             &record.args(format_args!("{}", self.name)).build(),
         )
         .expect("memory takes any text");
-        String::from_utf8_lossy(&line).trim_end().to_owned()
+        let line = String::from_utf8_lossy(&line).trim_end().to_owned();
+        if style == Style::new() {
+            return line;
+        }
+        // Only styles that `styled` has added are printed as such.
+        let (level, name) = (self.level.as_str().to_lowercase(), format!(" {}", self.name));
+        line.replacen(&name, &styled(BOLD, &name), 1).replacen(&level, &styled(style, &level), 1)
     }
 }
 

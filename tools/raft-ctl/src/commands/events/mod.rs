@@ -154,7 +154,7 @@ fn follow(mut idle: Vec<Source>, level: Level, out: &mut Output) -> Result<Exit,
 /// Prints the events at once, before a note may follow.
 fn print(events: &[Event], out: &mut Output) -> Result<(), CliError> {
     events.iter().try_for_each(|event| match out.is_json() {
-        true => out.raw(format!("{}\n", event.line).as_bytes()),
+        true => out.json_text(&event.line),
         false => out.line(event.text()),
     })?;
     out.flush()

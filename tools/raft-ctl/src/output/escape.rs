@@ -1,0 +1,95 @@
+//! Keeps the text of users and servers from controlling a terminal.
+//!
+//! Everything that is printed passes through here, so a command can't forget it. Only the styles of
+//! this program stay in force.
+
+use std::borrow::Cow;
+use std::fmt::{self, Write};
+use std::sync::LazyLock;
+
+use anstyle::Style;
+
+/// How a style begins for a terminal.
+const STYLE_START: &str = "\x1b[";
+
+/// How a style of this program begins until it is printed. No text from outside can know the number.
+/// As a parameter of the style, it takes no columns.
+static OWN_STYLE_START: LazyLock<String> =
+    LazyLock::new(|| format!("{STYLE_START}{};", rand::random::<u64>()));
+
+/// Adds a style to `text`. [`Output::line`](super::Output::line) removes it if styles aren't shown.
+pub(crate) fn styled(style: Style, text: impl fmt::Display) -> String {
+    let own = |codes: String| codes.replace(STYLE_START, &OWN_STYLE_START);
+    format!("{}{text}{}", own(format!("{style}")), own(format!("{style:#}")))
+}
+
+/// The text as it is printed: with its styles, and with escapes for all other control characters but
+/// new lines and tabs.
+pub(crate) fn printable(text: &str) -> String {
+    text.split(&*OWN_STYLE_START).map(escaped).collect::<Vec<_>>().join(STYLE_START)
+}
+
+/// The same for a text without styles.
+pub(super) fn escaped(text: &str) -> Cow<'_, str> {
+    replace_harmful(text, |letter, to| to.extend(letter.escape_default()))
+}
+
+/// JSON with the same values, in which no character controls a terminal.
+pub(crate) fn printable_json(json: &str) -> Cow<'_, str> {
+    replace_harmful(json, |letter, to| match letter {
+        // This is white space, since a string can't contain it.
+        '\r' => to.push(' '),
+        _ => write!(to, "\\u{:04x}", u32::from(letter)).expect("a string takes any text"),
+    })
+}
+
+fn replace_harmful(text: &str, replace: impl Fn(char, &mut String)) -> Cow<'_, str> {
+    if !text.contains(is_harmful) {
+        return text.into();
+    }
+    let mut replaced = String::with_capacity(text.len());
+    for letter in text.chars() {
+        if is_harmful(letter) { replace(letter, &mut replaced) } else { replaced.push(letter) }
+    }
+    replaced.into()
+}
+
+/// Whether these bytes are text that has no effect on a terminal except for new lines and tabs.
+pub(crate) fn is_harmless(bytes: &[u8]) -> bool {
+    std::str::from_utf8(bytes).is_ok_and(|text| !text.contains(is_harmful))
+}
+
+/// Whether a character controls a terminal, or changes how its neighbours are displayed. Each of them
+/// fits one `\uXXXX` of JSON.
+pub(super) fn is_harmful(letter: char) -> bool {
+    match letter {
+        '\n' | '\t' => false,
+        '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' => true,
+        '\u{2060}'..='\u{206f}' | '\u{feff}' => true,
+        _ => letter.is_control(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::{GOOD, columns};
+
+    #[test]
+    fn only_own_styles_stay_in_force() {
+        let text = styled(GOOD, "a\x1b[32m\x1b[0m\r\u{9b}\u{202e}\u{fc}\n");
+        let expected = "\x1b[32ma\\u{1b}[32m\\u{1b}[0m\\r\\u{9b}\\u{202e}\u{fc}\n\x1b[0m";
+        assert_eq!(printable(&text), expected);
+        assert_eq!(columns(&styled(GOOD, "ok")), 2);
+    }
+
+    #[test]
+    fn json_keeps_its_values() {
+        let all: String =
+            ('\0'..=char::MAX).filter(|it| is_harmful(*it) || *it < '\u{100}').collect();
+        let json = format!("\r{}", serde_json::to_string(&all).unwrap());
+        let printed = printable_json(&json);
+        assert!(is_harmless(printed.as_bytes()), "{printed:?}");
+        assert_eq!(serde_json::from_str::<String>(&printed).unwrap(), all);
+    }
+}
