@@ -159,7 +159,7 @@ fn a_shell_and_the_manual_are_told_of_every_command() {
 
 #[test]
 fn no_text_of_a_user_or_a_node_controls_the_terminal() {
-    const TEXT: &str = "a\x1b[32m\x1b]0;title\x07\r\x7f\u{9b}2J\u{202e}z";
+    const TEXT: &str = "\u{202e}a\x1b[32m\x1b]0;title\x07\r\x7f\u{9b}2Jz";
     let cluster = FakeCluster::start(Mood::Good);
     assert_eq!(cluster.run(&["put", TEXT, TEXT]).code, 0);
     assert_eq!(cluster.run(&["session", "open", TEXT]).code, 0);
@@ -179,13 +179,13 @@ fn no_text_of_a_user_or_a_node_controls_the_terminal() {
         program.env_clear().args(["-e", &endpoint, "-o", format]).args(*command);
         let (_, shown) = with_terminal(200, None, &mut program);
         let shown = shown.replace("\r\n", "\n");
-        assert!(shown.contains("[32m"), "{command:?} {format}: {shown:?}");
+        assert!(shown.contains("202e"), "{command:?} {format}: {shown:?}");
         // These commands print nothing in green.
         for harmful in ["\x1b[32m", "\x1b]", "\x07", "\x7f", "\u{9b}", "\u{202e}"] {
             assert!(!shown.contains(harmful), "{command:?} {format}: {shown:?}");
         }
     }
-    let json = r#""a\u001b[32m\u001b]0;title\u0007\r\u007f\u009b2J\u202ez""#;
+    let json = r#""\u202ea\u001b[32m\u001b]0;title\u0007\r\u007f\u009b2Jz""#;
     let exported = cluster.run(&["export"]).out;
     assert!(exported.starts_with(&format!("{{\"key\":{json},\"value\":{json},")), "{exported}");
 }
