@@ -2,14 +2,12 @@
 
 use std::fmt;
 use std::sync::Arc;
-#[cfg(feature = "tls")]
-use std::sync::{Mutex, PoisonError};
 
 use super::Options;
 #[cfg(feature = "tls")]
 use crate::model::NodeId;
 #[cfg(feature = "tls")]
-use crate::tls::{Credentials, Expected, Files, Holder, LoadError, Session, Stamp};
+use crate::tls::{Credentials, Expected, Files, Followed, Holder, LoadError, Session, Validity};
 use crate::wire::Authentication;
 
 /// The authentication method of a token.
@@ -37,8 +35,15 @@ const MOST_TOKEN_BYTES: usize = 1024;
 #[derive(Clone, Default)]
 pub struct Access {
     #[cfg(feature = "tls")]
-    credentials: Option<Arc<Mutex<Followed>>>,
-    token: Option<Arc<[u8]>>,
+    credentials: Option<Followed<Credentials>>,
+    token: Option<Token>,
+}
+
+#[derive(Clone)]
+enum Token {
+    Given(Arc<[u8]>),
+    #[cfg(feature = "tls")]
+    InFile(Followed<Arc<[u8]>>),
 }
 
 /// An [`Access`] can't be made. The text names the file, if the reason is in one.
@@ -65,11 +70,11 @@ impl Access {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn tls(self, credentials: Credentials) -> Access {
-        self.follow(Followed { credentials, files: None })
+        Access { credentials: Some(Followed::fixed(credentials)), ..self }
     }
 
-    /// Like [`Access::tls`], with the credentials in these files. When the files change, new
-    /// connections use what they have then. So a program that runs for long needs no restart when
+    /// Like [`Access::tls`], with the credentials in these files. When the files change, clients
+    /// connect again with what they have then. So a program that runs for long needs no restart when
     /// its certificate is renewed.
     ///
     /// # Errors
@@ -77,14 +82,9 @@ impl Access {
     /// If a file can't be read or used. The error names the file and says what to do.
     #[cfg(feature = "tls")]
     pub fn tls_files(self, files: Files) -> Result<Access, AccessError> {
-        let stamp = files.stamp();
-        let credentials = Credentials::load(&files)?;
-        Ok(self.follow(Followed { credentials, files: Some((files, stamp)) }))
-    }
-
-    #[cfg(feature = "tls")]
-    fn follow(self, credentials: Followed) -> Access {
-        Access { credentials: Some(Arc::new(Mutex::new(credentials))), ..self }
+        let paths = files.paths().cloned().collect();
+        let credentials = Followed::load(paths, move || Credentials::load(&files))?;
+        Ok(Access { credentials: Some(credentials), ..self })
     }
 
     /// Proves with this token which user the client is. It is sent only with TLS, or to an address
@@ -93,16 +93,60 @@ impl Access {
     /// # Errors
     ///
     /// If the token is empty or too long.
-    pub fn token(mut self, token: &[u8]) -> Result<Access, AccessError> {
-        match token.len() {
-            1..=MOST_TOKEN_BYTES => {
-                self.token = Some(token.into());
-                Ok(self)
-            }
-            length => Err(AccessError(format!(
-                "a token has 1 to {MOST_TOKEN_BYTES} bytes, and this one has {length}"
-            ))),
+    pub fn token(self, token: &[u8]) -> Result<Access, AccessError> {
+        Ok(self.with_token(Token::Given(checked_token(token)?)))
+    }
+
+    /// Like [`Access::token`], with the token that a file has at the time.
+    #[cfg(feature = "tls")]
+    pub(super) fn token_in_file(self, token: Followed<Arc<[u8]>>) -> Access {
+        self.with_token(Token::InFile(token))
+    }
+
+    fn with_token(mut self, token: Token) -> Access {
+        self.token = Some(token);
+        self
+    }
+
+    /// When the client's certificate and its CAs are valid. Without a certificate, when the CA is.
+    /// `None` without TLS.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn validity(&self) -> Option<Validity> {
+        Some(self.credentials.as_ref()?.with(|credentials| credentials.validity().clone()))
+    }
+
+    /// Loads the files of the certificates and of the token again. That happens by itself when they
+    /// change, so this is for a program that wants to know the result, as after SIGHUP.
+    ///
+    /// # Errors
+    ///
+    /// If a file can't be read or used. What was loaded from it earlier then stays in use.
+    #[cfg(feature = "tls")]
+    pub fn reload(&self) -> Result<(), AccessError> {
+        let credentials = self.credentials.as_ref().map_or(Ok(()), Followed::reload);
+        let token = self.token_file().map_or(Ok(()), Followed::reload);
+        Ok(credentials.and(token)?)
+    }
+
+    #[cfg(feature = "tls")]
+    const fn token_file(&self) -> Option<&Followed<Arc<[u8]>>> {
+        match &self.token {
+            Some(Token::InFile(file)) => Some(file),
+            _ => None,
         }
+    }
+
+    /// A number that rises when a file has new credentials or a new token.
+    #[cfg(feature = "tls")]
+    pub(super) fn revision(&self) -> u64 {
+        let credentials = self.credentials.as_ref().map_or(0, Followed::revision);
+        credentials + self.token_file().map_or(0, Followed::revision)
+    }
+
+    #[cfg(not(feature = "tls"))]
+    pub(super) const fn revision(&self) -> u64 {
+        0
     }
 
     /// The user that the client's certificate names. The cluster may have no such user. `None` if
@@ -111,8 +155,7 @@ impl Access {
     #[must_use]
     pub fn certificate_user(&self) -> Option<String> {
         let followed = self.credentials.as_ref().filter(|_| self.token.is_none())?;
-        let mut followed = followed.lock().unwrap_or_else(PoisonError::into_inner);
-        let certificate = followed.latest().certificate()?;
+        let certificate = followed.with(|credentials| credentials.certificate().cloned())?;
         certificate.names().iter().find_map(|name| match name.holder() {
             Holder::User(user) => Some(user.clone()),
             Holder::Node(_) => None,
@@ -127,7 +170,7 @@ impl Access {
                             connect with TLS, or to a node on this machine";
                 Err(AccessError::new(text))
             }
-            Some(token) => Ok(Authentication { method: TOKEN, proof: token.to_vec() }),
+            Some(token) => Ok(Authentication { method: TOKEN, proof: token.bytes() }),
             None => Ok(Authentication::default()),
         }
     }
@@ -140,39 +183,44 @@ impl Access {
         node: Option<NodeId>,
     ) -> Result<Option<Session>, AccessError> {
         let Some(followed) = &self.credentials else { return Ok(None) };
-        // A panic elsewhere has left the credentials as they were.
-        let mut followed = followed.lock().unwrap_or_else(PoisonError::into_inner);
-        let credentials = followed.latest();
-        let own = credentials.certificate().and_then(|own| own.names().first());
-        let cluster = cluster.or(own.map(|name| name.cluster()));
-        let expected =
-            Expected::new(cluster, node).map_err(|error| AccessError::new(error.to_string()))?;
-        Ok(Some(credentials.call(&expected)))
+        followed.with(|credentials| {
+            let own = credentials.certificate().and_then(|own| own.names().first());
+            let cluster = cluster.or(own.map(|name| name.cluster()));
+            let expected = Expected::new(cluster, node)
+                .map_err(|error| AccessError::new(error.to_string()))?;
+            Ok(Some(credentials.call(&expected)))
+        })
     }
 }
 
-/// Credentials, and the files that they come from.
-#[cfg(feature = "tls")]
-struct Followed {
-    credentials: Credentials,
-    files: Option<(Files, Stamp)>,
+pub(super) fn checked_token(token: &[u8]) -> Result<Arc<[u8]>, AccessError> {
+    match token.len() {
+        1..=MOST_TOKEN_BYTES => Ok(token.into()),
+        length => Err(AccessError(format!(
+            "a token has 1 to {MOST_TOKEN_BYTES} bytes, and this one has {length}"
+        ))),
+    }
 }
 
-#[cfg(feature = "tls")]
-impl Followed {
-    /// The credentials that the files have now. If they can't be used, the earlier ones remain.
-    fn latest(&mut self) -> &Credentials {
-        if let Some((files, stamp)) = &mut self.files {
-            let now = files.stamp();
-            if now != *stamp {
-                *stamp = now;
-                match Credentials::load(files) {
-                    Ok(credentials) => self.credentials = credentials,
-                    Err(error) => log::warn!("{error}; the earlier certificates stay in use"),
-                }
-            }
+impl Token {
+    fn bytes(&self) -> Vec<u8> {
+        match self {
+            Token::Given(token) => token.to_vec(),
+            #[cfg(feature = "tls")]
+            Token::InFile(file) => file.with(|token| token.to_vec()),
         }
-        &self.credentials
+    }
+}
+
+impl PartialEq for Token {
+    fn eq(&self, other: &Token) -> bool {
+        match (self, other) {
+            (Token::Given(own), Token::Given(other)) => own == other,
+            #[cfg(feature = "tls")]
+            (Token::InFile(own), Token::InFile(other)) => own.is(other),
+            #[cfg(feature = "tls")]
+            _ => false,
+        }
     }
 }
 
@@ -188,7 +236,7 @@ impl PartialEq for Access {
     fn eq(&self, other: &Access) -> bool {
         #[cfg(feature = "tls")]
         let is_same = match (&self.credentials, &other.credentials) {
-            (Some(own), Some(other)) => Arc::ptr_eq(own, other),
+            (Some(own), Some(other)) => own.is(other),
             (None, None) => true,
             _ => false,
         };

@@ -1,11 +1,16 @@
 //! Loads an access from the files that a program's options or raft.ini name.
 
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use super::access::{Access, AccessError};
+use super::access::{Access, AccessError, checked_token};
 use crate::config::{Tls, TlsMode, without_byte_order_mark};
-use crate::tls::Files;
+use crate::tls::{Files, Followed, LoadError};
+
+/// How much of a token's file is read. That is more than a token may have.
+const MAX_TOKEN_FILE_BYTES: u64 = 64 << 10;
 
 /// The files that a program's options name, of which each may be missing. What they leave open comes
 /// from `[Tls]` in raft.ini.
@@ -25,6 +30,8 @@ impl AccessFiles {
     /// Loads the files. `settings` are those of raft.ini, if the program has read one. By them alone,
     /// the client uses TLS as soon as the nodes call each other with it, from `Mode = prefer` on.
     ///
+    /// When a file changes later, also that of the token, clients connect again with what it has then.
+    ///
     /// # Errors
     ///
     /// If a file can't be read or used. The error names the file and says what to do.
@@ -33,10 +40,11 @@ impl AccessFiles {
         if let Some(files) = self.tls(settings)? {
             access = access.tls_files(files)?;
         }
-        match &self.token {
-            Some(path) => access.token(&token(path)?),
-            None => Ok(access),
+        if let Some(path) = self.token.clone() {
+            access =
+                access.token_in_file(Followed::load(vec![path.clone()], move || token(&path))?);
         }
+        Ok(access)
     }
 
     /// The files for TLS, or `None` if it isn't used.
@@ -71,9 +79,11 @@ impl AccessFiles {
 }
 
 /// Reads a token, without the end of its line.
-fn token(path: &Path) -> Result<Vec<u8>, AccessError> {
-    let text = fs::read(path).map_err(|error| {
-        AccessError::new(format!("{}: the token can't be read: {error}", path.display()))
-    })?;
-    Ok(without_byte_order_mark(&text).trim_ascii().to_vec())
+fn token(path: &Path) -> Result<Arc<[u8]>, LoadError> {
+    let mut text = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_TOKEN_FILE_BYTES).read_to_end(&mut text))
+        .map_err(|error| LoadError::new(path, format!("the token can't be read: {error}")))?;
+    checked_token(without_byte_order_mark(&text).trim_ascii())
+        .map_err(|error| LoadError::new(path, error.to_string()))
 }

@@ -5,15 +5,15 @@ use std::net::IpAddr;
 #[cfg(feature = "tls")]
 use std::panic::AssertUnwindSafe;
 
-use super::AccessError;
 use super::channel::{Channel, Greeting};
 use super::run::{Lost, Unopened};
+use super::{Access, AccessError};
 use crate::model::NodeId;
 #[cfg(feature = "tls")]
 use crate::tls;
 use crate::wire::{FillEnd, HelloRefusal, Polled};
 
-/// A [`Channel`] over a socket. It uses TLS if the [`Access`](super::Access) of its [`Greeting`] says so.
+/// A [`Channel`] over a socket. It uses TLS if the [`Access`] of its [`Greeting`] says so.
 ///
 /// The socket may block or not. A loop over many sockets calls [`Connection::write`] after it has
 /// added requests to the channel, and [`Connection::read`] and [`Connection::write`] whenever the
@@ -23,6 +23,9 @@ pub struct Connection<S> {
     /// The requests and replies.
     pub channel: Channel,
     stream: Stream<S>,
+    access: Access,
+    /// The revision of `access` with which the connection began.
+    revision: u64,
 }
 
 #[derive(Debug)]
@@ -48,11 +51,18 @@ impl<S: Read + Write> Connection<S> {
         socket: S,
         address: IpAddr,
     ) -> Result<Connection<S>, AccessError> {
+        let (access, revision) = (greeting.access().clone(), greeting.access().revision());
         let stream = Stream::new(greeting, node, socket)?;
         let is_private = !stream.is_plain() || address.to_canonical().is_loopback();
-        let authentication = greeting.access().authentication(is_private)?;
+        let authentication = access.authentication(is_private)?;
         let channel = Channel::authenticated(greeting, node, authentication);
-        Ok(Connection { channel, stream })
+        Ok(Connection { channel, stream, access, revision })
+    }
+
+    /// Whether the files of its certificate or token have changed since it began. The node goes by what
+    /// the connection has shown, so the next request belongs on a new one.
+    pub fn is_outdated(&self) -> bool {
+        self.access.revision() != self.revision
     }
 
     /// Sends as much output as the socket takes. Returns whether that was all.

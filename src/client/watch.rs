@@ -278,6 +278,11 @@ impl Watch {
         let Some(link) = &mut self.link else { return Some(Event::Lost(Lost::Cut)) };
         loop {
             match link.reply(self.clock.instant(until)) {
+                // The node ends the watch when the earlier token is removed.
+                Ok(_) if link.connection.is_outdated() => {
+                    self.link = None;
+                    return Some(Event::Lost(Lost::Cut));
+                }
                 Ok(reply) if [self.request, self.last_id].contains(&reply.id) => {
                     return Some(Event::Replied(reply.body));
                 }

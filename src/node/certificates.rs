@@ -9,7 +9,7 @@ use crate::client::Access;
 use crate::config::{self, TlsMode};
 use crate::daemon::keep_secrets;
 use crate::model::{NodeId, Time};
-use crate::tls::{Credentials, Files, Stamp, cluster_label};
+use crate::tls::{CertificateName, Credentials, Files, Holder, Stamp};
 
 /// How often the node checks whether the files have changed.
 pub(super) const LOOK: Duration = Duration::from_secs(5);
@@ -28,17 +28,9 @@ pub(super) fn load(
         return Ok(None);
     }
     keep_secrets();
-    let cluster = cluster_label(name).map_err(|error| error.to_string())?;
-    let files = Files::of_node(settings, me);
-    let credentials = Credentials::load(&files).map_err(|error| error.to_string())?;
-    match credentials.certificate() {
-        Some(own) if !own.is_for_node(&cluster, me) => Err(format!(
-            "{}: the certificate names {own}, but this is node {me} of the cluster {name}: use its \
-             own certificate",
-            settings.node_files(me).0.display()
-        )),
-        _ => Ok(Some(credentials)),
-    }
+    let name = CertificateName::new(Holder::Node(me), name).map_err(|error| error.to_string())?;
+    let credentials = Credentials::load_as(&Files::of_node(settings, me), &name);
+    credentials.map(Some).map_err(|error| error.to_string())
 }
 
 /// How node `me` connects to others as a client, before it can be a member.

@@ -1,13 +1,15 @@
 //! What this project needs to know of a certificate.
 
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::slice;
+use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::failure::expired;
 use super::names::{CertificateName, Holder};
+use super::validity::Validity;
 use crate::model::NodeId;
 
 /// The most names that are read from one certificate.
@@ -20,16 +22,20 @@ const MOST_NAMES: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
     names: Vec<CertificateName>,
-    end: u64,
+    validity: Validity,
 }
 
 impl Certificate {
-    /// Reads a certificate. `None` if its form is wrong.
-    pub(super) fn read(der: &CertificateDer<'_>) -> Option<Certificate> {
-        let parsed = EndEntityCert::try_from(der).ok()?;
+    /// Reads the first certificate of a chain, whose root may be in `cas`.
+    pub(super) fn read(
+        chain: &[CertificateDer<'_>],
+        cas: &[CertificateDer<'_>],
+    ) -> Result<Certificate, webpki::Error> {
+        let validity = Validity::of_chain(chain, cas)?;
+        let parsed = EndEntityCert::try_from(&chain[0])?;
         let names = parsed.valid_dns_names().take(MOST_NAMES);
         let names = names.filter_map(|name| name.parse().ok()).collect();
-        Some(Certificate { names, end: end(&parsed)? })
+        Ok(Certificate { names, validity })
     }
 
     /// The nodes and users that it names. Usually one.
@@ -51,8 +57,13 @@ impl Certificate {
     /// The last second in which it is valid.
     #[must_use]
     pub fn end(&self) -> SystemTime {
-        // A certificate may have any year up to 9999, which every system time can express.
-        UNIX_EPOCH + Duration::from_secs(self.end)
+        self.validity.own_end()
+    }
+
+    /// When it and its CAs are valid. Of another side's CAs, only those that it has sent are known.
+    #[must_use]
+    pub const fn validity(&self) -> &Validity {
+        &self.validity
     }
 
     /// Says that it has expired, if it has.
@@ -83,27 +94,9 @@ impl fmt::Display for Certificate {
 /// issue certificates for everybody.
 pub(super) fn is_of_ca(der: &CertificateDer<'_>) -> bool {
     let Ok(parsed) = EndEntityCert::try_from(der) else { return false };
-    let Some(end) = end(&parsed) else { return false };
-    let end = UnixTime::since_unix_epoch(Duration::from_secs(end));
+    let Ok(validity) = Validity::of_chain(slice::from_ref(der), &[]) else { return false };
+    let end = validity.last_accepted();
     // At a time when it is valid, this is the first thing that is wrong with it.
     let result = parsed.verify_for_usage(&[], &[], &[], end, KeyUsage::client_auth(), None, None);
     matches!(result, Err(webpki::Error::CaUsedAsEndEntity))
-}
-
-/// The last second in which all of these certificates are valid. Later, the library says only that
-/// one has expired, whatever else is wrong with them.
-pub(super) fn last_valid(certificates: &[CertificateDer<'_>]) -> UnixTime {
-    let ends = certificates.iter().filter_map(|der| end(&EndEntityCert::try_from(der).ok()?));
-    UnixTime::since_unix_epoch(Duration::from_secs(ends.min().unwrap_or_default()))
-}
-
-/// The last second in which a certificate is valid. The library tells it only as the reason why a
-/// certificate isn't valid later. It checks that before anything else, so this costs no signature.
-fn end(certificate: &EndEntityCert<'_>) -> Option<u64> {
-    let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
-    let usage = KeyUsage::client_auth();
-    match certificate.verify_for_usage(&[], &[], &[], never, usage, None, None) {
-        Err(webpki::Error::CertExpired { not_after, .. }) => Some(not_after.as_secs()),
-        _ => None,
-    }
 }

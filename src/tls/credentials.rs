@@ -16,11 +16,13 @@ use rustls::{
     SupportedCipherSuite,
 };
 
-use super::certificate::{Certificate, is_of_ca, last_valid};
+use super::certificate::{Certificate, is_of_ca};
 use super::failure::Failure;
 use super::files::{self, Files, LoadError};
-use super::names::Holder;
+use super::names::{CertificateName, Holder};
+use super::reasons;
 use super::session::Session;
+use super::validity::Validity;
 use super::verifier::{Expected, NodeVerifier};
 
 /// The certificates of the CAs and, if there is one, the own certificate with its key.
@@ -31,6 +33,7 @@ pub struct Credentials {
     /// For connections that this side makes.
     client: Arc<ClientConfig>,
     certificate: Option<Certificate>,
+    validity: Validity,
     /// Verifies certificates of callers.
     callers: Arc<dyn ClientCertVerifier>,
 }
@@ -47,10 +50,11 @@ impl Credentials {
     pub fn load(files: &Files) -> Result<Credentials, LoadError> {
         let provider = Arc::new(provider());
         let mut roots = RootCertStore::empty();
-        for certificate in files::certificates(&files.ca)? {
-            if !is_of_ca(&certificate) || roots.add(certificate).is_err() {
-                let problem = "a certificate in it isn't a CA certificate: remove it, since its owner \
-                               could issue certificates for everybody";
+        let cas = files::certificates(&files.ca)?;
+        for certificate in &cas {
+            if !is_of_ca(certificate) || roots.add(certificate.clone()).is_err() {
+                let problem = "a certificate in it isn't a CA certificate (X.509 version 3 with \
+                               CA:TRUE): remove it, since its owner could issue certificates for everybody";
                 return Err(LoadError::new(&files.ca, problem));
             }
         }
@@ -75,11 +79,46 @@ impl Credentials {
             .allow_unauthenticated()
             .build()
             .map_err(|error| files.unverifying(&error))?;
-        let own = Own::load(files, &*callers, &chain)?;
+        let own = Own::load(files, &cas, &*callers, &chain)?;
+        let validity = match &own {
+            Some(own) => own.validity(),
+            None => Validity::of_cas(&cas).expect("they were read above").in_file(&files.ca),
+        };
         let certificate = own.as_ref().map(|own| own.certificate.clone());
         let server = own.as_ref().map(|own| own.server(&provider, callers.clone())).transpose()?;
         let client = client(&provider, NodeVerifier { chain }, own)?;
-        Ok(Credentials { server, client, certificate, callers })
+        Ok(Credentials { server, client, certificate, validity, callers })
+    }
+
+    /// Loads the files of the node or user with this name. A node does this at its start and at each
+    /// reload, and `raft --check-config` and `raft-ctl tls show` do it to predict that.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Credentials::load`], and if the certificate is for somebody else.
+    pub fn load_as(files: &Files, name: &CertificateName) -> Result<Credentials, LoadError> {
+        let credentials = Credentials::load(files)?;
+        match (&files.own, &credentials.certificate) {
+            (Some((path, _)), Some(own)) if !own.names().contains(name) => {
+                let holder = match name.holder() {
+                    Holder::Node(id) => format!("node {id}"),
+                    Holder::User(user) => format!("user {user}"),
+                };
+                let problem = format!(
+                    "the certificate names {own}, but this is {holder} of the cluster {}: use its own \
+                     certificate, with the subject alternative name DNS:{name}",
+                    name.cluster()
+                );
+                Err(LoadError::new(path, problem))
+            }
+            _ => Ok(credentials),
+        }
+    }
+
+    /// When the own certificate and its CAs are valid. Without an own certificate, when the CA is.
+    #[must_use]
+    pub const fn validity(&self) -> &Validity {
+        &self.validity
     }
 
     /// The own certificate.
@@ -102,7 +141,9 @@ impl Credentials {
     /// Verifies everything about a certificate, and those of its intermediate CAs, but the time.
     pub(super) fn verify(&self, certificates: &[CertificateDer<'_>]) -> Result<(), Failure> {
         let Some((first, rest)) = certificates.split_first() else { return Ok(()) };
-        match self.callers.verify_client_cert(first, rest, last_valid(certificates)) {
+        let validity = Validity::of_chain(certificates, &[]);
+        let then = validity.map_or_else(|_| UnixTime::now(), |validity| validity.last_accepted());
+        match self.callers.verify_client_cert(first, rest, then) {
             Err(error) if !is_about_time(&error) => Err(Failure::from_tls(&error)),
             _ => Ok(()),
         }
@@ -145,17 +186,19 @@ pub(super) struct Own<'a> {
 impl Own<'_> {
     fn load<'a>(
         files: &'a Files,
+        cas: &[CertificateDer<'_>],
         callers: &dyn ClientCertVerifier,
         called: &WebPkiServerVerifier,
     ) -> Result<Option<Own<'a>>, LoadError> {
         let Some((path, key_path)) = &files.own else { return Ok(None) };
-        let own = Own::read(path, key_path)?;
+        let own = Own::read(path, key_path, cas)?;
         let (certificate, chain) = (&own.certificate, &own.chain);
-        let (first, rest, now) = (&chain[0], &chain[1..], UnixTime::now());
-        let mut result = callers.verify_client_cert(first, rest, now).map(drop);
+        // At a time when it is valid, so that its end hides nothing else.
+        let (first, rest, then) = (&chain[0], &chain[1..], certificate.validity().last_accepted());
+        let mut result = callers.verify_client_cert(first, rest, then).map(drop);
         let node = certificate.names().iter().find(|name| matches!(name.holder(), Holder::Node(_)));
         if let Some(name) = node.and_then(|name| ServerName::try_from(name.to_string()).ok()) {
-            let as_node = called.verify_server_cert(first, rest, &name, &[], now);
+            let as_node = called.verify_server_cert(first, rest, &name, &[], then);
             result = result.and(as_node.map(drop));
         }
         match result {
@@ -167,12 +210,21 @@ impl Own<'_> {
         Ok(Some(own))
     }
 
-    pub(super) fn read<'a>(path: &'a Path, key_path: &'a Path) -> Result<Own<'a>, LoadError> {
+    pub(super) fn read<'a>(
+        path: &'a Path,
+        key_path: &'a Path,
+        cas: &[CertificateDer<'_>],
+    ) -> Result<Own<'a>, LoadError> {
         let chain = files::certificates(path)?;
         let key = files::private_key(key_path)?;
-        let certificate = Certificate::read(&chain[0])
-            .ok_or_else(|| LoadError::new(path, "its first certificate is damaged"))?;
+        let certificate = Certificate::read(&chain, cas).map_err(|reason| {
+            LoadError::new(path, format!("its certificate {}", reasons::of_chain(&reason)))
+        })?;
         Ok(Own { files: (path, key_path), certificate, chain, key })
+    }
+
+    pub(super) fn validity(&self) -> Validity {
+        self.certificate.validity().clone().in_file(self.files.0)
     }
 
     pub(super) fn server(
@@ -200,7 +252,16 @@ impl Own<'_> {
                 let certificate = certificate.display();
                 LoadError::new(key, format!("isn't the key of the certificate in {certificate}"))
             }
-            other => LoadError::new(key, format!("can't be used: {other}")),
+            Error::InvalidCertificate(reason) => {
+                let problem = format!("its certificate {}", reasons::of_certificate(reason));
+                LoadError::new(certificate, problem)
+            }
+            Error::General(_) => {
+                let problem = "the private key is damaged, or of a kind that isn't supported: use \
+                               ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
+                LoadError::new(key, problem)
+            }
+            other => LoadError::new(key, format!("can't be used: {}", reasons::of_protocol(other))),
         }
     }
 }

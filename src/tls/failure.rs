@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
+use super::reasons;
 use super::verifier::WrongName;
 
 /// Why a TLS connection has failed. An [`io::Error`] of a session contains it; see
@@ -46,7 +47,8 @@ impl Failure {
             Error::InvalidCertificate(reason) => Failure::Refused(about_certificate(reason)),
             Error::InvalidCertRevocationList(reason) => Failure::Refused(format!(
                 "can't check whether the other side's certificate was revoked: the revocation list \
-                 is wrong ({reason:?})"
+                 {}",
+                reasons::of_list(reason)
             )),
             Error::NoCertificatesPresented => {
                 Failure::Refused("the other side has no certificate".to_owned())
@@ -56,42 +58,23 @@ impl Failure {
             | Error::PeerIncompatible(PeerIncompatible::Tls13RequiredForQuic) => {
                 Failure::Broken("the other side doesn't support TLS 1.3".to_owned())
             }
-            other => Failure::Broken(format!("the TLS connection is broken: {other}")),
+            other => Failure::Broken(format!(
+                "the TLS connection is broken: {}",
+                reasons::of_protocol(other)
+            )),
         }
     }
 }
 
 /// What is wrong with the other side's certificate.
 fn about_certificate(reason: &CertificateError) -> String {
-    use CertificateError as Reason;
     match reason {
-        Reason::ExpiredContext { time, not_after } => {
+        CertificateError::ExpiredContext { time, not_after } => {
             let since = time.as_secs().saturating_sub(not_after.as_secs());
             expired(Duration::from_secs(since))
         }
-        Reason::Expired => expired(Duration::ZERO),
-        Reason::NotValidYet | Reason::NotValidYetContext { .. } => {
-            "the other side's certificate isn't valid yet: compare the clocks of the two hosts"
-                .to_owned()
-        }
-        Reason::Revoked => {
-            "the other side's certificate was revoked: issue it another one".to_owned()
-        }
-        Reason::UnknownIssuer | Reason::BadSignature => {
-            "the other side's certificate comes from none of the CAs that this side trusts: \
-             compare the CA files (ca.pem) of both"
-                .to_owned()
-        }
-        Reason::InvalidPurpose | Reason::InvalidPurposeContext { .. } => {
-            "the other side's certificate isn't for this purpose: a node needs one for servers and \
-             clients, a user one for clients"
-                .to_owned()
-        }
-        Reason::Other(other) => match other.0.downcast_ref::<WrongName>() {
-            Some(wrong) => wrong.to_string(),
-            None => format!("the other side's certificate isn't accepted: {}", other.0),
-        },
-        other => format!("the other side's certificate isn't accepted: {other}"),
+        CertificateError::Other(other) if other.0.is::<WrongName>() => other.0.to_string(),
+        other => format!("the other side's certificate {}", reasons::of_certificate(other)),
     }
 }
 
@@ -123,11 +106,23 @@ fn about_alert(alert: AlertDescription) -> Failure {
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied => "its log or message says why",
-        other => {
-            return Failure::Broken(format!(
-                "the other side has ended the TLS connection: {other:?}"
-            ));
-        }
+        other => return Failure::Broken(ended(other)),
     };
     Failure::RefusedByOther(format!("the other side refuses this side's certificate: {reason}"))
+}
+
+/// Why the other side has ended the connection, if not because of a certificate.
+fn ended(alert: AlertDescription) -> String {
+    let reason = match alert {
+        AlertDescription::ProtocolVersion => "it doesn't support TLS 1.3",
+        AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity => {
+            "it accepts none of this side's ciphers, key exchanges or signature algorithms"
+        }
+        AlertDescription::DecryptError => {
+            "it can't verify this side's signature or certificate: compare the CA files (ca.pem) of both"
+        }
+        AlertDescription::BadRecordMac => "a message was changed on its way",
+        _ => "its log may say why",
+    };
+    format!("the other side has ended the TLS connection with alert {}: {reason}", u8::from(alert))
 }

@@ -12,6 +12,7 @@ use rustls::{CertificateError, Error};
 
 use webpki::{BorrowedCertRevocationList, CertRevocationList};
 
+use super::reasons;
 use crate::config;
 use crate::model::NodeId;
 
@@ -70,10 +71,11 @@ impl Files {
     /// The certificates of the CAs and the revocation lists don't make a verifier.
     pub(super) fn unverifying(&self, error: &VerifierBuilderError) -> LoadError {
         match (error, &self.revoked) {
-            (VerifierBuilderError::InvalidCrl(_), Some(path)) => {
-                LoadError::new(path, format!("a revocation list in it is wrong: {error}"))
-            }
-            _ => LoadError::new(&self.ca, format!("can't be used: {error}")),
+            (VerifierBuilderError::InvalidCrl(reason), Some(path)) => LoadError::new(
+                path,
+                format!("a revocation list in it {}", reasons::of_list(reason)),
+            ),
+            _ => LoadError::new(&self.ca, "there is no usable CA certificate in it"),
         }
     }
 
@@ -84,24 +86,16 @@ impl Files {
         let problem = match error {
             Error::InvalidCertificate(Reason::UnknownIssuer | Reason::BadSignature) => format!(
                 "its certificate comes from none of the CAs in {ca}: one of the two files belongs \
-                 elsewhere"
+                 elsewhere, or the certificate of an intermediate CA must follow it"
             ),
-            Error::InvalidCertificate(Reason::Revoked) => {
-                "its certificate was revoked: issue another one".to_owned()
+            Error::InvalidCertificate(reason) => {
+                format!("its certificate {}", reasons::of_certificate(reason))
             }
-            Error::InvalidCertificate(
-                Reason::InvalidPurpose | Reason::InvalidPurposeContext { .. },
-            ) => "its certificate isn't for this purpose: a node needs one for servers and clients, a \
-                  user one for clients"
-                .to_owned(),
             Error::InvalidCertRevocationList(reason) => {
-                let problem = format!(
-                    "the revocation list isn't valid for the CA in {ca} ({reason:?}): have that CA \
-                     write it again"
-                );
+                let problem = format!("the revocation list {}", reasons::of_list(reason));
                 return LoadError::new(self.revoked.as_deref().unwrap_or(path), problem);
             }
-            other => format!("its certificate can't be used: {other}"),
+            other => format!("its certificate can't be verified: {}", reasons::of_protocol(other)),
         };
         LoadError::new(path, problem)
     }
@@ -109,8 +103,12 @@ impl Files {
     /// When the files were changed last.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
+        Stamp::of(self.paths())
+    }
+
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         let own = self.own.iter().flat_map(|(certificate, key)| [certificate, key]);
-        Stamp::of([&self.ca].into_iter().chain(own).chain(&self.revoked))
+        [&self.ca].into_iter().chain(own).chain(&self.revoked)
     }
 }
 
@@ -127,8 +125,20 @@ impl Stamp {
 }
 
 impl LoadError {
-    pub(super) fn new(file: &Path, problem: impl Into<String>) -> LoadError {
+    pub(crate) fn new(file: &Path, problem: impl Into<String>) -> LoadError {
         LoadError { file: file.to_owned(), problem: problem.into() }
+    }
+
+    /// The file that can't be used.
+    #[must_use]
+    pub fn file(&self) -> &Path {
+        &self.file
+    }
+
+    /// What is wrong with it, and what to do.
+    #[must_use]
+    pub fn problem(&self) -> &str {
+        &self.problem
     }
 }
 
@@ -160,9 +170,13 @@ pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadErr
             ),
         ));
     }
-    PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|error| match error {
+    let text = read(path)?;
+    PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
+        _ if String::from_utf8_lossy(&text).contains("ENCRYPTED") => {
+            LoadError::new(path, "the private key has a password: remove it with `openssl pkey`")
+        }
         pem::Error::NoItemsFound => {
-            let problem = "there is no private key in it: it must be a PEM file without a password";
+            let problem = "there is no private key in it: it must be a PEM file";
             LoadError::new(path, problem)
         }
         other => not_pem(path, &other),
@@ -189,7 +203,10 @@ pub(super) fn revocation_lists(
             });
             let issuers: Result<Vec<_>, _> = issuers.collect();
             let mut issuers = issuers.map_err(|error| {
-                LoadError::new(path, format!("a revocation list in it is damaged: {error}"))
+                LoadError::new(
+                    path,
+                    format!("a revocation list in it {}", reasons::of_unread_list(&error)),
+                )
             })?;
             issuers.sort();
             // Only the first one would count.

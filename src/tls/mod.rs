@@ -13,20 +13,25 @@ mod certificate;
 mod credentials;
 mod failure;
 mod files;
+mod followed;
 mod names;
+mod reasons;
 mod server_certificate;
 mod session;
 mod stream;
+mod validity;
 mod verifier;
 
 pub use certificate::Certificate;
 pub use credentials::Credentials;
 pub use failure::Failure;
 pub use files::{Files, LoadError, Stamp};
+pub(crate) use followed::Followed;
 pub use names::{CertificateName, Holder, NameError, cluster_label};
 pub use server_certificate::ServerCertificate;
 pub use session::{Decrypted, Session};
 pub use stream::Stream;
+pub use validity::Validity;
 pub use verifier::Expected;
 
 /// The first byte of a TLS connection. One of the plain protocol begins with the first byte of

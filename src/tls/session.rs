@@ -258,8 +258,7 @@ impl Session {
     /// Notes who the other side is. A resumed session hasn't verified the certificate again, which
     /// may have expired since. The called side says so itself, in the answer to the hello.
     fn establish(&mut self) -> io::Result<()> {
-        let certificate = self.tls.peer_certificates().and_then(<[_]>::first);
-        self.peer = certificate.and_then(Certificate::read);
+        self.peer = self.certificates().and_then(|chain| Certificate::read(chain, &[]).ok());
         if let Connection::Client(_) = self.tls
             && let Some(expired) =
                 self.peer.as_ref().and_then(|peer| peer.expired(SystemTime::now()))

@@ -1,5 +1,6 @@
 //! Which certificates a caller accepts: those of the node that it calls.
 
+use std::slice;
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
@@ -114,7 +115,8 @@ impl ServerCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let bad_encoding = Error::InvalidCertificate(CertificateError::BadEncoding);
-        let certificate = Certificate::read(end_entity).ok_or(bad_encoding)?;
+        let certificate =
+            Certificate::read(slice::from_ref(end_entity), &[]).or(Err(bad_encoding))?;
         let expected = Expected::from_server_name(server_name).ok_or(Error::UnsupportedNameType)?;
         let found = expected.find(&certificate);
         // A certificate for somebody else is checked under its own name: if it is from another CA

@@ -27,13 +27,22 @@ pub(crate) struct Issued {
 
 impl Authority {
     pub(crate) fn new(name: &str) -> Authority {
+        Authority::until(name, SystemTime::now() + 3650 * DAY, None)
+    }
+
+    /// A CA that is valid until `end`. With a `parent` it is an intermediate CA.
+    pub(crate) fn until(name: &str, end: SystemTime, parent: Option<&Authority>) -> Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params.not_after = date_time_ymd(1970, 1, 1) + since_1970(end);
         let key = KeyPair::generate().expect("there are random numbers");
-        let issuer = CertifiedIssuer::self_signed(params, key).expect("the CA is complete");
-        Authority { issuer }
+        let issuer = match parent {
+            Some(parent) => CertifiedIssuer::signed_by(params, key, &parent.issuer),
+            None => CertifiedIssuer::self_signed(params, key),
+        };
+        Authority { issuer: issuer.expect("the CA is complete") }
     }
 
     /// Its certificate.
@@ -48,7 +57,19 @@ impl Authority {
 
     /// Issues a certificate that is valid until `end`.
     pub(crate) fn issue_until(&self, name: &str, serial: u64, end: SystemTime) -> Issued {
-        let (params, key) = params(name, serial, end);
+        self.issue_between(name, serial, SystemTime::now() - 3650 * DAY, end)
+    }
+
+    /// Issues a certificate that is valid from `begin` until `end`.
+    pub(crate) fn issue_between(
+        &self,
+        name: &str,
+        serial: u64,
+        begin: SystemTime,
+        end: SystemTime,
+    ) -> Issued {
+        let (mut params, key) = params(name, serial, end);
+        params.not_before = date_time_ymd(1970, 1, 1) + since_1970(begin);
         let certificate = params.signed_by(&key, &self.issuer).expect("it is complete").pem();
         Issued { certificate, key: key.serialize_pem() }
     }

@@ -56,6 +56,14 @@ fn an_error_names_the_file_and_says_what_to_do() {
 }
 
 #[test]
+fn the_end_of_a_certificate_hides_no_other_mistake() {
+    let ended = std::time::SystemTime::now() - super::certificates::DAY;
+    let foreign =
+        error(|at, _| Authority::new("other").issue_until(ONE, 1, ended).write(at, "own"));
+    assert!(foreign.starts_with("own.pem: its certificate comes from none"), "{foreign}");
+}
+
+#[test]
 fn files_may_begin_with_a_byte_order_mark() {
     let (directory, authority) = (TempDir::new().unwrap(), Authority::new("CA"));
     let files = files(directory.path(), &authority, Some(&authority.issue(ONE, 1)));

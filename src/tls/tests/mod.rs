@@ -1,8 +1,10 @@
 #[path = "../../../tests/certificates/mod.rs"]
 mod certificates;
+mod following;
 mod loading;
 mod refusals;
 mod sessions;
+mod validity;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
