@@ -50,10 +50,16 @@ impl fmt::Display for Metric {
 /// Whether a node answers.
 pub const UP: Metric = Metric::new("raft_up", "Whether the node answers.");
 
-/// When a node's certificate ends.
+/// When a node's certificate, or one of its CAs, ends.
 pub const CERTIFICATE_END: Metric = Metric::new(
     "raft_certificate_end_timestamp_seconds",
-    "When the node's certificate ends, in seconds since 1970.",
+    "When the node's certificate, or one of its CAs, ends, in seconds since 1970.",
+);
+
+/// The same for the certificate with which `raft-ctl` connects.
+pub const CLIENT_CERTIFICATE_END: Metric = Metric::new(
+    "raft_client_certificate_end_timestamp_seconds",
+    "When the certificate of raft-ctl, or one of its CAs, ends, in seconds since 1970.",
 );
 
 /// The version of a node, as a label.

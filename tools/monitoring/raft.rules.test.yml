@@ -22,6 +22,8 @@ tests:
       - {series: 'raft_memory_needed_bytes{job="raft", node="1"}', values: '700x60'}
       - {series: 'raft_memory_limit_bytes{job="raft", node="1"}', values: '1000x60'}
       - {series: 'raft_certificate_end_timestamp_seconds{job="raft", node="1"}', values: '2592000x60'}
+      # A short-lived certificate, of which its node doesn't warn.
+      - {series: 'raft_certificate_end_timestamp_seconds{job="raft", node="2"}', values: '86400x60'}
     alert_rule_test:
       - {eval_time: 60m, alertname: RaftNoLeader}
       - {eval_time: 60m, alertname: RaftNodeDown}
@@ -50,7 +52,6 @@ tests:
       - {series: 'process_max_fds{job="raft", node="1"}', values: '1024x60'}
       - {series: 'raft_memory_needed_bytes{job="raft", node="1"}', values: '700x10 900x50'}
       - {series: 'raft_memory_limit_bytes{job="raft", node="1"}', values: '1000x60'}
-      - {series: 'raft_certificate_end_timestamp_seconds{job="raft", node="1"}', values: '867600x60'}
     alert_rule_test:
       - {eval_time: 11m, alertname: RaftNoLeader}
       - {eval_time: 11m, alertname: RaftNodeDown}
@@ -119,6 +120,13 @@ tests:
             exp_annotations:
               summary: 'Node 1 of raft has little memory left for data.'
               description: 'It needs 90% of what it may take. Beyond that, the leader refuses more data: delete keys, or give the nodes more memory.'
+
+  - name: a node warns of its certificate
+    interval: 1m
+    input_series:
+      - {series: 'raft_certificate_end_timestamp_seconds{job="raft", node="1"}', values: '867600x60'}
+      - {series: 'raft_problem{job="raft", code="certificate_ends", node="1"}', values: '1x60'}
+    alert_rule_test:
       - eval_time: 40m
         alertname: RaftCertificateEnds
         exp_alerts:

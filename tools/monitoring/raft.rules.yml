@@ -71,7 +71,10 @@ groups:
           summary: 'Node {{ $labels.node }} of {{ $labels.job }} has little memory left for data.'
           description: 'It needs {{ $value | humanizePercentage }} of what it may take. Beyond that, the leader refuses more data: delete keys, or give the nodes more memory.'
       - alert: RaftCertificateEnds
-        expr: raft_certificate_end_timestamp_seconds - time() < 14 * 86400
+        # The node knows the lifetime: a short-lived certificate always ends within two weeks.
+        expr: >
+          raft_certificate_end_timestamp_seconds - time() < 14 * 86400
+          and on (job, node) raft_problem{code="certificate_ends"}
         labels: {severity: warning}
         annotations:
           summary: 'The certificate of node {{ $labels.node }} of {{ $labels.job }} ends soon.'

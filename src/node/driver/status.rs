@@ -236,6 +236,11 @@ impl Driver {
             );
             tell("few_descriptors", text);
         }
+        if self.access.is_ignored {
+            let text = "all its clients may do everything, because it was started with \
+                        --ignore-permissions: restart it without";
+            tell("permissions_ignored", text.to_owned());
+        }
         if let Some(text) = &self.facts.certificate_ends {
             tell("certificate_ends", text.clone());
         }

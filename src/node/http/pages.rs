@@ -65,7 +65,7 @@ pub(crate) struct View<'a> {
     pub(crate) max_memory: Option<u64>,
     /// `None` while the node is in no cluster.
     pub(crate) figures: Option<&'a Figures>,
-    /// When its certificate ends, if it has one.
+    /// When its certificate or one of its CAs ends, if it has one.
     pub(crate) certificate_end: Option<SystemTime>,
 }
 

@@ -71,6 +71,9 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection with waiting data may go without accepting any of it.
 const STALLED: Duration = Duration::from_secs(30);
 
+/// How often the log repeats that permissions are ignored: the option is easily forgotten.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
+
 /// What a deadline is for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Due {
@@ -84,6 +87,8 @@ enum Due {
     Encrypting(ConnectionId),
     /// The node tries to accept connections again.
     Accepting,
+    /// The log says again that the node ignores permissions.
+    PermissionsIgnored,
     /// The node stops, whatever is left to do.
     Shutdown,
 }
@@ -228,8 +233,13 @@ impl<O: Outside> Server<O> {
     /// for an operator who is locked out. Call it before [`Server::start`].
     pub fn ignore_permissions(&mut self) {
         self.ignores_permissions = true;
+        self.warn_of_ignored_permissions();
+    }
+
+    fn warn_of_ignored_permissions(&mut self) {
+        self.state.deadlines.set(Due::PermissionsIgnored, self.now + REMINDER_INTERVAL);
         let detail = "all clients of this node may do everything, because it was started with \
-                      --ignore-permissions";
+                      --ignore-permissions: restart it without";
         self.journal.warn("permissions_ignored", detail);
     }
 
@@ -361,6 +371,7 @@ impl<O: Outside> Server<O> {
                 Due::Stalled(id) => self.close(id, "the other side has read nothing for 30 s"),
                 Due::Encrypting(id) => self.call_with_tls(id),
                 Due::Accepting => self.state.accepts = true,
+                Due::PermissionsIgnored => self.warn_of_ignored_permissions(),
                 Due::Shutdown => return Err(Exit::Clean),
             }
         }

@@ -15,17 +15,17 @@ use crate::tls::Credentials;
 impl<O: Outside> Server<O> {
     /// Why new clients should use another node for now, if there is a reason.
     pub(in crate::node) fn unready(&self) -> Option<String> {
-        match &self.phase {
+        self.refused_certificate().or_else(|| match &self.phase {
             _ if self.state.is_stopping() => Some("the node is shutting down".to_owned()),
             Phase::Serving(serving) => serving.driver.unready(),
             _ => Some(self.missing_nodes()),
-        }
+        })
     }
 
     /// The node as monitoring shows it.
     pub(in crate::node) fn view(&self) -> View<'_> {
         let driver = self.driver();
-        let own = self.state.tls.credentials().and_then(Credentials::certificate);
+        let own = self.state.tls.credentials().map(Credentials::validity);
         View {
             status: driver.map_or_else(|| self.not_formed_status(), |driver| driver.status()),
             behind: driver.map_or((0, Duration::ZERO), |driver| driver.behind()),

@@ -3,7 +3,7 @@
 use super::Server;
 use super::phase::Phase;
 use crate::model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
-use crate::node::connection::Stage;
+use crate::node::connection::{ConnectionId, Stage};
 use crate::node::outside::Outside;
 use crate::wire::{
     Awaited, HealthReason, NodeQuestion, RefusalCode, Reply, ReplyBody, Request, RequestBody,
@@ -11,12 +11,14 @@ use crate::wire::{
 };
 
 impl<O: Outside> Server<O> {
-    /// Answers a request while the node is in no cluster. Only `ping`, `status` and `events` succeed.
-    pub(super) fn not_formed_reply(&mut self, request: &Request) -> Reply {
+    /// Answers a request while the node is in no cluster. Only `ping`, `status` and `events` succeed,
+    /// and `events` not with a token that the node can't check.
+    pub(super) fn not_formed_reply(&mut self, id: ConnectionId, request: &Request) -> Reply {
+        let is_verified = self.state.connections.get(&id).is_some_and(|it| !self.is_unverified(it));
         let body = match &request.body {
             RequestBody::Ping => Some(ReplyBody::Pong),
             RequestBody::Status => Some(ReplyBody::Status(Box::new(self.not_formed_status()))),
-            RequestBody::Read { query, .. } => self.events_asked_for(query),
+            RequestBody::Read { query, .. } if is_verified => self.events_asked_for(query),
             _ => None,
         };
         let body = body.unwrap_or_else(|| {

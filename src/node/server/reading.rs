@@ -350,7 +350,7 @@ impl<O: Outside> Server<O> {
             self.state.requests_left -= 1;
             match frame.decode()? {
                 Incoming::Request(request) => {
-                    let reply = self.not_formed_reply(&request);
+                    let reply = self.not_formed_reply(id, &request);
                     reply.encode(&mut self.state.scratch);
                     let frames = self.state.scratch.split().freeze();
                     self.send(id, frames);

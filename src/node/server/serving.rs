@@ -83,6 +83,7 @@ impl<O: Outside> Server<O> {
             snapshot_rules,
             snapshots,
         };
+        self.close_unverified();
         let mut driver = Driver::new(parts, self.now);
         if self.ignores_permissions {
             driver.ignore_permissions();

@@ -13,6 +13,7 @@ use crate::kv::TokenHash;
 use crate::model::Member;
 use crate::node::connection::{Callee, Connection, ConnectionId, Stage};
 use crate::node::driver::{DriverInput, Identity};
+use crate::node::forming::Forming;
 use crate::node::handshake::{Rejection, reject};
 use crate::node::outside::Outside;
 use crate::node::transport::Transport;
@@ -36,8 +37,8 @@ const RETRY: Duration = Duration::from_secs(10);
 /// attempt.
 const TLS_LEVEL: u32 = 3;
 
-/// How long before the end of its certificate a node begins to warn.
-const WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The most clients whose certificates are warned of at a time.
+const MAX_CLIENT_WARNINGS: usize = 64;
 
 /// The node's TLS settings, and what follows from them for its connections.
 pub(super) struct Tls {
@@ -54,6 +55,8 @@ pub(super) struct Tls {
     handshakes_left: usize,
     /// What `health` says about the end of the node's certificate.
     warning: Option<String>,
+    /// What the log has said about the certificates of connected clients.
+    client_warnings: BTreeSet<String>,
     /// What `health` says about changed files that can't be loaded.
     problem: Option<String>,
 }
@@ -68,6 +71,7 @@ impl Tls {
             first_new: ConnectionId(0),
             handshakes_left: TURN_HANDSHAKES,
             warning: None,
+            client_warnings: BTreeSet::new(),
             problem: None,
         }
     }
@@ -309,11 +313,36 @@ impl<O: Outside> Server<O> {
             return refused("the caller's certificate has expired: renew it".to_owned());
         }
         let cluster = &self.config.cluster.name;
-        let needs_certificate = is_required && !by_token.is_some_and(|(_, is_known)| is_known);
+        let is_enough = |(_, is_known)| is_known || self.waits_to_be_added();
+        let needs_certificate = is_required && !by_token.is_some_and(is_enough);
         match (identify(cluster, hello, session.peer(), needs_certificate), by_token) {
             (Err(text), _) => refused(text),
             (Ok(_), Some((token, _))) => Ok(Identity::Token(token)),
             (Ok(identity), None) => Ok(identity),
+        }
+    }
+
+    /// Whether the node waits for `raft-ctl members` to add it. That command must ask it for its
+    /// incarnation, and the node knows no users yet, so any token is enough for its status. It has no data.
+    fn waits_to_be_added(&self) -> bool {
+        let waits = |forming: &Forming| forming.joins() || forming.has_lost_data();
+        matches!(&self.phase, Phase::Forming(node) if waits(&node.forming))
+    }
+
+    /// Whether this client has only shown a token that the node couldn't check.
+    pub(super) fn is_unverified(&self, client: &Connection<O::Stream>) -> bool {
+        self.state.tls.mode == TlsMode::Require
+            && matches!(client.stage, Stage::Client(_))
+            && !self.may_stay(client)
+    }
+
+    /// Disconnects such clients. Call this before the node gets any data: until it has applied the users,
+    /// it would serve them.
+    pub(super) fn close_unverified(&mut self) {
+        let connections = self.state.connections.iter();
+        let unverified = connections.filter(|(_, connection)| self.is_unverified(connection));
+        for id in unverified.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.close_at(Level::Debug, id, "the node has joined, and checks tokens from now on");
         }
     }
 
@@ -381,10 +410,11 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    /// Warns if the node's certificate ends soon. Call this now and then.
+    /// Warns if a certificate of the node or of a connected client ends soon. Call this now and then.
     pub fn watch_certificate(&mut self) {
-        let own = self.state.tls.credentials().and_then(Credentials::certificate);
-        let warning = own.and_then(|own| warning(own, self.system_time()));
+        self.watch_client_certificates();
+        let own = self.state.tls.credentials().map(Credentials::validity);
+        let warning = own.and_then(|own| own.warning(self.system_time()));
         if warning != self.state.tls.warning {
             if let Some(text) = &warning {
                 self.journal.warn("certificate_ends", text);
@@ -392,6 +422,34 @@ impl<O: Outside> Server<O> {
             self.state.tls.warning = warning;
             self.tell_certificate_warnings();
         }
+    }
+
+    /// A program that uses the library may never look at its certificate, so the node's log says it.
+    fn watch_client_certificates(&mut self) {
+        let warning = |connection: &Connection<O::Stream>| {
+            let (Stage::Client(_), Transport::Tls(session)) =
+                (connection.stage, &connection.transport)
+            else {
+                return None;
+            };
+            let certificate = session.peer()?;
+            Some(format!("{certificate}: {}", certificate.validity().problem(self.system_time())?))
+        };
+        let all: BTreeSet<String> = self.state.connections.values().filter_map(warning).collect();
+        let warnings: BTreeSet<String> = all.into_iter().take(MAX_CLIENT_WARNINGS).collect();
+        for new in warnings.difference(&self.state.tls.client_warnings) {
+            self.journal.warn("client_certificate_ends", new);
+        }
+        self.state.tls.client_warnings = warnings;
+    }
+
+    /// Why no client can connect, if that is because of the node's certificate.
+    pub(super) fn refused_certificate(&self) -> Option<String> {
+        let (tls, now) = (&self.state.tls, self.system_time());
+        let validity = tls.credentials()?.validity();
+        let is_refused = tls.mode == TlsMode::Require && !validity.is_accepted(now);
+        let problem = is_refused.then(|| validity.problem(now))??;
+        Some(format!("no client can connect to the node, because {problem}"))
     }
 
     /// Notes why the changed files can't be loaded, or that nothing is wrong with them.
@@ -459,22 +517,5 @@ fn identify(
             "the certificate names {certificate}, but this is the cluster {cluster}: use a \
              certificate of this cluster"
         )),
-    }
-}
-
-fn warning(certificate: &Certificate, now: SystemTime) -> Option<String> {
-    let left = certificate.end().duration_since(now).unwrap_or_default();
-    let when = match left.as_secs() / (24 * 3600) {
-        0 => "in less than a day".to_owned(),
-        1 => "in one day".to_owned(),
-        days => format!("in {days} days"),
-    };
-    match certificate.has_ended(now) {
-        true => Some(
-            "the node's certificate has expired, so others refuse its connections: renew it"
-                .to_owned(),
-        ),
-        false if left < WARNING => Some(format!("the node's certificate expires {when}: renew it")),
-        false => None,
     }
 }

@@ -1,7 +1,7 @@
 //! The global options, evaluated: which nodes to use, and how.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use raft_node::client::{Access, Endpoint, Options};
 use raft_node::config::{self, Config, Diagnostics, Loaded, Overrides, USUAL_FILES};
@@ -51,6 +51,9 @@ impl Context {
             CliError::new(Code::Configuration, error.to_string())
                 .hint("see --ca, --cert and --token-file, and [Tls] in raft.ini; nothing was sent")
         })?;
+        if let Some(warning) = access.validity().and_then(|it| it.warning(SystemTime::now())) {
+            log::warn!("{warning}");
+        }
         let config = loaded.map(|loaded| loaded.config);
         let all = match (&config, given.is_empty()) {
             (Some(config), true) => configured(config),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use raft_node::wire::StatusRole;
 use serde::Serialize;
@@ -53,7 +53,7 @@ pub(crate) fn run(
 ) -> Result<Exit, CliError> {
     let nodes = Nodes::ask(context);
     nodes.require_any()?;
-    let mut reasons = reasons(&nodes);
+    let mut reasons = all_reasons(&nodes, context);
     reasons.extend(args.backups.as_deref().and_then(missing_backup));
     let healthy = reasons.is_empty();
     if out.is_json() {
@@ -91,7 +91,17 @@ pub(super) fn line(reason: &Reason) -> String {
     format!("{:<14} {}", reason.code, reason.message)
 }
 
-/// Everything that needs attention, the most serious first.
+/// What needs attention in the cluster, and then on this machine: other programs here may use the same
+/// certificate as this command.
+pub(super) fn all_reasons(nodes: &Nodes, context: &Context) -> Vec<Reason> {
+    let mut found = reasons(nodes);
+    if let Some(message) = context.access.validity().and_then(|it| it.warning(SystemTime::now())) {
+        found.push(Reason { code: "client_certificate_ends".to_owned(), node: None, message });
+    }
+    found
+}
+
+/// Everything in the cluster that needs attention, the most serious first.
 pub(super) fn reasons(nodes: &Nodes) -> Vec<Reason> {
     let mut found = Vec::new();
     cluster(nodes, &mut found);

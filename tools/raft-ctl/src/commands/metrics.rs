@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use raft_node::metrics::{
-    CERTIFICATE_END, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample, UP, VERSION, Value,
-    problems,
+    CERTIFICATE_END, CLIENT_CERTIFICATE_END, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample,
+    UP, VERSION, Value, problems,
 };
 use raft_node::model::NodeId;
+use raft_node::tls::Validity;
 use serde::{Serialize, Serializer};
 
 use super::health;
@@ -51,8 +52,11 @@ pub(crate) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
         show(family.metric, told, out)?;
     }
     show(CERTIFICATE_END, certificate_ends(&nodes), out)?;
+    let own = context.access.validity().as_ref().and_then(end);
+    let own = own.map(|end| CLIENT_CERTIFICATE_END.sample(Labels::default(), end));
+    show(CLIENT_CERTIFICATE_END, own.into_iter(), out)?;
     show(VERSION, versions(&nodes), out)?;
-    let reasons = health::reasons(&nodes).into_iter();
+    let reasons = health::all_reasons(&nodes, context).into_iter();
     let reasons = reasons.map(|reason| (reason.code, reason.node.and_then(NodeId::new)));
     show(PROBLEM, problems(reasons), out)?;
     nodes.require_any()?;
@@ -80,9 +84,13 @@ fn holds_number(nodes: &Nodes, node: &Node) -> bool {
 
 fn certificate_ends(nodes: &Nodes) -> impl Iterator<Item = Sample> {
     nodes.nodes.iter().filter_map(|node| {
-        let end = node.certificate.as_ref()?.end().duration_since(UNIX_EPOCH).ok()?;
-        Some(CERTIFICATE_END.sample(labels(nodes, node), Value::Whole(end.as_secs())))
+        let end = end(node.certificate.as_ref()?.validity())?;
+        Some(CERTIFICATE_END.sample(labels(nodes, node), end))
     })
+}
+
+fn end(validity: &Validity) -> Option<Value> {
+    Some(Value::Whole(validity.end().duration_since(UNIX_EPOCH).ok()?.as_secs()))
 }
 
 fn versions(nodes: &Nodes) -> impl Iterator<Item = Sample> {

@@ -11,6 +11,7 @@ use raft_node::kv::{
     MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES_OF_USER, PermissionChange,
     Permissions, Right, Role, TokenHash, User, is_name,
 };
+use raft_node::wire::StatusReply;
 use serde_json::{Value, json};
 
 use super::nodes::{INTERVAL, LONGEST_ANSWER, Node, Nodes};
@@ -20,13 +21,16 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
-use crate::output::{self, Align, Blob, Column, Output, Table, VERSION};
+use crate::output::{self, Align, Blob, Column, Output, Table, VERSION, WARN, styled};
 
 /// What helps if a change wasn't made, or perhaps wasn't.
 const SHOWN_BY: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";
 
 /// How long `user token` waits at most until all nodes know the token.
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
+
+/// The health reason of a node that runs with `--ignore-permissions`.
+const IGNORED: &str = "permissions_ignored";
 
 /// How many random bytes a token has.
 const TOKEN_BYTES: usize = 32;
@@ -48,7 +52,9 @@ pub(crate) fn user(
         UserCommand::Enable(args) => {
             let by = checked(&args.user)?;
             let text = "permissions are on: users may do only what their roles permit";
-            change(&PermissionChange::Enable { by }, text, context, out)
+            let exit = change(&PermissionChange::Enable { by }, text, context, out)?;
+            ignoring_nodes(context).into_iter().for_each(|id| log::warn!("{}", ignores(id)));
+            Ok(exit)
         }
         UserCommand::Disable => {
             let text = "permissions are off: whoever reaches the nodes may do everything";
@@ -225,6 +231,7 @@ const USERS: &[Column] = &[("USER", Align::Left), ("ROLES", Align::Left), ("TOKE
 
 fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let permissions = permissions(context)?;
+    let ignoring = ignoring_nodes(context);
     let ids = |user: &User| user.tokens.iter().map(TokenHash::id).collect::<Vec<_>>();
     if out.is_json() {
         let users = permissions.users();
@@ -232,6 +239,7 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
             .map(|(name, user)| json!({ "user": name, "roles": user.roles, "tokens": ids(user) }));
         out.json(&json!({
             "v": VERSION, "enabled": permissions.is_enabled(), "users": users.collect::<Vec<_>>(),
+            "ignored_by": ignoring,
         }))?;
         return Ok(Exit::Done);
     }
@@ -244,13 +252,30 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     }
     out.table(&table)?;
     out.words(
-        match permissions.is_enabled() {
-            true => "permissions are on",
-            false => "permissions are off: whoever reaches the nodes may do everything",
+        match (permissions.is_enabled(), ignoring.is_empty()) {
+            (true, true) => "permissions are on",
+            (true, false) => "permissions are on, but not at every node:",
+            (false, _) => "permissions are off: whoever reaches the nodes may do everything",
         },
         0,
     )?;
+    for id in ignoring {
+        out.words(&format!("{} {}", styled(WARN, "!"), ignores(id)), 2)?;
+    }
     Ok(Exit::Done)
+}
+
+/// The nodes that run with `--ignore-permissions`.
+fn ignoring_nodes(context: &Context) -> Vec<u16> {
+    let nodes = Nodes::ask(context);
+    let ignores = |status: &&StatusReply| status.reasons.iter().any(|it| it.code == IGNORED);
+    nodes.up().filter(ignores).map(|status| status.node.id.number()).collect()
+}
+
+fn ignores(id: u16) -> String {
+    format!(
+        "node {id} runs with --ignore-permissions, so its clients may do everything: restart it without"
+    )
 }
 
 const ROLES: &[Column] = &[("ROLE", Align::Left), ("PERMITS", Align::Left)];

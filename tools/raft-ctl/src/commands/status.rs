@@ -117,7 +117,7 @@ fn show(
     context: &Context,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let reasons = health::reasons(nodes);
+    let reasons = health::all_reasons(nodes, context);
     if out.is_json() {
         return out.json(&object(nodes, reasons.is_empty()));
     }

@@ -29,6 +29,13 @@ impl View {
     pub(super) fn seats(&self) -> Vec<Seat> {
         self.leader.configuration.goal()
     }
+
+    /// The member at this address, if the leader is connected to it.
+    pub(super) fn connected_at(&self, address: &Address) -> Option<Member> {
+        let seats = self.seats().into_iter().filter(|seat| seat.address == address.to_string());
+        let peers = || self.leader.peers.iter().filter(|peer| peer.connected);
+        seats.filter_map(|seat| seat.member()).find(|it| peers().any(|peer| peer.member == *it))
+    }
 }
 
 /// The requested members.

@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{AttemptResult, Endpoint, Failure, Options, survey_with};
+use raft_node::client::{AttemptResult, Endpoint, Failure, Options, Reason, survey_with};
 use raft_node::config::Address;
 use raft_node::model::{Member, Seat};
-use raft_node::wire::StatusReply;
+use raft_node::wire::{HelloRefusal, StatusReply};
 
 use super::goal::View;
 use crate::codes::Code;
@@ -53,6 +53,12 @@ pub(super) fn identify(
                 Err(failure) => failed.push((endpoint, failure)),
             }
         }
+        // A node that was added learns the tokens only as it catches up. The leader knows who it is.
+        for (endpoint, _) in failed.iter().filter(|(_, failure)| is_unauthenticated(failure)) {
+            if let Some(member) = view.connected_at(&endpoint.address) {
+                return Ok(Found { member, address: endpoint.address.clone(), note: None });
+            }
+        }
         let may_come = failed.iter().all(|(_, failure)| is_absent(failure));
         if !may_come || Instant::now() + INTERVAL >= deadline {
             return Err(missing(addresses, &failed, view));
@@ -73,9 +79,27 @@ fn is_absent(failure: &Failure) -> bool {
     })
 }
 
+/// Whether the node refuses the token or certificate, or this command refuses the node's.
+fn is_unauthenticated(failure: &Failure) -> bool {
+    let Failure::Refused(refused) = failure else { return false };
+    matches!(refused.reason, Reason::Door { code: HelloRefusal::AUTHENTICATION, .. })
+}
+
 fn missing(addresses: &[Address], failed: &[(Endpoint, Failure)], view: &View) -> CliError {
     let line =
         |(endpoint, failure): &(Endpoint, Failure)| format!("{endpoint}  {}", one_reason(failure));
+    if let Some(refusing) = failed.iter().find(|(_, failure)| !is_absent(failure)) {
+        let message = format!("the new node runs, but can't be asked: {}", line(refusing));
+        let hint = match is_unauthenticated(&refusing.1) {
+            true => {
+                "compare [Tls] and its files on both hosts. A token is enough only for a node of this \
+                 version that waits with --join; otherwise use an admin's certificate (--cert); \
+                 nothing was changed"
+            }
+            false => "its log says more; nothing was changed",
+        };
+        return CliError::new(Code::CannotConnect, message).hint(hint);
+    }
     let failed: Vec<String> = failed.iter().map(line).collect();
     let message = match failed.as_slice() {
         [one] => format!("the new node doesn't answer: {one}"),
