@@ -2,6 +2,7 @@
 
 mod arguments;
 mod banner;
+mod certificates;
 mod exit;
 mod local;
 mod supervisor;
@@ -105,7 +106,10 @@ fn check_config(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     local::warn_of_cut_off(&arguments.config_path(), &loaded.config, nodes, lines);
     // If the reader closes the pipe, it has read enough.
     let _ = stdout().write_all(loaded.effective().as_bytes());
-    Ok(exit::CLEAN)
+    match certificates::check(&loaded, node.as_ref(), lines) {
+        true => Ok(exit::CLEAN),
+        false => Err(exit::CONFIGURATION),
+    }
 }
 
 fn run_all(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {

@@ -58,7 +58,8 @@ the configuration in its log says who is a member. The file then only gives addr
 settings below.
 
 `raft -c raft.ini --check-config` prints the effective configuration and where each value comes
-from, or every mistake with its place. This page is generated from the same tables.
+from, or every mistake with its place. It also loads the files of `[Tls]` as a node does: those of the
+nodes on this machine, or of the one that `-n` names. This page is generated from the same tables.
 
 ## Format
 

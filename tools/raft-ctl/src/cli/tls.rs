@@ -29,7 +29,8 @@ pub(crate) enum TlsCommand {
     Revoke(TlsRevokeArgs),
     /// Show for whom each certificate is, until when, and what is wrong with it
     ///
-    /// Exit code 1 if anything is wrong, or a certificate ends within 30 days.
+    /// Exit code 1 if anything is wrong, or a certificate ends within a tenth of its lifetime (30
+    /// days at most).
     Show,
 }
 

@@ -14,7 +14,7 @@ use crate::codes::Code;
 use crate::error::CliError;
 
 /// How far the clock of another host may be behind this one: certificates are valid from this much
-/// earlier on.
+/// earlier on. Short-lived ones begin later, since the time of warnings follows from their lifetime.
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);
 
 /// A CA with its private key.
@@ -100,7 +100,9 @@ fn params(common_name: &str, serial: Serial, ends: SystemTime) -> CertificatePar
     let mut params = CertificateParams::default();
     params.distinguished_name = name;
     params.serial_number = Some(serial.0.into());
-    params.not_before = (SystemTime::now() - CLOCK_DIFFERENCE).into();
+    let now = SystemTime::now();
+    params.not_before =
+        (now - CLOCK_DIFFERENCE.min(ends.duration_since(now).unwrap_or_default())).into();
     params.not_after = ends.into();
     params
 }

@@ -17,7 +17,6 @@ const TAG: &str = "CERTIFICATE";
 pub(crate) struct Certificate {
     der: Vec<u8>,
     pub(crate) serial: Serial,
-    pub(crate) begins: SystemTime,
     pub(crate) ends: SystemTime,
     /// For whom it is, unless that is nobody of a cluster, as for a CA.
     pub(crate) name: Option<CertificateName>,
@@ -40,7 +39,6 @@ impl Certificate {
         Ok(Certificate {
             der: der.to_vec(),
             serial: Serial(parsed.raw_serial().to_vec()),
-            begins: system_time(parsed.validity().not_before),
             ends: system_time(parsed.validity().not_after),
             name: names.iter().find_map(read),
             subject: parsed.subject().as_raw().to_vec(),

@@ -1,6 +1,6 @@
 //! The directory with the certificates and keys of a cluster.
 
-use std::fs::{self, DirBuilder, File, Metadata, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use tempfile::NamedTempFile;
 
 use super::authority::{Authority, new_key};
 use super::certificate::Certificate;
+use super::key;
 use super::revocations::Revocations;
 use crate::codes::Code;
 use crate::error::CliError;
@@ -129,10 +130,7 @@ impl Directory {
 
     /// The key in `NAME.key`, if the file exists.
     pub(crate) fn key(&self, name: &str) -> Result<Option<KeyPair>, CliError> {
-        self.read(&Directory::key_file(name), |text| {
-            let text = str::from_utf8(text).map_err(|error| error.to_string())?;
-            KeyPair::from_pem(text).map_err(|error| format!("not a private key: {error}"))
-        })
+        self.read(&Directory::key_file(name), key::read)
     }
 
     /// Makes the key `NAME.key`, which must not exist: it may be one that was stolen, and whose
@@ -151,14 +149,6 @@ impl Directory {
         replaces: bool,
     ) -> Result<(), CliError> {
         self.write(&Directory::key_file(name), &key.serialize_pem(), OWNER, replaces)
-    }
-
-    /// Whether so many can read `NAME.key` that a node refuses to use it. A service may read a key of
-    /// root by its group.
-    pub(crate) fn is_key_open(&self, name: &str) -> bool {
-        let found = fs::metadata(self.find(&Directory::key_file(name)));
-        let allowed = |found: &Metadata| if found.uid() == 0 { 0o740 } else { 0o700 };
-        found.is_ok_and(|found| found.mode() & 0o777 & !allowed(&found) != 0)
     }
 
     /// Writes `NAME.pem`, which must not exist unless it `replaces` one.

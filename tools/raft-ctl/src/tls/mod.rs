@@ -3,6 +3,7 @@
 mod authority;
 mod certificate;
 mod directory;
+mod key;
 mod revocations;
 mod subject;
 

@@ -154,14 +154,13 @@ fn certificates_are_issued_renewed_and_revoked() {
     host.tls(&["renew", "user-alice", "--valid", "20d"]);
     assert!(key == read(&host.path("tls/user-alice.key")));
     keep("second");
-    let soon = "ends in 19 days: `raft-ctl tls renew user-alice`".to_owned();
-    assert_eq!(host.problems(), (1, vec![("user-alice.pem".to_owned(), soon)]));
+    assert_eq!(host.problems(), (0, vec![]), "most of its lifetime is left");
 
     // A revocation also counts for the certificate that was replaced.
     assert_eq!(["first", "second"].map(is_revoked), [false, false]);
     host.tls(&["revoke", "user-alice"]);
     assert_eq!(["first", "second"].map(is_revoked), [true, true]);
-    assert!(host.problems().1.iter().any(|(_, problem)| problem.contains("is revoked")));
+    assert!(host.problems().1.iter().any(|(_, problem)| problem.contains("was revoked")));
     host.tls(&["renew", "user-alice"]);
     assert!(key != read(&host.path("tls/user-alice.key")));
     assert_eq!(host.problems(), (0, vec![]));
@@ -224,7 +223,7 @@ fn the_ca_is_replaced_in_steps_that_keep_all_connections_possible() {
     fs::write(host.path("tls/client.pem"), old).unwrap();
     let (code, problems) = host.problems();
     assert_eq!(code, 1);
-    assert!(problems[0].1.contains("isn't signed by a CA in ca.pem"), "{problems:?}");
+    assert!(problems[0].1.contains("comes from none of the CAs"), "{problems:?}");
 }
 
 /// docs/security.md has these steps.
@@ -298,7 +297,7 @@ fn the_files_are_where_raft_ini_says() {
     }
     let (code, problems) = host.problems();
     assert_eq!((code, problems.len()), (1, 1), "{problems:?}");
-    assert!(problems[0].1.contains("is revoked"), "{problems:?}");
+    assert!(problems[0].1.contains("was revoked"), "{problems:?}");
     let files = Files { ca: ca.into(), revoked: Some(revoked.into()), ..host.files("node-1") };
     Credentials::load(&files).unwrap();
 }
@@ -316,13 +315,34 @@ fn every_kind_of_problem_is_shown() {
     let found: Vec<String> = problems.iter().map(|(file, why)| format!("{file} {why}")).collect();
     assert_eq!((code, found.len()), (1, 4), "{found:?}");
     for expected in [
-        "node-1.pem others can read node-1.key",
-        "node-2.pem node-2.key belongs to another certificate",
-        "node-10.pem node-10.key is missing",
+        "node-1.pem node-1.key: others may read",
+        "node-2.pem node-2.key: isn't the key of the certificate",
+        "node-10.pem node-10.key: can't be read: No such file",
         "client.pem ",
     ] {
         assert!(found.iter().any(|found| found.starts_with(expected)), "{expected}: {found:?}");
     }
+}
+
+#[test]
+fn the_certificates_that_raft_ini_names_are_shown_too() {
+    let host = Host::new();
+    host.tls(&["init"]);
+    for (name, problems) in [("node-2", 0), ("client", 1)] {
+        let [certificate, key] = ["host.crt", "secret"].map(|it| host.path(it));
+        fs::copy(host.path(&format!("tls/{name}.pem")), &certificate).unwrap();
+        fs::copy(host.path(&format!("tls/{name}.key")), &key).unwrap();
+        host.configure(&format!("Certificate = {certificate}\nKey = {key}"), [3111, 3112, 3113]);
+        assert!(host.run(&["tls", "show"]).out.contains("host.crt"));
+        assert_eq!(host.problems().1.len(), problems, "{:?}", host.problems());
+    }
+}
+
+#[test]
+fn a_new_certificate_is_no_problem_however_short_its_life() {
+    let host = Host::new();
+    host.tls(&["init", "--valid", "5m"]);
+    assert_eq!(host.problems(), (0, vec![]));
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn next_steps(files: &Files, out: &mut Output) -> Result<(), CliError> {
          for this cluster.",
         0,
     )?;
-    match files.mode {
+    match files.settings.mode {
         TlsMode::Off => {
             out.line(styled(BOLD, "\nThen add to raft.ini, and start the nodes:"))?;
             out.line("  [Tls]\n  Mode = require")?;

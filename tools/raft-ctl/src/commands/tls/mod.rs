@@ -1,5 +1,6 @@
 //! `tls`: the certificates with which nodes and clients identify themselves.
 
+mod check;
 mod init;
 mod issue;
 mod object;
@@ -8,7 +9,9 @@ mod revoke;
 mod show;
 mod table;
 
-use raft_node::config::{Config, TlsMode};
+use std::path::PathBuf;
+
+use raft_node::config::{Config, Tls};
 use raft_node::daemon::keep_secrets;
 use raft_node::tls::{CertificateName, Holder};
 
@@ -28,8 +31,8 @@ pub(crate) fn run(
     keep_secrets();
     let loaded = context::configuration(global)?;
     let directory = Directory::new(loaded.tls(), global.dry_run);
-    let mode = loaded.tls().mode;
-    let files = Files { directory, config: loaded.config, mode, is_dry: global.dry_run };
+    let (settings, gate) = (loaded.tls().clone(), loaded.gate().certificate_files());
+    let files = Files { directory, config: loaded.config, settings, gate, is_dry: global.dry_run };
     if matches!(command, TlsCommand::Init(_)) {
         files.directory.create()?;
     }
@@ -49,8 +52,9 @@ pub(crate) fn run(
 struct Files {
     directory: Directory,
     config: Config,
-    /// Which connections of the cluster use TLS so far.
-    mode: TlsMode,
+    settings: Tls,
+    /// The certificate and the key in `[Gate]`.
+    gate: Option<(PathBuf, PathBuf)>,
     is_dry: bool,
 }
 

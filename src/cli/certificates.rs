@@ -1,0 +1,47 @@
+//! `--check-config`: loads the files of `[Tls]` as the start of a node does.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use log::Level;
+use raft_node::config::{Loaded, Node, TlsMode};
+use raft_node::daemon::{Lines, keep_secrets};
+use raft_node::tls::{CertificateName, Credentials, Files, Holder};
+
+use super::local::is_local;
+
+/// Prints what is wrong with the files of the node that is `named`, or else of the nodes on this
+/// machine. Returns whether they would start.
+pub(super) fn check(loaded: &Loaded, named: Option<&Node>, lines: &Lines) -> bool {
+    if loaded.tls().mode == TlsMode::Off {
+        return true;
+    }
+    keep_secrets();
+    let all = &loaded.config.nodes;
+    let is_here = |node: &&Node| is_local(node).unwrap_or(false);
+    let nodes = named.map_or_else(|| all.iter().filter(is_here).collect(), |node| vec![node]);
+    let results: Vec<_> = match nodes.is_empty() {
+        // A machine without a node has only the files that all nodes share.
+        true => all.iter().take(1).map(|node| load(loaded, node, false)).collect(),
+        false => nodes.iter().map(|node| load(loaded, node, true)).collect(),
+    };
+    // Several nodes may find the same mistake.
+    let errors: BTreeSet<&String> = results.iter().filter_map(|it| it.as_ref().err()).collect();
+    for error in &errors {
+        lines.report(Level::Error, &format!("error: {error}\n"));
+    }
+    for credentials in results.iter().flatten() {
+        if let Some(warning) = credentials.validity().warning(SystemTime::now()) {
+            lines.report(Level::Warn, &format!("warning: {warning}\n"));
+        }
+    }
+    errors.is_empty()
+}
+
+fn load(loaded: &Loaded, node: &Node, with_own: bool) -> Result<Credentials, String> {
+    let name = CertificateName::new(Holder::Node(node.id), &loaded.config.cluster.name);
+    let name = name.map_err(|error| error.to_string())?;
+    let mut files = Files::of_node(loaded.tls(), node.id);
+    files.own = files.own.filter(|_| with_own);
+    Credentials::load_as(&files, &name).map_err(|error| error.to_string())
+}
