@@ -20,6 +20,9 @@ pub(crate) const ETCD_LEVEL: u32 = 5;
 /// The pause between two looks at the cluster.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// How often the gate asks whether its own user is an admin. Roles change while it runs.
+const ADMIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// What is known of the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
@@ -56,21 +59,24 @@ impl Cluster {
         cluster: Arc<Cluster>,
         options: Options,
         access: Access,
+        requires_login: bool,
     ) -> Result<(), Exit> {
-        let watch = move || cluster.watch_for_ever(options, &access);
+        let watch = move || cluster.watch_for_ever(options, &access, requires_login);
         let begun = thread::Builder::new().name("cluster".to_owned()).spawn(watch);
         begun.map(drop).map_err(|error| Exit::System { what: "a thread", error })
     }
 
-    fn watch_for_ever(&self, options: Options, access: &Access) {
+    fn watch_for_ever(&self, options: Options, access: &Access, requires_login: bool) {
         let (timeout, expected) = (options.timeout, options.cluster.clone());
         let mut client = Client::with(Options { patient: false, ..options }.with(access));
         let (mut told, mut answered) = (Told::Nothing, Instant::now());
+        let mut anonymous = (!requires_login).then(Anonymous::default);
         loop {
             match look(&mut client) {
                 Ok(status) => {
                     answered = Instant::now();
                     told = self.answered(&status, expected.as_deref(), told);
+                    anonymous.iter_mut().for_each(|anonymous| anonymous.check(&mut client));
                 }
                 // Commands wait for as long, so until then no client has seen a failure.
                 Err(failure) if told != Told::Waits && answered.elapsed() >= timeout => {
@@ -131,6 +137,44 @@ impl Cluster {
         }
         failure
     }
+}
+
+/// The clients that don't log in. They act as the gate's own user.
+#[derive(Default)]
+struct Anonymous {
+    /// The gate's user, if the log has said that it is an admin.
+    admin: Option<String>,
+    checked: Option<Instant>,
+}
+
+impl Anonymous {
+    /// Warns if they get past the permissions, because that user is an admin.
+    fn check(&mut self, client: &mut Client) {
+        if self.checked.is_some_and(|checked| checked.elapsed() < ADMIN_CHECK_INTERVAL) {
+            return;
+        }
+        self.checked = Some(Instant::now());
+        let Ok(admin) = own_admin(client) else { return };
+        if let Some(user) = admin.as_deref().filter(|_| admin != self.admin) {
+            let detail = "clients that don't log in act as this admin, and may read and change all \
+                          keys. Use --require-login, or give the gate a user of its own with \
+                          --cert or --token-file";
+            warn!(user, detail; "anonymous_admin");
+        }
+        self.admin = admin;
+    }
+}
+
+/// The client's user, if permissions are on and it is an admin.
+fn own_admin(client: &mut Client) -> Result<Option<String>, Failure> {
+    let known = client.known_users(&[])?.answer;
+    let Some(user) = known.client.filter(|_| known.is_enabled) else { return Ok(None) };
+    let roles = match client.permissions() {
+        Err(failure) if failure.is_permission_denied() => return Ok(None),
+        // A node with --ignore-permissions answers everybody.
+        permissions => permissions?.answer.roles_of(&user).unwrap_or_default(),
+    };
+    Ok(roles.iter().any(|role| role.is_admin()).then_some(user))
 }
 
 const MUST_BE_UPGRADED: &str = concat!(

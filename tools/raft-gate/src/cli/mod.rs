@@ -2,6 +2,7 @@
 
 mod arguments;
 mod exit;
+mod files;
 
 use std::env;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -16,7 +17,7 @@ use raft_node::config::{self, Gate, Loaded, Overrides, Place, USUAL_FILES};
 use raft_node::daemon::exit::CONFIGURATION;
 use raft_node::daemon::{self, Lines, Log, LogOptions, Speaker};
 use raft_node::tls::ServerCertificate;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
 use socket2::SockRef;
 
@@ -26,6 +27,8 @@ use crate::gate::Settings;
 use crate::server::Server;
 use arguments::Arguments;
 pub(crate) use exit::Exit;
+pub(crate) use files::certificate_metrics;
+use files::{ConfigFile, Files, Hangups};
 
 /// The descriptors that the gate needs besides those of its clients: for its connections to the
 /// cluster, for polling and for name look-ups. A generous number.
@@ -56,17 +59,16 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         why.code()
     };
     // This comes first, since a signal would end a process without a handler.
-    let signals = Signals::new([SIGTERM, SIGINT, SIGHUP]);
+    let signals = Signals::new([SIGTERM, SIGINT]).and_then(|it| Ok((it, Hangups::catch()?)));
     let signals = signals.map_err(|error| refuse(Exit::System { what: "signals", error }))?;
-    let loaded = match (&arguments.config, arguments.endpoints.is_empty()) {
+    let path = match (&arguments.config, arguments.endpoints.is_empty()) {
         // The nodes are given, so no file is needed.
         (None, false) => None,
-        (Some(path), _) => Some(load(path, lines)?),
-        (None, true) => {
-            let path = config::usual_file().ok_or_else(|| refuse(no_configuration()))?;
-            Some(load(&path, lines)?)
-        }
+        (Some(path), _) => Some(path.clone()),
+        (None, true) => Some(config::usual_file().ok_or_else(|| refuse(no_configuration()))?),
     };
+    let loaded = path.as_deref().map(|path| load(path, lines)).transpose()?;
+    let file = path.and_then(ConfigFile::read);
     let log = Log::start(
         lines,
         LogOptions {
@@ -77,7 +79,7 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
             is_calm: false,
         },
     );
-    let why = serve(arguments, loaded.as_ref(), signals).err().unwrap_or(Exit::Clean);
+    let why = serve(arguments, (loaded.as_ref(), file), signals).err().unwrap_or(Exit::Clean);
     log.end(why.code(), &why);
     Ok(why.code())
 }
@@ -120,7 +122,11 @@ fn options(arguments: &Arguments, loaded: Option<&Loaded>, gate: &Gate) -> Optio
 }
 
 /// Serves clients until a signal says to stop.
-fn serve(arguments: &Arguments, loaded: Option<&Loaded>, signals: Signals) -> Result<(), Exit> {
+fn serve(
+    arguments: &Arguments,
+    (loaded, file): (Option<&Loaded>, Option<ConfigFile>),
+    (signals, hangups): (Signals, Hangups),
+) -> Result<(), Exit> {
     let mut gate = loaded.map(Loaded::gate).cloned().unwrap_or_default();
     arguments.override_settings(&mut gate);
     daemon::raise_file_limit();
@@ -139,6 +145,7 @@ fn serve(arguments: &Arguments, loaded: Option<&Loaded>, signals: Signals) -> Re
     if access != Access::new() || certificate.is_some() {
         daemon::keep_secrets();
     }
+    Files { access: access.clone(), certificate: certificate.clone() }.watch(hangups, file)?;
     let level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
     let cluster = Arc::new(Cluster::new(level));
     let reach = (&options, &access);
@@ -170,7 +177,7 @@ fn serve(arguments: &Arguments, loaded: Option<&Loaded>, signals: Signals) -> Re
     if let Some(detail) = few_descriptors {
         warn!(detail; "few_descriptors");
     }
-    Cluster::watch(cluster, options, access)?;
+    Cluster::watch(cluster, options, access, gate.require_login)?;
     server.run()
 }
 

@@ -6,6 +6,7 @@ use raft_node::daemon;
 
 use super::clients::Client;
 use super::{Gate, Now};
+use crate::cli::certificate_metrics;
 use crate::command::{Entry, Mistake, VERSION, Words};
 use crate::resp::Reply;
 
@@ -138,10 +139,10 @@ fn human(bytes: u64) -> String {
 /// Name, kind, explanation and value of a metric.
 pub(crate) type Metric = (&'static str, &'static str, &'static str, u64);
 
-/// Writes metrics in the text format of Prometheus.
+/// Writes metrics, and those of the process's certificates, in the text format of Prometheus.
 pub(crate) fn prometheus(metrics: &[Metric]) -> String {
     let mut text = String::new();
-    for (name, kind, help, value) in metrics {
+    for (name, kind, help, value) in metrics.iter().chain(&certificate_metrics()) {
         let name = format!("raft_gate_{name}");
         writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
             .expect("a text takes everything");
