@@ -2,12 +2,18 @@
 
 #[path = "../../certificates/mod.rs"]
 mod certificates;
+mod checking;
 mod client;
+mod ending;
 mod falling_back;
+mod gate;
 mod refusals;
 mod storm;
+mod users;
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
@@ -18,7 +24,7 @@ use rustix::process::Signal;
 
 use self::certificates::{Authority, write};
 use self::client::Client;
-use crate::bench::{Cluster, PATIENCE, Shape, wait_for};
+use crate::bench::{Cluster, PATIENCE, Shape, raft_ctl, wait_for};
 
 /// Elections take long, so that none happens only because the machine is busy.
 const SHAPE: Shape = Shape { election_timeout: "3s", ..Shape::USUAL };
@@ -58,6 +64,63 @@ fn set_mode(cluster: &Cluster, mode: &str) {
     let (before, _) = text.split_once("\n[Tls]").unwrap_or((&text, ""));
     let text = format!("{before}\n[Tls]\nMode = {mode}\nDirectory = tls\n");
     cluster.write_config(&text);
+}
+
+/// Runs `raft-ctl` in the cluster's directory. Returns its exit code, and all that it prints.
+fn try_ctl(cluster: &Cluster, arguments: &str) -> (i32, String) {
+    let mut command = raft_ctl(cluster);
+    command.current_dir(cluster.directory()).args(["--timeout", "60s"]).args(arguments.split(' '));
+    let output = command.output().expect("raft-ctl starts");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    (output.status.code().expect("no signal ends it"), text)
+}
+
+#[track_caller]
+fn ctl(cluster: &Cluster, arguments: &str) -> String {
+    let (code, text) = try_ctl(cluster, arguments);
+    assert_eq!(code, 0, "{arguments}: {text}");
+    text
+}
+
+/// A cluster that is set up as the docs say, with TLS and permissions. `client.pem` is an admin's.
+fn with_permissions(shape: &Shape) -> Cluster {
+    let mut cluster = Cluster::new(shape);
+    set_mode(&cluster, "require");
+    ctl(&cluster, "tls init");
+    cluster.start_all();
+    for command in ["role set root --admin", "user add admin --role root", "user enable admin"] {
+        ctl(&cluster, command);
+    }
+    cluster
+}
+
+/// Writes a new token of this user to the file `token`. Returns its id.
+fn new_token(cluster: &Cluster, user: &str) -> String {
+    let printed = ctl(cluster, &format!("user token {user} --json"));
+    let field = |name: &str| {
+        let (_, rest) = printed.split_once(&format!("\"{name}\":\"")).expect("it has this key");
+        rest.split_once('"').expect("it is a string").0.to_owned()
+    };
+    fs::write(cluster.directory().join("token"), field("token") + "\n").expect("it is written");
+    field("id")
+}
+
+/// Sends an HTTP request, such as `GET /readyz`. `None` if nothing listens there yet.
+fn send_http(address: (IpAddr, u16), request: &str, body: &str) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
+    let head = format!("Host: test\r\nConnection: close\r\nContent-Length: {}", body.len());
+    let request = format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).expect("it is sent");
+    Some(stream)
+}
+
+/// The whole response to an HTTP request.
+fn http(address: (IpAddr, u16), request: &str, body: &str) -> String {
+    let mut stream = wait_for("the HTTP port", || send_http(address, request, body));
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it is answered");
+    response
 }
 
 /// Has a node read raft.ini again. Returns whether that took effect.

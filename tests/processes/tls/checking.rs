@@ -1,0 +1,137 @@
+//! A node's start, `--check-config` and `tls show` agree about files that OpenSSL has made.
+
+use std::process::Command;
+
+use super::*;
+use crate::bench::raft;
+
+/// Shell functions for the cases. `sign NAME ISSUER EXTENSIONS [OPTION...]` makes `NAME.pem` for `NAME.key`.
+const PRELUDE: &str = r#"
+set -e; umask 077; rm -rf tls; mkdir tls; cd tls
+CA='basicConstraints=critical,CA:TRUE'
+NAME='subjectAltName=DNS:node-1.test.raft.internal'
+sec1() { openssl ecparam -genkey -name "${2:-prime256v1}" -out "$1.key"; }
+pkcs1() { openssl genrsa -traditional -out "$1.key" 2048; }
+root() { openssl req -x509 -new -key "$1.key" -subj "/CN=$1" -days 3650 -out "$1.pem"; }
+sign() {
+    name=$1 issuer=$2; printf "$3" > extensions; shift 3
+    openssl req -new -key "$name.key" -subj "/CN=$name" |
+        openssl x509 -req -CA "$issuer.pem" -CAkey "$issuer.key" -set_serial 7 -days 365 \
+            -extfile extensions -out "$name.pem" "$@"
+}
+node() { sign node-1 ca "$NAME" "$@"; }
+chain() { sec1 sub; sign sub ca "$1"; sign node-1 sub "$NAME"; cat sub.pem >> node-1.pem; rm sub.*; }
+sec1 ca; root ca; sec1 node-1
+"#;
+
+fn make(cluster: &Cluster, case: &str) {
+    let mut shell = Command::new("sh");
+    shell.current_dir(cluster.directory()).arg("-c").arg(format!("{PRELUDE}{case}"));
+    let output = shell.output().expect("the shell starts");
+    assert!(output.status.success(), "this test needs openssl 3; {case}: {output:?}");
+}
+
+/// The exit code of `--check-config` with further arguments, and its messages.
+fn check_config(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+    let mut command = raft();
+    command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--check-config"]);
+    let output = command.args(arguments).output().expect("raft starts");
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    (output.status.code().expect("no signal ends it"), text)
+}
+
+fn lone_node() -> Cluster {
+    let cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
+    set_mode(&cluster, "require");
+    cluster
+}
+
+#[test]
+fn all_three_accept_the_same_files() {
+    let mut cluster = lone_node();
+    for case in [
+        "node",
+        "sec1 node-1 secp384r1; node",
+        "pkcs1 node-1; node",
+        "openssl genpkey -algorithm ed25519 -out node-1.key; node",
+        "pkcs1 ca; root ca; node",
+        "chain $CA",
+    ] {
+        make(&cluster, case);
+        let (code, text) = check_config(&cluster, &[]);
+        assert_eq!(code, 0, "{case}: {text}");
+        let (code, text) = try_ctl(&cluster, "tls show");
+        assert_eq!(code, 0, "{case}: {text}");
+        cluster.start_node(1);
+        // The node's certificate is good for a client, too.
+        ctl(&cluster, "--cert tls/node-1.pem put key value");
+        cluster.node(1).kill();
+    }
+}
+
+#[test]
+fn all_three_refuse_the_same_files_in_the_same_plain_words() {
+    let mut cluster = lone_node();
+    for (case, expected) in [
+        ("node; rm ca.pem", "can't be read: No such file"),
+        ("node; rm node-1.key", "can't be read: No such file"),
+        ("node; chmod 644 node-1.key", "others may read this private key"),
+        ("node; sec1 node-1", "isn't the key of the certificate"),
+        ("node; : > revoked.pem", "there is no revocation list in it"),
+        ("node; cat node-1.pem >> ca.pem", "isn't a CA certificate"),
+        (r#"sign node-1 ca "$NAME\n$CA""#, "is that of a CA"),
+        (r#"sign node-1 ca "$NAME\nextendedKeyUsage=serverAuth""#, "isn't for this purpose"),
+        (r#"sign node-1 ca "$NAME\nextendedKeyUsage=clientAuth""#, "isn't for this purpose"),
+        (r#"sign node-1 ca "$NAME\n1.2.3.4=critical,ASN1:NULL""#, "has a critical extension"),
+        ("sign node-1 ca subjectAltName=DNS:example.org", "DNS:node-1.test.raft.internal"),
+        (
+            "openssl req -new -key node-1.key -subj /CN=old -x509 -config /dev/null -out node-1.pem \
+             $(openssl req -help 2>&1 | grep -o -e -x509v1 | head -1)",
+            "isn't of X.509 version 3",
+        ),
+        ("node -sha1", "an algorithm that isn't supported"),
+        ("sec1 node-1 secp521r1; node", "of a kind that isn't supported"),
+        (
+            "node; openssl ec -in node-1.key -aes128 -passout pass:word -out k; mv k node-1.key",
+            "has a password",
+        ),
+        ("chain basicConstraints=CA:FALSE", "a certificate that isn't a CA's"),
+        (r#"chain "$CA\nnameConstraints=permitted;DNS:example.org""#, "its CA may not issue"),
+        (
+            "chain $CA; openssl x509 -in node-1.pem -out n; mv n node-1.pem",
+            "an intermediate CA must follow",
+        ),
+    ] {
+        make(&cluster, case);
+        cluster.start_node(1);
+        let started = (cluster.node(1).wait(), cluster.node(1).output());
+        let shown = try_ctl(&cluster, "tls show --json");
+        for ((code, text), refusal) in
+            [(started, 78), (check_config(&cluster, &[]), 78), (shown, 1)]
+        {
+            assert!(code == refusal && text.contains(expected), "{case}: exit {code}: {text}");
+        }
+    }
+}
+
+#[test]
+fn check_config_needs_the_files_of_the_named_node_or_of_all_on_this_machine() {
+    let cluster = Cluster::new(&Shape::default());
+    set_mode(&cluster, "require");
+    assert_eq!(check_config(&cluster, &[]).0, 78, "there are no files");
+    assert_eq!(check_config(&cluster, &["--set", "Tls.Mode=off"]).0, 0);
+    make(&cluster, "node");
+    assert_eq!(check_config(&cluster, &["-n", "1"]).0, 0);
+    let (code, text) = check_config(&cluster, &[]);
+    assert!(code == 78 && text.contains("node-2.pem") && text.contains("node-3.pem"), "{text}");
+}
+
+#[test]
+fn certificates_with_keys_of_openssl_are_renewed() {
+    let cluster = lone_node();
+    for keys in ["true", "pkcs1 ca; root ca; pkcs1 node-1", "sec1 node-1 secp384r1"] {
+        make(&cluster, &format!("{keys}; node; : > revoked.pem"));
+        ctl(&cluster, "tls renew");
+        assert_eq!(check_config(&cluster, &[]).0, 0, "{keys}");
+    }
+}
