@@ -37,7 +37,7 @@ fn users_get_roles_and_tokens() {
     run(&cluster, &["user", "token", "ann", "--rm", &id], 0);
     assert_eq!(
         run(&cluster, &["user", "ls", "--json"], 0),
-        "{\"enabled\":false,\"users\":[{\"roles\":[\"billing\",\"reader\"],\"tokens\":[],\"user\":\
+        "{\"enabled\":false,\"ignored_by\":[],\"users\":[{\"roles\":[\"billing\",\"reader\"],\"tokens\":[],\"user\":\
          \"ann\"},{\"roles\":[],\"tokens\":[],\"user\":\"bot\"}],\"v\":1}\n"
     );
     run(&cluster, &["user", "rm", "ann"], 0);
