@@ -83,8 +83,12 @@ impl Link {
     }
 
     /// Whether the node has closed the connection, or has said that it will, as far as is known.
-    /// Anything sent into a closed connection would needlessly have an unknown outcome.
+    /// Anything sent into a closed connection would needlessly have an unknown outcome. One
+    /// with an earlier token or certificate counts as closed, too.
     pub(super) fn is_closed(&mut self) -> bool {
+        if self.connection.is_outdated() {
+            return true;
+        }
         if self.used.is_some_and(|used| used.elapsed() < FRESH) {
             return false;
         }

@@ -22,7 +22,7 @@ use crate::wire::{Consistency, PERMISSION_DENIED, RefusalCode, RequestBody, enco
 #[derive(Debug, Default)]
 pub(super) struct Access {
     /// Whether this node lets everybody do everything, whatever the permissions are.
-    is_ignored: bool,
+    pub(super) is_ignored: bool,
     /// Where the log changes them.
     entries: PermissionEntries,
     /// How many changes were proposed and have no entry yet.

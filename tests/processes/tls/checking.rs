@@ -47,6 +47,7 @@ fn lone_node() -> Cluster {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn all_three_accept_the_same_files() {
     let mut cluster = lone_node();
     for case in [
@@ -70,6 +71,7 @@ fn all_three_accept_the_same_files() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn all_three_refuse_the_same_files_in_the_same_plain_words() {
     let mut cluster = lone_node();
     for (case, expected) in [
@@ -115,6 +117,7 @@ fn all_three_refuse_the_same_files_in_the_same_plain_words() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn check_config_needs_the_files_of_the_named_node_or_of_all_on_this_machine() {
     let cluster = Cluster::new(&Shape::default());
     set_mode(&cluster, "require");
@@ -127,6 +130,7 @@ fn check_config_needs_the_files_of_the_named_node_or_of_all_on_this_machine() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn certificates_with_keys_of_openssl_are_renewed() {
     let cluster = lone_node();
     for keys in ["true", "pkcs1 ca; root ca; pkcs1 node-1", "sec1 node-1 secp384r1"] {

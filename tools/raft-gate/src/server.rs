@@ -16,7 +16,6 @@ use raft_node::daemon::{ONE_REQUEST, ServiceManager};
 use raft_node::model::{StartNumber, Time};
 use raft_node::tls::ServerCertificate;
 use rustix::time::{ClockId, clock_gettime};
-use signal_hook::consts::SIGHUP;
 use signal_hook_mio::v1_0::Signals;
 use socket2::{SockRef, TcpKeepalive};
 
@@ -220,13 +219,10 @@ impl Server {
     fn take_signals(&mut self, now: Now) -> Result<(), Exit> {
         let signals: Vec<i32> = self.signals.pending().collect();
         for signal in signals {
-            match (signal, self.stopping) {
-                (SIGHUP, _) => {
-                    log::info!(reason = "raft.ini is read only at the start"; "not_reloaded");
-                }
-                (_, None) => self.begin_to_stop(now),
-                (_, Some(since)) if now.time.since(since) < ONE_REQUEST => {}
-                (_, Some(_)) => return Err(Exit::AtOnce { signal }),
+            match self.stopping {
+                None => self.begin_to_stop(now),
+                Some(since) if now.time.since(since) < ONE_REQUEST => {}
+                Some(_) => return Err(Exit::AtOnce { signal }),
             }
         }
         Ok(())

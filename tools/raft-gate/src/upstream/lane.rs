@@ -222,7 +222,7 @@ impl Lane {
                     self.waits = Waits::Connection;
                     let is_it =
                         |link: &Link| link.is_greeted && link.endpoint.address == endpoint.address;
-                    if !self.link.as_ref().is_some_and(is_it) {
+                    if !self.link.as_ref().is_some_and(|link| is_it(link) && !link.is_outdated()) {
                         self.link = None;
                         self.attempt += 1;
                         io.dialer.dial(self.number, self.attempt, &endpoint, until.since(io.now));

@@ -47,6 +47,11 @@ impl Link {
         Ok(Link { endpoint, is_greeted: false, connection, last: 0 })
     }
 
+    /// Whether the gate's token or certificate has changed since it was opened.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.connection.is_outdated()
+    }
+
     /// Sends the request of a call.
     pub(super) fn send(&mut self, call: &Call) -> io::Result<()> {
         self.last += 1;
