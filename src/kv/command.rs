@@ -159,6 +159,16 @@ impl<'a> Command<'a> {
         }
     }
 
+    /// The name of the session that the command belongs to, opens or closes.
+    pub(crate) fn session_name(&self) -> Option<&'a [u8]> {
+        match self {
+            Command::Change { session, .. } | Command::Transact { session, .. } => {
+                session.map(|part| part.id.name)
+            }
+            Command::OpenSession { id, .. } | Command::CloseSession(id) => Some(id.name),
+        }
+    }
+
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
     ///
     /// Lengths aren't checked here: a field that is too long, or empty where it mustn't be, is

@@ -11,7 +11,8 @@ use super::fields::{VALUE_BOUND, read_key};
 use super::lifetime::{KeyEnd, Lifetime};
 use super::operation::Operation;
 use super::transaction::Transaction;
-use crate::model::{ByteReader, EntryKind, EntryRef, Index, LogTime, Malformed, PutBytes};
+use super::user_command::command_of;
+use crate::model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
 
 const PUT: u8 = 1;
 const DELETED: u8 = 2;
@@ -144,13 +145,10 @@ pub(super) fn each_event<'a>(
     swept: &mut impl Iterator<Item = &'a [u8]>,
     each: &mut impl FnMut(Event<'a>, Option<KeyEnd<'a>>),
 ) {
-    if entry.kind() != EntryKind::COMMAND {
-        return;
-    }
+    let Some(command) = command_of(entry) else { return };
     let index = entry.id().index;
-    // An applied entry can be decoded, and so can the machine's answer.
-    let (Ok(command), Ok(answer)) = (Command::decode(entry.payload()), Answer::decode(answer))
-    else {
+    // An applied entry can be decoded, and so can the answer, unless the session was another user's.
+    let (Ok(command), Ok(answer)) = (Command::decode(command), Answer::decode(answer)) else {
         return;
     };
     let (Command::Change { session, .. } | Command::Transact { session, .. }) = command else {

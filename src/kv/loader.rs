@@ -16,6 +16,7 @@ use super::session::{CLOSED, Sessions};
 use super::settings::Settings;
 use super::state::State;
 use super::store;
+use super::user_command::OWNERS_LEVEL;
 use crate::model::{LogId, Malformed};
 
 /// Builds a machine from the bytes of an [`Image`](super::Image), which may arrive in chunks of any
@@ -292,6 +293,11 @@ impl Loader {
         self.require(opened_at <= active_at, "opening time", opened_at.0)?;
         self.require(active_index <= applied, "index of the last activity", active_index.0)?;
         self.require(session.lowest > 0, "lowest number", session.lowest)?;
+        if session.owner.is_some() {
+            let level = self.state.feature_level;
+            self.require(level >= OWNERS_LEVEL, "feature level", level.into())?;
+            self.require(session.lowest != CLOSED, "lowest number", session.lowest)?;
+        }
         if session.name <= &self.session[..] || !self.state.sessions.restore(session) {
             return Err(self.misplaced("session"));
         }

@@ -17,6 +17,7 @@ use super::session::{Admission, Moment};
 use super::settings::Settings;
 use super::state::{Effects, State};
 use super::store::Store;
+use super::user_command::{FOREIGN_SESSION_ANSWER, UserCommand};
 use crate::model::{EntryKind, EntryRef, Founding, Index, LogId, LogTime, Malformed};
 
 /// The replicated state machine. It applies every committed entry exactly once, in order. Nothing
@@ -172,10 +173,16 @@ impl Machine {
                 self.state.set(settings, effects);
                 Applied::Settings
             }
-            Work::Command(command, required) => {
+            Work::Command(command, required, sent) => {
                 effects.steps += required.comparisons + required.range_keys;
                 effects.steps += required.steps + required.deleted_keys;
-                let id = self.state.command(command, out);
+                let id = match sent {
+                    Some(it) if it.uses_foreign_session(&command, &required, &self.state.sessions) => {
+                        out.extend_from_slice(FOREIGN_SESSION_ANSWER);
+                        id
+                    }
+                    _ => self.state.command(command, sent.and_then(|it| it.owner()), out),
+                };
                 self.state.settle(effects);
                 Applied::Answered { id }
             }
@@ -262,7 +269,7 @@ enum Work<'a> {
     Nothing,
     Founding(Settings),
     Settings(Settings),
-    Command(Command<'a>, Requirements),
+    Command(Command<'a>, Requirements, Option<UserCommand<'a>>),
     Permissions(PermissionChange<'a>),
     Point(Point),
     FeatureLevel(u32),
@@ -275,7 +282,11 @@ impl<'a> Work<'a> {
             EntryKind::NOOP | EntryKind::CONFIGURATION => Ok(Work::Nothing),
             EntryKind::FOUNDING => decode_founding(entry.payload()).map(Work::Founding),
             EntryKind::COMMAND => Command::read(entry.payload())
-                .map(|(command, required)| Work::Command(command, required)),
+                .map(|(command, required)| Work::Command(command, required, None)),
+            EntryKind::USER_COMMAND => UserCommand::decode(entry.payload()).and_then(|sent| {
+                let (command, required) = Command::read(sent.command)?;
+                Ok(Work::Command(command, required, Some(sent)))
+            }),
             EntryKind::SETTINGS => Settings::decode(entry.payload()).map(Work::Settings),
             EntryKind::PERMISSIONS => {
                 PermissionChange::decode(entry.payload()).map(Work::Permissions)
@@ -311,21 +322,22 @@ impl State {
     }
 
     /// Applies a command, appends the answer, and returns which entry has carried the command out.
-    fn command(&mut self, command: Command<'_>, out: &mut BytesMut) -> LogId {
+    /// A session that it opens belongs to `owner`.
+    fn command(&mut self, command: Command<'_>, owner: Option<&str>, out: &mut BytesMut) -> LogId {
         let now = Moment { id: self.applied, time: self.log_time };
         let answer = match command {
             Command::Change { session, operation } => {
-                return self.change(session.as_ref(), now, out, |store, context, out| {
+                return self.change(session.as_ref(), owner, now, out, |store, context, out| {
                     store.change(&operation, context, out);
                 });
             }
             Command::Transact { session, transaction } => {
-                return self.change(session.as_ref(), now, out, |store, context, out| {
+                return self.change(session.as_ref(), owner, now, out, |store, context, out| {
                     store.transact(&transaction, context, out);
                 });
             }
             Command::OpenSession { id, timeout } => {
-                self.sessions.open(id, timeout, now).map(|()| Answer::SessionOpened)
+                self.sessions.open(id, timeout, owner, now).map(|()| Answer::SessionOpened)
             }
             Command::CloseSession(id) => {
                 self.sessions.close(id, now).map(|()| Answer::SessionClosed)
@@ -340,6 +352,7 @@ impl State {
     fn change(
         &mut self,
         session: Option<&SessionPart<'_>>,
+        owner: Option<&str>,
         now: Moment,
         out: &mut BytesMut,
         change: impl FnOnce(&mut Store, &Context<'_>, &mut BytesMut),
@@ -349,7 +362,7 @@ impl State {
             change(&mut self.store, &context, out);
             return now.id;
         };
-        match self.sessions.admit(part, now) {
+        match self.sessions.admit(part, owner, now) {
             Ok(Admission::Fresh) => {
                 let start = out.len();
                 let session = Some(part.id.name);

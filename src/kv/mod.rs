@@ -43,6 +43,7 @@ mod store;
 mod token;
 mod transaction;
 mod tree;
+mod user_command;
 mod user_query;
 mod value;
 
@@ -86,6 +87,9 @@ pub use settings::{Settings, check_settings};
 pub use state::{PageEnd, State};
 pub use token::TokenHash;
 pub use transaction::{Step, Transaction, TransactionBuilder};
+pub use user_command::UserCommand;
+#[cfg(any(test, feature = "server"))]
+pub(crate) use user_command::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL};
 pub use user_query::{KnownUsers, UserQuery};
 
 /// The size of a session's window. The number of a command must be less than this above the lowest

@@ -8,6 +8,7 @@ use super::fields::{
 };
 use super::item::{Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
+use super::permission_change::read_name;
 use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
 
 /// The layout of the content that this version writes and reads.
@@ -22,6 +23,7 @@ const END: u8 = 5;
 const KEY_END: u8 = 6;
 const PERMISSIONS: u8 = 7;
 const REWRITTEN_KEY: u8 = 8;
+const OWNED_SESSION: u8 = 9;
 
 /// The bytes of each part, without its fields of variable length.
 const HEAD_BYTES: usize = 1 + 4 + 4 * 8 + 1;
@@ -65,6 +67,7 @@ pub(super) struct SessionRecord<'a> {
     /// The session's own timeout, if it has one.
     pub(super) timeout: Option<Duration>,
     pub(super) name: &'a [u8],
+    pub(super) owner: Option<&'a str>,
 }
 
 /// A remembered answer.
@@ -91,7 +94,7 @@ impl<'a> Part<'a> {
         match self {
             Part::Head(head) => HEAD_BYTES + head.settings.len(),
             Part::Permissions(encoded) => 1 + 4 + encoded.len(),
-            Part::Session(session) => SESSION_BYTES + session.name.len(),
+            Part::Session(session) => { SESSION_BYTES + session.name.len() + session.owner.map_or(0, |it| 1 + it.len()) }
             Part::Answer(answer) => ANSWER_BYTES + answer.answer.len(),
             Part::Key(key, stored) => {
                 let told = if stored.told_creation().is_some() { 8 } else { 0 };
@@ -118,13 +121,16 @@ impl<'a> Part<'a> {
                 out.put_long_bytes(encoded);
             }
             Part::Session(session) => {
-                out.put_u8(SESSION);
+                out.put_u8(if session.owner.is_some() { OWNED_SESSION } else { SESSION });
                 out.put_u64_le(session.opened_at.0);
                 out.put_u64_le(session.lowest);
                 out.put_u64_le(session.active_index.0);
                 out.put_u64_le(session.active_at.0);
                 put_timeout(session.timeout, out);
                 out.put_short_bytes(session.name);
+                if let Some(owner) = session.owner {
+                    out.put_short_bytes(owner.as_bytes());
+                }
             }
             Part::Answer(AnswerRecord { number, id, answer }) => {
                 out.put_u8(ANSWER);
@@ -164,13 +170,14 @@ impl<'a> Part<'a> {
         let part = match reader.u8("part")? {
             HEAD => Part::Head(Head::decode(&mut reader)?),
             PERMISSIONS => Part::Permissions(reader.long_bytes("permissions", VALUE_BOUND)?),
-            SESSION => Part::Session(SessionRecord {
+            kind @ (SESSION | OWNED_SESSION) => Part::Session(SessionRecord {
                 opened_at: LogTime(reader.u64("opening time")?),
                 lowest: reader.u64("lowest number")?,
                 active_index: Index(reader.u64("index of the last activity")?),
                 active_at: LogTime(reader.u64("time of the last activity")?),
                 timeout: read_timeout(&mut reader)?,
                 name: read_session_name(&mut reader)?,
+                owner: (kind == OWNED_SESSION).then(|| read_name(&mut reader)).transpose()?,
             }),
             ANSWER => Part::Answer(AnswerRecord {
                 number: reader.u64("number")?,

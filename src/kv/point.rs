@@ -8,13 +8,14 @@ use crate::model::{ByteReader, Index, Malformed, PutBytes};
 /// a key's [`State`](super::Comparand::State), level 4 the users and roles of
 /// [`Permissions`](super::Permissions) and [attempts](super::Action::Attempt), level 5 conditions on
 /// [ranges](super::Comparand::Range) and [sessions](super::Comparand::SessionOpened), keys that belong
-/// to [any session](super::Action::PutWithSession), and the creation indexes of keys. An entry that
-/// raises the cluster's level above this stops the node.
-pub const FEATURE_LEVEL: u32 = 5;
+/// to [any session](super::Action::PutWithSession), and the creation indexes of keys, level 6
+/// sessions that belong to the [user](super::UserCommand) who has opened them. An entry that raises the
+/// cluster's level above this stops the node.
+pub const FEATURE_LEVEL: u32 = 6;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the
 /// level names this version when it stops.
-pub const FEATURE_LEVEL_SINCE: &str = "0.4.0";
+pub const FEATURE_LEVEL_SINCE: &str = "0.5.0";
 
 /// The longest text that names a version, in bytes.
 const MAX_VERSION_BYTES: u8 = 32;

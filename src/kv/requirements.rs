@@ -17,6 +17,8 @@ pub(super) struct Requirements {
     pub(super) sets_values: bool,
     /// Whether the command must be in a session, because a key is to belong to it.
     pub(super) is_in_session: bool,
+    /// Whether a step names the session that a key is to belong to.
+    pub(super) puts_with_session: bool,
     /// How many comparisons a transaction has, with those of nested ones.
     pub(super) comparisons: usize,
     /// How many keys the conditions on ranges have together.
@@ -47,6 +49,7 @@ impl Requirements {
         );
         self.sets_values |= increments || action.value().is_some();
         self.is_in_session |= action.lifetime() == Some(Lifetime::Session);
+        self.puts_with_session |= matches!(action, Action::PutWithSession { .. });
         if let Action::DeleteRange { most, .. } = action {
             self.deleted_keys += *most as usize;
         }

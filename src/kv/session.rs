@@ -20,8 +20,9 @@ use super::tree::{Tree, Value};
 use super::{ANSWER_OVERHEAD, SESSION_WINDOW};
 use crate::model::{Hash128, Index, LogId, LogTime};
 
-/// The tags of a session's and of a remembered answer's element in the state hash.
+/// The tags in the state hash: of a session, of one with an owner, and of a remembered answer.
 const ELEMENT: u8 = 2;
+const OWNED_ELEMENT: u8 = 11;
 const ANSWER_ELEMENT: u8 = 3;
 
 /// The lowest number of a closed session: above every number that a command can have.
@@ -61,6 +62,8 @@ struct Session {
     active_at: LogTime,
     /// The session's own timeout, if it has one.
     timeout: Option<Duration>,
+    /// The user who has opened it, until it is closed.
+    owner: Option<Arc<str>>,
     /// Whether keys belong to it.
     has_keys: bool,
     answers: Tree<u64, RememberedAnswer>,
@@ -121,12 +124,13 @@ impl Sessions {
     pub(super) fn admit(
         &mut self,
         part: &SessionPart<'_>,
+        owner: Option<&str>,
         now: Moment,
     ) -> Result<Admission, CommandRefusal> {
         let opening = if part.number == 1 { Opening::IfFree } else { Opening::No };
         match self.look_up(part.id, opening, now)? {
             Lookup::New => {
-                self.insert(part.id, 1, None, now);
+                self.insert(part.id, 1, None, owner, now);
                 Ok(Admission::Fresh)
             }
             Lookup::Known => self.admit_known(part, now),
@@ -194,10 +198,11 @@ impl Sessions {
         &mut self,
         id: SessionId<'_>,
         timeout: Option<Duration>,
+        owner: Option<&str>,
         now: Moment,
     ) -> Result<(), CommandRefusal> {
         match self.look_up(id, Opening::Replacing, now)? {
-            Lookup::New => self.insert(id, 1, timeout, now),
+            Lookup::New => self.insert(id, 1, timeout, owner, now),
             Lookup::Known => {
                 let lowest = self.table.get(id.name).expect("it was just looked up").lowest;
                 if lowest == CLOSED {
@@ -216,7 +221,7 @@ impl Sessions {
     /// slightly earlier time.
     pub(super) fn close(&mut self, id: SessionId<'_>, now: Moment) -> Result<(), CommandRefusal> {
         match self.look_up(id, Opening::IfFree, now) {
-            Ok(Lookup::New) => self.insert(id, CLOSED, None, now),
+            Ok(Lookup::New) => self.insert(id, CLOSED, None, None, now),
             Ok(Lookup::Known) => {
                 self.touch(id.name, CLOSED, now);
                 self.ended.push(Key::new(id.name));
@@ -310,6 +315,11 @@ impl Sessions {
         open.map(|session| session.opened_at)
     }
 
+    /// The user to whom the session of this name belongs, if it has an owner.
+    pub(super) fn owner(&self, name: &[u8]) -> Option<&str> {
+        self.table.get(name)?.owner.as_deref()
+    }
+
     /// How many sessions are remembered, closed ones included.
     pub(super) fn len(&self) -> u64 {
         self.table.len() as u64
@@ -362,6 +372,7 @@ impl Sessions {
             active_index: record.active_index,
             active_at: record.active_at,
             timeout: record.timeout,
+            owner: record.owner.map(Arc::from),
             has_keys: false,
             answers: Tree::default(),
         };
@@ -416,7 +427,7 @@ impl Sessions {
 
     /// Creates a session and removes an earlier one of the same name. As long as the new one is
     /// remembered, its later opening time is the reason to refuse the earlier one's commands.
-    fn insert(&mut self, id: SessionId<'_>, lowest: u64, timeout: Option<Duration>, now: Moment) {
+    fn insert(&mut self, id: SessionId<'_>, lowest: u64, timeout: Option<Duration>, owner: Option<&str>, now: Moment) {
         self.remove(id.name);
         let session = Session {
             opened_at: id.opened_at,
@@ -424,6 +435,7 @@ impl Sessions {
             active_index: now.id.index,
             active_at: now.time,
             timeout,
+            owner: owner.map(Arc::from),
             has_keys: false,
             answers: Tree::default(),
         };
@@ -460,6 +472,8 @@ impl Sessions {
         self.removed += dropped.saturating_sub(1);
         let (before, due_before) = (session.active_index, session.due());
         session.lowest = lowest;
+        // A closed session has nothing to protect, and any user may take its name.
+        session.owner.take_if(|_| lowest == CLOSED);
         session.active_index = now.id.index;
         session.active_at = now.time;
         self.sum = self.sum.wrapping_add(element(&session.record(name)));
@@ -517,7 +531,7 @@ impl Sessions {
 }
 
 impl Session {
-    fn record<'a>(&self, name: &'a [u8]) -> SessionRecord<'a> {
+    fn record<'a>(&'a self, name: &'a [u8]) -> SessionRecord<'a> {
         SessionRecord {
             opened_at: self.opened_at,
             lowest: self.lowest,
@@ -525,6 +539,7 @@ impl Session {
             active_at: self.active_at,
             timeout: self.timeout,
             name,
+            owner: self.owner.as_deref(),
         }
     }
 
@@ -556,8 +571,11 @@ impl RememberedAnswer {
 
 /// The hash of a session's element.
 pub(super) fn element(session: &SessionRecord<'_>) -> u128 {
-    Hash128::element(ELEMENT)
-        .u64(session.opened_at.0)
+    let head = match session.owner {
+        None => Hash128::element(ELEMENT),
+        Some(it) => Hash128::element(OWNED_ELEMENT).bytes(&[it.len() as u8]).bytes(it.as_bytes()),
+    };
+    head.u64(session.opened_at.0)
         .u64(session.lowest)
         .u64(session.active_index.0)
         .u64(session.active_at.0)

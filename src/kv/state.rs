@@ -122,6 +122,13 @@ impl State {
         self.sessions.state(name)
     }
 
+    /// The user to whom the session of this name belongs. `None` if it isn't open, or was opened
+    /// without an owner.
+    #[must_use]
+    pub fn session_owner(&self, name: &[u8]) -> Option<&str> {
+        self.sessions.owner(name)
+    }
+
     /// The last entry that was applied.
     #[must_use]
     pub const fn applied(&self) -> LogId {

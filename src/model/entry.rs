@@ -41,6 +41,8 @@ impl EntryKind {
     pub const FEATURE_LEVEL: EntryKind = EntryKind(6);
     /// A client's change of the users and roles.
     pub const PERMISSIONS: EntryKind = EntryKind(7);
+    /// A client's command, with the user who has sent it.
+    pub const USER_COMMAND: EntryKind = EntryKind(8);
 
     /// The name that `raft-ctl log` shows. `None` for a kind that a newer version added.
     #[must_use]
@@ -54,6 +56,7 @@ impl EntryKind {
             EntryKind::POINT => "point",
             EntryKind::FEATURE_LEVEL => "feature_level",
             EntryKind::PERMISSIONS => "permissions",
+            EntryKind::USER_COMMAND => "user_command",
             EntryKind(_) => return None,
         })
     }

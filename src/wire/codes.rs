@@ -100,6 +100,10 @@ pub const PERMISSION_DENIED: &str = "permission denied: ";
 /// How it begins if the client hasn't shown that it is a user, or is no longer one.
 pub const NOT_A_USER: &str = "permission denied: a client that isn't a user";
 
+/// The whole text if the request names a session that another user has opened.
+pub const FOREIGN_SESSION: &str = "permission denied: the session belongs to another user; nothing \
+                                   was done: use a session of another name";
+
 /// How the text of a refusal begins if the nodes have no memory for more data. Its code is
 /// [`RefusalCode::DiskFull`], for the same reason.
 pub const MEMORY_FULL: &str = "no memory is left for more data: ";

@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::net::TcpStream;
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use raft_node::kv::{Operation, PermissionChange};
+use raft_node::client::{Access, Client, Failure};
+use raft_node::kv::{Action, Operation, PermissionChange, TransactionBuilder};
 use raft_node::wire::{
     Authentication, FrameReader, Incoming, Purpose, RefusalCode, ReplyBody, Request, RequestBody,
     TOKEN, Verdict,
@@ -12,6 +14,7 @@ use raft_node::wire::{
 use raft_node::{kv, wire};
 
 use crate::bench::{Cluster, PATIENCE, Shape, raft_ctl, raw};
+use crate::gate::Gate;
 
 /// A client that sends a token.
 struct User {
@@ -172,4 +175,80 @@ fn with_tls_a_client_is_the_user_of_its_certificate_or_of_its_token() {
         put(by, "billing/1", 0);
         assert!(put(by, "key", 6).contains("user bob may not write"), "{by:?}");
     }
+}
+
+/// Turns permissions on at a node. Returns the tokens of these users, each of whom may read and write
+/// the keys that begin with its name and a slash.
+fn enable<const N: usize>(cluster: &Cluster, names: [&str; N]) -> [String; N] {
+    let run = |words: String| {
+        let words: Vec<&str> = words.split(' ').chain(["--timeout", "60s"]).collect();
+        ctl(cluster, &words, 0).trim_end().to_owned()
+    };
+    let user = |name: &str, rights: &str| {
+        run(format!("role set {name} {rights}"));
+        run(format!("user add {name} --role {name}"));
+        run(format!("user token {name}"))
+    };
+    let tokens = names.map(|name| user(name, &format!("--read {name}/ --write {name}/")));
+    let file = cluster.directory().join("token");
+    fs::write(&file, user("root", "--admin")).expect("a file can be written");
+    run(format!("user enable root --token-file {}", file.display()));
+    tokens
+}
+
+#[test]
+fn no_user_gets_the_answers_or_takes_the_numbers_of_another_through_the_gate() {
+    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+    let tokens = enable(&cluster, ["billing", "guest"]);
+    let gate = Gate::start(&cluster);
+    let [mut billing, mut guest] = tokens.map(|token| {
+        let mut connection = gate.connect();
+        redis::cmd("AUTH").arg(token).exec(&mut connection).expect("it is a token");
+        move |words: &str| {
+            let words: Vec<&str> = words.split(' ').collect();
+            let reply = redis::cmd(words[0]).arg(&words[1..]).query::<i64>(&mut connection);
+            reply.map_err(|error| error.code().unwrap_or_default().to_owned())
+        }
+    });
+    assert_eq!(billing("RAFT.ONCE payments 1 INCRBY billing/sum 100"), Ok(100));
+    assert_eq!(guest("RAFT.ONCE payments 1 INCRBY guest/x 0"), Err("NOPERM".to_owned()));
+    assert_eq!(guest("RAFT.ONCE payments 2 INCRBY guest/x 0"), Err("NOPERM".to_owned()));
+    assert_eq!(billing("RAFT.ONCE payments 2 INCRBY billing/sum -30"), Ok(70));
+    assert_eq!(billing("GET billing/sum"), Ok(70));
+    assert_eq!(guest("EXISTS guest/x"), Ok(0));
+
+    // More users than the gate has connections, so that its own sessions pass between users.
+    let admin = ["--token-file", &cluster.directory().join("token").display().to_string()];
+    for number in 0..30 {
+        let name = format!("user-{number}");
+        ctl(&cluster, &[&["user", "add", &name, "--role", "guest"], &admin[..]].concat(), 0);
+        let token = ctl(&cluster, &[&["user", "token", &name], &admin[..]].concat(), 0);
+        let mut connection = gate.connect();
+        redis::cmd("AUTH").arg(token.trim_end()).exec(&mut connection).expect("it is a token");
+        assert_eq!(redis::cmd("INCR").arg("guest/n").query(&mut connection), Ok(number + 1));
+    }
+}
+
+#[test]
+fn no_user_blocks_keeps_or_ends_the_lease_of_another() {
+    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+    let [mut billing, mut guest] = enable(&cluster, ["billing", "guest"]).map(|token| {
+        let access = Access::default().with_token(&token).expect("it is a token");
+        Client::with(cluster.options([1]).with(&access))
+    });
+    billing.create_session(b"lease", Duration::from_secs(600)).expect("the cluster serves");
+    let mut put = TransactionBuilder::default();
+    put.then_do(&Action::PutWithSession { key: b"guest/x", value: b"", session: b"lease" });
+    for (what, failure) in [
+        ("a key", guest.transact(&put.transaction().expect("it is short")).err()),
+        ("a renewal", guest.renew_session(b"lease").err()),
+        ("a replacement", guest.open_session(b"lease").err()),
+        ("an end", guest.end_session(b"lease").err()),
+    ] {
+        assert!(failure.as_ref().is_some_and(Failure::is_permission_denied), "{what}: {failure:?}");
+    }
+    assert!(billing.renew_session(b"lease").expect("it is its own").is_some());
+    let log = ctl(&cluster, &["log", "dump", &cluster.data_directory(1).display().to_string(), "--json"], 0);
+    let is_opening = |line: &&str| line.contains(r#""type":"session_open""#);
+    assert!(log.lines().find(is_opening).is_some_and(|it| it.contains(r#""user":"billing""#)), "{log}");
 }

@@ -97,6 +97,12 @@ def write_everything():
     # Versions before 0.3 have no users.
     ctl("role", "set", "reader", "--read", "greeting", may_fail=True)
     ctl("user", "add", "ann", "--role", "reader", may_fail=True)
+    # From version 0.5 on, this session has an owner.
+    ctl("role", "set", "root", "--admin", may_fail=True)
+    ctl("user", "add", "root", "--role", "root", may_fail=True)
+    (WORK / "token").write_text(ctl("user", "token", "root", may_fail=True))
+    for command in ("user enable root", "session open of-root --ttl 1h", "user disable"):
+        ctl("--token-file", "token", *command.split(), may_fail=True)
 
 
 def change_members():

@@ -11,6 +11,7 @@ mod inspections;
 mod lifetimes;
 mod operations;
 mod others_sessions;
+mod owners;
 mod permissions;
 mod points;
 mod properties;
@@ -64,9 +65,18 @@ impl Fed {
     /// Applies a command that [`check_command`] accepts. Returns the entry that carried it out, and
     /// the answer.
     fn command(&mut self, command: &Command<'_>) -> (Index, Vec<u8>) {
-        let bytes = encoded(command);
-        check_command(&bytes, 1 << 20).unwrap();
-        let (applied, answer) = self.entry(EntryKind::COMMAND, &bytes).unwrap();
+        self.command_of(None, command)
+    }
+
+    /// The same for a command that this user has sent.
+    fn command_of(&mut self, user: Option<&str>, command: &Command<'_>) -> (Index, Vec<u8>) {
+        let command = &encoded(command);
+        check_command(command, 1 << 20).unwrap();
+        let entry = match user.map(|user| UserCommand { opens_shared: false, user, command }) {
+            Some(signed) => self.entry(EntryKind::USER_COMMAND, &signed.encode()),
+            None => self.entry(EntryKind::COMMAND, command),
+        };
+        let (applied, answer) = entry.unwrap();
         let Applied::Answered { id } = applied else { panic!("{applied:?}") };
         (id.index, answer)
     }

@@ -186,7 +186,7 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Turn>> {
         12 => commands().prop_map(Turn::Command),
         8 => (1..12_usize).prop_map(Turn::Again),
         1 => settings().prop_map(Turn::Settings),
-        1 => (4..6_u32).prop_map(Turn::Level),
+        1 => (4..7_u32).prop_map(Turn::Level),
         4 => (0..3_u64).prop_map(Turn::Wait),
     ];
     prop::collection::vec(step, 1..120)
@@ -236,10 +236,16 @@ pub(super) fn go_on<'a>(
             },
         };
         let command = Command::decode(bytes).unwrap();
-        let (index, answer) = fed.command(&command);
+        let (index, answer) = fed.command_of(sender(fed, fed.machine.applied().index.next()), &command);
         each(fed, Seen::Command(&command, index, answer));
         sent.push(bytes);
     }
+}
+
+/// The user who sends the command at this index, if the entry names one.
+fn sender(fed: &Fed, index: Index) -> Option<&'static str> {
+    let user = [None, Some("ann"), Some("ann"), Some("bob")][index.0 as usize % 4];
+    user.filter(|_| fed.machine.feature_level() >= OWNERS_LEVEL)
 }
 
 /// Each key with its value, version and modification index.
@@ -260,6 +266,7 @@ proptest! {
                 Seen::Settings(settings) => twin.set(fed.time, settings),
                 Seen::Level(level) => twin.raise(fed.time, level),
                 Seen::Command(command, index, answer) => {
+                    twin.user = sender(fed, fed.machine.applied().index);
                     assert_eq!((index, answer), twin.command(fed.time, command), "{command:?}");
                 }
             }
@@ -289,7 +296,7 @@ proptest! {
             else {
                 return;
             };
-            let carried_out = match Answer::decode(&answer).unwrap() {
+            let carried_out = answer != FOREIGN_SESSION_ANSWER && match Answer::decode(&answer).unwrap() {
                 Answer::Refused(refusal) => refusal.is_decided(),
                 _ => true,
             };

@@ -19,6 +19,8 @@ pub(super) struct Twin {
     level: u32,
     /// The entry that created each key, or 1 if it was written again before level 5.
     pub(super) created: BTreeMap<Vec<u8>, u64>,
+    /// The user who sends the next command.
+    pub(super) user: Option<&'static str>,
     /// The keys that expire.
     ends: BTreeMap<Vec<u8>, End>,
 }
@@ -35,6 +37,7 @@ struct TwinSession {
     opened_at: u64,
     lowest: u64,
     closed: bool,
+    opener: Option<&'static str>,
     active_index: u64,
     active_time: u64,
     timeout: Option<Duration>,
@@ -78,6 +81,7 @@ impl Twin {
     pub(super) fn command(&mut self, time: u64, command: &Command<'_>) -> (Index, Vec<u8>) {
         self.next(time);
         let (index, answer) = match command {
+            _ if self.is_foreign(command) => (self.index, vec![19]),
             Command::Change { session: None, operation } => {
                 (self.index, bytes(&self.change(operation, None, &mut 4096)))
             }
@@ -95,6 +99,24 @@ impl Twin {
         };
         self.shrink();
         (Index(index), answer)
+    }
+
+    /// Whether the command names an open session that another user has opened.
+    fn is_foreign(&self, command: &Command<'_>) -> bool {
+        let mut names = Vec::from_iter(command.session_name());
+        let mut actions = match command {
+            Command::Transact { transaction, .. } => vec![Action::Nested(*transaction)],
+            _ => Vec::new(),
+        };
+        while let Some(action) = actions.pop() {
+            match action {
+                Action::Nested(it) => actions.extend(it.actions(true).chain(it.actions(false))),
+                Action::PutWithSession { session, .. } => names.push(session),
+                _ => {}
+            }
+        }
+        let mut openers = names.iter().filter_map(|name| self.open_named(name)?.opener);
+        self.user.is_some_and(|user| openers.any(|opener| opener != user))
     }
 
     fn once(
@@ -229,6 +251,7 @@ impl Twin {
             opened_at: id.opened_at.0,
             lowest: 1,
             closed: false,
+            opener: self.user,
             active_index: self.index,
             active_time: self.time,
             timeout,
@@ -496,7 +519,11 @@ impl Twin {
             let numbers = [*opened_at, lowest, *active_index, *active_time, timeout]
                 .map(u64::to_le_bytes)
                 .concat();
-            elements.push([&[2][..], &numbers, &session.name].concat());
+            let head = match session.opener.filter(|_| !session.closed) {
+                Some(owner) => [&[11, owner.len() as u8], owner.as_bytes()].concat(),
+                None => vec![2],
+            };
+            elements.push([&head[..], &numbers, &session.name].concat());
             for (number, (index, answer)) in &session.answers {
                 let numbers = [*number, *index, 3].map(u64::to_le_bytes).concat();
                 let name = [&[session.name.len() as u8], &session.name[..]].concat();

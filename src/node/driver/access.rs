@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::Driver;
 use super::authorize::{Denial, authorize};
 use super::clients::{ClientId, ClientRead};
-use crate::kv::{PermissionChange, Permissions};
+use crate::kv::{OWNERS_LEVEL, PermissionChange, Permissions};
 use crate::model::{Batch, EntryKind, Index, PermissionEntries};
 use crate::wire::{Consistency, PERMISSION_DENIED, RefusalCode, RequestBody, encode_refused};
 
@@ -108,6 +108,29 @@ impl Driver {
             }
             Denial::Denied(_) if may_change => not_yet(),
             Denial::Denied(text) => (RefusalCode::Unsupported, text),
+        })
+    }
+
+    /// The entry for a command that was permitted. While permissions are in force, it names the user.
+    pub(super) fn entry_for(
+        &mut self,
+        client: ClientId,
+        command: Bytes,
+    ) -> Result<(EntryKind, Bytes), Denied> {
+        let machine = &self.replica.machine;
+        let is_checked = machine.permissions().is_enabled() && !self.access.is_ignored;
+        let Some(term) = self.raft.leads().filter(|_| is_checked) else {
+            return Ok((EntryKind::COMMAND, command));
+        };
+        if machine.feature_level() < OWNERS_LEVEL {
+            // Entries of earlier leaders may still raise the level, and open sessions with owners.
+            let is_known = machine.applied().term == term;
+            return if is_known { Ok((EntryKind::COMMAND, command)) } else { Err(not_yet()) };
+        }
+        let requester = self.clients.requester(client, machine.permissions());
+        Ok(match requester.sign(&command) {
+            Some(signed) => (EntryKind::USER_COMMAND, signed.encode().into()),
+            None => (EntryKind::COMMAND, command),
         })
     }
 

@@ -1,4 +1,5 @@
-//! Decides whether a client may make a request. This is the only place that does.
+//! Decides whether a client may make a request. This is the only place that does, except that the
+//! state machine refuses a write to another user's session (`kv/user_command.rs`).
 //!
 //! docs/permissions.md lists what each request needs.
 
@@ -7,11 +8,11 @@ use std::sync::Arc;
 
 use crate::kv::{
     Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation,
-    PermissionChange, Permissions, Query, Right, Role, State, TokenHash, Transaction, UserQuery,
+    PermissionChange, Permissions, Query, Right, Role, State, TokenHash, Transaction, UserCommand, UserQuery,
     WatchQuery,
 };
 use crate::model::Malformed;
-use crate::wire::{NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RequestBody};
+use crate::wire::{FOREIGN_SESSION, NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RequestBody};
 
 /// The longest part of a key in a refusal, in bytes.
 const SHOWN_BYTES: usize = 64;
@@ -96,8 +97,21 @@ impl Requester {
         })
     }
 
+    /// The command with this user's name, by which the state machine keeps users out of each other's
+    /// sessions. `None` for an admin's closing of a session, which may be anybody's.
+    pub(crate) fn sign<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
+        let (user, decoded) = (self.user()?, Command::decode(command).ok()?);
+        let opens_shared = decoded.session_name().is_some_and(is_of_gate);
+        let is_exempt = self.is_admin() && matches!(decoded, Command::CloseSession(_));
+        (!is_exempt).then_some(UserCommand { opens_shared, user, command })
+    }
+
+    fn is_admin(&self) -> bool {
+        self.roles.iter().any(|role| role.is_admin())
+    }
+
     fn admin(&self, what: &str) -> Result<(), Denial> {
-        match self.roles.iter().any(|role| role.is_admin()) {
+        match self.is_admin() {
             true => Ok(()),
             false => Err(self.denied(format_args!("{what}, which needs `admin`"))),
         }
@@ -110,10 +124,25 @@ impl Requester {
         }
     }
 
-    /// A session belongs to a user if its name begins with the user's and `/`. Others can't even learn
-    /// the answers to its requests.
+    /// Only the owner of a session and admins learn the answers to its requests.
     fn session_answers(&self, name: &[u8], state: &State) -> Result<(), Denial> {
+        self.session_name(name, state)?;
+        match state.session_owner(name) {
+            Some(owner) if self.user() != Some(owner) && !self.is_admin() => {
+                Err(Denial::Denied(FOREIGN_SESSION.to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A name that begins with a user's name and `/` is reserved for that user. Of other sessions,
+    /// every user may learn whether they are open: the clients of a lock need that.
+    fn session_name(&self, name: &[u8], state: &State) -> Result<(), Denial> {
         self.any_user("use sessions")?;
+        // The user after whom it is named may have been added later.
+        if state.session_owner(name) == self.user() {
+            return Ok(());
+        }
         let owner = name.iter().position(|byte| *byte == b'/').map(|end| &name[..end]);
         match owner.and_then(|owner| str::from_utf8(owner).ok()) {
             Some(owner)
@@ -128,7 +157,7 @@ impl Requester {
     /// Any command of a session can bring about its end, and that deletes its keys. So it needs `write`
     /// for them.
     fn session(&self, right: Right, name: &[u8], state: &State) -> Result<(), Denial> {
-        self.session_answers(name, state)?;
+        self.session_name(name, state)?;
         let mut from = Some(Vec::new());
         while let Some(key) = from.and_then(|from| state.key_of_session(name, &from)) {
             let permitted = self.roles.iter().find_map(|role| {
@@ -185,20 +214,17 @@ fn authorize_command(requester: &Requester, command: &[u8], state: &State) -> Re
     if PermissionChange::is_kind_of(command) {
         return requester.admin("change users and roles");
     }
-    let session = match Command::decode(command)? {
-        Command::Change { session, operation } => {
-            authorize_operation(requester, &operation)?;
-            session.map(|part| part.id)
+    let command = Command::decode(command)?;
+    match &command {
+        Command::Change { operation, .. } => authorize_operation(requester, operation)?,
+        Command::Transact { transaction, .. } => {
+            authorize_transaction(requester, transaction, state)?;
         }
-        Command::Transact { session, transaction } => {
-            authorize_transaction(requester, &transaction, state)?;
-            session.map(|part| part.id)
-        }
-        Command::OpenSession { id, .. } | Command::CloseSession(id) => Some(id),
-    };
+        Command::OpenSession { .. } | Command::CloseSession(_) => {}
+    }
     // A transaction may have no keys.
     requester.any_user("write")?;
-    session.map_or(Ok(()), |id| requester.session(Right::Write, id.name, state))
+    command.session_name().map_or(Ok(()), |name| requester.session(Right::Write, name, state))
 }
 
 fn authorize_transaction(
@@ -211,7 +237,7 @@ fn authorize_transaction(
             Comparand::Range { to, .. } => {
                 requester.keys(Right::Read, &KeyRange::between(key, to))?;
             }
-            Comparand::SessionOpened(_) => requester.session_answers(key, state)?,
+            Comparand::SessionOpened(_) => requester.session_name(key, state)?,
             Comparand::Value(_)
             | Comparand::Number(_)
             | Comparand::Version(_)
@@ -280,11 +306,18 @@ fn authorize_query(requester: &Requester, query: &[u8], state: &State) -> Result
         Query::Get { keys } => keys.iter().try_for_each(|key| requester.key(Right::Read, key)),
         Query::Scan(scan) => requester.keys(Right::Read, &scan.range()),
         Query::Lifetime { key } => requester.key(Right::Read, key),
-        Query::Session { name } | Query::Outcome { name, .. } => {
-            requester.session_answers(name, state)
-        }
+        Query::Session { name } => requester.session_name(name, state),
+        Query::Outcome { name, .. } => requester.session_answers(name, state),
         Query::Sessions { .. } => requester.admin("list sessions"),
     }
+}
+
+/// Whether this is a session in which `raft-gate` numbers its own requests. It sends those of one user
+/// after another in it, so it can't have an owner. Its name has 64 random bits that only admins learn.
+fn is_of_gate(name: &[u8]) -> bool {
+    let rest = name.strip_prefix(b"gate-etcd-").or_else(|| name.strip_prefix(b"gate-"));
+    let random = rest.and_then(|rest| rest.split(|byte| *byte == b'-').next());
+    random.is_some_and(|it| it.len() == 16 && it.iter().all(u8::is_ascii_hexdigit))
 }
 
 impl From<Malformed> for Denial {

@@ -12,13 +12,13 @@ use super::scans::Scans;
 use super::watches::Watches;
 use super::{Asked, ClientId, Driver};
 use crate::kv::{
-    PERMISSIONS_LEVEL, PermissionChange, Point, Rejected, UserQuery, is_newer_answer,
+    FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, Point, Rejected, UserQuery, is_newer_answer,
     level_of_command,
 };
 use crate::model::{BatchBuilder, EntryKind, LogId, Time};
 use crate::raft::{ChangeRefusal, Input, Refusal};
 use crate::wire::{
-    Consistency, LeaderHint, NodeQuestion, RefusalCode, Reply, ReplyBody, Request, RequestBody,
+    Consistency, FOREIGN_SESSION, LeaderHint, NodeQuestion, RefusalCode, Reply, ReplyBody, Request, RequestBody,
     encode_done, encode_refused, open_answer,
 };
 
@@ -171,8 +171,15 @@ impl Driver {
             }
             self.access.propose();
         }
+        let entry = match kind {
+            EntryKind::COMMAND => self.entry_for(client, command),
+            _ => Ok((kind, command)),
+        };
         let waiter = Some(Waiter { client, request, since: self.now, deadline });
-        self.propose(kind, Proposal { waiter, payload: command });
+        match entry {
+            Ok((kind, payload)) => self.propose(kind, Proposal { waiter, payload }),
+            Err((code, text)) => self.refuse_with(client, request, code, &text),
+        }
     }
 
     /// Refuses a command that needs a higher feature level than the one that this node has applied.
@@ -300,8 +307,12 @@ impl Driver {
 
     /// Answers a write that the entry `at` has carried out, with the state machine's last answer.
     pub(super) fn done(&mut self, waiter: Waiter, at: LogId) {
-        self.figures.writes.record(self.now.since(waiter.since));
         let answer = self.replica.history.answer();
+        if answer == FOREIGN_SESSION_ANSWER {
+            let Waiter { client, request, .. } = waiter;
+            return self.refuse_with(client, request, RefusalCode::Unsupported, FOREIGN_SESSION);
+        }
+        self.figures.writes.record(self.now.since(waiter.since));
         self.clients.reply(waiter.client, |out| encode_done(waiter.request, at, answer, out));
     }
 

@@ -11,11 +11,11 @@ use crate::model::{Index, LogId};
 use crate::node::driver::{ClientId, Identity};
 use crate::wire::{Consistency, LogQuestion, NodeQuestion, ReplyBody, RequestBody};
 
-const ALICE: ClientId = ClientId(100);
-const ROOT: ClientId = ClientId(101);
+pub(super) const ALICE: ClientId = ClientId(100);
+pub(super) const ROOT: ClientId = ClientId(101);
 
 /// A cluster with these users. Permissions are in force, and the two clients are known to all nodes.
-fn cluster(shape: Shape) -> (Cluster, u16) {
+pub(super) fn cluster(shape: Shape) -> (Cluster, u16) {
     let (mut cluster, leader) = with_users(shape);
     introduce(&mut cluster);
     let enable = changed(&PermissionChange::Enable { by: "root" });
@@ -37,7 +37,7 @@ fn with_users(shape: Shape) -> (Cluster, u16) {
     (cluster, leader)
 }
 
-fn introduce(cluster: &mut Cluster) {
+pub(super) fn introduce(cluster: &mut Cluster) {
     let numbers: Vec<u16> = cluster.nodes.keys().copied().collect();
     for number in numbers {
         cluster.identify(ALICE, number, &Identity::Token(token("alice")));
@@ -45,7 +45,7 @@ fn introduce(cluster: &mut Cluster) {
     }
 }
 
-fn ask(cluster: &mut Cluster, client: ClientId, number: u16, body: RequestBody) -> String {
+pub(super) fn ask(cluster: &mut Cluster, client: ClientId, number: u16, body: RequestBody) -> String {
     let request = cluster.ask_as(client, number, 0, body);
     cluster.wait_for(request)
 }

@@ -10,6 +10,7 @@ mod expired_keys;
 mod figures;
 mod members;
 mod memory;
+mod owners;
 mod permissions;
 mod reads;
 mod room;

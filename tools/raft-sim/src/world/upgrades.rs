@@ -79,6 +79,9 @@ impl World {
                 )),
                 Err(error) => Err(format!("{id} can't be read: {error}")),
             },
+            EntryKind::USER_COMMAND if reached < 6 => {
+                Err(format!("{id} names a user, and the cluster has feature level {reached}"))
+            }
             EntryKind::FEATURE_LEVEL => {
                 let raised = FeatureLevel::decode(entry.payload());
                 let level = raised.map_err(|error| error.to_string())?.level;

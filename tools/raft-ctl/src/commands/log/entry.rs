@@ -1,6 +1,6 @@
 //! Formats one entry: as a line, as a JSON object, and with its decoded payload.
 
-use raft_node::kv::{Command, FeatureLevel, PermissionChange, Point, Settings};
+use raft_node::kv::{Command, FeatureLevel, PermissionChange, Point, Settings, UserCommand};
 use raft_node::model::{ByteReader, Configuration, EntryKind, Founding};
 use raft_node::storage::StoredEntry;
 use serde::Serialize;
@@ -159,6 +159,7 @@ impl Content {
         let kind = entry.header.kind;
         let content = match kind {
             EntryKind::COMMAND => Command::decode(&entry.payload).ok().map(|c| command(&c, room)),
+            EntryKind::USER_COMMAND => user_command(&entry.payload, room),
             EntryKind::FOUNDING => Founding::decode(&entry.payload).ok().map(|f| founding(&f)),
             EntryKind::CONFIGURATION => configuration_entry(&entry.payload),
             EntryKind::SETTINGS => Settings::decode(&entry.payload).ok().map(settings),
@@ -190,6 +191,13 @@ fn unreadable(entry: &StoredEntry) -> Content {
     let kind = entry.header.kind.name().map_or_else(|| format!("kind {number}"), str::to_owned);
     let text = format!("unknown to this version: {}", output::quoted_within(&entry.payload, 60));
     Content::new(&kind, text, json!({ "payload": Blob(&entry.payload), "known": false }))
+}
+
+fn user_command(payload: &[u8], room: Option<usize>) -> Option<Content> {
+    let sent = UserCommand::decode(payload).ok()?;
+    let mut content = command(&Command::decode(sent.command).ok()?, room);
+    content.fields.insert("user".to_owned(), sent.user.into());
+    Some(content)
 }
 
 fn founding(founding: &Founding) -> Content {
