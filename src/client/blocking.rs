@@ -105,6 +105,13 @@ impl Client {
         self.link.as_ref()?.connection.node_certificate()
     }
 
+    /// The highest feature level that the node which has answered last supports. `None` if the
+    /// connection is closed.
+    #[must_use]
+    pub fn node_feature_level(&self) -> Option<u32> {
+        self.link.as_ref().map(|link| link.feature_level)
+    }
+
     /// The options with the access that the client was created with.
     pub(super) fn setup(&self) -> Setup {
         self.options.clone().with(self.greeting.access())

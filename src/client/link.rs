@@ -26,6 +26,8 @@ pub(super) struct Link {
     pub(super) cluster_name: String,
     /// The last entry of the node's log when it accepted the hello.
     pub(super) last: Index,
+    /// The highest feature level that the node supports.
+    pub(super) feature_level: u32,
     pub(super) connection: Connection<Paced>,
     /// When something arrived last; `None` after a refusal, because a node may close the connection
     /// after one.
@@ -64,6 +66,7 @@ impl Link {
             cluster: None,
             cluster_name: String::new(),
             last: Index::ZERO,
+            feature_level: 0,
             connection,
             used,
         };
@@ -74,6 +77,7 @@ impl Link {
                     link.cluster = answer.party.cluster.map(|id| (id, answer.party.epoch));
                     link.cluster_name = answer.party.cluster_name;
                     link.last = answer.party.last.index;
+                    link.feature_level = answer.party.features.highest;
                     Ok(link)
                 }
                 Verdict::Refused { code, text, .. } => Err(Unopened::Refused { code, text }),

@@ -305,7 +305,7 @@ impl<'a> Work<'a> {
 }
 
 fn decode_founding(payload: &[u8]) -> Result<Settings, Malformed> {
-    Settings::decode(&Founding::decode(payload)?.settings)
+    Ok(Settings::decode_first(&Founding::decode(payload)?.settings)?.0)
 }
 
 impl State {

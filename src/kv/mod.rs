@@ -77,6 +77,8 @@ pub use permission_change::{
     PermissionChange, PermissionRefusal, is_name,
 };
 pub use permissions::{Permissions, User};
+#[cfg(feature = "server")]
+pub(crate) use point::version_of_level;
 pub use point::{FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Point, PointReport};
 pub use query::{MAX_ANSWER_BYTES, MAX_KEYS, Query, Scan};
 pub use range::KeyRange;

@@ -17,6 +17,14 @@ pub const FEATURE_LEVEL: u32 = 6;
 /// level names this version when it stops.
 pub const FEATURE_LEVEL_SINCE: &str = "0.5.0";
 
+/// The first version that supports this level, which is from 1 to [`FEATURE_LEVEL`].
+#[cfg(feature = "server")]
+pub(crate) const fn version_of_level(level: u32) -> &'static str {
+    const VERSIONS: [&str; FEATURE_LEVEL as usize] =
+        ["0.1.0", "0.2.0", "0.3.0", "0.3.0", "0.4.0", FEATURE_LEVEL_SINCE];
+    VERSIONS[level as usize - 1]
+}
+
 /// The longest text that names a version, in bytes.
 const MAX_VERSION_BYTES: u8 = 32;
 

@@ -11,6 +11,12 @@ use crate::model::{ByteReader, Malformed};
 /// The layout of the settings that this version writes and reads.
 const LAYOUT: u8 = 1;
 
+const ENCODED_BYTES: usize = 21;
+
+/// The lowest feature level that a founding entry can record: earlier versions can't read it there.
+#[cfg(feature = "server")]
+const FIRST_RECORDED_LEVEL: u32 = 6;
+
 pub(super) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
 const MAX_SESSIONS: u32 = 1 << 20;
@@ -55,7 +61,7 @@ impl Settings {
     /// layout (1 byte: 1), session timeout in nanoseconds (8), sessions (4), answer bytes (8).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(21);
+        let mut out = Vec::with_capacity(ENCODED_BYTES);
         let nanoseconds = u64::try_from(self.session_timeout.as_nanos()).unwrap_or(u64::MAX);
         out.put_u8(LAYOUT);
         out.put_u64_le(nanoseconds);
@@ -87,6 +93,26 @@ impl Settings {
         }
         reader.finish()?;
         Ok(Settings { session_timeout, max_sessions, max_answer_bytes })
+    }
+
+    /// Appends the feature level that all founders support to the encoded settings of a founding
+    /// entry, if all of them can read it there.
+    #[cfg(feature = "server")]
+    pub(crate) fn record_level(encoded: &mut Vec<u8>, level: u32) {
+        if level >= FIRST_RECORDED_LEVEL {
+            encoded.put_u32_le(level);
+        }
+    }
+
+    /// Reads the settings of a founding entry, and the feature level that all founders support if the
+    /// entry records it.
+    pub fn decode_first(bytes: &[u8]) -> Result<(Settings, Option<u32>), Malformed> {
+        match bytes.split_last_chunk().filter(|(settings, _)| settings.len() == ENCODED_BYTES) {
+            Some((settings, level)) => {
+                Ok((Settings::decode(settings)?, Some(u32::from_le_bytes(*level))))
+            }
+            None => Ok((Settings::decode(bytes)?, None)),
+        }
     }
 }
 

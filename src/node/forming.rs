@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::config::Address;
+use crate::kv::Settings;
 use crate::model::{
     ClusterId, Configuration, Epoch, Founding, FoundingEntry, Incarnation, LogId, LogTime, Member,
     NodeId, Seat, SnapshotId, Standing, Term, Time,
@@ -102,6 +103,8 @@ pub(crate) struct Forming {
     /// The members that refuse this node, and why. They keep calling it and then disconnect, which
     /// says less than the refusal.
     refusals: BTreeMap<NodeId, (HelloRefusal, String)>,
+    /// The highest feature level of this node, and of each that was connected since its start.
+    levels: BTreeMap<NodeId, (Member, u32)>,
     /// When a node last connected or disconnected.
     changed_at: Time,
 }
@@ -109,7 +112,7 @@ pub(crate) struct Forming {
 impl Forming {
     pub(crate) fn new(me: Member, plan: Plan, now: Time) -> Forming {
         let (present, absent, refusals) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Forming { me, plan, present, absent, refusals, changed_at: now }
+        Forming { me, plan, present, absent, refusals, levels: BTreeMap::new(), changed_at: now }
     }
 
     /// Records a connection to a node.
@@ -120,6 +123,20 @@ impl Forming {
         }
         self.changed_at = now;
         self.present.insert(member.id, Present { incarnation: member.incarnation, has_formed });
+    }
+
+    /// Records the highest feature level that a node supports.
+    pub(crate) fn supports(&mut self, member: Member, level: u32) {
+        self.levels.insert(member.id, (member, level));
+    }
+
+    /// The highest feature level that all these founders support; 0 if this node hasn't met them all.
+    pub(crate) fn level_of(&self, founders: &Configuration) -> u32 {
+        let level = |member: Member| match self.levels.get(&member.id) {
+            Some((met, level)) if *met == member => *level,
+            _ => 0,
+        };
+        founders.seats().iter().filter_map(Seat::member).map(level).min().unwrap_or(0)
     }
 
     /// Records that a node isn't connected or can't take part, and why.
@@ -154,13 +171,16 @@ impl Forming {
             return None;
         }
         let cluster = self.plan.cluster.unwrap_or(ClusterId(random.max(1)));
+        let configuration = Configuration::new(self.seats());
+        let mut settings = self.plan.settings.clone();
+        Settings::record_level(&mut settings, self.level_of(&configuration));
         let founding = Founding {
             cluster,
             epoch: FIRST_EPOCH,
             founder: self.me.id,
             name: self.plan.cluster_name.clone(),
-            configuration: Configuration::new(self.seats()),
-            settings: self.plan.settings.clone(),
+            configuration,
+            settings,
             restored: self.plan.restores,
         };
         Some(FoundingEntry::make(founding, wall))

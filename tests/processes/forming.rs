@@ -4,6 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
+use raft_node::kv::FEATURE_LEVEL;
 use raft_node::model::Member;
 
 use crate::bench::{Cluster, Pretender, Shape, raft_ctl, wait_for};
@@ -42,6 +43,7 @@ fn a_quorum_forms_a_cluster_where_it_is_told_to() {
     cluster.start_node_with(2, &["--form"]);
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");
+    wait_for_level(&cluster, FEATURE_LEVEL);
     cluster.start_node(3);
     cluster.wait_until_all_have_caught_up();
 }
@@ -114,6 +116,32 @@ fn a_quorum_does_not_form_a_cluster_whose_id_is_fixed() {
     cluster.node(1).kill();
     cluster.start_node_with(1, &["--form"]);
     cluster.wait_until_all_have_caught_up();
+}
+
+/// Waits until node 2 has applied this feature level.
+#[track_caller]
+pub(crate) fn wait_for_level(cluster: &Cluster, level: u32) {
+    wait_for("the feature level", || cluster.status(2).filter(|it| it.feature_level == level));
+}
+
+/// Starts nodes 1 and 2 with these flags. They found a cluster with node 3, which is lost at that
+/// moment, and are both restarted.
+pub(crate) fn found_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
+    let third = Pretender::new(cluster.address(3), empty_third(cluster));
+    cluster.start_node_with(1, flags);
+    cluster.start_node_with(2, flags);
+    third.wait_for_offer();
+    for id in [1, 2] {
+        cluster.node(id).kill();
+        cluster.start_node_with(id, flags);
+    }
+}
+
+#[test]
+fn a_cluster_that_loses_a_node_as_it_forms_gets_its_feature_level() {
+    let mut cluster = Cluster::new(&Shape::default());
+    found_and_lose_third(&mut cluster, &[]);
+    wait_for_level(&cluster, FEATURE_LEVEL);
 }
 
 /// The identity of node 3, which is empty. It doesn't run afterwards.

@@ -5,9 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Output;
 
+use raft_node::kv::FEATURE_LEVEL;
 use rustix::process::Signal;
 
 use crate::bench::{Cluster, Load, Process, Shape, assert_healthy, raft, raft_ctl, wait_for};
+use crate::forming::{found_and_lose_third, wait_for_level};
 
 /// Runs `raft-ctl`, which must succeed. Returns its standard output.
 #[track_caller]
@@ -257,4 +259,12 @@ fn a_founder_that_comes_when_the_log_has_let_the_beginning_go_gets_all_of_it() {
     cluster.wait_until_all_have_caught_up();
     let part = Path::new("snapshots").join("receipt");
     assert!(!cluster.data_directory(3).join(part).exists());
+}
+
+#[test]
+fn an_old_backup_gets_the_present_feature_level_although_a_founder_is_lost() {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/versions/0.1/backup.snap");
+    let mut cluster = Cluster::new(&Shape::default());
+    found_and_lose_third(&mut cluster, &["--restore", file]);
+    wait_for_level(&cluster, FEATURE_LEVEL);
 }

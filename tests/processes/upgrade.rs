@@ -9,6 +9,7 @@ use raft_node::wire::RefusalCode;
 use rustix::process::Signal;
 
 use crate::bench::{Cluster, Earlier, Load, Shape, lead, raft_ctl, wait_for};
+use crate::forming::wait_for_level;
 
 /// A transaction that needs a higher feature level than version 0.1 has.
 const NEWER: &str = "if version(greeting) >= 1; then put newer yes";
@@ -156,6 +157,24 @@ fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() 
     cluster.start_node_of(1, &programs.raft());
     assert_eq!(cluster.node(1).wait(), 78, "{}", cluster.node(1).output());
     cluster.start_node(1);
+    cluster.wait_until_all_have_caught_up();
+}
+
+#[test]
+fn founders_of_two_versions_begin_with_the_level_of_the_older_one() {
+    let Some(programs) = Earlier::find() else { return };
+    programs.build();
+    let mut cluster = Cluster::new(&Shape::default());
+    cluster.start_node(1);
+    cluster.start_node(2);
+    cluster.start_node_of(3, &programs.raft());
+    cluster.node(1).wait_for_output("serving");
+    cluster.node(3).kill();
+    // Only the founder has certainly met all the others.
+    lead(&cluster, 1);
+    wait_for_level(&cluster, 1);
+    cluster.start_node_of(3, &programs.raft());
+    cluster.client().put_until_done("greeting", "hello");
     cluster.wait_until_all_have_caught_up();
 }
 

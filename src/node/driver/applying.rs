@@ -242,6 +242,8 @@ impl Driver {
             }
             Applied::Settings => self.notice(Notice::Settings),
             Applied::FeatureLevel(level) => self.notice(Notice::FeatureLevel(level)),
+            // A new cluster's leader can't raise the feature level until this entry is committed.
+            Applied::Nothing if entry.kind() == EntryKind::NOOP => self.peers.check_arrivals(),
             Applied::Nothing | Applied::Answered { .. } => {}
         }
         Ok(())

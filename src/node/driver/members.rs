@@ -3,12 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use bytes::BytesMut;
-
 use super::proposals::Waiter;
 use super::{Asked, Driver};
-use crate::kv::{FEATURE_LEVEL_SINCE, FeatureLevel};
-use crate::model::{EntryKind, Index, Member, Seat};
+use crate::model::{Index, Member, Seat};
 use crate::raft::{Input, Refusal};
 use crate::wire::{Reply, ReplyBody, StorageKind};
 
@@ -130,35 +127,5 @@ impl Driver {
             self.receive_arrivals();
             self.raise_level();
         }
-    }
-
-    /// Raises the feature level to that of this program once all members support it. Learners count
-    /// too, because a node that doesn't know the level stops at the entry that raises it.
-    fn raise_level(&mut self) {
-        if self.replica.machine.feature_level() >= self.about.feature_level {
-            return;
-        }
-        if self.all_support_level() {
-            let mut payload = BytesMut::new();
-            let (level, version) = (self.about.feature_level, FEATURE_LEVEL_SINCE);
-            FeatureLevel { level, version }.encode(&mut payload);
-            self.propose_own(EntryKind::FEATURE_LEVEL, payload);
-        }
-        // The proposal may be lost, so the leader checks until the level is applied.
-        self.peers.check_arrivals_later(self.now);
-    }
-
-    /// Whether a member that is connected doesn't support the feature level of this program.
-    pub(super) fn has_older_peer(&self) -> bool {
-        self.peers.lowest_level().is_some_and(|level| level < self.about.feature_level)
-    }
-
-    /// Whether every member supports the feature level of this program, so that the cluster is about
-    /// to get it.
-    pub(super) fn all_support_level(&self) -> bool {
-        let (_, configuration) = self.raft.configuration();
-        let (me, level) = (self.about.me, self.about.feature_level);
-        let supports = |member| member == me || self.peers.supports(member) >= Some(level);
-        configuration.seats().iter().all(|seat| seat.member().is_some_and(supports))
     }
 }

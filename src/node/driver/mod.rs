@@ -26,6 +26,7 @@ mod history;
 mod interests;
 mod leadership;
 mod lending;
+mod levels;
 mod log;
 mod members;
 mod memory;
@@ -72,7 +73,7 @@ use self::snapshots::SnapshotState;
 use self::status::Facts;
 use self::stopping::Stopping;
 use self::turn::Budget;
-use crate::kv::{Machine, PointReport};
+use crate::kv::{Machine, PointReport, Settings};
 use crate::model::{
     Boot, FoundingEntry, Index, LogId, Member, Message, PeerLevel, SnapshotId, Term, Time,
 };
@@ -343,6 +344,8 @@ pub struct Driver {
     about: About,
     /// The cluster's first entry. Snapshots contain it, and nodes that missed it ask for it.
     founding: FoundingEntry,
+    /// The feature level that all founders support; 0 if it isn't known.
+    founders_level: u32,
     now: Time,
     raft: Raft,
     leadership: Leadership,
@@ -398,7 +401,9 @@ impl Driver {
             points: Points::new(parts.about.me, &parts.machine),
             machine: parts.machine,
         };
+        let first = Settings::decode_first(&parts.founding.founding().settings);
         Driver {
+            founders_level: first.ok().and_then(|(_, level)| level).unwrap_or(0),
             founding: parts.founding,
             now,
             raft: parts.raft,

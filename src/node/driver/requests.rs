@@ -188,7 +188,7 @@ impl Driver {
             None => self.refuse(client, request, Refusal::NotLeader(None)),
             // The entry that raises the level may still have to be applied, or proposed.
             Some(term)
-                if self.replica.machine.applied().term < term || self.all_support_level() =>
+                if self.replica.machine.applied().term < term || self.common_level() >= level =>
             {
                 self.refuse(client, request, Refusal::NotYet);
             }
@@ -200,7 +200,7 @@ impl Driver {
                 );
                 // The members of a new cluster are about to connect.
                 let code = match present {
-                    0 if !self.has_older_peer() => RefusalCode::NotYet,
+                    0 if !self.has_peer_below(level) => RefusalCode::NotYet,
                     _ => RefusalCode::Unsupported,
                 };
                 self.refuse_with(client, request, code, &text);

@@ -60,8 +60,13 @@ impl<O: Outside> Server<O> {
         let Phase::Forming(node) = mem::replace(&mut self.phase, Phase::Between) else {
             unreachable!("only a node without a log stores a founding")
         };
+        let level = node.forming.level_of(&offer.founding().configuration);
         let formed = node.unfounded.found(offer, epoch).map_err(exit_of)?;
-        self.serve(formed, is_founder)
+        self.serve(formed, is_founder)?;
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.driver.founders_support(level);
+        }
+        Ok(())
     }
 
     /// Offers the founding entry to a node that is in no cluster or in another one.

@@ -284,7 +284,7 @@ impl<O: Outside> Server<O> {
         self.journal.connected(member, connection.remote, is_called);
         self.encrypt_later(id);
         if relation == Relation::Founders {
-            self.phase.connected(member, party.cluster.is_some(), self.now);
+            self.phase.connected(member, party, self.now);
             return self.offer_founding(id);
         }
         self.heard_address(member.id, &party.address);

@@ -241,7 +241,8 @@ impl<O: Outside> Server<O> {
             Store::Formed(formed) => self.serve(*formed, false),
             Store::Unformed(unfounded) => {
                 let member = self.handshake.me().member;
-                let forming = Forming::new(member, self.plan.clone(), self.now);
+                let mut forming = Forming::new(member, self.plan.clone(), self.now);
+                forming.supports(member, self.handshake.me().feature_level);
                 self.phase = Phase::Forming(Box::new(FormingNode { forming, unfounded }));
                 Ok(())
             }

@@ -7,6 +7,7 @@ use crate::node::driver::Driver;
 use crate::node::forming::{Claim, Forming};
 use crate::node::handshake::LocalState;
 use crate::node::opening::Unfounded;
+use crate::wire::Party;
 
 /// What the node is doing.
 pub(in crate::node) enum Phase {
@@ -102,14 +103,15 @@ impl Phase {
             last,
             members: Some(raft.configuration()),
             settled: Some(raft.committed_configuration()),
-            feature_level: serving.driver.machine().feature_level(),
+            feature_level: serving.driver.required_level(),
             is_stopping,
         }
     }
 
-    pub(super) fn connected(&mut self, member: Member, has_formed: bool, now: Time) {
+    pub(super) fn connected(&mut self, member: Member, party: &Party, now: Time) {
         if let Phase::Forming(node) = self {
-            node.forming.connected(member, has_formed, now);
+            node.forming.connected(member, party.cluster.is_some(), now);
+            node.forming.supports(member, party.features.highest);
         }
     }
 

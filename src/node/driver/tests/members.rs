@@ -199,7 +199,7 @@ fn what_an_older_member_could_not_read_is_refused_until_it_has_the_new_version()
     let leader = cluster.elect();
     let follower = 3 - leader;
     let (peer, boot, address) = (member(3), Boot(1), "host3:3111".to_owned());
-    let (supports, max_memory) = (FEATURE_LEVEL - 1, None);
+    let (supports, max_memory) = (2, None);
     let older = DriverInput::PeerConnected { peer, boot, address, supports, max_memory };
     let now = cluster.now;
     cluster.node(leader).driver.handle(now, older);
@@ -214,17 +214,32 @@ fn what_an_older_member_could_not_read_is_refused_until_it_has_the_new_version()
         let request = cluster.ask(number, 0, RequestBody::Write(command.clone()));
         cluster.wait_for(request)
     };
+    assert_eq!(cluster.node(leader).driver.machine().feature_level(), 2, "all support that");
     let last = cluster.node(leader).driver.raft().last();
     assert_eq!(outcome(&mut cluster, leader), "unsupported");
     assert_eq!(outcome(&mut cluster, follower), "not_leader");
     assert_eq!(cluster.node(leader).driver.raft().last(), last, "nobody gets to see it");
     let now = cluster.now;
     cluster.node(leader).driver.handle(now, DriverInput::PeerDisconnected(peer));
-    assert_eq!(outcome(&mut cluster, leader), "not_yet", "it may come back with the new version");
+    assert_eq!(outcome(&mut cluster, leader), "unsupported", "it may be of any version");
     cluster.start(3);
     cluster.until("the level is raised", |cluster| {
         cluster.nodes[&leader].driver.machine().feature_level() == FEATURE_LEVEL
     });
     assert_eq!(outcome(&mut cluster, leader), "done");
     cluster.converge();
+}
+
+#[test]
+fn a_cluster_begins_with_the_level_of_its_founders_even_if_one_is_lost() {
+    for level in [FEATURE_LEVEL - 1, FEATURE_LEVEL] {
+        let mut cluster = Cluster::new(Shape::default());
+        cluster.kill(3);
+        cluster.nodes.values_mut().for_each(|node| node.driver.founders_support(level));
+        let leader = cluster.elect();
+        cluster.run(20);
+        assert_eq!(cluster.node(leader).driver.machine().feature_level(), level);
+        cluster.run(5000);
+        assert_eq!(cluster.node(leader).driver.machine().feature_level(), level, "and no higher");
+    }
 }

@@ -343,3 +343,19 @@ fn votes_are_missing_if_the_absent_are_up_and_too_few_founders_are() {
     let text = missing(4, &[1, 2, 5]).expect("3 of 5 votes are needed");
     assert!(text.contains("To continue, start 1 of nodes 3 and 4. If"), "{text}");
 }
+
+#[test]
+fn the_founding_records_the_level_of_the_founders_only_if_all_can_read_it() {
+    for (third, recorded) in [(5, &[7][..]), (6, &[7, 6, 0, 0, 0])] {
+        let mut forming = forming(1, 3, false);
+        for (number, level) in [(1, 7), (2, 7), (3, third)] {
+            forming.supports(member(number), level);
+        }
+        forming.connected(member(2), false, Time::ZERO);
+        forming.connected(member(3), false, Time::ZERO);
+        let founding = founds(&forming, 0).expect("all are there");
+        assert_eq!(founding.settings, recorded);
+        forming.is_missing(id(3), "lost".to_owned(), Time::ZERO);
+        assert_eq!(forming.level_of(&founding.configuration), third);
+    }
+}

@@ -215,7 +215,7 @@ fn founding(founding: &Founding) -> Content {
         "founder": founding.founder.number(),
         "cluster_name": founding.name,
         "seats": seats_json(founding.configuration.seats()),
-        "settings": Settings::decode(&founding.settings).ok().map(settings_json),
+        "settings": Settings::decode_first(&founding.settings).ok().map(|(it, _)| settings_json(it)),
     });
     Content::new("founding", text, fields)
 }
