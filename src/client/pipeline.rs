@@ -12,9 +12,9 @@ use super::finder::{Finder, Step};
 use super::link::{Link, ReceiveError};
 use super::run::{LATE, Run, failure, refused_by_store};
 use super::session::Session;
-use super::{Changed, Client, Done, Doubt, Failure, Options, Reason, Setup};
+use super::{Changed, Client, Done, Doubt, Endpoint, Failure, Options, Reason, Setup};
 use crate::kv::{Answer, Command, Operation};
-use crate::model::{LogId, Malformed, Time};
+use crate::model::{LogId, Malformed, Term, Time};
 use crate::wire::{RefusalCode, Reply, ReplyBody};
 
 /// The most bytes of changes in flight; the last change may exceed this. A node stops reading while
@@ -60,6 +60,11 @@ pub struct Pipeline {
     /// Whether the finder knows that the node on this connection applies changes. A node that is
     /// busy has to show it again.
     found: bool,
+    /// Whether the node on this connection has said that it doesn't lead. It gets no more changes, and
+    /// is left when it has answered those that it has: otherwise their outcomes would be unknown.
+    is_leaving: bool,
+    /// The leader that it has named.
+    hint: Option<(Term, Endpoint)>,
     session: Session,
     /// The unanswered changes, by number.
     pending: BTreeMap<u64, Change>,
@@ -108,6 +113,8 @@ impl Pipeline {
             finder,
             link,
             found: false,
+            is_leaving: false,
+            hint: None,
             session,
             pending: BTreeMap::new(),
             pending_bytes: 0,
@@ -143,11 +150,13 @@ impl Pipeline {
             self.ready.push_back((Ticket(number), Err(failure)));
             return Some(Ticket(number));
         }
-        if let Some(link) = &mut self.link {
+        let link = self.link.as_mut().filter(|_| !self.is_leaving);
+        let is_sent = link.is_some();
+        if let Some(link) = link {
             link.connection.channel.encoded_change(number, self.options.timeout, &encoded);
         }
         self.pending_bytes += encoded.len();
-        let change = Change { encoded, is_sent: self.link.is_some(), doubt: None };
+        let change = Change { encoded, is_sent, doubt: None };
         self.pending.insert(number, change);
         Some(Ticket(number))
     }
@@ -257,7 +266,7 @@ impl Pipeline {
             run.met();
             // Shortly before the deadline nothing is sent again: if the refusal came too late, the
             // outcome would be unknown.
-            if now >= self.again_at && run.left(now) > run.timeout() / 20 {
+            if !self.is_leaving && now >= self.again_at && run.left(now) > run.timeout() / 20 {
                 self.resend_refused();
             }
             return true;
@@ -271,20 +280,11 @@ impl Pipeline {
         };
         let until = now + run.left(now).min(LONGEST_CONNECT);
         match Link::open(&endpoint, &self.greeting, self.clock.instant(until)) {
-            Ok(mut link) => {
-                run.met();
+            Ok(link) => {
                 self.found = false;
-                self.again.clear();
-                for (number, change) in &mut self.pending {
-                    link.connection.channel.encoded_change(
-                        *number,
-                        self.options.timeout,
-                        &change.encoded,
-                    );
-                    change.is_sent = true;
-                }
+                (self.again, self.again_at) = (self.pending.keys().copied().collect(), now);
                 self.link = Some(link);
-                true
+                self.have_link(run)
             }
             Err(unopened) => {
                 run.unopened(&endpoint, unopened);
@@ -344,6 +344,9 @@ impl Pipeline {
     /// Leaves the connection. The outcome of everything that was sent on it is unknown.
     fn leave(&mut self) {
         let Some(link) = self.link.take() else { return };
+        if std::mem::take(&mut self.is_leaving) {
+            self.finder.redirected(self.hint.take());
+        }
         for change in self.pending.values_mut() {
             if std::mem::take(&mut change.is_sent) {
                 change.doubt = Some(Doubt::Cut(link.endpoint.clone()));
@@ -374,9 +377,7 @@ impl Pipeline {
                 if waits(code) || code == RefusalCode::TimedOut {
                     self.put_off(number);
                 } else {
-                    // The node isn't the leader, so it refuses the other changes in flight too.
-                    self.leave();
-                    self.finder.redirected(leader.as_ref().and_then(named));
+                    (self.is_leaving, self.hint) = (true, leader.as_ref().and_then(named));
                 }
             }
             ReplyBody::Unknown { text } => {
@@ -401,6 +402,9 @@ impl Pipeline {
             }
             _ => self.leave(),
         }
+        if self.is_leaving && !self.pending.values().rev().any(|change| change.is_sent) {
+            self.leave();
+        }
     }
 
     fn answered(&mut self, number: u64, result: Result<Done<Changed>, Failure>) {
@@ -423,6 +427,10 @@ const LARGEST_SPARE: usize = 16 << 10;
 fn read(at: LogId, answer: &[u8], doubt: Option<Doubt>) -> Result<Done<Changed>, Failure> {
     let unreadable = |error| Failure::unknown(Doubt::Answer(error), Vec::new());
     match Answer::decode(answer).map_err(unreadable)? {
+        // No other process uses the numbers of this session, so there was no earlier attempt.
+        Answer::Refused(refusal) if doubt.is_none() => {
+            Err(Failure::refused(Reason::Store(refusal), Vec::new()))
+        }
         Answer::Refused(refusal) => Err(refused_by_store(refusal, doubt, Vec::new())),
         answer => match Changed::from_answer(&answer) {
             Some(answer) => Ok(Done { id: at, answer }),

@@ -159,7 +159,7 @@ fn what_can_never_be_done_is_refused_and_the_rest_is_done() {
         kinds.insert(ticket.0, kind);
     }
     let kinds: Vec<&str> = kinds.into_values().collect();
-    assert_eq!(kinds, ["done", "done", "refused", "unknown", "done"]);
+    assert_eq!(kinds, ["done", "done", "refused", "refused", "done"]);
 }
 
 #[test]
@@ -292,5 +292,41 @@ fn a_change_that_is_refused_after_it_may_have_arrived_is_unknown() {
         let (ticket, result) = pipeline.receive().unwrap().unwrap();
         let failure = result.unwrap_err();
         assert_eq!(matches!(failure, Failure::Unknown(_)), is_unknown, "{ticket:?}: {failure}");
+    }
+}
+
+#[test]
+fn changes_that_a_follower_and_then_the_leader_refuse_leave_no_doubt() {
+    let leader = FakeNode::start(|_| refused(RefusalCode::TooLarge, None));
+    let port = leader.port();
+    let follower = FakeNode::start(move |request| match number(request) {
+        Some(_) => refused(RefusalCode::NotLeader, Some((9, port))),
+        None => session_reaction(request),
+    });
+    let mut pipeline =
+        Pipeline::open(options(&[&follower], Duration::from_secs(60)), b"p").unwrap();
+    for key in 0..100 {
+        put(&mut pipeline, key).unwrap();
+    }
+    for _ in 0..100 {
+        let (ticket, result) = pipeline.receive().unwrap().unwrap();
+        assert!(matches!(result, Err(Failure::Refused(_))), "{ticket:?}: {result:?}");
+    }
+}
+
+#[test]
+fn the_end_of_the_session_leaves_a_doubt_only_after_an_attempt_without_an_answer() {
+    let mut is_first = true;
+    let node = FakeNode::start(move |request| match number(request) {
+        Some(1) if std::mem::take(&mut is_first) => Reaction::Cut,
+        Some(number) => done(number, &Answer::Refused(Refusal::SessionForgotten)),
+        None => session_reaction(request),
+    });
+    let mut pipeline = Pipeline::open(options(&[&node], Duration::from_secs(60)), b"p").unwrap();
+    for is_unknown in [true, false] {
+        put(&mut pipeline, 1).unwrap();
+        let failure = pipeline.receive().unwrap().unwrap().1.unwrap_err();
+        assert!(failure.is_by_end_of_session(), "{failure}");
+        assert_eq!(matches!(failure, Failure::Unknown(_)), is_unknown, "{failure}");
     }
 }
