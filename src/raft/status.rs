@@ -6,7 +6,7 @@ use super::core::{Raft, Role};
 use super::io::RoleKind;
 use super::progress::Progress;
 use crate::model::{
-    Configuration, HardState, Index, LogId, LogTime, Member, SnapshotId, Term, TermRun,
+    Configuration, HardState, Index, LogId, LogTime, Member, SnapshotId, Term, TermRun, Time,
 };
 
 /// How many bytes of encoded entries are in memory. Entries that are durable and committed remain
@@ -154,8 +154,14 @@ impl Raft {
     pub fn leader_heard_ago(&self) -> Option<Duration> {
         match self.role {
             Role::Leader(_) => Some(Duration::ZERO),
-            _ => self.leader_heard.max(self.led_until).map(|heard| self.now.since(heard)),
+            _ => self.leader_heard_at().map(|heard| self.now.since(heard)),
         }
+    }
+
+    /// When a node that doesn't lead last heard a leader, or led with a quorum that answered it.
+    #[must_use]
+    pub fn leader_heard_at(&self) -> Option<Time> {
+        self.leader_heard.max(self.led_until)
     }
 
     /// The id of the entry before the first one of the log.

@@ -11,6 +11,7 @@
 //! of replies for each client.
 
 mod access;
+mod age;
 mod applying;
 mod asked;
 mod authorize;
@@ -55,6 +56,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::access::Access;
+use self::age::Pause;
 use self::applying::{Applying, Replica};
 use self::asked::Asked;
 use self::clients::Clients;
@@ -347,6 +349,7 @@ pub struct Driver {
     /// The feature level that all founders support; 0 if it isn't known.
     founders_level: u32,
     now: Time,
+    pause: Option<Pause>,
     raft: Raft,
     leadership: Leadership,
     peers: Peers,
@@ -406,6 +409,7 @@ impl Driver {
             founders_level: first.ok().and_then(|(_, level)| level).unwrap_or(0),
             founding: parts.founding,
             now,
+            pause: None,
             raft: parts.raft,
             leadership: Leadership::default(),
             peers: Peers::default(),
@@ -430,7 +434,7 @@ impl Driver {
 
     /// Takes in something that has happened.
     pub fn handle(&mut self, now: Time, input: DriverInput) {
-        self.now = self.now.max(now);
+        self.advance_to(now);
         match input {
             DriverInput::Tick => self.tick(),
             DriverInput::Clock => self.core(Input::Clock),

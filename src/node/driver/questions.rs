@@ -48,7 +48,7 @@ impl Driver {
         answer: Result<Vec<u8>, String>,
     ) {
         let applied = self.replica.machine.applied().index;
-        let (log_time, heard_ago) = (self.raft.log_time(), self.raft.leader_heard_ago());
+        let (log_time, heard_ago) = (self.raft.log_time(), self.heard_ago());
         self.clients.reply(client, |out| match answer {
             Ok(answer) => {
                 let frame = open_answer(request, applied, log_time, heard_ago, out);

@@ -12,14 +12,14 @@ use super::scans::Scans;
 use super::watches::Watches;
 use super::{Asked, ClientId, Driver};
 use crate::kv::{
-    FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, Point, Rejected, UserQuery, is_newer_answer,
-    level_of_command,
+    FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, Point, Rejected, UserQuery,
+    is_newer_answer, level_of_command,
 };
 use crate::model::{BatchBuilder, EntryKind, LogId, Time};
 use crate::raft::{ChangeRefusal, Input, Refusal};
 use crate::wire::{
-    Consistency, FOREIGN_SESSION, LeaderHint, NodeQuestion, RefusalCode, Reply, ReplyBody, Request, RequestBody,
-    encode_done, encode_refused, open_answer,
+    Consistency, FOREIGN_SESSION, LeaderHint, NodeQuestion, RefusalCode, Reply, ReplyBody, Request,
+    RequestBody, encode_done, encode_refused, open_answer,
 };
 
 /// What clients may ask of a node.
@@ -276,11 +276,10 @@ impl Driver {
             Some(asker) => UserQuery::decode(&read.query)
                 .map(|query| query.answer(asker.user(), machine.permissions(), out)),
         };
-        let mut length = 0;
+        let (mut length, heard_ago) = (0, self.heard_ago());
         let (histogram, waited) = (&mut self.figures.reads, self.now.since(read.since));
         self.clients.reply(read.client, |out| {
             let start = out.len();
-            let heard_ago = raft.leader_heard_ago();
             let frame = open_answer(read.request, read_index, log_time, heard_ago, out);
             let begin = out.len();
             match query(out) {

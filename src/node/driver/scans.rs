@@ -243,7 +243,7 @@ impl Driver {
             state: self.replica.machine.view(),
             read_index: self.replica.machine.applied().index,
             log_time,
-            heard_ago: self.raft.leader_heard_ago(),
+            heard_ago: self.heard_ago(),
             since: self.now,
             copied: self.requests.scans.copied,
         }

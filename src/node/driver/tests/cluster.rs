@@ -83,6 +83,8 @@ pub(super) struct Cluster {
     founding: FoundingEntry,
     /// Pairs of nodes without a connection.
     cut: BTreeSet<(u16, u16)>,
+    /// Nodes whose process is paused. What is sent to them waits.
+    pub(super) paused: BTreeSet<u16>,
     /// Nodes whose log thread is stalled.
     pub(super) still: BTreeSet<u16>,
     /// Nodes whose file thread is stalled.
@@ -185,6 +187,7 @@ impl Cluster {
             disks: (1..=shape.nodes).map(|number| (number, MemoryDisk::default())).collect(),
             founding: found(shape.nodes),
             cut: BTreeSet::new(),
+            paused: BTreeSet::new(),
             still: BTreeSet::new(),
             files_still: BTreeSet::new(),
             full: BTreeSet::new(),
@@ -350,6 +353,9 @@ impl Cluster {
         self.now = self.now + STEP;
         let numbers: Vec<u16> = self.nodes.keys().copied().collect();
         for number in numbers {
+            if self.paused.contains(&number) {
+                continue;
+            }
             self.deliver(number);
             if self.work(number)
                 && let Some((other, is_told)) = self.renewed.pop()
