@@ -177,7 +177,9 @@ impl Machine {
                 effects.steps += required.comparisons + required.range_keys;
                 effects.steps += required.steps + required.deleted_keys;
                 let id = match sent {
-                    Some(it) if it.uses_foreign_session(&command, &required, &self.state.sessions) => {
+                    Some(it)
+                        if it.uses_foreign_session(&command, &required, &self.state.sessions) =>
+                    {
                         out.extend_from_slice(FOREIGN_SESSION_ANSWER);
                         id
                     }

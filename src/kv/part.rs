@@ -94,7 +94,9 @@ impl<'a> Part<'a> {
         match self {
             Part::Head(head) => HEAD_BYTES + head.settings.len(),
             Part::Permissions(encoded) => 1 + 4 + encoded.len(),
-            Part::Session(session) => { SESSION_BYTES + session.name.len() + session.owner.map_or(0, |it| 1 + it.len()) }
+            Part::Session(session) => {
+                SESSION_BYTES + session.name.len() + session.owner.map_or(0, |it| 1 + it.len())
+            }
             Part::Answer(answer) => ANSWER_BYTES + answer.answer.len(),
             Part::Key(key, stored) => {
                 let told = if stored.told_creation().is_some() { 8 } else { 0 };

@@ -427,7 +427,14 @@ impl Sessions {
 
     /// Creates a session and removes an earlier one of the same name. As long as the new one is
     /// remembered, its later opening time is the reason to refuse the earlier one's commands.
-    fn insert(&mut self, id: SessionId<'_>, lowest: u64, timeout: Option<Duration>, owner: Option<&str>, now: Moment) {
+    fn insert(
+        &mut self,
+        id: SessionId<'_>,
+        lowest: u64,
+        timeout: Option<Duration>,
+        owner: Option<&str>,
+        now: Moment,
+    ) {
         self.remove(id.name);
         let session = Session {
             opened_at: id.opened_at,

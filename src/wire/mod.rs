@@ -31,7 +31,9 @@ mod status;
 mod tests;
 
 pub use append::{SplitAppend, encode_append_head, split_append};
-pub use codes::{FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, PERMISSION_DENIED, RefusalCode};
+pub use codes::{
+    FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, PERMISSION_DENIED, RefusalCode,
+};
 pub use error::{FirstBytes, Foreign, WireError};
 pub use event_page::EventPage;
 pub use founding::{FoundingReply, encode_founding};

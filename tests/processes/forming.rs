@@ -1,6 +1,6 @@
 //! How a cluster forms, and its first starts.
 
-use std::fs;
+use std::{fs, thread};
 
 use rustix::process::Signal;
 
@@ -128,9 +128,14 @@ pub(crate) fn wait_for_level(cluster: &Cluster, level: u32) {
 /// moment, and are both restarted.
 pub(crate) fn found_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
     let third = Pretender::new(cluster.address(3), empty_third(cluster));
+    let offered = thread::spawn(|| third.wait_for_offer());
     cluster.start_node_with(1, flags);
+    // The pretender has one connection at a time, which must be the founder's.
+    wait_for("node 1 to meet node 3", || {
+        cluster.status(1).filter(|it| it.waits_for.iter().all(|node| node.id.number() != 3))
+    });
     cluster.start_node_with(2, flags);
-    third.wait_for_offer();
+    offered.join().expect("node 1 founds the cluster");
     for id in [1, 2] {
         cluster.node(id).kill();
         cluster.start_node_with(id, flags);

@@ -218,7 +218,8 @@ fn no_user_gets_the_answers_or_takes_the_numbers_of_another_through_the_gate() {
     assert_eq!(guest("EXISTS guest/x"), Ok(0));
 
     // More users than the gate has connections, so that its own sessions pass between users.
-    let admin = ["--token-file", &cluster.directory().join("token").display().to_string()];
+    let file = cluster.directory().join("token").display().to_string();
+    let admin = ["--token-file", &file];
     for number in 0..30 {
         let name = format!("user-{number}");
         ctl(&cluster, &[&["user", "add", &name, "--role", "guest"], &admin[..]].concat(), 0);
@@ -233,7 +234,7 @@ fn no_user_gets_the_answers_or_takes_the_numbers_of_another_through_the_gate() {
 fn no_user_blocks_keeps_or_ends_the_lease_of_another() {
     let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
     let [mut billing, mut guest] = enable(&cluster, ["billing", "guest"]).map(|token| {
-        let access = Access::default().with_token(&token).expect("it is a token");
+        let access = Access::new().token(token.as_bytes()).expect("it is a token");
         Client::with(cluster.options([1]).with(&access))
     });
     billing.create_session(b"lease", Duration::from_secs(600)).expect("the cluster serves");
@@ -248,7 +249,14 @@ fn no_user_blocks_keeps_or_ends_the_lease_of_another() {
         assert!(failure.as_ref().is_some_and(Failure::is_permission_denied), "{what}: {failure:?}");
     }
     assert!(billing.renew_session(b"lease").expect("it is its own").is_some());
-    let log = ctl(&cluster, &["log", "dump", &cluster.data_directory(1).display().to_string(), "--json"], 0);
+    let log = ctl(
+        &cluster,
+        &["log", "dump", &cluster.data_directory(1).display().to_string(), "--json"],
+        0,
+    );
     let is_opening = |line: &&str| line.contains(r#""type":"session_open""#);
-    assert!(log.lines().find(is_opening).is_some_and(|it| it.contains(r#""user":"billing""#)), "{log}");
+    assert!(
+        log.lines().find(is_opening).is_some_and(|it| it.contains(r#""user":"billing""#)),
+        "{log}"
+    );
 }

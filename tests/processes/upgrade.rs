@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use raft_node::client::{Failure, Reason};
-use raft_node::kv::{Action, TransactionBuilder};
+use raft_node::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
 use raft_node::wire::RefusalCode;
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Earlier, Load, Shape, lead, raft_ctl, wait_for};
+use crate::bench::{Cluster, Earlier, Load, Process, Shape, lead, program, raft_ctl, wait_for};
 use crate::forming::wait_for_level;
 
 /// A transaction that needs a higher feature level than version 0.1 has.
@@ -176,6 +176,32 @@ fn founders_of_two_versions_begin_with_the_level_of_the_older_one() {
     cluster.start_node_of(3, &programs.raft());
     cluster.client().put_until_done("greeting", "hello");
     cluster.wait_until_all_have_caught_up();
+}
+
+#[test]
+fn a_node_that_does_not_know_the_feature_level_is_not_added() {
+    let Some(programs) = Earlier::find() else { return };
+    programs.build();
+    let mut cluster = Cluster::new(&Shape::default());
+    cluster.start_node_with(1, &["--form"]);
+    cluster.start_node_with(2, &["--form"]);
+    wait_for_level(&cluster, FEATURE_LEVEL);
+    let members = |arguments: &[&str]| {
+        let mut command = raft_ctl(&cluster);
+        command.arg("members").args(arguments).args(["--yes", "--json", "--timeout", "60s"]);
+        String::from_utf8(command.output().expect("it starts").stdout).expect("it writes UTF-8")
+    };
+    members(&["rm", "3"]);
+    let mut old = program(&programs.raft());
+    old.current_dir(cluster.directory())
+        .arg("-c")
+        .arg(cluster.config_path())
+        .args(["-n", "3", "--join"]);
+    let _old = Process::start(old, "the old node", cluster.directory().join("old"));
+    let (host, port) = cluster.address(3);
+    let told = members(&["add", &format!("{host}:{port}")]);
+    assert!(told.contains(r#""code":"unsupported""#) && told.contains("node 3 supports"), "{told}");
+    assert_eq!(cluster.wait_for_leading().configuration.seats().len(), 2);
 }
 
 #[test]

@@ -246,6 +246,8 @@ def main():
     ctl("wait", "--leader")
     write_everything()
     change_members()
+    # Only a change of the state is followed by a point.
+    ctl("put", "members", "changed")
     before = settled()
     load = ["bench", "put", "--no-limits", "--clients", "2", "--depth", "1", "--keys", "20"]
     endpoint = f"{HOST}:{PORTS[1]}"

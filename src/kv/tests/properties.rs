@@ -236,7 +236,8 @@ pub(super) fn go_on<'a>(
             },
         };
         let command = Command::decode(bytes).unwrap();
-        let (index, answer) = fed.command_of(sender(fed, fed.machine.applied().index.next()), &command);
+        let (index, answer) =
+            fed.command_of(sender(fed, fed.machine.applied().index.next()), &command);
         each(fed, Seen::Command(&command, index, answer));
         sent.push(bytes);
     }

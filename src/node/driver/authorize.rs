@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use crate::kv::{
     Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation,
-    PermissionChange, Permissions, Query, Right, Role, State, TokenHash, Transaction, UserCommand, UserQuery,
-    WatchQuery,
+    PermissionChange, Permissions, Query, Right, Role, State, TokenHash, Transaction, UserCommand,
+    UserQuery, WatchQuery,
 };
 use crate::model::Malformed;
 use crate::wire::{FOREIGN_SESSION, NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RequestBody};

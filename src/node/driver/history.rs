@@ -202,7 +202,10 @@ impl AppliedBatch {
             let index = entry.id().index;
             add_expired(take_keys(&mut expired, index, When::Before), &mut events);
             let swept = take_keys(&mut expired, index, When::Within);
-            if matches!(entry.kind(), EntryKind::COMMAND | EntryKind::USER_COMMAND | EntryKind::PERMISSIONS) {
+            if matches!(
+                entry.kind(),
+                EntryKind::COMMAND | EntryKind::USER_COMMAND | EntryKind::PERMISSIONS
+            ) {
                 let Told { is_repeated, answer, rewritten } = take_answer(&mut answers);
                 if !is_repeated && index >= first {
                     let mut rewritten = rewritten.iter().map(|it| Index(u64::from_le_bytes(*it)));

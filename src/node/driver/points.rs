@@ -170,7 +170,10 @@ impl Points {
 
 /// Whether entries of this kind change the state that members compare and snapshots hold.
 pub(crate) fn is_change(kind: EntryKind) -> bool {
-    matches!(kind, EntryKind::COMMAND | EntryKind::USER_COMMAND | EntryKind::SETTINGS | EntryKind::PERMISSIONS)
+    matches!(
+        kind,
+        EntryKind::COMMAND | EntryKind::USER_COMMAND | EntryKind::SETTINGS | EntryKind::PERMISSIONS
+    )
 }
 
 impl Driver {

@@ -45,7 +45,12 @@ pub(super) fn introduce(cluster: &mut Cluster) {
     }
 }
 
-pub(super) fn ask(cluster: &mut Cluster, client: ClientId, number: u16, body: RequestBody) -> String {
+pub(super) fn ask(
+    cluster: &mut Cluster,
+    client: ClientId,
+    number: u16,
+    body: RequestBody,
+) -> String {
     let request = cluster.ask_as(client, number, 0, body);
     cluster.wait_for(request)
 }

@@ -2,8 +2,8 @@
 
 use super::access::{ALICE, ROOT, ask, cluster, introduce};
 use super::cluster::{Cluster, Shape};
-use super::permissions::{encoded, read, token, watch};
-use crate::kv::{Command, KeyRange, Operation, Query, SessionId, SessionPart};
+use super::permissions::{changed, encoded, read, token, users, watch};
+use crate::kv::{Command, KeyRange, Operation, PermissionChange, Query, SessionId, SessionPart};
 use crate::model::LogTime;
 use crate::node::driver::{ClientId, Identity};
 use crate::wire::{FOREIGN_SESSION, ReplyBody, RequestBody};
@@ -11,8 +11,8 @@ use crate::wire::{FOREIGN_SESSION, ReplyBody, RequestBody};
 /// A user who may read and write all keys.
 const BOTH: ClientId = ClientId(102);
 
-fn start(shape: Shape) -> (Cluster, u16) {
-    let (mut cluster, leader) = cluster(shape);
+fn start() -> (Cluster, u16) {
+    let (mut cluster, leader) = cluster(Shape::default());
     cluster.identify(BOTH, leader, &Identity::Token(token("both")));
     (cluster, leader)
 }
@@ -42,7 +42,7 @@ fn is_foreign(reply: &ReplyBody) -> bool {
 
 #[test]
 fn of_two_users_who_open_a_name_at_the_same_time_the_second_is_refused() {
-    let (mut cluster, leader) = start(Shape::default());
+    let (mut cluster, leader) = start();
     let watched = cluster.ask_as(ROOT, leader, 0, watch(&KeyRange::all()));
     cluster.run(5);
     let first = cluster.ask_as(ALICE, leader, 0, put(b"job", 1, b"first"));
@@ -57,7 +57,7 @@ fn of_two_users_who_open_a_name_at_the_same_time_the_second_is_refused() {
 
 #[test]
 fn an_admin_may_read_and_close_the_session_of_another_user_and_nothing_else() {
-    let (mut cluster, leader) = start(Shape::default());
+    let (mut cluster, leader) = start();
     assert_eq!(ask(&mut cluster, ALICE, leader, put(b"job", 1, b"v")), "done");
     let open = write(Command::OpenSession { id: id(b"job"), timeout: None });
     let close = write(Command::CloseSession(id(b"job")));
@@ -80,24 +80,44 @@ fn an_admin_may_read_and_close_the_session_of_another_user_and_nothing_else() {
 
 #[test]
 fn a_leader_that_has_just_started_lets_nobody_into_the_session_of_another_user() {
-    let (mut cluster, _) = start(Shape { nodes: 1, ..Shape::default() });
-    assert_eq!(ask(&mut cluster, ALICE, 1, put(b"job", 1, b"v")), "done");
-    cluster.kill(1);
-    cluster.start(1);
+    // Permissions are turned on long before the upgrade, so the leader applies that first.
+    let mut cluster = Cluster::new(Shape::default());
+    cluster.kill(3);
+    cluster.nodes.values_mut().for_each(|node| node.driver.founders_support(5));
+    let leader = cluster.elect();
+    cluster.run(20);
     introduce(&mut cluster);
-    let attempts: Vec<u64> = (0..500)
+    for change in users().into_iter().chain([PermissionChange::Enable { by: "root" }]) {
+        assert_eq!(ask(&mut cluster, ROOT, leader, changed(&change)), "done");
+    }
+    for _ in 0..2000 {
+        cluster.ask_as(ALICE, leader, 0, put(b"earlier", 1, b"v"));
+    }
+    cluster.start(3);
+    cluster.until("the upgrade", |it| it.node(leader).driver.machine().feature_level() > 5);
+    assert_eq!(ask(&mut cluster, ALICE, leader, put(b"job", 1, b"v")), "done");
+    assert_eq!(ask(&mut cluster, ROOT, leader, put(b"earlier", 2, b"v")), "done", "it goes on");
+    cluster.converge();
+    (1..=3).for_each(|number| cluster.kill(number));
+    (1..=3).for_each(|number| cluster.start(number));
+    introduce(&mut cluster);
+    let leader = cluster.elect();
+    let attempts: Vec<u64> = (0..100)
         .map(|_| {
             cluster.step();
-            cluster.ask_as(ROOT, 1, 0, put(b"job", 2, b"v"))
+            cluster.ask_as(ROOT, leader, 0, put(b"job", 2, b"v"))
         })
         .collect();
     let outcomes: Vec<String> = attempts.into_iter().map(|it| cluster.wait_for(it)).collect();
-    assert!(!outcomes.contains(&"done".to_owned()) && outcomes[499] == "unsupported");
+    assert!(
+        !outcomes.contains(&"done".to_owned()) && outcomes[99] == "unsupported",
+        "{outcomes:?}"
+    );
 }
 
 #[test]
 fn only_the_sessions_of_the_gate_itself_serve_several_users() {
-    let (mut cluster, leader) = start(Shape::default());
+    let (mut cluster, leader) = start();
     for (name, second) in [
         ("gate-0123456789abcdef-1", "done"),
         ("gate-etcd-0123456789abcdef", "done"),
