@@ -8,7 +8,7 @@ use bytes::{Buf, BytesMut};
 use super::lifetime::KeyEnd;
 use super::part::{End, Head, Part};
 use super::state::State;
-use super::{expirations, permissions, session, store};
+use super::{expirations, permissions, session_hash, store};
 
 /// The state at one index as bytes, which [`Loader`](super::Loader) reads: the content of a
 /// snapshot.
@@ -178,11 +178,11 @@ impl ChunkWriter<'_> {
     /// answers it has.
     fn put_next_session(&mut self, name: &[u8], state: &State) -> Option<(Vec<u8>, u64)> {
         let (session, answers) = state.sessions.after(name).next()?;
-        self.add(session::element(&session));
+        self.add(session_hash::element(&session));
         self.put(&Part::Session(session));
         let mut count = 0;
         for answer in answers {
-            self.add(session::answer_element(session.name, &answer));
+            self.add(session_hash::answer_element(session.name, &answer));
             self.put(&Part::Answer(answer));
             count += 1;
         }

@@ -36,6 +36,7 @@ mod refusal;
 mod requirements;
 mod role;
 mod session;
+mod session_hash;
 mod session_state;
 mod settings;
 mod state;

@@ -2,6 +2,7 @@
 //! write to disks in memory, one millisecond at a time.
 
 mod access;
+mod age;
 mod bad_reads;
 mod cases;
 mod cluster;
