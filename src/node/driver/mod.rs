@@ -89,6 +89,7 @@ pub use self::figures::{Figures, PeerFigures};
 pub use self::requests::Limits;
 pub use self::snapshots::SnapshotRules;
 pub use self::status::{About, Waiting};
+pub use self::stopping::Halt;
 
 /// Something that has happened.
 #[derive(Debug)]
@@ -320,24 +321,6 @@ pub enum Notice {
         /// How many bytes the log now takes on disk.
         log_bytes: u64,
     },
-}
-
-/// Why a node can't go on.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Halt {
-    /// An entry needs a newer version of this program.
-    Newer(String),
-    /// Data on the disk is damaged, or the log lacks a committed entry.
-    Corrupt(String),
-    /// The disk can't be read.
-    Disk(String),
-    /// A majority of the members has another state.
-    Differs(String),
-    /// The disk has been busy with one operation for too long.
-    DiskStill(Duration),
-    /// There is no memory to load the snapshot up to this entry beside the present state. The next
-    /// start loads it.
-    NoMemory(LogId),
 }
 
 /// The driver of one node that is part of a cluster.

@@ -4,10 +4,28 @@
 use std::mem;
 use std::time::Duration;
 
-use super::{Driver, DriverOutput, Halt};
-use crate::model::{Body, Index, Message, Time};
+use super::{Driver, DriverOutput};
+use crate::model::{Body, Index, LogId, Message, Time};
 use crate::raft::{Input, Refusal};
 use crate::wire::RefusalCode;
+
+/// Why a node can't go on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Halt {
+    /// An entry needs a newer version of this program.
+    Newer(String),
+    /// Data on the disk is damaged, or the log lacks a committed entry.
+    Corrupt(String),
+    /// The disk can't be read.
+    Disk(String),
+    /// A majority of the members has another state.
+    Differs(String),
+    /// The disk has been busy with one operation for too long.
+    DiskStill(Duration),
+    /// There is no memory to load the snapshot up to this entry beside the present state. The next
+    /// start loads it.
+    NoMemory(LogId),
+}
 
 /// How far the shutdown is.
 #[derive(Clone, PartialEq, Eq, Debug)]
