@@ -1,9 +1,13 @@
 //! A running gate: what it logs, and how it stops.
 
-use std::net::TcpListener;
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;
 
+use bytes::BytesMut;
 use raft_node::client::{Client, Endpoint, Options};
+use raft_node::model::{Incarnation, Member, NodeId};
+use raft_node::wire::{Addressed, FrameReader, HelloAnswer, Party, Verdict, VersionRange};
 use rustix::process::Signal;
 
 use crate::support::lone_node::{Begin, free_port, start_from};
@@ -51,13 +55,37 @@ fn it_logs_events_as_json_objects() {
     assert!(output.contains("\"event\":\"stopped\",\"code\":0"), "{output}");
 }
 
+/// Answers the hello of node 1 as an empty node 2 of version 0.1 does. Returns the connection.
+fn answer_as_old_founder(listener: &TcpListener) -> TcpStream {
+    listener.set_nonblocking(true).unwrap();
+    let (mut stream, _) = wait_for("node 1 to call", || listener.accept().ok());
+    stream.set_nonblocking(true).unwrap();
+    let mut reader = FrameReader::accepting();
+    let hello = wait_for("its hello", || {
+        reader.fill(&mut stream, usize::MAX).unwrap();
+        reader.hello().unwrap()
+    });
+    let member = Some(Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(2) });
+    let party = Party { member, features: VersionRange { lowest: 0, highest: 1 }, ..hello.party };
+    let verdict = Verdict::Accepted { protocol: 1, feature_level: 1 };
+    let to = Addressed { id: NodeId::new(1), incarnation: None };
+    let mut answer = BytesMut::new();
+    HelloAnswer { party, to, purpose: hello.purpose, verdict }.encode(&mut answer);
+    stream.write_all(&answer).unwrap();
+    stream
+}
+
 #[test]
 fn a_cluster_of_a_lower_feature_level_must_be_upgraded() {
-    // The level rises only once all members are there.
-    let (_socket, absent) = refusing_port();
-    let learner = format!("[Node.B]\nHost = 127.0.0.1\nPort = {absent}\nRole = learner\n");
+    let old = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = old.local_addr().unwrap().port();
+    let learner = format!("[Node.B]\nHost = 127.0.0.1\nPort = {port}\nRole = learner\n");
     let file = file(free_port(), "Node2 = B\n", &learner);
-    start_from(&file, Begin::Quorum);
+    // Without a fixed id, a node in memory wouldn't wait for the learner.
+    let file = file
+        .replace("Name = test\n", "Name = test\nClusterId = 00000000000000000000000000000007\n");
+    start_from(&file, Begin::Together);
+    let _connection = answer_as_old_founder(&old);
     let mut gate = Gate::start(&file, &[]);
     gate.wait_for_output("cluster_outdated");
     let reply = gate.connect().ask("INCR counter");
