@@ -36,6 +36,7 @@ mod refusal;
 mod requirements;
 mod role;
 mod session;
+mod session_hash;
 mod session_state;
 mod settings;
 mod state;
@@ -43,6 +44,7 @@ mod store;
 mod token;
 mod transaction;
 mod tree;
+mod user_command;
 mod user_query;
 mod value;
 
@@ -76,6 +78,8 @@ pub use permission_change::{
     PermissionChange, PermissionRefusal, is_name,
 };
 pub use permissions::{Permissions, User};
+#[cfg(feature = "server")]
+pub(crate) use point::version_of_level;
 pub use point::{FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Point, PointReport};
 pub use query::{MAX_ANSWER_BYTES, MAX_KEYS, Query, Scan};
 pub use range::KeyRange;
@@ -86,6 +90,9 @@ pub use settings::{Settings, check_settings};
 pub use state::{PageEnd, State};
 pub use token::TokenHash;
 pub use transaction::{Step, Transaction, TransactionBuilder};
+pub use user_command::UserCommand;
+#[cfg(any(test, feature = "server"))]
+pub(crate) use user_command::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL};
 pub use user_query::{KnownUsers, UserQuery};
 
 /// The size of a session's window. The number of a command must be less than this above the lowest

@@ -14,15 +14,12 @@ use super::fields::LONGEST_ANSWER;
 use super::key::Key;
 use super::part::{AnswerRecord, SessionRecord};
 use super::refusal::CommandRefusal;
+use super::session_hash::{answer_element, element};
 use super::session_state::{NumberOutcome, SessionState};
 use super::settings::{MIN_ANSWER_BYTES, Settings};
 use super::tree::{Tree, Value};
 use super::{ANSWER_OVERHEAD, SESSION_WINDOW};
-use crate::model::{Hash128, Index, LogId, LogTime};
-
-/// The tags of a session's and of a remembered answer's element in the state hash.
-const ELEMENT: u8 = 2;
-const ANSWER_ELEMENT: u8 = 3;
+use crate::model::{Index, LogId, LogTime};
 
 /// The lowest number of a closed session: above every number that a command can have.
 pub(super) const CLOSED: u64 = u64::MAX;
@@ -61,6 +58,8 @@ struct Session {
     active_at: LogTime,
     /// The session's own timeout, if it has one.
     timeout: Option<Duration>,
+    /// The user who has opened it, until it is closed.
+    owner: Option<Arc<str>>,
     /// Whether keys belong to it.
     has_keys: bool,
     answers: Tree<u64, RememberedAnswer>,
@@ -121,12 +120,13 @@ impl Sessions {
     pub(super) fn admit(
         &mut self,
         part: &SessionPart<'_>,
+        owner: Option<&str>,
         now: Moment,
     ) -> Result<Admission, CommandRefusal> {
         let opening = if part.number == 1 { Opening::IfFree } else { Opening::No };
         match self.look_up(part.id, opening, now)? {
             Lookup::New => {
-                self.insert(part.id, 1, None, now);
+                self.insert(part.id, 1, None, owner, now);
                 Ok(Admission::Fresh)
             }
             Lookup::Known => self.admit_known(part, now),
@@ -194,10 +194,11 @@ impl Sessions {
         &mut self,
         id: SessionId<'_>,
         timeout: Option<Duration>,
+        owner: Option<&str>,
         now: Moment,
     ) -> Result<(), CommandRefusal> {
         match self.look_up(id, Opening::Replacing, now)? {
-            Lookup::New => self.insert(id, 1, timeout, now),
+            Lookup::New => self.insert(id, 1, timeout, owner, now),
             Lookup::Known => {
                 let lowest = self.table.get(id.name).expect("it was just looked up").lowest;
                 if lowest == CLOSED {
@@ -216,7 +217,7 @@ impl Sessions {
     /// slightly earlier time.
     pub(super) fn close(&mut self, id: SessionId<'_>, now: Moment) -> Result<(), CommandRefusal> {
         match self.look_up(id, Opening::IfFree, now) {
-            Ok(Lookup::New) => self.insert(id, CLOSED, None, now),
+            Ok(Lookup::New) => self.insert(id, CLOSED, None, None, now),
             Ok(Lookup::Known) => {
                 self.touch(id.name, CLOSED, now);
                 self.ended.push(Key::new(id.name));
@@ -310,6 +311,11 @@ impl Sessions {
         open.map(|session| session.opened_at)
     }
 
+    /// The user to whom the session of this name belongs, if it has an owner.
+    pub(super) fn owner(&self, name: &[u8]) -> Option<&str> {
+        self.table.get(name)?.owner.as_deref()
+    }
+
     /// How many sessions are remembered, closed ones included.
     pub(super) fn len(&self) -> u64 {
         self.table.len() as u64
@@ -362,6 +368,7 @@ impl Sessions {
             active_index: record.active_index,
             active_at: record.active_at,
             timeout: record.timeout,
+            owner: record.owner.map(Arc::from),
             has_keys: false,
             answers: Tree::default(),
         };
@@ -416,7 +423,14 @@ impl Sessions {
 
     /// Creates a session and removes an earlier one of the same name. As long as the new one is
     /// remembered, its later opening time is the reason to refuse the earlier one's commands.
-    fn insert(&mut self, id: SessionId<'_>, lowest: u64, timeout: Option<Duration>, now: Moment) {
+    fn insert(
+        &mut self,
+        id: SessionId<'_>,
+        lowest: u64,
+        timeout: Option<Duration>,
+        owner: Option<&str>,
+        now: Moment,
+    ) {
         self.remove(id.name);
         let session = Session {
             opened_at: id.opened_at,
@@ -424,6 +438,7 @@ impl Sessions {
             active_index: now.id.index,
             active_at: now.time,
             timeout,
+            owner: owner.map(Arc::from),
             has_keys: false,
             answers: Tree::default(),
         };
@@ -460,6 +475,8 @@ impl Sessions {
         self.removed += dropped.saturating_sub(1);
         let (before, due_before) = (session.active_index, session.due());
         session.lowest = lowest;
+        // A closed session has nothing to protect, and any user may take its name.
+        session.owner.take_if(|_| lowest == CLOSED);
         session.active_index = now.id.index;
         session.active_at = now.time;
         self.sum = self.sum.wrapping_add(element(&session.record(name)));
@@ -517,7 +534,7 @@ impl Sessions {
 }
 
 impl Session {
-    fn record<'a>(&self, name: &'a [u8]) -> SessionRecord<'a> {
+    fn record<'a>(&'a self, name: &'a [u8]) -> SessionRecord<'a> {
         SessionRecord {
             opened_at: self.opened_at,
             lowest: self.lowest,
@@ -525,6 +542,7 @@ impl Session {
             active_at: self.active_at,
             timeout: self.timeout,
             name,
+            owner: self.owner.as_deref(),
         }
     }
 
@@ -552,28 +570,4 @@ impl RememberedAnswer {
     fn weight(&self) -> u64 {
         self.answer.len() as u64 + ANSWER_OVERHEAD
     }
-}
-
-/// The hash of a session's element.
-pub(super) fn element(session: &SessionRecord<'_>) -> u128 {
-    Hash128::element(ELEMENT)
-        .u64(session.opened_at.0)
-        .u64(session.lowest)
-        .u64(session.active_index.0)
-        .u64(session.active_at.0)
-        .u64(session.timeout.map_or(0, |timeout| timeout.as_nanos() as u64))
-        .bytes(session.name)
-        .finish()
-}
-
-/// The hash of the element of a remembered answer. `name` is that of its session.
-pub(super) fn answer_element(name: &[u8], answer: &AnswerRecord<'_>) -> u128 {
-    Hash128::element(ANSWER_ELEMENT)
-        .bytes(&[name.len() as u8])
-        .bytes(name)
-        .u64(answer.number)
-        .u64(answer.id.index.0)
-        .u64(answer.id.term.0)
-        .bytes(answer.answer)
-        .finish()
 }

@@ -11,6 +11,7 @@
 //! of replies for each client.
 
 mod access;
+mod age;
 mod applying;
 mod asked;
 mod authorize;
@@ -26,6 +27,7 @@ mod history;
 mod interests;
 mod leadership;
 mod lending;
+mod levels;
 mod log;
 mod members;
 mod memory;
@@ -54,6 +56,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::access::Access;
+use self::age::Pause;
 use self::applying::{Applying, Replica};
 use self::asked::Asked;
 use self::clients::Clients;
@@ -72,7 +75,7 @@ use self::snapshots::SnapshotState;
 use self::status::Facts;
 use self::stopping::Stopping;
 use self::turn::Budget;
-use crate::kv::{Machine, PointReport};
+use crate::kv::{Machine, PointReport, Settings};
 use crate::model::{
     Boot, FoundingEntry, Index, LogId, Member, Message, PeerLevel, SnapshotId, Term, Time,
 };
@@ -86,6 +89,7 @@ pub use self::figures::{Figures, PeerFigures};
 pub use self::requests::Limits;
 pub use self::snapshots::SnapshotRules;
 pub use self::status::{About, Waiting};
+pub use self::stopping::Halt;
 
 /// Something that has happened.
 #[derive(Debug)]
@@ -321,31 +325,16 @@ pub enum Notice {
     },
 }
 
-/// Why a node can't go on.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Halt {
-    /// An entry needs a newer version of this program.
-    Newer(String),
-    /// Data on the disk is damaged, or the log lacks a committed entry.
-    Corrupt(String),
-    /// The disk can't be read.
-    Disk(String),
-    /// A majority of the members has another state.
-    Differs(String),
-    /// The disk has been busy with one operation for too long.
-    DiskStill(Duration),
-    /// There is no memory to load the snapshot up to this entry beside the present state. The next
-    /// start loads it.
-    NoMemory(LogId),
-}
-
 /// The driver of one node that is part of a cluster.
 #[derive(Debug)]
 pub struct Driver {
     about: About,
     /// The cluster's first entry. Snapshots contain it, and nodes that missed it ask for it.
     founding: FoundingEntry,
+    /// The feature level that all founders support; 0 if it isn't known.
+    founders_level: u32,
     now: Time,
+    pause: Option<Pause>,
     raft: Raft,
     leadership: Leadership,
     peers: Peers,
@@ -400,9 +389,12 @@ impl Driver {
             points: Points::new(parts.about.me, &parts.machine),
             machine: parts.machine,
         };
+        let first = Settings::decode_first(&parts.founding.founding().settings);
         Driver {
+            founders_level: first.ok().and_then(|(_, level)| level).unwrap_or(0),
             founding: parts.founding,
             now,
+            pause: None,
             raft: parts.raft,
             leadership: Leadership::default(),
             peers: Peers::default(),
@@ -427,7 +419,7 @@ impl Driver {
 
     /// Takes in something that has happened.
     pub fn handle(&mut self, now: Time, input: DriverInput) {
-        self.now = self.now.max(now);
+        self.advance_to(now);
         match input {
             DriverInput::Tick => self.tick(),
             DriverInput::Clock => self.core(Input::Clock),

@@ -12,14 +12,14 @@ use super::scans::Scans;
 use super::watches::Watches;
 use super::{Asked, ClientId, Driver};
 use crate::kv::{
-    PERMISSIONS_LEVEL, PermissionChange, Point, Rejected, UserQuery, is_newer_answer,
-    level_of_command,
+    FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, Point, Rejected, UserQuery,
+    is_newer_answer, level_of_command,
 };
 use crate::model::{BatchBuilder, EntryKind, LogId, Time};
 use crate::raft::{ChangeRefusal, Input, Refusal};
 use crate::wire::{
-    Consistency, LeaderHint, NodeQuestion, RefusalCode, Reply, ReplyBody, Request, RequestBody,
-    encode_done, encode_refused, open_answer,
+    Consistency, FOREIGN_SESSION, LeaderHint, NodeQuestion, RefusalCode, Reply, ReplyBody, Request,
+    RequestBody, encode_done, encode_refused, open_answer,
 };
 
 /// What clients may ask of a node.
@@ -171,8 +171,15 @@ impl Driver {
             }
             self.access.propose();
         }
+        let entry = match kind {
+            EntryKind::COMMAND => self.entry_for(client, command),
+            _ => Ok((kind, command)),
+        };
         let waiter = Some(Waiter { client, request, since: self.now, deadline });
-        self.propose(kind, Proposal { waiter, payload: command });
+        match entry {
+            Ok((kind, payload)) => self.propose(kind, Proposal { waiter, payload }),
+            Err((code, text)) => self.refuse_with(client, request, code, &text),
+        }
     }
 
     /// Refuses a command that needs a higher feature level than the one that this node has applied.
@@ -181,7 +188,7 @@ impl Driver {
             None => self.refuse(client, request, Refusal::NotLeader(None)),
             // The entry that raises the level may still have to be applied, or proposed.
             Some(term)
-                if self.replica.machine.applied().term < term || self.all_support_level() =>
+                if self.replica.machine.applied().term < term || self.common_level() >= level =>
             {
                 self.refuse(client, request, Refusal::NotYet);
             }
@@ -193,7 +200,7 @@ impl Driver {
                 );
                 // The members of a new cluster are about to connect.
                 let code = match present {
-                    0 if !self.has_older_peer() => RefusalCode::NotYet,
+                    0 if !self.has_peer_below(level) => RefusalCode::NotYet,
                     _ => RefusalCode::Unsupported,
                 };
                 self.refuse_with(client, request, code, &text);
@@ -269,11 +276,10 @@ impl Driver {
             Some(asker) => UserQuery::decode(&read.query)
                 .map(|query| query.answer(asker.user(), machine.permissions(), out)),
         };
-        let mut length = 0;
+        let (mut length, heard_ago) = (0, self.heard_ago());
         let (histogram, waited) = (&mut self.figures.reads, self.now.since(read.since));
         self.clients.reply(read.client, |out| {
             let start = out.len();
-            let heard_ago = raft.leader_heard_ago();
             let frame = open_answer(read.request, read_index, log_time, heard_ago, out);
             let begin = out.len();
             match query(out) {
@@ -300,8 +306,12 @@ impl Driver {
 
     /// Answers a write that the entry `at` has carried out, with the state machine's last answer.
     pub(super) fn done(&mut self, waiter: Waiter, at: LogId) {
-        self.figures.writes.record(self.now.since(waiter.since));
         let answer = self.replica.history.answer();
+        if answer == FOREIGN_SESSION_ANSWER {
+            let Waiter { client, request, .. } = waiter;
+            return self.refuse_with(client, request, RefusalCode::Unsupported, FOREIGN_SESSION);
+        }
+        self.figures.writes.record(self.now.since(waiter.since));
         self.clients.reply(waiter.client, |out| encode_done(waiter.request, at, answer, out));
     }
 

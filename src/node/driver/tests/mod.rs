@@ -2,6 +2,7 @@
 //! write to disks in memory, one millisecond at a time.
 
 mod access;
+mod age;
 mod bad_reads;
 mod cases;
 mod cluster;
@@ -10,6 +11,7 @@ mod expired_keys;
 mod figures;
 mod members;
 mod memory;
+mod owners;
 mod permissions;
 mod reads;
 mod room;
