@@ -327,6 +327,10 @@ impl State {
     /// A session that it opens belongs to `owner`.
     fn command(&mut self, command: Command<'_>, owner: Option<&str>, out: &mut BytesMut) -> LogId {
         let now = Moment { id: self.applied, time: self.log_time };
+        if let Some(refusal) = self.refuse_lease(&command, now) {
+            Answer::Refused(refusal).encode(out);
+            return now.id;
+        }
         let answer = match command {
             Command::Change { session, operation } => {
                 return self.change(session.as_ref(), owner, now, out, |store, context, out| {

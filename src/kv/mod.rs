@@ -21,6 +21,7 @@ mod inspection;
 mod item;
 mod keeper;
 mod key;
+mod lease;
 mod lifetime;
 mod loader;
 mod lookup;

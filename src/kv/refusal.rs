@@ -12,7 +12,8 @@ pub enum CommandRefusal {
     /// The result doesn't fit into 64 bits.
     #[error("the result doesn't fit into 64 bits; nothing was changed")]
     Overflow,
-    /// The session already has as many keys as may belong to one.
+    /// The session already has as many keys as may belong to one. This also refuses a lease of etcd's
+    /// clients, a session whose name begins with `etcd-lease-`, if the cluster has no room for more.
     #[error("the session already has {MAX_SESSION_KEYS} keys, the maximum; nothing was changed")]
     TooManyKeys,
     /// The session isn't remembered: it was closed, has expired, was evicted to make room for

@@ -34,7 +34,7 @@ const SAME: &str = "all maps hold the same sessions";
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sessions {
     table: Tree<Key, Session>,
-    activity: Activity,
+    pub(super) activity: Activity,
     /// The sessions with their own timeout, by the time at which they expire, then by the entry of
     /// their last activity.
     by_due: Tree<(LogTime, Index), Key>,
@@ -99,7 +99,7 @@ pub(super) enum Admission {
 
 /// Whether a command may open a session.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Opening {
+pub(super) enum Opening {
     /// It may not.
     No,
     /// It may, unless another session of the same name is open.
@@ -110,7 +110,7 @@ enum Opening {
 
 /// Whether the session of a command exists already.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Lookup {
+pub(super) enum Lookup {
     Known,
     New,
 }
@@ -260,9 +260,9 @@ impl Sessions {
 
     /// Evicts a session to make room, when there are several: the longest inactive one without
     /// keys, or with keys if there is no other. The one that the entry `now` belongs to stays.
-    pub(super) fn evict_one(&mut self, now: Index) {
-        let name = self.activity.next_to_evict(now).expect("there are several").clone();
-        self.evict(&name);
+    pub(super) fn evict_one(&mut self, now: Index, keeps_leases: bool) {
+        let name = self.activity.next_to_evict(now, keeps_leases).cloned();
+        self.evict(&name.expect("there are several"));
     }
 
     /// Records whether keys belong to the session of this name, if there is one.
@@ -274,7 +274,7 @@ impl Sessions {
         let (index, time) = (session.active_index, session.active_at);
         session.has_keys = has_keys;
         let key = self.activity.remove(!has_keys, index).expect(SAME);
-        self.activity.insert(has_keys, (index, time), key);
+        self.activity.insert(has_keys, session.lowest, (index, time), key);
     }
 
     /// When the next session expires.
@@ -376,7 +376,8 @@ impl Sessions {
         if let Some(due) = session.due() {
             self.by_due.insert(due, name.clone());
         }
-        self.activity.insert(false, (record.active_index, record.active_at), name.clone());
+        let at = (record.active_index, record.active_at);
+        self.activity.insert(false, record.lowest, at, name.clone());
         self.table.insert(name, session);
         true
     }
@@ -393,7 +394,7 @@ impl Sessions {
     }
 
     /// Looks up the session of a command: it exists, or the command may open it, or it is refused.
-    fn look_up(
+    pub(super) fn look_up(
         &self,
         id: SessionId<'_>,
         opening: Opening,
@@ -446,7 +447,7 @@ impl Sessions {
         if let Some(due) = session.due() {
             self.by_due.insert(due, Key::new(id.name));
         }
-        self.activity.insert(false, (now.id.index, now.time), Key::new(id.name));
+        self.activity.insert(false, lowest, (now.id.index, now.time), Key::new(id.name));
         self.table.insert(Key::new(id.name), session);
     }
 
@@ -486,7 +487,7 @@ impl Sessions {
             self.by_due.remove(&before);
             self.by_due.insert(due, key.clone());
         }
-        self.activity.insert(has_keys, (now.id.index, now.time), key);
+        self.activity.insert(has_keys, lowest, (now.id.index, now.time), key);
     }
 
     /// Sets the timeout of a known session.

@@ -244,8 +244,9 @@ impl State {
         self.remove_ended(effects);
         self.update_session_keys();
         let most = effects.steps + MOST_REMOVED;
-        while effects.steps < most && self.sessions.len() > u64::from(self.settings.max_sessions) {
-            self.sessions.evict_one(self.applied.index);
+        let room = u64::from(self.settings.max_sessions);
+        while effects.steps < most && self.evictable_sessions() > room {
+            self.sessions.evict_one(self.applied.index, self.keeps_leases());
             self.remove_ended(effects);
         }
     }

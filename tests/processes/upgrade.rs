@@ -164,7 +164,7 @@ fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() 
 #[test]
 #[ignore = "needs the git history"]
 fn founders_of_two_versions_begin_with_the_level_of_the_older_one() {
-    let Some(programs) = Earlier::find() else { return };
+    let programs = Earlier::find();
     programs.build();
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node(1);
@@ -181,8 +181,9 @@ fn founders_of_two_versions_begin_with_the_level_of_the_older_one() {
 }
 
 #[test]
+#[ignore = "needs the git history"]
 fn a_node_that_does_not_know_the_feature_level_is_not_added() {
-    let Some(programs) = Earlier::find() else { return };
+    let programs = Earlier::find();
     programs.build();
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node_with(1, &["--form"]);

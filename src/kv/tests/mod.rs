@@ -8,6 +8,7 @@ mod events;
 mod exactly_once;
 mod expired;
 mod inspections;
+mod leases;
 mod lifetimes;
 mod operations;
 mod others_sessions;

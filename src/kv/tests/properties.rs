@@ -16,7 +16,8 @@ const KEYS: [&[u8]; 4] = [b"a", b"ab", b"counter", b"a key that is longer than o
 /// Where ranges of keys end.
 const ENDS: [&[u8]; 4] = [b"", b"ab", b"b", b"d"];
 const VALUES: [&[u8]; 5] = [b"", b"7", b"-12", b"9223372036854775806", b"text"];
-const NAMES: [&[u8]; 4] = [b"s", b"t", b"u", b"a session with quite a long name"];
+const NAMES: [&[u8]; 4] =
+    [b"s", b"etcd-lease-t", b"etcd-lease-u", b"a session with quite a long name"];
 
 /// A command that owns its fields, so that it can be sent again.
 #[derive(Clone, Debug)]

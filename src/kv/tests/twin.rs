@@ -127,7 +127,7 @@ impl Twin {
         let refused = |refusal| bytes(&Answer::Refused(refusal));
         let id = &part.id;
         if self.find(id).is_none()
-            && let Err(refusal) = self.may_open(id, part.number == 1, false)
+            && let Err(refusal) = self.may_begin(id, part.number == 1, false)
         {
             return (self.index, refused(refusal));
         }
@@ -182,7 +182,7 @@ impl Twin {
             session.timeout = timeout;
             return Answer::SessionOpened;
         }
-        match self.may_open(id, true, true) {
+        match self.may_begin(id, true, true) {
             Ok(()) => {
                 self.begin(id, timeout);
                 Answer::SessionOpened
@@ -226,11 +226,39 @@ impl Twin {
             return Err(CommandRefusal::OpeningAhead { now: LogTime(self.time) });
         }
         match other {
-            Some(other) if !other.closed && !replaces => {
+            Some(other) if !other.closed && (!replaces || self.is_kept(other)) => {
                 Err(CommandRefusal::SessionInUse { opened_at: LogTime(other.opened_at) })
             }
             _ => Ok(()),
         }
+    }
+
+    /// The same for a command that leaves the session open.
+    fn may_begin(
+        &self,
+        id: &SessionId<'_>,
+        opens: bool,
+        replaces: bool,
+    ) -> Result<(), CommandRefusal> {
+        self.may_open(id, opens, replaces)?;
+        let leases = self.sessions.iter().filter(|it| self.is_kept(it)).count();
+        let is_full = leases >= self.settings.max_sessions as usize;
+        if is_full && id.name.starts_with(b"etcd-lease-") {
+            return Err(match replaces {
+                true => CommandRefusal::TooManyKeys,
+                false => CommandRefusal::SessionForgotten,
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether the session is a lease that is never evicted to make room.
+    fn is_kept(&self, session: &TwinSession) -> bool {
+        self.level >= 6 && !session.closed && session.name.starts_with(b"etcd-lease-")
+    }
+
+    fn evictable(&self) -> impl Iterator<Item = &TwinSession> {
+        self.sessions.iter().filter(|it| !self.is_kept(it))
     }
 
     fn find(&mut self, id: &SessionId<'_>) -> Option<&mut TwinSession> {
@@ -270,13 +298,13 @@ impl Twin {
     }
 
     fn shrink(&mut self) {
-        while self.sessions.len() > self.settings.max_sessions as usize {
+        while self.evictable().count() > self.settings.max_sessions as usize {
             let goes_last = |session: &&TwinSession| {
                 let with = |end: &End| matches!(end, End::Session(name) if *name == session.name);
                 let has_keys = self.ends.values().any(with);
                 (session.active_index == self.index, has_keys, session.active_index)
             };
-            let first = self.sessions.iter().min_by_key(goes_last).unwrap().active_index;
+            let first = self.evictable().min_by_key(goes_last).unwrap().active_index;
             self.forget(|session| session.active_index == first);
         }
     }

@@ -39,7 +39,7 @@ pub(crate) use login::Logins;
 pub(crate) use once::Once;
 use raft_node::client::{Access, Failure, Reason};
 use raft_node::model::Time;
-use raft_node::wire::HelloRefusal;
+use raft_node::wire::{FOREIGN_SESSION, HelloRefusal};
 pub(crate) use users::{UserId, Users};
 
 use self::clients::Stage;
@@ -296,6 +296,11 @@ fn not_ready() -> Reply {
 fn failed(failure: &Failure, user: UserId) -> Reply {
     if failure.is_by_unknown_user() {
         return Reply::Error(NOT_LOGGED_IN.into());
+    }
+    if let Failure::Refused(refused) = failure
+        && matches!(&refused.reason, Reason::Node { text, .. } if text == FOREIGN_SESSION)
+    {
+        return Reply::Error("NOPERM the session belongs to another user; nothing was done".into());
     }
     if failure.is_permission_denied() {
         return Reply::Error(NOT_PERMITTED.into());

@@ -25,6 +25,10 @@ impl View {
         self.leader.cluster
     }
 
+    pub(super) fn feature_level(&self) -> u32 {
+        self.leader.feature_level
+    }
+
     /// The members, or the future ones if a change is in progress.
     pub(super) fn seats(&self) -> Vec<Seat> {
         self.leader.configuration.goal()

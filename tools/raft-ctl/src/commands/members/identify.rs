@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{AttemptResult, Endpoint, Failure, Options, Reason, survey_with};
+use raft_node::client::{AttemptResult, Client, Endpoint, Failure, Options, Reason, ask_each};
 use raft_node::config::Address;
 use raft_node::model::{Member, Seat};
 use raft_node::wire::{HelloRefusal, StatusReply};
@@ -47,9 +47,13 @@ pub(super) fn identify(
         let left = deadline.saturating_duration_since(Instant::now());
         let timeout = left.min(LONGEST_ANSWER).max(INTERVAL);
         let (options, mut failed) = (Options { timeout, ..options.clone() }, Vec::new());
-        for (endpoint, answer) in survey_with(&options, &context.access) {
+        let ask = |client: &mut Client| Ok((client.status()?, client.node_feature_level()));
+        for (endpoint, answer) in ask_each(&options, &context.access, ask) {
             match answer {
-                Ok(status) => return found(&endpoint.address, &status, view),
+                Ok((status, Some(level))) if level < view.feature_level() => {
+                    return Err(too_old(&status, level, view));
+                }
+                Ok((status, _)) => return found(&endpoint.address, &status, view),
                 Err(failure) => failed.push((endpoint, failure)),
             }
         }
@@ -125,6 +129,14 @@ fn what_to_start(addresses: &[Address], view: &View) -> String {
                 .to_owned()
         }
     }
+}
+
+/// The node would be refused by all members, or stop at an entry that it can't read.
+fn too_old(status: &StatusReply, level: u32, view: &View) -> CliError {
+    let (id, needed) = (status.node.id, view.feature_level());
+    let message = format!("node {id} supports feature level {level}, and the cluster has {needed}");
+    CliError::new(Code::Unsupported, message)
+        .hint("start the node with the version that the members run; nothing was changed")
 }
 
 fn found(asked: &Address, status: &StatusReply, view: &View) -> Result<Found, CliError> {
