@@ -62,7 +62,7 @@ pub(crate) const KEEPALIVE: Duration = Duration::from_secs(300);
 /// The same failure to accept connections is logged once in this time.
 const REPEAT: Duration = Duration::from_secs(10);
 
-/// How often signals are looked for while the sessions are closed, and etcd clients while the gate stops.
+/// How often signals are looked for while the sessions are closed, and clients while the gate stops.
 const GLANCE: Duration = Duration::from_millis(50);
 
 /// The event loop.
@@ -187,9 +187,7 @@ impl Server {
         let lanes = self.lanes.iter().filter_map(Lane::deadline);
         let scripts = self.gate.has_programs().then_some(self.scripts_from);
         let now = now().time;
-        // Nothing tells when the other threads are done.
-        let etcd = self.etcd.as_ref().and(self.stopping).map(|_| now + GLANCE);
-        let others = [self.gate.deadline(), self.stops_by(), scripts, etcd, Some(self.next_check)];
+        let others = [self.gate.deadline(), self.stops_by(), scripts, Some(self.next_check)];
         Some(lanes.chain(others.into_iter().flatten()).min()?.since(now))
     }
 
@@ -240,7 +238,7 @@ impl Server {
         }
         self.listener = None;
         self.etcd.iter().for_each(Etcd::begin_to_stop);
-        self.stopping = Some(now.time);
+        (self.stopping, self.next_check) = (Some(now.time), now.time);
         for place in 0..self.sockets.len() {
             if let Some(socket) = &mut self.sockets[place] {
                 socket.is_readable = true;
@@ -439,7 +437,8 @@ impl Server {
     fn let_time_pass(&mut self, now: Now) {
         self.gate.expire(now);
         if self.next_check <= now.time {
-            self.next_check = now.time + CHECK_INTERVAL;
+            // No event tells that a client is silent, or that the threads for etcd clients are done.
+            self.next_check = now.time + self.stopping.map_or(CHECK_INTERVAL, |_| GLANCE);
             self.has_arrivals = self.listener.is_some();
             self.check_clients(now.time);
             self.lanes.close_idle(now.time);
@@ -463,8 +462,11 @@ impl Server {
             } else if self.is_deadlocked(place, now) {
                 self.gate.drop_requests(place);
                 self.mark_busy(place);
-            } else if self.gate.has_next_turn(place) || socket.is_readable {
-                // It may have waited for memory that is free now.
+            } else if self.gate.has_next_turn(place)
+                || socket.is_readable
+                || self.stopping.is_some()
+            {
+                // It may have waited for memory that is free now, or have been silent for long enough.
                 self.mark_busy(place);
             }
         }
@@ -491,8 +493,11 @@ impl Server {
         let mut served = std::mem::take(&mut self.served);
         for place in served.drain(..) {
             let Some(Some(socket)) = self.sockets.get_mut(place) else { continue };
+            // Without its replies it begins no other pipeline, so its silence shows where this one ends.
+            let is_held = self.stopping.is_some() && self.gate.may_be_in_pipeline(place, now.time);
             let client = &mut self.gate.clients[place];
-            let count = match socket.write(&mut client.output, now.time) {
+            let written = if is_held { Ok(0) } else { socket.write(&mut client.output, now.time) };
+            let count = match written {
                 Ok(count) => count,
                 Err(error) => {
                     self.close(place, Some(&error));
@@ -500,19 +505,19 @@ impl Server {
                 }
             };
             self.gate.counters.output_bytes += count as u64;
-            let has_output = !client.output.is_empty() || socket.blocked_since.is_some();
+            let has_output = is_held || !client.output.is_empty() || socket.blocked_since.is_some();
             client.socket_bytes = socket.held_bytes();
             if !has_output && !socket.is_readable {
                 client.caught_up();
             }
             let has_sent_all =
-                !socket.is_readable && client.input.buffered() == 0 && !socket.is_in_handshake();
+                !socket.is_readable && client.input.is_empty() && !socket.is_in_handshake();
             let ends = client.is_ending || self.stopping.is_some() && has_sent_all;
             if ends && client.is_done() && !has_output {
                 self.close(place, None);
                 continue;
             }
-            let can_write = has_output && socket.blocked_since.is_none();
+            let can_write = has_output && !is_held && socket.blocked_since.is_none();
             let can_read = socket.is_readable && self.gate.wants_input(place);
             if can_write || can_read || self.gate.has_next_turn(place) {
                 self.mark_busy(place);

@@ -16,6 +16,9 @@ use crate::resp::Reply;
 const LOADING: &str = "LOADING ";
 const NOAUTH: &str = "NOAUTH ";
 
+/// A pipeline that is shorter fits into one packet, so it arrives at once.
+const PACKET_BYTES: usize = 1024;
+
 /// What a client has sent since it last waited for all replies.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
@@ -29,7 +32,9 @@ pub(super) struct Pipeline {
     /// Whether a `WATCH` has failed, so that its transaction would run unprotected.
     pub(super) has_failed_watch: bool,
     /// When the latest bytes arrived.
-    pub(super) arrived: Time,
+    arrived: Time,
+    /// When a full packet arrived last, of this or an earlier pipeline.
+    packet_arrived: Option<Time>,
     refusal: Option<Refusal>,
 }
 
@@ -42,6 +47,14 @@ struct Refusal {
 }
 
 impl Pipeline {
+    /// Notes that so many bytes have arrived.
+    pub(super) const fn receive(&mut self, bytes: usize, now: Time) {
+        self.arrived = now;
+        if bytes >= PACKET_BYTES {
+            self.packet_arrived = Some(now);
+        }
+    }
+
     /// Notes that another request has arrived.
     pub(super) const fn follow(&mut self) {
         self.has_mixed_changes |= self.has_change;
@@ -104,7 +117,8 @@ impl Client {
         if is_idle && self.queue.is_none() {
             let has_mixed_changes =
                 pipeline.has_mixed_changes || pipeline.has_change && pipeline.commands > 1;
-            *pipeline = Pipeline { has_mixed_changes, ..Pipeline::default() };
+            let packet_arrived = pipeline.packet_arrived;
+            *pipeline = Pipeline { has_mixed_changes, packet_arrived, ..Pipeline::default() };
         }
     }
 }
@@ -126,6 +140,15 @@ impl Gate {
             client.refuse_rest(reply.clone());
         }
         client.reply(reply);
+    }
+
+    /// Whether the client may still be sending a long pipeline with a change. If the connection ended now,
+    /// it would repeat all of it.
+    pub(crate) fn may_be_in_pipeline(&self, place: usize, now: Time) -> bool {
+        let Client { pipeline, is_ending, .. } = &self.clients[place];
+        let is_recent = |arrived| now.since(arrived) < self.settings.timeout / 10;
+        let has_change = pipeline.has_change || pipeline.has_mixed_changes;
+        has_change && !is_ending && pipeline.packet_arrived.is_some_and(is_recent)
     }
 
     /// Whether no more of the client's pipeline is on its way: it has one command, or the client has

@@ -39,9 +39,10 @@ impl Gate {
         let client = &mut self.clients[place];
         let before = client.input.buffered();
         let filled = client.input.fill(socket, scratch)?;
-        if client.input.buffered() > before {
-            client.pipeline.arrived = now.time;
-            self.counters.input_bytes += (client.input.buffered() - before) as u64;
+        let bytes = client.input.buffered() - before;
+        if bytes > 0 {
+            client.pipeline.receive(bytes, now.time);
+            self.counters.input_bytes += bytes as u64;
         }
         if let Some(dropped) = &mut client.dropped {
             while client.input.buffered() > before && client.input.next().is_some() {

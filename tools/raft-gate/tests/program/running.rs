@@ -119,6 +119,27 @@ fn what_was_sent_before_the_signal_is_answered_and_the_sessions_are_closed() {
     assert!(!sessions.is_empty(), "the cluster remembers closed sessions for a while");
 }
 
+/// redis-py would send all of it again to the next gate.
+#[test]
+fn a_pipeline_that_is_half_sent_at_the_signal_is_answered_to_its_end() {
+    let file = file(free_port(), "", "");
+    let _node = start_from(&file, Begin::Together);
+    let mut gate = Gate::start(&file, &["--timeout", "50s"]);
+    gate.wait_for_output("cluster_serves");
+    let (mut long, mut cut, mut idle) = (gate.connect(), gate.connect(), gate.connect());
+    long.send(&format!("INCR counter\nEXISTS {}\n", "key ".repeat(500)));
+    assert_eq!([long.line(), long.line()], [":1", ":0"]);
+    cut.send("PING\n*1\r\n");
+    assert_eq!(cut.line(), "+PONG");
+    gate.signal(Signal::TERM);
+    assert_eq!(idle.line(), "");
+    long.send("INCR counter\n");
+    cut.send("$4\r\nPING\r\n");
+    assert_eq!([cut.line(), cut.line()], ["+PONG", ""]);
+    assert_eq!([long.line(), long.line()], [":2", ""]);
+    assert_eq!(gate.wait(), 0, "{}", gate.output());
+}
+
 /// A request of an etcd client.
 pub(crate) fn post(path: &str, body: &str) -> String {
     let length = body.len();
