@@ -266,7 +266,7 @@ fn long_replies_end_a_turn_early() {
 fn slow_scripts_take_turns() {
     let mut store = Store::new();
     let clients = [store.connect(), store.connect()];
-    let slow = "for i = 1, 5e6 do end return 1";
+    let slow = "while os.clock() < 0.01 do end return 1";
     for client in clients {
         let commands = many(&["EVAL", slow, "0"], 3);
         store.gate.clients[client.place].input.fill(&mut &commands[..], &mut [0; 1 << 16]).unwrap();
