@@ -60,8 +60,9 @@ pub struct Pipeline {
     /// Whether the finder knows that the node on this connection applies changes. A node that is
     /// busy has to show it again.
     found: bool,
-    /// Whether the node on this connection has said that it doesn't lead. It gets no more changes, and
-    /// is left when it has answered those that it has: otherwise their outcomes would be unknown.
+    /// Whether the node on this connection has said that it doesn't lead, or the client has a new token
+    /// or certificate. The connection gets no more changes, and is left when the node has answered those
+    /// that it has: otherwise their outcomes would be unknown.
     is_leaving: bool,
     /// The leader that it has named.
     hint: Option<(Term, Endpoint)>,
@@ -140,6 +141,10 @@ impl Pipeline {
         }
         if self.pending.is_empty() && self.link.as_mut().is_some_and(Link::is_closed) {
             self.link = None;
+        }
+        if self.link.as_ref().is_some_and(|link| link.connection.is_outdated()) {
+            self.is_leaving = true;
+            self.leave_if_answered();
         }
         let lowest = self.pending.keys().next().copied().unwrap_or(self.session.next());
         let number = self.session.take();
@@ -402,6 +407,10 @@ impl Pipeline {
             }
             _ => self.leave(),
         }
+        self.leave_if_answered();
+    }
+
+    fn leave_if_answered(&mut self) {
         if self.is_leaving && !self.pending.values().rev().any(|change| change.is_sent) {
             self.leave();
         }

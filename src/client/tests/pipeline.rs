@@ -52,6 +52,28 @@ fn run(pipeline: &mut Pipeline, count: u64) -> BTreeMap<Ticket, bool> {
     }
 }
 
+#[cfg(feature = "tls")]
+#[test]
+fn a_pipeline_that_is_never_empty_changes_to_a_new_token() {
+    let node = FakeNode::start(|request| match number(request) {
+        Some(number) => done(number, &Answer::Put { version: 1 }),
+        None => session_reaction(request),
+    });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "old").unwrap();
+    let files =
+        crate::client::AccessFiles { token: Some(file.path().into()), ..Default::default() };
+    let access = files.load(None).unwrap();
+    let setup = options(&[&node], Duration::from_secs(60)).with(&access);
+    let mut pipeline = Pipeline::open_with(setup, b"p").unwrap();
+    put(&mut pipeline, 1).unwrap();
+    std::fs::write(&file, "new").unwrap();
+    access.reload().unwrap();
+    assert_eq!(run(&mut pipeline, 2).into_values().collect::<Vec<_>>(), [true; 3]);
+    assert_eq!(node.hellos().last().unwrap().authentication.proof, b"new");
+    assert_eq!(node.requests().iter().filter_map(number).count(), 3, "none was sent twice");
+}
+
 #[test]
 fn many_changes_are_under_way_at_once_and_answers_come_in_any_order() {
     let node = FakeNode::start(|request| match number(request) {
