@@ -181,11 +181,13 @@ fn read_all<'a>(certificates: &'a [CertificateDer<'a>], of: Part) -> Vec<Issuer<
     certificates.iter().filter_map(read).collect()
 }
 
-/// Takes the issuer with this name. If it was renewed, the later certificate counts.
+/// Takes the issuer with this name. If it was renewed, the first begin and the last end count.
 fn take_named<'a>(issuers: &mut Vec<Issuer<'a>>, name: &[u8]) -> Option<Issuer<'a>> {
     let named = issuers.iter().enumerate().filter(|(_, (issuer, _))| issuer.subject() == name);
+    let begin = named.clone().map(|(_, (_, period))| period.begin).min()?;
     let (place, _) = named.max_by_key(|(_, (_, period))| period.end)?;
-    Some(issuers.swap_remove(place))
+    let (issuer, period) = issuers.swap_remove(place);
+    Some((issuer, Period { begin, ..period }))
 }
 
 /// The text changes at most once an hour, since each new one is logged.

@@ -32,10 +32,21 @@ impl Authority {
 
     /// A CA that is valid until `end`. With a `parent` it is an intermediate CA.
     pub(crate) fn until(name: &str, end: SystemTime, parent: Option<&Authority>) -> Authority {
+        Authority::between(name, UNIX_EPOCH + 5 * 365 * DAY, end, parent)
+    }
+
+    /// The same from `begin` on.
+    pub(crate) fn between(
+        name: &str,
+        begin: SystemTime,
+        end: SystemTime,
+        parent: Option<&Authority>,
+    ) -> Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params.not_before = date_time_ymd(1970, 1, 1) + since_1970(begin);
         params.not_after = date_time_ymd(1970, 1, 1) + since_1970(end);
         let key = KeyPair::generate().expect("there are random numbers");
         let issuer = match parent {

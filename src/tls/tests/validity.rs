@@ -45,6 +45,18 @@ fn an_intermediate_ca_counts_if_the_certificate_depends_on_it() {
 }
 
 #[test]
+fn the_renewal_of_an_intermediate_ca_may_be_in_the_file_before_it_begins() {
+    let (root, now) = (Authority::new("root"), SystemTime::now());
+    let intermediate = Authority::until("intermediate", now + 3000 * DAY, Some(&root));
+    let renewal = Authority::between("intermediate", now + DAY, now + 3300 * DAY, Some(&root));
+    let mut issued = intermediate.issue(ONE, 1);
+    issued.certificate += &(intermediate.pem() + &renewal.pem());
+    let credentials = credentials(&root, Some(&issued));
+    assert_eq!(credentials.validity().problem(now), None);
+    assert!(credentials.validity().is_accepted(now));
+}
+
+#[test]
 fn the_ca_counts_but_not_one_that_was_replaced() {
     let (directory, now) = (TempDir::new().unwrap(), SystemTime::now());
     let (old, new) = (Authority::until("old", now + 3 * DAY + HOUR, None), Authority::new("new"));
