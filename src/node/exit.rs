@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use super::sockets::LOOK_UP_FOR;
+use super::connections::sockets::LOOK_UP_FOR;
 use crate::daemon::exit;
 use crate::model::LogId;
 

@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::connection::{Callee, ConnectionId};
+use super::connections::connection::{Callee, ConnectionId};
 use crate::config::Address;
 use crate::kv::FEATURE_LEVEL;
 use crate::model::{LogTime, Time};

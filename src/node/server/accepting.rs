@@ -7,7 +7,7 @@ use std::time::Duration;
 use log::Level;
 
 use super::{Due, Server};
-use crate::node::connection::{Connection, Stage};
+use crate::node::connections::connection::{Connection, Stage};
 use crate::node::outside::Outside;
 
 /// The most connections that one turn accepts.

@@ -8,10 +8,10 @@ use super::phase::Phase;
 use super::{Due, HELLO_TIMEOUT, Server};
 use crate::config::Address;
 use crate::model::{Member, NodeId};
-use crate::node::Exit;
-use crate::node::calls::Source;
-use crate::node::connection::{Callee, Connection, ConnectionId, Stage};
-use crate::node::forming::Begin;
+use crate::node::bootstrap::Begin;
+use crate::node::connections::calls::Source;
+use crate::node::connections::connection::{Callee, Connection, ConnectionId, Stage};
+use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 
 impl<O: Outside> Server<O> {

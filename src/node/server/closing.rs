@@ -9,9 +9,9 @@ use log::Level;
 use super::phase::Phase;
 use super::{Due, Server};
 use crate::model::{NodeId, Time};
-use crate::node::connection::{Callee, ConnectionId, Stage};
+use crate::node::connections::connection::{Callee, ConnectionId, Stage};
+use crate::node::connections::handshake::Relation;
 use crate::node::driver::{ClientId, DriverInput};
-use crate::node::handshake::Relation;
 use crate::node::outside::Outside;
 
 /// How long the last frames may take to be sent and read.

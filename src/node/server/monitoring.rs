@@ -6,9 +6,9 @@ use log::Level;
 
 use super::Server;
 use super::phase::Phase;
-use crate::node::connection::{Callee, Stage};
+use crate::node::connections::connection::{Callee, Stage};
 use crate::node::driver::DriverInput;
-use crate::node::http::View;
+use crate::node::monitoring::http::View;
 use crate::node::outside::Outside;
 use crate::tls::Credentials;
 

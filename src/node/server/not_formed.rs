@@ -3,7 +3,7 @@
 use super::Server;
 use super::phase::Phase;
 use crate::model::{ClusterId, Configuration, Epoch, Index, LogTime, Term, Time};
-use crate::node::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::outside::Outside;
 use crate::wire::{
     Awaited, HealthReason, NodeQuestion, RefusalCode, Reply, ReplyBody, Request, RequestBody,

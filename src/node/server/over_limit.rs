@@ -4,7 +4,7 @@
 use super::Server;
 use super::phase::Phase;
 use super::reading::Closed;
-use crate::node::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::driver::{ClientId, DriverInput};
 use crate::node::outside::Outside;
 use crate::wire::{

@@ -3,10 +3,10 @@
 use crate::model::{
     ClusterId, Epoch, FoundingEntry, HardState, Index, LogId, Member, NodeId, Term, Time,
 };
+use crate::node::bootstrap::{Claim, Forming};
+use crate::node::connections::handshake::LocalState;
+use crate::node::data::directory::Unfounded;
 use crate::node::driver::Driver;
-use crate::node::forming::{Claim, Forming};
-use crate::node::handshake::LocalState;
-use crate::node::opening::Unfounded;
 use crate::wire::Party;
 
 /// What the node is doing.

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fmt::Write;
 
 use super::Server;
-use crate::node::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::driver::{ClientId, DriverInput};
 use crate::node::outside::Outside;
 use crate::node::server::phase::Phase;

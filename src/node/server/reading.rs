@@ -10,12 +10,12 @@ use super::over_limit::is_about_data;
 use super::phase::Phase;
 use crate::kv::PointReport;
 use crate::model::{Body, Member, Message};
-use crate::node::Exit;
-use crate::node::connection::{Connection, ConnectionId, Stage};
+use crate::node::connections::connection::{Connection, ConnectionId, Stage};
+use crate::node::connections::handshake::Relation;
+use crate::node::connections::transport::Transport;
 use crate::node::driver::{ClientId, DriverInput};
-use crate::node::handshake::Relation;
+use crate::node::exit::Exit;
 use crate::node::outside::Outside;
-use crate::node::transport::Transport;
 use crate::tls::Failure;
 use crate::wire::{FillEnd, Foreign, Incoming, WireError};
 

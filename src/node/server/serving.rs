@@ -10,12 +10,12 @@ use super::phase::{Phase, Serving};
 use crate::config::{self, Config, StorageClass, SyncPolicy};
 use crate::kv::Machine;
 use crate::model::{Boot, ClusterId, Epoch, FoundingEntry, Index, Term};
-use crate::node::Exit;
-use crate::node::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::data::directory::{Formed, exit_of};
 use crate::node::driver::{
     About, Driver, DriverInput, DriverOutput, Halt, Limits, Parts, SnapshotRules,
 };
-use crate::node::opening::{Formed, exit_of};
+use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 use crate::raft::{self, Raft, Restored};
 use crate::storage::{ErrorClass, FileReport, LogDone, LogReport, StorageError};

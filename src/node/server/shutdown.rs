@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::phase::Phase;
 use super::{Due, Server};
-use crate::node::Exit;
-use crate::node::connection::Stage;
+use crate::node::connections::connection::Stage;
 use crate::node::driver::DriverInput;
+use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 use crate::wire::encode_goodbye;
 

@@ -11,12 +11,12 @@ use super::{Due, Server};
 use crate::config::TlsMode;
 use crate::kv::TokenHash;
 use crate::model::Member;
-use crate::node::connection::{Callee, Connection, ConnectionId, Stage};
+use crate::node::bootstrap::Forming;
+use crate::node::connections::connection::{Callee, Connection, ConnectionId, Stage};
+use crate::node::connections::handshake::{Rejection, reject};
+use crate::node::connections::transport::Transport;
 use crate::node::driver::{DriverInput, Identity};
-use crate::node::forming::Forming;
-use crate::node::handshake::{Rejection, reject};
 use crate::node::outside::Outside;
-use crate::node::transport::Transport;
 use crate::tls::{Certificate, Credentials, Expected, Failure, Holder, cluster_label};
 use crate::wire::{Hello, HelloRefusal, Purpose, TOKEN, encode_goodbye};
 

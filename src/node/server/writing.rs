@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::phase::Phase;
 use super::{Due, STALLED, Server};
-use crate::node::connection::{ConnectionId, Stage};
+use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::driver::DriverInput;
 use crate::node::outside::Outside;
 

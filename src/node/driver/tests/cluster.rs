@@ -17,10 +17,10 @@ use crate::model::{
     LogTime, Member, Message, NodeId, PeerLevel, Seat, SnapshotId, Standing, Time,
 };
 use crate::node::content::Loading;
+use crate::node::data::directory::loaded;
 use crate::node::driver::{
     About, ClientId, Driver, DriverInput, DriverOutput, Halt, Limits, Notice, Parts, SnapshotRules,
 };
-use crate::node::opening::loaded;
 use crate::raft::{Config, Raft, RoleKind};
 use crate::storage::{
     Directory, FileReport, FileWork, FileWorker, LogWork, LogWriter, MemoryDisk, OpenOptions,

@@ -6,7 +6,7 @@ use std::mem;
 use mio::{Interest, Registry, Token};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::Exit;
+use crate::node::exit::Exit;
 
 /// Keeps SIGTERM, SIGINT and SIGHUP for the node. Without it, they would end the process.
 pub struct Signals {

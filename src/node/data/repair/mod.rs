@@ -13,10 +13,10 @@ use crate::config::{Config, Node};
 use crate::model::{ClusterId, Epoch};
 use crate::storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repaired};
 
-use super::Exit;
-use super::content::Loading;
-use super::journal::Journal;
-use super::opening::{counted, exit_of};
+use super::directory::{counted, exit_of};
+use crate::node::content::Loading;
+use crate::node::exit::Exit;
+use crate::node::monitoring::journal::Journal;
 use lender::Lender;
 
 /// The pause between two attempts.
@@ -29,21 +29,21 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 const WHOLE: &str = "the data directory is complete again, with a snapshot from another node";
 
 /// A repair of one data directory.
-pub(super) struct Repairing<'a> {
-    pub(super) config: &'a Config,
+pub(crate) struct Repairing<'a> {
+    pub(crate) config: &'a Config,
     /// How this node connects to the others.
-    pub(super) access: Access,
-    pub(super) node: &'a Node,
-    pub(super) directory: PathBuf,
-    pub(super) options: OpenOptions,
+    pub(crate) access: Access,
+    pub(crate) node: &'a Node,
+    pub(crate) directory: PathBuf,
+    pub(crate) options: OpenOptions,
     /// Whether the node is told to stop.
-    pub(super) is_told_to_stop: &'a mut dyn FnMut() -> bool,
+    pub(crate) is_told_to_stop: &'a mut dyn FnMut() -> bool,
 }
 
 impl Repairing<'_> {
     /// Repairs the directory and returns a description of what was done. `refused` says why it
     /// couldn't be opened.
-    pub(super) fn repair(self, refused: &str) -> Result<String, Exit> {
+    pub(crate) fn repair(self, refused: &str) -> Result<String, Exit> {
         let mut journal = Journal::new();
         let mut repair = None;
         let (mut heard_at, mut told) = (Instant::now(), String::new());

@@ -23,12 +23,12 @@ use mio::{Interest, Registry, Token};
 use self::exchange::{Exchange, Progress};
 use crate::model::Time;
 
-pub(super) use self::pages::{View, answer};
-pub(super) use self::process::lines as process_lines;
-pub(super) use self::request::{Question, Response};
+pub(crate) use self::pages::{View, answer};
+pub(crate) use self::process::lines as process_lines;
+pub(crate) use self::request::{Question, Response};
 
 /// The most connections. If another one arrives, the oldest is closed.
-pub(super) const MOST_CONNECTIONS: usize = 16;
+pub(crate) const MOST_CONNECTIONS: usize = 16;
 
 /// The token of the listeners. Those of the connections follow. Other connections have numbers that
 /// grow from 0 and never reach this one.
@@ -43,7 +43,7 @@ const NO_DESCRIPTOR: Duration = Duration::from_secs(1);
 
 /// The HTTP port of a node. Without listeners, it does nothing.
 #[derive(Debug)]
-pub(super) struct Http {
+pub(crate) struct Http {
     registry: Registry,
     listeners: Vec<TcpListener>,
     connections: [Option<Exchange>; MOST_CONNECTIONS],
@@ -55,7 +55,7 @@ pub(super) struct Http {
 
 impl Http {
     /// Listens on these sockets, whose events `registry` reports.
-    pub(super) fn new(registry: Registry, mut listeners: Vec<TcpListener>) -> io::Result<Http> {
+    pub(crate) fn new(registry: Registry, mut listeners: Vec<TcpListener>) -> io::Result<Http> {
         for listener in &mut listeners {
             registry.register(listener, Token(LISTENER), Interest::READABLE)?;
         }
@@ -64,7 +64,7 @@ impl Http {
     }
 
     /// Notes an event. Returns false if it is about something else.
-    pub(super) fn note(&mut self, event: &Event) -> bool {
+    pub(crate) fn note(&mut self, event: &Event) -> bool {
         let Some(place) = event.token().0.checked_sub(LISTENER) else { return false };
         match place.checked_sub(1) {
             None => self.accepts = true,
@@ -78,7 +78,7 @@ impl Http {
     }
 
     /// How long to wait for events at most, if a turn began at `now`.
-    pub(super) fn timeout(&self, now: Time) -> Option<Duration> {
+    pub(crate) fn timeout(&self, now: Time) -> Option<Duration> {
         let connections = || self.connections.iter().flatten();
         let at = match self.accepts || connections().any(|exchange| exchange.is_ready) {
             true => Some(self.next_round),
@@ -88,7 +88,7 @@ impl Http {
     }
 
     /// Does a round, if there is something to do and the last one is long enough ago.
-    pub(super) fn turn(&mut self, now: Time, mut answer: impl FnMut(&Question) -> Response) {
+    pub(crate) fn turn(&mut self, now: Time, mut answer: impl FnMut(&Question) -> Response) {
         if self.timeout(now) != Some(Duration::ZERO) {
             return;
         }

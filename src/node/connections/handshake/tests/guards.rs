@@ -2,7 +2,7 @@
 
 use crate::kv::FEATURE_LEVEL;
 use crate::model::{Incarnation, Seat, Standing};
-use crate::node::handshake::*;
+use crate::node::connections::handshake::*;
 
 fn member(number: u16) -> Member {
     let id = NodeId::new(number).unwrap();

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use super::founding;
 use crate::model::{Founding, Term};
-use crate::node::forming::Claim;
+use crate::node::bootstrap::Claim;
 
 /// A founding: the number of its founder is also its cluster id.
 type Cluster = u8;

@@ -11,9 +11,9 @@ use std::time::Instant;
 
 use mio::Waker;
 
-use super::connection::Callee;
-use super::outside::{Report, Workers};
 use crate::config::Address;
+use crate::node::connections::connection::Callee;
+use crate::node::outside::{Report, Workers};
 use crate::storage::{FileWork, LogWork};
 
 /// Sends reports to the event loop and wakes it up.

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use rustix::process::geteuid;
 
-use super::Exit;
-use super::advice::with_advice;
-use super::content::{Loading, check_end};
-use super::outside::Workers;
-use super::restoring::{Backup, Restores};
+use super::restore::{Backup, Restores};
 use crate::config::{Config, Node, StorageClass, SyncPolicy};
 use crate::kv::Machine;
 use crate::model::{
     Boot, ClusterId, Epoch, FoundingEntry, Incarnation, LogTime, Member, PermissionEntries,
     SnapshotId,
 };
+use crate::node::advice::with_advice;
+use crate::node::content::{Loading, check_end};
+use crate::node::exit::Exit;
+use crate::node::outside::Workers;
 use crate::raft::Restored;
 use crate::storage::{
     Beginning, Directory, Disk, ErrorClass, LoadedSnapshot, MemoryDisk, OpenOptions, Opened,
@@ -141,7 +141,7 @@ pub fn open_on<D: Disk>(
 }
 
 /// The absolute path of the data directory of `node`, so that a reader of a message can find it.
-pub(super) fn whole_directory(config: &Config, node: &Node) -> PathBuf {
+pub(crate) fn whole_directory(config: &Config, node: &Node) -> PathBuf {
     let directory = config.data_directory(node);
     // This fails only if there is no working directory.
     path::absolute(&directory).unwrap_or(directory)
@@ -199,7 +199,7 @@ fn open_into<D: Disk>(
 }
 
 /// The options with which the data directory of `node` is opened.
-pub(super) fn options(config: &Config, node: &Node, random: (u128, u64)) -> OpenOptions {
+pub(crate) fn options(config: &Config, node: &Node, random: (u128, u64)) -> OpenOptions {
     OpenOptions {
         node: node.id,
         incarnation: Incarnation(random.0.max(1)),

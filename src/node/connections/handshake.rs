@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::level::KnownLevel;
-use super::forming::may_be_undecided;
 use crate::model::{
     Boot, ClusterId, Configuration, Epoch, Index, LogId, Member, NodeId, PeerLevel, SnapshotId,
     StartNumber, Term, Time,
 };
+use crate::node::bootstrap::may_be_undecided;
 use crate::wire::{
     Addressed, Authentication, Hello, HelloAnswer, HelloRefusal, PROTOCOL, Party, Purpose, TOKEN,
     Verdict, VersionRange,

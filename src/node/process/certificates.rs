@@ -4,11 +4,11 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use super::Exit;
 use crate::client::Access;
 use crate::config::{self, TlsMode};
 use crate::daemon::keep_secrets;
 use crate::model::{NodeId, Time};
+use crate::node::exit::Exit;
 use crate::tls::{CertificateName, Credentials, Files, Holder, Stamp};
 
 /// How often the node checks whether the files have changed.

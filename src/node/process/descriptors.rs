@@ -1,9 +1,9 @@
 //! How many of the process's file descriptors clients may use.
 
-use super::http::MOST_CONNECTIONS;
-use super::server::MOST_OTHERS;
 use crate::config::Client;
 use crate::daemon;
+use crate::node::monitoring::http::MOST_CONNECTIONS;
+use crate::node::server::MOST_OTHERS;
 
 /// The descriptors that the node needs besides accepted connections: for log and snapshot files,
 /// its own calls, and polling. A generous number, since the node exits if it can't open a file.

@@ -2,7 +2,7 @@
 
 use crate::kv::FEATURE_LEVEL;
 use crate::model::{Incarnation, Seat, Standing};
-use crate::node::handshake::*;
+use crate::node::connections::handshake::*;
 
 const CLUSTER: ClusterId = ClusterId(7);
 

@@ -7,11 +7,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::forming::Begin;
-use super::journal::Journal;
-use super::{Exit, Start};
+use super::start::Start;
 use crate::config::{Config, Node, StorageClass};
 use crate::model::NodeId;
+use crate::node::bootstrap::Begin;
+use crate::node::exit::Exit;
+use crate::node::monitoring::journal::Journal;
 use crate::storage::{Inspection, RealDisk, StorageError};
 
 /// How many entries of the parent directory are searched at most. One with more than this is hardly

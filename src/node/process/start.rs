@@ -8,21 +8,21 @@ use std::time::Duration;
 use mio::net::TcpListener;
 use socket2::Socket;
 
-use super::Exit;
 use super::certificates::{self, Watched};
 use super::descriptors;
 use super::event_loop::{self, EventLoop, Reload};
-use super::forming::Begin;
-use super::memory;
 use super::misplaced::Search;
-use super::opening::{Opening, Store, open, options, whole_directory};
-use super::repair::Repairing;
-use super::server::Server;
 use super::signals::Signals;
-use super::sockets::{self, LOOK_UP_FOR, Unbound};
 use crate::config::{self, Address, Config, Node, Overrides, StorageClass};
 use crate::daemon::{self, Recorder, ServiceManager};
 use crate::model::{Boot, ClusterId, Incarnation, NodeId, Time};
+use crate::node::bootstrap::Begin;
+use crate::node::connections::sockets::{self, LOOK_UP_FOR, Unbound};
+use crate::node::data::directory::{Opening, Store, open, options, whole_directory};
+use crate::node::data::repair::Repairing;
+use crate::node::exit::Exit;
+use crate::node::memory;
+use crate::node::server::Server;
 use crate::storage::{Directory, EVENT_FILES, RealDisk, end_on_bus_error};
 
 /// What a node needs to start.

@@ -3,11 +3,11 @@
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 
-use super::driver::{ClientId, Identity};
 use super::handshake::Relation;
 use super::outbound::{Outbound, SLICES};
 use super::transport::Transport;
 use crate::model::{Epoch, LogId, Member, NodeId};
+use crate::node::driver::{ClientId, Identity};
 use crate::tls::Credentials;
 use crate::wire::{Filled, FrameReader, Purpose};
 

@@ -17,19 +17,20 @@ use rustix::time::{ClockId, clock_gettime};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::certificates::{self, LOOK, Look, Watched};
-use super::connection::{Callee, ConnectionId};
 use super::descriptors::bound_clients;
-use super::http::{self, Http, process_lines};
-use super::memory::{self, MemoryWatch};
-use super::outside::{Outside, Readiness, Report, ThreadTime, Workers};
-use super::server::Server;
 use super::signals::Signals;
-use super::sockets;
 use super::threads::{DiskThreads, Mailbox, look_up};
-use super::{Exit, ONE_REQUEST, TO_TERMINAL};
 use crate::config::{self, Address, Diagnostics, Overrides, TlsMode};
+use crate::daemon::{ONE_REQUEST, TO_TERMINAL};
 use crate::daemon::{Recorder, ServiceManager, log_levels};
 use crate::model::{LogTime, NodeId, Term, Time};
+use crate::node::connections::connection::{Callee, ConnectionId};
+use crate::node::connections::sockets;
+use crate::node::exit::Exit;
+use crate::node::memory::{self, MemoryWatch};
+use crate::node::monitoring::http::{self, Http, process_lines};
+use crate::node::outside::{Outside, Readiness, Report, ThreadTime, Workers};
+use crate::node::server::Server;
 use crate::storage::{FileWork, LogWork};
 use crate::wire::{EventPage, NodeQuestion};
 

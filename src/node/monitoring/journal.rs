@@ -10,10 +10,10 @@ use std::time::Duration;
 use log::{Level, debug, error, info, log, warn};
 
 use self::repeats::{REPEAT, Repeats};
-use super::driver::Notice;
-use super::outside::ThreadTime;
 use crate::daemon::TO_RECORD;
 use crate::model::{Configuration, Member, NodeId, Term, Time};
+use crate::node::driver::Notice;
+use crate::node::outside::ThreadTime;
 use crate::raft::{Event, RoleKind};
 use crate::wire::Awaited;
 

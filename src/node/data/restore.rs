@@ -2,16 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use super::Exit;
-use super::advice::{is_wrong_name, with_advice};
-use super::content::{Loading, check_end};
 use crate::model::{ClusterId, FoundingEntry, SnapshotId};
+use crate::node::advice::{is_wrong_name, with_advice};
+use crate::node::content::{Loading, check_end};
+use crate::node::exit::Exit;
 use crate::storage::{
     Beginning, Disk, Refusal, SnapshotFault, SnapshotFile, SnapshotSink, StorageError,
 };
 
 /// A snapshot file outside of a data directory. Its header and footer are valid.
-pub(super) struct Backup<D: Disk> {
+pub(crate) struct Backup<D: Disk> {
     path: PathBuf,
     file: SnapshotFile<D>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Restores {
 }
 
 impl<D: Disk> Backup<D> {
-    pub(super) fn open(disk: &D, path: &Path) -> Result<Backup<D>, Exit> {
+    pub(crate) fn open(disk: &D, path: &Path) -> Result<Backup<D>, Exit> {
         let opened = SnapshotFile::open(disk, path).map_err(|error| unreadable(path, error))?;
         let file = opened.map_err(|fault| bad(path, fault))?;
         Ok(Backup { path: path.to_owned(), file })
@@ -34,7 +34,7 @@ impl<D: Disk> Backup<D> {
 
     /// Reads and verifies the whole file. `wanted` is the id of the new cluster, if raft.ini sets
     /// one.
-    pub(super) fn load(
+    pub(crate) fn load(
         self,
         wanted: Option<ClusterId>,
     ) -> Result<(Restores, Beginning, String), Exit> {
@@ -72,7 +72,7 @@ impl<D: Disk> Backup<D> {
 
     /// Checks that a cluster that already exists was restored from this file. `founding` is its
     /// first entry.
-    pub(super) fn check_done(
+    pub(crate) fn check_done(
         &self,
         directory: &Path,
         founding: &FoundingEntry,

@@ -1,0 +1,10 @@
+//! Connections to other nodes and to clients: sockets, buffers, handshakes, and when to call whom.
+
+pub(super) mod calls;
+pub(super) mod connection;
+pub(super) mod deadlines;
+pub(super) mod handshake;
+pub(super) mod links;
+pub(super) mod outbound;
+pub(super) mod sockets;
+pub(super) mod transport;
