@@ -59,7 +59,7 @@ mod sessions;
 mod survey;
 mod values;
 mod watch;
-mod watching;
+mod watch_rules;
 
 pub use access::{Access, AccessError, Setup};
 #[cfg(feature = "tls")]
@@ -79,7 +79,7 @@ pub use values::{
     Page, Record, Sight, Sum, Swap, Told, Transacted, Value,
 };
 pub use watch::Watch;
-pub use watching::WatchEnd;
+pub use watch_rules::WatchEnd;
 
 #[doc(hidden)]
 pub use rules::*;

@@ -17,4 +17,4 @@ pub use super::dial::{dial, resolve};
 pub use super::finder::Finder;
 pub use super::run::{Lost, Unopened};
 pub use super::session::{Numbering, Session};
-pub use super::watching::{WatchNext, Watching};
+pub use super::watch_rules::{WatchNext, Watching};

@@ -16,8 +16,8 @@ mod expirations;
 mod expired;
 mod fields;
 mod image;
-mod inspecting;
 mod inspection;
+mod inspection_pages;
 mod item;
 mod keeper;
 mod key;
@@ -62,10 +62,10 @@ pub use fields::{
     TOLD_VALUE_BYTES,
 };
 pub use image::Image;
-pub use inspecting::{InspectionPage, InspectionPosition};
 pub use inspection::{
     InspectedKey, InspectedPage, InspectedPart, InspectedSession, Inspection, RangeQuery,
 };
+pub use inspection_pages::{InspectionPage, InspectionPosition};
 pub use item::{Found, Item, PageItem, UNKNOWN_CREATION};
 pub use keeper::{KEPT_POINTS, PointKeeper, PointVerdict, PointVerdict as Verdict};
 pub use lifetime::{KeyEnd, Lifetime, MAX_SESSION_KEYS, MAX_TIME_TO_LIVE};

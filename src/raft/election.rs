@@ -3,7 +3,7 @@
 
 use super::core::{Raft, Role};
 use super::event::Event;
-use super::following::Following;
+use super::follower::Following;
 use super::io::RoleKind;
 use super::quorum::Tally;
 use super::replication::Leading;

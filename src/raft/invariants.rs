@@ -2,7 +2,7 @@
 //! process then aborts, since a node that restarts is better than one that is wrong.
 
 use super::core::{Raft, Role};
-use super::following::Following;
+use super::follower::Following;
 use super::replication::Leading;
 use crate::model::{HardState, Index, LogId, Member, Seat, Standing, WriteSeq};
 

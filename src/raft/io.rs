@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::changing::ChangeRefusal;
 use super::event::Event;
+use super::membership_change::ChangeRefusal;
 use crate::model::{
     Batch, Boot, Configuration, EntryHeader, EntryKind, HardState, Index, LogId, LogTime, Member,
     Message, NodeId, Seat, SnapshotId, Span, Term, WriteSeq,

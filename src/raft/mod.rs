@@ -6,27 +6,27 @@
 //!
 //! Public only for the programs and tests of this project: any version may change it.
 
-mod changing;
+mod append_sender;
 mod core;
 mod disk;
 mod election;
 mod event;
-mod following;
+mod follower;
 mod gates;
 mod invariants;
 mod io;
 mod leadership_transfer;
 mod lease;
 mod membership;
+mod membership_change;
 mod outputs;
 mod progress;
 mod quorum;
 mod random;
 mod reads;
 mod replication;
-mod sending;
-mod snapshot_receiving;
-mod snapshot_sending;
+mod snapshot_receiver;
+mod snapshot_sender;
 mod snapshots;
 mod stamp;
 mod status;
@@ -34,11 +34,11 @@ mod step;
 mod timers;
 mod view;
 
-pub use self::changing::ChangeRefusal;
 pub use self::core::Raft;
 pub use self::event::Event;
 pub use self::invariants::Marks;
 pub use self::io::{Config, Input, Output, Refusal, RoleKind, Token, Write};
+pub use self::membership_change::ChangeRefusal;
 pub use self::status::{ChangeStage, Memory, PeerStatus, Status};
 
 pub use crate::model::Restored;

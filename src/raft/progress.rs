@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::snapshot_sending::SnapshotSending;
+use super::snapshot_sender::SnapshotSending;
 use crate::model::{Index, Member, Round, Span, Time};
 
 /// The leader's view of one member.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::core::{Raft, Role};
-use super::following::Following;
+use super::follower::Following;
 use super::io::{Output, Refusal, Token};
 use super::replication::Leading;
 use crate::model::{Body, Index, LogTime, Member, ReadQuestion, Round, Time};

@@ -2,7 +2,7 @@
 //! crash.
 
 mod files;
-mod ongoing;
+mod series;
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -16,7 +16,7 @@ use env_logger::{Builder, Logger, Target, WriteStyle};
 use log::{Level, LevelFilter, Record};
 
 use self::files::EventFiles;
-use self::ongoing::Ongoing;
+use self::series::Ongoing;
 use super::TO_TERMINAL;
 use super::line::{self, Speaker};
 

@@ -3,7 +3,7 @@
 use std::mem;
 use std::time::Duration;
 
-use super::gathering::{Gathering, LogWrite};
+use super::group_commit::{Gathering, LogWrite};
 use crate::model::{Batch, Time, WriteSeq};
 use crate::storage::{LogDone, LogReport, LogWork};
 

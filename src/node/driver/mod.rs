@@ -12,43 +12,43 @@
 
 mod access;
 mod age;
-mod applying;
 mod asked;
 mod authorize;
-mod carrying;
 mod clients;
 mod disk;
 mod disk_reads;
 mod expired_keys;
 mod figures;
 mod files;
-mod gathering;
+mod group_commit;
 mod history;
 mod interests;
 mod leadership;
-mod lending;
 mod levels;
 mod log;
 mod members;
 mod memory;
+mod outputs;
 mod peers;
 mod points;
 mod proposals;
 mod questions;
 mod reads;
 mod recent;
+mod repair_source;
+mod replica;
 mod requests;
 mod scans;
+mod shutdown;
 mod snapshot_transfers;
+mod snapshot_writer;
 mod snapshots;
 mod status;
-mod stopping;
-mod taking;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod watch_requests;
 mod watches;
-mod watching;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -57,7 +57,6 @@ use bytes::Bytes;
 
 use self::access::Access;
 use self::age::Pause;
-use self::applying::{Applying, Replica};
 use self::asked::Asked;
 use self::clients::Clients;
 use self::disk::DiskMonitor;
@@ -70,10 +69,11 @@ use self::memory::Memory;
 use self::peers::Peers;
 use self::points::Points;
 use self::recent::Recent;
+use self::replica::{Applying, Replica};
 use self::requests::Requests;
+use self::shutdown::Stopping;
 use self::snapshots::SnapshotState;
 use self::status::Facts;
-use self::stopping::Stopping;
 use self::turn::Budget;
 use crate::kv::{Machine, PointReport, Settings};
 use crate::model::{
@@ -87,9 +87,9 @@ pub use self::authorize::Identity;
 pub use self::clients::ClientId;
 pub use self::figures::{Figures, PeerFigures};
 pub use self::requests::Limits;
+pub use self::shutdown::Halt;
 pub use self::snapshots::SnapshotRules;
 pub use self::status::{About, Waiting};
-pub use self::stopping::Halt;
 
 /// Something that has happened.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::disk_reads::DiskRead;
 use super::proposals::Waiter;
 use super::snapshot_transfers::ReceivedSnapshot;
-use super::taking::PendingSnapshot;
+use super::snapshot_writer::PendingSnapshot;
 use crate::model::{Index, LogTime, Member, SnapshotId, Time};
 use crate::wire::KeptSnapshot;
 

@@ -11,7 +11,7 @@ use crate::node::connections::links::Link;
 use crate::node::driver::{DriverInput, Identity};
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
-use crate::node::server::reading::client_id;
+use crate::node::server::inbound::client_id;
 use crate::wire::{Hello, HelloAnswer, HelloRefusal, Party, Purpose, Verdict};
 
 /// The most connections to other nodes: two for each seat that a cluster may have, and as many

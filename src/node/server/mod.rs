@@ -9,26 +9,26 @@
 //! 3. [`Server::end_turn`], which reads the streams, each within a budget, tells the driver the
 //!    time, carries out its outputs, and writes to the streams.
 
-mod accepting;
-mod calling;
+mod bootstrap;
 mod clocks;
-mod closing;
-mod founding;
+mod dialer;
+mod flush;
 mod hellos;
+mod inbound;
+mod listener;
+mod member;
 mod monitoring;
 mod not_formed;
 mod over_limit;
 mod phase;
 mod questions;
-mod reading;
 mod refusals;
 mod reload;
-mod serving;
 mod shutdown;
+mod teardown;
 mod tls;
-mod writing;
 
-pub use self::writing::Unsent;
+pub use self::flush::Unsent;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -59,8 +59,8 @@ use crate::model::{Index, NodeId, StartNumber, Time};
 /// The most connections that don't count towards `MaxConnections`, which limits only clients.
 pub(super) const MOST_OTHERS: usize = hellos::MOST_NODES
     + over_limit::MOST_OVER_LIMIT
-    + accepting::MOST_BEFORE_HELLO
-    + closing::MOST_CLOSING;
+    + listener::MOST_BEFORE_HELLO
+    + teardown::MOST_CLOSING;
 
 /// The first connection id. The event loop uses the lower numbers.
 const FIRST_CONNECTION: usize = 3;

@@ -2,8 +2,8 @@
 //! its log, still gets through. They may ask about the cluster, but not read or write its data.
 
 use super::Server;
+use super::inbound::Closed;
 use super::phase::Phase;
-use super::reading::Closed;
 use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::driver::{ClientId, DriverInput};
 use crate::node::outside::Outside;

@@ -14,9 +14,9 @@ mod build;
 mod examine;
 mod format;
 mod kept;
-mod opening;
 mod read;
 mod receipt;
+mod selection;
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -27,10 +27,10 @@ pub(super) use aside::set_aside;
 pub(super) use build::build;
 pub use format::SnapshotHead;
 pub(super) use kept::SnapshotWorker;
-pub use opening::LoadedSnapshot;
-pub(super) use opening::{Chosen, Newest, SnapshotsFound, choose, find, open};
 pub use read::SnapshotFile;
 pub(super) use receipt::ReceiptFound;
+pub use selection::LoadedSnapshot;
+pub(super) use selection::{Chosen, Newest, SnapshotsFound, choose, find, open};
 
 /// The content of a snapshot: an image of the state, which doesn't change any more.
 pub trait SnapshotSource: Send + Debug {

@@ -1,11 +1,11 @@
 //! The clients. Each has one request in progress, follows the client library's own rules, and
 //! records its requests and their answers.
 
-mod drawing;
-mod expiring;
-mod leading;
+mod election;
+mod expiry;
 mod outcomes;
 mod payments;
+mod workload;
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use raft_node::kv::Answer;
 use raft_node::model::{LogTime, Member, NodeId, StartNumber, Time};
 use raft_node::wire::{FillEnd, ReplyBody, Verdict};
 
-use self::expiring::Expiring;
-use self::leading::Leading;
+use self::election::Leading;
+use self::expiry::Expiring;
 use self::outcomes::Outcomes;
 use super::journal;
 use super::moves::FREE_PLACES;

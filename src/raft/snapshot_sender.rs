@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::append_sender::Sender;
 use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::Output;
 use super::progress::{Pace, Progress};
-use super::sending::Sender;
 use crate::model::{
     Body, MAX_PIECE_BYTES, Member, Message, Piece, PieceReply, Receipt, SnapshotId, Time,
 };

@@ -1,7 +1,7 @@
 //! Carries out what the core asks for, in order.
 
 use super::disk_reads::{DiskRead, Reader, Source};
-use super::gathering::LogWrite;
+use super::group_commit::LogWrite;
 use super::peers::EntriesFor;
 use super::{Asked, Driver, DriverOutput, Notice};
 use crate::kv::PermissionChange;

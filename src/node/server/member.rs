@@ -90,7 +90,7 @@ impl<O: Outside> Server<O> {
         }
         for (id, connection) in &self.state.connections {
             if let Stage::Client(client) = connection.stage {
-                debug_assert_eq!(client, super::reading::client_id(*id));
+                debug_assert_eq!(client, super::inbound::client_id(*id));
                 driver.handle(self.now, DriverInput::ClientConnected(client));
                 let level = connection.supports;
                 driver.handle(self.now, DriverInput::ClientSupports { client, level });

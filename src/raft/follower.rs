@@ -4,7 +4,7 @@ use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::Output;
 use super::membership::configuration_of;
-use super::snapshot_receiving::OfferedSnapshot;
+use super::snapshot_receiver::OfferedSnapshot;
 use crate::model::{
     Append, AppendReply, Batch, Body, Configuration, EntryKind, Index, LogId, LogTime, Member,
     Round,
