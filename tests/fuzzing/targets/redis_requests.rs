@@ -4,12 +4,12 @@
 use super::assert_printable;
 use request::{MAX_REQUEST_BYTES, MAX_WORDS, Reader, Request};
 
-#[path = "../../../tools/raft-gate/src/resp/buffer.rs"]
+#[path = "../../../tools/raft-gate/src/redis/resp/buffer.rs"]
 mod buffer;
-#[path = "../../../tools/raft-gate/src/resp/inline.rs"]
+#[path = "../../../tools/raft-gate/src/redis/resp/inline.rs"]
 mod inline;
 #[allow(dead_code, reason = "the gate needs more of it")]
-#[path = "../../../tools/raft-gate/src/resp/request.rs"]
+#[path = "../../../tools/raft-gate/src/redis/resp/request.rs"]
 mod request;
 
 /// Reads a stream as the gate does.

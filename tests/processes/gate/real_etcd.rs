@@ -14,7 +14,7 @@ fn the_gate_answers_as_a_real_etcd_does() {
         .expect("this test needs etcd; tools/test installs it");
     let gate = tool("raft-gate");
     let mut command = Command::new("python3");
-    command.arg(in_project("tools/raft-gate/compare_etcd.py"));
+    command.arg(in_project("tools/raft-gate/checks/compare_etcd.py"));
     command.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
     let output = command.output().expect("Python starts");
     let printed = String::from_utf8_lossy(&output.stdout);

@@ -10,7 +10,7 @@ use log::{info, warn};
 use raft_node::client::{Access, Client, Failure, Options, Reason};
 use raft_node::wire::{PERMISSION_DENIED, RefusalCode, StatusReply};
 
-use crate::cli::Exit;
+use crate::exit::Exit;
 
 /// The feature levels from which on nodes understand everything that the gate sends for clients of
 /// Redis, and for those of etcd.

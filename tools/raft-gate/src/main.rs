@@ -2,19 +2,16 @@
 
 mod cli;
 mod cluster;
-mod command;
 #[cfg(test)]
 #[path = "../../../tests/deadline/mod.rs"]
 mod deadline;
 mod etcd;
-mod farewell;
-mod gate;
-mod polls;
-mod resp;
-mod script;
+mod exit;
+mod files;
+mod keepalive;
+mod metrics;
+mod redis;
 mod server;
-mod socket;
-mod upstream;
 
 use std::process::ExitCode;
 

@@ -1,5 +1,8 @@
 //! The event loop: sockets of clients, connections to the cluster, signals and the clock.
 
+mod farewell;
+mod polls;
+
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -19,15 +22,15 @@ use rustix::time::{ClockId, clock_gettime};
 use signal_hook_mio::v1_0::Signals;
 use socket2::{SockRef, TcpKeepalive};
 
-use crate::cli::Exit;
+use self::polls::Polls;
 use crate::cluster::{self, Cluster};
 use crate::etcd::Etcd;
-use crate::farewell;
-use crate::gate::{Gate, Now, Settings};
-use crate::polls::Polls;
-use crate::resp::{Filled, Reader};
-use crate::socket::Socket;
-use crate::upstream::{Dialer, Ended, Io, LANES, Lane, Lanes};
+use crate::exit::Exit;
+use crate::keepalive::KEEPALIVE;
+use crate::redis::gate::{Gate, Now, Settings};
+use crate::redis::resp::{Filled, Reader};
+use crate::redis::socket::Socket;
+use crate::redis::upstream::{Dialer, Ended, Io, LANES, Lane, Lanes};
 
 const SIGNALS: Token = Token(0);
 const WAKER: Token = Token(1);
@@ -55,9 +58,6 @@ const PATIENCE: u32 = 10;
 /// A client that reads nothing for so long, and of which no more is kept, waits until it has sent all.
 /// Clients time out after 3 s and more.
 const DEADLOCK: Duration = Duration::from_secs(1);
-
-/// After this silence the system asks a client's host whether the connection still exists, as with Redis.
-pub(crate) const KEEPALIVE: Duration = Duration::from_secs(300);
 
 /// The same failure to accept connections is logged once in this time.
 const REPEAT: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use raft_node::config::Gate;
 use raft_node::daemon::exit::listing;
 use raft_node::daemon::{Filter, LogFormat};
 
-use super::exit;
+use crate::exit;
 
 /// Serve programs written for Redis or etcd from a cluster of raft nodes
 #[derive(Parser, Clone, Debug)]

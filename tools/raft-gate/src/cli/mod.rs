@@ -1,8 +1,6 @@
 //! Runs what the command line asks for.
 
 mod arguments;
-mod exit;
-mod files;
 
 use std::env;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -23,12 +21,11 @@ use socket2::SockRef;
 
 use crate::cluster::{self, Cluster};
 use crate::etcd::{self, Etcd};
-use crate::gate::Settings;
+use crate::exit::Exit;
+use crate::files::{ConfigFile, Files, Hangups};
+use crate::redis::gate::Settings;
 use crate::server::Server;
 use arguments::Arguments;
-pub(crate) use exit::Exit;
-pub(crate) use files::certificate_metrics;
-use files::{ConfigFile, Files, Hangups};
 
 /// The descriptors that the gate needs besides those of its clients: for its connections to the
 /// cluster, for polling and for name look-ups. A generous number.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::places::Places;
-use crate::gate::Metric;
+use crate::metrics::Metric;
 
 /// What it has done since the start, and what it does now.
 #[derive(Debug)]

@@ -23,9 +23,10 @@ use super::pool::Pool;
 use super::problem::{BUSY, Code, Problem, TIMED_OUT, TOO_LARGE};
 use super::socket::Socket;
 use super::watch::Watched;
-use crate::cli::Exit;
 use crate::cluster::Cluster;
-use crate::gate::prometheus;
+use crate::exit::Exit;
+use crate::files::certificate_metrics;
+use crate::metrics::prometheus;
 
 /// The most connections at a time.
 const MAX_CONNECTIONS: usize = 1000;
@@ -213,7 +214,8 @@ impl Shared {
     fn answer(&self, request: &Request) -> Result<(&'static str, Vec<u8>), Problem> {
         match (request.head.method, request.head.path.as_str()) {
             (Method::Get | Method::Head, "/metrics") => {
-                Ok((TEXT, prometheus(&self.metrics.list()).into_bytes()))
+                let metrics = [&self.metrics.list()[..], &certificate_metrics()].concat();
+                Ok((TEXT, prometheus(&metrics).into_bytes()))
             }
             _ => self.api.answer(&request.head, &request.body).map(|body| (JSON, body)),
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use raft_node::tls::{Session, Stream};
 use socket2::{SockRef, TcpKeepalive};
 
-use crate::server::KEEPALIVE;
+use crate::keepalive::KEEPALIVE;
 
 #[derive(Debug)]
 pub(super) enum Socket {

@@ -1,0 +1,141 @@
+//! The gate's certificates and token: warns before a certificate ends, and answers SIGHUP.
+
+use std::fs;
+use std::io::{self, Read};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::thread;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use log::{error, info, warn};
+use raft_node::client::Access;
+use raft_node::tls::{ServerCertificate, Validity};
+use signal_hook::consts::SIGHUP;
+
+use crate::exit::Exit;
+use crate::metrics::Metric;
+
+/// How often the certificates are compared with the clock.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Those of this process. Both of its sides report them in their metrics.
+static FILES: OnceLock<Files> = OnceLock::new();
+
+/// What the gate has loaded from files. Each follows its files by itself.
+pub(crate) struct Files {
+    pub(crate) access: Access,
+    pub(crate) certificate: Option<ServerCertificate>,
+}
+
+/// A socket that receives a byte for each SIGHUP.
+pub(crate) struct Hangups(UnixStream);
+
+impl Hangups {
+    pub(crate) fn catch() -> io::Result<Hangups> {
+        let (receiver, sender) = UnixStream::pair()?;
+        receiver.set_read_timeout(Some(CHECK_INTERVAL))?;
+        signal_hook::low_level::pipe::register(SIGHUP, sender)?;
+        Ok(Hangups(receiver))
+    }
+
+    /// Whether there is one before the next check is due.
+    fn wait(&mut self) -> bool {
+        self.0.read(&mut [0; 64]).is_ok()
+    }
+}
+
+/// The raft.ini with which the gate was started.
+pub(crate) struct ConfigFile {
+    path: PathBuf,
+    text: Vec<u8>,
+}
+
+impl ConfigFile {
+    /// `None` if it can't be read a second time, as a pipe.
+    pub(crate) fn read(path: PathBuf) -> Option<ConfigFile> {
+        let text = path.is_file().then(|| fs::read(&path))?.ok()?;
+        Some(ConfigFile { path, text })
+    }
+
+    fn has_changed(&self) -> bool {
+        fs::read(&self.path).is_ok_and(|text| text != self.text)
+    }
+}
+
+impl Files {
+    /// Starts the thread that warns and reloads.
+    pub(crate) fn watch(
+        self,
+        mut hangups: Hangups,
+        config: Option<ConfigFile>,
+    ) -> Result<(), Exit> {
+        let files = FILES.get_or_init(|| self);
+        let watch = move || {
+            let mut logged = Vec::new();
+            loop {
+                let warnings = files.warnings();
+                for detail in warnings.iter().filter(|warning| !logged.contains(*warning)) {
+                    warn!(detail; "certificate_ends");
+                }
+                logged = warnings;
+                if hangups.wait() {
+                    files.reload(config.as_ref());
+                }
+            }
+        };
+        let begun = thread::Builder::new().name("files".to_owned()).spawn(watch);
+        begun.map(drop).map_err(|error| Exit::System { what: "a thread", error })
+    }
+
+    /// That of the certificate for the cluster, and that of the one for clients.
+    fn validities(&self) -> [Option<Validity>; 2] {
+        [self.access.validity(), self.certificate.as_ref().map(ServerCertificate::validity)]
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let validities = self.validities().into_iter().flatten();
+        validities.filter_map(|validity| validity.warning(SystemTime::now())).collect()
+    }
+
+    fn reload(&self, config: Option<&ConfigFile>) {
+        let access = self.access.reload().err().map(|error| error.to_string());
+        let certificate = self.certificate.as_ref().and_then(|it| it.reload().err());
+        let errors = [access, certificate.map(|error| error.to_string())];
+        if errors == [None, None] {
+            info!(detail = "the certificates and the token were read again"; "reloaded");
+        }
+        for error in errors.into_iter().flatten() {
+            error!(reason = format!("{error}; what was loaded earlier stays in use"); "not_reloaded");
+        }
+        if config.is_some_and(ConfigFile::has_changed) {
+            let reason = "raft.ini has changed, and is read only at the start: restart the gate";
+            warn!(reason; "not_reloaded");
+        }
+    }
+}
+
+/// When the gate's certificates end. Without TLS there are no such metrics.
+pub(crate) fn certificate_metrics() -> Vec<Metric> {
+    let Some(files) = FILES.get() else { return Vec::new() };
+    let names = [
+        (
+            "client_certificate_end_timestamp_seconds",
+            "When the certificate for the cluster, or one of its CAs, ends, in seconds since 1970.",
+        ),
+        (
+            "server_certificate_end_timestamp_seconds",
+            "When the certificate for clients, or a CA in its file, ends, in seconds since 1970.",
+        ),
+    ];
+    let ends = names.into_iter().zip(files.validities()).filter_map(|((name, help), validity)| {
+        let end = validity?.end().duration_since(UNIX_EPOCH).ok()?;
+        Some((name, "gauge", help, end.as_secs()))
+    });
+    let mut metrics: Vec<Metric> = ends.collect();
+    if !metrics.is_empty() {
+        let help = "Certificates of the gate that end soon, or aren't valid.";
+        metrics.push(("ending_certificates", "gauge", help, files.warnings().len() as u64));
+    }
+    metrics
+}

@@ -1,0 +1,85 @@
+//! The subcommands, such as `CLIENT ID`, and the help that lists them.
+
+use super::table::fits;
+use super::words::{Mistake, Words, quoted};
+use crate::redis::resp::Reply;
+
+pub(super) struct Subcommand {
+    /// The name of the command and its own, as in `client|id`.
+    pub(super) name: &'static str,
+    /// How many words a request has, as in [`Entry::arity`](super::Entry::arity).
+    arity: i8,
+    /// What follows its name, and what it does.
+    pub(super) help: (&'static str, &'static str),
+}
+
+const fn new(
+    name: &'static str,
+    arity: i8,
+    arguments: &'static str,
+    summary: &'static str,
+) -> Subcommand {
+    Subcommand { name, arity, help: (arguments, summary) }
+}
+
+const PRINT_HELP: &str = "Print this help.";
+
+pub(super) const SUBCOMMANDS: &[Subcommand] = &[
+    new("acl|whoami", 2, "", "Return the user of the current connection."),
+    new("acl|help", 2, "", PRINT_HELP),
+    new("client|getname", 2, "", "Return the name of the current connection."),
+    new("client|id", 2, "", "Return the ID of the current connection."),
+    new("client|info", 2, "", "Return information about the current connection."),
+    new("client|list", -2, " [TYPE <type> | ID <id> ...]", "Return information about connections."),
+    new("client|no-evict", 3, " (ON|OFF)", "Accepted, and has no effect."),
+    new("client|no-touch", 3, " (ON|OFF)", "Accepted, and has no effect."),
+    new("client|setinfo", 4, " (LIB-NAME|LIB-VER) <value>", "Name the client's library."),
+    new("client|setname", 3, " <name>", "Name the current connection."),
+    new("client|help", 2, "", PRINT_HELP),
+    new("command|count", 2, "", "Return the number of commands."),
+    new("command|docs", -2, " [<command> ...]", "Return what commands take and do."),
+    new("command|getkeys", -3, " <full-command>", "Return the keys of a command."),
+    new("command|info", -2, " [<command> ...]", "Return details about commands."),
+    new("command|list", 2, "", "Return the names of all commands."),
+    new("command|help", 2, "", PRINT_HELP),
+    new("config|get", -3, " <pattern> [<pattern> ...]", "Return settings that clients look for."),
+    new("config|help", 2, "", PRINT_HELP),
+    new("script|exists", -3, " <sha1> [<sha1> ...]", "Return which scripts are kept."),
+    new("script|flush", -2, " [ASYNC|SYNC]", "Remove all scripts."),
+    new("script|load", 3, " <script>", "Keep a script without running it."),
+    new("script|help", 2, "", PRINT_HELP),
+];
+
+/// The subcommands of a command, with their own names.
+fn of(command: &str) -> impl Iterator<Item = (&'static str, &'static Subcommand)> {
+    SUBCOMMANDS.iter().filter_map(move |subcommand| {
+        let own = subcommand.name.strip_prefix(command)?.strip_prefix('|')?;
+        Some((own, subcommand))
+    })
+}
+
+/// Finds the subcommand that a request names, and checks how many words it has. Its name includes that
+/// of the command, as in `client|id`.
+pub(crate) fn subcommand(
+    command: &'static str,
+    words: &mut Words<'_>,
+) -> Result<&'static str, Mistake> {
+    let count = words.len() + 1;
+    let word = words.next()?;
+    let found = of(command).find(|(own, _)| word.eq_ignore_ascii_case(own.as_bytes()));
+    let Some((_, Subcommand { name, arity, .. })) = found else {
+        return Err(Mistake::Subcommand(quoted(&word), command));
+    };
+    if fits(*arity, count) { Ok(name) } else { Err(Mistake::Count(name)) }
+}
+
+/// The reply to `HELP` after a command: lines in the form of Redis.
+pub(crate) fn help(command: &str) -> Reply {
+    let title = command.to_uppercase();
+    let title = format!("{title} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let lines = of(command).flat_map(|(own, Subcommand { help: (arguments, summary), .. })| {
+        [format!("{}{arguments}", own.to_uppercase()), format!("    {summary}")]
+    });
+    let lines = [title].into_iter().chain(lines);
+    Reply::Array(lines.map(|line| Reply::Status(line.into())).collect())
+}

@@ -1,0 +1,80 @@
+//! What programs have done and the cluster hasn't carried out yet.
+//!
+//! Programs of several clients that are committed together run one after the other, each on what those
+//! before it have left. So many clients can use the same key at once.
+
+use bytes::Bytes;
+use raft_node::kv::{Action, TransactionBuilder};
+use raft_node::model::Malformed;
+
+use super::clients::ClientId;
+use crate::redis::command::{Draft, Drafts, Known, Record};
+
+/// What some programs have done one after the other.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Commit {
+    /// The number of the changes to which it belongs.
+    pub(super) number: u64,
+    /// The keys as they were read. If one of them has changed since, nothing is done.
+    pub(super) known: Known,
+    pub(super) drafts: Drafts,
+    /// The clients of the programs.
+    pub(super) clients: Vec<ClientId>,
+    /// The step that carries out all of it.
+    pub(super) transaction: TransactionBuilder,
+}
+
+impl Commit {
+    /// Adds the keys that the next program has read. Those that are there already stay as they are: if they
+    /// have changed since, all programs run again.
+    pub(super) fn learn(&mut self, known: &Known) {
+        for (key, record) in known {
+            self.known.entry(key.clone()).or_insert_with(|| record.clone());
+        }
+    }
+
+    /// The keys that were read or changed.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.known.keys().chain(self.drafts.keys())
+    }
+
+    /// Whether it has read or changed this key.
+    pub(super) fn uses(&self, key: &Bytes) -> bool {
+        self.known.contains_key(key) || self.drafts.contains_key(key)
+    }
+
+    /// How much room it needs in an entry.
+    pub(super) fn size(&self) -> usize {
+        self.known.len().max(self.drafts.len())
+    }
+
+    /// About how many bytes it needs there.
+    pub(super) fn bytes(&self) -> usize {
+        self.drafts.iter().map(|(key, draft)| key.len() + draft.value_bytes()).sum()
+    }
+
+    /// The length of the longest value that is written.
+    pub(super) fn longest_value(&self) -> usize {
+        self.drafts.values().map(Draft::value_bytes).max().unwrap_or(0)
+    }
+
+    /// Adds the program of this client. `drafts` is what all of them have done then.
+    pub(super) fn add(&mut self, client: ClientId, drafts: Drafts) {
+        self.clients.push(client);
+        self.drafts = drafts;
+    }
+
+    /// Makes a step of all of it.
+    pub(super) fn complete(&mut self) -> Result<(), Malformed> {
+        let mut nested = TransactionBuilder::default();
+        for (key, record) in &self.known {
+            nested.require(&Record::unchanged(key, record.as_ref()));
+        }
+        for (key, draft) in &self.drafts {
+            nested.then_do(&draft.action(key));
+        }
+        self.transaction = TransactionBuilder::default();
+        self.transaction.then_do(&Action::Nested(nested.transaction()?));
+        Ok(())
+    }
+}

@@ -1,0 +1,187 @@
+//! `AUTH` and `HELLO ... AUTH`: clients log in as users of the cluster, with their tokens.
+
+use bytes::Bytes;
+use raft_node::client::Access;
+use raft_node::kv::{KnownUsers, MAX_KEYS, TokenHash, UserQuery};
+use raft_node::model::Time;
+
+use super::answers::unreadable;
+use super::clients::{ClientId, Stage};
+use super::requests::{Handled, Outcome};
+use super::users::UserId;
+use super::{Gate, Now, Work};
+use crate::redis::command::{Mistake, Words};
+use crate::redis::resp::{Reply, Version};
+
+/// The name that clients send if they have only a password.
+const NO_NAME: &[u8] = b"default";
+
+/// What a client has sent to log in.
+#[derive(Debug)]
+pub(super) struct Login {
+    /// The name of the user, if the client has sent one.
+    name: Option<Bytes>,
+    token: TokenHash,
+    /// Proves to the nodes that the gate acts for this user. `None` if it can't be a token.
+    access: Option<Access>,
+    /// What the client wants besides.
+    hello: Option<Hello>,
+}
+
+/// What `HELLO` changes.
+#[derive(Debug)]
+pub(super) struct Hello {
+    pub(super) version: Version,
+    /// The name that the client gives itself, if it does.
+    pub(super) name: Option<Bytes>,
+}
+
+/// Clients that log in, and their tokens, in the same order.
+#[derive(Debug)]
+pub(crate) struct Logins {
+    clients: Vec<ClientId>,
+    pub(crate) query: UserQuery,
+    pub(super) since: Time,
+}
+
+impl Gate {
+    pub(super) fn authenticate(
+        &mut self,
+        place: usize,
+        words: &mut Words<'_>,
+        now: Now,
+    ) -> Handled {
+        let first = words.next()?;
+        let (name, token) = match words.is_empty() {
+            true => (None, first),
+            false => (Some(first), words.next()?),
+        };
+        if words.is_empty() {
+            self.log_in(place, name, &token, None, now)
+        } else {
+            Err(Mistake::Syntax)
+        }
+    }
+
+    /// Begins to log a client in.
+    pub(super) fn log_in(
+        &mut self,
+        place: usize,
+        name: Option<Bytes>,
+        token: &[u8],
+        hello: Option<Hello>,
+        now: Now,
+    ) -> Handled {
+        let access = self.settings.access.clone().token(token).ok();
+        let token = TokenHash::of(if access.is_some() { token } else { b"" });
+        let name = name.map(|name| Bytes::copy_from_slice(&name));
+        let client = &mut self.clients[place];
+        client.stage = Stage::Login(Box::new(Login { name, token, access, hello }));
+        self.logins.push_back((client.id, now.time));
+        Ok(Outcome::Begun)
+    }
+
+    /// The clients that log in, unless the cluster is asked about others already.
+    pub(super) fn next_logins(&mut self) -> Option<Work> {
+        if self.checks_logins {
+            return None;
+        }
+        let since = self.logins.front()?.1;
+        let (mut clients, mut tokens) = (Vec::new(), Vec::new());
+        while tokens.len() < MAX_KEYS as usize
+            && let Some((id, _)) = self.logins.pop_front()
+        {
+            if let Some(Stage::Login(login)) = self.client(id).map(|client| &client.stage) {
+                tokens.push(login.token);
+                clients.push(id);
+            }
+        }
+        if clients.is_empty() {
+            return None;
+        }
+        self.checks_logins = true;
+        Some(Work::Logins(Logins { clients, query: UserQuery { tokens }, since }))
+    }
+
+    /// The cluster has told whose tokens these are.
+    pub(super) fn checked(&mut self, logins: Logins, answer: &[u8]) {
+        match KnownUsers::decode_answer(answer) {
+            Ok(known) if known.owners.len() == logins.clients.len() => {
+                for (id, owner) in logins.clients.iter().zip(known.owners) {
+                    self.finish_login(*id, owner, known.is_enabled);
+                }
+                self.checks_logins = false;
+            }
+            _ => self.fail_logins(&logins, &unreadable()),
+        }
+    }
+
+    pub(super) fn fail_logins(&mut self, logins: &Logins, error: &Reply) {
+        self.checks_logins = false;
+        logins.clients.iter().for_each(|id| self.finish(*id, error));
+    }
+
+    /// Ends the login of a client, given the user who has its token.
+    fn finish_login(&mut self, id: ClientId, owner: Option<String>, has_permissions: bool) {
+        let Some(login) = self.client(id).and_then(|client| client.stage.login()) else { return };
+        let Login { name, token, access, hello } = *login;
+        let is_named = name.as_ref().is_some_and(|name| name != NO_NAME);
+        let needs_token = is_named || has_permissions || self.settings.requires_login;
+        let user = match (owner, access) {
+            (Some(owner), Some(access))
+                if !is_named || name.as_deref() == Some(owner.as_bytes()) =>
+            {
+                self.users.log_in(owner, access, token)
+            }
+            // As in a Redis without a password, this user may give any.
+            _ if !needs_token && name.is_some() => UserId::GATE,
+            _ => {
+                self.counters.refused_logins += 1;
+                return self.finish(id, &refused(needs_token));
+            }
+        };
+        self.act_as(id.place, user);
+        let client = &mut self.clients[id.place];
+        client.needs_login = false;
+        let reply = hello.map_or(Reply::OK, |hello| client.greet(hello));
+        self.finish(id, &reply);
+    }
+
+    /// Lets a client act as this user from now on.
+    fn act_as(&mut self, place: usize, user: UserId) {
+        let before = std::mem::replace(&mut self.clients[place].user, user);
+        self.users.log_out(before);
+    }
+
+    /// Puts a connection into the state of a new one, as `RESET` asks.
+    pub(super) fn reset(&mut self, place: usize) {
+        self.act_as(place, UserId::GATE);
+        let client = &mut self.clients[place];
+        client.needs_login = self.settings.requires_login;
+        client.reset();
+    }
+
+    /// `ACL WHOAMI`
+    pub(super) fn whoami(&self, place: usize) -> Reply {
+        Reply::bulk(self.users[self.clients[place].user].name.clone())
+    }
+}
+
+/// The reply to a login that fails, in the words of Redis.
+fn refused(needs_token: bool) -> Reply {
+    match needs_token {
+        true => {
+            Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".into())
+        }
+        false => Reply::error(
+            "AUTH <password> called without any password configured for the default user. Are you \
+             sure your configuration is correct?",
+        ),
+    }
+}
+
+/// The reply to a `HELLO` without `AUTH` of a client that must log in, in the words of Redis.
+pub(super) const HELLO_NEEDS_LOGIN: &str = "\
+    NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
+    <user> <pass> option can be used to authenticate the client and select the RESP protocol version \
+    at the same time";

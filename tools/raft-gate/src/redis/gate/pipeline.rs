@@ -1,0 +1,163 @@
+//! Keeps a client that retries from making a change twice.
+//!
+//! After `LOADING` or `NOAUTH`, redis-py and go-redis send the whole pipeline again. That is safe only if
+//! no change of it has taken effect or will. The protocol doesn't say where a pipeline ends, so the gate
+//! goes by when requests arrive: it refuses the rest of a pipeline after such an error, and it uses a code
+//! that no client retries whenever it can't be sure.
+
+use std::borrow::Cow;
+
+use raft_node::model::Time;
+
+use super::clients::Client;
+use super::{Gate, not_ready};
+use crate::redis::resp::Reply;
+
+const LOADING: &str = "LOADING ";
+const NOAUTH: &str = "NOAUTH ";
+
+/// A pipeline that is shorter fits into one packet, so it arrives at once.
+const PACKET_BYTES: usize = 1024;
+
+/// What a client has sent since it last waited for all replies.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline {
+    /// How many commands went to the cluster.
+    commands: usize,
+    /// Whether one of them may change keys.
+    has_change: bool,
+    /// Whether this or an earlier pipeline had a change among other requests. The gate may answer the
+    /// first part of such a client's pipeline before the second one arrives.
+    has_mixed_changes: bool,
+    /// Whether a `WATCH` has failed, so that its transaction would run unprotected.
+    pub(super) has_failed_watch: bool,
+    /// When the latest bytes arrived.
+    arrived: Time,
+    /// When a full packet arrived last, of this or an earlier pipeline.
+    packet_arrived: Option<Time>,
+    refusal: Option<Refusal>,
+}
+
+/// The rest of a pipeline is refused.
+#[derive(Debug)]
+struct Refusal {
+    reply: Reply,
+    /// The position in the input from which on the client may have seen the error.
+    until: Option<u64>,
+}
+
+impl Pipeline {
+    /// Notes that so many bytes have arrived.
+    pub(super) const fn receive(&mut self, bytes: usize, now: Time) {
+        self.arrived = now;
+        if bytes >= PACKET_BYTES {
+            self.packet_arrived = Some(now);
+        }
+    }
+
+    /// Notes that another request has arrived.
+    pub(super) const fn follow(&mut self) {
+        self.has_mixed_changes |= self.has_change;
+    }
+
+    /// Notes that a command goes to the cluster.
+    pub(super) const fn begin(&mut self, may_change: bool) {
+        self.commands += 1;
+        self.has_change |= may_change;
+    }
+
+    /// The reply to commands that need the cluster, while the rest of the pipeline is refused.
+    pub(super) fn refusal(&self) -> Option<Reply> {
+        self.refusal.as_ref().map(|refusal| refusal.reply.clone())
+    }
+
+    /// The reply as this client may get it.
+    pub(super) fn screen<'a>(&self, reply: &'a Reply) -> Cow<'a, Reply> {
+        if self.has_mixed_changes { without_retry(reply) } else { Cow::Borrowed(reply) }
+    }
+}
+
+/// The same reply, with a code that no client retries.
+fn without_retry(reply: &Reply) -> Cow<'_, Reply> {
+    let Reply::Error(text) = reply else { return Cow::Borrowed(reply) };
+    let codes = [(LOADING, "NOTREADY "), (NOAUTH, "NOPERM ")];
+    let replaced = codes.iter().find_map(|(code, other)| {
+        Some(Reply::Error(format!("{other}{}", text.strip_prefix(code)?).into()))
+    });
+    replaced.map_or(Cow::Borrowed(reply), Cow::Owned)
+}
+
+impl Client {
+    /// Refuses what the client has sent before it sees the error that it gets now.
+    pub(super) fn refuse_rest(&mut self, reply: Reply) {
+        self.pipeline.refusal = Some(Refusal { reply, until: None });
+    }
+
+    /// Ends a refusal if the next request was sent after the error.
+    pub(super) fn end_refusal(&mut self) {
+        let Some(refusal) = &mut self.pipeline.refusal else { return };
+        let position = self.input.position();
+        if refusal.until == Some(position) && !self.input.is_in_request() && self.queue.is_none() {
+            self.pipeline.refusal = None;
+        } else if refusal.until.is_some_and(|until| until <= position) {
+            // A request or transaction was half sent, so the pipeline goes on.
+            refusal.until = None;
+        }
+    }
+
+    /// Notes that all that the client has sent was read, and that all replies so far were written.
+    pub(crate) fn caught_up(&mut self) {
+        let is_idle = self.is_done() && self.input.is_empty();
+        // A dropped request may have been `SELECT` or `MULTI`, so no later one can be carried out.
+        self.is_ending |= is_idle && self.dropped.is_some();
+        let pipeline = &mut self.pipeline;
+        if let Some(refusal) = &mut pipeline.refusal {
+            refusal.until.get_or_insert(self.input.position() + self.input.buffered() as u64);
+        }
+        if is_idle && self.queue.is_none() {
+            let has_mixed_changes =
+                pipeline.has_mixed_changes || pipeline.has_change && pipeline.commands > 1;
+            let packet_arrived = pipeline.packet_arrived;
+            *pipeline = Pipeline { has_mixed_changes, packet_arrived, ..Pipeline::default() };
+        }
+    }
+}
+
+impl Gate {
+    /// Gives a client the reply to a command that went to the cluster.
+    pub(super) fn deliver(&mut self, place: usize, reply: &Reply) {
+        let has_code = |code| matches!(reply, Reply::Error(text) if text.starts_with(code));
+        if has_code(LOADING) {
+            let is_safe = self.has_whole_pipeline(place);
+            let screen = |reply| if is_safe { Cow::Borrowed(reply) } else { without_retry(reply) };
+            let (client, rest) = (&mut self.clients[place], not_ready());
+            client.refuse_rest(screen(&rest).into_owned());
+            return client.reply(&screen(reply));
+        }
+        let client = &mut self.clients[place];
+        // Another node may know the token already, and carry out the next command.
+        if has_code(NOAUTH) {
+            client.refuse_rest(reply.clone());
+        }
+        client.reply(reply);
+    }
+
+    /// Whether the client may still be sending a long pipeline with a change. If the connection ended now,
+    /// it would repeat all of it.
+    pub(crate) fn may_be_in_pipeline(&self, place: usize, now: Time) -> bool {
+        let Client { pipeline, is_ending, .. } = &self.clients[place];
+        let is_recent = |arrived| now.since(arrived) < self.settings.timeout / 10;
+        let has_change = pipeline.has_change || pipeline.has_mixed_changes;
+        has_change && !is_ending && pipeline.packet_arrived.is_some_and(is_recent)
+    }
+
+    /// Whether no more of the client's pipeline is on its way: it has one command, or the client has
+    /// been silent for a while.
+    fn has_whole_pipeline(&self, place: usize) -> bool {
+        let client = &self.clients[place];
+        let is_single =
+            client.pipeline.commands <= 1 && client.held.is_empty() && client.input.is_empty();
+        let is_silent = self.now.since(client.pipeline.arrived) >= self.settings.timeout / 4;
+        is_single || is_silent && !self.is_ahead(place)
+    }
+}

@@ -1,0 +1,169 @@
+//! The socket of a Redis client, with or without TLS.
+
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::net::Shutdown;
+
+use mio::net::TcpStream;
+use raft_node::model::Time;
+use raft_node::tls::{Failure, Session};
+
+use crate::redis::resp::Buffer;
+
+/// How much is written to a client in one turn.
+const WRITE_BYTES: usize = 1 << 20;
+
+/// What a client without TLS is told.
+const WITHOUT_TLS: &[u8] = b"-ERR this gate serves only clients that use TLS\r\n";
+
+/// The socket of a client.
+pub(crate) struct Socket {
+    stream: TcpStream,
+    tls: Option<Box<Session>>,
+    /// Whether there may be something to read.
+    pub(crate) is_readable: bool,
+    /// Whether the client has stopped sending. What it has sent before is still to be read.
+    pub(crate) has_ended: bool,
+    /// Whether replies can no longer be written.
+    is_broken: bool,
+    pub(crate) is_busy: bool,
+    /// When it connected.
+    pub(crate) since: Time,
+    /// Since when the client has taken none of its replies, if some couldn't be written.
+    pub(crate) blocked_since: Option<Time>,
+}
+
+impl Socket {
+    pub(crate) fn new(stream: TcpStream, tls: Option<Session>, now: Time) -> Socket {
+        Socket {
+            stream,
+            tls: tls.map(Box::new),
+            is_readable: false,
+            has_ended: false,
+            is_broken: false,
+            is_busy: false,
+            since: now,
+            blocked_since: None,
+        }
+    }
+
+    /// Whether a client that must use TLS hasn't finished the handshake yet.
+    pub(crate) fn is_in_handshake(&self) -> bool {
+        self.tls.as_ref().is_some_and(|session| !session.is_established())
+    }
+
+    /// The most memory that it takes besides what the system has for it.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.tls.as_ref().map_or(0, |session| session.held_bytes())
+    }
+
+    /// Why the TLS handshake failed, if `error` says so. Health checks that only connect aren't reported.
+    pub(crate) fn refusal(&self, error: &io::Error) -> Option<String> {
+        match Failure::of(error).filter(|_| self.is_in_handshake())? {
+            Failure::Closed => None,
+            Failure::NoTls => Some("a client doesn't use TLS".to_owned()),
+            other => Some(other.to_string()),
+        }
+    }
+
+    /// Writes replies, and returns how many bytes the client's side has taken. Those for a client that
+    /// has gone are dropped: its commands are still carried out. Fails only during the TLS handshake.
+    pub(crate) fn write(&mut self, output: &mut Buffer, now: Time) -> io::Result<usize> {
+        if !self.is_broken {
+            match self.try_write(output, now) {
+                Err(_) if !self.is_in_handshake() => self.is_broken = true,
+                written => return written,
+            }
+        }
+        // The next reads return what has arrived before, and then the end.
+        let _ = self.stream.shutdown(Shutdown::Read);
+        (self.is_readable, self.has_ended, self.blocked_since) = (true, true, None);
+        output.skip(output.len());
+        Ok(0)
+    }
+
+    fn try_write(&mut self, output: &mut Buffer, now: Time) -> io::Result<usize> {
+        let Some(session) = &mut self.tls else { return self.write_plain(output, now) };
+        if let Some(failure) = session.failure() {
+            return Err(io::Error::other(failure.clone()));
+        }
+        let mut taken = 0;
+        while taken < WRITE_BYTES && !output.is_empty() {
+            let count = session.write(&mut self.stream, &[IoSlice::new(output)])?;
+            if count == 0 {
+                break;
+            }
+            output.skip(count);
+            taken += count;
+        }
+        // This also sends what the handshake and other messages of TLS need.
+        session.flush(&mut self.stream)?;
+        self.blocked_since = match session.wants_write() {
+            true if taken == 0 => self.blocked_since.or(Some(now)),
+            true => Some(now),
+            false => None,
+        };
+        Ok(taken)
+    }
+
+    fn write_plain(&mut self, output: &mut Buffer, now: Time) -> io::Result<usize> {
+        let offered = &output[..output.len().min(WRITE_BYTES)];
+        if offered.is_empty() {
+            return Ok(0);
+        }
+        match self.stream.write(offered) {
+            Ok(count) => {
+                self.blocked_since = (count < offered.len()).then_some(now);
+                output.skip(count);
+                Ok(count)
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                self.blocked_since.get_or_insert(now);
+                Ok(0)
+            }
+            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(0),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Ends the connection. `error` is why it can't go on, if it can't.
+    pub(crate) fn close(mut self, error: Option<&io::Error>) {
+        // If the client can't be told, it still sees that the connection ends.
+        let _ = match (&mut self.tls, error.and_then(Failure::of)) {
+            (Some(_), Some(Failure::NoTls)) => self.stream.write(WITHOUT_TLS).map(drop),
+            (Some(session), _) => session.close(&mut self.stream),
+            (None, _) => Ok(()),
+        };
+    }
+
+    /// Says that nothing more comes from the gate. What the client still sends must then be read.
+    pub(crate) fn finish(mut self) -> TcpStream {
+        // If this fails, the connection has ended.
+        if let Some(session) = &mut self.tls {
+            let _ = session.close(&mut self.stream);
+        }
+        let _ = self.stream.shutdown(Shutdown::Write);
+        self.stream
+    }
+}
+
+impl Read for Socket {
+    /// Reads until `room` is full, or until nothing more is there: that is what a shorter read means.
+    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+        let Some(session) = &mut self.tls else { return self.stream.read(room) };
+        let mut count = 0;
+        while count < room.len() {
+            match session.read(&mut self.stream, &mut room[count..]) {
+                Ok(more @ 1..) => count += more,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock && count > 0 => break,
+                // The session has ended or failed, which the next read says again.
+                _ if count > 0 => {
+                    self.has_ended = true;
+                    break;
+                }
+                end => return end,
+            }
+        }
+        Ok(count)
+    }
+}
