@@ -45,6 +45,9 @@ pub mod node;
 #[cfg(feature = "server")]
 pub mod raft;
 #[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod repair;
+#[cfg(feature = "server")]
 pub mod storage;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -15,12 +15,16 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("config", &["model"]),
     ("tls", &["model", "config"]),
     ("metrics", &["model", "wire"]),
+    ("repair", &["model", "wire", "storage", "client"]),
     // What the programs that run for long have in common: the log, and the exit codes.
     ("daemon", &["model"]),
     // A damaged node fetches what it lacks as a client of the others.
     (
         "node",
-        &["model", "raft", "wire", "storage", "kv", "config", "tls", "metrics", "daemon", "client"],
+        &[
+            "model", "raft", "wire", "storage", "kv", "config", "tls", "metrics", "daemon",
+            "client", "repair",
+        ],
     ),
     ("client", &["model", "wire", "kv", "config", "tls"]),
     // The command line of `raft`: it reads the file and starts the node, and asks the nodes of
@@ -28,12 +32,30 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cli", &["model", "wire", "config", "tls", "daemon", "node", "client"]),
     (
         "raft-ctl",
-        &["model", "wire", "storage", "kv", "config", "tls", "daemon", "metrics", "client"],
+        &[
+            "model", "wire", "storage", "kv", "config", "tls", "daemon", "metrics", "client",
+            "repair",
+        ],
     ),
     ("raft-gate", &["model", "wire", "kv", "config", "tls", "daemon", "client"]),
     // The load generator for etcd: a separate package that uses nothing of this one.
     ("compare", &[]),
     ("raft-sim", &["model", "raft", "wire", "storage", "kv", "config", "client", "node"]),
+];
+
+/// The larger folders: where they are, how imports name them, and their parts. Each part may use only those
+/// before it.
+const LAYERS: &[(&str, &str, &str)] = &[
+    (
+        "src/node/",
+        "crate::node::",
+        "advice content bootstrap memory driver connections exit outside monitoring data server process mod",
+    ),
+    (
+        "tools/raft-gate/src/",
+        "crate::",
+        "exit keepalive metrics files cluster etcd redis server cli main",
+    ),
 ];
 
 /// The most lines of a file before its tests, and of a function.
@@ -157,6 +179,28 @@ fn modules_depend_only_on_those_they_may() {
                         source.path, source.module
                     ));
                 }
+            }
+        }
+    }
+    report(&findings);
+}
+
+#[test]
+fn the_parts_of_the_node_and_of_the_gate_use_only_those_below_them() {
+    let mut findings = Vec::new();
+    for source in sources().iter().filter(|source| !source.path.contains("/tests")) {
+        for (folder, root, parts) in LAYERS {
+            let Some(path) = source.path.strip_prefix(folder) else { continue };
+            let path = path.trim_end_matches(".rs").trim_end_matches("/mod");
+            let own = path.split('/').next().unwrap_or_default();
+            let mut above = parts.split(' ').skip_while(|part| *part != own);
+            assert!(above.next().is_some(), "{own} of {folder} isn't in LAYERS");
+            let roots = if path == own { &[root, "super::"][..] } else { &[*root] };
+            for part in above {
+                let uses =
+                    |line: &str| roots.iter().any(|root| line.contains(&format!("{root}{part}::")));
+                let lines = code(&source.text).filter(|(_, line)| uses(line));
+                findings.extend(lines.map(|(at, _)| format!("{}:{at}: uses {part}", source.path)));
             }
         }
     }

@@ -1,7 +1,8 @@
 //! The replicated state machine: an ordered map of keys to values, changed only by committed
 //! entries.
 //!
-//! Commands, queries and answers have one encoding each, and only this module knows it.
+//! Commands, queries and answers have one encoding each, and this module knows it. Outside it,
+//! [`PermissionEntries`](crate::model::PermissionEntries) recognises the command that enables permissions.
 //! docs/state-machine.md describes them, the sessions and the state hash.
 
 mod action;

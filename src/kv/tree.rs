@@ -1,10 +1,8 @@
 //! An ordered map whose clones share everything that hasn't changed since.
 //!
 //! It is a B+ tree with reference-counted nodes. A change copies the nodes on its path that a clone
-//! shares, and modifies the others in place. Compared with the ordered map of a library (`cargo
-//! bench --bench kv`), inserting a key takes four fifths of the time, and there is no measurable
-//! difference for reads and overwrites. Filling the tree from sorted keys takes a fraction of the
-//! time, and keys that are inserted in order leave full leaves instead of half-empty ones.
+//! shares, and modifies the others in place. It can be filled from sorted keys without a search, and keys
+//! that are inserted in order leave full leaves instead of half-empty ones.
 
 use std::cmp::Ordering;
 use std::hint::black_box;

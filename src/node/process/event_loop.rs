@@ -174,7 +174,10 @@ impl EventLoop {
             self.server.note_memory(taken);
         }
         self.server.end_turn()?;
-        self.parts.http.turn(self.server.now, |question| http::answer(question, &self.server));
+        let server = &self.server;
+        self.parts.http.turn(server.now, |question| {
+            http::answer(question, || server.unready(), || server.view())
+        });
         self.watch_certificates();
         self.tell_manager();
         Ok(())

@@ -10,8 +10,6 @@ use crate::metrics::{
     Value, problems,
 };
 use crate::node::driver::{Figures, PeerFigures};
-use crate::node::outside::Outside;
-use crate::node::server::Server;
 use crate::wire::StatusReply;
 
 /// The text format of Prometheus.
@@ -69,19 +67,23 @@ pub(crate) struct View<'a> {
     pub(crate) certificate_end: Option<SystemTime>,
 }
 
-/// Answers a request.
-pub(crate) fn answer<O: Outside>(question: &Question, server: &Server<O>) -> Response {
+/// Answers a request. `unready` says why the node can't serve clients, if it can't.
+pub(crate) fn answer<'a>(
+    question: &Question,
+    unready: impl FnOnce() -> Option<String>,
+    view: impl FnOnce() -> View<'a>,
+) -> Response {
     match question.page {
         // An event loop that stands still doesn't answer.
         Page::Live => Response::line("200 OK", "the node works"),
-        Page::Ready => match server.unready() {
+        Page::Ready => match unready() {
             None => Response::line("200 OK", "the node can serve clients"),
             Some(reason) => {
                 Response::line("503 Service Unavailable", &format!("not ready: {reason}"))
             }
         },
         Page::Metrics(names) => {
-            let view = server.view();
+            let view = view();
             let body = match names {
                 Names::Own => own(&view),
                 Names::Etcd => etcd::page(&view),

@@ -4,8 +4,8 @@ use raft_node::storage::{Attempt, COME_IN_ANEW, RealDisk, Repair, Repaired};
 use serde::Serialize;
 
 use super::explain;
-use super::holder::Other;
 use super::plan::{self, Plan};
+use super::sources::sources;
 use crate::cli::RepairApplyArgs;
 use crate::codes::Code;
 use crate::context::Context;
@@ -84,7 +84,7 @@ fn one(
     context: &Context,
     done: &[Repaired],
 ) -> Result<Repaired, CliError> {
-    let (mut others, mut said) = Other::all(context, repair.member().id, repair.cluster());
+    let (mut others, mut said) = sources(context, repair.member().id, repair.cluster());
     match repair.attempt(&mut others, &mut said).map_err(|error| explain(&error))? {
         Attempt::Done(repaired) => Ok(repaired),
         Attempt::Waits(_) => {

@@ -1,8 +1,8 @@
 //! `repair`: replace what is damaged in the log of a stopped node with what other nodes hold.
 
 mod apply;
-mod holder;
 mod plan;
+mod sources;
 
 use crate::cli::RepairCommand;
 use crate::codes::Code;

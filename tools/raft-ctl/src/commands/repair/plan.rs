@@ -10,7 +10,7 @@ use raft_node::storage::{
 use serde::Serialize;
 
 use super::explain;
-use super::holder::Other;
+use super::sources::sources;
 use crate::cli::RepairPlanArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -146,7 +146,7 @@ pub(super) fn run(
 
 /// Whether a node has the lost entries, and what each node answered.
 fn ask(plan: &Plan, repair: &mut Repair<RealDisk>, context: &Context) -> (bool, Vec<String>) {
-    let (mut others, mut said) = Other::all(context, repair.member().id, repair.cluster());
+    let (mut others, mut said) = sources(context, repair.member().id, repair.cluster());
     let mut possible = matches!(plan.step, Some(Step::Whole));
     for other in &mut others {
         let name = other.name();

@@ -1,4 +1,4 @@
-//! The gate without sockets and clock: requests of clients in, questions for the cluster out.
+//! The gate without sockets: requests of clients in, questions for the cluster out.
 //!
 //! The commands of a connection take effect in their order. Those that can go together are gathered
 //! with the commands of other connections in a [batch]; the next ones begin when the batch is
@@ -117,7 +117,7 @@ impl Work {
     }
 }
 
-/// The gate without sockets and clock.
+/// The gate without sockets.
 #[derive(Debug)]
 pub(crate) struct Gate {
     settings: Settings,

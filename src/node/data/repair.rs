@@ -1,23 +1,25 @@
 //! Repairing a damaged log with the help of other nodes, before the node starts. Until it has every
 //! entry again that it may have acknowledged, it must not vote or acknowledge anything.
 
-mod lender;
-
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::client::Access;
+use crate::client::{Access, Client, Endpoint, Failure, Options, Reason};
 use crate::config::{Config, Node};
 use crate::model::{ClusterId, Epoch};
+use crate::repair::{RepairSource, reason};
 use crate::storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repaired};
 
 use super::directory::{counted, exit_of};
 use crate::node::content::Loading;
 use crate::node::exit::Exit;
 use crate::node::monitoring::journal::Journal;
-use lender::Lender;
+
+/// How long connecting and a reply may take.
+const CONNECT: Duration = Duration::from_secs(2);
+const REPLY: Duration = Duration::from_secs(10);
 
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -73,9 +75,9 @@ impl Repairing<'_> {
                     "no other node is known that may have the lost entries",
                 ));
             }
-            let Contacted { mut lenders, mut reasons, has_answer } =
+            let Contacted { mut sources, mut reasons, has_answer } =
                 contact(&others, held.cluster(), &self.access);
-            match held.attempt(&mut lenders, &mut reasons).map_err(exit_of)? {
+            match held.attempt(&mut sources, &mut reasons).map_err(exit_of)? {
                 Attempt::Done(done) => {
                     let text = describe(&done);
                     journal.info("log_repaired", &text);
@@ -118,7 +120,7 @@ impl Repairing<'_> {
 /// The result of connecting to the other nodes.
 #[derive(Default)]
 struct Contacted {
-    lenders: Vec<Lender>,
+    sources: Vec<RepairSource>,
     /// Why the remaining nodes can't help.
     reasons: Vec<String>,
     /// Whether any node has answered, even if it refused.
@@ -132,14 +134,46 @@ fn contact(
 ) -> Contacted {
     let mut contacted = Contacted::default();
     for address in addresses {
-        let connected = Lender::connect(address, cluster, access);
+        let connected = connect(address, cluster, access);
         contacted.has_answer |= connected.is_ok();
         match connected.flatten() {
-            Ok(lender) => contacted.lenders.push(lender),
+            Ok(source) => contacted.sources.push(source),
             Err(why) => contacted.reasons.push(format!("{address}: {why}")),
         }
     }
     contacted
+}
+
+/// Connects to the node at `address`, which must belong to this cluster and epoch.
+///
+/// # Errors
+///
+/// The outer error: the node can't be reached, or isn't in this cluster. The inner one: it
+/// refuses the connection.
+fn connect(
+    address: &str,
+    cluster: (ClusterId, Epoch),
+    access: &Access,
+) -> Result<Result<RepairSource, String>, String> {
+    let endpoint = Endpoint::parse(address).map_err(|error| error.to_string())?;
+    let client = |timeout| {
+        let options = Options::new(vec![endpoint.clone()]);
+        let options = Options { fixed: true, patient: false, timeout, ..options };
+        Client::with(options.with(access))
+    };
+    let status = match client(CONNECT).status() {
+        Ok(status) => status,
+        Err(Failure::Refused(refused))
+            if matches!(refused.reason, Reason::Door { .. } | Reason::Node { .. }) =>
+        {
+            return Ok(Err(refused.to_string()));
+        }
+        Err(failure) => return Err(reason(failure)),
+    };
+    if (status.cluster, status.epoch) != (Some(cluster.0), cluster.1) {
+        return Err("it isn't in the same cluster and epoch".to_owned());
+    }
+    Ok(Ok(RepairSource::new(address.to_owned(), client(REPLY))))
 }
 
 fn describe(done: &Repaired) -> String {
