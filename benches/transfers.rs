@@ -37,7 +37,7 @@ const FAILURES: usize = 10;
 
 /// The goals for the median and for the longest pause.
 const MEDIAN: Duration = Duration::from_millis(50);
-const LONGEST: Duration = ELECTION_TIMEOUT.saturating_mul(2);
+const MAX_TIME: Duration = ELECTION_TIMEOUT.saturating_mul(2);
 
 /// Transfers leadership once in each period. Returns when each transfer began, and how long it
 /// took.
@@ -124,8 +124,8 @@ fn main() {
          ({} ms) always {}",
         MEDIAN.as_millis(),
         verdict(handover.median < MEDIAN),
-        LONGEST.as_millis(),
-        verdict(longest < LONGEST)
+        MAX_TIME.as_millis(),
+        verdict(longest < MAX_TIME)
     );
     check(&mut operator, &all);
 }

@@ -14,7 +14,7 @@ use crate::wire::Authentication;
 const TOKEN: u8 = 1;
 
 /// The longest token in bytes.
-const MOST_TOKEN_BYTES: usize = 1024;
+const MAX_TOKEN_BYTES: usize = 1024;
 
 /// How a client proves who it is, and how it recognises the nodes. Without it, connections aren't
 /// encrypted, and the client is nobody in particular.
@@ -195,9 +195,9 @@ impl Access {
 
 pub(super) fn checked_token(token: &[u8]) -> Result<Arc<[u8]>, AccessError> {
     match token.len() {
-        1..=MOST_TOKEN_BYTES => Ok(token.into()),
+        1..=MAX_TOKEN_BYTES => Ok(token.into()),
         length => Err(AccessError(format!(
-            "a token has 1 to {MOST_TOKEN_BYTES} bytes, and this one has {length}"
+            "a token has 1 to {MAX_TOKEN_BYTES} bytes, and this one has {length}"
         ))),
     }
 }

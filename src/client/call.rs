@@ -13,7 +13,7 @@ use crate::model::{Index, Malformed, Term, Time};
 use crate::wire::{LeaderHint, MEMORY_FULL, RefusalCode, ReplyBody};
 
 /// The longest time for connecting to a node while there are others to try.
-pub(super) const LONGEST_CONNECT: Duration = Duration::from_secs(1);
+pub(super) const MAX_CONNECT_TIME: Duration = Duration::from_secs(1);
 
 /// The least time that a node gets to answer if another node could be asked instead.
 const LEAST_ANSWER: Duration = Duration::from_secs(1);
@@ -193,7 +193,7 @@ impl Call {
             Step::Ask(endpoint) => {
                 self.stage = Stage::Connecting(endpoint.clone());
                 let left = self.run.left(now);
-                let longest = if self.is_only { left } else { left.min(LONGEST_CONNECT) };
+                let longest = if self.is_only { left } else { left.min(MAX_CONNECT_TIME) };
                 Next::Connect { endpoint, until: now + longest }
             }
             // All nodes were asked, and none gets back the changes that it has discarded.

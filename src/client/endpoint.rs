@@ -49,7 +49,7 @@ impl Endpoint {
             return Err(wrong("there is no host"));
         }
         let letter = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
-        if host.len() > LONGEST_HOST || !host.bytes().all(letter) {
+        if host.len() > MAX_HOST_BYTES || !host.bytes().all(letter) {
             return Err(wrong("the host is neither a name nor an address"));
         }
         let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -61,7 +61,7 @@ impl Endpoint {
 }
 
 /// The longest name that a host can have.
-const LONGEST_HOST: usize = 253;
+const MAX_HOST_BYTES: usize = 253;
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -12,7 +12,7 @@ use crate::model::Term;
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 
 /// The longest pause.
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// After this many answers that any node could have given, the client moves on to the next node. So
 /// clients spread over all nodes again after one was down and theirs moved away.
@@ -136,7 +136,7 @@ impl Finder {
 
     fn lengthen_pause(&mut self, by: Duration) -> Duration {
         let longest = self.pause;
-        self.pause = (longest + by).min(LONGEST_PAUSE);
+        self.pause = (longest + by).min(MAX_PAUSE);
         self.in_vain = 0;
         // The node that was named before may have been elected meanwhile.
         self.followed = None;
@@ -183,7 +183,7 @@ mod tests {
             assert!(pause <= FIRST_PAUSE + all / 2, "{pause:?} after {all:?}");
             (all, last) = (all + pause, pause);
         }
-        assert!((LONGEST_PAUSE / 2..=LONGEST_PAUSE).contains(&last), "{last:?}");
+        assert!((MAX_PAUSE / 2..=MAX_PAUSE).contains(&last), "{last:?}");
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
             let pause = finder.busy(&endpoint(1));
             assert!((longest / 2..=longest).contains(&pause), "{pause:?} of {longest:?}");
             assert_eq!(asked(&mut finder), 1);
-            longest = (longest * 2).min(LONGEST_PAUSE);
+            longest = (longest * 2).min(MAX_PAUSE);
         }
     }
 

@@ -5,7 +5,7 @@ use std::thread;
 
 use super::ask::check_length;
 use super::blocking::ClientParts;
-use super::call::{LONGEST_CONNECT, is_final, named, patience, waits};
+use super::call::{MAX_CONNECT_TIME, is_final, named, patience, waits};
 use super::channel::{ChannelEvent, Greeting};
 use super::clock::Clock;
 use super::finder::{Finder, Step};
@@ -20,7 +20,7 @@ use crate::wire::{RefusalCode, Reply, ReplyBody};
 /// The most bytes of changes in flight; the last change may exceed this. A node stops reading while
 /// its replies aren't read, so everything in flight must fit into the buffers between client and
 /// node.
-const MOST_BYTES: usize = 1 << 20;
+const MAX_BYTES: usize = 1 << 20;
 
 /// Sends many changes over one connection without waiting for the answer to each.
 ///
@@ -171,7 +171,7 @@ impl Pipeline {
     pub fn has_room(&self) -> bool {
         let lowest = self.pending.keys().next().copied().unwrap_or(self.session.next());
         // A single change may be longer than the limit.
-        let fits = self.pending.is_empty() || self.pending_bytes < MOST_BYTES;
+        let fits = self.pending.is_empty() || self.pending_bytes < MAX_BYTES;
         fits && self.session.has_room(lowest)
     }
 
@@ -283,7 +283,7 @@ impl Pipeline {
                 return false;
             }
         };
-        let until = now + run.left(now).min(LONGEST_CONNECT);
+        let until = now + run.left(now).min(MAX_CONNECT_TIME);
         match Link::open(&endpoint, &self.greeting, self.clock.instant(until)) {
             Ok(link) => {
                 self.found = false;
@@ -420,7 +420,7 @@ impl Pipeline {
         if let Some(Change { mut encoded, .. }) = self.pending.remove(&number) {
             self.pending_bytes -= encoded.len();
             encoded.clear();
-            if self.spare.len() < MOST_SPARE && encoded.capacity() <= LARGEST_SPARE {
+            if self.spare.len() < MAX_SPARE && encoded.capacity() <= LARGEST_SPARE {
                 self.spare.push(encoded);
             }
         }
@@ -430,7 +430,7 @@ impl Pipeline {
 }
 
 /// How many buffers are kept for reuse, and how large each of them may be.
-const MOST_SPARE: usize = 1024;
+const MAX_SPARE: usize = 1024;
 const LARGEST_SPARE: usize = 16 << 10;
 
 fn read(at: LogId, answer: &[u8], doubt: Option<Doubt>) -> Result<Done<Changed>, Failure> {

@@ -22,7 +22,7 @@ const SHORT_ELECTION_TIMEOUT: Duration = Duration::from_millis(100);
 const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most nodes, which is also the most members of a cluster.
-pub(super) const MOST_NODES: usize = MAX_SEATS as usize;
+pub(super) const MAX_NODES: usize = MAX_SEATS as usize;
 
 /// More voters than these slow down each write, and help only against unlikely failures.
 const MANY_VOTERS: usize = 7;
@@ -144,8 +144,8 @@ impl Checker<'_, '_> {
             let message = "there are no nodes; [Nodes] must list at least one, for example \
                            \"Node1 = A\"";
             self.report.error(&Origin::Default, message.to_owned());
-        } else if named > MOST_NODES {
-            let message = format!("there are {named} nodes; at most {MOST_NODES} are possible");
+        } else if named > MAX_NODES {
+            let message = format!("there are {named} nodes; at most {MAX_NODES} are possible");
             self.report.error(&Origin::Default, message);
         } else if complete && voters == 0 {
             let message = "there are no voters; at least one node needs Role = voter";

@@ -169,14 +169,14 @@ pub(super) fn sort(findings: &mut [Diagnostic]) {
 }
 
 /// The most characters that a message shows of a text from outside.
-const LONGEST_TEXT: usize = 200;
+const MAX_TEXT_BYTES: usize = 200;
 
 /// Makes text from outside safe to print: it escapes control characters, which could send commands
 /// to the terminal, and cuts long texts.
 pub(super) fn printable(text: &str) -> String {
     let mut shown = String::new();
     for (count, character) in text.chars().enumerate() {
-        if count == LONGEST_TEXT {
+        if count == MAX_TEXT_BYTES {
             shown.push_str("...");
             break;
         }

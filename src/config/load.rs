@@ -213,7 +213,7 @@ impl Loader<'_> {
         }
         self.unlisted_nodes(&listed);
         let labels = listed.iter().map(|node| node.label.as_str());
-        let labels: Vec<&str> = labels.take(check::MOST_NODES).collect();
+        let labels: Vec<&str> = labels.take(check::MAX_NODES).collect();
         unknown::sections(self.document, &labels, &mut self.report);
         unknown::flags(&self.flags, &labels, &mut self.report);
         unknown::variables(&self.environment, &labels, &mut self.report);

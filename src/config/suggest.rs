@@ -3,7 +3,7 @@
 use strsim::damerau_levenshtein;
 
 /// A longer word isn't a typing mistake, and comparing it would take long.
-const LONGEST_WORD: usize = 64;
+const MAX_WORD_BYTES: usize = 64;
 
 /// The candidate that is most like `word`, if at most a third of its letters differ. Case doesn't
 /// matter.
@@ -11,7 +11,7 @@ pub(super) fn nearest<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
-    if word.chars().count() > LONGEST_WORD {
+    if word.chars().count() > MAX_WORD_BYTES {
         return None;
     }
     let word = word.to_lowercase();

@@ -28,10 +28,10 @@ const SIZE_UNITS: &[(&str, u64)] = &[
 
 /// The longest host name. RFC 1035 allows 253 bytes; with a port it must fit into a member's
 /// address in the cluster's configuration.
-const LONGEST_HOST: usize = MAX_ADDRESS_BYTES as usize - ":65535".len();
+const MAX_HOST_BYTES: usize = MAX_ADDRESS_BYTES as usize - ":65535".len();
 
 /// The longest label of a node or name of a cluster, in bytes.
-pub(super) const LONGEST_NAME: usize = 64;
+pub(super) const MAX_NAME_BYTES: usize = 64;
 
 /// Accepts the words of Python's `getboolean`, in any case.
 pub(super) fn parse_switch(text: &str) -> Option<bool> {
@@ -117,7 +117,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
     let letters = |part: &str| {
         !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
     };
-    let named = text.len() <= LONGEST_HOST && text.split('.').all(letters);
+    let named = text.len() <= MAX_HOST_BYTES && text.split('.').all(letters);
     // A resolver would accept 127.1 or 10.0.0 as an address, but not as the intended one.
     let numeric = text.split('.').next_back().is_some_and(|part| parse_count(part).is_some());
     if named && !numeric {
@@ -166,8 +166,8 @@ impl FromStr for Address {
 /// Parses the label of a node. It can't be all digits, since `-n 3` means the number.
 pub(super) fn parse_label(text: &str) -> Result<String, String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if text.is_empty() || text.len() > LONGEST_NAME || !text.bytes().all(plain) {
-        return Err(format!("must be 1..{LONGEST_NAME} letters, digits, \"-\", \"_\" or \".\""));
+    if text.is_empty() || text.len() > MAX_NAME_BYTES || !text.bytes().all(plain) {
+        return Err(format!("must be 1..{MAX_NAME_BYTES} letters, digits, \"-\", \"_\" or \".\""));
     }
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err("a label must not be all digits; it would be taken for a number".to_owned());
@@ -176,8 +176,8 @@ pub(super) fn parse_label(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn parse_cluster_name(text: &str) -> Result<String, String> {
-    if text.is_empty() || text.len() > LONGEST_NAME || text.chars().any(char::is_control) {
-        return Err(format!("must be 1..{LONGEST_NAME} bytes of text"));
+    if text.is_empty() || text.len() > MAX_NAME_BYTES || text.chars().any(char::is_control) {
+        return Err(format!("must be 1..{MAX_NAME_BYTES} bytes of text"));
     }
     Ok(text.to_owned())
 }
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn the_longest_host_and_port_fit_into_a_members_address() {
         let longest = format!("{}.example", "a.".repeat(120) + "b");
-        assert_eq!(longest.len(), LONGEST_HOST);
+        assert_eq!(longest.len(), MAX_HOST_BYTES);
         let host = parse_host(&longest).unwrap();
         let address = Address { host, port: u16::MAX };
         assert!(address.to_string().len() <= usize::from(MAX_ADDRESS_BYTES));

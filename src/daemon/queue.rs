@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use super::journald;
 
 /// How many bytes of lines may wait for the reader.
-const MOST_BYTES: usize = 1 << 20;
+const MAX_BYTES: usize = 1 << 20;
 
 /// How long the process waits at its end for a blocked reader.
 const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
@@ -95,7 +95,7 @@ impl Write for Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Lines(shared) = self;
         let mut state = shared.lock();
-        if state.waiting.len() + line.len() > MOST_BYTES {
+        if state.waiting.len() + line.len() > MAX_BYTES {
             state.dropped += 1;
         } else {
             state.waiting.extend_from_slice(line);

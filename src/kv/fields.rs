@@ -32,7 +32,8 @@ pub const TOLD_VALUE_BYTES: u32 = 4096;
 
 /// The longest answer to a command: the values, and for each step 22 bytes and the 3 that begin the
 /// answer to a nested transaction.
-pub(super) const LONGEST_ANSWER: u64 = TOLD_VALUE_BYTES as u64 + 64 + MAX_STEPS as u64 * (22 + 3);
+pub(super) const MAX_REMEMBERED_BYTES: u64 =
+    TOLD_VALUE_BYTES as u64 + 64 + MAX_STEPS as u64 * (22 + 3);
 
 /// A key: 1 to [`MAX_KEY_BYTES`] bytes after a four-byte length.
 pub(super) fn read_key<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], Malformed> {

@@ -11,7 +11,7 @@ use super::item::Stored;
 use super::state::State;
 
 /// The most keys that one page counts without telling them.
-const MOST_COUNTED: usize = 16_384;
+const MAX_COUNTED: usize = 16_384;
 
 /// Where the next page of the answer to an [`Inspection`] begins.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -196,7 +196,7 @@ impl Page<'_> {
 
     /// Counts a key that isn't told, and returns whether this page may count it.
     fn count(&mut self) -> bool {
-        let has_room = self.counted < MOST_COUNTED;
+        let has_room = self.counted < MAX_COUNTED;
         self.counted += usize::from(has_room);
         has_room
     }

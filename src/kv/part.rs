@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fields::{
-    LONGEST_ANSWER, VALUE_BOUND, put_id, put_timeout, read_id, read_key, read_session_name,
+    MAX_REMEMBERED_BYTES, VALUE_BOUND, put_id, put_timeout, read_id, read_key, read_session_name,
     read_timeout,
 };
 use super::item::{Item, Stored, UNKNOWN_CREATION};
@@ -184,7 +184,7 @@ impl<'a> Part<'a> {
             ANSWER => Part::Answer(AnswerRecord {
                 number: reader.u64("number")?,
                 id: read_id(&mut reader)?,
-                answer: reader.long_bytes("answer", LONGEST_ANSWER as u32)?,
+                answer: reader.long_bytes("answer", MAX_REMEMBERED_BYTES as u32)?,
             }),
             KEY => {
                 let (version, mod_index) = read_writes(&mut reader)?;

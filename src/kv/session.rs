@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::activity::Activity;
 use super::command::{SessionId, SessionPart};
-use super::fields::LONGEST_ANSWER;
+use super::fields::MAX_REMEMBERED_BYTES;
 use super::key::Key;
 use super::part::{AnswerRecord, SessionRecord};
 use super::refusal::CommandRefusal;
@@ -25,7 +25,8 @@ use crate::model::{Index, LogId, LogTime};
 pub(super) const CLOSED: u64 = u64::MAX;
 
 // If no other session has answers, a session never drops one that its client still waits for.
-const _: () = assert!(SESSION_WINDOW * (LONGEST_ANSWER + ANSWER_OVERHEAD) <= MIN_ANSWER_BYTES);
+const _: () =
+    assert!(SESSION_WINDOW * (MAX_REMEMBERED_BYTES + ANSWER_OVERHEAD) <= MIN_ANSWER_BYTES);
 
 /// Why a session that is in one map is in the others, too.
 const SAME: &str = "all maps hold the same sessions";
@@ -166,7 +167,7 @@ impl Sessions {
         answer: &[u8],
         most_bytes: u64,
     ) {
-        debug_assert!(answer.len() as u64 <= LONGEST_ANSWER, "{} bytes", answer.len());
+        debug_assert!(answer.len() as u64 <= MAX_REMEMBERED_BYTES, "{} bytes", answer.len());
         let remembered = RememberedAnswer { id: now.id, answer: answer.into() };
         self.add_answer(part.id.name, part.number, remembered);
         if self.answer_bytes > most_bytes {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fields::{
-    LONGEST_ANSWER, put_id, put_timeout, read_id, read_session_name, read_timeout,
+    MAX_REMEMBERED_BYTES, put_id, put_timeout, read_id, read_session_name, read_timeout,
 };
 use super::query::MAX_KEYS;
 use super::session::CLOSED;
@@ -61,7 +61,7 @@ impl<'a> NumberOutcome<'a> {
             1 => NumberOutcome::NotDone,
             2 => {
                 let id = read_id(reader)?;
-                let answer = reader.long_bytes("answer", LONGEST_ANSWER as u32)?;
+                let answer = reader.long_bytes("answer", MAX_REMEMBERED_BYTES as u32)?;
                 NumberOutcome::Done { id, answer }
             }
             other => return Err(reader.invalid("outcome", 1, u64::from(other))),

@@ -27,7 +27,7 @@ const FEATURE_LEVEL_ELEMENT: u8 = 6;
 /// The most that one entry removes for one reason: expired keys; expired sessions, with their
 /// answers and keys; or sessions beyond the maximum, with theirs. The next entries remove the
 /// others, so that no entry takes long to apply.
-const MOST_REMOVED: usize = 1024;
+const MAX_REMOVED: usize = 1024;
 
 /// The state after one entry.
 ///
@@ -224,7 +224,7 @@ impl State {
     /// expired themselves.
     pub(super) fn expire(&mut self, effects: &mut Effects) {
         self.expire_sessions(effects);
-        for _ in 0..MOST_REMOVED {
+        for _ in 0..MAX_REMOVED {
             let Some(key) = self.store.expirations.first_due(self.log_time) else { return };
             self.remove_expired(key, effects);
         }
@@ -232,7 +232,7 @@ impl State {
 
     /// Evicts the sessions that have expired, with their keys.
     pub(super) fn expire_sessions(&mut self, effects: &mut Effects) {
-        let most = effects.steps + MOST_REMOVED;
+        let most = effects.steps + MAX_REMOVED;
         while effects.steps < most && self.sessions.expire_next(&self.settings, self.log_time) {
             self.remove_ended(effects);
         }
@@ -243,7 +243,7 @@ impl State {
     pub(super) fn settle(&mut self, effects: &mut Effects) {
         self.remove_ended(effects);
         self.update_session_keys();
-        let most = effects.steps + MOST_REMOVED;
+        let most = effects.steps + MAX_REMOVED;
         let room = u64::from(self.settings.max_sessions);
         while effects.steps < most && self.evictable_sessions() > room {
             self.sessions.evict_one(self.applied.index, self.keeps_leases());

@@ -12,7 +12,7 @@ use crate::model::{Body, ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Term, Wri
 
 /// The most committed entries that a node may still have to apply when it takes over. With more,
 /// the new leader couldn't answer clients for about as long as another election takes.
-const MOST_UNAPPLIED: u64 = 100_000;
+const MAX_UNAPPLIED: u64 = 100_000;
 
 /// The answers of the others to a candidate or pre-candidate.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ impl Raft {
     }
 
     fn has_much_to_apply(&self) -> bool {
-        self.commit > self.applied + MOST_UNAPPLIED
+        self.commit > self.applied + MAX_UNAPPLIED
     }
 
     fn forget_leader(&mut self, reason: &'static str) {

@@ -12,7 +12,7 @@ use crate::model::{Body, Index, LogTime, Member, ReadQuestion, Round, Time};
 
 /// The most questions that a follower may have open at its leader. Reads that arrive while there
 /// are so many share the next one.
-const MOST_QUESTIONS: u64 = 16;
+const MAX_QUESTIONS: u64 = 16;
 
 /// A read that waits for a quorum to answer `round`, which began after the read arrived.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +50,7 @@ impl FollowerReads {
     /// the last question again if nothing was answered for `patience`.
     fn next(&mut self, now: Time, patience: Duration) -> Option<u64> {
         let (_, wanted) = self.reads.back()?;
-        let is_new = *wanted > self.asked && self.asked - self.answered < MOST_QUESTIONS;
+        let is_new = *wanted > self.asked && self.asked - self.answered < MAX_QUESTIONS;
         let is_lost = self.waits_since.is_none_or(|since| now >= since + patience);
         if !is_new && !is_lost {
             return None;
@@ -252,7 +252,7 @@ mod tests {
             follower_reads.reads.push_back((Token(token), follower_reads.asked + 1));
             follower_reads.next(now, patience)
         };
-        for number in 1..=MOST_QUESTIONS {
+        for number in 1..=MAX_QUESTIONS {
             assert_eq!(ask(&mut follower_reads, number), Some(number));
         }
         assert_eq!(ask(&mut follower_reads, 17), None, "too many are under way");

@@ -13,7 +13,7 @@ use super::validity::Validity;
 use crate::model::NodeId;
 
 /// The most names that are read from one certificate.
-const MOST_NAMES: usize = 64;
+const MAX_NAMES: usize = 64;
 
 /// A certificate: for whom it is, and until when.
 ///
@@ -33,7 +33,7 @@ impl Certificate {
     ) -> Result<Certificate, webpki::Error> {
         let validity = Validity::of_chain(chain, cas)?;
         let parsed = EndEntityCert::try_from(&chain[0])?;
-        let names = parsed.valid_dns_names().take(MOST_NAMES);
+        let names = parsed.valid_dns_names().take(MAX_NAMES);
         let names = names.filter_map(|name| name.parse().ok()).collect();
         Ok(Certificate { names, validity })
     }

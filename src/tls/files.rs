@@ -17,7 +17,7 @@ use crate::config;
 use crate::model::NodeId;
 
 /// The longest file that is read.
-const LONGEST_FILE: u64 = 4 << 20;
+const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// The files from which [`Credentials`](super::Credentials) are loaded.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -222,9 +222,9 @@ pub(super) fn revocation_lists(
 fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
     let mut text = Vec::new();
     let file = File::open(path).map_err(|error| unreadable(path, &error))?;
-    let read = file.take(LONGEST_FILE + 1).read_to_end(&mut text);
+    let read = file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text);
     read.map_err(|error| unreadable(path, &error))?;
-    if text.len() as u64 > LONGEST_FILE {
+    if text.len() as u64 > MAX_FILE_BYTES {
         return Err(LoadError::new(path, "is longer than 4 MiB, the limit"));
     }
     // Of joined files, the parser would skip a part without an error: one after a byte order mark, or

@@ -9,10 +9,10 @@ use crate::model::NodeId;
 const SUFFIX: &str = ".raft.internal";
 
 /// The longest name of a user: with `user-` it is one label of a DNS name.
-const LONGEST_USER: usize = 63 - "user-".len();
+const MAX_USER_BYTES: usize = 63 - "user-".len();
 
 /// The longest name of a cluster, as in raft.ini. With it, every name is a DNS name.
-const LONGEST_CLUSTER: usize = 64;
+const MAX_CLUSTER_BYTES: usize = 64;
 
 /// The name in a certificate, a DNS name in its subject alternative names. It says for which node
 /// or user of which cluster the certificate is.
@@ -57,11 +57,11 @@ impl CertificateName {
     pub fn new(holder: Holder, cluster: &str) -> Result<CertificateName, NameError> {
         let cluster = cluster_label(cluster)?;
         if let Holder::User(user) = &holder
-            && !(user.len() <= LONGEST_USER && is_label(user) && !has_capital(user))
+            && !(user.len() <= MAX_USER_BYTES && is_label(user) && !has_capital(user))
         {
             return Err(NameError(format!(
                 "the user name \"{}\" can't be used in a certificate: choose one of at most \
-                 {LONGEST_USER} lower-case letters, digits, \"-\" and \"_\"",
+                 {MAX_USER_BYTES} lower-case letters, digits, \"-\" and \"_\"",
                 user.escape_debug()
             )));
         }
@@ -123,12 +123,12 @@ impl FromStr for CertificateName {
 /// If the name has other characters than a DNS name. Such a cluster needs another name before it can
 /// use TLS.
 pub fn cluster_label(name: &str) -> Result<String, NameError> {
-    if name.len() <= LONGEST_CLUSTER && name.split('.').all(is_label) {
+    if name.len() <= MAX_CLUSTER_BYTES && name.split('.').all(is_label) {
         return Ok(name.to_ascii_lowercase());
     }
     Err(NameError(format!(
         "the cluster's name \"{}\" can't be used in certificates: TLS needs a Name of at most \
-         {LONGEST_CLUSTER} letters, digits, \"-\", \"_\" and \".\" in [Cluster], with a letter or \
+         {MAX_CLUSTER_BYTES} letters, digits, \"-\", \"_\" and \".\" in [Cluster], with a letter or \
          digit around each \"-\" and \".\"",
         name.escape_debug()
     )))

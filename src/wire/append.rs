@@ -9,7 +9,7 @@ use crate::model::{Append, Batch, Index, LogId, Term};
 pub(super) const APPEND_HEAD_BYTES: usize = 8 + 16 + 8;
 
 /// The most bytes of entries in a frame, if it holds more than one.
-const MOST_ENTRY_BYTES: usize = MAX_BULK_FRAME_BYTES - FRAME_HEADER_BYTES - APPEND_HEAD_BYTES;
+const MAX_ENTRY_BYTES: usize = MAX_BULK_FRAME_BYTES - FRAME_HEADER_BYTES - APPEND_HEAD_BYTES;
 
 /// How much memory is allocated for headers at a time.
 const HEADS_BYTES: usize = 4 << 10;
@@ -89,13 +89,13 @@ impl Iterator for SplitAppend {
 
 /// How many entries fit into a frame, counted from the first one. At least one.
 fn fitting(batch: &Batch) -> usize {
-    if batch.bytes_len() <= MOST_ENTRY_BYTES {
+    if batch.bytes_len() <= MAX_ENTRY_BYTES {
         return batch.len();
     }
     let mut bytes = 0;
     let fits = |position: &usize| {
         bytes += batch.entry_bytes(*position);
-        bytes <= MOST_ENTRY_BYTES
+        bytes <= MAX_ENTRY_BYTES
     };
     (0..batch.len()).take_while(fits).count().max(1)
 }

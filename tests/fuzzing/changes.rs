@@ -5,7 +5,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 /// The longest input.
-const LONGEST: usize = 16 << 10;
+const MAX_BYTES: usize = 16 << 10;
 
 /// Numbers at which checks of lengths and counts often fail.
 const NUMBERS: &[u64] =
@@ -27,7 +27,7 @@ impl<'a> Changes<'a> {
         for _ in 0..self.chance.random_range(1..=4) {
             self.change(&mut input);
         }
-        input.truncate(LONGEST);
+        input.truncate(MAX_BYTES);
         input
     }
 

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use crate::cli::arguments::Arguments;
 
 /// Longer lines of a child's log are split into lines of this many bytes.
-const LONGEST_LINE: u64 = 64 << 10;
+const MAX_LINE_BYTES: u64 = 64 << 10;
 
 /// The process of a node.
 pub(super) struct Child {
@@ -134,7 +134,7 @@ fn follow(output: PipeReader, mut lines: impl Write) {
     let mut line = Vec::new();
     loop {
         line.clear();
-        match (&mut output).take(LONGEST_LINE).read_until(b'\n', &mut line) {
+        match (&mut output).take(MAX_LINE_BYTES).read_until(b'\n', &mut line) {
             Ok(0) | Err(_) => return,
             Ok(_) => {}
         }

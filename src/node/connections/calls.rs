@@ -13,7 +13,7 @@ use crate::model::Time;
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// The longest pause.
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Who has reported a node's address, the most reliable source first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -181,7 +181,7 @@ impl Calls {
         // time don't call at the same time.
         let pause = call.pause / 2 + call.pause.mul_f64(share / 2.0);
         call.state = State::Due(now + pause);
-        call.pause = (call.pause * 2).min(LONGEST_PAUSE);
+        call.pause = (call.pause * 2).min(MAX_PAUSE);
         if call.found.is_empty() {
             call.tried += 1;
         }
@@ -234,7 +234,7 @@ mod tests {
             calls.ended(ConnectionId(attempt), now);
             let pause = calls.deadline().unwrap().since(now);
             assert!(pause >= expected / 2 && pause <= expected, "{pause:?} of {expected:?}");
-            expected = (expected * 2).min(LONGEST_PAUSE);
+            expected = (expected * 2).min(MAX_PAUSE);
             now = calls.deadline().unwrap();
         }
         calls.called(callee, ConnectionId(99));

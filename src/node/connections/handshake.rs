@@ -30,7 +30,7 @@ const FOUNDING: Index = Index(1);
 const HELLO_DELAY: Duration = Duration::from_secs(2);
 
 /// The most nodes, other than members, whose latest start is remembered.
-const MOST_NON_MEMBERS: usize = 16;
+const MAX_NON_MEMBERS: usize = 16;
 
 /// What a node says about itself in each hello, unchanged from its start to its end.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -534,7 +534,7 @@ impl Handshake {
     fn forget_non_members(&mut self, local: &LocalState<'_>) {
         let is_non_member =
             |one: &Member| local.members.is_none_or(|(_, members)| members.seat(*one).is_none());
-        while self.starts.keys().filter(|one| is_non_member(one)).count() > MOST_NON_MEMBERS {
+        while self.starts.keys().filter(|one| is_non_member(one)).count() > MAX_NON_MEMBERS {
             let non_members = self.starts.iter().filter(|(one, _)| is_non_member(one));
             let oldest = non_members.min_by_key(|(_, start)| start.at).map(|(one, _)| *one);
             self.starts.remove(&oldest.expect("there are several"));

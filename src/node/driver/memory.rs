@@ -43,7 +43,7 @@ const RELOCATED_BYTES: usize = 8 << 20;
 /// How long the allocator has to return memory before values are given other places again. If it
 /// doesn't, something else takes the memory, and each further pause is twice as long, up to ten minutes.
 const RELOCATE_AGAIN: Duration = Duration::from_secs(5);
-const MOST_DOUBLINGS: u32 = 7;
+const MAX_DOUBLINGS: u32 = 7;
 
 /// The other members' limits, and whether this node has reached its own.
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ impl Driver {
         let after = self.memory.relocated.take().unwrap_or_default();
         self.memory.relocated = self.replica.machine.relocate_values(&after, RELOCATED_BYTES);
         if self.memory.relocated.is_none() {
-            let doublings = self.memory.relocations.min(MOST_DOUBLINGS);
+            let doublings = self.memory.relocations.min(MAX_DOUBLINGS);
             self.memory.relocate_at = self.now + RELOCATE_AGAIN * (1 << doublings);
             self.memory.relocations += 1;
         }

@@ -19,8 +19,8 @@ use crate::model::{Index, Time};
 use crate::wire::{Reply, ReplyBody, open_events};
 
 /// The most watches of all clients together, and of one client.
-const MOST: usize = 16_384;
-const MOST_OF_CLIENT: usize = 1024;
+const MAX_WATCHES: usize = 16_384;
+const MAX_WATCHES_OF_CLIENT: usize = 1024;
 
 /// The most bytes of events in one reply, unless one event alone has more.
 const REPLY_BYTES: usize = 64 << 10;
@@ -34,7 +34,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most pairs of a change and a watch that are sorted at once. With more, the watches read the
 /// changes from the history, a part at a time.
-const MOST_FOUND: usize = 1 << 16;
+const MAX_FOUND: usize = 1 << 16;
 
 /// Deriving the events of an entry takes as long as comparing a key with this many ranges.
 const DERIVING: usize = 8;
@@ -89,7 +89,7 @@ impl Watches {
     /// Whether this client may open another watch.
     pub(crate) fn has_room(&self, client: ClientId) -> bool {
         let own = self.open.range((client, 0)..=(client, u64::MAX)).count();
-        self.open.len() < MOST && own < MOST_OF_CLIENT
+        self.open.len() < MAX_WATCHES && own < MAX_WATCHES_OF_CLIENT
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -132,7 +132,7 @@ impl Watches {
         let mut found: Vec<(WatchId, usize)> = Vec::new();
         for (at, event) in events.iter().enumerate() {
             self.interests.find(event.event.key, &mut |id| found.push((id, at)));
-            if found.len() > MOST_FOUND {
+            if found.len() > MAX_FOUND {
                 self.untold_bytes += piece.bytes();
                 return self.fall_behind(piece.first().previous());
             }

@@ -2,15 +2,15 @@
 
 use crate::config::Client;
 use crate::daemon;
-use crate::node::monitoring::http::MOST_CONNECTIONS;
-use crate::node::server::MOST_OTHERS;
+use crate::node::monitoring::http::MAX_CONNECTIONS;
+use crate::node::server::MAX_OTHERS;
 
 /// The descriptors that the node needs besides accepted connections: for log and snapshot files,
 /// its own calls, and polling. A generous number, since the node exits if it can't open a file.
 const FILES: u64 = 128;
 
 /// The descriptors that clients must leave to the node.
-const OWN: u64 = (MOST_OTHERS + MOST_CONNECTIONS) as u64 + FILES;
+const OWN: u64 = (MAX_OTHERS + MAX_CONNECTIONS) as u64 + FILES;
 
 /// Lowers `MaxConnections` to what the limit allows, and returns a warning if it did.
 pub(super) fn bound_clients(client: &mut Client) -> Option<String> {

@@ -17,7 +17,7 @@ use crate::storage::{Inspection, RealDisk, StorageError};
 
 /// How many entries of the parent directory are searched at most. One with more than this is hardly
 /// meant for data directories.
-const MOST_ENTRIES: usize = 1000;
+const MAX_ENTRIES: usize = 1000;
 
 /// Whether `directory` holds a node's data. If it can't be read, the answer is yes.
 #[must_use]
@@ -68,7 +68,7 @@ impl Search {
         }
         let parent = own.parent().filter(|parent| *parent != Path::new(""));
         let entries = fs::read_dir(parent.unwrap_or(Path::new("."))).ok()?;
-        let directories = entries.take(MOST_ENTRIES).filter_map(|entry| Some(entry.ok()?.path()));
+        let directories = entries.take(MAX_ENTRIES).filter_map(|entry| Some(entry.ok()?.path()));
         let found = directories.filter_map(|directory| {
             let holds = formed(&directory)?;
             Some(Found { directory, holds })

@@ -271,7 +271,7 @@ fn listen_for_http(
 }
 
 /// How many segments one start repairs at most.
-const MOST_REPAIRS: usize = 64;
+const MAX_REPAIRS: usize = 64;
 
 /// Opens the data directory. Repairs a damaged log with the help of the other nodes, unless
 /// `--no-repair` was given, as long as each repair makes progress.
@@ -292,7 +292,7 @@ fn open_or_repair(
             Err(other) => return Err(other),
         };
         let is_kept = start.config.cluster.storage_class == StorageClass::File;
-        if start.no_repair || !is_kept || repaired.len() == MOST_REPAIRS {
+        if start.no_repair || !is_kept || repaired.len() == MAX_REPAIRS {
             return Err(Exit::Corrupt(refused));
         }
         if refused == refused_before {

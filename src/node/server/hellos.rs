@@ -16,7 +16,7 @@ use crate::wire::{Hello, HelloAnswer, HelloRefusal, Party, Purpose, Verdict};
 
 /// The most connections to other nodes: two for each seat that a cluster may have, and as many
 /// again for nodes that are joining or leaving.
-pub(super) const MOST_NODES: usize = 4 * MAX_SEATS as usize;
+pub(super) const MAX_NODES: usize = 4 * MAX_SEATS as usize;
 
 /// Why an earlier connection is closed.
 const REPLACED: &str = "a newer connection to the same node replaces it";
@@ -54,8 +54,8 @@ impl<O: Outside> Server<O> {
                 let text = format!("this node has {most} clients, as many as it may have");
                 return Err(reject(HelloRefusal::TOO_MANY, text));
             }
-            if !is_client && self.count_nodes() >= MOST_NODES {
-                let text = format!("this node has {MOST_NODES} connections to nodes, the most");
+            if !is_client && self.count_nodes() >= MAX_NODES {
+                let text = format!("this node has {MAX_NODES} connections to nodes, the most");
                 return Err(reject(HelloRefusal::TOO_MANY, text));
             }
             Ok(admitted)

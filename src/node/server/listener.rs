@@ -14,7 +14,7 @@ use crate::node::outside::Outside;
 const ACCEPTS: usize = 64;
 
 /// The most connections without a hello. A hello may arrive some turns after its connection.
-pub(super) const MOST_BEFORE_HELLO: usize = 4 * ACCEPTS;
+pub(super) const MAX_BEFORE_HELLO: usize = 4 * ACCEPTS;
 
 /// How long the node waits when it has run out of file descriptors or memory.
 const NO_DESCRIPTOR: Duration = Duration::from_millis(100);
@@ -62,7 +62,7 @@ impl<O: Outside> Server<O> {
     /// It is a random one. If it were the oldest, none of many clients that come at once would finish
     /// its handshake.
     fn limit_connections_before_hello(&mut self) {
-        if self.state.before_hello.len() < MOST_BEFORE_HELLO {
+        if self.state.before_hello.len() < MAX_BEFORE_HELLO {
             return;
         }
         let connections = &self.state.connections;
@@ -70,7 +70,7 @@ impl<O: Outside> Server<O> {
             connections.get(id).is_some_and(|connection| connection.stage == Stage::Accepted)
         });
         let count = self.state.before_hello.len();
-        if count >= MOST_BEFORE_HELLO {
+        if count >= MAX_BEFORE_HELLO {
             let one = (self.outside.random() % count as u128) as usize;
             let one = self.state.before_hello.swap_remove(one);
             self.close(one, "too many connections haven't sent a hello");

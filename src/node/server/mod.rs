@@ -57,10 +57,10 @@ use crate::kv::Settings;
 use crate::model::{Index, NodeId, StartNumber, Time};
 
 /// The most connections that don't count towards `MaxConnections`, which limits only clients.
-pub(super) const MOST_OTHERS: usize = hellos::MOST_NODES
-    + over_limit::MOST_OVER_LIMIT
-    + listener::MOST_BEFORE_HELLO
-    + teardown::MOST_CLOSING;
+pub(super) const MAX_OTHERS: usize = hellos::MAX_NODES
+    + over_limit::MAX_OVER_LIMIT
+    + listener::MAX_BEFORE_HELLO
+    + teardown::MAX_CLOSING;
 
 /// The first connection id. The event loop uses the lower numbers.
 const FIRST_CONNECTION: usize = 3;

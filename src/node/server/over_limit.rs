@@ -12,7 +12,7 @@ use crate::wire::{
 };
 
 /// The most clients beyond `MaxConnections`.
-pub(super) const MOST_OVER_LIMIT: usize = 16;
+pub(super) const MAX_OVER_LIMIT: usize = 16;
 
 impl<O: Outside> Server<O> {
     /// Whether the node has `MaxConnections` clients, without those beyond the limit.
@@ -22,7 +22,7 @@ impl<O: Outside> Server<O> {
 
     /// Whether another client is admitted, within the limit or beyond it.
     pub(super) fn takes_clients(&self) -> bool {
-        !self.is_full() || self.count_clients(true) < MOST_OVER_LIMIT
+        !self.is_full() || self.count_clients(true) < MAX_OVER_LIMIT
     }
 
     /// A client beyond the limit wants to read or write. It may if another client has disconnected;

@@ -22,7 +22,7 @@ const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
 const STARTING: Duration = Duration::from_secs(3);
 
 /// The most connections that are closing.
-pub(super) const MOST_CLOSING: usize = 64;
+pub(super) const MAX_CLOSING: usize = 64;
 
 /// The most bytes that a closing connection may still send. They are read and discarded.
 const DROPPED_BYTES: usize = 1 << 20;
@@ -131,11 +131,11 @@ impl<O: Outside> Server<O> {
         self.mark_ready(id);
         self.mark_dirty(id);
         self.state.closing.push_back(id);
-        if self.state.closing.len() > MOST_CLOSING {
+        if self.state.closing.len() > MAX_CLOSING {
             let connections = &self.state.connections;
             self.state.closing.retain(|id| connections.contains_key(id));
         }
-        if self.state.closing.len() > MOST_CLOSING
+        if self.state.closing.len() > MAX_CLOSING
             && let Some(oldest) = self.state.closing.pop_front()
         {
             self.close(oldest, "too many refused connections are still open");

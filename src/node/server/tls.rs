@@ -28,7 +28,7 @@ const TURN_HANDSHAKES: usize = 8;
 const TURN_VERIFICATIONS: usize = 16;
 
 /// The most addresses that are remembered because no TLS answered there.
-const MOST_PLAIN: usize = 256;
+const MAX_PLAIN: usize = 256;
 
 /// How long a node is called without TLS because it didn't speak it, until TLS is tried again.
 const RETRY: Duration = Duration::from_secs(10);
@@ -266,7 +266,7 @@ impl<O: Outside> Server<O> {
         let Some(connection) = self.state.connections.get_mut(&id) else { return };
         let (remote, tls) = (connection.remote, &mut self.state.tls);
         if may_be_plain {
-            if tls.plain.len() >= MOST_PLAIN {
+            if tls.plain.len() >= MAX_PLAIN {
                 tls.plain.clear();
             }
             tls.plain.insert(remote);

@@ -31,10 +31,10 @@ impl<'a> Script<'a> {
 pub(crate) type Places = fn(name: &str, contents: &[u8]) -> Vec<usize>;
 
 /// The most edits of one input. With more, each input takes long and finds less.
-const MOST_EDITS: usize = 16;
+const MAX_EDITS: usize = 16;
 
 /// The most bytes that a file grows by in one edit.
-const MOST_GROWTH: usize = 4096;
+const MAX_GROWTH: usize = 4096;
 
 /// Numbers at the limits of what fields may contain.
 const NUMBERS: &[u64] = &[0, 1, 2, 1 << 32, (1 << 62) - 1, 1 << 62, (1 << 62) + 1, u64::MAX];
@@ -42,7 +42,7 @@ const NUMBERS: &[u64] = &[0, 1, 2, 1 << 32, (1 << 62) - 1, 1 << 62, (1 << 62) + 
 /// Carries out the edits of an input.
 pub(crate) fn edit(files: &mut Files, places: Places, script: &mut Script<'_>) {
     let names: Vec<String> = files.keys().cloned().collect();
-    for _ in 0..MOST_EDITS {
+    for _ in 0..MAX_EDITS {
         if script.is_over() {
             return;
         }
@@ -70,7 +70,7 @@ pub(crate) fn edit(files: &mut Files, places: Places, script: &mut Script<'_>) {
             4 => copy(files, &names, &name, at, places, script),
             5 => drop(files.remove(&name)),
             6 => {
-                let length = usize::from(script.u16()) % MOST_GROWTH;
+                let length = usize::from(script.u16()) % MAX_GROWTH;
                 contents.splice(at..at, std::iter::repeat_n(0, length));
             }
             7 => rename(files, &names, &name, script),

@@ -28,15 +28,15 @@ pub(crate) fn key(text: &OsStr) -> Result<&[u8], CliError> {
 pub(crate) fn session(text: &OsStr) -> Result<&[u8], CliError> {
     let bytes = text.as_bytes();
     match bytes.len() {
-        1..=MOST_NAME_BYTES => Ok(bytes),
+        1..=MAX_NAME_BYTES => Ok(bytes),
         _ => Err(CliError::usage(format!(
-            "the name of a session has 1 to {MOST_NAME_BYTES} bytes, not {}; nothing was sent",
+            "the name of a session has 1 to {MAX_NAME_BYTES} bytes, not {}; nothing was sent",
             bytes.len()
         ))),
     }
 }
 
-const MOST_NAME_BYTES: usize = MAX_SESSION_NAME_BYTES as usize;
+const MAX_NAME_BYTES: usize = MAX_SESSION_NAME_BYTES as usize;
 
 /// Says why bytes can't be a key.
 pub(crate) fn check_key(bytes: &[u8]) -> Result<(), String> {

@@ -28,7 +28,7 @@ pub(crate) use self::process::lines as process_lines;
 pub(crate) use self::request::{Question, Response};
 
 /// The most connections. If another one arrives, the oldest is closed.
-pub(crate) const MOST_CONNECTIONS: usize = 16;
+pub(crate) const MAX_CONNECTIONS: usize = 16;
 
 /// The token of the listeners. Those of the connections follow. Other connections have numbers that
 /// grow from 0 and never reach this one.
@@ -46,7 +46,7 @@ const NO_DESCRIPTOR: Duration = Duration::from_secs(1);
 pub(crate) struct Http {
     registry: Registry,
     listeners: Vec<TcpListener>,
-    connections: [Option<Exchange>; MOST_CONNECTIONS],
+    connections: [Option<Exchange>; MAX_CONNECTIONS],
     /// Whether connections may be waiting to be accepted.
     accepts: bool,
     /// When the next round may begin.
@@ -135,7 +135,7 @@ impl Http {
     }
 
     /// The free places, then those of the connections, the oldest first.
-    fn by_age(&self) -> [usize; MOST_CONNECTIONS] {
+    fn by_age(&self) -> [usize; MAX_CONNECTIONS] {
         let mut places = array::from_fn(|place| place);
         places.sort_by_key(|place| self.connections[*place].as_ref().map(|one| one.until));
         places

@@ -14,7 +14,7 @@ const MEMORY: Metric =
 const CPU: Metric =
     Metric::new("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.");
 const OPEN_FILES: Metric = Metric::new("process_open_fds", "Number of open file descriptors.");
-const MOST_FILES: Metric =
+const MAX_FILES: Metric =
     Metric::new("process_max_fds", "Maximum number of open file descriptors.");
 
 /// The metrics of this process, without a value where the system doesn't say it.
@@ -23,7 +23,7 @@ pub(super) fn metrics() -> [(Metric, Option<Value>); 4] {
         (MEMORY, resident_bytes().map(Value::Whole)),
         (CPU, Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).ok().map(Value::Time)),
         (OPEN_FILES, open_files().map(Value::Whole)),
-        (MOST_FILES, getrlimit(Resource::Nofile).current.map(Value::Whole)),
+        (MAX_FILES, getrlimit(Resource::Nofile).current.map(Value::Whole)),
     ]
 }
 

@@ -97,7 +97,7 @@ fn a_request_that_arrives_in_pieces_is_answered_once() {
 #[test]
 fn connections_that_say_nothing_keep_nobody_out_and_end() {
     let mut port = Port::open();
-    let mut silent: Vec<TcpStream> = (0..2 * MOST_CONNECTIONS).map(|_| port.connect()).collect();
+    let mut silent: Vec<TcpStream> = (0..2 * MAX_CONNECTIONS).map(|_| port.connect()).collect();
     let mut client = port.ask(REQUEST);
     assert!(port.response(&mut client).contains("the answer"));
     let second = Time::ZERO + Duration::from_secs(1);

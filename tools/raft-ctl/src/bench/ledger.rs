@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::output;
 
 /// How many findings are printed individually.
-const MOST_TOLD: usize = 10;
+const MAX_TOLD: usize = 10;
 
 /// The writes of a benchmark.
 #[derive(Default)]
@@ -139,7 +139,7 @@ impl Checked {
                 text
             }
         };
-        if self.findings.len() < MOST_TOLD {
+        if self.findings.len() < MAX_TOLD {
             self.findings.push(text);
         }
     }

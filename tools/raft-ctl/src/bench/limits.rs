@@ -189,11 +189,11 @@ pub(crate) fn loopback() -> io::Result<LoopbackLimits> {
 }
 
 /// The longest latency that can be recorded; longer ones count as this.
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_TIME: Duration = Duration::from_secs(600);
 
 /// Creates a histogram of latencies: nanoseconds from 100 on, with three significant digits.
 pub(crate) fn microseconds() -> Histogram<u64> {
-    Histogram::new_with_bounds(100, LONGEST.as_nanos() as u64, 3)
+    Histogram::new_with_bounds(100, MAX_TIME.as_nanos() as u64, 3)
         .expect("the bounds are in order and three digits are allowed")
 }
 

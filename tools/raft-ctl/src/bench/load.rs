@@ -23,7 +23,7 @@ use super::targets::Targets;
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// The longest wait of the event loop.
-const LONGEST_WAIT: Duration = Duration::from_millis(20);
+const MAX_WAIT: Duration = Duration::from_millis(20);
 
 /// How often to look for replies while the next request is due within a millisecond. Replies in
 /// that time are seen up to this much later.
@@ -198,7 +198,7 @@ impl Load {
         self.exhausted = true;
         let deadline = Instant::now() + DRAIN_TIME;
         while self.under_way() > 0 && Instant::now() < deadline {
-            self.turn_once(&mut events, LONGEST_WAIT)?;
+            self.turn_once(&mut events, MAX_WAIT)?;
         }
         self.give_up(Instant::now());
         Ok(self.seen)
@@ -400,7 +400,7 @@ impl Load {
 
     /// How long the poll may wait.
     fn wait(&self, now: Instant) -> Duration {
-        let left = self.window.end.saturating_duration_since(now).min(LONGEST_WAIT);
+        let left = self.window.end.saturating_duration_since(now).min(MAX_WAIT);
         match self.rate {
             // Requests that are due wait for a free slot, which the poll reports.
             Some(_) if self.issued < self.due(now) => left.min(Duration::from_millis(1)),

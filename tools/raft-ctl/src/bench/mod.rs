@@ -35,10 +35,10 @@ use report::{Generator, Latency, Limits, Report, Shares};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A cluster that doesn't answer for longer than this at the end of a measurement counts as down.
-const LONGEST_SILENCE: Duration = Duration::from_secs(2);
+const MAX_SILENCE: Duration = Duration::from_secs(2);
 
 /// Filling may take long, as long as it makes progress.
-const LONGEST_FILL: Duration = Duration::from_secs(24 * 3600);
+const MAX_FILL_TIME: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) fn run(args: &BenchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if context.global.dry_run {
@@ -110,7 +110,7 @@ fn measure_disk(directory: &PathBuf) -> Result<limits::DiskLimits, CliError> {
 fn fill(plan: &Plan, cluster: &Cluster) -> Result<Ledger, CliError> {
     let plan = plan.filling();
     let now = Instant::now();
-    let end = now + LONGEST_FILL;
+    let end = now + MAX_FILL_TIME;
     let window = Window { start: now, measured_from: end, end };
     let next = Arc::new(AtomicU64::new(0));
     let crew = Crew::start(&plan, window, cluster, || Keys::Each(Arc::clone(&next)))?;
@@ -166,7 +166,7 @@ fn measure(plan: &Plan, cluster: &Cluster) -> Result<Seen, CliError> {
     let silence = window.end.min(Instant::now()).saturating_duration_since(last_answer);
     let seen = crew.join()?;
     // A change of leader takes less time, and is part of the measurement.
-    if before > 0 && !seen.errors.is_empty() && silence > LONGEST_SILENCE.min(plan.timeout) {
+    if before > 0 && !seen.errors.is_empty() && silence > MAX_SILENCE.min(plan.timeout) {
         return Err(fell_silent(before, last_answer - start, &seen));
     }
     Ok(seen)

@@ -18,7 +18,7 @@ const PREFIX: &[u8] = b"bench:";
 const SCATTERING: u64 = (1 << 61) - 1;
 
 /// The most keys whose values `--check` can remember: 16 bytes for each, in each thread.
-const MOST_CHECKED_KEYS: u64 = 100_000_000;
+const MAX_CHECKED_KEYS: u64 = 100_000_000;
 
 /// The plan of a benchmark.
 #[derive(Clone, Debug)]
@@ -65,9 +65,9 @@ impl Plan {
             let most = MAX_COMMAND_BYTES / 2;
             return Err(CliError::usage(format!("--value-size may be at most {most}")));
         }
-        if args.check && args.keys > MOST_CHECKED_KEYS {
+        if args.check && args.keys > MAX_CHECKED_KEYS {
             return Err(CliError::usage(format!(
-                "--check remembers what each key holds, of at most {MOST_CHECKED_KEYS} keys"
+                "--check remembers what each key holds, of at most {MAX_CHECKED_KEYS} keys"
             )));
         }
         let read_ratio = match args.operation {

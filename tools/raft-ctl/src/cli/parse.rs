@@ -23,7 +23,7 @@ pub(crate) fn time(text: &str) -> Result<Duration, String> {
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     match time(text)? {
         duration if duration.is_zero() => Err("must be more than 0".to_owned()),
-        duration if duration > LONGEST => Err("must be at most 1 day".to_owned()),
+        duration if duration > MAX_DURATION => Err("must be at most 1 day".to_owned()),
         duration => Ok(duration),
     }
 }
@@ -59,7 +59,7 @@ pub(super) fn session_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A count, as `100000` or `100k` or `2M`.
 pub(super) fn count(text: &str) -> Result<u64, String> {

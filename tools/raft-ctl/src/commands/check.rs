@@ -32,7 +32,7 @@ const BLOCKS: [(&str, usize); 2] = [("small", 320), ("large", 65_536)];
 /// The election timeout is at least this multiple of the 99.9th percentile of all syncs, and this
 /// multiple of the longest one: a slow disk must not be taken for one that has stopped.
 const QUANTILE_TIMES: u32 = 20;
-const LONGEST_TIMES: u32 = 3;
+const MAX_TIMES: u32 = 3;
 const LEAST_TIMEOUT: Duration = Duration::from_millis(150);
 const ROUNDED_TO: Duration = Duration::from_millis(50);
 
@@ -193,9 +193,8 @@ fn judge<'a>(
 /// The smallest sensible election timeout.
 fn election_timeout(all: &[Histogram<u64>]) -> Duration {
     let at = |took: &Histogram<u64>, share| Duration::from_nanos(took.value_at_quantile(share));
-    let wanted = all
-        .iter()
-        .flat_map(|took| [at(took, 0.999) * QUANTILE_TIMES, at(took, 1.0) * LONGEST_TIMES]);
+    let wanted =
+        all.iter().flat_map(|took| [at(took, 0.999) * QUANTILE_TIMES, at(took, 1.0) * MAX_TIMES]);
     let wanted = wanted.max().unwrap_or_default().max(LEAST_TIMEOUT);
     let steps = wanted.as_nanos().div_ceil(ROUNDED_TO.as_nanos());
     ROUNDED_TO * u32::try_from(steps).unwrap_or(u32::MAX)

@@ -24,7 +24,7 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(50);
 const LATE: Duration = Duration::from_secs(1);
 
 /// How long a node may take to answer, for commands that keep asking.
-pub(super) const LONGEST_ANSWER: Duration = Duration::from_millis(500);
+pub(super) const MAX_ANSWER_TIME: Duration = Duration::from_millis(500);
 
 /// All known nodes, by number if they have one.
 pub(super) struct Nodes {
@@ -102,7 +102,7 @@ impl Nodes {
         let mut has_any_answered = false;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let nodes = Nodes::ask_within(context, left.min(LONGEST_ANSWER).max(INTERVAL));
+            let nodes = Nodes::ask_within(context, left.min(MAX_ANSWER_TIME).max(INTERVAL));
             nodes.log_waiting(begun);
             has_any_answered |= nodes.up().next().is_some();
             if let Some(leader) = nodes.leader() {

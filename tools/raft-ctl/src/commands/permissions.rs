@@ -14,7 +14,7 @@ use raft_node::kv::{
 use raft_node::wire::StatusReply;
 use serde_json::{Value, json};
 
-use super::nodes::{INTERVAL, LONGEST_ANSWER, Node, Nodes};
+use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Node, Nodes};
 use crate::cli::{RoleCommand, RoleSetArgs, TokenArgs, UserAddArgs, UserCommand};
 use crate::codes::Code;
 use crate::context::Context;
@@ -27,7 +27,7 @@ use crate::output::{self, Align, Blob, Column, Output, Table, VERSION, WARN, sty
 const SHOWN_BY: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";
 
 /// How long `user token` waits at most until all nodes know the token.
-const LONGEST_WAIT: Duration = Duration::from_secs(2);
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// The health reason of a node that runs with `--ignore-permissions`.
 const IGNORED: &str = "permissions_ignored";
@@ -145,9 +145,9 @@ fn token(args: &TokenArgs, context: &Context, out: &mut Output) -> Result<Exit, 
 /// Waits until the nodes that are up have applied this entry. With `Mode = require`, a node that doesn't
 /// know a token yet refuses a client that has nothing else to show.
 fn wait_for_nodes(index: u64, context: &Context) {
-    let deadline = Instant::now() + LONGEST_WAIT;
+    let deadline = Instant::now() + MAX_WAIT;
     loop {
-        let nodes = Nodes::ask_within(context, LONGEST_ANSWER);
+        let nodes = Nodes::ask_within(context, MAX_ANSWER_TIME);
         let lagging: Vec<String> = nodes
             .nodes
             .iter()

@@ -8,7 +8,7 @@ use raft_node::model::{NodeId, Standing, Term};
 use raft_node::wire::StatusReply;
 use serde::Serialize;
 
-use super::nodes::{INTERVAL, LONGEST_ANSWER, Nodes};
+use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Nodes};
 use crate::cli::TransferArgs;
 use crate::codes::Code;
 use crate::context::Context;
@@ -90,7 +90,7 @@ fn not_a_member(to: NodeId, nodes: &Nodes) -> Option<CliError> {
 /// Waits for a leader that a quorum follows.
 fn elected(deadline: Instant, context: &Context) -> Option<(NodeId, Term)> {
     while Instant::now() < deadline {
-        let nodes = Nodes::ask_within(context, LONGEST_ANSWER);
+        let nodes = Nodes::ask_within(context, MAX_ANSWER_TIME);
         if let (true, Some(leader)) = (nodes.has_quorum(), nodes.leader()) {
             return Some((leader.node.id, leader.term));
         }

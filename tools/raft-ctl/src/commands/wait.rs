@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-use super::nodes::{INTERVAL, LONGEST_ANSWER, Nodes};
+use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Nodes};
 use crate::cli::WaitArgs;
 use crate::codes::Code;
 use crate::context::Context;
@@ -28,7 +28,7 @@ pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Resul
     let deadline = begun + context.timeout();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let nodes = Nodes::ask_within(context, left.min(LONGEST_ANSWER).max(INTERVAL));
+        let nodes = Nodes::ask_within(context, left.min(MAX_ANSWER_TIME).max(INTERVAL));
         nodes.log_waiting(begun);
         let applied = applied_everywhere(&nodes);
         let done = match args.applied {

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The longest key or value that is passed in an environment variable: Linux accepts at most 128
 /// KiB.
-const LONGEST_VARIABLE: usize = 64 << 10;
+const MAX_VARIABLE_BYTES: usize = 64 << 10;
 
 /// A change, as `--json` prints it.
 #[derive(Serialize)]
@@ -177,7 +177,7 @@ fn give(event: &KeyEvent, program: &OsStr, arguments: &[OsString]) -> Result<Exi
         command.env_remove(variable);
     }
     let mut give_bytes = |variable, bytes: &[u8]| {
-        if bytes.len() <= LONGEST_VARIABLE && !bytes.contains(&0) {
+        if bytes.len() <= MAX_VARIABLE_BYTES && !bytes.contains(&0) {
             command.env(variable, OsStr::from_bytes(bytes));
         }
     };

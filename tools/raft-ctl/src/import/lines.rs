@@ -12,7 +12,7 @@ use crate::text::{BYTE_ORDER_MARK, Text};
 
 /// The longest line that is accepted: a key and a value of the greatest length, with each of their
 /// bytes written as `\u00ff`.
-const LONGEST_LINE: usize = 6 * MAX_COMMAND_BYTES + (64 << 10);
+const MAX_LINE_BYTES: usize = 6 * MAX_COMMAND_BYTES + (64 << 10);
 
 /// A line that was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -122,8 +122,8 @@ impl<R: BufRead> Lines<R> {
             // Joined files have a byte order mark in the middle, too.
             let text = self.buffer.strip_prefix(BYTE_ORDER_MARK.as_bytes());
             let text = text.unwrap_or(&self.buffer).trim_ascii();
-            if self.buffer.len() > LONGEST_LINE {
-                let reason = format!("the line has more than {LONGEST_LINE} bytes");
+            if self.buffer.len() > MAX_LINE_BYTES {
+                let reason = format!("the line has more than {MAX_LINE_BYTES} bytes");
                 return Ok(Some(Err(WrongLine { number: self.number, reason })));
             }
             if !text.is_empty() {
@@ -146,7 +146,7 @@ impl<R: BufRead> Lines<R> {
             let end = available.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
             let taken = end.map_or(available.len(), |end| end + 1);
             self.after_return = end.is_some_and(|end| available[end] == b'\r');
-            if self.buffer.len() <= LONGEST_LINE {
+            if self.buffer.len() <= MAX_LINE_BYTES {
                 self.buffer.extend_from_slice(&available[..taken]);
             }
             self.from.consume(taken);
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn a_line_without_end_takes_no_memory_without_end() {
-        let mut text = vec![b'x'; LONGEST_LINE + 1000];
+        let mut text = vec![b'x'; MAX_LINE_BYTES + 1000];
         text.extend_from_slice(b"\n{\"key\":\"b\",\"value\":\"2\"}\n");
         let mut lines = Lines::new(io::BufReader::new(text.as_slice()));
         let error = lines.next().unwrap().unwrap().unwrap_err();

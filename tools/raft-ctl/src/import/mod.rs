@@ -22,7 +22,7 @@ const GROUP_LINES: usize = 64;
 const WAITING_GROUPS: usize = 8;
 
 /// The import gives up after this many wrong lines.
-const MOST_WRONG: usize = 1000;
+const MAX_WRONG: usize = 1000;
 
 /// The result of an import.
 pub(crate) struct Imported {
@@ -120,7 +120,7 @@ pub(crate) fn import<R: BufRead>(
                 break;
             }
         }
-        if imported.wrong.len() + shared.refused() >= MOST_WRONG {
+        if imported.wrong.len() + shared.refused() >= MAX_WRONG {
             why = Some(Why::Wrong);
             break;
         }

@@ -49,7 +49,7 @@ impl Shared {
 
 /// A cluster may remove a session after an hour without requests. A session that was idle for
 /// longer than this is opened again.
-const LONGEST_IDLE: Duration = Duration::from_secs(600);
+const MAX_IDLE_TIME: Duration = Duration::from_secs(600);
 
 /// How a worker ended.
 pub(super) struct Ended {
@@ -132,7 +132,7 @@ impl Worker {
                 self.waiting.push(line);
                 return Ok(());
             }
-            if self.under_way.is_empty() && self.used.elapsed() > LONGEST_IDLE {
+            if self.under_way.is_empty() && self.used.elapsed() > MAX_IDLE_TIME {
                 match Pipeline::open_with(self.setup.clone(), self.session.as_bytes()) {
                     Ok(pipeline) => self.pipeline = pipeline,
                     Err(failure) => {

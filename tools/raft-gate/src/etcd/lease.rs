@@ -13,19 +13,20 @@ use super::store::Store;
 
 /// The shortest and the longest lease of etcd, in seconds.
 const LEAST: i64 = 2;
-const MOST: i64 = 9_000_000_000;
+const MAX_TTL_SECONDS: i64 = 9_000_000_000;
 
 /// The longest time for which the store may keep a session.
-const LONGEST_SESSION: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
 
 pub(super) fn grant(
     store: &mut Store<'_>,
     request: &LeaseGrantRequest,
 ) -> Answered<LeaseGrantResponse> {
-    if request.ttl.0 > MOST {
+    if request.ttl.0 > MAX_TTL_SECONDS {
         return Err(LEASE_TOO_LONG);
     }
-    let time = Duration::from_secs(request.ttl.0.max(LEAST).cast_unsigned()).min(LONGEST_SESSION);
+    let time =
+        Duration::from_secs(request.ttl.0.max(LEAST).cast_unsigned()).min(MAX_SESSION_TIMEOUT);
     let id = match request.id {
         // The first bit is a sign, and 0 is no lease.
         Long(0) => Long(rand::random_range(1..=i64::MAX)),

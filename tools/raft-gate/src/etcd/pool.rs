@@ -15,7 +15,7 @@ pub(super) const MAX_CLIENTS: usize = 16;
 
 /// The longest time that a request may take. If there are two gates, Patroni asks the other one after
 /// 2.5 seconds.
-const MOST_TIME: Duration = Duration::from_millis(2400);
+const MAX_TIME: Duration = Duration::from_millis(2400);
 
 /// The token of a user; `None` for the gate's own user.
 pub(super) type User = Option<Token>;
@@ -61,7 +61,7 @@ struct Lent {
 
 impl Pool {
     pub(super) fn new(options: Options, access: Access) -> Pool {
-        let options = Options { timeout: options.timeout.min(MOST_TIME), ..options };
+        let options = Options { timeout: options.timeout.min(MAX_TIME), ..options };
         Pool { options, access, shelf: Mutex::default(), returned: Condvar::new() }
     }
 

@@ -3,7 +3,7 @@
 use raft_node::model::{Index, LogId, Term};
 
 /// The longest log that an exploration can reach.
-pub(super) const MOST_ENTRIES: u64 = 16;
+pub(super) const MAX_ENTRIES: u64 = 16;
 
 /// The terms of a log's entries from the first one on, a byte for each: the term plus one, or 0
 /// after the end.
@@ -19,10 +19,7 @@ impl Entries {
     pub(super) fn new(ids: impl Iterator<Item = LogId>) -> Entries {
         let mut entries = 0;
         for LogId { term, index } in ids {
-            assert!(
-                index.0 <= MOST_ENTRIES,
-                "an exploration reaches at most {MOST_ENTRIES} entries"
-            );
+            assert!(index.0 <= MAX_ENTRIES, "an exploration reaches at most {MAX_ENTRIES} entries");
             entries |= u128::from(term.0 + 1) << ((index.0 - 1) * 8);
         }
         Entries(entries)

@@ -7,10 +7,10 @@ use super::event::{LIMITED, Limited};
 use super::nodes::{Answer, Sight};
 
 /// The highest term that an exploration can reach.
-pub(super) const MOST_TERMS: usize = 7;
+pub(super) const MAX_TERMS: usize = 7;
 
 /// The most reads.
-pub(super) const MOST_READS: usize = 2;
+pub(super) const MAX_READS: usize = 2;
 
 /// What has happened on the way to a state of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
@@ -18,12 +18,12 @@ pub(super) struct History {
     /// All entries that were ever committed.
     committed: Entries,
     /// The last one of them that was committed by then in each term.
-    committed_in: [u8; MOST_TERMS + 1],
+    committed_in: [u8; MAX_TERMS + 1],
     /// The number of the node that led each term, from 1. Zero if none did.
-    leaders: [u8; MOST_TERMS + 1],
+    leaders: [u8; MAX_TERMS + 1],
     /// How many of the limited events have happened.
     used: [u8; LIMITED],
-    reads: [Read; MOST_READS],
+    reads: [Read; MAX_READS],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]

@@ -2,9 +2,9 @@
 
 use raft_node::raft::Raft;
 
-use super::entries::MOST_ENTRIES;
+use super::entries::MAX_ENTRIES;
 use super::event::Limited;
-use super::history::MOST_TERMS;
+use super::history::MAX_TERMS;
 use super::panics::attempt;
 use crate::script::World;
 
@@ -118,10 +118,10 @@ impl Scope {
         let terms = highest(|raft| raft.hard_state().term.0).unwrap_or_default() + leaders;
         let entries = u64::from(self.entries) + 3 * u64::from(self.changes) + leaders;
         let last = highest(|raft| raft.last().index.0).unwrap_or_default() + entries;
-        if terms > MOST_TERMS as u64 || last > MOST_ENTRIES {
+        if terms > MAX_TERMS as u64 || last > MAX_ENTRIES {
             return Err(format!(
                 "the nodes would reach term {terms} and entry {last}, and an exploration goes no \
-                 further than term {MOST_TERMS} and entry {MOST_ENTRIES}"
+                 further than term {MAX_TERMS} and entry {MAX_ENTRIES}"
             ));
         }
         Ok(world)

@@ -138,9 +138,9 @@ fn of_nodes_that_are_no_members_the_latest_are_remembered() {
         assert!(handshake.check(&hello, &local_state(3, 10)).is_ok());
     };
     (2..100).for_each(&mut hear);
-    (3..2 + MOST_NON_MEMBERS as u16).rev().for_each(&mut hear);
+    (3..2 + MAX_NON_MEMBERS as u16).rev().for_each(&mut hear);
     let known: Vec<Member> = handshake.starts.keys().copied().collect();
-    let mut expected: Vec<Member> = (3..2 + MOST_NON_MEMBERS as u16).map(member).collect();
+    let mut expected: Vec<Member> = (3..2 + MAX_NON_MEMBERS as u16).map(member).collect();
     expected.push(member(99));
     assert_eq!(known, expected);
 }

@@ -16,7 +16,7 @@ pub(super) const LATE_VOTE: i64 = 100;
 
 /// The longest time that a detail of an event can give, in seconds: a hundred years. The clock of a host
 /// may have been set from 1970.
-const LONGEST: f64 = 3.2e9;
+const MAX_SECONDS: f64 = 3.2e9;
 
 /// An event with its corrected time.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +64,7 @@ impl<'a> Moment<'a> {
     /// A detail in seconds, as milliseconds. It may be negative.
     pub(super) fn millis(&self, name: &str) -> Option<i64> {
         let seconds = self.detail(name)?.as_f64()?;
-        Some((seconds.clamp(-LONGEST, LONGEST) * 1000.0).round() as i64)
+        Some((seconds.clamp(-MAX_SECONDS, MAX_SECONDS) * 1000.0).round() as i64)
     }
 }
 

@@ -9,7 +9,7 @@ use raft_node::wire::StatusReply;
 
 use super::goal::Goal;
 use crate::codes::Code;
-use crate::commands::nodes::{LONGEST_ANSWER, Nodes};
+use crate::commands::nodes::{MAX_ANSWER_TIME, Nodes};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::{self, counted};
@@ -32,7 +32,7 @@ pub(super) fn until_over(
     let mut progress = Progress::waiting_for();
     let all = with_members(goal, context);
     loop {
-        let nodes = Nodes::ask_within(&all, LONGEST_ANSWER);
+        let nodes = Nodes::ask_within(&all, MAX_ANSWER_TIME);
         if let Some(leader) = nodes.leader().filter(|it| it.configuration_index >= begun) {
             match stage(goal, leader) {
                 Stage::Over => {

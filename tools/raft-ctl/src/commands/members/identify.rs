@@ -16,7 +16,7 @@ use crate::error::CliError;
 use crate::explain::one_reason;
 
 /// How long to wait for an answer before asking again.
-const LONGEST_ANSWER: Duration = Duration::from_secs(2);
+const MAX_ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// A running node that can be added.
 pub(super) struct Found {
@@ -45,7 +45,7 @@ pub(super) fn identify(
     let deadline = Instant::now() + context.timeout();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let timeout = left.min(LONGEST_ANSWER).max(INTERVAL);
+        let timeout = left.min(MAX_ANSWER_TIME).max(INTERVAL);
         let (options, mut failed) = (Options { timeout, ..options.clone() }, Vec::new());
         let ask = |client: &mut Client| Ok((client.status()?, client.node_feature_level()));
         for (endpoint, answer) in ask_each(&options, &context.access, ask) {

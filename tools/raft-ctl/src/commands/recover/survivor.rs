@@ -18,7 +18,7 @@ use crate::error::CliError;
 use crate::output::VERSION;
 
 /// The highest term, index or epoch that a file may name: what a data directory may hold.
-const MOST: u64 = 1 << 62;
+const MAX_NUMBER: u64 = 1 << 62;
 
 /// An entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -140,7 +140,7 @@ pub(super) fn member(node: u16, life: &str) -> Option<Member> {
 
 /// Whether a number from a file can be one of a log.
 pub(super) fn is_counter(number: u64) -> bool {
-    number < MOST
+    number < MAX_NUMBER
 }
 
 impl Survivor {

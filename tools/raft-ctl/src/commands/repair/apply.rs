@@ -14,7 +14,7 @@ use crate::exit::Exit;
 use crate::output::{self, GOOD, Output, VERSION, styled};
 
 /// How many segments one command rebuilds at most.
-const MOST: usize = 64;
+const MAX_REPAIRS: usize = 64;
 
 #[derive(Serialize)]
 struct ApplyObject {
@@ -51,7 +51,7 @@ pub(super) fn run(
         return Ok(Exit::Done);
     }
     let (mut done, mut left) = (Vec::new(), plan);
-    while let Some(begun) = repair.take().filter(|_| done.len() < MOST) {
+    while let Some(begun) = repair.take().filter(|_| done.len() < MAX_REPAIRS) {
         done.push(one(begun, context, &done)?);
         let before = left.hash;
         (left, repair) = plan::make(&args.dir)?;

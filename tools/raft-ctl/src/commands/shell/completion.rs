@@ -27,7 +27,7 @@ const WITH_KEY: &[&str] =
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// The most keys that are offered.
-const MOST_KEYS: u32 = 100;
+const MAX_KEYS: u32 = 100;
 
 /// Completes words, and lets commands with an open quotation mark go on in the next line.
 pub(super) struct Completion {
@@ -80,7 +80,7 @@ impl Completion {
     fn keys(&self, prefix: &str) -> Vec<String> {
         let Some(client) = &self.client else { return Vec::new() };
         let prefix = prefix.as_bytes();
-        let scan = Scan { prefix, keys_only: true, limit: MOST_KEYS, ..Scan::ALL };
+        let scan = Scan { prefix, keys_only: true, limit: MAX_KEYS, ..Scan::ALL };
         let records = client.borrow_mut().scan(&scan).map(|seen| seen.answer.records);
         let keys = records.unwrap_or_default().into_iter();
         keys.filter_map(|record| String::from_utf8(record.key).ok())

@@ -167,12 +167,12 @@ fn put_part(key: &Bytes, value: Bytes, view: &mut View<'_>) -> Result<Reply, Mis
 }
 
 /// The longest value that a cluster can be set to accept.
-const LONGEST_VALUE: usize = 4 << 20;
+const MAX_VALUE_BYTES: usize = 4 << 20;
 
 /// Refuses a command that would make a longer value than any cluster accepts.
 pub(crate) fn check_offset(command: &Command) -> Option<Reply> {
     let Command::SetRange { offset, value, .. } = command else { return None };
-    let is_too_long = !value.is_empty() && offset.saturating_add(value.len()) > LONGEST_VALUE;
+    let is_too_long = !value.is_empty() && offset.saturating_add(value.len()) > MAX_VALUE_BYTES;
     is_too_long.then(|| Reply::error("string exceeds maximum allowed size (MaxValueSize)"))
 }
 

@@ -127,11 +127,11 @@ pub(crate) const COMMANDS: &[Entry] = &[
 ];
 
 /// The longest name.
-const LONGEST: usize = 16;
+const MAX_NAME_BYTES: usize = 16;
 
 /// Finds a command by its name, in upper or lower case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Entry> {
-    let mut lower = [0; LONGEST];
+    let mut lower = [0; MAX_NAME_BYTES];
     let lower = lower.get_mut(..name.len())?;
     lower.copy_from_slice(name);
     lower.make_ascii_lowercase();

@@ -3,8 +3,8 @@
 /// The shortest digits that stand for this number. Whole numbers up to 2^62 have all of their digits;
 /// others that would have many zeros, or digits far from the point, have an exponent.
 pub(crate) fn digits(number: f64) -> String {
-    const LONGEST_WHOLE: f64 = (1_u64 << 62) as f64;
-    if number.trunc() == number && number.abs() <= LONGEST_WHOLE {
+    const MAX_WHOLE: f64 = (1_u64 << 62) as f64;
+    if number.trunc() == number && number.abs() <= MAX_WHOLE {
         return (number as i64).to_string();
     }
     let short = format!("{number:e}");

@@ -10,7 +10,7 @@ use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
 
 pub(super) use self::settings::Settings;
 use self::settings::Switch;
-use super::limits::{LONGEST_TEXT, Limit, MAX_JSON_NESTING};
+use super::limits::{Limit, MAX_JSON_NESTING, MAX_TEXT_BYTES};
 use super::state::State;
 
 /// The field of a metatable that makes an empty table an array.
@@ -91,7 +91,7 @@ impl Writer<'_> {
     }
 
     fn check_room(&self, bytes: usize) -> Result<()> {
-        if self.text.len() + bytes > LONGEST_TEXT { Err(Limit::Text.into()) } else { Ok(()) }
+        if self.text.len() + bytes > MAX_TEXT_BYTES { Err(Limit::Text.into()) } else { Ok(()) }
     }
 
     fn table(&mut self, table: &Table, nesting: usize) -> Result<()> {

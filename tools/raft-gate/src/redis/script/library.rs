@@ -6,7 +6,7 @@ use mlua::{Error, Lua, LuaString, Result, Table, Value, Variadic};
 use sha1_smol::Sha1;
 
 use super::errors::{caught, coded, fatal, limit};
-use super::limits::{LONGEST_TEXT, Limit, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES};
+use super::limits::{Limit, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, MAX_TEXT_BYTES};
 use super::state::{End, State};
 use super::{bits, json, strings};
 use crate::redis::command::{VERSION, VERSION_NUMBER};
@@ -59,7 +59,7 @@ fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
 /// The limits that the prelude checks: each is a number of bytes, and a function that fails.
 fn add_limits(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
     let limits = [
-        ("text", LONGEST_TEXT, Limit::Text),
+        ("text", MAX_TEXT_BYTES, Limit::Text),
         ("script", MAX_SCRIPT_BYTES, Limit::Script),
         ("arguments", MAX_MESSAGE_BYTES, Limit::Arguments),
     ];

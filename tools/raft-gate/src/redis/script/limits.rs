@@ -29,7 +29,7 @@ pub(super) const MAX_MEMORY_KEPT: usize = 16 << 20;
 
 /// The longest text that a single function makes, such as `string.rep`. It is that of the longest
 /// value that a cluster can be set to accept.
-pub(super) const LONGEST_TEXT: usize = 4 << 20;
+pub(super) const MAX_TEXT_BYTES: usize = 4 << 20;
 
 /// The most bytes of a command's words, of its reply, and of the script's reply.
 pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 20;

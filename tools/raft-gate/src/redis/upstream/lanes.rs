@@ -27,7 +27,7 @@ const EAGER_LANES: usize = 1;
 const MANY: usize = 8;
 
 /// The most questions of a user that are under way at a time.
-const MOST_READS: usize = OWN_READS;
+const MAX_READS: usize = OWN_READS;
 
 /// After this time without work, the connection for a user is closed.
 const IDLE: Duration = Duration::from_secs(60);
@@ -114,7 +114,7 @@ impl Lanes {
             let Some((number, _)) = idle.min_by_key(|(_, lane)| rank(lane)) else { continue };
             let work = match kind {
                 LaneKind::Changes => gate.next_change(user, busy >= EAGER_LANES),
-                LaneKind::Reads if busy < MOST_READS => gate.next_read(user),
+                LaneKind::Reads if busy < MAX_READS => gate.next_read(user),
                 LaneKind::Reads => None,
             };
             if let Some(work) = work {

@@ -23,7 +23,7 @@ const AFTER: &[u8] = b"the leader\0";
 
 /// The shortest and the longest lease, in milliseconds.
 const SHORTEST_MS: u64 = 1000;
-const LONGEST_MS: u64 = 3000;
+const MAX_MS: u64 = 3000;
 
 /// What a client does to lead.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Leading {
 
     /// The longest time for which it does nothing.
     pub(super) const fn longest_pause(&self) -> Duration {
-        Duration::from_millis(if self.often > 0 { 2 * LONGEST_MS } else { 0 })
+        Duration::from_millis(if self.often > 0 { 2 * MAX_MS } else { 0 })
     }
 
     /// Whether the client's next call is about the leader key.
@@ -178,7 +178,7 @@ impl Leading {
         let name = format!(" {}{}", self.leases | 1, ["", "'"][self.leases as usize % 2]);
         let name = [&self.name[..], name.as_bytes()].concat();
         self.leases += 1;
-        let timeout = Duration::from_millis(self.random.between(SHORTEST_MS, LONGEST_MS));
+        let timeout = Duration::from_millis(self.random.between(SHORTEST_MS, MAX_MS));
         let (is_closing, is_doubtful) = (false, false);
         self.lease = Some(Lease { name, opened_at: log_time, timeout, is_closing, is_doubtful });
         self.next = Step::Renew;

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use super::{LONGEST_RETRY, Network, Party, SHORTEST_RETRY, Transit};
+use super::{MAX_RETRY_NANOS, Network, Party, SHORTEST_RETRY, Transit};
 
 impl Network {
     /// Carries out a network event.
@@ -139,7 +139,7 @@ impl Network {
         }
         if !pipe.is_retrying {
             pipe.is_retrying = true;
-            let pause = (pause * 2).min(LONGEST_RETRY);
+            let pause = (pause * 2).min(MAX_RETRY_NANOS);
             self.transits
                 .push((now + pause, Transit::Retry { connection: number, direction, pause }));
         }

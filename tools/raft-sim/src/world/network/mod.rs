@@ -17,7 +17,7 @@ use super::random::Random;
 
 /// The shortest and the longest time until lost bytes are sent again.
 const SHORTEST_RETRY: u64 = 200_000_000;
-const LONGEST_RETRY: u64 = 2_000_000_000;
+const MAX_RETRY_NANOS: u64 = 2_000_000_000;
 
 /// How long a system takes to notice that nobody is at the other end of a silent connection.
 const KEEPALIVE: u64 = 19_000_000_000;
