@@ -60,9 +60,9 @@ fn printed(cluster: &Cluster, command: &str) -> String {
     String::from_utf8(output.stdout).expect("it writes UTF-8").trim_end().to_owned()
 }
 
-/// JSON without the fields that depend on when it was asked for.
+/// JSON without the fields that depend on when it was asked for, or that a later version has added.
 fn steady(json: &str) -> String {
-    let mut text = json.to_owned();
+    let mut text = json.replace("\"ignored_by\":[],", "");
     for name in ["\"read_index\":", "\"idle_seconds\":", "\"ttl_seconds\":"] {
         let mut parts = text.split(name).map(str::to_owned);
         let first = parts.next().expect("a text has a beginning");

@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 """Make the test data of one version with its own programs: README.md here says what it consists of.
 
-tests/versions/make.py FOLDER_WITH_RAFT_AND_RAFT_CTL tests/versions/VERSION
+tests/versions/make.py FOLDER_WITH_THE_PROGRAMS tests/versions/VERSION
 """
 
 import atexit
+import base64
+import http.client
 import json
 import pathlib
 import shutil
@@ -105,6 +107,31 @@ def write_everything():
         ctl("--token-file", "token", *command.split(), may_fail=True)
 
 
+def use_gate():
+    """Leave a session of RAFT.ONCE, and a lease of etcd's API with a key."""
+    redis, etcd = free_port(), free_port()
+    addresses = ["--redis", f"{HOST}:{redis}", "--etcd", f"{HOST}:{etcd}"]
+    command = [PROGRAMS / "raft-gate", "-c", "one.ini", *addresses]
+    gate = subprocess.Popen(command, cwd=WORK, stderr=subprocess.PIPE, text=True)
+    atexit.register(gate.kill)
+    assert any("cluster_serves" in line for line in gate.stderr)
+    with socket.create_connection((HOST, redis), timeout=60) as client:
+        client.sendall(b"RAFT.ONCE payments 1 INCRBY paid 7\r\n")
+        assert client.makefile("rb").readline() == b":7\r\n"
+
+    def post(path, **request):
+        client = http.client.HTTPConnection(HOST, etcd, timeout=60)
+        client.request("POST", f"/v3/{path}", json.dumps(request))
+        answer = json.load(client.getresponse())
+        assert "error" not in answer, answer
+        return answer
+
+    key = base64.b64encode(b"leased").decode()
+    post("kv/put", key=key, value=key, lease=post("lease/grant", TTL=3600)["ID"])
+    gate.terminate()
+    gate.communicate(timeout=60)
+
+
 def change_members():
     """Add node 2 and remove it, which writes configurations of all kinds."""
     configuration("two.ini", [1, 2])
@@ -137,6 +164,11 @@ LISTED = [
     "outcome --client-id job --seq 3 --json",
     "outcome --client-id job --seq 4 --json",
 ]
+# Version 0.1 has neither a gate nor users.
+HAS_GATE = (PROGRAMS / "raft-gate").exists()
+if HAS_GATE:
+    LISTED += ["ttl leased --json", "outcome --client-id payments --seq 1 --json"]
+    LISTED += ["user ls --json", "role ls --json"]
 
 
 def keep(name, node):
@@ -245,6 +277,8 @@ def main():
     node = Node(1)
     ctl("wait", "--leader")
     write_everything()
+    if HAS_GATE:
+        use_gate()
     change_members()
     # Only a change of the state is followed by a point.
     ctl("put", "members", "changed")
