@@ -12,12 +12,15 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
-# src/lib.rs promises these modules.
-PROMISED = re.compile(r"src/(client|config|kv|model|wire)/")
+# src/lib.rs promises these modules. A client with TLS also needs these types of `tls`.
+PROMISED = re.compile(r"src/(client|config|kv|model|wire)/|src/tls/(certificate|credentials|files)\.rs")
 
-# Items that may have changed all the same, each with the reason why no program breaks.
-ALLOWED: dict[str, str] = {
-    'Pages: {"path": "Drop", "args": null}': "a field is dropped in its place, which no program can tell",
+# Items of each release that may have changed all the same, each with the reason why no program breaks.
+ALLOWED: dict[str, dict[str, str]] = {
+    "0.1.0": {
+        'Pages: {"path": "Drop", "args": null}': "a field is dropped in its place, which no program can tell",
+    },
+    "0.4.0": {},
 }
 
 
@@ -26,7 +29,8 @@ class Library:
     values are equal if programs can't tell the difference."""
 
     def __init__(self, path, with_hidden):
-        self.index = json.loads(Path(path).read_text())["index"]
+        description = json.loads(Path(path).read_text())
+        self.version, self.index = description["crate_version"], description["index"]
         self.with_hidden = with_hidden
         self.found = defaultdict(list)
         # A type with a new name keeps its old one as an alias.
@@ -101,14 +105,15 @@ def last(path):
 
 
 def main():
-    before, now = Library(sys.argv[1], False).found, Library(sys.argv[2], True).found
+    release = Library(sys.argv[1], False)
+    before, now, allowed = release.found, Library(sys.argv[2], True).found, ALLOWED[release.version]
     changed = {name for name, values in before.items() if any(one not in now[name] for one in values)}
-    for name in sorted(ALLOWED.keys() - changed):
+    for name in sorted(allowed.keys() - changed):
         print(f"{name} is allowed to change and hasn't changed")
-    for name in sorted(changed - ALLOWED.keys()):
+    for name in sorted(changed - allowed.keys()):
         print(f"{name}\n    before: {json.dumps(before[name])}\n    now:    {json.dumps(now[name])}")
     print(f"{len(before)} items compared, {len(changed)} changed")
-    sys.exit(changed != ALLOWED.keys())
+    sys.exit(changed != allowed.keys())
 
 
 main()

@@ -1,4 +1,4 @@
-//! The first release, whose sources are in the history of this project.
+//! The releases, whose sources are in the history of this project.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -9,11 +9,35 @@ use std::sync::OnceLock;
 
 use super::{Cluster, ctl, deadline};
 
-/// The commit of version 0.1.
-const COMMIT: &str = "f7046d5d12263bd6c9f055720d5de40f7875a688";
+/// A released version.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Release {
+    V0_1,
+    /// The first one with a gate, users and TLS.
+    V0_4,
+}
 
-/// Version 0.1: its sources, and its programs once they are built.
+impl Release {
+    const ALL: [Release; 2] = [Release::V0_1, Release::V0_4];
+
+    const fn commit(self) -> &'static str {
+        match self {
+            Release::V0_1 => "f7046d5d12263bd6c9f055720d5de40f7875a688",
+            Release::V0_4 => "3cd7f9986fc99274f79c1402ffe719fea3ffdcdb",
+        }
+    }
+
+    pub(crate) const fn feature_level(self) -> u32 {
+        match self {
+            Release::V0_1 => 1,
+            Release::V0_4 => 5,
+        }
+    }
+}
+
+/// The sources of a release, and its programs once they are built.
 pub(crate) struct Earlier {
+    pub(crate) release: Release,
     /// Everything about it is below this folder of the target directory.
     folder: PathBuf,
 }
@@ -21,18 +45,26 @@ pub(crate) struct Earlier {
 impl Earlier {
     /// Unpacks the sources if they aren't there yet. That needs the git history, which an archive or
     /// a shallow clone lacks.
-    pub(crate) fn find() -> &'static Earlier {
-        static FOUND: OnceLock<Earlier> = OnceLock::new();
+    pub(crate) fn find(release: Release) -> &'static Earlier {
+        static FOUND: OnceLock<[Earlier; Release::ALL.len()]> = OnceLock::new();
         deadline::start();
-        FOUND.get_or_init(unpack)
+        // The output of a failed test then names the release.
+        println!("with release {release:?}");
+        &FOUND.get_or_init(|| Release::ALL.map(unpack))[release as usize]
     }
 
-    /// Builds `raft` and `raft-ctl`, which takes minutes the first time.
+    /// This release and all later ones.
+    pub(crate) fn find_since(first: Release) -> impl Iterator<Item = &'static Earlier> {
+        Release::ALL.into_iter().filter(move |release| *release >= first).map(Earlier::find)
+    }
+
+    /// Builds its programs, which takes minutes the first time.
     pub(crate) fn build(&self) {
-        let mut cargo = self.cargo("sources", &["build", "--package", "raft-node"]);
-        cargo.args(["--package", "raft-ctl", "--bins"]);
-        // Compiling them is most of the time, and they needn't be fast.
-        for package in ["raft-node", "raft-ctl"] {
+        let packages = ["raft-node", "raft-ctl", "raft-gate"];
+        let mut cargo = self.cargo("sources", &["build", "--bins"]);
+        for package in &packages[..if self.release == Release::V0_1 { 2 } else { 3 }] {
+            cargo.args(["--package", package]);
+            // Compiling them is most of the time, and they needn't be fast.
             for setting in ["opt-level=0", "debug=0"] {
                 cargo.args(["--config", &format!("profile.dev.package.{package}.{setting}")]);
             }
@@ -40,40 +72,51 @@ impl Earlier {
         succeed(&mut cargo);
     }
 
-    /// Compiles its examples and its `raft-ctl` with the present library.
+    /// Compiles its examples with the present library, and the `raft-ctl` of version 0.1. The tools of
+    /// later releases use much of what any version may change.
     pub(crate) fn check_programs(&self) {
         let (root, mixed) = (Path::new(env!("CARGO_MANIFEST_DIR")), self.folder.join("programs"));
+        let sources = self.folder.join("sources");
         fs::create_dir_all(mixed.join("tools")).expect("a directory can be made");
         // Cargo may write to this file.
         fs::copy(root.join("Cargo.lock"), mixed.join("Cargo.lock")).expect("it can be copied");
-        for name in ["Cargo.toml", "src", "benches", "tests"] {
+        for name in ["Cargo.toml", "src", "benches", "tests", "tools/raft-gate", "tools/raft-sim"] {
             link(&root.join(name), &mixed.join(name));
         }
-        for name in ["tools/raft-gate", "tools/raft-sim"] {
-            link(&root.join(name), &mixed.join(name));
+        link(&sources.join("examples"), &mixed.join("examples"));
+        let mut cargo = self.cargo("programs", &["check", "--package", "raft-node", "--examples"]);
+        // The same packages for each release ask for the same features of the dependencies.
+        cargo.args(["--package", "raft-ctl"]);
+        if self.release == Release::V0_1 {
+            link(&sources.join("tools/raft-ctl"), &mixed.join("tools/raft-ctl"));
+            cargo.arg("--bins");
+        } else {
+            link(&root.join("tools/raft-ctl"), &mixed.join("tools/raft-ctl"));
         }
-        for name in ["examples", "tools/raft-ctl"] {
-            link(&self.folder.join("sources").join(name), &mixed.join(name));
-        }
-        let mut cargo = self.cargo("programs", &["check", "--package", "raft-node"]);
-        succeed(cargo.args(["--package", "raft-ctl", "--examples", "--bins"]));
+        succeed(&mut cargo);
     }
 
     /// Compares its library with the present one. Fails if a program that uses it would have to change.
+    /// Only one test may call this, because all calls use one directory.
     pub(crate) fn compare_library(&self) {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let described = [("sources", self.folder.join("sources")), ("now", root.to_owned())];
+        let (root, shared) =
+            (Path::new(env!("CARGO_MANIFEST_DIR")), target().join("releases/library"));
+        let features = if self.release == Release::V0_1 { "" } else { "tls" };
+        let described =
+            [("before.json", self.folder.join("sources")), ("now.json", root.to_owned())];
         let described = described.map(|(name, sources)| {
-            // Each has a directory of its own, because both descriptions have the same name.
-            let folder = self.folder.join("library").join(name);
             let mut cargo = ctl::cargo();
             cargo.current_dir(sources).args(["rustdoc", "--quiet", "--package", "raft-node"]);
-            cargo.args(["--lib", "--no-default-features", "--target-dir"]).arg(&folder);
+            cargo.args(["--lib", "--no-default-features", "--features", features]);
+            cargo.arg("--target-dir").arg(&shared);
             cargo.args(["--", "--output-format", "json", "--document-hidden-items"]);
             cargo.args(["--cap-lints", "allow", "-Zunstable-options"]);
             // Otherwise only a nightly compiler describes a library in JSON.
             succeed(cargo.env("RUSTC_BOOTSTRAP", "1"));
-            folder.join("doc/raft_node.json")
+            // Cargo gives each description the same name.
+            let description = self.folder.join(name);
+            fs::rename(shared.join("doc/raft_node.json"), &description).expect("it was written");
+            description
         });
         let compared = Command::new("python3")
             .arg(root.join("tests/versions/library.py"))
@@ -94,6 +137,10 @@ impl Earlier {
         self.folder.join("debug/raft")
     }
 
+    pub(crate) fn raft_gate(&self) -> PathBuf {
+        self.folder.join("debug/raft-gate")
+    }
+
     /// Its `raft-ctl`, set to use the nodes of `cluster`.
     pub(crate) fn raft_ctl(&self, cluster: &Cluster) -> Command {
         ctl::raft_ctl_of(cluster, &self.folder.join("debug/raft-ctl"))
@@ -105,6 +152,15 @@ impl Earlier {
         cargo.current_dir(self.folder.join(sources)).args(arguments);
         cargo.args(["--quiet", "--target-dir"]).arg(&self.folder);
         cargo.env("CARGO_BUILD_BUILD_DIR", target());
+        // Cargo tells builds apart by version and profile, not by folder. Without a profile for each
+        // release, it would take the build of other sources for an up-to-date one of these.
+        let units = 200 + self.release as u32;
+        for package in ["raft-node", "raft-ctl"] {
+            cargo.args([
+                "--config",
+                &format!("profile.dev.package.{package}.codegen-units={units}"),
+            ]);
+        }
         cargo
     }
 }
@@ -113,15 +169,15 @@ fn target() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("it is in the target directory")
 }
 
-fn unpack() -> Earlier {
-    let folder = target().join("0.1");
+fn unpack(release: Release) -> Earlier {
+    let folder = target().join("releases").join(&release.commit()[..8]);
     let sources = folder.join("sources");
     if !sources.exists() {
         let (archive, unpacked) = (folder.join("sources.tar"), folder.join("unpacked"));
         fs::create_dir_all(&unpacked).expect("a directory can be made");
         let mut git = Command::new("git");
         git.current_dir(env!("CARGO_MANIFEST_DIR"));
-        git.args(["archive", "--output"]).arg(&archive).arg(COMMIT);
+        git.args(["archive", "--output"]).arg(&archive).arg(release.commit());
         let archived = git.output();
         assert!(
             archived.as_ref().is_ok_and(|output| output.status.success()),
@@ -130,7 +186,7 @@ fn unpack() -> Earlier {
         succeed(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&unpacked));
         fs::rename(unpacked, &sources).expect("it can be renamed");
     }
-    Earlier { folder }
+    Earlier { release, folder }
 }
 
 fn link(target: &Path, name: &Path) {

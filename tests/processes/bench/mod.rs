@@ -17,7 +17,7 @@ mod tap;
 pub(crate) use client::Outcome;
 pub(crate) use cluster::{Cluster, Shape};
 pub(crate) use ctl::{assert_healthy, lead, raft_ctl, tool};
-pub(crate) use earlier::Earlier;
+pub(crate) use earlier::{Earlier, Release};
 pub(crate) use image::Image;
 pub(crate) use load::Load;
 pub(crate) use pretender::Pretender;

@@ -24,14 +24,19 @@ impl Client {
         Client(BufReader::new(stream))
     }
 
-    fn send(&mut self, path: &str, body: &str) {
+    pub(super) fn send(&mut self, path: &str, body: &str) {
         self.send_with("", path, body);
     }
 
-    fn send_with(&mut self, headers: &str, path: &str, body: &str) {
+    pub(super) fn send_with(&mut self, headers: &str, path: &str, body: &str) {
+        self.request(&format!("POST /v3/{path}"), headers, body);
+    }
+
+    /// Sends a request to a route such as `GET /health`.
+    pub(super) fn request(&mut self, route: &str, headers: &str, body: &str) {
         let (length, host) = (body.len(), self.0.get_ref().peer_addr().expect("it is connected"));
         let head = format!(
-            "POST /v3/{path} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n"
+            "{route} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n"
         );
         self.0.get_mut().write_all((head + body).as_bytes()).expect("the gate reads it");
     }
@@ -54,7 +59,7 @@ impl Client {
         wait_for(name, || Some(self.ask(path, body)).filter(|it| field(it, name).is_some()))
     }
 
-    fn answer(&mut self) -> String {
+    pub(super) fn answer(&mut self) -> String {
         let mut length = 0;
         loop {
             let line = self.line();
@@ -71,7 +76,7 @@ impl Client {
     }
 
     /// The next message of a watch that contains this text.
-    fn wait_for(&mut self, text: &str) -> String {
+    pub(super) fn wait_for(&mut self, text: &str) -> String {
         loop {
             let line = self.line();
             if line.contains(text) {
@@ -82,7 +87,7 @@ impl Client {
 }
 
 /// The first field of this name that is a string.
-fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = answer.split_once(&format!("\"{name}\":\""))?;
     rest.split('"').next()
 }

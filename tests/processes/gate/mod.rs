@@ -1,5 +1,6 @@
 //! Redis clients use a cluster through the gate, while its nodes fail.
 
+mod earlier;
 mod etcd;
 mod pipelines;
 mod real_etcd;
@@ -34,14 +35,20 @@ impl Gate {
     }
 
     fn start_with(cluster: &Cluster, arguments: &[&str]) -> Gate {
+        Gate::start_of(cluster, &tool("raft-gate"), arguments)
+    }
+
+    /// Starts the `raft-gate` at this path.
+    fn start_of(cluster: &Cluster, path: &Path, arguments: &[&str]) -> Gate {
         let host = cluster.address(1).0;
         let (port, etcd_port) = (cluster.another_port(), cluster.another_port());
-        let mut command = Command::new(tool("raft-gate"));
+        let mut command = Command::new(path);
         command.current_dir(cluster.directory());
         command.arg("--config").arg(cluster.config_path());
         command.arg("--redis").arg(format!("{host}:{port}"));
         command.arg("--etcd").arg(format!("{host}:{etcd_port}")).args(arguments);
-        let process = Process::start(command, "the gate", cluster.directory().join("gate"));
+        let output = cluster.directory().join(format!("gate-{port}"));
+        let process = Process::start(command, &path.display().to_string(), output);
         process_serves(process, host, (port, etcd_port))
     }
 

@@ -1,9 +1,10 @@
 //! Redis and etcd clients log in as users of the cluster, and may do what these may.
 
 use std::fs;
+use std::path::Path;
 
 use super::{Gate, Python, etcd, kill_leaders};
-use crate::bench::{Cluster, Shape, raft_ctl};
+use crate::bench::{Cluster, Earlier, Release, Shape, raft_ctl, tool};
 
 /// Runs `raft-ctl`, and returns what it prints.
 #[track_caller]
@@ -16,7 +17,7 @@ fn ctl(cluster: &Cluster, arguments: &str) -> String {
 
 /// A cluster with TLS and permissions, and a gate that may do nothing itself. Returns the tokens of the
 /// users bot and cat, who may use the keys that begin with their names and a slash.
-fn start() -> (Cluster, Gate, [String; 2]) {
+fn start(gate: &Path) -> (Cluster, Gate, [String; 2]) {
     let mut cluster = Cluster::new(&Shape::default());
     let directory = cluster.directory().join("tls");
     cluster.configure(&format!("[Tls]\nMode = prefer\nDirectory = {}", directory.display()));
@@ -36,14 +37,27 @@ fn start() -> (Cluster, Gate, [String; 2]) {
     fs::write(&file, &tokens[0]).expect("a file can be written");
     assert_eq!(ctl(&cluster, &format!("user whoami --token-file {}", file.display())), "bot");
     let certificate = directory.join("user-gate.pem").display().to_string();
-    let gate = Gate::start_with(&cluster, &["--require-login", "--cert", &certificate]);
+    let gate = Gate::start_of(&cluster, gate, &["--require-login", "--cert", &certificate]);
     (cluster, gate, tokens)
 }
 
 #[test]
 #[ignore = "needs redis-py"]
 fn users_may_use_only_their_own_keys_also_while_leaders_are_killed() {
-    let (mut cluster, gate, [bot, cat]) = start();
+    use_own_keys(&tool("raft-gate"));
+}
+
+#[test]
+#[ignore = "needs redis-py and the git history"]
+fn users_may_use_only_their_own_keys_through_the_gate_of_a_release() {
+    for programs in Earlier::find_since(Release::V0_4) {
+        programs.build();
+        use_own_keys(&programs.raft_gate());
+    }
+}
+
+fn use_own_keys(gate: &Path) {
+    let (mut cluster, gate, [bot, cat]) = start(gate);
     let python = Python::start(&gate, "users.py", &[&bot, &cat]);
     kill_leaders(&mut cluster, 2, || python.wait_for_changes(20));
     python.stop();
@@ -54,7 +68,7 @@ fn users_may_use_only_their_own_keys_also_while_leaders_are_killed() {
 
 #[test]
 fn a_user_without_a_token_is_nobody() {
-    let (cluster, gate, [bot, _]) = start();
+    let (cluster, gate, [bot, _]) = start(&tool("raft-gate"));
     let mut connection = gate.connect();
     let ask = |connection: &mut redis::Connection, words: &str| {
         let (name, arguments) = words.split_once(' ').expect("it has arguments");

@@ -1,7 +1,7 @@
 //! Nodes that prefer TLS, beside one that doesn't speak it yet.
 
 use super::*;
-use crate::bench::{Earlier, lead};
+use crate::bench::{Earlier, Release, lead};
 
 /// Requires TLS at node 1, which refuses that because it has called node 3 without.
 #[track_caller]
@@ -15,7 +15,7 @@ fn assert_calls_node_3_without_tls(cluster: &mut Cluster) {
 #[test]
 #[ignore = "needs the git history"]
 fn a_cluster_with_a_node_of_version_0_1_changes_to_tls_without_a_failed_request() {
-    let programs = Earlier::find();
+    let programs = Earlier::find(Release::V0_1);
     programs.build();
     let mut cluster = Cluster::new(&SHAPE);
     certify(&cluster, &Authority::new("CA"));

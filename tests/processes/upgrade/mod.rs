@@ -1,20 +1,22 @@
-//! A cluster of version 0.1 is upgraded node by node, while clients of both versions use it.
+//! A cluster of each release is upgraded node by node, while clients of both versions use it.
+//! `gate/earlier.rs` does that with gates and users.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
+pub(crate) mod interfaces;
 
 use raft_node::client::{Failure, Reason};
 use raft_node::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
 use raft_node::wire::RefusalCode;
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Earlier, Load, Process, Shape, lead, program, raft_ctl, wait_for};
+use crate::bench::{
+    Cluster, Earlier, Load, Process, Release, Shape, lead, program, raft_ctl, wait_for,
+};
 use crate::forming::wait_for_level;
 
 /// A transaction that needs a higher feature level than version 0.1 has.
 const NEWER: &str = "if version(greeting) >= 1; then put newer yes";
 
-/// The client of version 0.1, which counts its changes.
+/// The client of a release, which counts its changes.
 struct Old<'a> {
     programs: &'a Earlier,
     changes: u32,
@@ -24,7 +26,7 @@ impl Old<'_> {
     /// Runs a command, which must succeed, and returns what it printed.
     #[track_caller]
     fn ctl(&self, cluster: &Cluster, arguments: &[&str]) -> String {
-        wait_for("the cluster to serve a client of version 0.1", || {
+        wait_for("the cluster to serve an old client", || {
             let output = self.programs.raft_ctl(cluster).args(arguments).output();
             let output = output.expect("raft-ctl starts");
             let errors = String::from_utf8_lossy(&output.stderr);
@@ -52,7 +54,7 @@ impl Old<'_> {
     }
 }
 
-/// Requests a change that needs the highest feature level, and returns why it was refused.
+/// Requests a change that needs a higher feature level than version 0.1 has, and returns why it was refused.
 fn newest(cluster: &Cluster) -> Option<Reason> {
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Replace { key: b"newest", value: b"yes" });
@@ -78,6 +80,21 @@ fn assert_refused(cluster: &Cluster) {
     let is_unsupported =
         matches!(reason, Some(Reason::Node { code: RefusalCode::Unsupported, .. }));
     assert!(is_unsupported, "{reason:?}");
+}
+
+/// Checks that all nodes have the same state hash at a point that covers all entries committed so far.
+#[track_caller]
+pub(crate) fn assert_same_state(cluster: &Cluster) {
+    let commit = cluster.wait_for_leading().commit;
+    let hashes = wait_for("all nodes to reach the same point", || {
+        // A snapshot begins with a point.
+        raft_ctl(cluster).args(["snapshot", "trigger"]).output().expect("raft-ctl starts");
+        let all: Vec<_> = cluster.ids().map(|id| cluster.wait_for_status(id)).collect();
+        let point = all[0].state_hash_index;
+        let is_reached = point >= commit && all.iter().all(|it| it.state_hash_index == point);
+        is_reached.then(|| all.iter().map(|it| it.state_hash).collect::<Vec<_>>())
+    });
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "the states differ: {hashes:x?}");
 }
 
 /// The two versions of `raft`.
@@ -114,7 +131,10 @@ fn restart(cluster: &mut Cluster, old: &Old<'_>, id: u16, version: Version, lead
 #[test]
 #[ignore = "needs the git history"]
 fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() {
-    let programs = Earlier::find();
+    Earlier::find_since(Release::V0_1).for_each(upgrade);
+}
+
+fn upgrade(programs: &Earlier) {
     programs.build();
     // The same leader must stay while a request is tried.
     let mut cluster = Cluster::new(&Shape { election_timeout: "2s", ..Shape::default() });
@@ -141,10 +161,19 @@ fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() 
             lead(&cluster, leader);
             load.wait_for_writes(30);
             old.use_all(&cluster);
-            assert_refused(&cluster);
+            assert_same_state(&cluster);
+            assert_eq!(
+                cluster.wait_for_status(leader).feature_level,
+                programs.release.feature_level()
+            );
+            // Level 6 has no command that a client could send.
+            if programs.release == Release::V0_1 {
+                assert_refused(&cluster);
+            }
         }
     }
     restart(&mut cluster, &old, 3, Version::Present, 1);
+    wait_for_level(&cluster, FEATURE_LEVEL);
     wait_for("the new commands", || newest(&cluster).is_none().then_some(()));
     assert_eq!(newer(&cluster).0, Some(0));
     old.use_all(&cluster);
@@ -152,7 +181,7 @@ fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() 
     load.stop_and_check(&cluster);
     cluster.wait_until_all_have_caught_up();
 
-    // From now on, a node of version 0.1 refuses to start, and changes nothing.
+    // From now on, an old node refuses to start, and changes nothing.
     cluster.node(1).signal(Signal::TERM);
     assert_eq!(cluster.node(1).wait(), 0);
     cluster.start_node_of(1, &programs.raft());
@@ -164,65 +193,58 @@ fn a_cluster_is_upgraded_node_by_node_and_new_commands_wait_for_the_last_node() 
 #[test]
 #[ignore = "needs the git history"]
 fn founders_of_two_versions_begin_with_the_level_of_the_older_one() {
-    let programs = Earlier::find();
-    programs.build();
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.start_node(1);
-    cluster.start_node(2);
-    cluster.start_node_of(3, &programs.raft());
-    cluster.node(1).wait_for_output("serving");
-    cluster.node(3).kill();
-    // Only the founder has certainly met all the others.
-    lead(&cluster, 1);
-    wait_for_level(&cluster, 1);
-    cluster.start_node_of(3, &programs.raft());
-    cluster.client().put_until_done("greeting", "hello");
-    cluster.wait_until_all_have_caught_up();
+    for programs in Earlier::find_since(Release::V0_1) {
+        programs.build();
+        let mut cluster = Cluster::new(&Shape::default());
+        cluster.start_node(1);
+        cluster.start_node(2);
+        cluster.start_node_of(3, &programs.raft());
+        cluster.node(1).wait_for_output("serving");
+        cluster.node(3).kill();
+        // Only the founder has certainly met all the others.
+        lead(&cluster, 1);
+        wait_for_level(&cluster, programs.release.feature_level());
+        cluster.start_node_of(3, &programs.raft());
+        cluster.client().put_until_done("greeting", "hello");
+        cluster.wait_until_all_have_caught_up();
+    }
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn a_node_that_does_not_know_the_feature_level_is_not_added() {
-    let programs = Earlier::find();
-    programs.build();
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.start_node_with(1, &["--form"]);
-    cluster.start_node_with(2, &["--form"]);
-    wait_for_level(&cluster, FEATURE_LEVEL);
-    let members = |arguments: &[&str]| {
-        let mut command = raft_ctl(&cluster);
-        command.arg("members").args(arguments).args(["--yes", "--json", "--timeout", "60s"]);
-        String::from_utf8(command.output().expect("it starts").stdout).expect("it writes UTF-8")
-    };
-    members(&["rm", "3"]);
-    let mut old = program(&programs.raft());
-    old.current_dir(cluster.directory())
-        .arg("-c")
-        .arg(cluster.config_path())
-        .args(["-n", "3", "--join"]);
-    let _old = Process::start(old, "the old node", cluster.directory().join("old"));
-    let (host, port) = cluster.address(3);
-    let told = members(&["add", &format!("{host}:{port}")]);
-    assert!(told.contains(r#""code":"unsupported""#) && told.contains("node 3 supports"), "{told}");
-    assert_eq!(cluster.wait_for_leading().configuration.seats().len(), 2);
-}
-
-#[test]
-#[ignore = "needs the git history"]
-fn programs_that_were_written_for_version_0_1_compile() {
-    Earlier::find().check_programs();
-}
-
-#[test]
-#[ignore = "needs the git history"]
-fn the_library_has_everything_that_version_0_1_had() {
-    Earlier::find().compare_library();
+    for programs in Earlier::find_since(Release::V0_1) {
+        programs.build();
+        let mut cluster = Cluster::new(&Shape::default());
+        cluster.start_node_with(1, &["--form"]);
+        cluster.start_node_with(2, &["--form"]);
+        wait_for_level(&cluster, FEATURE_LEVEL);
+        let members = |arguments: &[&str]| {
+            let mut command = raft_ctl(&cluster);
+            command.arg("members").args(arguments).args(["--yes", "--json", "--timeout", "60s"]);
+            String::from_utf8(command.output().expect("it starts").stdout).expect("it writes UTF-8")
+        };
+        members(&["rm", "3"]);
+        let mut old = program(&programs.raft());
+        old.current_dir(cluster.directory())
+            .arg("-c")
+            .arg(cluster.config_path())
+            .args(["-n", "3", "--join"]);
+        let _old = Process::start(old, "the old node", cluster.directory().join("old"));
+        let (host, port) = cluster.address(3);
+        let told = members(&["add", &format!("{host}:{port}")]);
+        assert!(
+            told.contains(r#""code":"unsupported""#) && told.contains("node 3 supports"),
+            "{told}"
+        );
+        assert_eq!(cluster.wait_for_leading().configuration.seats().len(), 2);
+    }
 }
 
 #[test]
 #[ignore = "needs the git history"]
 fn an_old_client_gets_no_answer_that_it_cannot_read() {
-    let programs = Earlier::find();
+    let programs = Earlier::find(Release::V0_1);
     programs.build();
     let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
     wait_for("the new commands", || newest(&cluster).is_none().then_some(()));
@@ -239,120 +261,4 @@ fn an_old_client_gets_no_answer_that_it_cannot_read() {
     });
     let is_refused = |outcome: &String| outcome.contains("\"code\":\"unsupported\"");
     assert_eq!(outcomes.iter().filter(|outcome| is_refused(outcome)).count(), 1, "{outcomes:?}");
-}
-
-/// The examples of messages on these pages, by name: their bytes as hexadecimal digits.
-fn messages(pages: &str) -> BTreeMap<&str, Vec<&str>> {
-    let blocks = pages.split("```hex ").skip(1).filter_map(|block| block.split("\n```").next());
-    let parts = blocks.filter_map(|block| block.split_once('\n'));
-    parts
-        .map(|(name, lines)| {
-            // Text after two spaces in a line is a comment.
-            let digits = lines.lines().filter_map(|line| line.split("  ").next());
-            (name, digits.flat_map(str::split_whitespace).collect())
-        })
-        .collect()
-}
-
-#[test]
-#[ignore = "needs the git history"]
-fn every_message_has_the_bytes_that_it_had_in_version_0_1() {
-    let earlier = Earlier::find();
-    let before = earlier.read("docs/wire-protocol.md");
-    let now =
-        concat!(include_str!("../../docs/wire-protocol.md"), include_str!("../wire-vectors.md"));
-    let (before, now) = (messages(&before), messages(now));
-    assert!(before.len() > 50, "{:?}", before.keys());
-    for (name, bytes) in before {
-        assert_eq!(now.get(name), Some(&bytes), "{name}");
-    }
-}
-
-/// Commands that change nothing, so that two programs can run them one after the other. DIR is a
-/// data directory.
-const QUESTIONS: &[&str] = &[
-    "get greeting nothing",
-    "get",
-    "put greeting hello --dry-run",
-    "cas greeting other never",
-    "incr greeting",
-    "txn @missing",
-    "ttl greeting",
-    "elect nothing",
-    "scan --limit 1",
-    "export",
-    "session ls",
-    "outcome --client-id job --seq 1",
-    "outcome --client-id job --seq 9",
-    "status",
-    "health",
-    "metrics",
-    "wait --leader",
-    "ping --count 1",
-    "members ls",
-    "members set 1 --yes",
-    "members rm 1 --yes",
-    "transfer-leader",
-    "hash",
-    "snapshot ls",
-    "log ls DIR",
-    "log dump DIR",
-    "log show DIR 1",
-    "log show DIR 999",
-    "log verify DIR",
-    "log stat DIR",
-    "log diff DIR DIR",
-    "log tail DIR",
-    "meta show DIR",
-    "repair plan DIR",
-    "recover survey DIR",
-];
-
-/// Commands whose second word says what to do.
-const GROUPS: &[&str] = &["session", "members", "snapshot", "log", "meta", "repair", "recover"];
-
-/// The names of all fields in lines of JSON.
-fn fields(json: &str) -> BTreeSet<&str> {
-    json.match_indices("\":").filter_map(|(at, _)| json[..at].rsplit('"').next()).collect()
-}
-
-/// The options that a help text describes.
-fn options(help: &str) -> BTreeSet<&str> {
-    let lines = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
-    let words = lines.flat_map(|line| line.split([' ', ',']).take(3));
-    words.filter(|word| word.starts_with('-')).collect()
-}
-
-#[test]
-#[ignore = "needs the git history"]
-fn raft_ctl_keeps_the_options_exit_codes_and_json_keys_of_version_0_1() {
-    let programs = Earlier::find();
-    programs.build();
-    let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.client().put_until_done("greeting", "hello");
-    let directory = cluster.data_directory(1).display().to_string();
-    let run = |mut program: Command, arguments: &[&str]| {
-        let output = program.args(arguments).output().expect("raft-ctl starts");
-        (output.status.code(), String::from_utf8(output.stdout).expect("it writes UTF-8"))
-    };
-    let counted = ["--client-id", "job", "--seq", "1", "incr", "counted"];
-    assert_eq!(run(programs.raft_ctl(&cluster), &counted).0, Some(0));
-    for question in QUESTIONS {
-        let words: Vec<&str> = question.split(' ').collect();
-        let name = if GROUPS.contains(&words[0]) { 2 } else { 1 };
-        let help = [&words[..name], &["--help"]].concat();
-        let [before, now] =
-            [programs.raft_ctl(&cluster), raft_ctl(&cluster)].map(|program| run(program, &help).1);
-        let gone: Vec<&str> = options(&before).difference(&options(&now)).copied().collect();
-        assert!(gone.is_empty(), "{question}: {gone:?}");
-
-        let words = words.iter().map(|word| if *word == "DIR" { &directory } else { *word });
-        let words: Vec<&str> = words.chain(["--json"]).collect();
-        let [before, now] =
-            [programs.raft_ctl(&cluster), raft_ctl(&cluster)].map(|program| run(program, &words));
-        assert_eq!(before.0, now.0, "{question}: {} {}", before.1, now.1);
-        let gone: Vec<&str> = fields(&before.1).difference(&fields(&now.1)).copied().collect();
-        assert!(gone.is_empty(), "{question}: {gone:?} of {}", before.1);
-    }
-    cluster.node(1).kill();
 }

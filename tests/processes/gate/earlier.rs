@@ -1,0 +1,281 @@
+//! The gate of a release: it works with present nodes and during an upgrade, and the present gate has
+//! all that it had.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use raft_node::kv::FEATURE_LEVEL;
+use redis::{RedisResult, Value};
+use rustix::process::Signal;
+
+use super::Gate;
+use super::etcd::{Client, field};
+use crate::bench::{Cluster, Earlier, Release, Shape, lead, tool, wait_for};
+use crate::forming::wait_for_level;
+use crate::upgrade::assert_same_state;
+use crate::upgrade::interfaces::{assert_kept, fields};
+
+/// No answer in these tests is late only because the machine is busy.
+const PATIENT: [&str; 2] = ["--timeout", "50s"];
+
+/// "app/leased" in base64.
+const KEY: &str = "YXBwL2xlYXNlZA==";
+
+fn ask<T: redis::FromRedisValue>(client: &mut redis::Connection, words: &str) -> RedisResult<T> {
+    let words: Vec<&str> = words.split(' ').collect();
+    redis::cmd(words[0]).arg(&words[1..]).query(client)
+}
+
+/// A user who has logged in to both sides of a gate.
+struct User {
+    redis: redis::Connection,
+    etcd: Client,
+    authorization: String,
+}
+
+impl User {
+    #[track_caller]
+    fn log_in(gate: &Gate, (name, token): &(&str, String)) -> User {
+        let (mut redis, mut etcd) = (gate.connect(), Client::connect(gate));
+        assert_eq!(ask(&mut redis, &format!("AUTH {name} {token}")), Ok(()));
+        let login = format!(r#"{{"name":"{name}","password":"{token}"}}"#);
+        let answer = etcd.ask("auth/authenticate", &login);
+        let token = field(&answer, "token").unwrap_or_else(|| panic!("{answer}"));
+        User { redis, etcd, authorization: format!("Authorization: {token}\r\n") }
+    }
+
+    fn post(&mut self, path: &str, body: &str) -> String {
+        self.etcd.send_with(&self.authorization, path, body);
+        self.etcd.answer()
+    }
+
+    /// Increments the counter of a session as its request `number`.
+    fn once(&mut self, session: &str, number: u64) -> RedisResult<u64> {
+        ask(&mut self.redis, &format!("RAFT.ONCE {session} {number} INCR app/{session}"))
+    }
+
+    fn grant(&mut self) -> String {
+        let granted = self.post("lease/grant", r#"{"TTL":"3600"}"#);
+        field(&granted, "ID").unwrap_or_else(|| panic!("{granted}")).to_owned()
+    }
+
+    /// Puts the key with this lease, and returns the answer.
+    fn put(&mut self, lease: &str) -> String {
+        self.post("kv/put", &format!(r#"{{"key":"{KEY}","value":"YQ==","lease":"{lease}"}}"#))
+    }
+
+    fn range(&mut self) -> String {
+        self.post("kv/range", &format!(r#"{{"key":"{KEY}"}}"#))
+    }
+}
+
+/// A session of `RAFT.ONCE`, and a lease that has the key.
+struct Held {
+    session: &'static str,
+    /// The last number that was used in the session.
+    number: u64,
+    lease: String,
+}
+
+impl Held {
+    #[track_caller]
+    fn open(user: &mut User, session: &'static str) -> Held {
+        assert_eq!(user.once(session, 1), Ok(1));
+        let lease = user.grant();
+        let put = user.put(&lease);
+        assert!(field(&put, "revision").is_some(), "{put}");
+        Held { session, number: 1, lease }
+    }
+
+    /// Checks that the session has its answers and the lease its key, and uses both.
+    #[track_caller]
+    fn go_on(&mut self, user: &mut User) {
+        for number in [1, self.number, self.number + 1] {
+            assert_eq!(user.once(self.session, number), Ok(number));
+        }
+        self.number += 1;
+        assert_eq!(ask(&mut user.redis, &format!("GET app/{}", self.session)), Ok(self.number));
+        let found = user.range();
+        assert_eq!(field(&found, "lease"), Some(self.lease.as_str()), "{found}");
+        let kept = user.post("lease/keepalive", &format!(r#"{{"ID":"{}"}}"#, self.lease));
+        assert_eq!(field(&kept, "TTL"), Some("3600"), "{kept}");
+        let put = user.put(&self.lease);
+        assert!(field(&put, "revision").is_some(), "{put}");
+        // The gate numbers such changes of all users in sessions of its own.
+        assert_eq!(ask(&mut user.redis, "INCR app/plain"), Ok(()));
+    }
+
+    /// Checks that the key ends with the lease.
+    #[track_caller]
+    fn revoke(self, user: &mut User) {
+        let revoked = user.post("lease/revoke", &format!(r#"{{"ID":"{}"}}"#, self.lease));
+        let found = user.range();
+        assert!(found.contains("revision") && !found.contains(KEY), "{revoked}{found}");
+    }
+}
+
+/// A cluster of a release, with TLS and permissions. Returns the names and tokens of two users who may
+/// use the keys that begin with `app/`.
+fn start(programs: &Earlier) -> (Cluster, [(&'static str, String); 2]) {
+    // The same leader must stay while a request is tried.
+    let mut cluster = Cluster::new(&Shape { election_timeout: "2s", ..Shape::default() });
+    let directory = cluster.directory().join("tls");
+    cluster.configure(&format!("[Tls]\nMode = prefer\nDirectory = {}", directory.display()));
+    let ctl = |cluster: &Cluster, words: &str| {
+        let output = programs.raft_ctl(cluster).args(words.split(' ')).args(PATIENT).output();
+        let output = output.expect("raft-ctl starts");
+        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+    };
+    ctl(&cluster, "tls init");
+    for id in cluster.ids() {
+        cluster.start_node_of(id, &programs.raft());
+    }
+    wait_for_level(&cluster, programs.release.feature_level());
+    ctl(&cluster, "role set root --admin");
+    ctl(&cluster, "role set app --read app/ --write app/");
+    ctl(&cluster, "user add admin --role root");
+    let users = ["bot", "cat"].map(|name| {
+        ctl(&cluster, &format!("user add {name} --role app"));
+        (name, ctl(&cluster, &format!("user token {name}")))
+    });
+    ctl(&cluster, "user enable admin");
+    (cluster, users)
+}
+
+fn start_gate(cluster: &Cluster, path: &Path) -> Gate {
+    Gate::start_of(cluster, path, &[&PATIENT[..], &["--require-login"]].concat())
+}
+
+/// Restarts a node with the present version.
+fn restart(cluster: &mut Cluster, id: u16) {
+    cluster.node(id).signal(Signal::TERM);
+    assert_eq!(cluster.node(id).wait(), 0, "{}", cluster.node(id).output());
+    cluster.start_node(id);
+    cluster.wait_until_all_answer();
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn sessions_and_leases_of_users_go_on_through_an_upgrade() {
+    let programs = Earlier::find(Release::V0_4);
+    programs.build();
+    let (mut cluster, [bot, cat]) = start(programs);
+    let paths = [programs.raft_gate(), tool("raft-gate")];
+    let gates = paths.each_ref().map(|path| start_gate(&cluster, path));
+    // Two users share the session and the lease, which level 5 allows. Their connections stay open.
+    let mut users = [(0, &bot), (0, &cat), (1, &bot), (1, &cat)]
+        .map(|(gate, user)| User::log_in(&gates[gate], user));
+    let mut held = Held::open(&mut users[0], "before");
+    let mut go_on = |cluster: &Cluster, leader| {
+        lead(cluster, leader);
+        users.iter_mut().for_each(|user| held.go_on(user));
+        assert_same_state(cluster);
+    };
+    for id in [1, 2] {
+        restart(&mut cluster, id);
+        go_on(&cluster, id);
+        go_on(&cluster, 3);
+    }
+    restart(&mut cluster, 3);
+    wait_for_level(&cluster, FEATURE_LEVEL);
+    go_on(&cluster, 1);
+    // This leader has its state from a snapshot of the new level.
+    restart(&mut cluster, 2);
+    go_on(&cluster, 2);
+    held.revoke(&mut users[0]);
+
+    // What is opened now has an owner, through a gate of either version that starts now.
+    for (path, [session, other]) in paths.iter().zip([["a", "b"], ["c", "d"]]) {
+        let gate = start_gate(&cluster, path);
+        let [mut bot, mut cat] = [&bot, &cat].map(|user| User::log_in(&gate, user));
+        let mut held = Held::open(&mut bot, session);
+        assert_eq!(cat.once(session, 2).expect_err("it is bot's").code(), Some("NOPERM"));
+        let refused = cat.put(&held.lease);
+        assert!(refused.contains("permission denied"), "{refused}");
+        held.go_on(&mut bot);
+        held.revoke(&mut bot);
+        Held::open(&mut cat, other).go_on(&mut cat);
+    }
+    assert_same_state(&cluster);
+}
+
+/// Requests to all routes of version 0.4 but those of watches, metrics and logins, in an order in which
+/// each succeeds.
+const ROUTES: &[(&str, &str)] = &[
+    ("GET /version", ""),
+    ("GET /health", ""),
+    ("POST /v3/cluster/member/list", "{}"),
+    ("POST /v3/maintenance/status", "{}"),
+    ("POST /v3/lease/grant", r#"{"ID":"7","TTL":"600"}"#),
+    ("POST /v3/kv/put", r#"{"key":"YQ==","value":"YQ==","lease":"7"}"#),
+    ("POST /v3/kv/put", r#"{"key":"YQ==","value":"Yg==","lease":"7","prev_kv":true}"#),
+    ("POST /v3/kv/range", r#"{"key":"YQ=="}"#),
+    ("POST /v3/kv/txn", r#"{"success":[{"request_range":{"key":"YQ=="}}]}"#),
+    ("POST /v3/lease/keepalive", r#"{"ID":"7"}"#),
+    ("POST /v3/lease/timetolive", r#"{"ID":"7","keys":true}"#),
+    ("POST /v3/kv/lease/timetolive", r#"{"ID":"7"}"#),
+    ("POST /v3/kv/deleterange", r#"{"key":"YQ==","prev_kv":true}"#),
+    ("POST /v3/lease/revoke", r#"{"ID":"7"}"#),
+    ("POST /v3/lease/grant", r#"{"ID":"8","TTL":"600"}"#),
+    ("POST /v3/kv/lease/revoke", r#"{"ID":"8"}"#),
+];
+
+/// The names at the beginning of lines of metrics or of `INFO`.
+fn names(text: &str) -> BTreeSet<&str> {
+    let lines = text.lines().filter(|line| line.starts_with(char::is_lowercase));
+    lines.filter_map(|line| line.split([' ', ':', '{']).next()).collect()
+}
+
+/// The names of the commands that a gate knows, as lines.
+fn commands(client: &mut redis::Connection) -> String {
+    let all: Vec<Vec<Value>> = ask(client, "COMMAND").expect("it lists its commands");
+    let name = |entry: &Vec<Value>| redis::from_redis_value_ref::<String>(&entry[0]);
+    all.iter().map(|entry| name(entry).expect("it begins with a name") + "\n").collect()
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn the_gate_keeps_its_commands_routes_and_metrics() {
+    for programs in Earlier::find_since(Release::V0_4) {
+        programs.build();
+        // Each has a cluster of its own, since both grant the same leases.
+        let both = [programs.raft_gate(), tool("raft-gate")].map(|path| {
+            let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+            let gate = Gate::start_of(&cluster, &path, &PATIENT);
+            wait_for("the gate", || gate.output().contains("cluster_serves").then_some(()));
+            (gate, cluster)
+        });
+        let gates = both.each_ref().map(|(gate, _)| gate);
+        let answers = |route, body| {
+            gates.map(|gate| {
+                let mut client = Client::connect(gate);
+                client.request(route, "", body);
+                client.answer()
+            })
+        };
+        for (route, body) in ROUTES {
+            let [before, now] = answers(route, body);
+            assert!(!before.contains("\"error\""), "{route}: {before}");
+            assert_kept(&format!("{route}: {now}"), &fields(&before), &fields(&now));
+        }
+        let [before, now] = gates.map(|gate| {
+            let mut watch = Client::connect(gate);
+            watch.send("watch", r#"{"create_request":{"key":"YQ=="}}"#);
+            let created = watch.wait_for("\"created\"");
+            assert_eq!(ask(&mut gate.connect(), "SET a b"), Ok(()));
+            created + &watch.wait_for("\"events\"")
+        });
+        assert_kept("a watch", &fields(&before), &fields(&now));
+
+        let [before, now] = answers("GET /metrics", "");
+        assert_kept("/metrics", &names(&before), &names(&now));
+        for command in ["RAFT.METRICS", "INFO everything"] {
+            let [before, now]: [String; 2] =
+                gates.map(|gate| ask(&mut gate.connect(), command).expect("it is a command"));
+            assert_kept(command, &names(&before), &names(&now));
+        }
+        let [before, now] = gates.map(|gate| commands(&mut gate.connect()));
+        assert_kept("COMMAND", &names(&before), &names(&now));
+    }
+}

@@ -1,0 +1,214 @@
+//! What programs and scripts could use of a release is still there: its library, its messages, its
+//! command lines and the names in its monitoring.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::Command;
+
+use crate::bench::{Cluster, Earlier, Release, Shape, program, raft_ctl, tool};
+
+/// Checks that everything of a release is still there, and that there was something.
+#[track_caller]
+pub(crate) fn assert_kept(what: &str, before: &BTreeSet<&str>, now: &BTreeSet<&str>) {
+    assert!(!before.is_empty(), "{what}: nothing to compare");
+    let gone: Vec<_> = before.difference(now).collect();
+    assert!(gone.is_empty(), "{what}: {gone:?} are gone");
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn programs_that_were_written_for_a_release_compile() {
+    Earlier::find_since(Release::V0_1).for_each(Earlier::check_programs);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn the_library_has_everything_that_a_release_had() {
+    Earlier::find_since(Release::V0_1).for_each(Earlier::compare_library);
+}
+
+/// The examples of messages on these pages, by name: their bytes as hexadecimal digits.
+fn messages(pages: &str) -> BTreeMap<&str, Vec<&str>> {
+    let blocks = pages.split("```hex ").skip(1).filter_map(|block| block.split("\n```").next());
+    let parts = blocks.filter_map(|block| block.split_once('\n'));
+    parts
+        .map(|(name, lines)| {
+            // Text after two spaces in a line is a comment.
+            let digits = lines.lines().filter_map(|line| line.split("  ").next());
+            (name, digits.flat_map(str::split_whitespace).collect())
+        })
+        .collect()
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn every_message_has_the_bytes_that_it_had_in_a_release() {
+    let now = concat!(
+        include_str!("../../../docs/wire-protocol.md"),
+        include_str!("../../wire-vectors.md")
+    );
+    let now = messages(now);
+    for earlier in Earlier::find_since(Release::V0_1) {
+        let mut before = earlier.read("docs/wire-protocol.md");
+        if earlier.release > Release::V0_1 {
+            before += &earlier.read("tests/wire-vectors.md");
+        }
+        let before = messages(&before);
+        assert!(before.len() > 50, "{:?}", before.keys());
+        for (name, bytes) in before {
+            assert_eq!(now.get(name), Some(&bytes), "{name}");
+        }
+    }
+}
+
+/// The names in the first column of the table after this heading.
+fn documented<'a>(page: &'a str, heading: &str) -> BTreeSet<&'a str> {
+    let (_, section) =
+        page.split_once(&format!("# {heading}\n")).expect("the page has the section");
+    let lines = section.lines().take_while(|line| !line.starts_with('#'));
+    let cells = lines.filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
+    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
+}
+
+/// `tests/tidy.rs` checks that the programs log the events of the present page.
+#[test]
+#[ignore = "needs the git history"]
+fn the_events_of_nodes_and_gates_keep_their_names() {
+    let now = include_str!("../../../docs/monitoring.md");
+    for earlier in Earlier::find_since(Release::V0_4) {
+        let before = earlier.read("docs/monitoring.md");
+        for heading in ["Events", "Events of raft-gate"] {
+            assert_kept(heading, &documented(&before, heading), &documented(now, heading));
+        }
+    }
+}
+
+/// The exit code of a program, and what it prints.
+fn run(mut program: Command, arguments: &[&str]) -> (Option<i32>, String) {
+    let output = program.args(arguments).output().expect("the program starts");
+    (output.status.code(), String::from_utf8(output.stdout).expect("it writes UTF-8"))
+}
+
+/// The options and environment variables that a help text describes.
+fn options(help: &str) -> BTreeSet<&str> {
+    let lines = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
+    let words = lines.flat_map(|line| line.split([' ', ',']).take(3));
+    let variables = help.split("[env: ").skip(1).filter_map(|rest| rest.split('=').next());
+    words.filter(|word| word.starts_with('-')).chain(variables).collect()
+}
+
+/// The subcommands that a help text lists.
+fn subcommands(help: &str) -> impl Iterator<Item = &str> {
+    let lines = help.lines().skip_while(|line| !line.starts_with("Usage:"));
+    let lines = lines.take_while(|line| !line.starts_with("Options"));
+    let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    names.filter(|name| name.starts_with(char::is_lowercase) && *name != "help")
+}
+
+/// Compares the options of a command and of all its subcommands. Returns how many commands that were.
+fn compare_options(programs: [&Path; 2], command: &[&str]) -> usize {
+    let [before, now] = programs.map(|path| run(program(path), &[command, &["--help"]].concat()).1);
+    assert_kept(
+        &format!("{} {command:?}", programs[1].display()),
+        &options(&before),
+        &options(&now),
+    );
+    let below =
+        subcommands(&before).map(|name| compare_options(programs, &[command, &[name]].concat()));
+    1 + below.sum::<usize>()
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn the_programs_keep_their_commands_and_options() {
+    for earlier in Earlier::find_since(Release::V0_1) {
+        earlier.build();
+        compare_options([&earlier.raft(), Path::new(env!("CARGO_BIN_EXE_raft"))], &[]);
+        let ctl = earlier.raft().with_file_name("raft-ctl");
+        let commands = compare_options([&ctl, &tool("raft-ctl")], &[]);
+        assert!(commands > 50, "only {commands} commands were found");
+        if earlier.release > Release::V0_1 {
+            compare_options([&earlier.raft_gate(), &tool("raft-gate")], &[]);
+        }
+    }
+}
+
+/// Commands that change nothing, so that two programs can run them one after the other. DIR is a
+/// data directory.
+const QUESTIONS: &[&str] = &[
+    "get greeting nothing",
+    "get",
+    "put greeting hello --dry-run",
+    "cas greeting other never",
+    "incr greeting",
+    "txn @missing",
+    "ttl greeting",
+    "elect nothing",
+    "scan --limit 1",
+    "export",
+    "session ls",
+    "outcome --client-id job --seq 1",
+    "outcome --client-id job --seq 9",
+    "status",
+    "health",
+    "metrics",
+    "wait --leader",
+    "ping --count 1",
+    "members ls",
+    "members set 1 --yes",
+    "members rm 1 --yes",
+    "transfer-leader",
+    "hash",
+    "snapshot ls",
+    "log ls DIR",
+    "log dump DIR",
+    "log show DIR 1",
+    "log show DIR 999",
+    "log verify DIR",
+    "log stat DIR",
+    "log diff DIR DIR",
+    "log tail DIR",
+    "meta show DIR",
+    "repair plan DIR",
+    "recover survey DIR",
+];
+
+/// More of them, which version 0.1 doesn't have.
+const LATER_QUESTIONS: &[&str] =
+    &["du", "events --level info", "explain", "log-level", "user ls", "user whoami", "role ls"];
+
+/// The names of all fields in lines of JSON.
+pub(crate) fn fields(json: &str) -> BTreeSet<&str> {
+    json.match_indices("\":").filter_map(|(at, _)| json[..at].rsplit('"').next()).collect()
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
+    for programs in Earlier::find_since(Release::V0_1) {
+        programs.build();
+        let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+        cluster.client().put_until_done("greeting", "hello");
+        let directory = cluster.data_directory(1).display().to_string();
+        let mut changes = vec!["--client-id job --seq 1 incr counted"];
+        let mut questions = QUESTIONS.to_vec();
+        if programs.release > Release::V0_1 {
+            changes.extend(["role set all --admin", "user add ann --role all", "user token ann"]);
+            questions.extend(LATER_QUESTIONS);
+        }
+        for change in changes {
+            let words: Vec<&str> = change.split(' ').collect();
+            assert_eq!(run(programs.raft_ctl(&cluster), &words).0, Some(0), "{change}");
+        }
+        for question in questions {
+            let words =
+                question.split(' ').map(|word| if word == "DIR" { &directory } else { word });
+            let words: Vec<&str> = words.chain(["--json"]).collect();
+            let [before, now] = [programs.raft_ctl(&cluster), raft_ctl(&cluster)]
+                .map(|program| run(program, &words));
+            assert_eq!(before.0, now.0, "{question}: {} {}", before.1, now.1);
+            let gone: Vec<&str> = fields(&before.1).difference(&fields(&now.1)).copied().collect();
+            assert!(gone.is_empty(), "{question}: {gone:?} of {}", before.1);
+        }
+    }
+}
