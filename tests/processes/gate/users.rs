@@ -88,7 +88,8 @@ fn a_user_without_a_token_is_nobody() {
     assert!(refused.contains("etcdserver: user name is empty"), "{refused}");
     // Patroni asks for this before it logs in.
     let gates = etcd.ask("cluster/member/list", "{}");
-    assert!(gates.contains(r#""clientURLs":["http://gate"]"#), "{gates}");
+    let own = format!(r#""clientURLs":["http://{}:{}"]"#, gate.host, gate.etcd_port);
+    assert!(gates.contains(&own), "{gates}");
 
     ctl(&cluster, "user rm bot");
     assert_eq!(code(ask(&mut connection, "GET bot/1")).as_deref(), Some("NOAUTH"));
