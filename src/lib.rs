@@ -17,9 +17,9 @@
 //!
 //! Such a program builds the client alone with `default-features = false`.
 //!
-//! Programs that use [`client`], and the types of its calls in [`kv`], [`model`], [`wire`] and
-//! [`config`], work with every later version. `raft`, `storage`, `node`, `metrics` and `daemon` are
-//! public only for the programs and tests of this project: any version may change them.
+//! Programs that use [`client`], and the types of its calls in [`kv`], [`model`], [`wire`], `tls`
+//! and [`config`], work with every later version. `raft`, `storage`, `node`, `metrics` and `daemon`
+//! are public only for the programs and tests of this project: any version may change them.
 //!
 //! The other modules are the node's parts. Each has one subject, and dependencies go one way:
 //! [`model`] has the types that all share, [`wire`] turns bytes into messages, [`kv`] is the
