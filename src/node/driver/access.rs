@@ -156,7 +156,8 @@ impl Driver {
             return Ok(());
         };
         let requester = self.clients.requester(client, self.replica.machine.permissions());
-        if requester.user() == Some(by) {
+        // A follower may not know the user yet. The core sends the client to the leader.
+        if requester.user() == Some(by) || self.raft.leads().is_none() {
             return Ok(());
         }
         let text = format!(

@@ -69,6 +69,8 @@ fn permissions_are_in_force_only_after_an_admin_has_shown_to_be_reachable() {
     let (mut cluster, leader) = with_users(Shape::default());
     introduce(&mut cluster);
     let enable = |by| changed(&PermissionChange::Enable { by });
+    let follower = leader % 3 + 1;
+    assert_eq!(ask(&mut cluster, CLIENT, follower, enable("root")), "not_leader", "it may lag");
     assert_eq!(ask(&mut cluster, CLIENT, leader, enable("root")), "unsupported");
     assert_eq!(ask(&mut cluster, ALICE, leader, enable("root")), "unsupported");
     let refused = cluster.ask_as(ALICE, leader, 0, enable("alice"));
