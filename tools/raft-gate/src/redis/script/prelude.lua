@@ -110,14 +110,18 @@ function string.rep(text, count)
   return rep(text, count)
 end
 
+-- It takes more matches at once each time, since a call into Rust costs more than a match.
 function string.gmatch(text, pattern)
-  local from = 0
-  local function step(after, ...)
-    from = after or from
-    return ...
-  end
+  local from, most, at, last, list, count, width, _ = 0, 1, 0, 0
   return function()
-    return step(native.seek(text, pattern, from))
+    if at == last then
+      list, count, width, _, from = native.captures(text, pattern, from, most)
+      at, last, most = 0, count * width, most < 256 and 2 * most or most
+    end
+    if at < last then
+      at = at + width
+      return unpack(list, at - width + 1, at)
+    end
   end
 end
 string.gfind = string.gmatch

@@ -1,5 +1,5 @@
-//! The functions of Lua's string library that search. `prelude.lua` makes `gmatch` of `seek`, and `gsub`
-//! of `replace`, or of `captures` and `splice`, so that no function of the script is called from here.
+//! The functions of Lua's string library that search. `prelude.lua` makes `gmatch` of `captures`, and
+//! `gsub` of `replace`, or of `captures` and `splice`, so that no function of the script is called from here.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -32,28 +32,21 @@ pub(super) fn add_to(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()>
         }
     };
     native.set("match", lua.create_function(matched)?)?;
-    let own = Rc::clone(state);
-    // Where the search goes on after the next match, and its captures. For `gmatch`, `^` is no anchor.
-    let seek = move |lua: &Lua, (text, pattern, start): (LuaString, LuaString, usize)| {
-        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-        let Some(found) = search(lua, &text, (&pattern, false), start, &own)? else {
-            return Ok((None, MultiValue::new()));
-        };
-        Ok((Some(after(&found.place)), values(lua, &text, &or_whole(found))?))
-    };
-    native.set("seek", lua.create_function(seek)?)?;
     add_gsub(native, lua, state)
 }
 
 fn add_gsub(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
     let own = Rc::clone(state);
     let replace = move |lua: &Lua, (text, pattern, template, most): (_, _, LuaString, _)| {
-        replace(&Matches { lua, state: &own, text, pattern, most }, &template.as_bytes())
+        replace(
+            &Matches { lua, state: &own, text, pattern, from: None, most },
+            &template.as_bytes(),
+        )
     };
     native.set("replace", lua.create_function(replace)?)?;
     let own = Rc::clone(state);
-    let captures = move |lua: &Lua, (text, pattern, _, most): (_, _, Value, _)| {
-        captures(&Matches { lua, state: &own, text, pattern, most })
+    let captures = move |lua: &Lua, (text, pattern, from, most)| {
+        captures(&Matches { lua, state: &own, text, pattern, from, most })
     };
     native.set("captures", lua.create_function(captures)?)?;
     let own = Rc::clone(state);
@@ -104,38 +97,41 @@ fn after(place: &Range<usize>) -> usize {
     place.end + usize::from(place.is_empty())
 }
 
-/// The matches that `gsub` replaces.
+/// The matches that `gsub` replaces, or the next ones of `gmatch`.
 struct Matches<'a> {
     lua: &'a Lua,
     state: &'a State,
     text: LuaString,
     pattern: LuaString,
+    /// Where `gmatch` goes on. For it, `^` is no anchor.
+    from: Option<usize>,
     most: Option<f64>,
 }
 
 impl Matches<'_> {
-    /// Returns how many they are.
-    fn for_each(&self, mut visit: impl FnMut(Found) -> Result<()>) -> Result<usize> {
+    /// Returns how many they are, and where the search would go on.
+    fn for_each(&self, mut visit: impl FnMut(Found) -> Result<()>) -> Result<(usize, usize)> {
         let (text, pattern) = (self.text.as_bytes(), self.pattern.as_bytes());
-        let (text, pattern @ (_, is_anchored)) = (&text[..], split_anchor(&pattern));
+        let pattern @ (_, is_anchored) =
+            self.from.map_or(split_anchor(&pattern), |_| (&pattern, false));
         let most = self.most.map_or(usize::MAX, |most| most as usize);
         let most = if is_anchored { most.min(1) } else { most };
-        let (mut count, mut start) = (0, 0);
+        let (mut count, mut start) = (0, self.from.unwrap_or(0));
         while count < most
-            && let Some(found) = search(self.lua, text, pattern, start, self.state)?
+            && let Some(found) = search(self.lua, &text, pattern, start, self.state)?
         {
             self.state.check(self.lua)?;
             (count, start) = (count + 1, after(&found.place));
             visit(found)?;
         }
-        Ok(count)
+        Ok((count, start))
     }
 }
 
 /// `string.gsub` with a string as replacement.
 fn replace(matches: &Matches<'_>, template: &[u8]) -> Result<(LuaString, usize)> {
     let (text, mut result, mut copied) = (matches.text.as_bytes(), Vec::new(), 0);
-    let count = matches.for_each(|found| {
+    let (count, _) = matches.for_each(|found| {
         append(&text[copied..found.place.start], &mut result)?;
         copied = found.place.end;
         expand(template, &text, &found, &mut result)
@@ -144,9 +140,9 @@ fn replace(matches: &Matches<'_>, template: &[u8]) -> Result<(LuaString, usize)>
     Ok((matches.lua.create_string(result)?, count))
 }
 
-/// The captures of all matches in one list, how many matches there are, how many captures each has, and
-/// the [`Ends`] of all matches.
-fn captures(matches: &Matches<'_>) -> Result<(Table, usize, usize, LuaString)> {
+/// The captures of all matches in one list, how many matches there are, how many captures each has, the
+/// [`Ends`] of all matches, and where the search would go on.
+fn captures(matches: &Matches<'_>) -> Result<(Table, usize, usize, LuaString, usize)> {
     let (lua, text) = (matches.lua, matches.text.as_bytes());
     let (list, mut length, mut ends) = (lua.create_table()?, 0, Vec::<Ends>::new());
     // With a limit, `mlua` makes a protected call for each value, which takes longer than the search.
@@ -160,9 +156,9 @@ fn captures(matches: &Matches<'_>) -> Result<(Table, usize, usize, LuaString)> {
         })
     });
     lua.set_memory_limit(limit)?;
-    let count = count?;
+    let (count, next) = count?;
     let ends = lua.create_string(ends.as_flattened().as_flattened())?;
-    Ok((list, count, length / count.max(1), ends))
+    Ok((list, count, length / count.max(1), ends, next))
 }
 
 /// Replaces the matches that have these [`Ends`] with the values of a list.

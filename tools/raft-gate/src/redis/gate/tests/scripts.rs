@@ -198,6 +198,8 @@ const SCRIPTS: &[&str] = &[
     "local r = {} for w in string.gmatch('^a^a', '^a') do r[#r + 1] = w end return r",
     "local r = {} for w in string.gmatch('a^^b', '^*') do r[#r + 1] = w end return r",
     "local r = {} for w in string.gmatch(121, 1) do r[#r + 1] = w end return r",
+    "local r = {} for k, at in ('ab '):rep(600):gmatch('(%a+)()') do r[#r + 1] = k .. at end return r",
+    "local it = ('a b'):gmatch('%a') return {it(), it(), select('#', it()), select('#', it())}",
     "return {string.rep('ab', '2'), string.rep(1, 2.9), string.rep('x', -1), string.rep('x', 2^32 + 1)}",
     "return {unpack({1, 2, 3}, '2'), unpack({1, 2, 3}, 2.9, 3), unpack({1, 2, 3}, 2^32 + 1, 2^32 + 2)}",
     "local all = {unpack({}, 1, 1e4)}",
