@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
     #[arg(long, conflicts_with_all = ["node", "data", "host", "port", "check_config"])]
     pub(crate) all: bool,
 
-    /// Print the resulting configuration, check the files of [Tls], and start nothing
+    /// Print the resulting configuration, check the TLS files, and start nothing
     #[arg(long)]
     pub(crate) check_config: bool,
 
