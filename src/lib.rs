@@ -36,7 +36,13 @@ pub mod daemon;
 #[cfg(test)]
 #[path = "../tests/deadline/mod.rs"]
 mod deadline;
+#[cfg(all(test, feature = "server"))]
+mod driver_tests;
 pub mod kv;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod kv_server;
+pub mod machine;
 #[cfg(feature = "server")]
 pub mod metrics;
 pub mod model;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use allocation_counter::measure;
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{Command, FEATURE_LEVEL, KeyRange, Machine, Operation};
+use raft_node::kv::{Command, FEATURE_LEVEL, KeyRange, Operation};
 use raft_node::model::Time;
 use raft_node::node::driver::{About, ClientId, Driver, DriverInput, DriverOutput, Limits, Parts};
 use raft_node::raft::{Config, Raft};
@@ -113,7 +113,7 @@ impl Node {
             },
             founding: recovered.founding.clone(),
             raft: Raft::new(config(), recovered.restored.clone(), Time::ZERO, 1),
-            machine: Machine::new(),
+            machine: raft_node::kv_server::STORE.empty(),
             max_batch_bytes: 1 << 20,
             snapshot_rules: ON_REQUEST,
             snapshots: Vec::new(),
@@ -129,7 +129,7 @@ impl Node {
             counts: [0; 2],
         };
         node.driver.handle(Time::ZERO, DriverInput::ClientConnected(CLIENT));
-        while node.driver.raft().leads().is_none() || node.driver.machine().applied().index.0 < 3 {
+        while node.driver.raft().leads().is_none() || node.driver.state().applied().index.0 < 3 {
             node.turn(&mut Vec::new());
         }
         node
@@ -198,8 +198,8 @@ impl Node {
             self.counts = [0; 2];
             for _ in 0..puts / depth {
                 let mut inputs: Vec<DriverInput> = (0..depth).map(|_| self.put()).collect();
-                let last = self.driver.machine().applied().index.0 + depth;
-                while self.driver.machine().applied().index.0 < last {
+                let last = self.driver.state().applied().index.0 + depth;
+                while self.driver.state().applied().index.0 < last {
                     self.turn(&mut inputs);
                 }
             }

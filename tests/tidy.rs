@@ -11,25 +11,28 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("raft", &["model"]),
     ("wire", &["model"]),
     ("storage", &["model"]),
-    ("kv", &["model"]),
+    ("machine", &["model"]),
+    ("kv", &["model", "machine"]),
     ("config", &["model"]),
     ("tls", &["model", "config"]),
     ("metrics", &["model", "wire"]),
     ("repair", &["model", "wire", "storage", "client"]),
     // What the programs that run for long have in common: the log, and the exit codes.
     ("daemon", &["model"]),
-    // A damaged node fetches what it lacks as a client of the others.
+    // The node runs any state machine, so it names nothing of `kv`. A damaged node fetches what it lacks as a client of the others.
     (
         "node",
         &[
-            "model", "raft", "wire", "storage", "kv", "config", "tls", "metrics", "daemon",
+            "model", "raft", "wire", "storage", "machine", "config", "tls", "metrics", "daemon",
             "client", "repair",
         ],
     ),
-    ("client", &["model", "wire", "kv", "config", "tls"]),
+    ("kv_server", &["model", "wire", "machine", "kv", "node"]),
+    ("driver_tests", &["model", "raft", "wire", "storage", "machine", "kv", "kv_server", "node"]),
+    ("client", &["model", "wire", "machine", "kv", "config", "tls"]),
     // The command line of `raft`: it reads the file and starts the node, and asks the nodes of
     // `--all` whether they serve.
-    ("cli", &["model", "wire", "config", "tls", "daemon", "node", "client"]),
+    ("cli", &["model", "wire", "config", "tls", "daemon", "node", "kv_server", "client"]),
     (
         "raft-ctl",
         &[
@@ -40,7 +43,21 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("raft-gate", &["model", "wire", "kv", "config", "tls", "daemon", "client"]),
     // The load generator for etcd: a separate package that uses nothing of this one.
     ("compare", &[]),
-    ("raft-sim", &["model", "raft", "wire", "storage", "kv", "config", "client", "node"]),
+    (
+        "raft-sim",
+        &[
+            "model",
+            "raft",
+            "wire",
+            "storage",
+            "machine",
+            "kv",
+            "kv_server",
+            "config",
+            "client",
+            "node",
+        ],
+    ),
 ];
 
 /// The larger folders: where they are, how imports name them, and their parts. Each part may use only those
@@ -49,7 +66,7 @@ const LAYERS: &[(&str, &str, &str)] = &[
     (
         "src/node/",
         "crate::node::",
-        "advice content bootstrap memory driver connections exit outside monitoring data server process mod",
+        "advice bootstrap memory content driver connections exit outside monitoring data server process mod",
     ),
     (
         "tools/raft-gate/src/",

@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raft_node::kv::{Command, FEATURE_LEVEL, Machine, Operation};
+use raft_node::kv::{Command, FEATURE_LEVEL, Operation};
 use raft_node::model::Time;
 use raft_node::node::driver::{
     About, ClientId, Driver, DriverInput, DriverOutput, Limits, Notice, Parts,
@@ -145,7 +145,7 @@ fn parts(recovered: &Recovered<RealDisk>) -> Parts {
         },
         founding: recovered.founding.clone(),
         raft: Raft::new(config(), recovered.restored.clone(), Time::ZERO, 1),
-        machine: Machine::new(),
+        machine: raft_node::kv_server::STORE.empty(),
         max_batch_bytes: 4 << 20,
         snapshot_rules: ON_REQUEST,
         snapshots: Vec::new(),
@@ -235,7 +235,7 @@ impl Node {
                 Err(RecvTimeoutError::Disconnected) => unreachable!("the node holds the threads"),
             }
         }
-        let before = self.driver.machine().applied().index;
+        let before = self.driver.state().applied().index;
         let (now, start) = (self.now(), processor_time());
         reports.extend(self.reports.try_iter());
         for report in reports {
@@ -276,7 +276,7 @@ impl Node {
                 self.ask(TRIGGER, RequestBody::TakeSnapshot);
             }
         }
-        Turn { took, applied: self.driver.machine().applied().index.0 - before.0 }
+        Turn { took, applied: self.driver.state().applied().index.0 - before.0 }
     }
 
     /// Counts the replies to writes.

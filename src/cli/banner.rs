@@ -145,6 +145,7 @@ mod tests {
         let loaded = config::parse("raft.ini", file.as_bytes(), &overrides, environment);
         let loaded = loaded.expect("a right configuration");
         Introduction::of(&Start {
+            machine: raft_node::kv_server::STORE,
             tls: loaded.tls().clone(),
             config: loaded.config,
             me: NodeId::new(1).expect("not 0"),

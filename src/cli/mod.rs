@@ -167,6 +167,7 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         |other: &&Node| arguments.supervisor.is_some() && local::share_machine(&node, other);
     let nodes_here = config.nodes.iter().filter(is_here).count().max(1) as u64;
     let mut start = Start {
+        machine: raft_node::kv_server::STORE,
         config,
         tls,
         me: node.id,

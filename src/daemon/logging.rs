@@ -143,7 +143,8 @@ impl Log {
         let (lines, recorder) = (self.lines.clone(), self.recorder.clone());
         panic::set_hook(Box::new(move |broken| {
             let thread = thread::current();
-            let reason = format!("thread '{}' {broken}", thread.name().unwrap_or("unnamed"));
+            let mut reason = format!("thread '{}' {broken}", thread.name().unwrap_or("unnamed"));
+            reason.extend(super::panics::advice().map(|advice| format!("\n{advice}")));
             lines.report(Level::Error, &format!("{reason}\n"));
             log::error!(target: TO_RECORD, code = exit::BUG, reason; "stopped");
             let trace = Backtrace::capture();

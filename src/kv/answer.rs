@@ -1,13 +1,14 @@
 //! The answers to commands and queries.
 
+use super::CommandRefusal;
 use super::fields::MAX_STEPS;
 use super::item::{self, Found, Item, PageItem};
 use super::lifetime::KeyEnd;
-use super::refusal::CommandRefusal;
-use super::session_state::{NumberOutcome, SessionState, read_sessions};
+use crate::machine::command::{CLOSE_SESSION, OPEN_SESSION};
+use crate::machine::sessions::{NumberOutcome, SessionAnswer, SessionState};
 use crate::model::{ByteReader, Malformed, PutBytes};
 
-const REFUSED: u8 = 0;
+const REFUSED: u8 = CommandRefusal::ANSWER;
 const PUT: u8 = 1;
 const DELETED: u8 = 2;
 const SWAPPED: u8 = 3;
@@ -16,13 +17,8 @@ const INCREMENTED: u8 = 5;
 const LIFETIME_SET: u8 = 6;
 const FOUND: u8 = 7;
 const TRANSACTED: u8 = 8;
-const SESSION_OPENED: u8 = 16;
-const SESSION_CLOSED: u8 = 17;
 const VALUES: u8 = 32;
 const PAGE: u8 = 33;
-const SESSION: u8 = 34;
-const SESSIONS: u8 = 35;
-const OUTCOME: u8 = 36;
 const KEY_END: u8 = 37;
 
 /// The answer to a command or a query, borrowed from its encoding.
@@ -103,10 +99,7 @@ impl<'a> Answer<'a> {
     /// If a field has 4 GiB or more: that has no encoding.
     pub fn encode(&self, out: &mut impl PutBytes) {
         match self {
-            Answer::Refused(refusal) => {
-                out.put_u8(REFUSED);
-                refusal.encode(out);
-            }
+            Answer::Refused(refusal) => refusal.encode(out),
             Answer::Put { version } => put_version(PUT, *version, out),
             Answer::Deleted { existed } => {
                 out.put_u8(DELETED);
@@ -136,8 +129,8 @@ impl<'a> Answer<'a> {
                     answer.encode(out);
                 }
             }
-            Answer::SessionOpened => out.put_u8(SESSION_OPENED),
-            Answer::SessionClosed => out.put_u8(SESSION_CLOSED),
+            Answer::SessionOpened => out.put_u8(OPEN_SESSION),
+            Answer::SessionClosed => out.put_u8(CLOSE_SESSION),
             Answer::Values(values) => {
                 put_values_head(out);
                 out.put_u32_le(u32::try_from(values.len()).expect("less than 2^32 values"));
@@ -152,25 +145,9 @@ impl<'a> Answer<'a> {
                 }
                 item::put_page_end(*cursor, out);
             }
-            Answer::Session(state) => {
-                out.put_u8(SESSION);
-                out.put_bool(state.is_some());
-                if let Some(state) = state {
-                    state.encode(out);
-                }
-            }
-            Answer::Sessions(sessions) => {
-                out.put_u8(SESSIONS);
-                out.put_u32_le(u32::try_from(sessions.len()).expect("less than 2^32 sessions"));
-                for (name, state) in sessions {
-                    out.put_short_bytes(name);
-                    state.encode(out);
-                }
-            }
-            Answer::Outcome(outcome) => {
-                out.put_u8(OUTCOME);
-                outcome.encode(out);
-            }
+            Answer::Session(state) => SessionAnswer::Session(*state).encode(out),
+            Answer::Sessions(sessions) => SessionAnswer::Sessions(sessions.clone()).encode(out),
+            Answer::Outcome(outcome) => SessionAnswer::Outcome(*outcome).encode(out),
             Answer::KeyEnd(end) => {
                 out.put_u8(KEY_END);
                 out.put_bool(end.is_some());
@@ -186,24 +163,22 @@ impl<'a> Answer<'a> {
         let mut reader = ByteReader::new(bytes);
         let answer = match reader.u8("answer")? {
             kind @ REFUSED..=TRANSACTED => Answer::decode_change(kind, 2, &mut reader)?,
-            SESSION_OPENED => Answer::SessionOpened,
-            SESSION_CLOSED => Answer::SessionClosed,
+            OPEN_SESSION => Answer::SessionOpened,
+            CLOSE_SESSION => Answer::SessionClosed,
             VALUES => Answer::Values(item::read_values(&mut reader)?),
             PAGE => {
                 let (items, cursor) = item::read_page(&mut reader)?;
                 Answer::Page { items, cursor }
             }
-            SESSION => Answer::Session(match reader.bool("present")? {
-                true => Some(SessionState::decode(&mut reader)?),
-                false => None,
-            }),
-            SESSIONS => Answer::Sessions(read_sessions(&mut reader)?),
-            OUTCOME => Answer::Outcome(NumberOutcome::decode(&mut reader)?),
             KEY_END => Answer::KeyEnd(match reader.bool("present")? {
                 true => Some(KeyEnd::decode(&mut reader)?),
                 false => None,
             }),
-            other => return Err(reader.invalid("answer", 1, u64::from(other))),
+            other => match SessionAnswer::read(other, &mut reader)? {
+                SessionAnswer::Session(state) => Answer::Session(state),
+                SessionAnswer::Sessions(sessions) => Answer::Sessions(sessions),
+                SessionAnswer::Outcome(outcome) => Answer::Outcome(outcome),
+            },
         };
         reader.finish()?;
         Ok(answer)
@@ -250,7 +225,7 @@ impl<'a> Answer<'a> {
 /// the answer to a transaction with nested ones.
 #[must_use]
 pub fn is_newer_answer(answer: &[u8]) -> bool {
-    if answer.first() != Some(&OUTCOME) {
+    if !SessionAnswer::is_outcome(answer) {
         return false;
     }
     let Ok(Answer::Outcome(NumberOutcome::Done { answer, .. })) = Answer::decode(answer) else {

@@ -5,29 +5,19 @@ use std::io::Write;
 use arrayvec::ArrayVec;
 use bytes::BytesMut;
 
+use super::CommandRefusal;
+use super::MAX_SESSION_KEYS;
 use super::action::Action;
 use super::answer::{Answer, TRANSACTED_COUNT_AT, put_transacted_head};
 use super::condition::{Comparand, Condition};
 use super::fields::TOLD_VALUE_BYTES;
 use super::item::{Found, Item};
-use super::lifetime::{KeyEnd, Lifetime, MAX_SESSION_KEYS};
+use super::lifetime::{KeyEnd, Lifetime};
 use super::operation::{Expected, Operation};
-use super::refusal::CommandRefusal;
-use super::session::{Moment, Sessions};
 use super::store::Store;
 use super::transaction::Transaction;
+use crate::machine::Context;
 use crate::model::{Index, LogTime};
-
-/// What an operation depends on in addition to its own fields.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Context<'a> {
-    /// The entry that contains it.
-    pub(super) now: Moment,
-    /// The session that it belongs to.
-    pub(super) session: Option<&'a [u8]>,
-    /// All sessions. A key can belong to any that is open.
-    pub(super) sessions: &'a Sessions,
-}
 
 impl Store {
     /// Applies an operation and appends the answer.
@@ -106,7 +96,7 @@ impl Store {
                 self.extent(key, to, keys).cmp(&(keys, newest))
             }
             Comparand::SessionOpened(time) => {
-                context.sessions.opened_at(key).unwrap_or_default().cmp(&time)
+                context.common.sessions.opened_at(key).unwrap_or_default().cmp(&time)
             }
         };
         Ok(condition.sign.holds(order))
@@ -151,7 +141,7 @@ impl Store {
                 }
                 Action::Change(operation) => self.carry_out(&operation, context, value_budget, out),
                 Action::Replace { key, value } => {
-                    let version = self.put(key, value, context.now.id.index);
+                    let version = self.put(key, value, context.index());
                     Answer::Put { version }.encode(out);
                     Ok(())
                 }
@@ -194,7 +184,7 @@ impl Store {
         value_budget: &mut usize,
         out: &mut BytesMut,
     ) -> Result<(), CommandRefusal> {
-        let index = context.now.id.index;
+        let index = context.index();
         match *operation {
             Operation::Put { key, value } => {
                 self.expirations.clear(key);
@@ -253,9 +243,10 @@ impl Store {
     ) -> Result<(), CommandRefusal> {
         let end = match lifetime {
             Lifetime::Permanent => KeyEnd::Never,
-            Lifetime::TimeToLive(time) => KeyEnd::At(context.now.time + time),
+            Lifetime::TimeToLive(time) => KeyEnd::At(context.time() + time),
             Lifetime::Session => {
-                let name = context.session.expect("such a command is decoded only with a session");
+                let name =
+                    context.session().expect("such a command is decoded only with a session");
                 return self.give_to_session(key, name);
             }
         };
@@ -271,11 +262,11 @@ impl Store {
         session: &[u8],
         context: &Context<'_>,
     ) -> Result<u64, CommandRefusal> {
-        if context.sessions.opened_at(session).is_none() {
+        if context.common.sessions.opened_at(session).is_none() {
             return Err(CommandRefusal::SessionForgotten);
         }
         self.give_to_session(key, session)?;
-        Ok(self.put(key, value, context.now.id.index))
+        Ok(self.put(key, value, context.index()))
     }
 
     /// Makes a key belong to the session of this name, which is open.

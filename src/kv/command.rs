@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use super::action::Action;
-use super::fields::{MAX_COMMAND_BYTES, put_timeout, read_number, read_session_name, read_timeout};
+use super::fields::MAX_COMMAND_BYTES;
 use super::operation::Operation;
 use super::requirements::Requirements;
 use super::transaction::Transaction;
-use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
-
-const IN_SESSION: u8 = 1;
+use crate::machine::command::{Envelope, Rejected, SessionId, SessionPart, bounded};
+use crate::model::{ByteReader, Malformed, PutBytes};
 
 const TRANSACTION: u8 = 8;
-const OPEN_SESSION: u8 = 16;
-const CLOSE_SESSION: u8 = 17;
 
 /// A change of the replicated state, borrowed from its encoding.
 ///
@@ -59,55 +56,6 @@ pub enum Command<'a> {
     CloseSession(SessionId<'a>),
 }
 
-/// Identifies a session by its name and when it was opened.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct SessionId<'a> {
-    /// A name of the client's choice, 1 to [`MAX_SESSION_NAME_BYTES`](super::MAX_SESSION_NAME_BYTES) bytes.
-    pub name: &'a [u8],
-    /// The log time that the cluster told the client when the session began. It is the same in
-    /// every command of the session and in every retry.
-    pub opened_at: LogTime,
-}
-
-/// What makes a command take effect exactly once.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SessionPart<'a> {
-    /// The session.
-    pub id: SessionId<'a>,
-    /// The number of this command in its session, from 1 to 2^64 - 2; the same in every retry.
-    /// Number 1 opens the session.
-    pub number: u64,
-    /// The lowest number whose answer the client still waits for, at most `number`. The answers to
-    /// lower numbers are dropped.
-    pub lowest: u64,
-}
-
-/// Why bytes from a client can't be proposed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Rejected {
-    /// They aren't a command, a query or settings that this version can read.
-    #[error("{0}; nothing was changed")]
-    Malformed(#[from] Malformed),
-    /// A value or the whole command is too long.
-    #[error("{what} has {found} bytes, {bound} are allowed; nothing was changed")]
-    TooLarge {
-        /// What is too long.
-        what: &'static str,
-        /// How long it is.
-        found: u64,
-        /// How long it may be.
-        bound: u64,
-    },
-}
-
-impl Rejected {
-    /// Whether the size is the only reason.
-    #[must_use]
-    pub const fn is_too_large(&self) -> bool {
-        matches!(self, Rejected::TooLarge { .. } | Rejected::Malformed(Malformed::TooLarge { .. }))
-    }
-}
-
 /// Checks whether `bytes` from a client may be proposed as a command. What passes is applied without
 /// an error by every replica that supports the command's [feature level](level_of_command).
 ///
@@ -132,14 +80,6 @@ pub fn sets_values(command: &[u8]) -> bool {
     Command::read(command).is_ok_and(|(_, required)| required.sets_values)
 }
 
-fn bounded(what: &'static str, length: usize, bound: u64) -> Result<(), Rejected> {
-    let found = length as u64;
-    if found > bound {
-        return Err(Rejected::TooLarge { what, found, bound });
-    }
-    Ok(())
-}
-
 impl<'a> Command<'a> {
     /// The command's name in listings of the log: `put`, `del`, `cas`, `incr`, `ttl`, `txn`,
     /// `session_open`, `session_close`.
@@ -156,16 +96,6 @@ impl<'a> Command<'a> {
             Command::Transact { .. } => "txn",
             Command::OpenSession { .. } => "session_open",
             Command::CloseSession(_) => "session_close",
-        }
-    }
-
-    /// The name of the session that the command belongs to, opens or closes.
-    pub(crate) fn session_name(&self) -> Option<&'a [u8]> {
-        match self {
-            Command::Change { session, .. } | Command::Transact { session, .. } => {
-                session.map(|part| part.id.name)
-            }
-            Command::OpenSession { id, .. } | Command::CloseSession(id) => Some(id.name),
         }
     }
 
@@ -190,11 +120,8 @@ impl<'a> Command<'a> {
                 SessionPart::encode(session.as_ref(), out);
                 transaction.encode(out);
             }
-            Command::OpenSession { id, timeout } => {
-                encode_session_command(OPEN_SESSION, id, out);
-                put_timeout(*timeout, out);
-            }
-            Command::CloseSession(id) => encode_session_command(CLOSE_SESSION, id, out),
+            Command::OpenSession { id, timeout } => id.encode_opening(*timeout, out),
+            Command::CloseSession(id) => id.encode_closing(out),
         }
     }
 
@@ -205,27 +132,21 @@ impl<'a> Command<'a> {
 
     /// Reads a command and what it requires.
     pub(super) fn read(bytes: &'a [u8]) -> Result<(Command<'a>, Requirements), Malformed> {
+        let mut required = Requirements::default();
+        match Envelope::is_whole(bytes).then(|| Envelope::of(bytes)).transpose()? {
+            Some(Envelope::Open { id, timeout }) => {
+                return Ok((Command::OpenSession { id, timeout }, required));
+            }
+            Some(Envelope::Close(id)) => return Ok((Command::CloseSession(id), required)),
+            _ => {}
+        }
         let mut reader = ByteReader::new(bytes);
         let kind = reader.u8("operation")?;
-        let is_change = Operation::is_kind(kind) || kind == TRANSACTION;
-        if !is_change && !matches!(kind, OPEN_SESSION | CLOSE_SESSION) {
+        if !Operation::is_kind(kind) && kind != TRANSACTION {
             return Err(reader.invalid("operation", 1, u64::from(kind)));
         }
-        let flags = reader.u8("flags")?;
-        if flags > IN_SESSION || (!is_change && flags != 0) {
-            return Err(reader.invalid("flags", 1, u64::from(flags)));
-        }
-        let session = match flags {
-            IN_SESSION => Some(SessionPart::decode(&mut reader)?),
-            _ => None,
-        };
-        let mut required = Requirements::default();
+        let session = SessionPart::decode(&mut reader)?;
         let command = match kind {
-            OPEN_SESSION => {
-                let id = SessionId::decode(&mut reader)?;
-                Command::OpenSession { id, timeout: read_timeout(&mut reader)? }
-            }
-            CLOSE_SESSION => Command::CloseSession(SessionId::decode(&mut reader)?),
             TRANSACTION => {
                 let transaction = Transaction::decode(&mut reader, &mut required)?;
                 Command::Transact { session, transaction }
@@ -241,45 +162,5 @@ impl<'a> Command<'a> {
         }
         reader.finish()?;
         Ok((command, required))
-    }
-}
-
-fn encode_session_command(kind: u8, id: &SessionId<'_>, out: &mut impl PutBytes) {
-    out.put_u8(kind);
-    out.put_u8(0);
-    id.encode(out);
-}
-
-impl<'a> SessionId<'a> {
-    fn encode(&self, out: &mut impl PutBytes) {
-        out.put_short_bytes(self.name);
-        out.put_u64_le(self.opened_at.0);
-    }
-
-    fn decode(reader: &mut ByteReader<'a>) -> Result<SessionId<'a>, Malformed> {
-        let name = read_session_name(reader)?;
-        Ok(SessionId { name, opened_at: LogTime(reader.u64("opening time")?) })
-    }
-}
-
-impl<'a> SessionPart<'a> {
-    /// Appends the flags, and the session part if there is one.
-    fn encode(part: Option<&SessionPart<'_>>, out: &mut impl PutBytes) {
-        out.put_u8(if part.is_some() { IN_SESSION } else { 0 });
-        if let Some(part) = part {
-            part.id.encode(out);
-            out.put_u64_le(part.number);
-            out.put_u64_le(part.lowest);
-        }
-    }
-
-    fn decode(reader: &mut ByteReader<'a>) -> Result<SessionPart<'a>, Malformed> {
-        let id = SessionId::decode(reader)?;
-        let number = read_number(reader)?;
-        let lowest = reader.u64("lowest number")?;
-        if lowest == 0 || lowest > number {
-            return Err(reader.invalid("lowest number", 8, lowest));
-        }
-        Ok(SessionPart { id, number, lowest })
     }
 }

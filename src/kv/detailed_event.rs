@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
+use super::KeyRange;
 use super::event::{Event, EventKind, each_event};
 use super::fields::{VALUE_BOUND, read_key};
 use super::lifetime::KeyEnd;
-use super::range::KeyRange;
 use crate::model::{ByteReader, EntryRef, Index, Malformed, PutBytes};
 
 /// The first byte of a write with its details. The others are as for [`Event`].

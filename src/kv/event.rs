@@ -11,7 +11,7 @@ use super::fields::{VALUE_BOUND, read_key};
 use super::lifetime::{KeyEnd, Lifetime};
 use super::operation::Operation;
 use super::transaction::Transaction;
-use super::user_command::command_of;
+use crate::machine::users::command_of;
 use crate::model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
 
 const PUT: u8 = 1;

@@ -2,9 +2,9 @@
 
 use std::ops::Bound;
 
-use super::key::Key;
 use super::lifetime::KeyEnd;
-use super::tree::{Tree, Value};
+use crate::machine::key::Key;
+use crate::machine::tree::{Tree, Value};
 use crate::model::{Hash128, LogTime};
 
 /// The tags of both kinds in the state hash.

@@ -3,17 +3,16 @@
 use super::inspection::{Inspection, RangeQuery};
 use super::lifetime::KeyEnd;
 use super::lookup::Lookup;
-use super::permissions::Permissions;
 use super::query::Query;
 use super::state::State;
-use super::user_query::UserQuery;
+use crate::machine::state::Common;
 use crate::model::LogTime;
 
 impl State {
     /// The earliest end of a time to live. No other key expires before it.
     #[must_use]
     pub fn next_expiry(&self) -> Option<LogTime> {
-        self.store.expirations.due()
+        self.machine.expirations.due()
     }
 
     /// Whether the answer to `query` might show a key whose time to live had ended by `now`. An
@@ -36,14 +35,13 @@ fn named_keys(query: &[u8]) -> Option<Vec<&[u8]>> {
     if let Ok(Inspection { ranges, .. }) = Inspection::decode(query) {
         return ranges.iter().map(only_key).collect();
     }
-    if UserQuery::is_kind_of(query) || Permissions::is_query(query) {
+    if Common::answers(query) {
         return Some(Vec::new());
     }
     match Query::decode(query).ok()? {
         Query::Get { keys } => Some(keys),
         Query::Lifetime { key } => Some(vec![key]),
-        Query::Session { .. } | Query::Sessions { .. } | Query::Outcome { .. } => Some(Vec::new()),
-        Query::Scan(_) => None,
+        _ => None,
     }
 }
 

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use super::KeyRange;
+use super::fields::MAX_KEYS;
 use super::fields::{
     MAX_KEY_BYTES, VALUE_BOUND, put_id, put_timeout, read_id, read_key, read_session_name,
     read_timeout,
 };
 use super::lifetime::KeyEnd;
-use super::query::MAX_KEYS;
-use super::range::KeyRange;
 use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
 
 /// The first byte of the query, and that of each page of its answer.

@@ -95,7 +95,7 @@ impl State {
         page: &mut Page<'_>,
     ) -> bool {
         let next = std::mem::take(&mut position.next);
-        let keys = self.store.stored(Bound::Included(query.from.max(&next[..])));
+        let keys = self.machine.stored(Bound::Included(query.from.max(&next[..])));
         let mut keys = keys.take_while(|(key, _)| query.to.is_empty() || *key < query.to);
         let mut last = None;
         let is_finished = loop {
@@ -137,7 +137,7 @@ impl State {
             version: item.version,
             created,
             mod_index: item.mod_index,
-            end: self.store.expirations.get(key),
+            end: self.machine.expirations.get(key),
             length: item.value.len() as u32,
             value: (!query.keys_only).then_some(item.value),
         }

@@ -1,7 +1,7 @@
 //! What a client is told about keys: values, pages, and what a command found.
 
+use super::fields::MAX_KEYS;
 use super::fields::read_key;
-use super::query::MAX_KEYS;
 use crate::model::{ByteReader, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
 
 const FOUND_ABSENT: u8 = 0;

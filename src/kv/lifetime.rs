@@ -8,9 +8,6 @@ use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
 /// The longest time that a key can be given: 100 years.
 pub const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
-/// The most keys that can belong to one session.
-pub const MAX_SESSION_KEYS: u32 = 1024;
-
 const PERMANENT: u8 = 0;
 const TIME: u8 = 1;
 const SESSION: u8 = 2;

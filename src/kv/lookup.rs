@@ -1,8 +1,9 @@
 //! Lookups: a query for all that the state holds about some keys.
 
+use super::fields::MAX_KEYS;
 use super::fields::VALUE_BOUND;
 use super::lifetime::KeyEnd;
-use super::query::{MAX_KEYS, put_keys, read_keys};
+use super::query::{put_keys, read_keys};
 use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
 /// The first byte of the query, and that of its answer.

@@ -1,12 +1,10 @@
-//! The replicated state machine: an ordered map of keys to values, changed only by committed
-//! entries.
+//! The key-value store: an ordered map that is changed only by committed entries. It is the
+//! [state machine](crate::machine) of `raft`.
 //!
-//! Commands, queries and answers have one encoding each, and this module knows it. Outside it,
-//! [`PermissionEntries`](crate::model::PermissionEntries) recognises the command that enables permissions.
-//! docs/state-machine.md describes them, the sessions and the state hash.
+//! Commands, queries and answers have one encoding each; docs/state-machine.md describes them. The types of
+//! sessions and users are here too, although every machine has them.
 
 mod action;
-mod activity;
 mod answer;
 mod change;
 mod command;
@@ -16,94 +14,66 @@ mod event;
 mod expirations;
 mod expired;
 mod fields;
-mod image;
 mod inspection;
 mod inspection_pages;
 mod item;
-mod keeper;
-mod key;
-mod lease;
 mod lifetime;
-mod loader;
 mod lookup;
 mod machine;
 mod operation;
-mod part;
-mod permission_change;
-mod permissions;
-mod point;
 mod query;
-mod range;
-mod refusal;
+mod read;
 mod requirements;
-mod role;
-mod session;
-mod session_hash;
-mod session_state;
-mod settings;
+mod snapshot;
 mod state;
 mod store;
-mod token;
 mod transaction;
-mod tree;
-mod user_command;
-mod user_query;
 mod value;
 
 pub use action::Action;
 pub use answer::{Answer, is_newer_answer};
-pub use command::{
-    Command, Rejected, SessionId, SessionPart, check_command, level_of_command, sets_values,
-};
+pub use command::{Command, check_command, level_of_command, sets_values};
 pub use condition::{Comparand, Comparison, Condition, Operand, Relation, Sign};
 pub use detailed_event::{DetailedEvent, WatchQuery, Written};
 pub use event::{Event, EventKind};
-pub use fields::{
-    MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_RANGE_KEYS, MAX_SESSION_NAME_BYTES, MAX_STEPS,
-    TOLD_VALUE_BYTES,
-};
-pub use image::Image;
+pub use fields::{MAX_RANGE_KEYS, MAX_STEPS, TOLD_VALUE_BYTES};
 pub use inspection::{
     InspectedKey, InspectedPage, InspectedPart, InspectedSession, Inspection, RangeQuery,
 };
 pub use inspection_pages::{InspectionPage, InspectionPosition};
 pub use item::{Found, Item, PageItem, UNKNOWN_CREATION};
-pub use keeper::{KEPT_POINTS, PointKeeper, PointVerdict, PointVerdict as Verdict};
-pub use lifetime::{KeyEnd, Lifetime, MAX_SESSION_KEYS, MAX_TIME_TO_LIVE};
-pub use loader::{LoadError, Loader};
+pub use lifetime::{KeyEnd, Lifetime, MAX_TIME_TO_LIVE};
 pub use lookup::{KeyState, Lookup};
-pub use machine::{Applied, ApplyError, Machine};
 pub use operation::{Expected, Operation};
-pub use part::LAYOUT as IMAGE_LAYOUT;
-pub use permission_change::{
-    MAX_NAME_BYTES, MAX_ROLES, MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL,
-    PermissionChange, PermissionRefusal, is_name,
-};
-pub use permissions::{Permissions, User};
+pub use query::{MAX_ANSWER_BYTES, Query, Scan};
+pub use read::PageEnd;
+pub use snapshot::Loader;
+pub use state::{Machine, State};
 #[cfg(feature = "server")]
-pub(crate) use point::version_of_level;
-pub use point::{FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Point, PointReport};
-pub use query::{MAX_ANSWER_BYTES, MAX_KEYS, Query, Scan};
-pub use range::KeyRange;
-pub use refusal::{CommandRefusal, CommandRefusal as Refusal};
-pub use role::{MAX_PREFIX_BYTES, MAX_PREFIXES, Right, Role};
-pub use session_state::{NumberOutcome, SessionState};
-pub use settings::{Settings, check_settings};
-pub use state::{PageEnd, State};
-pub use token::TokenHash;
+pub(crate) use store::Store;
 pub use transaction::{Step, Transaction, TransactionBuilder};
-pub use user_command::UserCommand;
-#[cfg(any(test, feature = "server"))]
-pub(crate) use user_command::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL};
-pub use user_query::{KnownUsers, UserQuery};
 
-/// The size of a session's window. The number of a command must be less than this above the lowest
-/// number whose answer the client still waits for.
-pub const SESSION_WINDOW: u64 = 1024;
-
-/// The bytes that each remembered answer counts for in addition to its own, see
-/// [`Settings::max_answer_bytes`].
-pub const ANSWER_OVERHEAD: u64 = 64;
+pub use crate::machine::apply::{Applied, ApplyError};
+pub use crate::machine::command::{Rejected, SessionId, SessionPart};
+pub use crate::machine::fields::{
+    MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES,
+};
+pub use crate::machine::keeper::{KEPT_POINTS, PointKeeper, PointVerdict, PointVerdict as Verdict};
+pub use crate::machine::point::{
+    FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Point, PointReport,
+};
+pub use crate::machine::sessions::{
+    ANSWER_OVERHEAD, CommandRefusal, CommandRefusal as Refusal, MAX_SESSION_KEYS, NumberOutcome,
+    SESSION_WINDOW, SessionState,
+};
+pub use crate::machine::settings::{Settings, check_settings};
+pub use crate::machine::snapshot::{Image, LAYOUT as IMAGE_LAYOUT, LoadError};
+pub use crate::machine::state::Common;
+pub use crate::machine::users::{
+    KeyRange, KnownUsers, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES,
+    MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
+    PermissionRefusal, Permissions, Right, Role, TokenHash, User, UserCommand, UserQuery, is_name,
+};
 
 #[cfg(test)]
 mod tests;

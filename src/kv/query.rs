@@ -1,22 +1,15 @@
 //! Queries: reads of the state. They change nothing and aren't in the log.
 
-use super::fields::{
-    MAX_KEY_BYTES, MAX_SESSION_NAME_BYTES, read_key, read_number, read_session_name,
-};
-use super::range::KeyRange;
+use super::KeyRange;
+use super::fields::{MAX_KEY_BYTES, MAX_KEYS, read_key};
+use crate::machine::sessions::SessionQuery;
 use crate::model::{ByteReader, Malformed, PutBytes};
-
-/// The most keys of one [`Query::Get`].
-pub const MAX_KEYS: u32 = 1024;
 
 /// The most bytes of the items of one answer, unless the first item alone is longer: 1 MiB.
 pub const MAX_ANSWER_BYTES: u32 = 1 << 20;
 
 const GET: u8 = 1;
 const SCAN: u8 = 2;
-const SESSION: u8 = 3;
-const SESSIONS: u8 = 4;
-const OUTCOME: u8 = 5;
 const LIFETIME: u8 = 6;
 
 const KEYS_ONLY: u8 = 1;
@@ -170,19 +163,9 @@ impl<'a> Query<'a> {
                 out.put_u32_le(scan.limit);
                 out.put_u32_le(scan.max_bytes);
             }
-            Query::Session { name } => {
-                out.put_u8(SESSION);
-                out.put_short_bytes(name);
-            }
-            Query::Sessions { behind } => {
-                out.put_u8(SESSIONS);
-                out.put_short_bytes(behind);
-            }
-            Query::Outcome { name, number } => {
-                out.put_u8(OUTCOME);
-                out.put_short_bytes(name);
-                out.put_u64_le(*number);
-            }
+            Query::Session { name } => SessionQuery::Session { name }.encode(out),
+            Query::Sessions { behind } => SessionQuery::Sessions { after: behind }.encode(out),
+            &Query::Outcome { name, number } => SessionQuery::Outcome { name, number }.encode(out),
             Query::Lifetime { key } => {
                 out.put_u8(LIFETIME);
                 out.put_long_bytes(key);
@@ -192,18 +175,17 @@ impl<'a> Query<'a> {
 
     /// Reads what [`Query::encode`] wrote; nothing may follow it.
     pub fn decode(bytes: &'a [u8]) -> Result<Query<'a>, Malformed> {
+        if SessionQuery::is_kind_of(bytes) {
+            return Ok(match SessionQuery::decode(bytes)? {
+                SessionQuery::Session { name } => Query::Session { name },
+                SessionQuery::Sessions { after } => Query::Sessions { behind: after },
+                SessionQuery::Outcome { name, number } => Query::Outcome { name, number },
+            });
+        }
         let mut reader = ByteReader::new(bytes);
         let query = match reader.u8("query")? {
             GET => Query::Get { keys: read_keys(&mut reader)? },
             SCAN => Query::Scan(Scan::decode(&mut reader)?),
-            SESSION => Query::Session { name: read_session_name(&mut reader)? },
-            SESSIONS => Query::Sessions {
-                behind: reader.short_bytes("session name", MAX_SESSION_NAME_BYTES)?,
-            },
-            OUTCOME => {
-                let name = read_session_name(&mut reader)?;
-                Query::Outcome { name, number: read_number(&mut reader)? }
-            }
             LIFETIME => Query::Lifetime { key: read_key(&mut reader)? },
             other => return Err(reader.invalid("query", 1, u64::from(other))),
         };

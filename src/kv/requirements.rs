@@ -8,7 +8,7 @@ use super::operation::Operation;
 /// What a command requires. Decoding collects it, so that nobody has to go through the steps of a
 /// transaction again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Requirements {
+pub struct Requirements {
     /// The feature level that the cluster needs, so that all nodes can read the command.
     pub(super) feature_level: u32,
     /// The length of the longest new value.

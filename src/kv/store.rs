@@ -8,10 +8,11 @@ use byteorder::{ByteOrder, LittleEndian};
 
 use super::expirations::Expirations;
 use super::item::{Item, Stored, UNKNOWN_CREATION};
-use super::key::{Key, Sought};
 use super::lifetime::KeyEnd;
-use super::tree::{self, Tree};
+use super::snapshot::Restoring;
 use super::value::Value;
+use crate::machine::key::{Key, Sought};
+use crate::machine::tree::{self, Tree};
 use crate::model::{Hash128, Index};
 
 /// The tags of a key's element in the state hash, and of that with its creation index.
@@ -23,7 +24,7 @@ const VISITED_BYTES: usize = 1024;
 
 /// The map. Cloning it takes no time and shares all nodes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Store {
+pub struct Store {
     map: Tree<Key, Record>,
     /// Which keys expire. All of them are in the map.
     pub(super) expirations: Expirations,
@@ -34,6 +35,12 @@ pub(super) struct Store {
     pub(super) rewritten: Vec<Index>,
     /// The keys that it has deleted with ranges, and an empty one after those of each range.
     pub(super) swept: Vec<Key>,
+    /// The keys that it has deleted because they had expired or their session had ended.
+    pub(super) expired: Vec<Key>,
+    /// How many of those it deleted before its own work.
+    pub(super) expired_before: usize,
+    /// The keys so far, while a snapshot is read.
+    pub(super) restoring: Option<Box<Restoring>>,
     bytes: u64,
     sum: u128,
 }
@@ -68,6 +75,14 @@ impl Record {
 }
 
 impl Store {
+    /// Forgets what the last entry has done.
+    pub(super) fn forget_effects(&mut self) {
+        self.rewritten.clear();
+        self.swept.clear();
+        self.expired.clear();
+        self.expired_before = 0;
+    }
+
     /// The value of `key`.
     pub(super) fn get(&self, key: &[u8]) -> Option<Item<'_>> {
         self.map.get(&Sought::new(key)).map(Record::item)
@@ -206,7 +221,7 @@ impl Store {
 }
 
 /// Builds a map from the keys of a snapshot, which come in order.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Builder {
     map: tree::Builder<Key, Record>,
     expirations: Expirations,
@@ -236,11 +251,9 @@ impl Builder {
         self.expirations.set(key, end);
     }
 
-    /// The map. `keeps_creation` is as in [`Store`].
-    pub(super) fn finish(self, keeps_creation: bool) -> Store {
+    pub(super) fn finish(self) -> Store {
         let Builder { map, expirations, bytes, sum } = self;
-        let store = Store { map: map.finish(), expirations, keeps_creation, ..Store::default() };
-        Store { bytes, sum, ..store }
+        Store { map: map.finish(), expirations, bytes, sum, ..Store::default() }
     }
 }
 
@@ -278,7 +291,7 @@ mod tests {
     use crate::kv::State;
 
     fn has_sound_image(store: &Store) -> bool {
-        let mut image = State { store: store.clone(), ..State::default() }.image();
+        let mut image = State { machine: store.clone(), ..State::default() }.image();
         while image.next(&mut BytesMut::new(), 1000) {}
         image.is_sound()
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::config::Address;
-use crate::kv::Settings;
+use crate::machine::settings::Settings;
 use crate::model::{
     ClusterId, Configuration, Epoch, Founding, FoundingEntry, Incarnation, LogId, LogTime, Member,
     NodeId, Seat, SnapshotId, Standing, Term, Time,

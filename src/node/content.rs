@@ -1,4 +1,4 @@
-//! The content of snapshots. It connects `kv`, which knows what the content means, and `storage`,
+//! The content of snapshots. It connects `machine`, which knows what the content means, and `storage`,
 //! which knows how snapshot files are written and read.
 
 use std::any::Any;
@@ -9,7 +9,10 @@ use std::thread::{Builder, JoinHandle};
 
 use bytes::BytesMut;
 
-use crate::kv::{FEATURE_LEVEL, IMAGE_LAYOUT, Image, LoadError, Loader, Machine};
+use super::driver::{Load, Machine, MachineType};
+use crate::machine::Error;
+use crate::machine::point::FEATURE_LEVEL;
+use crate::machine::snapshot::{Image, LAYOUT, LoadError};
 use crate::model::{LogId, LogTime};
 use crate::storage::{Refusal, SnapshotSink, SnapshotSource};
 
@@ -34,11 +37,11 @@ const WAITING_CHUNKS: usize = 32;
 #[derive(Debug)]
 pub(crate) enum Loading {
     /// There is more to load.
-    Open(Box<Loader>),
+    Open(Box<dyn Load>),
     /// There is more to load, and a thread of its own loads it.
     OnThread(LoadingThread),
     /// The state machine is complete.
-    Loaded(Box<Machine>),
+    Loaded(Machine),
     /// The snapshot is verified, but not loaded.
     Verified,
     /// The snapshot can't be loaded.
@@ -47,16 +50,16 @@ pub(crate) enum Loading {
 
 impl Loading {
     /// A sink that loads a snapshot into a new state machine.
-    pub(crate) fn sink() -> Box<dyn SnapshotSink> {
-        Box::new(Loading::Open(Box::default()))
+    pub(crate) fn sink(machine: MachineType) -> Box<dyn SnapshotSink> {
+        Box::new(Loading::Open((machine.loader)()))
     }
 
     /// The same, but a thread of its own loads each chunk while the next ones are read and
     /// verified. This is for the start of a node, when nothing else needs the processor.
-    pub(crate) fn sink_on_thread() -> Box<dyn SnapshotSink> {
-        let thread = LoadingThread::start();
+    pub(crate) fn sink_on_thread(machine: MachineType) -> Box<dyn SnapshotSink> {
+        let thread = LoadingThread::start(machine);
         // If the system can't create another thread, the calling one loads the snapshot.
-        Box::new(thread.map_or_else(|_| Loading::Open(Box::default()), Loading::OnThread))
+        thread.map_or_else(|_| Loading::sink(machine), |it| Box::new(Loading::OnThread(it)))
     }
 
     /// A sink that loads nothing, for a snapshot that the next start loads.
@@ -74,7 +77,7 @@ impl Loading {
     pub(crate) fn machine(sink: Box<dyn SnapshotSink>) -> Machine {
         let sink: Box<dyn Any> = sink;
         match sink.downcast::<Loading>().map(|loading| *loading) {
-            Ok(Loading::Loaded(machine)) => *machine,
+            Ok(Loading::Loaded(machine)) => machine,
             other => {
                 unreachable!("`storage` returns sinks only when they are loaded, not {other:?}")
             }
@@ -85,7 +88,7 @@ impl Loading {
 /// Checks that a snapshot that should end with the entry `last` at this log time contains that
 /// state. The node that wrote the snapshot may have been faulty.
 pub(crate) fn check_end(machine: &Machine, last: LogId, time: LogTime) -> Result<(), String> {
-    let (found, found_time) = (machine.applied(), machine.log_time());
+    let (found, found_time) = (machine.0.common().applied(), machine.0.common().log_time());
     if (found, found_time) == (last, time) {
         return Ok(());
     }
@@ -123,7 +126,7 @@ impl SnapshotSink for Loading {
                 return Err(Refusal::Malformed("the content ends twice".to_owned()));
             }
         };
-        *self = Loading::Loaded(Box::new(machine));
+        *self = Loading::Loaded(machine);
         Ok(())
     }
 }
@@ -138,10 +141,11 @@ pub(crate) struct LoadingThread {
 }
 
 impl LoadingThread {
-    fn start() -> io::Result<LoadingThread> {
+    fn start(machine: MachineType) -> io::Result<LoadingThread> {
         let (chunks, waiting) = sync_channel(WAITING_CHUNKS);
         let (loaded, used) = channel();
-        let body = move || load(waiting, loaded).map_err(|error| refusal(&error));
+        let body =
+            move || load((machine.loader)(), waiting, loaded).map_err(|error| refusal(&error));
         let thread = Builder::new().name("raft-load".to_owned()).spawn(body)?;
         Ok(LoadingThread { chunks, used, thread })
     }
@@ -161,8 +165,11 @@ impl LoadingThread {
 }
 
 /// Loads chunks until there are no more.
-fn load(chunks: Receiver<Vec<u8>>, used: Sender<Vec<u8>>) -> Result<Machine, LoadError> {
-    let mut loader = Loader::new();
+fn load(
+    mut loader: Box<dyn Load>,
+    chunks: Receiver<Vec<u8>>,
+    used: Sender<Vec<u8>>,
+) -> Result<Machine, Error> {
     for chunk in chunks {
         loader.take(&chunk)?;
         // The other side is gone if the read of the file has failed.
@@ -171,12 +178,13 @@ fn load(chunks: Receiver<Vec<u8>>, used: Sender<Vec<u8>>) -> Result<Machine, Loa
     loader.finish()
 }
 
-fn refusal(error: &LoadError) -> Refusal {
+fn refusal(error: &Error) -> Refusal {
+    let Some(error) = error.downcast_ref() else { return Refusal::Unreadable(error.to_string()) };
     match error {
         LoadError::UnknownLayout { layout } => Refusal::Newer {
             what: "the snapshot's content",
             found: u16::from(*layout),
-            supported: u16::from(IMAGE_LAYOUT),
+            supported: u16::from(LAYOUT),
         },
         LoadError::NewerLevel { level } => Refusal::Newer {
             what: "the snapshot's state",
@@ -190,24 +198,14 @@ fn refusal(error: &LoadError) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Command, Operation};
-    use crate::model::{EntryHeader, EntryKind, EntryRef, Index, Term};
+    use crate::machine::tests::{Notes, State, apply, command, content};
 
-    /// A state machine with one key, and the content of its snapshot.
-    fn example() -> (Machine, Vec<u8>) {
-        let (mut command, mut entry) = (Vec::new(), BytesMut::new());
-        let operation = Operation::Put { key: b"key", value: &[7; 1000] };
-        Command::Change { session: None, operation }.encode(&mut command);
-        let id = LogId::new(Term(1), Index(1));
-        let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(5) };
-        header.encode(&command, &mut entry);
-        let mut machine = Machine::new();
-        machine.apply(EntryRef::read(&entry).unwrap(), &mut BytesMut::new()).unwrap();
-        let (mut image, mut content) = (machine.image(), BytesMut::new());
-        let least = image.least_bytes() as usize;
-        while image.next(&mut content, 100) {}
-        assert!((1000..content.len()).contains(&least), "{least} of {}", content.len());
-        (machine, content.to_vec())
+    /// A state with one note, the content of its snapshot, and its type.
+    fn example() -> (State, Vec<u8>, MachineType) {
+        let mut state = State::default();
+        apply(&mut state, &command(1, &[7; 1000])).unwrap();
+        let content = content(&state);
+        (state, content, MachineType::of::<Notes>())
     }
 
     /// Loads a state machine from these bytes in many small chunks.
@@ -219,30 +217,30 @@ mod tests {
 
     #[test]
     fn a_thread_loads_the_same_state() {
-        let (machine, content) = example();
-        for sink in [Loading::sink(), Loading::sink_on_thread()] {
-            let loaded = load_into(sink, &content).unwrap();
+        let (machine, content, notes) = example();
+        for sink in [Loading::sink(notes), Loading::sink_on_thread(notes)] {
+            let Machine(loaded) = load_into(sink, &content).unwrap();
             assert_eq!(loaded.state_hash(), machine.state_hash());
-            assert_eq!(loaded.applied(), machine.applied());
+            assert_eq!(loaded.common().applied(), machine.applied());
         }
     }
 
     #[test]
     fn a_thread_refuses_bad_content_with_the_same_error() {
-        let (_, content) = example();
+        let (_, content, notes) = example();
         let later_layout = [[0xee].as_slice(), &content[1..]].concat();
         let damaged = [&content[..40], [0xee; 40].as_slice(), &content[80..]].concat();
         for bad in [later_layout.as_slice(), &damaged, &content[..content.len() - 1], &[]] {
-            let expected = load_into(Loading::sink(), bad).unwrap_err();
-            assert_eq!(load_into(Loading::sink_on_thread(), bad).unwrap_err(), expected);
+            let expected = load_into(Loading::sink(notes), bad).unwrap_err();
+            assert_eq!(load_into(Loading::sink_on_thread(notes), bad).unwrap_err(), expected);
         }
     }
 
     #[test]
     fn the_thread_ends_if_the_snapshot_is_not_read_to_its_end() {
         crate::deadline::start();
-        let (_, content) = example();
-        let mut sink = LoadingThread::start().unwrap();
+        let (_, content, notes) = example();
+        let mut sink = LoadingThread::start(notes).unwrap();
         sink.take(&content[..100]);
         let LoadingThread { chunks, thread, .. } = sink;
         drop(chunks);

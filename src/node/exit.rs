@@ -80,6 +80,9 @@ pub enum Exit {
     /// The data, or an entry of the log, needs a newer version of the program.
     #[error("{0}")]
     Newer(String),
+    /// The state machine has panicked.
+    #[error("{0}")]
+    Panic(String),
     /// The system refuses a resource that every process needs: memory, threads, file descriptors.
     #[error(
         "the system refuses {what}: {error}; nothing was lost: free some of it, then start the \
@@ -111,6 +114,7 @@ impl Exit {
             | Exit::System { .. } => exit::UNAVAILABLE,
             Exit::DiskStill(_) => 76,
             Exit::Configuration(_) | Exit::Newer(_) => exit::CONFIGURATION,
+            Exit::Panic(_) => exit::BUG,
             Exit::AtOnce { signal } => exit::stopped_by(*signal),
         }
     }

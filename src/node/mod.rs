@@ -8,8 +8,8 @@
 mod advice;
 mod bootstrap;
 mod connections;
-mod content;
-mod data;
+pub(crate) mod content;
+pub(crate) mod data;
 pub mod driver;
 mod exit;
 mod memory;
@@ -22,6 +22,7 @@ pub use crate::daemon::{ONE_REQUEST, TO_TERMINAL};
 pub use bootstrap::Begin;
 pub use connections::connection::{Callee, ConnectionId};
 pub use data::directory::{Formed, Store, Unfounded, open_on};
+pub use driver::MachineType;
 pub use exit::Exit;
 pub use outside::{FileThreadWorker, LogWorker, Outside, Readiness, Report, Workers};
 pub use process::misplaced::holds_data;

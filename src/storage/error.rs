@@ -68,6 +68,14 @@ pub enum StorageError {
         /// The newest format that this program reads.
         supported: u16,
     },
+    /// A snapshot is intact, but the state machine can't use it.
+    #[error("{}: {why}; nothing was changed: start the program that wrote it", path.display())]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// What the machine says.
+        why: String,
+    },
     /// The directory belongs to another node.
     #[error(
         "{}: this directory belongs to node {found} (incarnation {incarnation}), not to node \
@@ -177,6 +185,7 @@ impl StorageError {
             StorageError::InUse { .. } => ErrorClass::InUse,
             StorageError::Corrupt(_) => ErrorClass::Corrupt,
             StorageError::Newer { .. }
+            | StorageError::Unreadable { .. }
             | StorageError::Foreign { .. }
             | StorageError::NoDirectory { .. } => ErrorClass::Configuration,
             StorageError::OtherNode { .. } | StorageError::Changed { .. } => ErrorClass::Identity,

@@ -73,7 +73,7 @@ pub use memory::MemoryDisk;
 pub use options::{OpenOptions, SyncMode};
 pub use real::RealDisk;
 pub use recovered::Recovered;
-pub use repair::{Anew, Attempt, HeldLog, Holder, Lack, Looked, Lost, Repair, Repaired, Sinks};
+pub use repair::{Anew, Attempt, HeldLog, Holder, Lack, Looked, Lost, Repair, Repaired};
 pub use report::{RecoveryReport, TornTail};
 /// The earlier name of [`PayloadError`].
 #[doc(hidden)]

@@ -188,4 +188,6 @@ hello_refusals! {
         "The hello is older than what is known of the sender's log; it must be sent again."
     WRONG_SNAPSHOT 20 "wrong_snapshot" false
         "The cluster hasn't formed, and the two sides don't restore the same snapshot."
+    WRONG_MACHINE 21 "wrong_machine" false
+        "The two nodes run different state machines."
 }

@@ -31,6 +31,18 @@ const RESTORES: u16 = 1;
 /// The tag of the field with the most memory that the sender may take.
 const MAX_MEMORY: u16 = 2;
 
+/// The tag of the field with the name of the sender's state machine.
+const MACHINE: u16 = 3;
+
+/// The tagged fields that [`Party`] lacks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tags {
+    /// The most memory that the sender may take, in bytes.
+    pub(crate) max_memory: Option<u64>,
+    /// The sender's state machine; `None` for the key-value store.
+    pub(crate) machine: Option<String>,
+}
+
 const PEER: u8 = 1;
 const CLIENT: u8 = 2;
 
@@ -202,6 +214,10 @@ impl Hello {
     ///
     /// If the proof is longer than 4,096 bytes.
     pub fn encode_with(&self, max_memory: Option<u64>, out: &mut BytesMut) {
+        self.encode_tagged(&Tags { max_memory, machine: None }, out);
+    }
+
+    pub(crate) fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
         let start = begin(HELLO_MAGIC, out);
         put_party(&self.party, self.to, self.purpose, out);
         let proof = &self.authentication.proof;
@@ -209,13 +225,12 @@ impl Hello {
         out.put_u8(self.authentication.method);
         out.put_u16_le(proof.len() as u16);
         out.put_slice(proof);
-        put_tagged(&self.party, max_memory, out);
+        put_tagged(&self.party, tags, out);
         seal(start, out);
     }
 
-    /// Reads a complete hello, whose magic bytes, length and checksum were verified. Also returns the
-    /// most memory that the sender may take, if it says that.
-    pub(super) fn decode(bytes: &[u8]) -> Result<(Hello, Option<u64>), Malformed> {
+    /// Reads a complete hello, whose magic bytes, length and checksum were verified.
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Hello, Tags), Malformed> {
         let mut reader = after_header(bytes);
         let (mut party, to, purpose) = read_party(&mut reader)?;
         if purpose == Purpose::Peer && party.member.is_none() {
@@ -223,9 +238,9 @@ impl Hello {
         }
         let method = reader.u8("authentication method")?;
         let proof = fields::bytes(&mut reader, "authentication proof", MAX_PROOF_BYTES)?.to_vec();
-        let max_memory = take_tagged(&mut party, &mut reader)?;
+        let tags = take_tagged(&mut party, &mut reader)?;
         let authentication = Authentication { method, proof };
-        Ok((Hello { party, to, purpose, authentication }, max_memory))
+        Ok((Hello { party, to, purpose, authentication }, tags))
     }
 }
 
@@ -237,6 +252,10 @@ impl HelloAnswer {
 
     /// Appends the answer of a node that may take so many bytes of memory.
     pub fn encode_with(&self, max_memory: Option<u64>, out: &mut BytesMut) {
+        self.encode_tagged(&Tags { max_memory, machine: None }, out);
+    }
+
+    pub(crate) fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
         let start = begin(ANSWER_MAGIC, out);
         put_party(&self.party, self.to, self.purpose, out);
         match &self.verdict {
@@ -247,12 +266,12 @@ impl HelloAnswer {
                 put_verdict(*code, 0, 0, *index, text, out)
             }
         }
-        put_tagged(&self.party, max_memory, out);
+        put_tagged(&self.party, tags, out);
         seal(start, out);
     }
 
     /// Reads a complete answer, as [`Hello::decode`] does.
-    pub(super) fn decode(bytes: &[u8]) -> Result<(HelloAnswer, Option<u64>), Malformed> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<(HelloAnswer, Tags), Malformed> {
         let mut reader = after_header(bytes);
         let (mut party, to, purpose) = read_party(&mut reader)?;
         let code = HelloRefusal(reader.u16("verdict")?);
@@ -260,12 +279,12 @@ impl HelloAnswer {
         let feature_level = reader.u32("feature level")?;
         let index = fields::index(&mut reader, "verdict index")?;
         let text = fields::text(&mut reader, "verdict text")?;
-        let max_memory = take_tagged(&mut party, &mut reader)?;
+        let tags = take_tagged(&mut party, &mut reader)?;
         let verdict = match code.0 {
             0 => HelloVerdict::Accepted { protocol, feature_level },
             _ => HelloVerdict::Refused { code, index, text },
         };
-        Ok((HelloAnswer { party, to, purpose, verdict }, max_memory))
+        Ok((HelloAnswer { party, to, purpose, verdict }, tags))
     }
 }
 
@@ -315,33 +334,38 @@ fn put_party(party: &Party, to: Addressed, purpose: Purpose, out: &mut BytesMut)
 }
 
 /// Appends the tagged fields, which are at the end of both the hello and the answer.
-fn put_tagged(party: &Party, max_memory: Option<u64>, out: &mut BytesMut) {
+fn put_tagged(party: &Party, tags: &Tags, out: &mut BytesMut) {
     if let Some(restores) = &party.restores {
         out.put_u16_le(RESTORES);
         out.put_u16_le(SNAPSHOT_BYTES as u16);
         restores.encode(out);
     }
-    if let Some(bytes) = max_memory {
+    if let Some(bytes) = tags.max_memory {
         out.put_u16_le(MAX_MEMORY);
         out.put_u16_le(8);
         out.put_u64_le(bytes);
     }
+    if let Some(name) = &tags.machine {
+        out.put_u16_le(MACHINE);
+        out.put_u16_le(1 + name.len() as u16);
+        fields::put_short_text(name, out);
+    }
 }
 
-/// Reads the tagged fields. Returns the most memory that the sender may take, since no field of
-/// [`Party`] has it.
-fn take_tagged(party: &mut Party, reader: &mut ByteReader<'_>) -> Result<Option<u64>, Malformed> {
-    let mut max_memory = None;
+/// Reads the tagged fields.
+fn take_tagged(party: &mut Party, reader: &mut ByteReader<'_>) -> Result<Tags, Malformed> {
+    let mut tags = Tags::default();
     fields::tagged(reader, |tag, value| {
         let mut value = ByteReader::new(value);
         match tag {
             RESTORES => party.restores = Some(SnapshotId::decode(&mut value)?),
-            MAX_MEMORY => max_memory = Some(value.u64("memory")?),
+            MAX_MEMORY => tags.max_memory = Some(value.u64("memory")?),
+            MACHINE => tags.machine = Some(fields::short_text(&mut value, "state machine")?),
             _ => return Ok(()),
         }
         value.finish()
     })?;
-    Ok(max_memory)
+    Ok(tags)
 }
 
 fn put_optional_member(id: Option<NodeId>, incarnation: Option<Incarnation>, out: &mut BytesMut) {

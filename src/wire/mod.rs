@@ -44,6 +44,8 @@ pub use frame::{
 /// The earlier name of [`HelloVerdict`].
 #[doc(hidden)]
 pub use hello::HelloVerdict as Verdict;
+#[cfg(feature = "server")]
+pub(crate) use hello::Tags;
 pub use hello::{
     ANSWER_MAGIC, Addressed, Authentication, HELLO_MAGIC, Hello, HelloAnswer, HelloVerdict,
     MAX_HELLO_BYTES, Party, Purpose, TOKEN, VersionRange,

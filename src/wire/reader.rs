@@ -6,6 +6,7 @@ use bytes::BytesMut;
 
 use super::frame::FrameHeader;
 use super::handshake::Handshake;
+use super::hello::Tags;
 use super::{Foreign, Frame, Hello, HelloAnswer, Purpose, Traffic, WireError};
 
 /// The buffer space for the first read of a connection. It doubles when a read fills it.
@@ -54,8 +55,8 @@ pub struct FrameReader {
     /// The message of the handshake that must arrive before any frame. `None` once it has been
     /// read.
     handshake: Option<Handshake>,
-    /// What the other side has said in it of its memory.
-    max_memory: Option<u64>,
+    /// What the other side has said in its tagged fields.
+    tags: Tags,
     traffic: Traffic,
 }
 
@@ -120,7 +121,7 @@ impl FrameReader {
             taken: 0,
             read_bytes: FIRST_READ_BYTES,
             handshake,
-            max_memory: None,
+            tags: Tags::default(),
             traffic,
         }
     }
@@ -164,8 +165,8 @@ impl FrameReader {
         let Some(bytes) = self.take_handshake(Handshake::Hello)? else { return Ok(None) };
         let what = Handshake::Hello.name();
         let decoded = Hello::decode(&bytes).map_err(|error| WireError::Hello { what, error })?;
-        let (hello, max_memory) = decoded;
-        self.max_memory = max_memory;
+        let (hello, tags) = decoded;
+        self.tags = tags;
         self.traffic = match hello.purpose {
             Purpose::Peer => Traffic::Peers,
             Purpose::Client => Traffic::Requests,
@@ -179,8 +180,8 @@ impl FrameReader {
         let Some(bytes) = self.take_handshake(Handshake::Answer)? else { return Ok(None) };
         let what = Handshake::Answer.name();
         let decoded = HelloAnswer::decode(&bytes);
-        let (answer, max_memory) = decoded.map_err(|error| WireError::Hello { what, error })?;
-        self.max_memory = max_memory;
+        let (answer, tags) = decoded.map_err(|error| WireError::Hello { what, error })?;
+        self.tags = tags;
         Ok(Some(answer))
     }
 
@@ -188,7 +189,13 @@ impl FrameReader {
     /// hello or answer.
     #[must_use]
     pub const fn max_memory(&self) -> Option<u64> {
-        self.max_memory
+        self.tags.max_memory
+    }
+
+    /// The name of the other side's state machine, if it is a node that doesn't run the key-value store.
+    #[must_use]
+    pub fn machine(&self) -> Option<&str> {
+        self.tags.machine.as_deref()
     }
 
     /// The next frame, once it has arrived completely. Its checksum was verified.

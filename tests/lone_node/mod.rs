@@ -51,6 +51,7 @@ pub(crate) fn start_from(file: &str, begin: Begin) -> (SocketAddr, JoinHandle<Ex
     let me = NodeId::new(1).expect("not 0");
     let node = thread::spawn(move || {
         run(Start {
+            machine: raft_node::kv_server::STORE,
             tls: loaded.tls().clone(),
             http: loaded.http(me).cloned(),
             max_memory: loaded.max_memory(),

@@ -25,6 +25,7 @@ mod twin;
 use bytes::BytesMut;
 
 use super::*;
+use crate::machine::users::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL};
 use crate::model::{
     EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, MAX_ENTRY_BYTES, Malformed, Term,
 };

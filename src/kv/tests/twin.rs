@@ -103,7 +103,12 @@ impl Twin {
 
     /// Whether the command names an open session that another user has opened.
     fn is_foreign(&self, command: &Command<'_>) -> bool {
-        let mut names = Vec::from_iter(command.session_name());
+        let mut names = match command {
+            Command::Change { session, .. } | Command::Transact { session, .. } => {
+                Vec::from_iter(session.map(|part| part.id.name))
+            }
+            Command::OpenSession { id, .. } | Command::CloseSession(id) => vec![id.name],
+        };
         let mut actions = match command {
             Command::Transact { transaction, .. } => vec![Action::Nested(*transaction)],
             _ => Vec::new(),

@@ -85,7 +85,7 @@ impl Transport {
             }
             _ => {
                 let bytes = stream.write_vectored(slices)?;
-                Ok((bytes, bytes == slices.iter().map(|slice| slice.len()).sum()))
+                Ok((bytes, bytes == slices.iter().map(|slice| slice.len()).sum::<usize>()))
             }
         }
     }

@@ -10,13 +10,14 @@ use rustix::process::geteuid;
 
 use super::restore::{Backup, Restores};
 use crate::config::{Config, Node, StorageClass, SyncPolicy};
-use crate::kv::Machine;
+use crate::machine::own::{describe as describe_machine, split_name};
 use crate::model::{
     Boot, ClusterId, Epoch, FoundingEntry, Incarnation, LogTime, Member, PermissionEntries,
     SnapshotId,
 };
 use crate::node::advice::with_advice;
 use crate::node::content::{Loading, check_end};
+use crate::node::driver::{Machine, MachineType};
 use crate::node::exit::Exit;
 use crate::node::outside::Workers;
 use crate::raft::Restored;
@@ -43,6 +44,13 @@ impl Store {
             Store::Formed(formed) => formed.member,
         }
     }
+
+    pub(crate) fn machine_type(&self) -> MachineType {
+        match self {
+            Store::Unformed(unfounded) => unfounded.machine,
+            Store::Formed(formed) => formed.machine.0.machine_type(),
+        }
+    }
 }
 
 /// Stores the first entry of a log.
@@ -54,6 +62,7 @@ pub struct Unfounded {
     pub(crate) boot: Boot,
     /// The snapshot that the new cluster is to restore.
     pub(crate) restores: Option<Restores>,
+    machine: MachineType,
     found: Box<Found>,
 }
 
@@ -106,6 +115,7 @@ const NOTHING_IS_KEPT: &str = "--restore doesn't work with InMemoryStorage, whic
 pub(crate) fn open(
     config: &Config,
     node: &Node,
+    machine: MachineType,
     random: (u128, u64),
     restore: Option<&Path>,
 ) -> Result<Opening, Exit> {
@@ -114,13 +124,15 @@ pub(crate) fn open(
         StorageClass::File => {
             let directory = whole_directory(config, node);
             let from = (directory.as_path(), restore);
-            let opened = open_into(RealDisk, config, node, random, from, Loading::sink_on_thread);
-            (opened, Some(directory))
+            let machine = (machine, Loading::sink_on_thread as Sink);
+            (open_into(RealDisk, config, node, random, from, machine), Some(directory))
         }
         StorageClass::Memory if restore.is_some() => {
             return Err(Exit::Configuration(NOTHING_IS_KEPT.to_owned()));
         }
-        StorageClass::Memory => (open_on(MemoryDisk::default(), config, node, random, None), None),
+        StorageClass::Memory => {
+            (open_on(MemoryDisk::default(), config, node, machine, random, None), None)
+        }
     };
     let (store, report) = opened?;
     let recovery = describe(&report, directory.is_none());
@@ -133,11 +145,12 @@ pub fn open_on<D: Disk>(
     disk: D,
     config: &Config,
     node: &Node,
+    machine: MachineType,
     random: (u128, u64),
     restore: Option<&Path>,
 ) -> Result<(Store, RecoveryReport), Exit> {
     let directory = config.data_directory(node);
-    open_into(disk, config, node, random, (&directory, restore), Loading::sink)
+    open_into(disk, config, node, random, (&directory, restore), (machine, Loading::sink))
 }
 
 /// The absolute path of the data directory of `node`, so that a reader of a message can find it.
@@ -147,22 +160,25 @@ pub(crate) fn whole_directory(config: &Config, node: &Node) -> PathBuf {
     path::absolute(&directory).unwrap_or(directory)
 }
 
-/// Opens `directory` on this disk. `sink` creates what a snapshot is loaded into.
+/// Creates what a snapshot is loaded into.
+type Sink = fn(MachineType) -> Box<dyn SnapshotSink>;
+
+/// Opens `directory` on this disk.
 fn open_into<D: Disk>(
     disk: D,
     config: &Config,
     node: &Node,
     random: (u128, u64),
     (directory, restore): (&Path, Option<&Path>),
-    mut sink: fn() -> Box<dyn SnapshotSink>,
+    (machine, sink): (MachineType, Sink),
 ) -> Result<(Store, RecoveryReport), Exit> {
     let backup = restore.map(|path| Backup::open(&disk, path)).transpose()?;
     let options = options(config, node, random);
-    let opened = Directory::open(disk, directory, options, &mut sink);
+    let opened = Directory::open(disk, directory, options, &mut || sink(machine));
     let (store, report) = match opened.map_err(exit_of)? {
         Opened::Unformed(unformed) => {
             let mut report = unformed.report().clone();
-            let loaded = backup.map(|backup| backup.load(config.cluster.cluster_id));
+            let loaded = backup.map(|backup| backup.load(config.cluster.cluster_id, machine));
             let (restores, beginning) = match loaded.transpose()? {
                 Some((restores, beginning, about)) => {
                     report.notes.push(about);
@@ -170,15 +186,16 @@ fn open_into<D: Disk>(
                 }
                 None => (None, None),
             };
-            (Store::Unformed(unfounded(unformed, restores, beginning)), report)
+            (Store::Unformed(unfounded(unformed, machine, restores, beginning)), report)
         }
         Opened::Formed(recovered) => {
+            check_machine(directory, &recovered.founding, machine)?;
             let mut report = recovered.report.clone();
             if let Some(backup) = backup {
                 backup.check_done(directory, &recovered.founding)?;
                 report.notes.push(DONE.to_owned());
             }
-            (Store::Formed(Box::new(formed(*recovered))), report)
+            (Store::Formed(Box::new(formed(*recovered, machine))), report)
         }
     };
     if let (Store::Formed(formed), Some(wanted)) = (&store, config.cluster.cluster_id)
@@ -196,6 +213,20 @@ fn open_into<D: Disk>(
         check_end(&formed.machine, newest.id.last, newest.log_time).map_err(Exit::Corrupt)?;
     }
     Ok((store, report))
+}
+
+/// Refuses the directory of another state machine. If it has a snapshot, loading that has refused it.
+fn check_machine(directory: &Path, founding: &FoundingEntry, own: MachineType) -> Result<(), Exit> {
+    match split_name(&founding.founding().settings) {
+        Ok((found, _)) if found != own.name => Err(Exit::Configuration(format!(
+            "{}: this directory has the log of {}, and this program runs {}; nothing was changed: \
+             start the program that wrote it, or give this one its own DataDirectory",
+            directory.display(),
+            describe_machine(found),
+            describe_machine(own.name)
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The options with which the data directory of `node` is opened.
@@ -219,6 +250,7 @@ const DONE: &str = "this cluster was already restored from the file of --restore
 
 fn unfounded<D: Disk>(
     unformed: Box<Unformed<D>>,
+    machine: MachineType,
     restores: Option<Restores>,
     beginning: Option<Beginning>,
 ) -> Unfounded {
@@ -227,19 +259,20 @@ fn unfounded<D: Disk>(
         member: Member { id: identity.node, incarnation: identity.incarnation },
         boot: unformed.boot(),
         restores,
+        machine,
         found: Box::new(move |founding, epoch| {
             let recovered = match beginning {
                 Some(beginning) => unformed.restore(beginning, founding),
                 None => unformed.found_in(founding, epoch),
             };
-            recovered.map(formed)
+            recovered.map(|recovered| formed(recovered, machine))
         }),
     }
 }
 
-fn formed<D: Disk>(recovered: Recovered<D>) -> Formed {
+fn formed<D: Disk>(recovered: Recovered<D>, machine: MachineType) -> Formed {
     let Recovered { identity, founding, restored, mut writer, mut files, snapshot, .. } = recovered;
-    let (machine, snapshots) = loaded(snapshot, &restored.snapshots, recovered.older_time);
+    let (machine, snapshots) = loaded(machine, snapshot, &restored.snapshots, recovered.older_time);
     Formed {
         founding,
         member: Member { id: identity.node, incarnation: identity.incarnation },
@@ -260,12 +293,13 @@ fn formed<D: Disk>(recovered: Recovered<D>) -> Formed {
 
 /// The loaded state machine, and the snapshots as clients see them.
 pub(crate) fn loaded(
+    machine: MachineType,
     snapshot: Option<LoadedSnapshot>,
     snapshots: &[SnapshotId],
     older_time: Option<LogTime>,
 ) -> (Machine, Vec<KeptSnapshot>) {
     let Some(LoadedSnapshot { id, head, sink }) = snapshot else {
-        return (Machine::new(), Vec::new());
+        return (machine.empty(), Vec::new());
     };
     let machine = Loading::machine(sink);
     let older_time = older_time.unwrap_or(LogTime(0));

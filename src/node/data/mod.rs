@@ -1,5 +1,5 @@
 //! The data directory before the node serves: opening it, restoring a backup, repairing damage.
 
-pub(super) mod directory;
+pub(crate) mod directory;
 pub(super) mod repair;
 pub(super) mod restore;

@@ -14,6 +14,7 @@ use crate::storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repai
 
 use super::directory::{counted, exit_of};
 use crate::node::content::Loading;
+use crate::node::driver::MachineType;
 use crate::node::exit::Exit;
 use crate::node::monitoring::journal::Journal;
 
@@ -36,6 +37,7 @@ pub(crate) struct Repairing<'a> {
     /// How this node connects to the others.
     pub(crate) access: Access,
     pub(crate) node: &'a Node,
+    pub(crate) machine: MachineType,
     pub(crate) directory: PathBuf,
     pub(crate) options: OpenOptions,
     /// Whether the node is told to stop.
@@ -103,7 +105,9 @@ impl Repairing<'_> {
     }
 
     fn look(&self) -> Result<Looked<RealDisk>, Exit> {
-        Repair::look(RealDisk, &self.directory, &self.options, Loading::sink).map_err(exit_of)
+        let machine = self.machine;
+        Repair::look(RealDisk, &self.directory, &self.options, move || Loading::sink(machine))
+            .map_err(exit_of)
     }
 
     /// The addresses at which other members may be reached.

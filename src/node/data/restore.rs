@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::model::{ClusterId, FoundingEntry, SnapshotId};
 use crate::node::advice::{is_wrong_name, with_advice};
 use crate::node::content::{Loading, check_end};
+use crate::node::driver::MachineType;
 use crate::node::exit::Exit;
 use crate::storage::{
     Beginning, Disk, Refusal, SnapshotFault, SnapshotFile, SnapshotSink, StorageError,
@@ -37,6 +38,7 @@ impl<D: Disk> Backup<D> {
     pub(crate) fn load(
         self,
         wanted: Option<ClusterId>,
+        machine: MachineType,
     ) -> Result<(Restores, Beginning, String), Exit> {
         let Backup { path, file } = self;
         let (id, head) = (file.id(), file.head().clone());
@@ -49,7 +51,7 @@ impl<D: Disk> Backup<D> {
                 head.cluster
             )));
         }
-        let mut sink = Loading::sink();
+        let mut sink = Loading::sink(machine);
         let read = file.read(&mut |payload| sink.take(payload));
         let read = read.map_err(|error| unreadable(&path, error))?;
         let finished = read.and_then(|()| Ok(sink.finish()?));
@@ -57,16 +59,19 @@ impl<D: Disk> Backup<D> {
         let machine = Loading::machine(sink);
         check_end(&machine, head.last, head.time)
             .map_err(|what| bad(&path, SnapshotFault::Damaged { offset: 0, what }))?;
+        let size = match machine.0.machine_type().name {
+            None => format!(", {} keys", machine.0.usage().keys),
+            Some(_) => String::new(),
+        };
         let about = format!(
-            "restoring {}: the state of cluster {} at entry {}, {} keys",
+            "restoring {}: the state of cluster {} at entry {}{size}",
             path.display(),
             head.cluster,
             id.last,
-            machine.keys()
         );
-        let restores = Restores { id, settings: machine.settings().encode() };
-        let source = Box::new(machine.image());
-        let sink: Box<dyn SnapshotSink> = Box::new(Loading::Loaded(Box::new(machine)));
+        let restores = Restores { id, settings: machine.0.common().settings().encode() };
+        let source = Box::new(machine.0.image());
+        let sink: Box<dyn SnapshotSink> = Box::new(Loading::Loaded(machine));
         Ok((restores, Beginning { last: head.last, time: head.time, source, sink }, about))
     }
 
@@ -116,6 +121,9 @@ fn bad(path: &Path, fault: SnapshotFault) -> Exit {
         return Exit::Newer(format!(
             "{path}: {newer}; nothing was restored: use the newer version that wrote the file"
         ));
+    }
+    if let SnapshotFault::Refused(Refusal::Unreadable(why)) = fault {
+        return Exit::Configuration(format!("{path}: {why}; nothing was restored"));
     }
     Exit::Corrupt(format!(
         "{path}: {fault}; nothing was restored: use another copy of the file, and check it with \

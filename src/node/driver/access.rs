@@ -6,17 +6,16 @@
 //! by it, except at a node that hasn't learned of the change yet: there stale reads, watches, and
 //! requests for logs and snapshots still do.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::Driver;
 use super::authorize::{Denial, authorize};
 use super::clients::{ClientId, ClientRead};
-use crate::kv::{OWNERS_LEVEL, PermissionChange, Permissions};
+use crate::machine::users::{OWNERS_LEVEL, PermissionChange, Permissions};
 use crate::model::{Batch, EntryKind, Index, PermissionEntries};
-use crate::wire::{Consistency, PERMISSION_DENIED, RefusalCode, RequestBody, encode_refused};
+use crate::wire::{Consistency, PERMISSION_DENIED, RefusalCode, RequestBody};
 
 /// The users and roles, as far as the driver has to remember anything about them.
 #[derive(Debug, Default)]
@@ -32,7 +31,7 @@ pub(super) struct Access {
 }
 
 /// Why a request is refused.
-pub(super) type Denied = (RefusalCode, String);
+pub(crate) type Denied = (RefusalCode, String);
 
 impl Access {
     /// The entries after `keep` were replaced by these.
@@ -87,7 +86,7 @@ impl Driver {
 
     /// Decides whether the client may make this request now.
     pub(super) fn permit(&mut self, client: ClientId, request: &RequestBody) -> Result<(), Denied> {
-        let machine = &self.replica.machine;
+        let machine = self.replica.machine.common();
         let leads = self.raft.leads().or(self.leadership.leads).is_some();
         if self.access.is_ignored || (!leads && is_for_leader(request)) {
             return Ok(());
@@ -102,7 +101,7 @@ impl Driver {
             return Ok(());
         }
         let requester = self.clients.requester(client, machine.permissions());
-        authorize(&requester, request, machine).map_err(|denial| match denial {
+        authorize(&requester, request, &*self.replica.machine).map_err(|denial| match denial {
             Denial::Malformed(error) => {
                 (RefusalCode::BadRequest, format!("the request is malformed: {error}"))
             }
@@ -117,7 +116,7 @@ impl Driver {
         client: ClientId,
         command: Bytes,
     ) -> Result<(EntryKind, Bytes), Denied> {
-        let machine = &self.replica.machine;
+        let machine = self.replica.machine.common();
         let is_checked = machine.permissions().is_enabled() && !self.access.is_ignored;
         let Some(term) = self.raft.leads().filter(|_| is_checked) else {
             return Ok((EntryKind::COMMAND, command));
@@ -136,8 +135,8 @@ impl Driver {
 
     /// Decides whether a read may be answered from the present state.
     pub(super) fn permit_read(&mut self, read: &ClientRead) -> Result<(), Denied> {
-        let is_open = !self.replica.machine.permissions().is_enabled()
-            && !self.access.is_ahead_of(self.replica.machine.applied().index);
+        let is_open = !self.state().permissions().is_enabled()
+            && !self.access.is_ahead_of(self.state().applied().index);
         if is_open || self.access.is_ignored {
             return Ok(());
         }
@@ -155,7 +154,7 @@ impl Driver {
         let Ok(PermissionChange::Enable { by }) = PermissionChange::decode(command) else {
             return Ok(());
         };
-        let requester = self.clients.requester(client, self.replica.machine.permissions());
+        let requester = self.clients.requester(client, self.replica.machine.common().permissions());
         // A follower may not know the user yet. The core sends the client to the leader.
         if requester.user() == Some(by) || self.raft.leads().is_none() {
             return Ok(());
@@ -169,7 +168,7 @@ impl Driver {
 
     /// After a change of users and roles, ends the watches and scans that are no longer permitted.
     pub(super) fn review_access(&mut self) {
-        let machine = &self.replica.machine;
+        let machine = self.replica.machine.common();
         if Arc::ptr_eq(&self.access.checked, machine.permissions()) {
             return;
         }
@@ -178,29 +177,8 @@ impl Driver {
         if self.access.is_ignored || !machine.permissions().is_enabled() {
             return;
         }
-        let mut ended = BTreeSet::new();
-        for (id, request, keys) in self.requests.watches.all() {
-            let mut encoded = BytesMut::new();
-            keys.encode(&mut encoded);
-            let watch = RequestBody::Watch { from: None, keys: encoded.freeze() };
-            let requester = self.clients.requester(id.0, machine.permissions());
-            if let Err(Denial::Denied(text)) = authorize(&requester, &watch, machine) {
-                ended.insert(id);
-                // The watch was answered when it began.
-                self.clients.tell(id.0, |out| {
-                    encode_refused(request, RefusalCode::Unsupported, None, &text, out);
-                });
-            }
-        }
-        self.requests.watches.end(&ended);
-        for (client, request, query) in self.requests.scans.all() {
-            let scan = RequestBody::Scan { consistency: Consistency::Stale, query };
-            let requester = self.clients.requester(client, self.replica.machine.permissions());
-            if let Err(Denial::Denied(text)) = authorize(&requester, &scan, &self.replica.machine) {
-                self.end_scan(client, request);
-                self.refuse_with(client, request, RefusalCode::Unsupported, &text);
-            }
-        }
+        let (machine, mut host) = self.streams();
+        machine.review(&mut host);
     }
 }
 

@@ -1,15 +1,17 @@
-//! Decides whether a client may make a request. This is the only place that does, except that the
-//! state machine refuses a write to another user's session (`kv/user_command.rs`).
+//! Decides whether a client may make a request. The machine's [`Service`] says which rights its own
+//! requests need. A write to another user's session is refused when it is applied (`machine/apply.rs`).
 //!
 //! docs/permissions.md lists what each request needs.
 
 use std::fmt;
 use std::sync::Arc;
 
-use crate::kv::{
-    Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation,
-    PermissionChange, Permissions, Query, Right, Role, State, TokenHash, Transaction, UserCommand,
-    UserQuery, WatchQuery,
+use super::service::Service;
+use crate::machine::command::Envelope;
+use crate::machine::sessions::SessionQuery;
+use crate::machine::state::Common;
+use crate::machine::users::{
+    KeyRange, PermissionChange, Permissions, Right, Role, TokenHash, UserCommand, UserQuery,
 };
 use crate::model::Malformed;
 use crate::wire::{FOREIGN_SESSION, NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RequestBody};
@@ -78,14 +80,14 @@ impl Requester {
         self.user.as_deref()
     }
 
-    fn key(&self, right: Right, key: &[u8]) -> Result<(), Denial> {
+    pub(crate) fn key(&self, right: Right, key: &[u8]) -> Result<(), Denial> {
         match self.roles.iter().any(|role| role.permits_key(right, key)) {
             true => Ok(()),
             false => Err(self.denied(format_args!("{} {}", verb(right), Shown(key)))),
         }
     }
 
-    fn keys(&self, right: Right, keys: &KeyRange) -> Result<(), Denial> {
+    pub(crate) fn keys(&self, right: Right, keys: &KeyRange) -> Result<(), Denial> {
         if self.roles.iter().any(|role| role.permits_range(right, keys)) {
             return Ok(());
         }
@@ -100,9 +102,9 @@ impl Requester {
     /// The command with this user's name, by which the state machine keeps users out of each other's
     /// sessions. `None` for an admin's closing of a session, which may be anybody's.
     pub(crate) fn sign<'a>(&'a self, command: &'a [u8]) -> Option<UserCommand<'a>> {
-        let (user, decoded) = (self.user()?, Command::decode(command).ok()?);
+        let (user, decoded) = (self.user()?, Envelope::of(command).ok()?);
         let opens_shared = decoded.session_name().is_some_and(is_of_gate);
-        let is_exempt = self.is_admin() && matches!(decoded, Command::CloseSession(_));
+        let is_exempt = self.is_admin() && matches!(decoded, Envelope::Close(_));
         (!is_exempt).then_some(UserCommand { opens_shared, user, command })
     }
 
@@ -117,7 +119,7 @@ impl Requester {
         }
     }
 
-    fn any_user(&self, what: &str) -> Result<(), Denial> {
+    pub(crate) fn any_user(&self, what: &str) -> Result<(), Denial> {
         match self.user {
             Some(_) => Ok(()),
             None => Err(self.denied(format_args!("{what}"))),
@@ -125,7 +127,7 @@ impl Requester {
     }
 
     /// Only the owner of a session and admins learn the answers to its requests.
-    fn session_answers(&self, name: &[u8], state: &State) -> Result<(), Denial> {
+    fn session_answers(&self, name: &[u8], state: &Common) -> Result<(), Denial> {
         self.session_name(name, state)?;
         match state.session_owner(name) {
             Some(owner) if self.user() != Some(owner) && !self.is_admin() => {
@@ -137,7 +139,7 @@ impl Requester {
 
     /// A name that begins with a user's name and `/` is reserved for that user. Of other sessions,
     /// every user may learn whether they are open: the clients of a lock need that.
-    fn session_name(&self, name: &[u8], state: &State) -> Result<(), Denial> {
+    pub(crate) fn session_name(&self, name: &[u8], state: &Common) -> Result<(), Denial> {
         self.any_user("use sessions")?;
         // The user after whom it is named may have been added later.
         if state.session_owner(name) == self.user() {
@@ -154,22 +156,13 @@ impl Requester {
         }
     }
 
-    /// Any command of a session can bring about its end, and that deletes its keys. So it needs `write`
-    /// for them.
-    fn session(&self, right: Right, name: &[u8], state: &State) -> Result<(), Denial> {
-        self.session_name(name, state)?;
-        let mut from = Some(Vec::new());
-        while let Some(key) = from.and_then(|from| state.key_of_session(name, &from)) {
-            let permitted = self.roles.iter().find_map(|role| {
-                let range = role.permitted_around(right, key)?;
-                Some(range.to().map(<[u8]>::to_vec))
-            });
+    /// Decides about a key of a session. Returns a range around it that is permitted, too.
+    pub(crate) fn session_key(&self, right: Right, key: &[u8]) -> Result<KeyRange, Denial> {
+        self.roles.iter().find_map(|role| role.permitted_around(right, key)).ok_or_else(|| {
             // The user may not know the key, so the text doesn't name it.
             let verb = verb(right);
-            let text = format_args!("use this session, because some of its keys need `{verb}`");
-            from = permitted.ok_or_else(|| self.denied(text))?;
-        }
-        Ok(())
+            self.denied(format_args!("use this session, because some of its keys need `{verb}`"))
+        })
     }
 
     fn denied(&self, what: fmt::Arguments<'_>) -> Denial {
@@ -182,22 +175,27 @@ impl Requester {
     }
 }
 
-/// Decides whether a client may make this request, by the users, roles and sessions in `state`. The
+/// Decides whether a client may make this request, by the users, roles and sessions of `machine`. The
 /// permissions must be in force.
 pub(crate) fn authorize(
     requester: &Requester,
     request: &RequestBody,
-    state: &State,
+    machine: &dyn Service,
 ) -> Result<(), Denial> {
     match request {
         RequestBody::Ping | RequestBody::Status => Ok(()),
-        RequestBody::Write(command) => authorize_command(requester, command, state),
-        RequestBody::Read { query, .. } | RequestBody::Scan { query, .. } => {
-            authorize_query(requester, query, state)
+        RequestBody::Write(command) if PermissionChange::is_kind_of(command) => {
+            requester.admin("change users and roles")
         }
-        RequestBody::Watch { keys, .. } => {
-            requester.keys(Right::Read, &WatchQuery::decode(keys)?.keys)
+        RequestBody::Read { query, .. }
+            if Common::answers(query) || NodeQuestion::is_kind_of(query) =>
+        {
+            authorize_query(requester, query, machine.common())
         }
+        RequestBody::Write(_)
+        | RequestBody::Read { .. }
+        | RequestBody::Scan { .. }
+        | RequestBody::Watch { .. } => machine.authorize(requester, request),
         RequestBody::Log(_) | RequestBody::Snapshots | RequestBody::SnapshotPiece { .. } => {
             match requester.is_node {
                 true => Ok(()),
@@ -210,76 +208,8 @@ pub(crate) fn authorize(
     }
 }
 
-fn authorize_command(requester: &Requester, command: &[u8], state: &State) -> Result<(), Denial> {
-    if PermissionChange::is_kind_of(command) {
-        return requester.admin("change users and roles");
-    }
-    let command = Command::decode(command)?;
-    match &command {
-        Command::Change { operation, .. } => authorize_operation(requester, operation)?,
-        Command::Transact { transaction, .. } => {
-            authorize_transaction(requester, transaction, state)?;
-        }
-        Command::OpenSession { .. } | Command::CloseSession(_) => {}
-    }
-    // A transaction may have no keys.
-    requester.any_user("write")?;
-    command.session_name().map_or(Ok(()), |name| requester.session(Right::Write, name, state))
-}
-
-fn authorize_transaction(
-    requester: &Requester,
-    transaction: &Transaction<'_>,
-    state: &State,
-) -> Result<(), Denial> {
-    for Condition { key, operand, .. } in transaction.conditions() {
-        match operand {
-            Comparand::Range { to, .. } => {
-                requester.keys(Right::Read, &KeyRange::between(key, to))?;
-            }
-            Comparand::SessionOpened(_) => requester.session_name(key, state)?,
-            Comparand::Value(_)
-            | Comparand::Number(_)
-            | Comparand::Version(_)
-            | Comparand::ModIndex(_)
-            | Comparand::State { .. } => requester.key(Right::Read, key)?,
-        }
-    }
-    for action in transaction.actions(true).chain(transaction.actions(false)) {
-        match action {
-            Action::Get { key } => requester.key(Right::Read, key)?,
-            Action::Change(operation) | Action::Attempt(operation) => {
-                authorize_operation(requester, &operation)?;
-            }
-            Action::Replace { key, .. } => requester.key(Right::Write, key)?,
-            Action::PutWithSession { key, session, .. } => {
-                requester.key(Right::Write, key)?;
-                requester.session(Right::Write, session, state)?;
-            }
-            Action::DeleteRange { from, to, .. } => {
-                requester.keys(Right::Write, &KeyRange::between(from, to))?;
-            }
-            Action::Nested(nested) => authorize_transaction(requester, &nested, state)?,
-        }
-    }
-    Ok(())
-}
-
-fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Result<(), Denial> {
-    match operation {
-        Operation::Put { key, .. }
-        | Operation::PutFor { key, .. }
-        | Operation::Delete { key }
-        | Operation::SetLifetime { key, .. } => requester.key(Right::Write, key),
-        // The answers to these tell the value.
-        Operation::CompareAndSwap { key, .. } | Operation::Increment { key, .. } => {
-            requester.key(Right::Write, key)?;
-            requester.key(Right::Read, key)
-        }
-    }
-}
-
-fn authorize_query(requester: &Requester, query: &[u8], state: &State) -> Result<(), Denial> {
+/// Decides about a query that the node answers without the machine.
+fn authorize_query(requester: &Requester, query: &[u8], state: &Common) -> Result<(), Denial> {
     if NodeQuestion::is_kind_of(query) {
         return match NodeQuestion::decode(query)? {
             NodeQuestion::Events { .. } => requester.admin("read the events of nodes"),
@@ -293,22 +223,10 @@ fn authorize_query(requester: &Requester, query: &[u8], state: &State) -> Result
     if UserQuery::is_kind_of(query) {
         return Ok(());
     }
-    if let Ok(lookup) = Lookup::decode(query) {
-        return lookup.keys.iter().try_for_each(|key| requester.key(Right::Read, key));
-    }
-    if Inspection::is_kind_of(query) {
-        let Inspection { ranges, sessions } = Inspection::decode(query)?;
-        requester.any_user("inspect keys and sessions")?;
-        ranges.iter().try_for_each(|range| requester.keys(Right::Read, &range.range()))?;
-        return sessions.iter().try_for_each(|name| requester.session(Right::Read, name, state));
-    }
-    match Query::decode(query)? {
-        Query::Get { keys } => keys.iter().try_for_each(|key| requester.key(Right::Read, key)),
-        Query::Scan(scan) => requester.keys(Right::Read, &scan.range()),
-        Query::Lifetime { key } => requester.key(Right::Read, key),
-        Query::Session { name } => requester.session_name(name, state),
-        Query::Outcome { name, .. } => requester.session_answers(name, state),
-        Query::Sessions { .. } => requester.admin("list sessions"),
+    match SessionQuery::decode(query)? {
+        SessionQuery::Session { name } => requester.session_name(name, state),
+        SessionQuery::Outcome { name, .. } => requester.session_answers(name, state),
+        SessionQuery::Sessions { .. } => requester.admin("list sessions"),
     }
 }
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::authorize::{Identity, Requester};
-use crate::kv::Permissions;
+use crate::machine::point::FEATURE_LEVEL;
+use crate::machine::users::Permissions;
 use crate::model::{LogTime, Time};
-use crate::wire::Consistency;
+use crate::wire::{Consistency, RefusalCode, encode_refused};
 
 /// The number of a client's connection. Numbers are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -93,10 +94,10 @@ impl Clients {
         }
     }
 
-    /// Whether the client can read an answer of this feature level.
-    pub(crate) fn can_read(&self, client: ClientId, level: u32) -> bool {
-        let supports = self.by_id.get(&client).and_then(|state| state.supports);
-        supports.is_none_or(|supports| supports >= level)
+    /// The highest feature level whose answers the client can read, if it can't read all. Few clients are
+    /// that old, so the answers to the others needn't be looked at.
+    pub(crate) fn level_if_older(&self, client: ClientId) -> Option<u32> {
+        self.by_id.get(&client)?.supports.filter(|level| *level < FEATURE_LEVEL)
     }
 
     /// The client has proved who it is.
@@ -153,6 +154,11 @@ impl Clients {
         if !std::mem::replace(&mut state.is_dirty, true) {
             self.dirty.push(client);
         }
+    }
+
+    /// Refuses a request.
+    pub(crate) fn refuse(&mut self, client: ClientId, request: u64, code: RefusalCode, text: &str) {
+        self.reply(client, |out| encode_refused(request, code, None, text, out));
     }
 
     /// Like [`Clients::reply`], for a request that gets more replies. Returns the length of this

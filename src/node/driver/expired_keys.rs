@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Driver;
 use super::clients::ClientRead;
-use crate::kv::Machine;
+use super::service::Service;
 use crate::model::Time;
 use crate::raft::{Raft, Refusal};
 
@@ -29,7 +29,7 @@ impl Driver {
 }
 
 /// When the next key or session expires, by the clock of this leader.
-pub(super) fn due_at(machine: &Machine, raft: &Raft, now: Time) -> Option<Time> {
+pub(super) fn due_at(machine: &dyn Service, raft: &Raft, now: Time) -> Option<Time> {
     let left = machine.due()?.0.saturating_sub(raft.log_time().0);
     Some(now + Duration::from_nanos(left))
 }

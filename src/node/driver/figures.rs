@@ -63,9 +63,9 @@ impl Driver {
     /// the last one that it has. No time if that isn't known.
     #[must_use]
     pub fn behind(&self) -> (u64, Duration) {
-        let (applied, commit) = (self.replica.machine.applied().index, self.raft.commit());
+        let (applied, commit) = (self.state().applied().index, self.raft.commit());
         let entries = commit.max(self.figures.announced).0.saturating_sub(applied.0);
-        let time = match (entries, self.replica.machine.log_time().0) {
+        let time = match (entries, self.state().log_time().0) {
             (0, _) | (_, 0) => 0,
             (_, applied) => self.raft.log_time().0.saturating_sub(applied),
         };
@@ -83,7 +83,7 @@ impl Driver {
             return Some(reasons.swap_remove(at).message);
         }
         let (entries, time) = self.behind();
-        let has_state = self.replica.machine.log_time().0 > 0;
+        let has_state = self.state().log_time().0 > 0;
         let lags = entries > LAGGING_ENTRIES && (time > LAGGING_TIME || !has_state);
         lags.then(|| format!("the node is {entries} entries behind the leader"))
     }

@@ -472,7 +472,7 @@ mod tests {
     #[test]
     fn a_snapshot_that_completes_while_others_wait_to_be_deleted_is_kept() {
         let mut files = Files::default();
-        files.load(snapshot(50), Loading::sink());
+        files.load(snapshot(50), Loading::sink_without_memory());
         assert!(matches!(files.next_work(Time::ZERO), Some(FileWork::LoadReceived { .. })));
         files.keep_only(vec![snapshot(30)]);
         files.snapshot_done(snapshot(50));

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 
 use super::Driver;
-use crate::kv::{FeatureLevel, version_of_level};
+use crate::machine::point::{FeatureLevel, version_of_level};
 use crate::model::{EntryKind, Seat};
 
 impl Driver {
@@ -16,12 +16,12 @@ impl Driver {
     /// The level that another node must support: the cluster's, or the one that it is about to begin
     /// with.
     pub(crate) fn required_level(&self) -> u32 {
-        self.replica.machine.feature_level().max(self.founders_level)
+        self.state().feature_level().max(self.founders_level)
     }
 
     /// Raises the feature level to the highest that all members support.
     pub(super) fn raise_level(&mut self) {
-        let (present, level) = (self.replica.machine.feature_level(), self.common_level());
+        let (present, level) = (self.state().feature_level(), self.common_level());
         if level > present {
             let mut payload = BytesMut::new();
             FeatureLevel { level, version: version_of_level(level) }.encode(&mut payload);

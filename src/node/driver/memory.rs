@@ -9,16 +9,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Driver, Notice};
-use crate::kv::{Action, Command, Item, Lifetime, Operation, sets_values};
 use crate::model::{Member, NodeId, Time};
 use crate::wire::{MEMORY_FULL, RefusalCode};
 
 /// What a node needs without any data, mostly for buffers.
 const EMPTY_BYTES: u64 = 24 << 20;
-
-/// What a key takes in addition to its own bytes and those of its value. A key that expires takes as
-/// much again, since it is also found by its end.
-const KEY_BYTES: u64 = 96;
 
 /// The part of the limit that must be free again before a notice says so, so that a node at its limit
 /// doesn't say it again and again. Scans can always take as much, too.
@@ -27,15 +22,6 @@ const FREE_PART: u64 = 16;
 /// Locks and leases may use more than the limit, by this part of it. So they can still be taken after other
 /// data has used up the memory.
 const RESERVED_PART: u64 = 64;
-
-/// What counts as a lock or a lease: a key that is written by a command of at most this many bytes, and
-/// belongs to a session or expires within this time.
-const LOCK_BYTES: usize = 4 << 10;
-const LOCK_TIME: Duration = Duration::from_secs(3600);
-
-/// How long such a command may make another value that exists. Clients that hold a lock often change a
-/// counter or a short record, too.
-const RECORD_BYTES: usize = 128;
 
 /// How many bytes of values one turn gives another place. That takes a few milliseconds.
 const RELOCATED_BYTES: usize = 8 << 20;
@@ -96,11 +82,10 @@ impl Driver {
     /// About how much memory this node needs for its data and the recent entries.
     #[must_use]
     pub fn needed_memory(&self) -> u64 {
-        let machine = &self.replica.machine;
+        let usage = self.replica.machine.usage();
         // The end of the log and the history are mostly the same entries.
-        let entries = self.raft.memory().taken_bytes.max(self.replica.history.bytes() as u64);
-        let keys = machine.keys() + machine.expiring_keys();
-        let bytes = machine.bytes() + keys * KEY_BYTES + machine.answer_bytes() + entries;
+        let entries = self.raft.memory().taken_bytes.max(usage.history_bytes);
+        let bytes = usage.bytes + usage.overhead_bytes + self.state().answer_bytes() + entries;
         // The allocator rounds each size up, by a quarter at most.
         EMPTY_BYTES + bytes + bytes / 4
     }
@@ -121,9 +106,10 @@ impl Driver {
 
     /// Whether values are to move. While a snapshot or a scan reads them, they stay, since it would keep
     /// the old ones.
-    pub(super) fn relocates_values(&self) -> bool {
-        let is_read = self.snapshots.schedule.is_taking() || self.requests.scans.are_open();
-        self.memory.relocated.is_some() && !is_read
+    pub(crate) fn relocates_values(&self) -> bool {
+        self.memory.relocated.is_some()
+            && !self.snapshots.schedule.is_taking()
+            && !self.replica.machine.usage().has_views
     }
 
     /// Moves some values.
@@ -132,7 +118,7 @@ impl Driver {
             return;
         }
         let after = self.memory.relocated.take().unwrap_or_default();
-        self.memory.relocated = self.replica.machine.relocate_values(&after, RELOCATED_BYTES);
+        self.memory.relocated = self.replica.machine.relocate(&after, RELOCATED_BYTES);
         if self.memory.relocated.is_none() {
             let doublings = self.memory.relocations.min(MAX_DOUBLINGS);
             self.memory.relocate_at = self.now + RELOCATE_AGAIN * (1 << doublings);
@@ -156,7 +142,7 @@ impl Driver {
     /// Whether there is no memory for what a snapshot may take in addition: while it is written, all
     /// that changes is there twice.
     pub(super) fn lacks_memory_for_snapshot(&self) -> bool {
-        let most = self.needed_memory() + self.replica.machine.bytes();
+        let most = self.needed_memory() + self.replica.machine.usage().bytes;
         self.max_memory().is_some_and(|limit| most > limit)
     }
 
@@ -172,17 +158,13 @@ impl Driver {
         let needed = self.needed_memory();
         let (node, limit) = self.least_memory()?;
         let awaited = self.awaited_memory();
-        if needed + awaited < limit || !sets_values(command) {
-            return None;
-        }
-        let actions = actions(command);
+        let growth =
+            (needed + awaited >= limit).then(|| self.replica.machine.growth(command))??;
         // While a snapshot is written, the values that are replaced are there twice.
-        if awaited <= needed / RESERVED_PART && actions.iter().all(|it| self.replaces(it)) {
+        if awaited <= needed / RESERVED_PART && growth.replaces {
             return None;
         }
-        let is_for_locks =
-            command.len() <= LOCK_BYTES && actions.iter().all(|it| self.is_for_locks(it));
-        let reserve = if is_for_locks { limit / RESERVED_PART } else { 0 };
+        let reserve = if growth.is_for_locks { limit / RESERVED_PART } else { 0 };
         if needed + awaited < limit + reserve {
             return None;
         }
@@ -200,24 +182,6 @@ impl Driver {
         };
         let text = format!("{MEMORY_FULL}{reason}; nothing was written");
         Some((RefusalCode::DiskFull, text))
-    }
-
-    /// Whether an action may use the reserve for locks and leases. Other new keys would use it up.
-    fn is_for_locks(&self, action: &Action<'_>) -> bool {
-        let Some((key, length)) = value_set_by(action) else { return true };
-        let present = self.replica.machine.get(key);
-        let is_change = |present: Item<'_>| {
-            length.is_none_or(|length| length <= present.value.len().max(RECORD_BYTES))
-        };
-        is_temporary(action) || present.is_some_and(is_change)
-    }
-
-    /// Whether an action sets no value, or replaces one of the same length. Then the data needs no more
-    /// memory, nor does the allocator, which puts the new value in the place of the old one.
-    fn replaces(&self, action: &Action<'_>) -> bool {
-        let Some((key, length)) = value_set_by(action) else { return true };
-        let present = self.replica.machine.get(key);
-        present.is_some_and(|present| length == Some(present.value.len()))
     }
 
     /// The lowest limit of all members, and whose it is.
@@ -239,17 +203,17 @@ impl Driver {
     fn awaited_memory(&self) -> u64 {
         let copied = match self.snapshots.schedule.is_taking() {
             true => {
-                let copied = self.requests.scans.copied() - self.snapshots.copied_before;
+                let copied = self.replica.copied - self.snapshots.copied_before;
                 // Keys that change again and again are copied only once. The process shows that.
                 let taken = self.memory.taken.unwrap_or(u64::MAX);
                 let copied = copied.min(taken.saturating_sub(self.needed_memory()));
-                copied.min(self.replica.machine.bytes())
+                copied.min(self.replica.machine.usage().bytes)
             }
             false => 0,
         };
         // The log may have become shorter since the start. A leader that has applied an entry of its own
         // term has applied all before it.
-        let applied = self.replica.machine.applied().term;
+        let applied = self.state().applied().term;
         let is_behind = self.leadership.leads.is_some_and(|term| applied < term);
         match is_behind && self.replica.applying.is_catching_up() {
             true => copied + self.facts.log_bytes(),
@@ -285,50 +249,6 @@ impl Driver {
             }
             _ => None,
         }
-    }
-}
-
-/// All actions of a command, also those of nested transactions.
-fn actions(command: &[u8]) -> Vec<Action<'_>> {
-    let mut actions = match Command::decode(command) {
-        Ok(Command::Change { operation, .. }) => vec![Action::Change(operation)],
-        Ok(Command::Transact { transaction, .. }) => vec![Action::Nested(transaction)],
-        _ => Vec::new(),
-    };
-    let mut place = 0;
-    while let Some(action) = actions.get(place) {
-        if let Action::Nested(transaction) = *action {
-            actions.extend(transaction.actions(true).chain(transaction.actions(false)));
-        }
-        place += 1;
-    }
-    actions
-}
-
-/// The key whose value an action sets, and how long that becomes. Of a number, the length isn't known.
-fn value_set_by<'a>(action: &Action<'a>) -> Option<(&'a [u8], Option<usize>)> {
-    match action {
-        Action::Get { .. } | Action::DeleteRange { .. } | Action::Nested(_) => None,
-        Action::Replace { key, value } | Action::PutWithSession { key, value, .. } => {
-            Some((key, Some(value.len())))
-        }
-        Action::Change(operation) | Action::Attempt(operation) => {
-            let length = operation.value().map(<[u8]>::len);
-            let sets_value = length.is_some() || matches!(operation, Operation::Increment { .. });
-            sets_value.then(|| (operation.key(), length))
-        }
-    }
-}
-
-/// Whether an action sets the value of a key that lives as long as a lock or a lease.
-fn is_temporary(action: &Action<'_>) -> bool {
-    let (Action::Change(operation) | Action::Attempt(operation)) = action else {
-        return matches!(action, Action::PutWithSession { .. });
-    };
-    match operation {
-        Operation::PutFor { lifetime: Lifetime::TimeToLive(time), .. } => *time <= LOCK_TIME,
-        Operation::PutFor { lifetime, .. } => *lifetime == Lifetime::Session,
-        _ => false,
     }
 }
 

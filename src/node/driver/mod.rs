@@ -21,14 +21,13 @@ mod expired_keys;
 mod figures;
 mod files;
 mod group_commit;
-mod history;
-mod interests;
 mod leadership;
 mod levels;
 mod log;
 mod members;
 mod memory;
 mod outputs;
+mod own_service;
 mod peers;
 mod points;
 mod proposals;
@@ -38,18 +37,15 @@ mod recent;
 mod repair_source;
 mod replica;
 mod requests;
-mod scans;
+mod service;
 mod shutdown;
 mod snapshot_transfers;
 mod snapshot_writer;
 mod snapshots;
 mod status;
-#[cfg(test)]
-mod tests;
 mod turn;
-mod watch_requests;
-mod watches;
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -58,11 +54,9 @@ use bytes::Bytes;
 use self::access::Access;
 use self::age::Pause;
 use self::asked::Asked;
-use self::clients::Clients;
 use self::disk::DiskMonitor;
 use self::expired_keys::due_at;
 use self::files::Files;
-use self::history::History;
 use self::leadership::Leadership;
 use self::log::Log;
 use self::memory::Memory;
@@ -75,7 +69,9 @@ use self::shutdown::Stopping;
 use self::snapshots::SnapshotState;
 use self::status::Facts;
 use self::turn::Budget;
-use crate::kv::{Machine, PointReport, Settings};
+use crate::machine::point::PointReport;
+use crate::machine::settings::Settings;
+use crate::machine::state::Common;
 use crate::model::{
     Boot, FoundingEntry, Index, LogId, Member, Message, PeerLevel, SnapshotId, Term, Time,
 };
@@ -83,10 +79,18 @@ use crate::raft::{Event, Input, Raft};
 use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
 
+pub(crate) use self::access::Denied;
 pub use self::authorize::Identity;
+#[cfg(test)]
+pub(crate) use self::authorize::authorize;
+pub(crate) use self::authorize::{Denial, Requester};
 pub use self::clients::ClientId;
+pub(crate) use self::clients::{ClientRead, Clients};
 pub use self::figures::{Figures, PeerFigures};
 pub use self::requests::Limits;
+pub(crate) use self::requests::{BUSY, STOPPING, refusal_of};
+pub(crate) use self::service::{Growth, Host, Load, Served, Service, Streams, Usage, Watch};
+pub use self::service::{Machine, MachineType};
 pub use self::shutdown::Halt;
 pub use self::snapshots::SnapshotRules;
 pub use self::status::{About, Waiting};
@@ -329,6 +333,8 @@ pub enum Notice {
 #[derive(Debug)]
 pub struct Driver {
     about: About,
+    /// `None` for the key-value store.
+    machine_name: Option<&'static str>,
     /// The cluster's first entry. Snapshots contain it, and nodes that missed it ask for it.
     founding: FoundingEntry,
     /// The feature level that all founders support; 0 if it isn't known.
@@ -381,16 +387,18 @@ impl Driver {
     /// The driver of a node that starts.
     #[must_use]
     pub fn new(parts: Parts, now: Time) -> Driver {
-        let applied = parts.machine.applied().index;
+        let Machine(machine) = parts.machine;
+        let applied = machine.common().applied().index;
         let last = parts.raft.status().last.index;
         let replica = Replica {
             applying: Applying::new(applied, last),
-            history: History::after(applied),
-            points: Points::new(parts.about.me, &parts.machine),
-            machine: parts.machine,
+            copied: 0,
+            points: Points::new(parts.about.me, &*machine),
+            machine,
         };
         let first = Settings::decode_first(&parts.founding.founding().settings);
         Driver {
+            machine_name: replica.machine.machine_type().name,
             founders_level: first.ok().and_then(|(_, level)| level).unwrap_or(0),
             founding: parts.founding,
             now,
@@ -457,12 +465,12 @@ impl Driver {
                 for read in self.clients.sent(client, bytes) {
                     self.requests.reads.push_answerable(read);
                 }
-                self.requests.watches.resume(client, &self.clients);
+                self.replica.machine.resume(client, &self.clients);
             }
             DriverInput::ClientGone(client) => {
                 self.clients.remove(client);
-                self.forget_scans(client);
-                self.requests.watches.forget(client);
+                let (machine, mut host) = self.streams();
+                machine.forget(&mut host, client);
             }
             DriverInput::LogDone { report, took } => self.log_done(report, took),
             DriverInput::LogFull { text } => self.log_full(text),
@@ -505,7 +513,7 @@ impl Driver {
             return Some(self.now);
         }
         let leader_only = self.leadership.leads.and_then(|_| {
-            let due_at = || due_at(&self.replica.machine, &self.raft, self.now);
+            let due_at = || due_at(&*self.replica.machine, &self.raft, self.now);
             self.replica.points.deadline(due_at)
         });
         [
@@ -517,6 +525,7 @@ impl Driver {
             self.file_thread_deadline(),
             self.snapshots_deadline(),
             self.requests.deadline(),
+            self.replica.machine.deadline(&self.clients, self.now),
             self.stopping.deadline(),
             leader_only,
         ]
@@ -543,10 +552,22 @@ impl Driver {
         &self.founding
     }
 
-    /// The state machine, read-only.
+    /// The part of the replicated state that every machine has.
     #[must_use]
-    pub const fn machine(&self) -> &Machine {
-        &self.replica.machine
+    pub fn state(&self) -> &Common {
+        self.replica.machine.common()
+    }
+
+    /// The hash of the replicated state.
+    #[must_use]
+    pub fn state_hash(&self) -> u128 {
+        self.replica.machine.state_hash()
+    }
+
+    /// The state machine, if it has this type.
+    #[must_use]
+    pub fn machine<M: Any>(&self) -> Option<&M> {
+        self.replica.machine.as_any().downcast_ref()
     }
 
     /// Whether everything is durable, the disk threads are idle, and no output waits.

@@ -4,7 +4,7 @@ use super::disk_reads::{DiskRead, Reader, Source};
 use super::group_commit::LogWrite;
 use super::peers::EntriesFor;
 use super::{Asked, Driver, DriverOutput, Notice};
-use crate::kv::PermissionChange;
+use crate::machine::users::PermissionChange;
 use crate::model::{Body, Configuration, EntryHeader, EntryKind, Message};
 use crate::raft::{Event, Output, Refusal, Token, Write};
 

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use super::service::Service;
 use super::{Driver, Notice};
-use crate::kv::{Machine, Point, PointKeeper, PointReport, Verdict};
+use crate::machine::keeper::{PointKeeper, PointVerdict as Verdict};
+use crate::machine::point::{Point, PointReport};
 use crate::model::{Configuration, EntryKind, Index, Member, Time};
 use crate::wire::encode_point_report;
 
@@ -36,9 +38,9 @@ pub(crate) struct Points {
 impl Points {
     /// For a node that starts with this state. It is empty, or comes from a snapshot. A snapshot
     /// ends with a point, so its state is reported.
-    pub(crate) fn new(me: Member, machine: &Machine) -> Points {
+    pub(crate) fn new(me: Member, machine: &dyn Service) -> Points {
         let mut points = Points::default();
-        let index = machine.applied().index;
+        let index = machine.common().applied().index;
         if index > Index::ZERO {
             points.reached(me, PointReport { index, hash: machine.state_hash() });
         }

@@ -14,7 +14,7 @@ const TURN_QUESTIONS: usize = 16;
 impl Driver {
     /// The name of the client's user, if it has shown that it is one.
     pub fn user_of(&mut self, client: ClientId) -> Option<String> {
-        let requester = self.clients.requester(client, self.replica.machine.permissions());
+        let requester = self.clients.requester(client, self.replica.machine.common().permissions());
         requester.user().map(str::to_owned)
     }
 
@@ -47,7 +47,7 @@ impl Driver {
         request: u64,
         answer: Result<Vec<u8>, String>,
     ) {
-        let applied = self.replica.machine.applied().index;
+        let applied = self.state().applied().index;
         let (log_time, heard_ago) = (self.raft.log_time(), self.heard_ago());
         self.clients.reply(client, |out| match answer {
             Ok(answer) => {

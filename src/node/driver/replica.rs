@@ -2,12 +2,13 @@
 //! disk.
 
 use super::disk_reads::{DiskRead, Reader, Source};
-use super::history::History;
 use super::points::{Points, is_change};
 use super::proposals::Outcome;
 use super::recent::Recent;
+use super::service::Service;
+use super::turn::Budget;
 use super::{Driver, Halt, Notice};
-use crate::kv::{Applied, Machine};
+use crate::machine::apply::Applied;
 use crate::model::{Batch, EntryKind, EntryRef, Index, Span};
 use crate::raft::Input;
 use crate::wire::RefusalCode;
@@ -15,14 +16,19 @@ use crate::wire::RefusalCode;
 /// How many bytes of entries are read from disk at a time.
 const READ_BYTES: u64 = 4 << 20;
 
+/// What an entry copies of a kept state in addition to its own bytes: the tree's nodes on the path
+/// to its key.
+const COPIED_BYTES: u64 = 1024;
+
 /// The state machine and everything that moves with it.
 #[derive(Debug)]
 pub(super) struct Replica {
-    pub(super) machine: Machine,
+    pub(super) machine: Box<dyn Service>,
     /// The entries that the state machine applies next.
     pub(super) applying: Applying,
-    /// The latest entries that it applied, for watches.
-    pub(super) history: History,
+    /// How many bytes all entries so far would have copied if a snapshot or a scan had always kept an
+    /// earlier state.
+    pub(super) copied: u64,
     /// The points at which the members compare their states.
     pub(super) points: Points,
 }
@@ -187,34 +193,39 @@ impl Driver {
     /// the node can go on.
     fn apply(&mut self, entries: &Batch) -> bool {
         for entry in entries.iter() {
-            if let Err(halt) = self.apply_entry(entry) {
-                self.budget.apply_bytes = 0;
-                self.halt(halt);
-                return false;
+            match self.apply_entry(entry) {
+                Ok(steps) => {
+                    self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps)
+                }
+                Err(halt) => {
+                    // No read is answered either: a panic may have left half a change.
+                    self.budget = Budget::default();
+                    self.halt(halt);
+                    return false;
+                }
             }
-            let left = self.budget.apply_steps.saturating_sub(self.replica.machine.steps());
-            self.budget.apply_steps = left;
-            if left == 0 {
+            if self.budget.apply_steps == 0 {
                 break;
             }
         }
         let applied = entries.slice(entries.first().index, self.replica.applying.applied());
         let applied = applied.expect("the first entry was applied");
-        self.replica.history.extend(&applied, self.requests.limits.history_bytes);
-        self.requests.scans.applied(&applied);
+        self.replica.copied += applied.bytes_len() as u64 + applied.len() as u64 * COPIED_BYTES;
+        // First, so that no watch learns of a change after its permission has ended.
         self.review_access();
-        self.tell_watches();
+        let (machine, mut host) = self.streams();
+        machine.applied(&mut host, &applied);
         self.budget.apply_bytes = self.budget.apply_bytes.saturating_sub(applied.bytes_len());
         true
     }
 
-    fn apply_entry(&mut self, entry: EntryRef<'_>) -> Result<(), Halt> {
+    /// Applies an entry, and returns how many steps that took.
+    fn apply_entry(&mut self, entry: EntryRef<'_>) -> Result<usize, Halt> {
         let id = entry.id();
-        let applied = self.replica.history.apply(&mut self.replica.machine, entry);
-        let applied = applied.map_err(|error| Halt::Newer(error.to_string()))?;
+        let (applied, steps) = self.replica.machine.apply(entry)?;
         self.replica.applying.applied_to(id.index);
         self.replica.points.applied(entry.kind(), self.now);
-        let time = self.replica.machine.log_time();
+        let time = self.state().log_time();
         self.snapshots.schedule.applied(entry.bytes().len(), is_change(entry.kind()), time);
         match self.requests.proposals.applied(id) {
             Some(Outcome::Applied(waiter)) if entry.kind() == EntryKind::CONFIGURATION => {
@@ -246,6 +257,6 @@ impl Driver {
             Applied::Nothing if entry.kind() == EntryKind::NOOP => self.peers.check_arrivals(),
             Applied::Nothing | Applied::Answered { .. } => {}
         }
-        Ok(())
+        Ok(steps)
     }
 }

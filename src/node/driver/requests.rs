@@ -4,18 +4,22 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use super::access::Denied;
 use super::clients::ClientRead;
 use super::members::MemberChanges;
 use super::proposals::{Proposal, Proposals, Waiter};
 use super::reads::Reads;
-use super::scans::Scans;
-use super::watches::Watches;
+use super::service::Watch;
 use super::{Asked, ClientId, Driver};
-use crate::kv::{
-    FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, Point, Rejected, UserQuery,
-    is_newer_answer, level_of_command,
+use crate::machine::command::{Envelope, Rejected};
+use crate::machine::fields::MAX_COMMAND_BYTES;
+use crate::machine::own::{describe, split_name};
+use crate::machine::point::Point;
+use crate::machine::state::Common;
+use crate::machine::users::{
+    FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, UserQuery,
 };
-use crate::model::{BatchBuilder, EntryKind, LogId, Time};
+use crate::model::{BatchBuilder, EntryKind, LogId, Malformed, Time};
 use crate::raft::{ChangeRefusal, Input, Refusal};
 use crate::wire::{
     Consistency, FOREIGN_SESSION, LeaderHint, NodeQuestion, RefusalCode, Reply, ReplyBody, Request,
@@ -43,8 +47,12 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The most bytes of unanswered queries. A single query may be longer.
 const QUERY_BYTES: usize = 64 << 20;
 
-/// The feature level of clients that can read the answer to a nested transaction.
-const NESTED_ANSWERS_LEVEL: u32 = 3;
+/// A node that hasn't heard from a leader for this many election timeouts may miss changes, so it
+/// serves no watches.
+const CUT_OFF: u32 = 4;
+
+pub(crate) const BUSY: &str = "the node has too much unfinished work; try again in a moment";
+pub(crate) const STOPPING: &str = "the node is shutting down";
 
 /// The requests that clients wait for.
 #[derive(Debug)]
@@ -52,8 +60,6 @@ pub(super) struct Requests {
     pub(super) limits: Limits,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    pub(super) scans: Scans,
-    pub(super) watches: Watches,
     pub(super) member_changes: MemberChanges,
 }
 
@@ -63,21 +69,13 @@ impl Requests {
             limits,
             proposals: Proposals::default(),
             reads: Reads::default(),
-            scans: Scans::default(),
-            watches: Watches::default(),
             member_changes: MemberChanges::default(),
         }
     }
 
-    /// When one of the requests times out or has to continue.
+    /// When one of the requests times out.
     pub(super) fn deadline(&self) -> Option<Time> {
-        let deadlines = [
-            self.proposals.deadline(),
-            self.reads.deadline(),
-            self.scans.deadline(),
-            self.watches.deadline(),
-        ];
-        deadlines.into_iter().flatten().min()
+        self.proposals.deadline().into_iter().chain(self.reads.deadline()).min()
     }
 }
 
@@ -90,8 +88,14 @@ impl Driver {
             given => Duration::from_millis(u64::from(given)).min(MAX_TIMEOUT),
         };
         let deadline = self.now + wait;
+        if let Some(wanted) = addressee(&body).filter(|wanted| *wanted != self.machine_name) {
+            let (own, wanted) = (describe(self.machine_name), describe(wanted));
+            let text = format!("this cluster runs {own}, not {wanted}; nothing was done");
+            return self.refuse_with(client, id, RefusalCode::Unsupported, &text);
+        }
+        let is_scan = matches!(body, RequestBody::Scan { .. });
         // A read is checked when it is answered.
-        let is_read = matches!(body, RequestBody::Read { .. } | RequestBody::Scan { .. });
+        let is_read = is_scan || matches!(body, RequestBody::Read { .. });
         if !is_read && let Err((code, text)) = self.permit(client, &body) {
             return self.refuse_with(client, id, code, &text);
         }
@@ -100,23 +104,29 @@ impl Driver {
             RequestBody::Read { query, .. } if NodeQuestion::is_kind_of(&query) => {
                 self.ask_about_node(client, id, query);
             }
-            RequestBody::Read { consistency, query } => {
-                let (request, is_scan, log_time) = (id, false, None);
+            RequestBody::Read { consistency, query } | RequestBody::Scan { consistency, query } => {
+                if is_scan && let Err(text) = self.replica.machine.check_scan(&query) {
+                    return self.refuse_with(client, id, RefusalCode::BadRequest, &text);
+                }
                 self.read(ClientRead {
                     client,
-                    request,
+                    request: id,
                     since: self.now,
                     deadline,
                     consistency,
                     query,
                     is_scan,
-                    log_time,
+                    log_time: None,
                 });
             }
-            RequestBody::Scan { consistency, query } => {
-                self.scan(client, id, deadline, (consistency, query));
+            RequestBody::Watch { .. } if self.stopping.is_stopping() => {
+                self.refuse_stopping(client, id);
             }
-            RequestBody::Watch { from, keys } => self.watch_keys(client, id, from, &keys),
+            RequestBody::Watch { from, keys } => {
+                let is_cut_off = self.is_cut_off();
+                let (machine, mut host) = self.streams();
+                machine.watch(&mut host, Watch { client, request: id, from, keys }, is_cut_off);
+            }
             RequestBody::Status => {
                 let status = Box::new(self.status());
                 self.reply(client, Reply { id, body: ReplyBody::Status(status) });
@@ -139,16 +149,9 @@ impl Driver {
     }
 
     fn write(&mut self, client: ClientId, request: u64, deadline: Time, command: Bytes) {
-        let max_value_bytes = self.requests.limits.max_value_bytes;
-        let (kind, level) = match kind_and_level(&command, max_value_bytes) {
+        let (kind, level) = match self.kind_and_level(&command) {
             Ok(found) => found,
-            Err(rejected) => {
-                let code = match rejected.is_too_large() {
-                    true => RefusalCode::TooLarge,
-                    false => RefusalCode::BadRequest,
-                };
-                return self.refuse_with(client, request, code, &rejected.to_string());
-            }
+            Err((code, text)) => return self.refuse_with(client, request, code, &text),
         };
         if self.stopping.is_stopping() {
             return self.refuse_stopping(client, request);
@@ -162,7 +165,7 @@ impl Driver {
         {
             return self.refuse_with(client, request, code, &text);
         }
-        if level > self.replica.machine.feature_level() {
+        if level > self.state().feature_level() {
             return self.refuse_for_level(client, request, level);
         }
         if kind == EntryKind::PERMISSIONS {
@@ -182,18 +185,30 @@ impl Driver {
         }
     }
 
+    /// The kind of entry for a client's command, and the feature level that the cluster needs for it.
+    fn kind_and_level(&self, command: &[u8]) -> Result<(EntryKind, u32), Denied> {
+        if PermissionChange::is_kind_of(command) {
+            PermissionChange::decode(command).map_err(|error| refusal_of(error.into()))?;
+            return Ok((EntryKind::PERMISSIONS, PERMISSIONS_LEVEL));
+        }
+        Ok((EntryKind::COMMAND, self.replica.machine.check(command, &self.requests.limits)?))
+    }
+
+    /// Whether the node has heard no leader for so long that it may miss changes.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.raft.leader_heard_ago().is_none_or(|ago| ago > self.about.election_timeout * CUT_OFF)
+    }
+
     /// Refuses a command that needs a higher feature level than the one that this node has applied.
     fn refuse_for_level(&mut self, client: ClientId, request: u64, level: u32) {
         match self.leadership.leads {
             None => self.refuse(client, request, Refusal::NotLeader(None)),
             // The entry that raises the level may still have to be applied, or proposed.
-            Some(term)
-                if self.replica.machine.applied().term < term || self.common_level() >= level =>
-            {
+            Some(term) if self.state().applied().term < term || self.common_level() >= level => {
                 self.refuse(client, request, Refusal::NotYet);
             }
             Some(_) => {
-                let present = self.replica.machine.feature_level();
+                let present = self.state().feature_level();
                 let text = format!(
                     "the command needs feature level {level}, and the cluster's is {present}: some \
                      member runs an older version or isn't connected; nothing was written"
@@ -253,8 +268,7 @@ impl Driver {
             self.refuse_with(read.client, read.request, code, &text);
             return 0;
         }
-        // Few clients are older, so the answers to the others needn't be looked at.
-        let is_older = !self.clients.can_read(read.client, NESTED_ANSWERS_LEVEL);
+        let supports = self.clients.level_if_older(read.client);
         let (machine, raft) = (&self.replica.machine, &self.raft);
         let log_time = *read.log_time.get_or_insert_with(|| raft.log_time());
         if read.consistency != Consistency::Stale
@@ -264,26 +278,26 @@ impl Driver {
             return 0;
         }
         if read.is_scan {
-            return self.begin_scan(&read, log_time);
+            let heard_ago = self.heard_ago();
+            let (machine, mut host) = self.streams();
+            return machine.scan(&mut host, &read, heard_ago);
         }
         // The state machine may have applied more than the index that the read waited for.
-        let read_index = machine.applied().index;
-        // The state doesn't know who asks.
-        let asker = UserQuery::is_kind_of(&read.query)
-            .then(|| self.clients.requester(read.client, machine.permissions()));
-        let query = |out: &mut BytesMut| match &asker {
-            None => machine.query(&read.query, out),
-            Some(asker) => UserQuery::decode(&read.query)
-                .map(|query| query.answer(asker.user(), machine.permissions(), out)),
-        };
+        let (read_index, permissions) =
+            (machine.common().applied().index, machine.common().permissions());
+        let asker = (permissions.is_enabled() || UserQuery::is_kind_of(&read.query))
+            .then(|| self.clients.requester(read.client, permissions));
+        let user = asker.as_ref().and_then(|asker| asker.user());
         let (mut length, heard_ago) = (0, self.heard_ago());
         let (histogram, waited) = (&mut self.figures.reads, self.now.since(read.since));
         self.clients.reply(read.client, |out| {
             let start = out.len();
             let frame = open_answer(read.request, read_index, log_time, heard_ago, out);
             let begin = out.len();
-            match query(out) {
-                Ok(()) if is_older && is_newer_answer(&out[begin..]) => {
+            match machine.query(user, &read.query, out) {
+                Ok(())
+                    if supports.is_some_and(|it| it < machine.level_of_answer(&out[begin..])) =>
+                {
                     out.truncate(start);
                     let text =
                         "a newer program made the request, and this one can't read the answer";
@@ -295,7 +309,9 @@ impl Driver {
                 }
                 Err(error) => {
                     out.truncate(start);
-                    let text = format!("the query is malformed: {error}");
+                    let is_malformed = error.is::<Malformed>();
+                    let what = if is_malformed { "is malformed" } else { "can't be answered" };
+                    let text = format!("the query {what}: {error}");
                     encode_refused(read.request, RefusalCode::BadRequest, None, &text, out);
                 }
             }
@@ -306,10 +322,14 @@ impl Driver {
 
     /// Answers a write that the entry `at` has carried out, with the state machine's last answer.
     pub(super) fn done(&mut self, waiter: Waiter, at: LogId) {
-        let answer = self.replica.history.answer();
+        let answer = self.replica.machine.answer();
         if answer == FOREIGN_SESSION_ANSWER {
             let Waiter { client, request, .. } = waiter;
             return self.refuse_with(client, request, RefusalCode::Unsupported, FOREIGN_SESSION);
+        }
+        if answer.len() > MAX_COMMAND_BYTES {
+            let text = format!("the command was applied, but its reply has {} bytes", answer.len());
+            return self.unknown(waiter, &text);
         }
         self.figures.writes.record(self.now.since(waiter.since));
         self.clients.reply(waiter.client, |out| encode_done(waiter.request, at, answer, out));
@@ -349,12 +369,11 @@ impl Driver {
         code: RefusalCode,
         text: &str,
     ) {
-        self.clients.reply(client, |out| encode_refused(request, code, None, text, out));
+        self.clients.refuse(client, request, code, text);
     }
 
     pub(super) fn refuse_stopping(&mut self, client: ClientId, request: u64) {
-        let text = "the node is shutting down";
-        self.refuse_with(client, request, RefusalCode::Stopping, text);
+        self.refuse_with(client, request, RefusalCode::Stopping, STOPPING);
     }
 
     pub(super) fn reply(&mut self, client: ClientId, reply: Reply) {
@@ -391,21 +410,35 @@ impl Driver {
     }
 }
 
-/// The kind of entry for a client's command, and the feature level that the cluster needs for it.
-fn kind_and_level(command: &[u8], max_value_bytes: u64) -> Result<(EntryKind, u32), Rejected> {
-    if PermissionChange::is_kind_of(command) {
-        PermissionChange::decode(command)?;
-        return Ok((EntryKind::PERMISSIONS, PERMISSIONS_LEVEL));
-    }
-    Ok((EntryKind::COMMAND, level_of_command(command, max_value_bytes)?))
+/// The refusal of a command that can't be proposed.
+pub(crate) fn refusal_of(rejected: Rejected) -> Denied {
+    let is_too_large = rejected.is_too_large();
+    (
+        if is_too_large { RefusalCode::TooLarge } else { RefusalCode::BadRequest },
+        rejected.to_string(),
+    )
+}
+
+/// The name of the machine that a request is for: `Some(None)` for the key-value store, and `None` if
+/// every node understands it.
+fn addressee(request: &RequestBody) -> Option<Option<&str>> {
+    let named = match request {
+        RequestBody::Write(command) => (!Envelope::is_whole(command)
+            && !PermissionChange::is_kind_of(command))
+        .then_some(command),
+        RequestBody::Read { query, .. } => {
+            (!Common::answers(query) && !NodeQuestion::is_kind_of(query)).then_some(query)
+        }
+        RequestBody::Scan { .. } | RequestBody::Watch { .. } => return Some(None),
+        _ => None,
+    };
+    split_name(named?).ok().map(|(name, _)| name)
 }
 
 fn explain(reason: Refusal) -> (RefusalCode, &'static str) {
     match reason {
         Refusal::NotLeader(_) => (RefusalCode::NotLeader, "another node leads"),
-        Refusal::Busy => {
-            (RefusalCode::Busy, "the node has too much unfinished work; try again in a moment")
-        }
+        Refusal::Busy => (RefusalCode::Busy, BUSY),
         Refusal::Transferring => {
             (RefusalCode::Transferring, "leadership is being transferred; try again in a moment")
         }

@@ -7,13 +7,14 @@ use std::time::Duration;
 use super::{Driver, DriverOutput};
 use crate::model::{Body, Index, LogId, Message, Time};
 use crate::raft::{Input, Refusal};
-use crate::wire::RefusalCode;
 
 /// Why a node can't go on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Halt {
     /// An entry needs a newer version of this program.
     Newer(String),
+    /// The state machine has panicked.
+    Panic(String),
     /// Data on the disk is damaged, or the log lacks a committed entry.
     Corrupt(String),
     /// The disk can't be read.
@@ -72,8 +73,8 @@ impl Driver {
         let closing = CLOSING.min(left / 2);
         let transfer_at = self.now + (left - closing) / 2;
         self.stopping = Stopping::Answering { transfer_at, by: self.now + (left - closing) };
-        self.end_scans();
-        self.end_watches(RefusalCode::Stopping, "the node is shutting down");
+        let (machine, mut host) = self.streams();
+        machine.stop(&mut host);
     }
 
     /// Passes a member's message to the core. A node that is shutting down ignores the request to
@@ -164,7 +165,7 @@ fn differs(index: Index, majority: u128) -> String {
     format!(
         "the state of this node at entry {index} differs from that of a majority (state hash \
          {majority:032x}). Its log is intact: start the node again, and it rebuilds its state from \
-         the log before it serves clients. If this happens again, the memory of this machine or \
-         the program is faulty"
+         the log before it serves clients. If this happens again, the memory of this host is \
+         faulty, or the state machine isn't deterministic"
     )
 }

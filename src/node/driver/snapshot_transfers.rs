@@ -6,9 +6,9 @@ use bytes::{Bytes, BytesMut};
 
 use super::disk_reads::{DiskRead, Reader, Source};
 use super::files::Removal;
-use super::history::History;
+use super::service::Machine;
 use super::{Driver, DriverOutput, Halt, Notice};
-use crate::kv::{Machine, PointReport};
+use crate::machine::point::PointReport;
 use crate::model::{Body, Index, LogId, LogTime, Member, Piece, SnapshotId, Term};
 use crate::node::content::{Loading, check_end};
 use crate::raft::Input;
@@ -94,7 +94,7 @@ impl Driver {
     pub(super) fn load_received(&mut self, snapshot: SnapshotId) {
         let keeps_nothing = self.about.storage == StorageKind::Memory;
         let sink = match keeps_nothing || self.has_memory_to_load(snapshot.bytes) {
-            true => Loading::sink(),
+            true => Loading::sink(self.replica.machine.machine_type()),
             false => Loading::sink_without_memory(),
         };
         self.files.load(snapshot, sink);
@@ -129,11 +129,10 @@ impl Driver {
         }
         self.drop_pending_snapshot();
         let index = snapshot.last.index;
-        let machine = mem::replace(&mut self.replica.machine, received.machine);
-        let history = mem::replace(&mut self.replica.history, History::after(index));
-        self.files.free(Box::new((machine, history)));
+        let Machine(mut swapped) = received.machine;
+        self.replica.machine.install(&mut *swapped);
+        self.files.free(swapped);
         self.review_access();
-        self.requests.watches.fall_behind(self.replica.applying.applied());
         self.replica.applying.jump_to(index);
         self.snapshots.schedule.count_from(received.log_time);
         self.replica.points.installed(self.about.me);

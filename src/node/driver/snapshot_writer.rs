@@ -4,7 +4,7 @@ use super::disk_reads::{DiskRead, Reader, Source};
 use super::proposals::Waiter;
 use super::snapshots::Taking;
 use super::{ClientId, Driver, Notice};
-use crate::kv::Image;
+use crate::machine::snapshot::Image;
 use crate::model::{Index, LogId, LogTime, MAX_PIECE_BYTES, SnapshotId, Time};
 use crate::raft::{Input, Refusal};
 use crate::storage::{SnapshotHead, StorageError};
@@ -63,7 +63,7 @@ impl Driver {
         {
             return;
         }
-        self.snapshots.copied_before = self.requests.scans.copied();
+        self.snapshots.copied_before = self.replica.copied;
         let configuration = self.raft.configuration_as_of(last.index);
         let (index, configuration) =
             configuration.expect("the core keeps the configuration as of every applied entry");

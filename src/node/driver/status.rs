@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Driver;
-use crate::kv::PointReport;
+use crate::machine::point::PointReport;
 use crate::model::{Boot, ClusterId, Epoch, Index, Member, Time};
 use crate::node::bootstrap::missing_votes;
 use crate::raft::RoleKind;
@@ -174,7 +174,7 @@ impl Driver {
             durable: core.durable,
             commit: core.commit,
             applied: core.applied,
-            applied_time: self.replica.machine.log_time(),
+            applied_time: self.state().log_time(),
             log_time: core.log_time,
             snapshot,
             snapshot_time,
@@ -184,11 +184,11 @@ impl Driver {
             storage: self.about.storage,
             disk_ok: self.disk_is_ok(),
             sync_p99: self.log.sync_p99(),
-            feature_level: self.replica.machine.feature_level(),
+            feature_level: self.state().feature_level(),
             state_hash: point.hash,
             state_hash_index: point.index,
-            keys: self.replica.machine.keys(),
-            state_bytes: self.replica.machine.bytes(),
+            keys: self.replica.machine.usage().keys,
+            state_bytes: self.replica.machine.usage().bytes,
             clients: self.clients.count(),
             configuration_index: core.configuration.0,
             configuration: core.configuration.1,

@@ -20,17 +20,6 @@ const ANSWERS: usize = 4096;
 /// The most bytes of answers to reads in one turn. The last answer may exceed this.
 const ANSWER_BYTES: usize = 4 << 20;
 
-/// The most bytes of pages that open scans get in one turn. The last page may exceed this.
-const PAGES_BYTES: usize = 1 << 20;
-
-/// How many comparisons of a key with a range are done in one turn for watches that lag. That takes
-/// half a millisecond. A single batch of the history may exceed this.
-const CATCHING_UP: usize = 1 << 16;
-
-/// The most bytes of events that are sent in one turn to watches that are up to date, and as many
-/// again to those that lag. Each reply counts with an overhead.
-const TOLD_BYTES: usize = 2 << 20;
-
 /// What is left of this turn's budgets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Budget {
@@ -38,12 +27,6 @@ pub(super) struct Budget {
     pub(super) apply_bytes: usize,
     answers: usize,
     answer_bytes: usize,
-    pages_bytes: usize,
-    pub(super) catching_up: usize,
-    /// For watches that are up to date.
-    pub(super) told_bytes: usize,
-    /// For watches that lag.
-    pub(super) past_bytes: usize,
 }
 
 impl Driver {
@@ -54,15 +37,12 @@ impl Driver {
             apply_bytes: APPLY_BYTES,
             answers: ANSWERS,
             answer_bytes: ANSWER_BYTES,
-            pages_bytes: PAGES_BYTES,
-            catching_up: CATCHING_UP,
-            told_bytes: TOLD_BYTES,
-            past_bytes: TOLD_BYTES,
         };
         self.core(Input::Tick);
         self.expire_requests();
-        self.expire_scans();
-        self.update_watches();
+        let (is_cut_off, spare_memory) = (self.is_cut_off(), self.memory_for_scans());
+        let (machine, mut host) = self.streams();
+        machine.tick(&mut host, is_cut_off, spare_memory);
         self.check_log_thread();
         self.check_file_thread();
         self.check_memory();
@@ -70,7 +50,7 @@ impl Driver {
         self.handle_arrivals();
         self.continue_stopping();
         if self.leadership.leads.is_some() {
-            let (machine, raft) = (&self.replica.machine, &self.raft);
+            let (machine, raft) = (&*self.replica.machine, &self.raft);
             let snapshot = self.snapshots.schedule.is_due(raft.log_time());
             let due_at = || due_at(machine, raft, self.now);
             let point = self.replica.points.propose(self.now, snapshot, due_at);
@@ -109,7 +89,8 @@ impl Driver {
             self.outputs.push_back(DriverOutput::File(work));
             return true;
         }
-        if self.scan_some() || self.catch_up_watches() {
+        let (machine, mut host) = self.streams();
+        if machine.work(&mut host) {
             return true;
         }
         if let Some((client, replies)) = self.clients.take_replies() {
@@ -123,8 +104,6 @@ impl Driver {
     pub(super) fn has_work_left(&self) -> bool {
         self.replica.applying.has_entries(&self.recent)
             || self.requests.reads.has_answerable()
-            || self.requests.scans.has_work(&self.clients)
-            || self.requests.watches.has_work()
             || self.relocates_values()
     }
 
@@ -142,16 +121,5 @@ impl Driver {
             answered = true;
         }
         answered
-    }
-
-    fn scan_some(&mut self) -> bool {
-        let mut has_scanned = false;
-        while self.budget.pages_bytes > 0
-            && let Some(bytes) = self.continue_scan()
-        {
-            self.budget.pages_bytes = self.budget.pages_bytes.saturating_sub(bytes);
-            has_scanned = true;
-        }
-        has_scanned
     }
 }

@@ -20,6 +20,7 @@ use crate::node::bootstrap::Begin;
 use crate::node::connections::sockets::{self, LOOK_UP_FOR, Unbound};
 use crate::node::data::directory::{Opening, Store, open, options, whole_directory};
 use crate::node::data::repair::Repairing;
+use crate::node::driver::MachineType;
 use crate::node::exit::Exit;
 use crate::node::memory;
 use crate::node::server::Server;
@@ -27,6 +28,8 @@ use crate::storage::{Directory, EVENT_FILES, RealDisk, end_on_bus_error};
 
 /// What a node needs to start.
 pub struct Start {
+    /// The state machine.
+    pub machine: MachineType,
     /// The checked configuration.
     pub config: Config,
     /// The settings of encrypted connections.
@@ -306,6 +309,7 @@ fn open_or_repair(
             config: &start.config,
             access: certificates::access(&start.tls, start.me)?,
             node,
+            machine: start.machine,
             directory: whole_directory(&start.config, node),
             options: options(&start.config, node, (rand::random(), rand::random())),
             is_told_to_stop: &mut || {
@@ -321,7 +325,7 @@ fn open_or_repair(
 
 fn open_directory(start: &Start, node: &Node) -> Result<Opening, Exit> {
     let random = (rand::random(), rand::random());
-    let opening = open(&start.config, node, random, start.restore.as_deref())?;
+    let opening = open(&start.config, node, start.machine, random, start.restore.as_deref())?;
     let is_fixed = start.config.cluster.cluster_id.is_some();
     match &opening.store {
         Store::Unformed(_) if start.begin == Begin::Quorum && is_fixed => {

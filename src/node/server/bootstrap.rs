@@ -6,7 +6,6 @@ use log::Level;
 
 use super::Server;
 use super::phase::{Phase, Refounding, Rival, Serving};
-use crate::kv::Machine;
 use crate::model::{Epoch, FoundingEntry, Index, LogId, Member, Term, TermRun};
 use crate::node::bootstrap::{absent_founders, may_be_undecided, may_change_to};
 use crate::node::connections::connection::{ConnectionId, Stage};
@@ -220,7 +219,7 @@ impl<O: Outside> Server<O> {
         self.handshake.forget_levels();
         let (cluster, epoch) = (offer.founding().cluster, offer.founding().epoch);
         let about = self.about(cluster, epoch, restored.boot, (0, 1));
-        self.begin(restored, (Machine::new(), Vec::new()), about, offer, false);
+        self.begin(restored, (self.machine.empty(), Vec::new()), about, offer, false);
         if let Phase::Serving(serving) = &mut self.phase {
             serving.adopted_term = last_term;
         }

@@ -4,6 +4,7 @@ use log::Level;
 
 use super::phase::Phase;
 use super::{Due, STALLED, Server};
+use crate::machine::own::describe;
 use crate::model::{Epoch, Index, LogId, MAX_SEATS, Member, NodeId};
 use crate::node::connections::connection::{Callee, ConnectionId, Stage};
 use crate::node::connections::handshake::{Rejection, Relation, reject};
@@ -12,7 +13,7 @@ use crate::node::driver::{DriverInput, Identity};
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 use crate::node::server::inbound::client_id;
-use crate::wire::{Hello, HelloAnswer, HelloRefusal, Party, Purpose, Verdict};
+use crate::wire::{Hello, HelloAnswer, HelloRefusal, Party, Purpose, Tags, Verdict};
 
 /// The most connections to other nodes: two for each seat that a cluster may have, and as many
 /// again for nodes that are joining or leaving.
@@ -36,7 +37,7 @@ impl<O: Outside> Server<O> {
         self.encrypt_call(id, to);
         let hello =
             self.handshake.hello(to.node(), &self.phase.local_state(self.state.is_stopping()));
-        hello.encode_with(self.memory.told(), &mut self.state.scratch);
+        hello.encode_tagged(&self.tags(true), &mut self.state.scratch);
         let bytes = self.state.scratch.split().freeze();
         self.send(id, bytes);
     }
@@ -44,7 +45,10 @@ impl<O: Outside> Server<O> {
     /// Answers the hello of a node or client.
     pub(super) fn hello_received(&mut self, id: ConnectionId, hello: &Hello) -> Result<(), Exit> {
         let local = self.phase.local_state(self.state.is_stopping());
-        let identity = self.identify(id, hello);
+        let identity = self.identify(id, hello).and_then(|identity| match hello.purpose {
+            Purpose::Peer => self.check_machine(id).map(|()| identity),
+            _ => Ok(identity),
+        });
         let checked =
             identity.and_then(|identity| Ok((self.handshake.check(hello, &local)?, identity)));
         let checked = checked.and_then(|admitted| {
@@ -68,8 +72,12 @@ impl<O: Outside> Server<O> {
             (answer.party.cluster, answer.party.member) = (None, None);
             (answer.party.epoch, answer.party.last) = (Epoch::ZERO, LogId::ORIGIN);
         }
-        let is_for_node = hello.purpose == Purpose::Peer && !is_unidentified;
-        answer.encode_with(self.memory.told().filter(|_| is_for_node), &mut self.state.scratch);
+        let tags = if is_unidentified {
+            Tags::default()
+        } else {
+            self.tags(hello.purpose == Purpose::Peer)
+        };
+        answer.encode_tagged(&tags, &mut self.state.scratch);
         let bytes = self.state.scratch.split().freeze();
         self.send(id, bytes);
         match checked {
@@ -82,6 +90,23 @@ impl<O: Outside> Server<O> {
             }
         }
         Ok(())
+    }
+
+    /// What this node says in a hello or an answer beside its [`Party`].
+    fn tags(&self, is_for_node: bool) -> Tags {
+        let max_memory = self.memory.told().filter(|_| is_for_node);
+        Tags { max_memory, machine: self.machine.name.map(str::to_owned) }
+    }
+
+    /// Refuses a node that runs another state machine.
+    fn check_machine(&self, id: ConnectionId) -> Result<(), Rejection> {
+        let theirs = self.state.connections.get(&id).and_then(|it| it.reader.machine());
+        if theirs == self.machine.name {
+            return Ok(());
+        }
+        let (own, theirs) = (describe(self.machine.name), describe(theirs));
+        let text = format!("node {} runs {own}, and the other one {theirs}", self.me);
+        Err(reject(HelloRefusal::WRONG_MACHINE, text))
     }
 
     /// Admits a node, or a client that has proved this identity.
@@ -150,7 +175,8 @@ impl<O: Outside> Server<O> {
             };
         }
         let local = self.phase.local_state(self.state.is_stopping());
-        let checked = self.identify_called(id, answer.party.member);
+        let checked =
+            self.identify_called(id, answer.party.member).and_then(|()| self.check_machine(id));
         match checked.and_then(|()| self.handshake.check_answer(to.node(), answer, &local)) {
             Ok((member, relation)) => {
                 self.state.deadlines.clear(Due::Hello(id));

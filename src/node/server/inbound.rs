@@ -8,7 +8,7 @@ use log::Level;
 use super::Server;
 use super::over_limit::is_about_data;
 use super::phase::Phase;
-use crate::kv::PointReport;
+use crate::machine::point::PointReport;
 use crate::model::{Body, Member, Message};
 use crate::node::connections::connection::{Connection, ConnectionId, Stage};
 use crate::node::connections::handshake::Relation;

@@ -8,12 +8,11 @@ use bytes::Bytes;
 use super::Server;
 use super::phase::{Phase, Serving};
 use crate::config::{self, Config, StorageClass, SyncPolicy};
-use crate::kv::Machine;
 use crate::model::{Boot, ClusterId, Epoch, FoundingEntry, Index, Term};
 use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::data::directory::{Formed, exit_of};
 use crate::node::driver::{
-    About, Driver, DriverInput, DriverOutput, Halt, Limits, Parts, SnapshotRules,
+    About, Driver, DriverInput, DriverOutput, Halt, Limits, Machine, Parts, SnapshotRules,
 };
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
@@ -363,6 +362,7 @@ impl<O: Outside> Server<O> {
 fn exit_for(halt: Halt) -> Exit {
     match halt {
         Halt::Newer(text) => Exit::Newer(text),
+        Halt::Panic(text) => Exit::Panic(text),
         Halt::Corrupt(text) => Exit::Corrupt(text),
         Halt::Disk(text) => Exit::Disk(text),
         Halt::Differs(text) => Exit::Differs(text),

@@ -47,13 +47,14 @@ use super::connections::handshake::{Handshake, LocalNode};
 use super::connections::links::Links;
 use super::data::directory::Store;
 use super::data::restore::Restores;
-use super::driver::{Driver, DriverInput};
+use super::driver::{Driver, DriverInput, MachineType};
 use super::exit::Exit;
 use super::memory::MemoryLimit;
 use super::monitoring::journal::Journal;
 use super::outside::{Outside, Readiness, Report};
 use crate::config::{Config, Node, Role, StorageClass};
-use crate::kv::Settings;
+use crate::machine::own::put_name;
+use crate::machine::settings::Settings;
 use crate::model::{Index, NodeId, StartNumber, Time};
 
 /// The most connections that don't count towards `MaxConnections`, which limits only clients.
@@ -101,6 +102,7 @@ pub struct Server<O: Outside> {
     pub(super) me: NodeId,
     pub(super) plan: Plan,
     begin: Begin,
+    machine: MachineType,
     pub(super) handshake: Handshake,
     pub(super) calls: Calls,
     pub(super) journal: Journal,
@@ -197,7 +199,8 @@ impl<O: Outside> Server<O> {
             Store::Formed(formed) => (formed.restored.boot, None),
         };
         let own = config.node_by_id(me);
-        let plan = plan(&config, begin, restores);
+        let machine = store.machine_type();
+        let plan = plan(&config, begin, restores, machine);
         let handshake = Handshake::new(LocalNode {
             member,
             boot,
@@ -215,6 +218,7 @@ impl<O: Outside> Server<O> {
             now: Time::ZERO,
             plan,
             begin: begin.clone(),
+            machine,
             me,
             handshake,
             calls,
@@ -393,7 +397,11 @@ impl<O: Outside> Server<O> {
     }
 }
 
-fn plan(config: &Config, begin: &Begin, restores: Option<&Restores>) -> Plan {
+fn plan(config: &Config, begin: &Begin, restores: Option<&Restores>, machine: MachineType) -> Plan {
+    let mut settings = Vec::new();
+    put_name(machine.name, &mut settings);
+    settings
+        .extend(restores.map_or_else(|| Settings::default().encode(), |it| it.settings.clone()));
     let founder = |node: &Node| Founder {
         id: node.id,
         address: node.address().to_string(),
@@ -413,8 +421,7 @@ fn plan(config: &Config, begin: &Begin, restores: Option<&Restores>) -> Plan {
             && restores.is_none()
             && (*begin == Begin::Quorum || config.cluster.storage_class == StorageClass::Memory),
         joins: matches!(begin, Begin::Join(_)),
-        settings: restores
-            .map_or_else(|| Settings::default().encode(), |restores| restores.settings.clone()),
+        settings,
         restores: restores.map(|restores| restores.id),
     }
 }

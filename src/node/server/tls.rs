@@ -9,7 +9,7 @@ use log::Level;
 use super::phase::Phase;
 use super::{Due, Server};
 use crate::config::TlsMode;
-use crate::kv::TokenHash;
+use crate::machine::users::TokenHash;
 use crate::model::Member;
 use crate::node::bootstrap::Forming;
 use crate::node::connections::connection::{Callee, Connection, ConnectionId, Stage};
@@ -360,7 +360,7 @@ impl<O: Outside> Server<O> {
     /// Whether a user has this token, as far as this node knows.
     fn knows(&self, token: &TokenHash) -> bool {
         let driver = self.driver();
-        driver.is_some_and(|driver| driver.machine().permissions().owner(token).is_some())
+        driver.is_some_and(|driver| driver.state().permissions().owner(token).is_some())
     }
 
     /// Checks that the node that answers this one may be `member`, as far as TLS tells.

@@ -40,7 +40,7 @@ impl<D: Disk> Repair<D> {
                 continue;
             };
             let is_own = file.head().is_of(Some(self.cluster()));
-            let mut sink = (self.sinks)();
+            let mut sink = (self.sinks.0)();
             if is_own
                 && file.read(&mut |payload| sink.take(payload))?.is_ok()
                 && sink.finish().is_ok()

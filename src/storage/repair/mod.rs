@@ -62,7 +62,13 @@ pub struct Repair<D: Disk> {
 }
 
 /// Makes the sink for a snapshot, to check whether it can be loaded.
-pub type Sinks = fn() -> Box<dyn SnapshotSink>;
+struct Sinks(Box<dyn Fn() -> Box<dyn SnapshotSink>>);
+
+impl std::fmt::Debug for Sinks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Sinks")
+    }
+}
 
 /// What [`Repair::look`] found in a directory that a start has refused as damaged.
 #[derive(Debug)]
@@ -127,7 +133,7 @@ impl<D: Disk> Repair<D> {
         disk: D,
         path: &Path,
         options: &OpenOptions,
-        sinks: Sinks,
+        sinks: impl Fn() -> Box<dyn SnapshotSink> + 'static,
     ) -> Result<Looked<D>, StorageError> {
         let layout = Layout::new(path);
         // Without an identity, this may not be the directory of a node at all.
@@ -154,7 +160,7 @@ impl<D: Disk> Repair<D> {
                 (damage, remains)
             }
             (Some(_), None) => return Ok(Looked::BeyondRepair),
-            (None, _) => match state_is_lost(&disk, &layout, &log, sinks)? {
+            (None, _) => match state_is_lost(&disk, &layout, &log, &sinks)? {
                 Some(damage) => (damage, None),
                 None => return Ok(Looked::Whole),
             },
@@ -172,7 +178,7 @@ impl<D: Disk> Repair<D> {
             blocks: Vec::new(),
             new: None,
             fetched: 0,
-            sinks,
+            sinks: Sinks(Box::new(sinks)),
         })))
     }
 
@@ -338,7 +344,7 @@ fn state_is_lost<D: Disk>(
     disk: &D,
     layout: &Layout,
     log: &LogFound,
-    mut sinks: Sinks,
+    mut sinks: &dyn Fn() -> Box<dyn SnapshotSink>,
 ) -> Result<Option<Corruption>, StorageError> {
     let snapshots = snapshot::find(disk, layout, Access::ReadDevice)?;
     let cluster = cluster_of(log);

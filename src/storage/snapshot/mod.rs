@@ -72,6 +72,9 @@ pub enum PayloadError {
     /// The payload is invalid.
     #[error("its contents are invalid: {0}")]
     Malformed(String),
+    /// The payload is intact, but this program's state machine can't use it.
+    #[error("{0}")]
+    Unreadable(String),
     /// It was written by a newer version of this program.
     #[error("{what} has format {found}, and this program reads up to {supported}")]
     Newer {

@@ -131,6 +131,9 @@ pub(in crate::storage) fn choose<D: Disk>(
                 let path = layout.snapshot(last);
                 return Err(StorageError::Newer { path, what, found, supported });
             }
+            Err(SnapshotFault::Refused(PayloadError::Unreadable(why))) => {
+                return Err(StorageError::Unreadable { path: layout.snapshot(last), why });
+            }
             Err(fault) => chosen.damaged.push((last, fault)),
         }
     }

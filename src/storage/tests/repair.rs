@@ -536,7 +536,8 @@ fn where_only_the_state_was_lost_the_snapshot_of_a_leader_that_is_gone_then_is_e
 #[test]
 fn a_snapshot_that_cannot_be_loaded_is_damaged_whatever_its_checksums_say() {
     let (disk, _) = after_a_snapshot();
-    let look = |sinks| Repair::look(disk.clone(), Path::new(ROOT), &options(), sinks).unwrap();
+    let look =
+        |sinks: fn() -> _| Repair::look(disk.clone(), Path::new(ROOT), &options(), sinks).unwrap();
     assert!(matches!(look(images::sink), Looked::Whole));
     let refusing = || Box::new(images::Loaded { refuses: true, ..Default::default() }) as _;
     let Looked::Damaged(repair) = look(refusing) else { panic!("it is damaged") };

@@ -225,7 +225,7 @@ impl World {
             let Some(driver) = host.server.as_ref().and_then(|server| server.driver()) else {
                 continue;
             };
-            let machine = driver.machine();
+            let machine = raft_node::kv_server::store_of(driver);
             hashes.push(machine.state_hash());
             contents.get_or_insert_with(|| (machine.applied(), machine.view()));
         }

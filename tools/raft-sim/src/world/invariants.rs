@@ -323,7 +323,7 @@ impl Cluster {
     }
 
     fn applied(&mut self, driver: &Driver, seen: &mut Seen) -> Result<(), Broken> {
-        let machine = driver.machine();
+        let machine = raft_node::kv_server::store_of(driver);
         let applied = machine.applied();
         if applied == seen.applied && !seen.is_fresh {
             return Ok(());

@@ -70,7 +70,7 @@ impl World {
     }
 
     fn check_level(&self, driver: &Driver, entry: &EntryRef<'_>) -> Result<(), Broken> {
-        let (id, reached) = (entry.id(), driver.machine().feature_level());
+        let (id, reached) = (entry.id(), driver.state().feature_level());
         match entry.kind() {
             EntryKind::COMMAND => match level_of_command(entry.payload(), u64::MAX) {
                 Ok(level) if level <= reached => Ok(()),
@@ -104,7 +104,7 @@ impl World {
     pub(super) fn end_for_level(&mut self, machine: usize) {
         let Some(server) = self.hosts[machine].server.as_mut() else { return };
         let supported = server.outside().feature_level;
-        if server.driver().is_none_or(|driver| driver.machine().feature_level() <= supported) {
+        if server.driver().is_none_or(|driver| driver.state().feature_level() <= supported) {
             return;
         }
         journal::mark("world", "too old for an entry");
@@ -122,7 +122,7 @@ impl World {
         let (_, members) = driver.raft().configuration();
         let is_there = |member| self.machine_of(member).is_some_and(|machine| self.is_up(machine));
         let is_missing = members.seats().iter().any(|seat| !seat.member().is_some_and(is_there));
-        is_missing || driver.machine().feature_level() == FEATURE_LEVEL
+        is_missing || driver.state().feature_level() == FEATURE_LEVEL
     }
 
     /// The machine that has this member's own directory.

@@ -1,0 +1,31 @@
+//! Which entry a state machine was applying when it panicked.
+
+use std::cell::Cell;
+
+use crate::model::LogId;
+
+thread_local! {
+    static APPLYING: Cell<Option<LogId>> = const { Cell::new(None) };
+}
+
+/// Runs `apply`, which doesn't unwind. The report of a panic in it names the entry.
+pub(crate) fn applying<T>(entry: LogId, apply: impl FnOnce() -> T) -> T {
+    APPLYING.set(Some(entry));
+    let result = apply();
+    APPLYING.set(None);
+    result
+}
+
+/// What the operator must know if this thread panics now.
+pub(super) fn advice() -> Option<String> {
+    APPLYING.get().map(panicked_at)
+}
+
+/// What a panic in applying this entry means.
+pub(crate) fn panicked_at(entry: LogId) -> String {
+    format!(
+        "the state machine panicked while it applied entry {entry}. The entry is committed, so every \
+         node meets it, also at its next start: mend the machine, then start the nodes again. Nothing \
+         was lost; `raft-ctl log` shows the entry"
+    )
+}

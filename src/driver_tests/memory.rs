@@ -1,0 +1,416 @@
+//! Nodes that have no memory for more data.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+
+use super::cluster::{Cluster, Shape, id};
+use crate::kv::{
+    Action, Command, Comparison, FEATURE_LEVEL, Lifetime, Operation, SessionId, TransactionBuilder,
+};
+use crate::model::LogTime;
+use crate::node::driver::{Halt, Limits, Notice, SnapshotRules};
+use crate::wire::{Consistency, MEMORY_FULL, ReplyBody, RequestBody, StorageKind};
+
+/// What a node without data needs, and room for some 50 values.
+const SMALL: u64 = 28 << 20;
+
+/// The length of each value.
+const VALUE: usize = 60_000;
+
+/// Nodes that may take this much memory.
+fn with_memory(max_memory: u64) -> Shape {
+    let (recent_bytes, storage) = (256 << 10, StorageKind::Synced);
+    Shape { recent_bytes, storage, max_memory: Some(max_memory), ..Shape::default() }
+}
+
+/// Puts keys with long values until one is refused. Returns how many were written, and the refusal.
+fn fill(cluster: &mut Cluster, leader: u16) -> (u32, String) {
+    for number in 0..1000 {
+        let put = cluster.put(leader, &format!("k{number:03}"), &"v".repeat(VALUE));
+        if cluster.wait_for(put) != "done" {
+            let ReplyBody::Refused { text, .. } = &cluster.replies[&put].body else {
+                panic!("{:?}", cluster.replies[&put])
+            };
+            return (number, text.clone());
+        }
+    }
+    panic!("there is no limit");
+}
+
+fn reasons(cluster: &mut Cluster, number: u16) -> Vec<String> {
+    let reasons = cluster.node(number).driver.status().reasons;
+    reasons.into_iter().map(|reason| reason.code).collect()
+}
+
+fn delete(cluster: &mut Cluster, leader: u16, key: &str) {
+    let delete = cluster.change(leader, Operation::Delete { key: key.as_bytes() });
+    assert_eq!(cluster.wait_for(delete), "done");
+}
+
+/// Changes a key if the condition holds, with a transaction as gates send it. Returns how that ended.
+fn change_if(
+    cluster: &mut Cluster,
+    leader: u16,
+    condition: &Comparison<'_>,
+    action: &Action<'_>,
+) -> String {
+    let mut nested = TransactionBuilder::default();
+    nested.when(condition).then_do(action);
+    let mut builder = TransactionBuilder::default();
+    builder.then_do(&Action::Nested(nested.transaction().unwrap()));
+    let transaction = builder.transaction().unwrap();
+    write(cluster, leader, &Command::Transact { session: None, transaction })
+}
+
+fn write(cluster: &mut Cluster, leader: u16, command: &Command<'_>) -> String {
+    let mut encoded = BytesMut::new();
+    command.encode(&mut encoded);
+    let request = cluster.ask(leader, 0, RequestBody::Write(encoded.freeze()));
+    cluster.wait_for(request)
+}
+
+#[test]
+fn without_memory_data_is_refused_and_deletions_make_room_for_more() {
+    let mut cluster = Cluster::new(with_memory(SMALL));
+    let leader = cluster.elect();
+    let (written, refusal) = fill(&mut cluster, leader);
+    assert!((45..60).contains(&written), "{written}");
+    assert!(refusal.starts_with(MEMORY_FULL), "{refusal}");
+    let put = cluster.put(leader, "long", &"v".repeat(VALUE));
+    assert_eq!(cluster.wait_for(put), "disk_full", "older clients know this code");
+    let get = cluster.get(leader, "k000", Consistency::Linearizable);
+    assert_eq!(cluster.wait_for(get).len(), VALUE);
+    let follower = leader % 3 + 1;
+    let misled = cluster.put(follower, "k", "v");
+    assert_eq!(cluster.wait_for(misled), "not_leader");
+    cluster.converge();
+    for number in 1..=3 {
+        assert_eq!(reasons(&mut cluster, number), ["memory_full"], "node {number}");
+    }
+    delete(&mut cluster, leader, "k000");
+    let put = cluster.put(leader, "k000", "v");
+    assert_eq!(cluster.wait_for(put), "done");
+    cluster.run(10);
+    assert_eq!(reasons(&mut cluster, leader), ["memory_low"]);
+    for number in 1..40 {
+        delete(&mut cluster, leader, &format!("k{number:03}"));
+    }
+    cluster.run(10);
+    assert_eq!(reasons(&mut cluster, leader), Vec::<String>::new());
+    let told = |notice: &&(u16, Notice)| {
+        notice.0 == leader && matches!(notice.1, Notice::MemoryFull(_) | Notice::MemoryHasRoom)
+    };
+    let told: Vec<&(u16, Notice)> = cluster.notices.iter().filter(told).collect();
+    assert!(
+        matches!(told[..], [(_, Notice::MemoryFull(_)), (_, Notice::MemoryHasRoom)]),
+        "{told:?}"
+    );
+}
+
+#[test]
+fn the_member_with_the_least_memory_counts_also_while_it_is_away() {
+    let mut cluster = Cluster::new(with_memory(1 << 30));
+    let leader = cluster.elect();
+    let small = leader % 3 + 1;
+    cluster.isolate(small);
+    cluster.memory_of.insert(small, SMALL);
+    cluster.heal();
+    cluster.isolate(small);
+    let (written, refusal) = fill(&mut cluster, leader);
+    assert!((45..60).contains(&written), "{written}");
+    assert!(refusal.contains(&format!("node {small} may take 28 MiB")), "{refusal}");
+    assert_eq!(reasons(&mut cluster, leader), Vec::<String>::new(), "it has memory itself");
+    cluster.memory_of.insert(small, 1 << 30);
+    cluster.heal();
+    let put = cluster.put(leader, "k", "v");
+    assert_eq!(cluster.wait_for(put), "done");
+}
+
+#[test]
+fn a_member_whose_process_takes_too_much_gets_no_more_data_until_it_takes_less() {
+    let mut cluster = Cluster::new(with_memory(1 << 30));
+    let leader = cluster.elect();
+    for excess_memory in [Some(2 << 30), None] {
+        let (max_value_bytes, request_timeout) = (64 << 10, Duration::from_secs(10));
+        let (history_bytes, max_memory) = (256 << 10, Some(1 << 30));
+        cluster.node(leader).driver.set_limits(Limits {
+            max_value_bytes,
+            request_timeout,
+            history_bytes,
+            max_memory,
+            excess_memory,
+        });
+        let put = cluster.put(leader, "k", "v");
+        let expected = if excess_memory.is_some() { "disk_full" } else { "done" };
+        assert_eq!(cluster.wait_for(put), expected);
+        let is_full = reasons(&mut cluster, leader) == ["memory_full"];
+        assert_eq!(is_full, excess_memory.is_some());
+    }
+    let other = leader % 3 + 1;
+    cluster.isolate(other);
+    cluster.memory_of.insert(other, 0);
+    cluster.heal();
+    let put = cluster.put(leader, "other", "v");
+    assert_eq!(cluster.wait_for(put), "disk_full", "the other one can't take it");
+    let put = cluster.put(leader, "k", "w");
+    assert_eq!(cluster.wait_for(put), "done", "it takes the place of the value before");
+    cluster.isolate(other);
+    let put = cluster.put(leader, "other", "v");
+    assert_eq!(cluster.wait_for(put), "done", "its process may have ended, and takes nothing then");
+}
+
+#[test]
+fn without_memory_values_are_replaced_by_those_of_the_same_length() {
+    let mut cluster = Cluster::new(with_memory(SMALL));
+    let leader = cluster.elect();
+    cluster.until("the feature level", |cluster| {
+        cluster.nodes[&leader].driver.state().feature_level() == FEATURE_LEVEL
+    });
+    fill(&mut cluster, leader);
+    let lengths = [(VALUE, "done"), (VALUE - 1, "disk_full"), (VALUE + 1, "disk_full")];
+    for (length, expected) in lengths {
+        let put = cluster.put(leader, "k000", &"w".repeat(length));
+        assert_eq!(cluster.wait_for(put), expected, "{length}");
+    }
+    let value = vec![b'w'; VALUE];
+    for (key, expected) in [("k001", "done"), ("none", "disk_full")] {
+        let (key, value) = (key.as_bytes(), &value);
+        let replace = Action::Replace { key, value };
+        let replaced = change_if(&mut cluster, leader, &Comparison::present(key), &replace);
+        assert_eq!(replaced, expected);
+    }
+}
+
+#[test]
+fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_up() {
+    let mut cluster = Cluster::new(with_memory(SMALL));
+    let leader = cluster.elect();
+    cluster.until("the feature level", |cluster| {
+        cluster.nodes[&leader].driver.state().feature_level() == FEATURE_LEVEL
+    });
+    let operation = Operation::Increment { key: b"counter", by: 9 };
+    let increment = Command::Change { session: None, operation };
+    assert_eq!(write(&mut cluster, leader, &increment), "done");
+    let put = cluster.put(leader, "state", "a leads");
+    assert_eq!(cluster.wait_for(put), "done");
+    fill(&mut cluster, leader);
+    assert_eq!(write(&mut cluster, leader, &increment), "done", "the number becomes longer");
+    for (key, value, expected) in [
+        ("small", "v", "disk_full"),
+        ("state", "b leads, and a follows", "done"),
+        ("state", &*"v".repeat(100), "done"),
+        // Otherwise a value could become long step by step.
+        ("state", &*"v".repeat(200), "disk_full"),
+    ] {
+        let put = cluster.put(leader, key, value);
+        assert_eq!(cluster.wait_for(put), expected, "{key}: {value}");
+    }
+
+    let id = SessionId { name: b"lease", opened_at: LogTime(1) };
+    let open = Command::OpenSession { id, timeout: None };
+    assert_eq!(write(&mut cluster, leader, &open), "done");
+    let (key, value) = (b"leased", b"v");
+    let leased = Action::PutWithSession { key, value, session: id.name };
+    assert_eq!(change_if(&mut cluster, leader, &Comparison::absent(key), &leased), "done");
+    assert!(cluster.node(leader).store().get(key).is_some());
+
+    let mut lock = |key: &str, length: usize, seconds: u64| {
+        let lifetime = Lifetime::TimeToLive(Duration::from_secs(seconds));
+        let (key, value) = (key.as_bytes(), &*vec![b'v'; length]);
+        let put = Action::Change(Operation::PutFor { key, value, lifetime });
+        change_if(&mut cluster, leader, &Comparison::absent(key), &put)
+    };
+    assert_eq!(lock("cached", 10, 24 * 3600), "disk_full", "it would stay for a day");
+    assert_eq!(lock("long", 5000, 10), "disk_full");
+    assert_eq!(lock("lock", 10, 10), "done");
+    let written = (0..1000).find(|number| lock(&format!("lock{number}"), 3900, 3600) != "done");
+    assert!(written.is_some_and(|written| (50..130).contains(&written)), "{written:?}");
+    assert_eq!(lock("lock", 10, 10), "done", "it can be renewed");
+}
+
+#[test]
+fn values_move_together_if_the_process_takes_much_more_than_they_need() {
+    let mut cluster = Cluster::new(Shape { nodes: 1, ..with_memory(SMALL) });
+    cluster.elect();
+    let put = cluster.put(1, "k", &"v".repeat(VALUE));
+    assert_eq!(cluster.wait_for(put), "done");
+    cluster.run(2000);
+    let now = cluster.now;
+    let is_due = |cluster: &mut Cluster| cluster.node(1).driver.deadline() == Some(now);
+    assert!(!is_due(&mut cluster));
+    cluster.node(1).driver.note_memory(SMALL);
+    assert!(is_due(&mut cluster), "it begins at once");
+    cluster.run(3);
+    let now = cluster.now;
+    assert!(cluster.node(1).driver.deadline() > Some(now), "it has ended");
+    let get = cluster.get(1, "k", Consistency::Linearizable);
+    assert_eq!(cluster.wait_for(get).len(), VALUE);
+    for (expected, reason) in [
+        (true, "the process still takes as much"),
+        (false, "it didn't help the last time either, so the pause is longer"),
+        (true, "the pause is over"),
+    ] {
+        cluster.run(5000);
+        cluster.node(1).driver.note_memory(SMALL);
+        assert_eq!(cluster.node(1).driver.relocates_values(), expected, "{reason}");
+        cluster.run(3);
+    }
+}
+
+/// Puts a key with a long value. Returns how that ended.
+fn put(cluster: &mut Cluster, leader: u16, number: u32) -> String {
+    let put = cluster.put(leader, &format!("k{number}"), &"v".repeat(VALUE));
+    cluster.wait_for(put)
+}
+
+/// A cluster whose leader has 32 long values and has begun a snapshot, which its disk doesn't take yet.
+/// Returns the leader, and the request for the snapshot.
+fn with_slow_snapshot() -> (Cluster, u16, u64) {
+    let mut cluster = Cluster::new(with_memory(SMALL));
+    let leader = cluster.elect();
+    for number in 0..32 {
+        assert_eq!(put(&mut cluster, leader, number), "done");
+    }
+    cluster.files_still.insert(leader);
+    let snapshot = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
+    cluster.run(20);
+    (cluster, leader, snapshot)
+}
+
+#[test]
+fn while_a_snapshot_is_written_what_changes_counts_twice() {
+    let (mut cluster, leader, snapshot) = with_slow_snapshot();
+    let refused = (0..32).find(|number| put(&mut cluster, leader, *number) == "busy");
+    assert!(refused.is_some_and(|number| number > 10), "{refused:?}");
+    delete(&mut cluster, leader, "k0");
+    cluster.files_still.clear();
+    cluster.until("the snapshot", |cluster| cluster.replies.contains_key(&snapshot));
+    assert_eq!(put(&mut cluster, leader, 1), "done");
+}
+
+#[test]
+fn a_key_that_changes_again_and_again_while_a_snapshot_is_written_is_not_refused() {
+    let (mut cluster, leader, _) = with_slow_snapshot();
+    let taken = cluster.node(leader).driver.needed_memory();
+    for _ in 0..30 {
+        cluster.node(leader).driver.note_memory(taken);
+        assert_eq!(put(&mut cluster, leader, 0), "done");
+    }
+}
+
+#[test]
+fn keys_that_expire_need_more_memory() {
+    let mut cluster = Cluster::new(Shape { nodes: 1, ..with_memory(1 << 30) });
+    cluster.elect();
+    cluster.run(30);
+    let hour = Lifetime::TimeToLive(Duration::from_secs(3600));
+    let mut needed = vec![cluster.node(1).driver.needed_memory()];
+    for (name, lifetime) in [("a", Lifetime::Permanent), ("b", hour)] {
+        for number in 10..60 {
+            let key = format!("{name}{number}");
+            let put = Operation::PutFor { key: key.as_bytes(), value: b"v", lifetime };
+            let put = cluster.change(1, put);
+            assert_eq!(cluster.wait_for(put), "done");
+        }
+        needed.push(cluster.node(1).driver.needed_memory());
+    }
+    let (permanent, expiring) = (needed[1] - needed[0], needed[2] - needed[1]);
+    assert!(expiring > permanent + 50 * 100, "{needed:?}");
+}
+
+#[test]
+fn a_leader_whose_log_was_cut_since_its_start_takes_data() {
+    let mut cluster = Cluster::new(with_memory(SMALL));
+    let first = cluster.elect();
+    for number in 0..36 {
+        assert_eq!(put(&mut cluster, first, number), "done");
+    }
+    cluster.converge();
+    cluster.isolate(first);
+    for number in 0..200 {
+        cluster.put(first, &format!("lost{number}"), "v");
+    }
+    cluster.run(10);
+    cluster.kill(first);
+    cluster.heal();
+    let second = cluster.elect();
+    cluster.start(first);
+    cluster.converge();
+    let transfer = cluster.ask(second, 0, RequestBody::Transfer(Some(id(first))));
+    assert_eq!(cluster.wait_for(transfer), format!("leader {first}"));
+    assert_eq!(cluster.elect(), first);
+    cluster.converge();
+    let put = cluster.put(first, "k", "v");
+    assert_eq!(cluster.wait_for(put), "done");
+}
+
+#[test]
+fn a_node_without_memory_takes_no_snapshot_before_it_has_applied_its_log() {
+    let rules = SnapshotRules {
+        min_log_bytes: 1_000_000,
+        log_ratio: 1,
+        max_age: Duration::MAX,
+        max_lag_bytes: 0,
+    };
+    let mut cluster = Cluster::new(Shape { nodes: 1, snapshot_rules: rules, ..with_memory(SMALL) });
+    cluster.elect();
+    cluster.full_of_snapshots.insert(1);
+    let (written, _) = fill(&mut cluster, 1);
+    cluster.kill(1);
+    cluster.full_of_snapshots.clear();
+    cluster.notices.clear();
+    cluster.start(1);
+    cluster.elect();
+    let is_saved = |notice: &(u16, Notice)| matches!(notice.1, Notice::SnapshotSaved { .. });
+    cluster.until("a snapshot", |cluster| cluster.notices.iter().any(is_saved));
+    let order: Vec<&Notice> = cluster.notices.iter().map(|(_, notice)| notice).collect();
+    let caught_up = order.iter().position(|notice| matches!(notice, Notice::CaughtUp { .. }));
+    let saved = order.iter().position(|notice| matches!(notice, Notice::SnapshotSaved { .. }));
+    assert!(caught_up < saved, "{order:?}");
+    let get = cluster.get(1, &format!("k{:03}", written - 1), Consistency::Linearizable);
+    assert_eq!(cluster.wait_for(get).len(), VALUE);
+}
+
+/// A full cluster with a node that needs a snapshot, which doesn't fit beside its present state. Returns
+/// that node.
+fn with_one_far_behind(storage: StorageKind) -> (Cluster, u16) {
+    let shape = Shape { segment_bytes: 64 << 10, storage, ..with_memory(SMALL) };
+    let mut cluster = Cluster::new(shape);
+    let leader = cluster.elect();
+    let (written, _) = fill(&mut cluster, leader);
+    let take = |cluster: &mut Cluster| {
+        let snapshot = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
+        cluster.until("a snapshot", |cluster| cluster.replies.contains_key(&snapshot));
+        cluster.run(100);
+    };
+    take(&mut cluster);
+    let away = leader % 3 + 1;
+    cluster.kill(away);
+    for number in 0..written / 2 {
+        delete(&mut cluster, leader, &format!("k{number:03}"));
+    }
+    fill(&mut cluster, leader);
+    take(&mut cluster);
+    take(&mut cluster);
+    cluster.start(away);
+    (cluster, away)
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_beside_the_present_state_is_loaded_by_the_next_start() {
+    let (mut cluster, away) = with_one_far_behind(StorageKind::Synced);
+    cluster.until("it to give up", |cluster| !cluster.halts.is_empty());
+    assert!(matches!(cluster.halts[..], [(node, Halt::NoMemory(_))] if node == away));
+    cluster.kill(away);
+    cluster.start(away);
+    cluster.converge();
+    assert_eq!(cluster.halts.len(), 1);
+}
+
+#[test]
+fn a_node_that_a_restart_would_empty_loads_a_snapshot_with_whatever_memory_it_has() {
+    let (mut cluster, _) = with_one_far_behind(StorageKind::Memory);
+    cluster.converge();
+    assert!(cluster.halts.is_empty(), "{:?}", cluster.halts);
+}

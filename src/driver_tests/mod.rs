@@ -1,0 +1,38 @@
+//! Tests of whole clusters without sockets, threads or clocks. The drivers exchange real frames and
+//! write to disks in memory, one millisecond at a time.
+
+mod access;
+mod age;
+mod bad_reads;
+mod cases;
+mod cluster;
+mod endings;
+mod expired_keys;
+mod figures;
+mod members;
+mod memory;
+mod own_machine;
+mod owners;
+mod permissions;
+mod reads;
+mod room;
+mod scans;
+mod snapshots;
+mod still;
+mod watches;
+
+use self::cluster::{Cluster, Shape};
+
+/// A cluster of three nodes, one of which was cut off while the leader committed a hundred entries.
+/// Returns the leader and the node that lags.
+fn cluster_with_one_that_lags(shape: Shape) -> (Cluster, u16, u16) {
+    let mut cluster = Cluster::new(shape);
+    let leader = cluster.elect();
+    let away = if leader == 1 { 2 } else { 1 };
+    cluster.isolate(away);
+    for n in 0..100 {
+        let put = cluster.put(leader, &format!("k{n}"), &"v".repeat(200));
+        assert_eq!(cluster.wait_for(put), "done");
+    }
+    (cluster, leader, away)
+}

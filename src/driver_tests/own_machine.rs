@@ -1,0 +1,134 @@
+//! A cluster that runs a program's own state machine.
+
+use bytes::Bytes;
+
+use super::access::{self, ALICE, ROOT, ask};
+use super::cluster::{Cluster, Shape};
+use super::permissions::{changed, put, watch};
+use super::snapshots::{installs, often};
+use crate::kv::{FEATURE_LEVEL, PermissionChange, Right, Role};
+use crate::machine::own::{decode_reply, encode_query};
+use crate::machine::tests::{Notes, command};
+use crate::node::driver::{Halt, MachineType};
+use crate::wire::{Consistency, ReplyBody, RequestBody};
+
+fn cluster(shape: Shape) -> (Cluster, u16) {
+    let mut cluster = Cluster::new(Shape { machine: MachineType::of::<Notes>(), ..shape });
+    let leader = cluster.elect();
+    cluster
+        .until("the level", |it| it.node(leader).driver.state().feature_level() == FEATURE_LEVEL);
+    (cluster, leader)
+}
+
+fn note(text: &[u8]) -> RequestBody {
+    RequestBody::Write(command(0, text).into())
+}
+
+fn query(machine: &str, text: &[u8]) -> RequestBody {
+    let mut query = Vec::new();
+    encode_query(machine, text, &mut query);
+    RequestBody::Read { consistency: Consistency::Linearizable, query: Bytes::from(query) }
+}
+
+/// The machine's reply to a request, or the node's text.
+fn reply_to(cluster: &mut Cluster, request: u64) -> String {
+    cluster.until("a reply", |cluster| cluster.replies.contains_key(&request));
+    match &cluster.replies[&request].body {
+        ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. } => {
+            String::from_utf8_lossy(decode_reply(answer).unwrap()).into_owned()
+        }
+        ReplyBody::Refused { code, text, .. } => format!("{}: {text}", code.name()),
+        other => format!("{other:?}"),
+    }
+}
+
+fn call(cluster: &mut Cluster, node: u16, body: RequestBody) -> String {
+    let request = cluster.ask(node, 0, body);
+    reply_to(cluster, request)
+}
+
+#[test]
+fn a_node_that_lags_gets_the_state_by_a_snapshot_and_keeps_it_over_a_restart() {
+    let (mut cluster, leader) = cluster(often());
+    let away = leader % 3 + 1;
+    cluster.isolate(away);
+    (0..300).for_each(|_| drop(call(&mut cluster, leader, note(&[b'n'; 1000]))));
+    cluster.heal();
+    cluster.converge();
+    assert!(installs(&cluster, away) > 0);
+    cluster.nodes.remove(&away);
+    cluster.start(away);
+    cluster.converge();
+    assert_eq!(call(&mut cluster, away, query("notes", b"")).split(' ').count(), 300);
+}
+
+#[test]
+fn requests_that_the_machine_can_t_take_are_refused_and_say_why() {
+    let (mut cluster, leader) = cluster(Shape::default());
+    let runs = "unsupported: this cluster runs the state machine \"notes\", not";
+    for (request, expected) in [
+        (put(b"k"), format!("{runs} the key-value store")),
+        (watch(&crate::kv::KeyRange::all()), format!("{runs} the key-value store")),
+        (query("other", b""), format!("{runs} the state machine \"other\"")),
+        (query("notes", b"?"), "bad_request: the query can't be answered: no such query".into()),
+        (note(b"newer"), "bad_request: the state machine refuses the command: no such word".into()),
+        (note(b"huge"), "Unknown { text: \"the command was applied, but its reply has".into()),
+        (query("notes", b""), "bad_request: the query can't be answered: its reply has".into()),
+    ] {
+        let found = call(&mut cluster, leader, request);
+        assert!(found.starts_with(&expected), "{found}");
+    }
+    let mut store = Cluster::new(Shape::default());
+    let found = call(&mut store, 1, note(b"one"));
+    assert!(found.contains("runs the key-value store, not the state machine \"notes\""), "{found}");
+}
+
+#[test]
+fn a_role_needs_the_machine_s_name_and_the_machine_learns_the_user() {
+    let machine = MachineType::of::<Notes>();
+    let (mut cluster, leader) = access::cluster(Shape { machine, ..Shape::default() });
+    assert_eq!(ask(&mut cluster, ROOT, leader, note(b"who")), "done");
+    for (right, expected) in
+        [(Right::Read, ["denied", "root"]), (Right::Write, ["alice", "denied"])]
+    {
+        let role = Role::default().permit(b"notes", right).clone();
+        let change = changed(&PermissionChange::SetRole { name: "alice", role });
+        assert_eq!(ask(&mut cluster, ROOT, leader, change), "done");
+        for (request, expected) in [note(b"who"), query("notes", b"")].into_iter().zip(expected) {
+            let request = cluster.ask_as(ALICE, leader, 0, request);
+            let found = reply_to(&mut cluster, request);
+            assert!(found.contains(expected), "{found}");
+        }
+    }
+}
+
+#[test]
+fn an_idle_leader_appends_an_entry_for_the_machine_s_deadline() {
+    let (mut cluster, leader) = cluster(Shape::default());
+    call(&mut cluster, leader, note(b"brief"));
+    cluster
+        .until("it expires", |it| it.node(leader).driver.machine::<Notes>().unwrap().0.is_empty());
+}
+
+#[test]
+fn a_panic_stops_the_node_and_names_the_entry() {
+    let (mut cluster, leader) = cluster(Shape::default());
+    let entry = cluster.node(leader).driver.raft().last();
+    cluster.ask(leader, 0, note(b"panic"));
+    cluster.until("the leader stops", |it| !it.halts.is_empty());
+    let (_, Halt::Panic(text)) = &cluster.halts[0] else { panic!("{:?}", cluster.halts) };
+    let entry = format!("entry {}:{}", entry.term, entry.index.next());
+    assert!(
+        text.starts_with("a bug; the state machine panicked") && text.contains(&entry),
+        "{text}"
+    );
+}
+
+#[test]
+fn the_state_hash_finds_a_machine_that_is_not_deterministic() {
+    let (mut cluster, leader) = cluster(Shape::default());
+    call(&mut cluster, leader, note(b"random"));
+    cluster.until("a dispute", |it| {
+        it.node(leader).driver.status().reasons.iter().any(|it| it.code == "state_disputed")
+    });
+}

@@ -1,0 +1,130 @@
+//! The rights that requests for keys need. docs/permissions.md lists them.
+
+use crate::kv::{
+    Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation, Query, Right,
+    State, Transaction, WatchQuery,
+};
+use crate::machine::command::Envelope;
+use crate::node::driver::{Denial, Requester};
+use crate::wire::RequestBody;
+
+/// Decides about a command, a query or a watch.
+pub(super) fn request(
+    requester: &Requester,
+    request: &RequestBody,
+    state: &State,
+) -> Result<(), Denial> {
+    match request {
+        RequestBody::Write(command) => authorize_command(requester, command, state),
+        RequestBody::Read { query: asked, .. } | RequestBody::Scan { query: asked, .. } => {
+            query(requester, asked, state)
+        }
+        RequestBody::Watch { keys, .. } => {
+            requester.keys(Right::Read, &WatchQuery::decode(keys)?.keys)
+        }
+        other => unreachable!("{other:?} isn't for the machine"),
+    }
+}
+
+fn authorize_command(requester: &Requester, command: &[u8], state: &State) -> Result<(), Denial> {
+    match &Command::decode(command)? {
+        Command::Change { operation, .. } => authorize_operation(requester, operation)?,
+        Command::Transact { transaction, .. } => {
+            authorize_transaction(requester, transaction, state)?;
+        }
+        Command::OpenSession { .. } | Command::CloseSession(_) => {}
+    }
+    // A transaction may have no keys.
+    requester.any_user("write")?;
+    let name = Envelope::of(command)?.session_name();
+    name.map_or(Ok(()), |name| authorize_session(requester, Right::Write, name, state))
+}
+
+fn authorize_transaction(
+    requester: &Requester,
+    transaction: &Transaction<'_>,
+    state: &State,
+) -> Result<(), Denial> {
+    for Condition { key, operand, .. } in transaction.conditions() {
+        match operand {
+            Comparand::Range { to, .. } => {
+                requester.keys(Right::Read, &KeyRange::between(key, to))?;
+            }
+            Comparand::SessionOpened(_) => requester.session_name(key, state)?,
+            Comparand::Value(_)
+            | Comparand::Number(_)
+            | Comparand::Version(_)
+            | Comparand::ModIndex(_)
+            | Comparand::State { .. } => requester.key(Right::Read, key)?,
+        }
+    }
+    for action in transaction.actions(true).chain(transaction.actions(false)) {
+        match action {
+            Action::Get { key } => requester.key(Right::Read, key)?,
+            Action::Change(operation) | Action::Attempt(operation) => {
+                authorize_operation(requester, &operation)?;
+            }
+            Action::Replace { key, .. } => requester.key(Right::Write, key)?,
+            Action::PutWithSession { key, session, .. } => {
+                requester.key(Right::Write, key)?;
+                authorize_session(requester, Right::Write, session, state)?;
+            }
+            Action::DeleteRange { from, to, .. } => {
+                requester.keys(Right::Write, &KeyRange::between(from, to))?;
+            }
+            Action::Nested(nested) => authorize_transaction(requester, &nested, state)?,
+        }
+    }
+    Ok(())
+}
+
+fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Result<(), Denial> {
+    match operation {
+        Operation::Put { key, .. }
+        | Operation::PutFor { key, .. }
+        | Operation::Delete { key }
+        | Operation::SetLifetime { key, .. } => requester.key(Right::Write, key),
+        // The answers to these tell the value.
+        Operation::CompareAndSwap { key, .. } | Operation::Increment { key, .. } => {
+            requester.key(Right::Write, key)?;
+            requester.key(Right::Read, key)
+        }
+    }
+}
+
+pub(super) fn query(requester: &Requester, query: &[u8], state: &State) -> Result<(), Denial> {
+    if let Ok(lookup) = Lookup::decode(query) {
+        return lookup.keys.iter().try_for_each(|key| requester.key(Right::Read, key));
+    }
+    if Inspection::is_kind_of(query) {
+        let Inspection { ranges, sessions } = Inspection::decode(query)?;
+        requester.any_user("inspect keys and sessions")?;
+        ranges.iter().try_for_each(|range| requester.keys(Right::Read, &range.range()))?;
+        let session = |name: &&[u8]| authorize_session(requester, Right::Read, name, state);
+        return sessions.iter().try_for_each(session);
+    }
+    match Query::decode(query)? {
+        Query::Get { keys } => keys.iter().try_for_each(|key| requester.key(Right::Read, key)),
+        Query::Scan(scan) => requester.keys(Right::Read, &scan.range()),
+        Query::Lifetime { key } => requester.key(Right::Read, key),
+        Query::Session { .. } | Query::Sessions { .. } | Query::Outcome { .. } => {
+            unreachable!("the node answers those, and refuses them as scans")
+        }
+    }
+}
+
+/// Any command of a session can bring about its end, and that deletes its keys. So it needs `write`
+/// for them.
+fn authorize_session(
+    requester: &Requester,
+    right: Right,
+    name: &[u8],
+    state: &State,
+) -> Result<(), Denial> {
+    requester.session_name(name, state)?;
+    let mut from = Some(Vec::new());
+    while let Some(key) = from.and_then(|from| state.key_of_session(name, &from)) {
+        from = requester.session_key(right, key)?.to().map(<[u8]>::to_vec);
+    }
+    Ok(())
+}

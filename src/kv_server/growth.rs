@@ -1,0 +1,87 @@
+//! What a command may add to the store, which decides about it while memory is short.
+
+use std::time::Duration;
+
+use crate::kv::{Action, Command, Item, Lifetime, Operation, State, sets_values};
+use crate::node::driver::Growth;
+
+/// What counts as a lock or a lease: a key that is written by a command of at most this many bytes, and
+/// belongs to a session or expires within this time.
+const LOCK_BYTES: usize = 4 << 10;
+const LOCK_TIME: Duration = Duration::from_secs(3600);
+
+/// How long such a command may make another value that exists. Clients that hold a lock often change a
+/// counter or a short record, too.
+const RECORD_BYTES: usize = 128;
+
+/// How a command may make this state larger; `None` if it can't.
+pub(super) fn of(command: &[u8], state: &State) -> Option<Growth> {
+    let actions = sets_values(command).then(|| actions(command))?;
+    Some(Growth {
+        replaces: actions.iter().all(|it| replaces(it, state)),
+        is_for_locks: command.len() <= LOCK_BYTES
+            && actions.iter().all(|it| is_for_locks(it, state)),
+    })
+}
+
+/// Whether an action may use the reserve for locks and leases. Other new keys would use it up.
+fn is_for_locks(action: &Action<'_>, state: &State) -> bool {
+    let Some((key, length)) = value_set_by(action) else { return true };
+    let present = state.get(key);
+    let is_change = |present: Item<'_>| {
+        length.is_none_or(|length| length <= present.value.len().max(RECORD_BYTES))
+    };
+    is_temporary(action) || present.is_some_and(is_change)
+}
+
+/// Whether an action sets no value, or replaces one of the same length. Then the data needs no more
+/// memory, nor does the allocator, which puts the new value in the place of the old one.
+fn replaces(action: &Action<'_>, state: &State) -> bool {
+    let Some((key, length)) = value_set_by(action) else { return true };
+    let present = state.get(key);
+    present.is_some_and(|present| length == Some(present.value.len()))
+}
+
+/// All actions of a command, also those of nested transactions.
+fn actions(command: &[u8]) -> Vec<Action<'_>> {
+    let mut actions = match Command::decode(command) {
+        Ok(Command::Change { operation, .. }) => vec![Action::Change(operation)],
+        Ok(Command::Transact { transaction, .. }) => vec![Action::Nested(transaction)],
+        _ => Vec::new(),
+    };
+    let mut place = 0;
+    while let Some(action) = actions.get(place) {
+        if let Action::Nested(transaction) = *action {
+            actions.extend(transaction.actions(true).chain(transaction.actions(false)));
+        }
+        place += 1;
+    }
+    actions
+}
+
+/// The key whose value an action sets, and how long that becomes. Of a number, the length isn't known.
+fn value_set_by<'a>(action: &Action<'a>) -> Option<(&'a [u8], Option<usize>)> {
+    match action {
+        Action::Get { .. } | Action::DeleteRange { .. } | Action::Nested(_) => None,
+        Action::Replace { key, value } | Action::PutWithSession { key, value, .. } => {
+            Some((key, Some(value.len())))
+        }
+        Action::Change(operation) | Action::Attempt(operation) => {
+            let length = operation.value().map(<[u8]>::len);
+            let sets_value = length.is_some() || matches!(operation, Operation::Increment { .. });
+            sets_value.then(|| (operation.key(), length))
+        }
+    }
+}
+
+/// Whether an action sets the value of a key that lives as long as a lock or a lease.
+fn is_temporary(action: &Action<'_>) -> bool {
+    let (Action::Change(operation) | Action::Attempt(operation)) = action else {
+        return matches!(action, Action::PutWithSession { .. });
+    };
+    match operation {
+        Operation::PutFor { lifetime: Lifetime::TimeToLive(time), .. } => *time <= LOCK_TIME,
+        Operation::PutFor { lifetime, .. } => *lifetime == Lifetime::Session,
+        _ => false,
+    }
+}

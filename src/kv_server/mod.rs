@@ -1,0 +1,156 @@
+//! Serves the key-value store in a node: what [`kv`](crate::kv) needs beyond
+//! [`StateMachine`](crate::machine::StateMachine). That is scans, watches, rights to keys, and the
+//! accounting of memory.
+
+mod authorize;
+mod growth;
+mod history;
+mod interests;
+mod scans;
+mod streams;
+mod watches;
+
+use std::any::Any;
+use std::mem;
+
+use bytes::BytesMut;
+
+use self::history::History;
+use self::scans::Scans;
+use self::streams::Budget;
+use self::watches::Watches;
+use crate::kv::{Applied, Common, Image, Machine, State, Store, is_newer_answer, level_of_command};
+use crate::machine::Error;
+use crate::model::{EntryRef, LogTime};
+use crate::node::driver::{
+    Denial, Denied, Driver, Growth, Halt, Limits, MachineType, Requester, Served, Service, Usage,
+    refusal_of,
+};
+use crate::wire::RequestBody;
+
+/// The key-value store, as the machine of a node.
+pub const STORE: MachineType = MachineType::new::<Store>();
+
+/// What a key takes in addition to its own bytes and those of its value. A key that expires takes as
+/// much again, since it is also found by its end.
+const KEY_BYTES: u64 = 96;
+
+/// The feature level of clients that can read the answer to a nested transaction.
+const NESTED_ANSWERS_LEVEL: u32 = 3;
+
+/// The store of a driver that runs it.
+///
+/// # Panics
+///
+/// If the driver runs another machine.
+#[must_use]
+pub fn store_of(driver: &Driver) -> &Machine {
+    driver.machine().expect("the driver runs the store")
+}
+
+struct StoreService {
+    machine: Machine,
+    /// The latest entries that it applied, for watches.
+    history: History,
+    scans: Scans,
+    watches: Watches,
+    budget: Budget,
+}
+
+impl Served for Store {
+    fn serve(state: State) -> Box<dyn Service> {
+        Box::new(StoreService {
+            history: History::after(state.applied().index),
+            machine: Machine { state },
+            scans: Scans::default(),
+            watches: Watches::default(),
+            budget: Budget::default(),
+        })
+    }
+}
+
+impl Service for StoreService {
+    fn machine_type(&self) -> MachineType {
+        STORE
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        &self.machine
+    }
+
+    fn common(&self) -> &Common {
+        &self.machine
+    }
+
+    fn state_hash(&self) -> u128 {
+        self.machine.state_hash()
+    }
+
+    fn image(&self) -> Image {
+        self.machine.image()
+    }
+
+    fn due(&self) -> Option<LogTime> {
+        self.machine.due()
+    }
+
+    fn usage(&self) -> Usage {
+        Usage {
+            keys: self.machine.keys(),
+            bytes: self.machine.bytes(),
+            overhead_bytes: (self.machine.keys() + self.machine.expiring_keys()) * KEY_BYTES,
+            history_bytes: self.history.bytes() as u64,
+            has_views: self.scans.are_open(),
+        }
+    }
+
+    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied> {
+        level_of_command(command, limits.max_value_bytes).map_err(refusal_of)
+    }
+
+    fn growth(&self, command: &[u8]) -> Option<Growth> {
+        growth::of(command, &self.machine)
+    }
+
+    fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial> {
+        authorize::request(requester, request, &self.machine)
+    }
+
+    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt> {
+        match self.history.apply(&mut self.machine, entry) {
+            Ok(applied) => Ok((applied, self.machine.steps())),
+            Err(error) => Err(Halt::Newer(error.to_string())),
+        }
+    }
+
+    fn answer(&self) -> &[u8] {
+        self.history.answer()
+    }
+
+    fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
+        self.machine.query_as(user, query, out)
+    }
+
+    fn install(&mut self, loaded: &mut dyn Any) {
+        let loaded: &mut StoreService = loaded.downcast_mut().expect("it is of the same type");
+        self.watches.fall_behind(self.history.last());
+        mem::swap(&mut self.machine, &mut loaded.machine);
+        mem::swap(&mut self.history, &mut loaded.history);
+    }
+
+    fn next_expiry(&self) -> Option<LogTime> {
+        self.machine.next_expiry()
+    }
+
+    fn might_show_expired(&self, query: &[u8], now: LogTime) -> bool {
+        self.machine.might_show_expired(query, now)
+    }
+
+    fn level_of_answer(&self, answer: &[u8]) -> u32 {
+        if is_newer_answer(answer) { NESTED_ANSWERS_LEVEL } else { 0 }
+    }
+
+    fn relocate(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {
+        self.machine.relocate_values(after, bytes)
+    }
+}

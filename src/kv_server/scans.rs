@@ -1,0 +1,250 @@
+//! Scans with many replies. All pages show the state at the same index. Each page is produced when
+//! the client has read the ones before it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::BytesMut;
+
+use crate::kv::{Inspection, InspectionPage, InspectionPosition, Query, Scan, State};
+use crate::model::{LogTime, Time};
+use crate::node::driver::{ClientId, ClientRead, Clients, Denied, Host};
+use crate::wire::{RefusalCode, encode_refused, open_part};
+
+/// The most scans that may be under way, of all clients together.
+const MAX_SCANS: usize = 64;
+
+/// The most scans of one client that may be under way.
+const MAX_SCANS_OF_CLIENT: usize = 8;
+
+/// The most bytes of a page. A single key and its value may be longer.
+const PAGE_BYTES: u32 = 256 << 10;
+
+/// How long a state is kept for a scan.
+const KEPT: Duration = Duration::from_secs(60);
+
+/// The states that are kept for scans may take as much memory as the present state and this much
+/// more.
+const KEPT_BYTES: u64 = 256 << 20;
+
+/// Counting a key takes as long as copying this many bytes of a page.
+const COUNTED_BYTES: usize = 16;
+
+/// What a key takes in memory in addition to its own bytes and those of its value.
+const KEY_BYTES: u64 = 128;
+
+/// The scans that are under way.
+#[derive(Debug, Default)]
+pub(crate) struct Scans {
+    /// They take turns. The next one is the first.
+    begun: VecDeque<OpenScan>,
+}
+
+/// A scan that has more pages.
+#[derive(Debug)]
+struct OpenScan {
+    client: ClientId,
+    request: u64,
+    query: Vec<u8>,
+    cursor: Cursor,
+    state: State,
+    log_time: LogTime,
+    heard_ago: Option<Duration>,
+    since: Time,
+    /// The value of [`Host::copied`] when the scan began.
+    copied: u64,
+}
+
+/// Where the next page of a scan begins.
+#[derive(Debug)]
+pub(super) enum Cursor {
+    /// That of a [`Scan`].
+    Keys {
+        /// The cursor of the last page.
+        next: Vec<u8>,
+        /// How many more keys the client wants.
+        left: u32,
+    },
+    /// That of an [`Inspection`].
+    Inspection(InspectionPosition),
+}
+
+impl Scans {
+    /// Whether this client may begin another scan.
+    fn has_room(&self, client: ClientId) -> bool {
+        let own = self.begun.iter().filter(|scan| scan.client == client).count();
+        self.begun.len() < MAX_SCANS && own < MAX_SCANS_OF_CLIENT
+    }
+
+    /// Whether a page can be produced now.
+    pub(crate) fn has_work(&self, clients: &Clients) -> bool {
+        self.begun.iter().any(|scan| clients.takes_more(scan.client))
+    }
+
+    /// Takes the next scan whose client is ready for another page.
+    fn take_next(&mut self, clients: &Clients) -> Option<OpenScan> {
+        let at = self.begun.iter().position(|scan| clients.takes_more(scan.client))?;
+        self.begun.remove(at)
+    }
+
+    /// Whether scans keep states.
+    pub(crate) fn are_open(&self) -> bool {
+        !self.begun.is_empty()
+    }
+
+    /// When the state of a scan expires.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.begun.iter().map(|scan| scan.since + KEPT).min()
+    }
+
+    /// An upper bound for the memory of the kept states. Between two of them there is one copy of
+    /// everything that was changed, and never more than a whole state.
+    fn kept_bytes(&self, copied: u64, present: u64) -> u64 {
+        let mut moments: Vec<u64> = self.begun.iter().map(|scan| scan.copied).collect();
+        moments.push(copied);
+        moments.sort_unstable();
+        moments.windows(2).map(|pair| (pair[1] - pair[0]).min(present)).sum()
+    }
+}
+
+impl OpenScan {
+    /// Appends the reply with the next page.
+    fn put_page(&mut self, out: &mut BytesMut) -> InspectionPage {
+        let read_index = self.state.applied().index;
+        let frame = open_part(self.request, read_index, self.log_time, self.heard_ago, out);
+        let page = match &mut self.cursor {
+            Cursor::Keys { next, left } => {
+                let Ok(Query::Scan(asked)) = Query::decode(&self.query) else {
+                    unreachable!("{ASKED}")
+                };
+                let max_bytes = asked.max_bytes.min(PAGE_BYTES);
+                let scan = Scan { limit: *left, max_bytes, ..asked.behind(next) };
+                let end = self.state.scan(&scan, out);
+                *left -= end.keys;
+                *next = end.cursor.unwrap_or_default().to_vec();
+                InspectionPage { is_last: end.cursor.is_none() || *left == 0, counted: 0 }
+            }
+            Cursor::Inspection(position) => {
+                let Ok(asked) = Inspection::decode(&self.query) else { unreachable!("{ASKED}") };
+                self.state.inspect(&asked, position, PAGE_BYTES as usize, out)
+            }
+        };
+        frame.seal(page.is_last, out);
+        page
+    }
+}
+
+/// Why the query of a scan can be decoded.
+const ASKED: &str = "the query was checked when it came";
+
+/// Where the first page of a scan begins. Fails if that can't be the query of a scan.
+pub(super) fn first_cursor(query: &[u8]) -> Result<Cursor, String> {
+    if Inspection::is_kind_of(query) {
+        return match Inspection::decode(query) {
+            Ok(_) => Ok(Cursor::Inspection(InspectionPosition::default())),
+            Err(error) => Err(format!("the inspection is malformed: {error}")),
+        };
+    }
+    match Query::decode(query) {
+        Ok(Query::Scan(asked)) => {
+            Ok(Cursor::Keys { next: asked.cursor().to_vec(), left: asked.limit })
+        }
+        Ok(_) => Err("the query isn't a scan".to_owned()),
+        Err(error) => Err(format!("the scan is malformed: {error}")),
+    }
+}
+
+impl Scans {
+    /// Answers a scan with its first page. If there are more pages, `state` is kept for them. Returns how
+    /// much work it was, in bytes of a reply.
+    pub(super) fn begin(
+        &mut self,
+        host: &mut Host<'_>,
+        read: &ClientRead,
+        heard_ago: Option<Duration>,
+        state: State,
+    ) -> usize {
+        let mut scan = OpenScan {
+            client: read.client,
+            request: read.request,
+            query: read.query.to_vec(),
+            cursor: first_cursor(&read.query).expect(ASKED),
+            state,
+            log_time: read.log_time.expect("the read is being answered"),
+            heard_ago,
+            since: host.now,
+            copied: host.copied,
+        };
+        let has_room = self.has_room(read.client);
+        let mut page = InspectionPage { is_last: true, counted: 0 };
+        let length = host.clients.tell(read.client, |out| {
+            let start = out.len();
+            page = scan.put_page(out);
+            if !page.is_last && !has_room {
+                page.is_last = true;
+                out.truncate(start);
+                let text = "too many scans are under way; try again in a moment";
+                encode_refused(read.request, RefusalCode::Busy, None, text, out);
+            }
+        });
+        match page.is_last {
+            true => host.clients.answered(read.client),
+            false => self.begun.push_back(scan),
+        }
+        length + page.counted * COUNTED_BYTES
+    }
+
+    /// Produces the next page of the scan whose turn it is. Returns how much work it was, in bytes of
+    /// a reply. `None` if no client is ready for another page.
+    pub(super) fn next_page(&mut self, host: &mut Host<'_>) -> Option<usize> {
+        let mut scan = self.take_next(host.clients)?;
+        let mut page = InspectionPage { is_last: true, counted: 0 };
+        let length = host.clients.tell(scan.client, |out| page = scan.put_page(out));
+        if page.is_last {
+            host.clients.answered(scan.client);
+            host.free(scan.state);
+        } else {
+            self.begun.push_back(scan);
+        }
+        Some(length + page.counted * COUNTED_BYTES)
+    }
+
+    /// Ends the oldest scans while their states have expired, or the kept states take too much memory.
+    pub(super) fn expire(&mut self, host: &mut Host<'_>, present: &State, spare_memory: u64) {
+        let present = present.bytes() + present.keys() * KEY_BYTES;
+        let max_bytes = spare_memory.min(present + KEPT_BYTES);
+        while let Some((at, oldest)) = self.begun.iter().enumerate().min_by_key(|(_, it)| it.since)
+            && (oldest.since + KEPT <= host.now
+                || self.kept_bytes(host.copied, present) > max_bytes)
+            && let Some(scan) = self.begun.remove(at)
+        {
+            let index = scan.state.applied().index;
+            let mut text = format!("the state at entry {index} is no longer kept for this scan");
+            text += &match &scan.cursor {
+                Cursor::Keys { next, .. } => {
+                    format!("; start another one from the key \"{}\"", next.escape_ascii())
+                }
+                Cursor::Inspection(_) => "; start it again".to_owned(),
+            };
+            host.clients.refuse(scan.client, scan.request, RefusalCode::ScanExpired, &text);
+            host.free(scan.state);
+        }
+    }
+
+    /// Ends the scans for whose client and query `why` returns a refusal.
+    pub(super) fn end(
+        &mut self,
+        host: &mut Host<'_>,
+        why: impl Fn(&mut Clients, ClientId, &[u8]) -> Option<Denied>,
+    ) {
+        for scan in std::mem::take(&mut self.begun) {
+            match why(host.clients, scan.client, &scan.query) {
+                Some((code, text)) => {
+                    host.clients.refuse(scan.client, scan.request, code, &text);
+                    host.free(scan.state);
+                }
+                None => self.begun.push_back(scan),
+            }
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Scans and watches in each turn: when they begin, reply, and end.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{StoreService, authorize, scans};
+use crate::kv::{Right, WatchQuery};
+use crate::model::{Batch, Time};
+use crate::node::driver::{
+    BUSY, ClientId, ClientRead, Clients, Denial, Host, STOPPING, Streams, Watch,
+};
+use crate::wire::{RefusalCode, Reply, ReplyBody, encode_refused};
+
+/// The most bytes of pages that open scans get in one turn. The last page may exceed this.
+const PAGES_BYTES: usize = 1 << 20;
+
+/// How many comparisons of a key with a range are done in one turn for watches that lag. That takes
+/// half a millisecond. A single batch of the history may exceed this.
+const CATCHING_UP: usize = 1 << 16;
+
+/// The most bytes of events that are sent in one turn to watches that are up to date, and as many
+/// again to those that lag. Each reply counts with an overhead.
+const TOLD_BYTES: usize = 2 << 20;
+
+const CUT_OFF: &str =
+    "the node hears from no leader, so it may miss changes; watch at another node";
+
+/// What is left of this turn's budgets.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Budget {
+    pages_bytes: usize,
+    catching_up: usize,
+    /// For watches that are up to date.
+    told_bytes: usize,
+    /// For watches that lag.
+    past_bytes: usize,
+}
+
+impl Streams for StoreService {
+    fn watch(&mut self, host: &mut Host<'_>, watch: Watch, is_cut_off: bool) {
+        let Watch { client, request, from, keys } = watch;
+        let mut refuse = |code, text: &str| host.clients.refuse(client, request, code, text);
+        let query = match WatchQuery::decode(&keys) {
+            Err(error) => {
+                let text = format!("the range of keys is malformed: {error}");
+                return refuse(RefusalCode::BadRequest, &text);
+            }
+            Ok(_) if is_cut_off => return refuse(RefusalCode::NoLeader, CUT_OFF),
+            Ok(_) if !self.watches.has_room(client) => return refuse(RefusalCode::Busy, BUSY),
+            Ok(query) => query,
+        };
+        let (first, last) = (self.history.first(), self.history.last());
+        let next = from.unwrap_or(last.next());
+        let body = if next < first {
+            ReplyBody::Gone { first }
+        } else {
+            self.watches.open((client, request), query, next, last);
+            ReplyBody::Events { through: next.previous(), events: Bytes::new() }
+        };
+        host.clients.reply(client, |out| Reply { id: request, body }.encode(out));
+    }
+
+    fn check_scan(&self, query: &[u8]) -> Result<(), String> {
+        scans::first_cursor(query).map(drop)
+    }
+
+    fn scan(
+        &mut self,
+        host: &mut Host<'_>,
+        read: &ClientRead,
+        heard_ago: Option<Duration>,
+    ) -> usize {
+        self.scans.begin(host, read, heard_ago, self.machine.view())
+    }
+
+    fn applied(&mut self, host: &mut Host<'_>, entries: &Batch) {
+        self.history.extend(entries, host.limits.history_bytes);
+        self.watches.tell_latest(&self.history, host.clients, &mut self.budget.told_bytes);
+    }
+
+    fn review(&mut self, host: &mut Host<'_>) {
+        let permissions = self.machine.permissions();
+        let mut ended = BTreeSet::new();
+        for (id @ (client, _), request, keys) in self.watches.all() {
+            let requester = host.clients.requester(client, permissions);
+            if let Err(Denial::Denied(text)) = requester.keys(Right::Read, &keys) {
+                ended.insert(id);
+                end_watch(host.clients, (client, request), RefusalCode::Unsupported, &text);
+            }
+        }
+        self.watches.end(&ended);
+        self.scans.end(host, |clients, client, query| {
+            let requester = clients.requester(client, permissions);
+            match authorize::query(&requester, query, &self.machine) {
+                Err(Denial::Denied(text)) => Some((RefusalCode::Unsupported, text)),
+                _ => None,
+            }
+        });
+    }
+
+    fn tick(&mut self, host: &mut Host<'_>, is_cut_off: bool, spare_memory: u64) {
+        self.budget = Budget {
+            pages_bytes: PAGES_BYTES,
+            catching_up: CATCHING_UP,
+            told_bytes: TOLD_BYTES,
+            past_bytes: TOLD_BYTES,
+        };
+        self.scans.expire(host, &self.machine, spare_memory);
+        if !self.watches.are_due(host.now, host.limits.history_bytes) {
+            return;
+        }
+        match is_cut_off {
+            // A client can't tell a node that is cut off from one where nothing changes.
+            true => self.end_watches(host, RefusalCode::NoLeader, CUT_OFF),
+            false => self.watches.tell_progress(host.now, self.history.last(), host.clients),
+        }
+    }
+
+    fn work(&mut self, host: &mut Host<'_>) -> bool {
+        let (budget, mut has_worked) = (&mut self.budget, false);
+        while budget.pages_bytes > 0
+            && let Some(bytes) = self.scans.next_page(host)
+        {
+            budget.pages_bytes = budget.pages_bytes.saturating_sub(bytes);
+            has_worked = true;
+        }
+        while budget.catching_up > 0
+            && budget.past_bytes > 0
+            && let Some(took) = self.watches.catch_up(
+                &self.history,
+                host.clients,
+                &mut budget.past_bytes,
+                budget.catching_up,
+            )
+        {
+            budget.catching_up = budget.catching_up.saturating_sub(took);
+            has_worked = true;
+        }
+        has_worked
+    }
+
+    fn deadline(&self, clients: &Clients, now: Time) -> Option<Time> {
+        if self.scans.has_work(clients) || self.watches.has_work() {
+            return Some(now);
+        }
+        self.scans.deadline().into_iter().chain(self.watches.deadline()).min()
+    }
+
+    fn resume(&mut self, client: ClientId, clients: &Clients) {
+        self.watches.resume(client, clients);
+    }
+
+    fn forget(&mut self, host: &mut Host<'_>, gone: ClientId) {
+        // Nobody gets the refusal.
+        self.scans.end(host, |_, client, _| (client == gone).then(stopping));
+        self.watches.forget(gone);
+    }
+
+    fn stop(&mut self, host: &mut Host<'_>) {
+        self.scans.end(host, |_, _, _| Some(stopping()));
+        self.end_watches(host, RefusalCode::Stopping, STOPPING);
+    }
+}
+
+impl StoreService {
+    fn end_watches(&mut self, host: &mut Host<'_>, code: RefusalCode, text: &str) {
+        self.watches.take_all().into_iter().for_each(|it| end_watch(host.clients, it, code, text));
+    }
+}
+
+fn stopping() -> (RefusalCode, String) {
+    (RefusalCode::Stopping, STOPPING.to_owned())
+}
+
+fn end_watch(
+    clients: &mut Clients,
+    (client, request): (ClientId, u64),
+    code: RefusalCode,
+    text: &str,
+) {
+    // Not `refuse`, which would count the request as answered a second time: it was answered when the
+    // watch began.
+    clients.tell(client, |out| encode_refused(request, code, None, text, out));
+}

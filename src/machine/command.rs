@@ -1,0 +1,171 @@
+//! What the commands of all machines begin with, and those that open and close sessions.
+
+use std::time::Duration;
+
+use super::fields::{put_timeout, read_number, read_session_name, read_timeout};
+use super::own::OWN;
+use super::users::read_name;
+use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
+
+const IN_SESSION: u8 = 1;
+
+/// The first byte of each of these commands, and of the answer if it succeeds.
+pub(crate) const OPEN_SESSION: u8 = 16;
+pub(crate) const CLOSE_SESSION: u8 = 17;
+
+/// What a command is to the sessions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Envelope<'a> {
+    /// It is for the machine, whose own bytes follow.
+    Command(Option<SessionPart<'a>>),
+    /// It opens a session, or keeps it alive.
+    Open { id: SessionId<'a>, timeout: Option<Duration> },
+    /// It closes a session.
+    Close(SessionId<'a>),
+}
+
+/// Identifies a session by its name and when it was opened.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct SessionId<'a> {
+    /// A name of the client's choice, 1 to [`MAX_SESSION_NAME_BYTES`](crate::kv::MAX_SESSION_NAME_BYTES) bytes.
+    pub name: &'a [u8],
+    /// The log time that the cluster told the client when the session began. It is the same in
+    /// every command of the session and in every retry.
+    pub opened_at: LogTime,
+}
+
+/// What makes a command take effect exactly once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SessionPart<'a> {
+    /// The session.
+    pub id: SessionId<'a>,
+    /// The number of this command in its session, from 1 to 2^64 - 2; the same in every retry.
+    /// Number 1 opens the session.
+    pub number: u64,
+    /// The lowest number whose answer the client still waits for, at most `number`. The answers to
+    /// lower numbers are dropped.
+    pub lowest: u64,
+}
+
+/// Why bytes from a client can't be proposed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Rejected {
+    /// They aren't a command, a query or settings that this version can read.
+    #[error("{0}; nothing was changed")]
+    Malformed(#[from] Malformed),
+    /// A value or the whole command is too long.
+    #[error("{what} has {found} bytes, {bound} are allowed; nothing was changed")]
+    TooLarge {
+        /// What is too long.
+        what: &'static str,
+        /// How long it is.
+        found: u64,
+        /// How long it may be.
+        bound: u64,
+    },
+}
+
+impl Rejected {
+    /// Whether the size is the only reason.
+    #[must_use]
+    pub const fn is_too_large(&self) -> bool {
+        matches!(self, Rejected::TooLarge { .. } | Rejected::Malformed(Malformed::TooLarge { .. }))
+    }
+}
+
+pub(crate) fn bounded(what: &'static str, length: usize, bound: u64) -> Result<(), Rejected> {
+    let found = length as u64;
+    if found > bound {
+        return Err(Rejected::TooLarge { what, found, bound });
+    }
+    Ok(())
+}
+
+impl<'a> Envelope<'a> {
+    /// Whether an encoded command opens or closes a session. Then the envelope is all of it.
+    pub(crate) fn is_whole(command: &[u8]) -> bool {
+        matches!(command.first(), Some(&(OPEN_SESSION | CLOSE_SESSION)))
+    }
+
+    /// Reads the envelope of a command.
+    pub(crate) fn of(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
+        let mut reader = ByteReader::new(command);
+        let kind = reader.u8("operation")?;
+        if kind == OWN {
+            read_name(&mut reader)?;
+        }
+        if !Envelope::is_whole(command) {
+            return SessionPart::decode(&mut reader).map(Envelope::Command);
+        }
+        let id = match reader.u8("flags")? {
+            0 => SessionId::decode(&mut reader)?,
+            flags => return Err(reader.invalid("flags", 1, u64::from(flags))),
+        };
+        let envelope = match kind {
+            OPEN_SESSION => Envelope::Open { id, timeout: read_timeout(&mut reader)? },
+            _ => Envelope::Close(id),
+        };
+        reader.finish()?;
+        Ok(envelope)
+    }
+
+    /// The name of the session that the command belongs to, opens or closes.
+    pub(crate) fn session_name(&self) -> Option<&'a [u8]> {
+        match self {
+            Envelope::Command(session) => session.map(|part| part.id.name),
+            Envelope::Open { id, .. } | Envelope::Close(id) => Some(id.name),
+        }
+    }
+}
+
+impl<'a> SessionId<'a> {
+    /// Appends the command that opens this session.
+    pub(crate) fn encode_opening(&self, timeout: Option<Duration>, out: &mut impl PutBytes) {
+        out.put_slice(&[OPEN_SESSION, 0]);
+        self.encode(out);
+        put_timeout(timeout, out);
+    }
+
+    /// Appends the command that closes it.
+    pub(crate) fn encode_closing(&self, out: &mut impl PutBytes) {
+        out.put_slice(&[CLOSE_SESSION, 0]);
+        self.encode(out);
+    }
+
+    fn encode(&self, out: &mut impl PutBytes) {
+        out.put_short_bytes(self.name);
+        out.put_u64_le(self.opened_at.0);
+    }
+
+    fn decode(reader: &mut ByteReader<'a>) -> Result<SessionId<'a>, Malformed> {
+        let name = read_session_name(reader)?;
+        Ok(SessionId { name, opened_at: LogTime(reader.u64("opening time")?) })
+    }
+}
+
+impl<'a> SessionPart<'a> {
+    /// Appends the flags, and the session part if there is one.
+    pub(crate) fn encode(part: Option<&SessionPart<'_>>, out: &mut impl PutBytes) {
+        out.put_u8(if part.is_some() { IN_SESSION } else { 0 });
+        if let Some(part) = part {
+            part.id.encode(out);
+            out.put_u64_le(part.number);
+            out.put_u64_le(part.lowest);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn decode(reader: &mut ByteReader<'a>) -> Result<Option<Self>, Malformed> {
+        let id = match reader.u8("flags")? {
+            0 => return Ok(None),
+            IN_SESSION => SessionId::decode(reader)?,
+            flags => return Err(reader.invalid("flags", 1, u64::from(flags))),
+        };
+        let number = read_number(reader)?;
+        let lowest = reader.u64("lowest number")?;
+        if lowest == 0 || lowest > number {
+            return Err(reader.invalid("lowest number", 8, lowest));
+        }
+        Ok(Some(SessionPart { id, number, lowest }))
+    }
+}

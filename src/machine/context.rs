@@ -1,0 +1,54 @@
+//! What a state machine may know beside its own state.
+
+use std::cell::Cell;
+
+use super::state::Common;
+use crate::model::{Index, LogTime};
+
+/// The entry that is being applied; for a query or a snapshot, the last one that was applied. In a
+/// command, all of it is the same on every node.
+#[derive(Debug)]
+pub struct Context<'a> {
+    pub(crate) common: &'a Common,
+    pub(super) session: Option<&'a [u8]>,
+    pub(super) user: Option<&'a str>,
+    pub(super) steps: Cell<usize>,
+}
+
+impl<'a> Context<'a> {
+    pub(super) const fn new(common: &'a Common) -> Context<'a> {
+        Context { common, session: None, user: None, steps: Cell::new(0) }
+    }
+
+    /// The entry's index in the log. No two commands have the same, so it can serve as an id or a
+    /// fencing token.
+    #[must_use]
+    pub const fn index(&self) -> Index {
+        self.common.applied.index
+    }
+
+    /// The entry's log time, which comes from its leader's clock and never goes back. Use it in place
+    /// of a clock.
+    #[must_use]
+    pub const fn time(&self) -> LogTime {
+        self.common.log_time
+    }
+
+    /// The user who has sent the command or query, if permissions are in force.
+    #[must_use]
+    pub const fn user(&self) -> Option<&'a str> {
+        self.user
+    }
+
+    /// The name of the command's session, if it has one.
+    #[must_use]
+    pub const fn session(&self) -> Option<&'a [u8]> {
+        self.session
+    }
+
+    /// Counts work beyond that of a simple command, in steps of a few microseconds. After 512 steps
+    /// the node serves its connections before it applies further entries.
+    pub fn count_steps(&self, steps: usize) {
+        self.steps.set(self.steps.get().saturating_add(steps));
+    }
+}

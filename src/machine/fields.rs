@@ -1,0 +1,72 @@
+//! Fields that several encodings share, and how long they may be.
+
+use std::time::Duration;
+
+use super::settings::{MAX_SESSION_TIMEOUT, MIN_SESSION_TIMEOUT};
+use crate::model::{ByteReader, Index, LogId, MAX_ENTRY_BYTES, Malformed, PutBytes, Term};
+
+/// The longest key, in bytes. The shortest has one.
+pub const MAX_KEY_BYTES: u32 = 4096;
+
+/// The longest name of a session, in bytes. The shortest has one.
+pub const MAX_SESSION_NAME_BYTES: u8 = 64;
+
+/// The most bytes of an encoded command: 16 KiB below the limit of an entry. So the command's entry
+/// stays within that limit, and so does every answer with its key and value.
+pub const MAX_COMMAND_BYTES: usize = MAX_ENTRY_BYTES - (16 << 10);
+
+/// The most keys of one query, and the most sessions or tokens.
+pub const MAX_KEYS: u32 = 1024;
+
+/// The most that one entry removes for one reason: expired keys; expired sessions, with their
+/// answers and keys; or sessions beyond the maximum, with theirs. The next entries remove the
+/// others, so that no entry takes long to apply.
+pub(crate) const MAX_REMOVED: usize = 1024;
+
+/// The longest answer that a session remembers.
+pub(crate) const MAX_REMEMBERED_BYTES: u64 = 7360;
+
+/// The number of a command in its session, from 1 to 2^64 - 2.
+pub(crate) fn read_number(reader: &mut ByteReader<'_>) -> Result<u64, Malformed> {
+    match reader.u64("number")? {
+        number @ (0 | u64::MAX) => Err(reader.invalid("number", 8, number)),
+        number => Ok(number),
+    }
+}
+
+/// A session's name: 1 to [`MAX_SESSION_NAME_BYTES`] bytes after a one-byte length.
+pub(crate) fn read_session_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], Malformed> {
+    let name = reader.short_bytes("session name", MAX_SESSION_NAME_BYTES)?;
+    if name.is_empty() {
+        return Err(reader.invalid("session name", 1, 0));
+    }
+    Ok(name)
+}
+
+/// A session's own timeout in nanoseconds, 0 if it has none.
+pub(crate) fn put_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
+    let nanoseconds = timeout.map_or(0, |timeout| timeout.as_nanos());
+    out.put_u64_le(u64::try_from(nanoseconds).unwrap_or(u64::MAX));
+}
+
+pub(crate) fn read_timeout(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, Malformed> {
+    let nanoseconds = reader.u64("session timeout")?;
+    let timeout = Duration::from_nanos(nanoseconds);
+    match nanoseconds {
+        0 => Ok(None),
+        _ if (MIN_SESSION_TIMEOUT..=MAX_SESSION_TIMEOUT).contains(&timeout) => Ok(Some(timeout)),
+        _ => Err(reader.invalid("session timeout", 8, nanoseconds)),
+    }
+}
+
+/// The log id of an entry.
+pub(crate) fn put_id(id: LogId, out: &mut impl PutBytes) {
+    out.put_u64_le(id.index.0);
+    out.put_u64_le(id.term.0);
+}
+
+pub(crate) fn read_id(reader: &mut ByteReader<'_>) -> Result<LogId, Malformed> {
+    let index = Index(reader.u64("index")?);
+    let term = Term(reader.u64("term")?);
+    Ok(LogId::new(term, index))
+}

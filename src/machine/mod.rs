@@ -1,0 +1,149 @@
+//! Replicated state machines: implement [`SerdeMachine`] or [`StateMachine`], and a node does the rest.
+//! docs/embedding.md leads from an empty crate to a running cluster.
+//!
+//! Around every machine, this module keeps what they all share: sessions, which make a command take
+//! effect exactly once, users and roles, the settings, the feature level, and the state hash.
+
+pub(crate) mod apply;
+pub(crate) mod command;
+mod context;
+pub(crate) mod fields;
+pub(crate) mod keeper;
+pub(crate) mod key;
+mod native;
+#[doc(hidden)]
+pub mod own;
+pub(crate) mod point;
+#[cfg(feature = "serde")]
+mod serde_machine;
+pub(crate) mod sessions;
+pub(crate) mod settings;
+pub(crate) mod snapshot;
+pub(crate) mod state;
+#[cfg(all(test, feature = "server"))]
+pub(crate) mod tests;
+pub(crate) mod tree;
+pub(crate) mod users;
+
+pub use bytes::BytesMut;
+
+pub use self::context::Context;
+pub(crate) use self::native::Native;
+#[cfg(feature = "serde")]
+pub use self::serde_machine::SerdeMachine;
+use crate::model::{Hash128, LogTime};
+
+/// Why a machine can't read a command, a query or a snapshot. Its text is shown to the client or the
+/// operator.
+pub type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// A snapshot, one chunk after the other. A thread of the node takes them while the machine goes on
+/// changing. An error stops the node.
+pub type Chunks = Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + Send>;
+
+/// A state that a cluster replicates. Every node begins with the [`Default`] and applies the same
+/// commands in the same order. For a small state, [`SerdeMachine`] is less work.
+///
+/// A machine must be deterministic: no clock, randomness, I/O or iteration over a `HashMap` may
+/// influence its state or its replies. The nodes compare their [hashes](StateMachine::hash) to find
+/// one that isn't. All methods run on the node's event loop, so they must be quick. A panic stops the
+/// node.
+///
+/// ```
+/// use raft_node::machine::{BytesMut, Chunks, Context, Error, StateMachine};
+///
+/// #[derive(Default)]
+/// struct Counter(u64);
+///
+/// impl StateMachine for Counter {
+///     const NAME: &'static str = "counter";
+///     type Command<'a> = u64;
+///
+///     fn decode(command: &[u8]) -> Result<u64, Error> {
+///         Ok(u64::from_le_bytes(command.try_into()?))
+///     }
+///     fn apply(&mut self, _: &Context<'_>, by: u64, reply: &mut BytesMut) {
+///         self.0 = self.0.saturating_add(by);
+///         reply.extend_from_slice(&self.0.to_le_bytes());
+///     }
+///     fn query(&self, _: &Context<'_>, _: &[u8], reply: &mut BytesMut) -> Result<(), Error> {
+///         reply.extend_from_slice(&self.0.to_le_bytes());
+///         Ok(())
+///     }
+///     fn snapshot(&self) -> Chunks {
+///         Box::new([Ok(self.0.to_le_bytes().to_vec())].into_iter())
+///     }
+///     fn restore(&mut self, _: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
+///         self.0 = u64::from_le_bytes(chunk.try_into()?);
+///         Ok(())
+///     }
+/// }
+/// ```
+pub trait StateMachine: Default + Send + 'static {
+    /// The machine's name, which must never change: 1 to 58 of `a-z`, `0-9`, `-` and `_`. A node
+    /// refuses data directories, peers and requests of a machine with another name.
+    const NAME: &'static str;
+
+    /// A decoded command.
+    type Command<'a>;
+
+    /// Decodes a command, and checks what doesn't depend on the state.
+    ///
+    /// # Errors
+    ///
+    /// The leader refuses the command. If it is in the log already, a newer version has accepted it:
+    /// then this node stops, with its state unchanged.
+    fn decode(command: &[u8]) -> Result<Self::Command<'_>, Error>;
+
+    /// Applies a committed command, and appends the reply. A command that can't be carried out says so
+    /// in its reply.
+    fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, reply: &mut BytesMut);
+
+    /// Appends the reply to a query, which changes nothing and isn't in the log.
+    ///
+    /// # Errors
+    ///
+    /// The node refuses the query.
+    fn query(&self, context: &Context<'_>, query: &[u8], reply: &mut BytesMut)
+    -> Result<(), Error>;
+
+    /// Begins a snapshot of the present state. The same state must give the same chunks on every node.
+    /// To keep the event loop free, only clone here, and encode in the iterator.
+    fn snapshot(&self) -> Chunks;
+
+    /// Takes the next chunk of a snapshot, whole. The first one goes to the [`Default`].
+    ///
+    /// # Errors
+    ///
+    /// The node doesn't use the snapshot, and leaves it as it is.
+    fn restore(&mut self, context: &Context<'_>, chunk: &[u8]) -> Result<(), Error>;
+
+    /// A hash of the state, which the nodes compare after 1,024 commands or a quiet second. The default
+    /// hashes a whole snapshot. For a large state, keep a sum of the hashes of its elements instead.
+    fn hash(&self) -> u128 {
+        let add = |hash: Hash128, chunk| hash.bytes(&own::encoded(chunk));
+        self.snapshot().fold(Hash128::new(), add).finish()
+    }
+
+    /// About how much memory the state takes, for the node's status and its `MaxMemory`.
+    fn bytes(&self) -> u64 {
+        0
+    }
+
+    /// Whether a command may make the state larger. While memory is full, the leader refuses those.
+    fn grows(_command: &Self::Command<'_>) -> bool {
+        true
+    }
+
+    /// The earliest log time at which [`StateMachine::expire`] has something to do. The leader of an
+    /// idle cluster then appends an entry, within a second.
+    fn deadline(&self) -> Option<LogTime> {
+        None
+    }
+
+    /// Does what is due by [`Context::time`]. It is called before every entry.
+    fn expire(&mut self, _context: &Context<'_>) {}
+
+    /// The session of this name was closed or replaced, or has expired.
+    fn end_session(&mut self, _context: &Context<'_>, _name: &[u8]) {}
+}

@@ -1,0 +1,225 @@
+//! A program's own machine: how its commands, queries, replies and snapshots stand in the node's formats.
+//!
+//! Each begins with the byte 48, with which none of the key-value store's does. Except in a reply,
+//! the machine's name follows. Public only for the programs of this project.
+
+use bytes::{BufMut, BytesMut};
+
+use super::command::SessionPart;
+use super::fields::MAX_COMMAND_BYTES;
+use super::users::read_name;
+use super::{Chunks, Context, Error, Native, StateMachine};
+use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
+
+/// The first byte.
+pub(crate) const OWN: u8 = 48;
+
+/// The most bytes of a chunk in one part of a snapshot.
+const MAX_PART_BYTES: usize = 1 << 20;
+
+/// Appends a command for the machine of this name.
+///
+/// # Panics
+///
+/// If a name has more than 255 bytes.
+pub fn encode_command(
+    session: Option<&SessionPart<'_>>,
+    machine: &str,
+    command: &[u8],
+    out: &mut impl PutBytes,
+) {
+    put_name(Some(machine), out);
+    SessionPart::encode(session, out);
+    out.put_slice(command);
+}
+
+/// Reads what [`encode_command`] wrote, after [`split_name`]: the session, and the machine's own bytes.
+pub fn split_command(command: &[u8]) -> Result<(Option<SessionPart<'_>>, &[u8]), Malformed> {
+    let mut reader = ByteReader::new(command);
+    Ok((SessionPart::decode(&mut reader)?, reader.rest()))
+}
+
+/// Appends a query for the machine of this name.
+///
+/// # Panics
+///
+/// If the name has more than 255 bytes.
+pub fn encode_query(machine: &str, query: &[u8], out: &mut impl PutBytes) {
+    put_name(Some(machine), out);
+    out.put_slice(query);
+}
+
+/// The machine's reply in the answer to a command or query. `None` if a session has refused it.
+#[must_use]
+pub fn decode_reply(answer: &[u8]) -> Option<&[u8]> {
+    answer.strip_prefix(&[OWN])
+}
+
+/// Appends a machine's name. `None` is the key-value store.
+pub(crate) fn put_name(machine: Option<&str>, out: &mut impl PutBytes) {
+    if let Some(name) = machine {
+        out.put_u8(OWN);
+        out.put_short_bytes(name.as_bytes());
+    }
+}
+
+/// The machine that a command, a query, the content of a snapshot or a cluster's first settings
+/// belong to, and the bytes after its name. `None` is the key-value store.
+pub fn split_name(bytes: &[u8]) -> Result<(Option<&str>, &[u8]), Malformed> {
+    let Some(named) = bytes.strip_prefix(&[OWN]) else { return Ok((None, bytes)) };
+    let mut reader = ByteReader::new(named);
+    let name = read_name(&mut reader).map_err(|error| error.shifted(1))?;
+    Ok((Some(name), reader.rest()))
+}
+
+/// A machine in a sentence.
+#[must_use]
+pub fn describe(machine: Option<&str>) -> String {
+    machine.map_or("the key-value store".to_owned(), |name| format!("the state machine {name:?}"))
+}
+
+/// The CBOR of a command, a query, a reply or a state of a [`SerdeMachine`](super::SerdeMachine).
+#[cfg(feature = "serde")]
+pub fn to_cbor(value: &impl serde::Serialize) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(value, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Reads what [`to_cbor`] wrote; nothing may follow it.
+#[cfg(feature = "serde")]
+pub fn from_cbor<T: serde::de::DeserializeOwned>(mut bytes: &[u8]) -> Result<T, Error> {
+    let value = ciborium::from_reader(&mut bytes).map_err(|error| match error {
+        ciborium::de::Error::Semantic(_, text) => text,
+        other => format!("it isn't CBOR: {other}"),
+    })?;
+    match bytes.len() {
+        0 => Ok(value),
+        left => Err(format!("{left} bytes follow the CBOR").into()),
+    }
+}
+
+/// A chunk of a snapshot. A node that can't take snapshots could never remove its log.
+pub(super) fn encoded(chunk: Result<Vec<u8>, Error>) -> Vec<u8> {
+    chunk.unwrap_or_else(|error| panic!("the state machine can't encode its state: {error}"))
+}
+
+/// Keeps a machine's bytes apart from those of the node.
+#[derive(Default)]
+pub struct Own<M> {
+    pub(crate) machine: M,
+    /// The parts so far of the chunk that is being restored.
+    chunk: Vec<u8>,
+}
+
+impl<M: StateMachine> StateMachine for Own<M> {
+    const NAME: &'static str = M::NAME;
+    type Command<'a> = M::Command<'a>;
+
+    fn decode(command: &[u8]) -> Result<M::Command<'_>, Error> {
+        M::decode(split_command(Own::<M>::addressed(command)?)?.1)
+    }
+
+    fn apply(&mut self, context: &Context<'_>, command: M::Command<'_>, out: &mut BytesMut) {
+        // `out` has the answers to other requests, which the machine must not touch.
+        let mut reply = BytesMut::new();
+        self.machine.apply(context, command, &mut reply);
+        out.put_u8(OWN);
+        out.put(reply);
+    }
+
+    fn query(&self, context: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
+        let mut reply = BytesMut::new();
+        self.machine.query(context, Own::<M>::addressed(query)?, &mut reply)?;
+        if reply.len() > MAX_COMMAND_BYTES {
+            let bytes = reply.len();
+            return Err(
+                format!("its reply has {bytes} bytes, {MAX_COMMAND_BYTES} are allowed").into()
+            );
+        }
+        out.put_u8(OWN);
+        out.put(reply);
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Chunks {
+        Box::new(self.machine.snapshot().map(|chunk| Ok(parts_of(&encoded(chunk)))))
+    }
+
+    fn restore(&mut self, context: &Context<'_>, part: &[u8]) -> Result<(), Error> {
+        let (is_last, bytes) = read_part(&mut ByteReader::new(part))?;
+        self.chunk.extend_from_slice(bytes);
+        if !is_last {
+            return Ok(());
+        }
+        // As text, so that nobody takes the machine's error for damage.
+        let restored = self.machine.restore(context, &std::mem::take(&mut self.chunk));
+        restored
+            .map_err(|error| format!("{} can't read it: {error}", describe(Some(M::NAME))).into())
+    }
+
+    fn hash(&self) -> u128 {
+        self.machine.hash()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.machine.bytes()
+    }
+
+    fn grows(command: &M::Command<'_>) -> bool {
+        M::grows(command)
+    }
+
+    fn deadline(&self) -> Option<LogTime> {
+        self.machine.deadline()
+    }
+
+    fn expire(&mut self, context: &Context<'_>) {
+        self.machine.expire(context);
+    }
+
+    fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
+        self.machine.end_session(context, name);
+    }
+}
+
+impl<M: StateMachine> Native for Own<M> {
+    const OWN_NAME: Option<&'static str> = Some(M::NAME);
+
+    fn part_bytes(bytes: &[u8]) -> Result<usize, Malformed> {
+        let mut reader = ByteReader::new(bytes);
+        read_part(&mut reader).map(|_| reader.offset())
+    }
+}
+
+impl<M: StateMachine> Own<M> {
+    /// The bytes after the name, which must be this machine's.
+    fn addressed(bytes: &[u8]) -> Result<&[u8], Error> {
+        match split_name(bytes)? {
+            (Some(name), rest) if name == M::NAME => Ok(rest),
+            (other, _) => Err(format!("it is for {}", describe(other)).into()),
+        }
+    }
+}
+
+/// The parts of a chunk: each has [`OWN`], whether it is the last, and its bytes.
+fn parts_of(mut chunk: &[u8]) -> Vec<u8> {
+    let mut parts = Vec::new();
+    loop {
+        let (bytes, rest) = chunk.split_at(chunk.len().min(MAX_PART_BYTES));
+        parts.put_u8(OWN);
+        parts.put_bool(rest.is_empty());
+        parts.put_long_bytes(bytes);
+        if rest.is_empty() {
+            return parts;
+        }
+        chunk = rest;
+    }
+}
+
+fn read_part<'a>(reader: &mut ByteReader<'a>) -> Result<(bool, &'a [u8]), Malformed> {
+    match reader.u8("part")? {
+        OWN => Ok((reader.bool("last")?, reader.long_bytes("chunk", MAX_PART_BYTES as u32)?)),
+        other => Err(reader.invalid("part", 1, u64::from(other))),
+    }
+}

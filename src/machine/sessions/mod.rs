@@ -1,0 +1,25 @@
+//! Sessions: what makes a command take effect exactly once.
+
+mod activity;
+pub(super) mod hash;
+mod lease;
+mod query;
+mod refusal;
+mod state;
+mod table;
+
+pub(crate) use query::{SessionAnswer, SessionQuery};
+pub use refusal::CommandRefusal;
+pub use state::{NumberOutcome, SessionState};
+pub(crate) use table::{Admission, CLOSED, Moment, Sessions};
+
+/// The size of a session's window. The number of a command must be less than this above the lowest
+/// number whose answer the client still waits for.
+pub const SESSION_WINDOW: u64 = 1024;
+
+/// The bytes that each remembered answer counts for in addition to its own, see
+/// [`Settings::max_answer_bytes`](super::settings::Settings::max_answer_bytes).
+pub const ANSWER_OVERHEAD: u64 = 64;
+
+/// The most keys that can belong to one session.
+pub const MAX_SESSION_KEYS: u32 = 1024;

@@ -1,0 +1,124 @@
+//! The queries about sessions, and their answers.
+
+use super::state::{NumberOutcome, SessionState};
+use super::table::Sessions;
+use crate::machine::fields::{MAX_KEYS, MAX_SESSION_NAME_BYTES, read_number, read_session_name};
+use crate::model::{ByteReader, Malformed, PutBytes};
+
+const SESSION: u8 = 3;
+const SESSIONS: u8 = 4;
+const OUTCOME: u8 = 5;
+
+const SESSION_ANSWER: u8 = 34;
+const SESSIONS_ANSWER: u8 = 35;
+const OUTCOME_ANSWER: u8 = 36;
+
+/// A query about sessions. [`Query`](crate::kv::Query) describes each.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SessionQuery<'a> {
+    Session { name: &'a [u8] },
+    Sessions { after: &'a [u8] },
+    Outcome { name: &'a [u8], number: u64 },
+}
+
+/// The answer to a [`SessionQuery`].
+pub(crate) enum SessionAnswer<'a> {
+    Session(Option<SessionState>),
+    Sessions(Vec<(&'a [u8], SessionState)>),
+    Outcome(NumberOutcome<'a>),
+}
+
+impl<'a> SessionQuery<'a> {
+    /// Whether an encoded query is about sessions.
+    pub(crate) fn is_kind_of(query: &[u8]) -> bool {
+        matches!(query.first(), Some(SESSION..=OUTCOME))
+    }
+
+    pub(crate) fn encode(self, out: &mut impl PutBytes) {
+        let (kind, name, number) = match self {
+            SessionQuery::Session { name } => (SESSION, name, None),
+            SessionQuery::Sessions { after } => (SESSIONS, after, None),
+            SessionQuery::Outcome { name, number } => (OUTCOME, name, Some(number)),
+        };
+        out.put_u8(kind);
+        out.put_short_bytes(name);
+        number.into_iter().for_each(|number| out.put_u64_le(number));
+    }
+
+    pub(crate) fn decode(bytes: &'a [u8]) -> Result<SessionQuery<'a>, Malformed> {
+        let mut reader = ByteReader::new(bytes);
+        let query = match reader.u8("query")? {
+            SESSION => SessionQuery::Session { name: read_session_name(&mut reader)? },
+            SESSIONS => SessionQuery::Sessions {
+                after: reader.short_bytes("session name", MAX_SESSION_NAME_BYTES)?,
+            },
+            OUTCOME => {
+                let name = read_session_name(&mut reader)?;
+                SessionQuery::Outcome { name, number: read_number(&mut reader)? }
+            }
+            other => return Err(reader.invalid("query", 1, u64::from(other))),
+        };
+        reader.finish()?;
+        Ok(query)
+    }
+
+    pub(crate) fn answer(self, sessions: &Sessions) -> SessionAnswer<'_> {
+        match self {
+            SessionQuery::Session { name } => SessionAnswer::Session(sessions.state(name)),
+            SessionQuery::Sessions { after } => SessionAnswer::Sessions(
+                sessions.states_after(after).take(MAX_KEYS as usize).collect(),
+            ),
+            SessionQuery::Outcome { name, number } => {
+                SessionAnswer::Outcome(sessions.outcome(name, number))
+            }
+        }
+    }
+}
+
+impl<'a> SessionAnswer<'a> {
+    pub(crate) fn encode(&self, out: &mut impl PutBytes) {
+        match self {
+            SessionAnswer::Session(state) => {
+                out.put_u8(SESSION_ANSWER);
+                out.put_bool(state.is_some());
+                state.iter().for_each(|state| state.encode(out));
+            }
+            SessionAnswer::Sessions(sessions) => {
+                out.put_u8(SESSIONS_ANSWER);
+                out.put_u32_le(u32::try_from(sessions.len()).expect("less than 2^32 sessions"));
+                for (name, state) in sessions {
+                    out.put_short_bytes(name);
+                    state.encode(out);
+                }
+            }
+            SessionAnswer::Outcome(outcome) => {
+                out.put_u8(OUTCOME_ANSWER);
+                outcome.encode(out);
+            }
+        }
+    }
+
+    /// Reads the answer whose first byte, `kind`, was just read.
+    pub(crate) fn read(kind: u8, reader: &mut ByteReader<'a>) -> Result<Self, Malformed> {
+        Ok(match kind {
+            SESSION_ANSWER => {
+                let is_present = reader.bool("present")?;
+                SessionAnswer::Session(
+                    is_present.then(|| SessionState::decode(reader)).transpose()?,
+                )
+            }
+            SESSIONS_ANSWER => {
+                let count = reader.count("sessions", MAX_KEYS, 2)?;
+                let read = |_| Ok((read_session_name(reader)?, SessionState::decode(reader)?));
+                SessionAnswer::Sessions((0..count).map(read).collect::<Result<_, Malformed>>()?)
+            }
+            OUTCOME_ANSWER => SessionAnswer::Outcome(NumberOutcome::decode(reader)?),
+            other => return Err(reader.invalid("answer", 1, u64::from(other))),
+        })
+    }
+
+    /// Whether an encoded answer tells the outcome of a command.
+    pub(crate) fn is_outcome(answer: &[u8]) -> bool {
+        answer.first() == Some(&OUTCOME_ANSWER)
+    }
+}

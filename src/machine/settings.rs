@@ -1,0 +1,125 @@
+//! The replicated settings. They influence the results of commands, so they must be the same on
+//! every replica.
+
+use std::time::Duration;
+
+use bytes::BufMut;
+
+use super::command::Rejected;
+use super::own::split_name;
+use crate::model::{ByteReader, Malformed};
+
+/// The layout of the settings that this version writes and reads.
+const LAYOUT: u8 = 1;
+
+const ENCODED_BYTES: usize = 21;
+
+/// The lowest feature level that a founding entry can record: earlier versions can't read it there.
+#[cfg(feature = "server")]
+const FIRST_RECORDED_LEVEL: u32 = 6;
+
+pub(crate) const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_SESSIONS: u32 = 1 << 20;
+/// The answers of one session alone never exceed this: see the assertion in `sessions/table.rs`.
+pub(crate) const MIN_ANSWER_BYTES: u64 = 8 << 20;
+const MAX_ANSWER_BYTES: u64 = 16 << 30;
+
+/// Limits and timeouts that are part of the replicated state. The founding entry sets them, and
+/// only a later entry changes them.
+///
+/// ```
+/// use raft_node::kv::Settings;
+/// let bytes = Settings::default().encode();
+/// assert_eq!(Settings::decode(&bytes).unwrap(), Settings::default());
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Settings {
+    /// A session expires when this much log time has passed since its last command.
+    pub session_timeout: Duration,
+    /// The most sessions that are remembered. Beyond it, the session that has been inactive for
+    /// longest is evicted; sessions with keys come last.
+    pub max_sessions: u32,
+    /// The most bytes of remembered answers of all sessions, each counted with
+    /// [`ANSWER_OVERHEAD`](crate::kv::ANSWER_OVERHEAD) bytes more. Beyond it, a session that gets a new
+    /// answer drops earlier ones.
+    pub max_answer_bytes: u64,
+}
+
+impl Default for Settings {
+    /// An hour, 16,384 sessions, 64 MiB.
+    fn default() -> Settings {
+        Settings {
+            session_timeout: Duration::from_secs(3600),
+            max_sessions: 16_384,
+            max_answer_bytes: 64 << 20,
+        }
+    }
+}
+
+impl Settings {
+    /// The encoding, the payload of a settings entry and a part of the founding one:
+    /// layout (1 byte: 1), session timeout in nanoseconds (8), sessions (4), answer bytes (8).
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(ENCODED_BYTES);
+        let nanoseconds = u64::try_from(self.session_timeout.as_nanos()).unwrap_or(u64::MAX);
+        out.put_u8(LAYOUT);
+        out.put_u64_le(nanoseconds);
+        out.put_u32_le(self.max_sessions);
+        out.put_u64_le(self.max_answer_bytes);
+        out
+    }
+
+    /// Reads what [`Settings::encode`] wrote; nothing may follow it, and each value must be in
+    /// its range.
+    pub fn decode(bytes: &[u8]) -> Result<Settings, Malformed> {
+        let mut reader = ByteReader::new(bytes);
+        let layout = reader.u8("layout")?;
+        if layout != LAYOUT {
+            return Err(reader.invalid("layout", 1, u64::from(layout)));
+        }
+        let nanoseconds = reader.u64("session timeout")?;
+        let session_timeout = Duration::from_nanos(nanoseconds);
+        if !(MIN_SESSION_TIMEOUT..=MAX_SESSION_TIMEOUT).contains(&session_timeout) {
+            return Err(reader.invalid("session timeout", 8, nanoseconds));
+        }
+        let max_sessions = reader.u32("sessions")?;
+        if !(1..=MAX_SESSIONS).contains(&max_sessions) {
+            return Err(reader.invalid("sessions", 4, u64::from(max_sessions)));
+        }
+        let max_answer_bytes = reader.u64("answer bytes")?;
+        if !(MIN_ANSWER_BYTES..=MAX_ANSWER_BYTES).contains(&max_answer_bytes) {
+            return Err(reader.invalid("answer bytes", 8, max_answer_bytes));
+        }
+        reader.finish()?;
+        Ok(Settings { session_timeout, max_sessions, max_answer_bytes })
+    }
+
+    /// Appends the feature level that all founders support to the encoded settings of a founding
+    /// entry, if all of them can read it there.
+    #[cfg(feature = "server")]
+    pub(crate) fn record_level(encoded: &mut Vec<u8>, level: u32) {
+        if level >= FIRST_RECORDED_LEVEL {
+            encoded.put_u32_le(level);
+        }
+    }
+
+    /// Reads the settings of a founding entry, and the feature level that all founders support if the
+    /// entry records it. The name of an own state machine before them is skipped.
+    pub fn decode_first(bytes: &[u8]) -> Result<(Settings, Option<u32>), Malformed> {
+        let (_, bytes) = split_name(bytes)?;
+        match bytes.split_last_chunk().filter(|(settings, _)| settings.len() == ENCODED_BYTES) {
+            Some((settings, level)) => {
+                Ok((Settings::decode(settings)?, Some(u32::from_le_bytes(*level))))
+            }
+            None => Ok((Settings::decode(bytes)?, None)),
+        }
+    }
+}
+
+/// Checks whether `bytes` may be proposed as settings.
+pub fn check_settings(bytes: &[u8]) -> Result<(), Rejected> {
+    Settings::decode(bytes)?;
+    Ok(())
+}

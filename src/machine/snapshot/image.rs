@@ -1,0 +1,178 @@
+//! Writing the content of a snapshot.
+
+use std::fmt;
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use super::part::{End, Head, Part};
+use crate::machine::own::put_name;
+use crate::machine::sessions::hash;
+use crate::machine::state::{Common, Replicated};
+use crate::machine::{Chunks, Native, users};
+
+/// The state at one index as bytes, which [`Loader`](crate::kv::Loader) reads: the content of a
+/// snapshot.
+///
+/// Replicas that have the same state after the same entry write the same bytes, whatever commands
+/// led to it. An image holds a clone of the state, which costs nothing at first; see
+/// [`State`](crate::kv::State).
+///
+/// ```
+/// use bytes::BytesMut;
+/// use raft_node::kv::{Loader, Machine};
+///
+/// let mut image = Machine::new().image();
+/// let mut loader = Loader::new();
+/// let mut chunk = BytesMut::new();
+/// while {
+///     chunk.clear();
+///     let more = image.next(&mut chunk, 61_440);
+///     loader.take(&chunk)?;
+///     more
+/// } {}
+/// assert_eq!(loader.finish()?.state_hash(), Machine::new().state_hash());
+/// # Ok::<(), raft_node::kv::LoadError>(())
+/// ```
+pub struct Image {
+    common: Common,
+    name: Option<&'static str>,
+    chunks: Chunks,
+    state_bytes: u64,
+    position: Position,
+    /// Bytes that are encoded already but didn't fit into the last chunk.
+    rest: Bytes,
+    /// The last part, with the answers written so far.
+    end: End,
+    /// The sum of the hashes of all common elements written so far.
+    sum: u128,
+    /// Whether the machine has found its own part damaged.
+    is_damaged: bool,
+}
+
+/// What is written next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Position {
+    Head,
+    /// The sessions after this name.
+    Sessions(Vec<u8>),
+    Machine,
+    Nothing,
+}
+
+impl<M: Native> Replicated<M> {
+    /// The content of a snapshot of this state.
+    #[must_use]
+    pub fn image(&self) -> Image {
+        let (keys, hash) = (self.machine.keys(), self.state_hash());
+        Image {
+            common: self.common.clone(),
+            name: M::OWN_NAME,
+            chunks: self.machine.snapshot(),
+            // An own machine tells its memory, which may be more than its snapshot.
+            state_bytes: M::OWN_NAME.map_or_else(|| self.machine.bytes(), |_| 0),
+            position: Position::Head,
+            rest: Bytes::new(),
+            end: End { sessions: self.sessions(), answers: 0, keys, hash },
+            sum: 0,
+            is_damaged: false,
+        }
+    }
+}
+
+impl Image {
+    /// Appends the next chunk to `out`, and returns whether there are more. The chunk has
+    /// `max_bytes` bytes (at least 1), or all that are left. Its size doesn't change the content.
+    ///
+    /// This takes as long as copying these bytes and finding one key in the state. If a value, or a
+    /// session with its answers, is longer than the chunk, it is copied whole: 8 MiB at most.
+    pub fn next(&mut self, out: &mut BytesMut, max_bytes: usize) -> bool {
+        let end = out.len() + max_bytes;
+        loop {
+            let moved = self.rest.len().min(end - out.len());
+            out.extend_from_slice(&self.rest[..moved]);
+            self.rest.advance(moved);
+            if out.len() == end || self.position == Position::Nothing {
+                return self.position != Position::Nothing || !self.rest.is_empty();
+            }
+            self.rest = self.next_parts().into();
+        }
+    }
+
+    /// The bytes of all keys and values. The content is longer.
+    #[must_use]
+    pub const fn state_bytes(&self) -> u64 {
+        self.state_bytes
+    }
+
+    /// Whether the content is what the entries have made: the hashes of everything written add up
+    /// to the state hash, which was updated with each change. They don't if memory was damaged, and
+    /// then the content must not be used. Call this after the last chunk.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        !self.is_damaged && self.sum == self.common.sum()
+    }
+
+    fn next_parts(&mut self) -> Vec<u8> {
+        let mut parts = Vec::new();
+        self.position = match std::mem::replace(&mut self.position, Position::Nothing) {
+            Position::Head => {
+                self.put_head(&mut parts);
+                Position::Sessions(Vec::new())
+            }
+            Position::Sessions(after) => {
+                self.put_session(&after, &mut parts).map_or(Position::Machine, Position::Sessions)
+            }
+            Position::Machine | Position::Nothing => match self.chunks.next() {
+                Some(chunk) => {
+                    self.is_damaged |= chunk.is_err();
+                    parts = chunk.unwrap_or_default();
+                    Position::Machine
+                }
+                None => {
+                    Part::End(self.end).encode(&mut parts);
+                    Position::Nothing
+                }
+            },
+        };
+        parts
+    }
+
+    fn put_head(&mut self, out: &mut Vec<u8>) {
+        let Common { feature_level, applied, log_time, .. } = self.common;
+        let (forgotten, settings) =
+            (self.common.sessions.forgotten(), self.common.settings.encode());
+        put_name(self.name, out);
+        Part::Head(Head { feature_level, applied, log_time, forgotten, settings: &settings })
+            .encode(out);
+        self.sum = self.common.head_sum();
+        if !self.common.permissions.is_empty() {
+            let mut encoded = Vec::new();
+            self.common.permissions.encode(&mut encoded);
+            self.sum = self.sum.wrapping_add(users::element(&encoded));
+            Part::Permissions(&encoded).encode(out);
+        }
+    }
+
+    /// Appends the first session after this name with its answers, if there is one, and returns its name.
+    fn put_session(&mut self, after: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
+        let (session, answers) = self.common.sessions.after(after).next()?;
+        self.sum = self.sum.wrapping_add(hash::element(&session));
+        Part::Session(session).encode(out);
+        for answer in answers {
+            self.sum = self.sum.wrapping_add(hash::answer_element(session.name, &answer));
+            Part::Answer(answer).encode(out);
+            self.end.answers += 1;
+        }
+        Some(session.name.to_vec())
+    }
+}
+
+impl fmt::Debug for Image {
+    /// Leaves out the state, which may be large.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Image")
+            .field("applied", &self.common.applied)
+            .field("position", &self.position)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,170 @@
+//! The replicated state: a machine's own, and what all machines have in common.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+
+use super::sessions::{SessionQuery, SessionState, Sessions};
+use super::settings::Settings;
+use super::users::{Permissions, UserQuery};
+use super::{Context, Error, Native};
+use crate::model::{Hash128, LogId, LogTime, Malformed};
+
+/// The tags of the elements that the state hash always contains: the settings, the latest opening
+/// time of an evicted session, and the feature level.
+const SETTINGS_ELEMENT: u8 = 4;
+const FORGOTTEN_ELEMENT: u8 = 5;
+const FEATURE_LEVEL_ELEMENT: u8 = 6;
+
+/// The part of the state that doesn't depend on the machine. Cloning it takes no time.
+#[derive(Clone, Debug, Default)]
+pub struct Common {
+    pub(crate) sessions: Sessions,
+    pub(crate) settings: Settings,
+    pub(crate) permissions: Arc<Permissions>,
+    pub(crate) feature_level: u32,
+    pub(crate) applied: LogId,
+    pub(crate) log_time: LogTime,
+}
+
+/// The whole state after one entry.
+#[derive(Clone, Debug, Default)]
+pub struct Replicated<M> {
+    pub(crate) common: Common,
+    pub(crate) machine: M,
+    /// How much work that entry was.
+    pub(crate) steps: usize,
+}
+
+impl<M> Deref for Replicated<M> {
+    type Target = Common;
+
+    fn deref(&self) -> &Common {
+        &self.common
+    }
+}
+
+impl<M: Native> Replicated<M> {
+    /// The hash of the state; docs/state-machine.md defines it.
+    #[must_use]
+    pub fn state_hash(&self) -> u128 {
+        self.machine.hash().wrapping_add(self.sum())
+    }
+
+    /// The earliest log time at which something expires. A point is worth proposing then, since only
+    /// an entry removes it.
+    #[must_use]
+    pub fn due(&self) -> Option<LogTime> {
+        self.sessions.due(&self.settings).into_iter().chain(self.machine.deadline()).min()
+    }
+
+    /// Appends the answer to a query of this user. After an error, `out` may have a part of it.
+    pub(crate) fn query_as(
+        &self,
+        user: Option<&str>,
+        query: &[u8],
+        out: &mut BytesMut,
+    ) -> Result<(), Error> {
+        if Common::answers(query) {
+            return Ok(self.common.answer(user, query, out)?);
+        }
+        let user = user.filter(|_| self.permissions.is_enabled());
+        self.machine.query(&Context { user, ..Context::new(&self.common) }, query, out)
+    }
+}
+
+impl Common {
+    /// What is remembered of the session of this name.
+    #[must_use]
+    pub fn session(&self, name: &[u8]) -> Option<SessionState> {
+        self.sessions.state(name)
+    }
+
+    /// The user to whom the session of this name belongs. `None` if it isn't open, or was opened
+    /// without an owner.
+    #[must_use]
+    pub fn session_owner(&self, name: &[u8]) -> Option<&str> {
+        self.sessions.owner(name)
+    }
+
+    /// The last entry that was applied.
+    #[must_use]
+    pub const fn applied(&self) -> LogId {
+        self.applied
+    }
+
+    /// Log time at that entry. Clients are told it when they begin a session.
+    #[must_use]
+    pub const fn log_time(&self) -> LogTime {
+        self.log_time
+    }
+
+    /// The settings in force.
+    #[must_use]
+    pub const fn settings(&self) -> Settings {
+        self.settings
+    }
+
+    /// The users and roles. Each change makes a new `Arc`, so a comparison of pointers finds out
+    /// whether there was one.
+    #[must_use]
+    pub const fn permissions(&self) -> &Arc<Permissions> {
+        &self.permissions
+    }
+
+    /// The feature level in force.
+    #[must_use]
+    pub const fn feature_level(&self) -> u32 {
+        self.feature_level
+    }
+
+    /// How many sessions are remembered.
+    #[must_use]
+    pub fn sessions(&self) -> u64 {
+        self.sessions.len()
+    }
+
+    /// The bytes of all answers that sessions remember, with [`ANSWER_OVERHEAD`](crate::kv::ANSWER_OVERHEAD)
+    /// for each.
+    #[must_use]
+    pub const fn answer_bytes(&self) -> u64 {
+        self.sessions.answer_bytes()
+    }
+
+    /// The sum of the hashes of the elements that always exist.
+    pub(super) fn head_sum(&self) -> u128 {
+        let settings = Hash128::element(SETTINGS_ELEMENT).bytes(&self.settings.encode()).finish();
+        let mark = Hash128::element(FORGOTTEN_ELEMENT).u64(self.sessions.forgotten().0).finish();
+        let level = Hash128::element(FEATURE_LEVEL_ELEMENT).u32(self.feature_level).finish();
+        settings.wrapping_add(mark).wrapping_add(level)
+    }
+
+    /// Its share of the state hash.
+    pub(super) fn sum(&self) -> u128 {
+        self.sessions.sum().wrapping_add(self.permissions.sum()).wrapping_add(self.head_sum())
+    }
+
+    /// Whether a query is about sessions or users, and so not for the machine.
+    pub(crate) fn answers(query: &[u8]) -> bool {
+        SessionQuery::is_kind_of(query)
+            || Permissions::is_query(query)
+            || UserQuery::is_kind_of(query)
+    }
+
+    fn answer(
+        &self,
+        user: Option<&str>,
+        query: &[u8],
+        out: &mut BytesMut,
+    ) -> Result<(), Malformed> {
+        if Permissions::is_query(query) {
+            self.permissions.encode_answer(out);
+        } else if UserQuery::is_kind_of(query) {
+            UserQuery::decode(query)?.answer(user, &self.permissions, out);
+        } else {
+            SessionQuery::decode(query)?.answer(&self.sessions).encode(out);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,180 @@
+//! Tests of what a program's own machine gets, and a machine for other tests.
+
+use std::cell::Cell;
+
+use super::apply::Applied;
+use super::command::{SessionId, SessionPart};
+use super::own::{self, Own};
+use super::sessions::CommandRefusal;
+use super::snapshot::{LoadError, Loader};
+use super::state::Replicated;
+use super::*;
+use crate::model::{EntryHeader, EntryKind, EntryRef, LogId, Term};
+
+/// Keeps each command as a note and a chunk, and replies with it. Some words do more.
+#[derive(Default)]
+pub(crate) struct Notes(pub(crate) Vec<Vec<u8>>);
+
+thread_local! {
+    /// What the word "random" notes next.
+    static RANDOM: Cell<u8> = const { Cell::new(0) };
+}
+
+impl StateMachine for Notes {
+    const NAME: &'static str = "notes";
+    type Command<'a> = &'a [u8];
+
+    fn decode(command: &[u8]) -> Result<&[u8], Error> {
+        if command == b"newer" { Err("no such word".into()) } else { Ok(command) }
+    }
+
+    fn apply(&mut self, context: &Context<'_>, command: &[u8], reply: &mut BytesMut) {
+        let note = match command {
+            b"panic" => panic!("a bug"),
+            b"random" => vec![RANDOM.replace(RANDOM.get() + 1)],
+            b"who" => context.user().unwrap_or("nobody").into(),
+            b"huge" => vec![0; 9 << 20],
+            other => other.to_vec(),
+        };
+        reply.extend_from_slice(&note);
+        self.0.push(note);
+    }
+
+    fn query(&self, _: &Context<'_>, query: &[u8], reply: &mut BytesMut) -> Result<(), Error> {
+        reply.extend_from_slice(&self.0.join(&b' '));
+        if query.is_empty() { Ok(()) } else { Err("no such query".into()) }
+    }
+
+    fn snapshot(&self) -> Chunks {
+        Box::new(self.0.clone().into_iter().map(Ok))
+    }
+
+    fn restore(&mut self, _: &Context<'_>, chunk: &[u8]) -> Result<(), Error> {
+        match chunk {
+            b"unreadable" => return Err("no such note".into()),
+            b"forgotten" => {}
+            _ => self.0.push(chunk.to_vec()),
+        }
+        Ok(())
+    }
+
+    fn deadline(&self) -> Option<LogTime> {
+        self.0.iter().any(|note| note == b"brief").then_some(LogTime(0))
+    }
+
+    fn expire(&mut self, _: &Context<'_>) {
+        self.0.retain(|note| note != b"brief");
+    }
+
+    fn end_session(&mut self, _: &Context<'_>, name: &[u8]) {
+        self.0.push([name, b"-ended"].concat());
+    }
+}
+
+pub(crate) type State = Replicated<Own<Notes>>;
+
+const SESSION: SessionId<'static> = SessionId { name: b"s", opened_at: LogTime(1) };
+
+/// A command with this number in a session, or without one if it is 0.
+pub(crate) fn command(number: u64, note: &[u8]) -> Vec<u8> {
+    let part = SessionPart { id: SESSION, number, lowest: 1 };
+    let mut command = Vec::new();
+    own::encode_command((number > 0).then_some(&part), Notes::NAME, note, &mut command);
+    command
+}
+
+/// Applies a command. Returns the index of the entry that carried it out, and the answer.
+pub(crate) fn apply(state: &mut State, command: &[u8]) -> Result<(u64, Vec<u8>), Error> {
+    let id = LogId::new(Term(1), state.applied.index.next());
+    let (mut entry, mut answer) = (BytesMut::new(), BytesMut::new());
+    EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(5) }.encode(command, &mut entry);
+    match state.apply(EntryRef::read(&entry)?, &mut answer)? {
+        Applied::Answered { id } => Ok((id.index.0, answer.to_vec())),
+        other => panic!("{other:?}"),
+    }
+}
+
+pub(crate) fn content(state: &State) -> Vec<u8> {
+    let (mut image, mut content) = (state.image(), BytesMut::new());
+    while image.next(&mut content, 1000) {}
+    assert!(image.is_sound());
+    content.to_vec()
+}
+
+fn load<M: Native>(content: &[u8], chunk_bytes: usize) -> Result<Replicated<M>, Error> {
+    let mut loader = Loader::default();
+    content.chunks(chunk_bytes).try_for_each(|chunk| loader.take(chunk))?;
+    Ok(loader.finish()?)
+}
+
+fn noted(notes: &[&[u8]]) -> State {
+    let mut state = State::default();
+    (1..)
+        .zip(notes)
+        .for_each(|(number, it)| drop(apply(&mut state, &command(number, it)).unwrap()));
+    state
+}
+
+#[test]
+fn a_repeated_command_gets_its_first_reply_also_after_a_snapshot() {
+    let state = noted(&[b"one", b"", &vec![7; 3 << 20]]);
+    for chunk_bytes in [1, 61_440] {
+        let mut loaded = load::<Own<Notes>>(&content(&state), chunk_bytes).unwrap();
+        assert_eq!(apply(&mut loaded, &command(1, b"one")).unwrap(), (1, b"\x30one".to_vec()));
+        let mut forgotten = Vec::new();
+        CommandRefusal::NumberForgotten { lowest: 4 }.encode(&mut forgotten);
+        assert_eq!(apply(&mut loaded, &command(3, b"again")).unwrap(), (3, forgotten), "too long");
+        assert!(loaded.machine.machine.0 == state.machine.machine.0, "the chunks stay whole");
+    }
+}
+
+#[test]
+fn the_machine_hears_of_the_end_of_a_session() {
+    let (mut state, mut close) = (noted(&[b"one"]), Vec::new());
+    SESSION.encode_closing(&mut close);
+    apply(&mut state, &close).unwrap();
+    assert_eq!(state.machine.machine.0, [&b"one"[..], b"s-ended"]);
+}
+
+#[test]
+fn a_command_of_a_newer_version_changes_nothing_and_is_named() {
+    let mut state = noted(&[b"one"]);
+    let before = state.state_hash();
+    let error = apply(&mut state, &command(2, b"newer")).unwrap_err().to_string();
+    assert!(error.contains("entry 1:2: no such word"), "{error}");
+    assert_eq!((state.state_hash(), state.applied.index.0), (before, 1));
+}
+
+#[test]
+fn a_snapshot_that_the_machine_can_t_use_is_not_taken_for_damaged() {
+    let own = |content: &[u8]| load::<Own<Notes>>(content, 100).err().unwrap();
+    let mut of_store = BytesMut::new();
+    Replicated::<crate::kv::Store>::default().image().next(&mut of_store, 1000);
+    let store = load::<crate::kv::Store>(&content(&noted(&[])), 100).unwrap_err();
+    for (error, expected) in [
+        (own(&content(&noted(&[b"unreadable"]))), "\"notes\" can't read it: no such note"),
+        (own(&content(&noted(&[b"forgotten"]))), "another hash after `restore`"),
+        (
+            own(&of_store),
+            "of the key-value store, and this program runs the state machine \"notes\"",
+        ),
+        (store, "of the state machine \"notes\", and this program runs the key-value store"),
+    ] {
+        assert!(error.to_string().contains(expected) && !error.is::<LoadError>(), "{error}");
+    }
+    let whole = content(&noted(&[b"one"]));
+    (0..whole.len()).for_each(|cut| assert!(own(&whole[..cut]).is::<LoadError>(), "{cut}"));
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_changed_byte_makes_a_command_or_a_snapshot_panic(at: usize, byte: u8) {
+        let mut state = noted(&[b"one"]);
+        let [mut content, mut command] = [content(&state), command(2, b"two")];
+        for bytes in [&mut content, &mut command] {
+            let at = at % bytes.len();
+            bytes[at] = byte;
+        }
+        let _ = (load::<Own<Notes>>(&content, 7), apply(&mut state, &command));
+    }
+}

@@ -1,0 +1,584 @@
+//! An ordered map whose clones share everything that hasn't changed since.
+//!
+//! It is a B+ tree with reference-counted nodes. A change copies the nodes on its path that a clone
+//! shares, and modifies the others in place. It can be filled from sorted keys without a search, and keys
+//! that are inserted in order leave full leaves instead of half-empty ones.
+
+use std::cmp::Ordering;
+use std::hint::black_box;
+use std::ops::Bound;
+use std::slice;
+
+use arrayvec::ArrayVec;
+use triomphe::Arc;
+
+/// The most items of a leaf, and children of a branch. The items of the map of keys have 64 bytes, so
+/// a leaf just fits into the 1,024 bytes that the allocator has for it. With one more item it would
+/// take 1,280.
+pub(crate) const WIDTH: usize = 15;
+
+/// A node with fewer items is merged with its neighbour, or filled up from it.
+const LEAST: usize = WIDTH / 3;
+
+/// A full node is split where the new item goes, but within these bounds. So keys that are inserted
+/// in order at many places at once fill their leaves more than half, and random keys fill them
+/// nearly as well as if nodes were split in the middle.
+const SPLIT: (usize, usize) = (5, 10);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Tree<K, V> {
+    root: Option<Node<K, V>>,
+    len: usize,
+}
+
+#[derive(Debug)]
+enum Node<K, V> {
+    Leaf(Arc<Leaf<K, V>>),
+    Branch(Arc<Branch<K, V>>),
+}
+
+type Leaf<K, V> = ArrayVec<(K, V), WIDTH>;
+
+/// Children, each with a key: no key below the child is less, and all keys below its left neighbour
+/// are. The first child's key has no meaning and is never read.
+type Branch<K, V> = ArrayVec<(K, Node<K, V>), WIDTH>;
+
+/// What a node contains beside the keys: values or children.
+pub(crate) trait Value: Clone {
+    /// Reads the reference count that a clone increments, if there is one.
+    fn count(&self) -> usize {
+        0
+    }
+}
+
+impl<K, V> Value for Node<K, V> {
+    fn count(&self) -> usize {
+        match self {
+            Node::Leaf(leaf) => Arc::strong_count(leaf),
+            Node::Branch(branch) => Arc::strong_count(branch),
+        }
+    }
+}
+
+/// The items of a node, to be changed. If a clone of the tree shares the node, it is copied first.
+///
+/// A copy increments the reference count of each item, one after the other, and each count may be
+/// anywhere in memory. Reading all of them first lets the processor fetch them at the same time, so
+/// that a copy takes a third less (`cargo bench --bench state_size`).
+///
+/// `Arc` is that of triomphe, which has no weak references. So a plain read tells that nobody shares the
+/// node. The standard one needs atomic writes for that, which wait until the memory has answered.
+fn make_mut<K: Clone, V: Value>(
+    node: &mut Arc<ArrayVec<(K, V), WIDTH>>,
+) -> &mut ArrayVec<(K, V), WIDTH> {
+    if Arc::strong_count(node) > 1 {
+        black_box(node.iter().map(|(_, value)| value.count()).sum::<usize>());
+    }
+    Arc::make_mut(node)
+}
+
+/// What a key can be sought by.
+pub(crate) trait Seek<K> {
+    /// How `key` compares with the one that is sought.
+    fn order(&self, key: &K) -> Ordering;
+}
+
+impl<K: Ord> Seek<K> for K {
+    fn order(&self, key: &K) -> Ordering {
+        key.cmp(self)
+    }
+}
+
+/// How a node has grown.
+enum Grown<K, V> {
+    Nothing,
+    Item,
+    /// It was split to make room for an item: this is its new right neighbour.
+    Neighbour((K, Node<K, V>)),
+}
+
+impl<K, V> Default for Tree<K, V> {
+    fn default() -> Tree<K, V> {
+        Tree { root: None, len: 0 }
+    }
+}
+
+impl<K, V> Clone for Node<K, V> {
+    fn clone(&self) -> Node<K, V> {
+        match self {
+            Node::Leaf(leaf) => Node::Leaf(Arc::clone(leaf)),
+            Node::Branch(branch) => Node::Branch(Arc::clone(branch)),
+        }
+    }
+}
+
+impl<K: Ord + Clone, V: Value> Tree<K, V> {
+    pub(crate) const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn get<Q: Seek<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
+        let mut node = self.root.as_ref()?;
+        loop {
+            match node {
+                Node::Leaf(leaf) => return Some(&leaf[find(leaf, key).ok()?].1),
+                Node::Branch(branch) => node = &branch[child(branch, key)].1,
+            }
+        }
+    }
+
+    pub(crate) fn get_mut<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
+        let mut node = self.root.as_mut()?;
+        loop {
+            match node {
+                Node::Leaf(leaf) => {
+                    let leaf = make_mut(leaf);
+                    let at = find(leaf, key).ok()?;
+                    return Some(&mut leaf[at].1);
+                }
+                Node::Branch(branch) => {
+                    let branch = make_mut(branch);
+                    let at = child(branch, key);
+                    node = &mut branch[at].1;
+                }
+            }
+        }
+    }
+
+    /// Has `alter` change the value of `key`. If there is none, what `alter` returns is added.
+    pub(crate) fn alter<Q: Seek<K> + ?Sized>(
+        &mut self,
+        key: &Q,
+        alter: impl FnOnce(Option<&mut V>) -> Option<(K, V)>,
+    ) {
+        let root = self.root.get_or_insert_with(|| Node::Leaf(Arc::default()));
+        match root.alter(key, true, alter) {
+            Grown::Nothing if self.len == 0 => self.root = None,
+            Grown::Nothing => {}
+            Grown::Item => self.len += 1,
+            Grown::Neighbour(neighbour) => {
+                self.len += 1;
+                self.raise(neighbour);
+            }
+        }
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V) {
+        self.alter(&key.clone(), |present| match present {
+            None => Some((key, value)),
+            Some(present) => {
+                *present = value;
+                None
+            }
+        });
+    }
+
+    pub(crate) fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
+        // If the key doesn't exist, no node may be copied.
+        self.get(key)?;
+        let root = self.root.as_mut()?;
+        let removed = root.remove(key)?;
+        self.len -= 1;
+        while let Some(Node::Branch(branch)) = &self.root
+            && branch.len() <= 1
+        {
+            let only = branch.first().map(|(_, child)| child.clone());
+            self.root = only;
+        }
+        if self.len == 0 {
+            self.root = None;
+        }
+        Some(removed)
+    }
+
+    /// The first item.
+    pub(crate) fn first(&self) -> Option<(&K, &V)> {
+        let mut node = self.root.as_ref()?;
+        loop {
+            match node {
+                Node::Leaf(leaf) => return leaf.first().map(|(key, value)| (key, value)),
+                Node::Branch(branch) => node = &branch.first()?.1,
+            }
+        }
+    }
+
+    /// All items in order.
+    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
+        let mut iter = Iter { branches: Vec::new(), items: [].iter() };
+        if let Some(root) = &self.root {
+            iter.enter(root);
+        }
+        iter
+    }
+
+    /// The items from this bound on, in order.
+    pub(crate) fn from<Q: Seek<K> + ?Sized>(&self, bound: Bound<&Q>) -> Iter<'_, K, V> {
+        let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return self.iter() };
+        let mut iter = Iter { branches: Vec::new(), items: [].iter() };
+        let mut next = self.root.as_ref();
+        while let Some(node) = next {
+            next = match node {
+                Node::Leaf(leaf) => {
+                    let start = match (find(leaf, key), bound) {
+                        (Ok(at), Bound::Excluded(_)) => at + 1,
+                        (Ok(at) | Err(at), _) => at,
+                    };
+                    iter.items = leaf[start..].iter();
+                    None
+                }
+                Node::Branch(branch) => {
+                    let at = child(branch, key);
+                    iter.branches.push(branch[at + 1..].iter());
+                    Some(&branch[at].1)
+                }
+            };
+        }
+        iter
+    }
+
+    /// The items before this key, the last one first; all items if it is `None`.
+    pub(crate) fn before<Q: Seek<K> + ?Sized>(&self, key: Option<&Q>) -> Backward<'_, K, V> {
+        let mut iter = Backward { branches: Vec::new(), items: [].iter() };
+        let mut next = self.root.as_ref();
+        while let Some(node) = next {
+            next = match node {
+                Node::Leaf(leaf) => {
+                    let end = key.map_or(leaf.len(), |key| {
+                        find(leaf, key).unwrap_or_else(|would_be| would_be)
+                    });
+                    iter.items = leaf[..end].iter();
+                    None
+                }
+                Node::Branch(branch) => {
+                    let at = key.map_or(branch.len() - 1, |key| child(branch, key));
+                    iter.branches.push(branch[..at].iter());
+                    Some(&branch[at].1)
+                }
+            };
+        }
+        iter
+    }
+
+    /// Puts a new root above the present one and its new right neighbour.
+    fn raise(&mut self, neighbour: (K, Node<K, V>)) {
+        let Some(root) = self.root.take() else { return };
+        let first = (neighbour.0.clone(), root);
+        self.root = Some(Node::Branch(Arc::new(Branch::from_iter([first, neighbour]))));
+    }
+}
+
+impl<K: Ord + Clone, V: Value> Node<K, V> {
+    fn len(&self) -> usize {
+        match self {
+            Node::Leaf(leaf) => leaf.len(),
+            Node::Branch(branch) => branch.len(),
+        }
+    }
+
+    /// See [`Tree::alter`]. `is_last` means that no item of the tree comes after this node.
+    fn alter<Q: Seek<K> + ?Sized>(
+        &mut self,
+        key: &Q,
+        is_last: bool,
+        alter: impl FnOnce(Option<&mut V>) -> Option<(K, V)>,
+    ) -> Grown<K, V> {
+        match self {
+            Node::Leaf(leaf) => {
+                let leaf = make_mut(leaf);
+                let at = match find(leaf, key) {
+                    Ok(at) => {
+                        alter(Some(&mut leaf[at].1));
+                        return Grown::Nothing;
+                    }
+                    Err(at) => at,
+                };
+                let Some(item) = alter(None) else { return Grown::Nothing };
+                match insert(leaf, at, item, is_last) {
+                    None => Grown::Item,
+                    Some(right) => {
+                        Grown::Neighbour((right[0].0.clone(), Node::Leaf(Arc::new(right))))
+                    }
+                }
+            }
+            Node::Branch(branch) => {
+                let branch = make_mut(branch);
+                let at = child(branch, key);
+                let is_last = is_last && at + 1 == branch.len();
+                let neighbour = match branch[at].1.alter(key, is_last, alter) {
+                    Grown::Neighbour(neighbour) => neighbour,
+                    other => return other,
+                };
+                match insert(branch, at + 1, neighbour, is_last) {
+                    None => Grown::Item,
+                    Some(right) => {
+                        Grown::Neighbour((right[0].0.clone(), Node::Branch(Arc::new(right))))
+                    }
+                }
+            }
+        }
+    }
+
+    fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
+        match self {
+            Node::Leaf(leaf) => {
+                let leaf = make_mut(leaf);
+                let at = find(leaf, key).ok()?;
+                Some(leaf.remove(at).1)
+            }
+            Node::Branch(branch) => {
+                let branch = make_mut(branch);
+                let at = child(branch, key);
+                let removed = branch[at].1.remove(key);
+                match branch[at].1.len() {
+                    0 => drop(branch.remove(at)),
+                    length if length < LEAST && branch.len() > 1 => refill(branch, at.max(1)),
+                    _ => {}
+                }
+                removed
+            }
+        }
+    }
+
+    /// Merges the right neighbour into this node. If not everything fits, returns what is left of
+    /// the neighbour.
+    fn join(&mut self, low: K, right: Node<K, V>) -> Option<(K, Node<K, V>)> {
+        match (self, right) {
+            (Node::Leaf(left), Node::Leaf(right)) => {
+                let right = balance(make_mut(left), Arc::unwrap_or_clone(right))?;
+                Some((right[0].0.clone(), Node::Leaf(Arc::new(right))))
+            }
+            (Node::Branch(left), Node::Branch(right)) => {
+                let mut right = Arc::unwrap_or_clone(right);
+                right[0].0 = low;
+                let right = balance(make_mut(left), right)?;
+                Some((right[0].0.clone(), Node::Branch(Arc::new(right))))
+            }
+            _ => unreachable!("all leaves are equally deep"),
+        }
+    }
+}
+
+/// The position of `key` in a leaf, or the one where it would be inserted.
+fn find<K, V, Q: Seek<K> + ?Sized>(leaf: &Leaf<K, V>, key: &Q) -> Result<usize, usize> {
+    let at = partition_point(leaf, |(other, _)| key.order(other).is_lt());
+    match leaf.get(at) {
+        Some((other, _)) if key.order(other).is_eq() => Ok(at),
+        _ => Err(at),
+    }
+}
+
+/// The child that `key` belongs to.
+fn child<K, V, Q: Seek<K> + ?Sized>(branch: &Branch<K, V>, key: &Q) -> usize {
+    partition_point(&branch[1..], |(low, _)| key.order(low).is_le())
+}
+
+/// How many items are on the left side: those for which `is_left` is true, which come first.
+///
+/// Nodes are seldom in the processor's cache. A binary search would wait for memory up to four times, each
+/// time for one item. This one waits twice: for every fourth item, and for the three before one of them.
+fn partition_point<T>(items: &[T], is_left: impl Fn(&T) -> bool) -> usize {
+    let start = 4 * items.chunks_exact(4).filter(|four| is_left(&four[3])).count();
+    let end = items.len().min(start + 3);
+    start + items[start..end].iter().filter(|item| is_left(item)).count()
+}
+
+/// Inserts into a node. If there is no room, splits it and returns the items of its new right
+/// neighbour.
+fn insert<T>(
+    node: &mut ArrayVec<T, WIDTH>,
+    at: usize,
+    item: T,
+    is_last: bool,
+) -> Option<ArrayVec<T, WIDTH>> {
+    if !node.is_full() {
+        node.insert(at, item);
+        return None;
+    }
+    if is_last && at == WIDTH {
+        // The keys seem to be inserted in order, so this node stays full.
+        return Some(ArrayVec::from_iter([item]));
+    }
+    let cut = at.clamp(SPLIT.0, SPLIT.1);
+    let mut right = ArrayVec::from_iter(node.drain(cut..));
+    if at <= cut {
+        node.insert(at, item);
+    } else {
+        right.insert(at - cut, item);
+    }
+    Some(right)
+}
+
+/// Merges the child at `right`, which isn't the first, with the one before it. If they don't fit
+/// into one node, both get the same number of items.
+fn refill<K: Ord + Clone, V: Value>(branch: &mut Branch<K, V>, right: usize) {
+    let (low, node) = branch.remove(right);
+    if let Some(rest) = branch[right - 1].1.join(low, node) {
+        branch.insert(right, rest);
+    }
+}
+
+/// Moves all items to the left node. If there are too many, both get half of them.
+fn balance<T>(
+    left: &mut ArrayVec<T, WIDTH>,
+    mut right: ArrayVec<T, WIDTH>,
+) -> Option<ArrayVec<T, WIDTH>> {
+    let all = left.len() + right.len();
+    if all <= WIDTH {
+        left.extend(right);
+        return None;
+    }
+    let half = all / 2;
+    if left.len() < half {
+        left.extend(right.drain(..half - left.len()));
+        return Some(right);
+    }
+    let mut moved = ArrayVec::from_iter(left.drain(half..));
+    moved.extend(right);
+    Some(moved)
+}
+
+/// Items in order.
+pub(crate) struct Iter<'a, K, V> {
+    /// The children still to be visited, for each branch above the present leaf.
+    branches: Vec<slice::Iter<'a, (K, Node<K, V>)>>,
+    items: slice::Iter<'a, (K, V)>,
+}
+
+impl<'a, K, V> Iter<'a, K, V> {
+    /// Goes to the first item below `node`.
+    fn enter(&mut self, mut node: &'a Node<K, V>) {
+        loop {
+            match node {
+                Node::Leaf(leaf) => return self.items = leaf.iter(),
+                Node::Branch(branch) => {
+                    let Some(((_, first), others)) = branch.split_first() else { return };
+                    self.branches.push(others.iter());
+                    node = first;
+                }
+            }
+        }
+    }
+}
+
+impl<'a, K, V> Iterator for Iter<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<(&'a K, &'a V)> {
+        loop {
+            if let Some((key, value)) = self.items.next() {
+                return Some((key, value));
+            }
+            match self.branches.last_mut()?.next() {
+                Some((_, node)) => self.enter(node),
+                None => drop(self.branches.pop()),
+            }
+        }
+    }
+}
+
+/// Items in reverse order.
+pub(crate) struct Backward<'a, K, V> {
+    /// The children still to be visited, for each branch above the present leaf.
+    branches: Vec<slice::Iter<'a, (K, Node<K, V>)>>,
+    items: slice::Iter<'a, (K, V)>,
+}
+
+impl<'a, K, V> Backward<'a, K, V> {
+    /// Goes to the last item below `node`.
+    fn enter(&mut self, mut node: &'a Node<K, V>) {
+        loop {
+            match node {
+                Node::Leaf(leaf) => return self.items = leaf.iter(),
+                Node::Branch(branch) => {
+                    let Some(((_, last), others)) = branch.split_last() else { return };
+                    self.branches.push(others.iter());
+                    node = last;
+                }
+            }
+        }
+    }
+}
+
+impl<'a, K, V> Iterator for Backward<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<(&'a K, &'a V)> {
+        loop {
+            if let Some((key, value)) = self.items.next_back() {
+                return Some((key, value));
+            }
+            match self.branches.last_mut()?.next_back() {
+                Some((_, node)) => self.enter(node),
+                None => drop(self.branches.pop()),
+            }
+        }
+    }
+}
+
+/// Builds a tree from items that come in order.
+#[derive(Clone, Debug)]
+pub(crate) struct Builder<K, V> {
+    tree: Tree<K, V>,
+    /// The last leaf, which isn't in the tree yet.
+    leaf: Leaf<K, V>,
+}
+
+impl<K, V> Default for Builder<K, V> {
+    fn default() -> Builder<K, V> {
+        Builder { tree: Tree::default(), leaf: Leaf::new() }
+    }
+}
+
+impl<K: Ord + Clone, V: Value> Builder<K, V> {
+    /// Adds an item at the end. Returns false if its key doesn't come after the last one.
+    pub(crate) fn push(&mut self, key: K, value: V) -> bool {
+        if self.leaf.last().is_some_and(|(last, _)| *last >= key) {
+            return false;
+        }
+        if self.leaf.is_full() {
+            self.append();
+        }
+        self.leaf.push((key, value));
+        true
+    }
+
+    /// The tree.
+    pub(crate) fn finish(mut self) -> Tree<K, V> {
+        if !self.leaf.is_empty() {
+            self.append();
+        }
+        self.tree
+    }
+
+    fn append(&mut self) {
+        let leaf = std::mem::take(&mut self.leaf);
+        self.tree.len += leaf.len();
+        let item = (leaf[0].0.clone(), Node::Leaf(Arc::new(leaf)));
+        match &mut self.tree.root {
+            None => self.tree.root = Some(item.1),
+            Some(root) => {
+                if let Some(neighbour) = root.append(item) {
+                    self.tree.raise(neighbour);
+                }
+            }
+        }
+    }
+}
+
+impl<K: Ord + Clone, V: Value> Node<K, V> {
+    /// Adds a leaf at the end. If the node has no room, returns its new right neighbour.
+    fn append(&mut self, leaf: (K, Node<K, V>)) -> Option<(K, Node<K, V>)> {
+        let Node::Branch(branch) = self else { return Some(leaf) };
+        let branch = make_mut(branch);
+        let item = match branch.last_mut() {
+            Some((_, last)) => last.append(leaf)?,
+            None => leaf,
+        };
+        let low = item.0.clone();
+        let right = insert(branch, branch.len(), item, true)?;
+        Some((low, Node::Branch(Arc::new(right))))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,345 @@
+//! Changes of the users and roles, and the answers to them.
+
+use std::collections::BTreeSet;
+
+use super::role::Role;
+use super::token::TokenHash;
+use crate::model::{ByteReader, Malformed, PermissionEntries, PutBytes};
+
+/// The longest name of a user or role, in bytes. It must fit into a DNS label of a certificate.
+pub const MAX_NAME_BYTES: u8 = 58;
+
+/// The most users of a cluster.
+pub const MAX_USERS: u16 = 1024;
+
+/// The most roles of a cluster.
+pub const MAX_ROLES: u16 = 256;
+
+/// The most roles of one user.
+pub const MAX_ROLES_OF_USER: u8 = 16;
+
+/// The most tokens of one user.
+pub const MAX_TOKENS: u8 = 8;
+
+/// The feature level that a cluster needs for users and roles.
+pub const PERMISSIONS_LEVEL: u32 = 4;
+
+/// The first byte of the command, and that of its answer.
+const COMMAND: u8 = 9;
+const ANSWER: u8 = 18;
+
+const SET_ROLE: u8 = 1;
+const REMOVE_ROLE: u8 = 2;
+const SET_USER: u8 = 3;
+const REMOVE_USER: u8 = 4;
+const ADD_TOKEN: u8 = 5;
+const REMOVE_TOKEN: u8 = 6;
+const ENABLE: u8 = 7;
+const DISABLE: u8 = 8;
+
+const _: () = assert!(
+    PermissionEntries::ENABLING[0] == COMMAND && PermissionEntries::ENABLING[1] == ENABLE,
+    "a log must know the entries that turn permissions on"
+);
+
+/// A change of who may do what, borrowed from its encoding.
+///
+/// If the outcome of a change is unknown, look at the users and roles before you repeat it. Otherwise
+/// a change that somebody has made in between is undone, or what was already removed is reported as
+/// missing.
+///
+/// It is sent like a [`Command`](crate::kv::Command). A cluster refuses it until all members support
+/// [`PERMISSIONS_LEVEL`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum PermissionChange<'a> {
+    /// Creates a role, or replaces what it permits.
+    SetRole {
+        /// The name of the role.
+        name: &'a str,
+        /// What it permits.
+        role: Role,
+    },
+    /// Removes a role that no user has.
+    RemoveRole {
+        /// The name of the role.
+        name: &'a str,
+    },
+    /// Creates a user, or replaces the user's roles.
+    SetUser {
+        /// The name of the user.
+        name: &'a str,
+        /// The names of the user's roles.
+        roles: BTreeSet<&'a str>,
+    },
+    /// Removes a user, with all tokens.
+    RemoveUser {
+        /// The name of the user.
+        name: &'a str,
+    },
+    /// Adds a token with which programs can prove that they are this user.
+    AddToken {
+        /// The name of the user.
+        user: &'a str,
+        /// The hash of the token.
+        token: TokenHash,
+    },
+    /// Removes a token of a user.
+    RemoveToken {
+        /// The name of the user.
+        user: &'a str,
+        /// The hash of the token.
+        token: TokenHash,
+    },
+    /// From now on, users may only do what their roles permit, and others nothing. The request must
+    /// come from this user, who must be an admin.
+    Enable {
+        /// The name of the user.
+        by: &'a str,
+    },
+    /// From now on, everybody may do everything. Users and roles stay.
+    Disable,
+}
+
+/// Why the users and roles weren't changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PermissionRefusal {
+    /// There is no user of this name.
+    #[error("there is no such user; nothing was changed")]
+    NoSuchUser,
+    /// There is no role of this name.
+    #[error("there is no such role; nothing was changed")]
+    NoSuchRole,
+    /// Users have the role.
+    #[error("users have this role; nothing was changed: give them other roles first")]
+    RoleInUse,
+    /// There are as many users, roles or tokens as there may be.
+    #[error(
+        "there are too many: a cluster has at most {MAX_USERS} users and {MAX_ROLES} roles, and a \
+         user {MAX_TOKENS} tokens; nothing was changed"
+    )]
+    TooMany,
+    /// The token belongs to another user.
+    #[error("the token belongs to another user; nothing was changed: create a new one")]
+    TokenInUse,
+    /// The user isn't an admin.
+    #[error("the user has no role with `admin`; nothing was changed")]
+    NotAdmin,
+    /// Permissions are on, and nobody could change them any more.
+    #[error(
+        "no admin, or none with a token, would be left; nothing was changed: give another user \
+         these first"
+    )]
+    LastAdmin,
+}
+
+impl PermissionRefusal {
+    /// All refusals. The first has the number 1 in the encoding of an answer.
+    const ALL: &[PermissionRefusal] = &[
+        PermissionRefusal::NoSuchUser,
+        PermissionRefusal::NoSuchRole,
+        PermissionRefusal::RoleInUse,
+        PermissionRefusal::TooMany,
+        PermissionRefusal::TokenInUse,
+        PermissionRefusal::NotAdmin,
+        PermissionRefusal::LastAdmin,
+    ];
+
+    /// The refusal's name in JSON.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            PermissionRefusal::NoSuchUser => "no_such_user",
+            PermissionRefusal::NoSuchRole => "no_such_role",
+            PermissionRefusal::RoleInUse => "role_in_use",
+            PermissionRefusal::TooMany => "too_many",
+            PermissionRefusal::TokenInUse => "token_in_use",
+            PermissionRefusal::NotAdmin => "not_admin",
+            PermissionRefusal::LastAdmin => "last_admin",
+        }
+    }
+}
+
+impl<'a> PermissionChange<'a> {
+    /// Whether an encoded command changes users or roles.
+    #[must_use]
+    pub fn is_kind_of(command: &[u8]) -> bool {
+        command.first() == Some(&COMMAND)
+    }
+
+    /// The change's name in listings of the log.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            PermissionChange::SetRole { .. } => "role_set",
+            PermissionChange::RemoveRole { .. } => "role_rm",
+            PermissionChange::SetUser { .. } => "user_add",
+            PermissionChange::RemoveUser { .. } => "user_rm",
+            PermissionChange::AddToken { .. } => "token_add",
+            PermissionChange::RemoveToken { .. } => "token_rm",
+            PermissionChange::Enable { .. } => "permissions_on",
+            PermissionChange::Disable => "permissions_off",
+        }
+    }
+
+    /// The user or role that is changed, or the admin who turns permissions on.
+    #[must_use]
+    pub const fn subject(&self) -> Option<&'a str> {
+        match self {
+            PermissionChange::SetRole { name, .. }
+            | PermissionChange::RemoveRole { name }
+            | PermissionChange::SetUser { name, .. }
+            | PermissionChange::RemoveUser { name }
+            | PermissionChange::AddToken { user: name, .. }
+            | PermissionChange::RemoveToken { user: name, .. }
+            | PermissionChange::Enable { by: name } => Some(name),
+            PermissionChange::Disable => None,
+        }
+    }
+
+    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    ///
+    /// Names and counts aren't checked here: [`PermissionChange::decode`] refuses wrong ones.
+    ///
+    /// # Panics
+    ///
+    /// If a name or prefix has more than 255 bytes, or a list more than 255 items: that has no
+    /// encoding.
+    pub fn encode(&self, out: &mut impl PutBytes) {
+        out.put_u8(COMMAND);
+        out.put_u8(match self {
+            PermissionChange::SetRole { .. } => SET_ROLE,
+            PermissionChange::RemoveRole { .. } => REMOVE_ROLE,
+            PermissionChange::SetUser { .. } => SET_USER,
+            PermissionChange::RemoveUser { .. } => REMOVE_USER,
+            PermissionChange::AddToken { .. } => ADD_TOKEN,
+            PermissionChange::RemoveToken { .. } => REMOVE_TOKEN,
+            PermissionChange::Enable { .. } => ENABLE,
+            PermissionChange::Disable => DISABLE,
+        });
+        if let Some(name) = self.subject() {
+            out.put_short_bytes(name.as_bytes());
+        }
+        match self {
+            PermissionChange::SetRole { role, .. } => role.encode(out),
+            PermissionChange::SetUser { roles, .. } => put_names(roles.iter().copied(), out),
+            PermissionChange::AddToken { token, .. }
+            | PermissionChange::RemoveToken { token, .. } => out.put_slice(&token.0),
+            PermissionChange::RemoveRole { .. }
+            | PermissionChange::RemoveUser { .. }
+            | PermissionChange::Enable { .. }
+            | PermissionChange::Disable => {}
+        }
+    }
+
+    /// Reads what [`PermissionChange::encode`] wrote; nothing may follow it.
+    pub fn decode(bytes: &'a [u8]) -> Result<PermissionChange<'a>, Malformed> {
+        let mut reader = ByteReader::new(bytes);
+        match reader.u8("operation")? {
+            COMMAND => {}
+            other => return Err(reader.invalid("operation", 1, u64::from(other))),
+        }
+        let kind = reader.u8("change")?;
+        if kind == DISABLE {
+            reader.finish()?;
+            return Ok(PermissionChange::Disable);
+        }
+        if !(SET_ROLE..=ENABLE).contains(&kind) {
+            return Err(reader.invalid("change", 1, u64::from(kind)));
+        }
+        let name = read_name(&mut reader)?;
+        let change = match kind {
+            SET_ROLE => PermissionChange::SetRole { name, role: Role::decode(&mut reader)? },
+            REMOVE_ROLE => PermissionChange::RemoveRole { name },
+            SET_USER => PermissionChange::SetUser { name, roles: read_names(&mut reader)? },
+            REMOVE_USER => PermissionChange::RemoveUser { name },
+            ADD_TOKEN => PermissionChange::AddToken { user: name, token: read_token(&mut reader)? },
+            REMOVE_TOKEN => {
+                PermissionChange::RemoveToken { user: name, token: read_token(&mut reader)? }
+            }
+            _ => PermissionChange::Enable { by: name },
+        };
+        reader.finish()?;
+        Ok(change)
+    }
+
+    /// Reads the answer to a change.
+    pub fn decode_answer(answer: &[u8]) -> Result<Result<(), PermissionRefusal>, Malformed> {
+        let mut reader = ByteReader::new(answer);
+        match reader.u8("answer")? {
+            ANSWER => {}
+            other => return Err(reader.invalid("answer", 1, u64::from(other))),
+        }
+        let refusal = match reader.u8("refusal")? {
+            0 => Ok(()),
+            number => match PermissionRefusal::ALL.get(usize::from(number) - 1) {
+                Some(refusal) => Err(*refusal),
+                None => return Err(reader.invalid("refusal", 1, u64::from(number))),
+            },
+        };
+        reader.finish()?;
+        Ok(refusal)
+    }
+
+    /// Appends the answer to a change.
+    pub(crate) fn encode_answer(changed: Result<(), PermissionRefusal>, out: &mut impl PutBytes) {
+        out.put_u8(ANSWER);
+        let number = changed.err().map_or(0, |refusal| {
+            let at = PermissionRefusal::ALL.iter().position(|one| *one == refusal);
+            1 + at.expect("the list has all of them")
+        });
+        out.put_u8(number as u8);
+    }
+}
+
+/// Whether a user or role may have this name: lower-case letters, digits, `-` and `_`, but no `-` at
+/// either end.
+#[must_use]
+pub fn is_name(text: &str) -> bool {
+    let is_allowed =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
+    (1..=usize::from(MAX_NAME_BYTES)).contains(&text.len())
+        && text.bytes().all(is_allowed)
+        && !text.starts_with('-')
+        && !text.ends_with('-')
+}
+
+pub(crate) fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, Malformed> {
+    let name = reader.short_text("name", MAX_NAME_BYTES)?;
+    match is_name(name) {
+        true => Ok(name),
+        false => Err(reader.invalid("name", name.len(), 0)),
+    }
+}
+
+pub(crate) fn read_token(reader: &mut ByteReader<'_>) -> Result<TokenHash, Malformed> {
+    let mut hash = [0; TokenHash::BYTES];
+    hash.copy_from_slice(reader.take("token", TokenHash::BYTES)?);
+    Ok(TokenHash(hash))
+}
+
+pub(crate) fn put_names<'a>(
+    names: impl ExactSizeIterator<Item = &'a str>,
+    out: &mut impl PutBytes,
+) {
+    out.put_u8(u8::try_from(names.len()).expect("a user has at most 255 roles"));
+    names.for_each(|name| out.put_short_bytes(name.as_bytes()));
+}
+
+/// The names of a user's roles, which come in order.
+pub(crate) fn read_names<'a>(reader: &mut ByteReader<'a>) -> Result<BTreeSet<&'a str>, Malformed> {
+    let count = reader.u8("roles")?;
+    if count > MAX_ROLES_OF_USER {
+        return Err(reader.invalid("roles", 1, u64::from(count)));
+    }
+    let mut names = BTreeSet::new();
+    for _ in 0..count {
+        let name = read_name(reader)?;
+        if names.last().is_some_and(|last| *last >= name) {
+            return Err(reader.invalid("role", name.len(), 0));
+        }
+        names.insert(name);
+    }
+    Ok(names)
+}

@@ -1,0 +1,23 @@
+//! Users, their roles and tokens, and the entries that name them.
+
+mod change;
+mod command;
+mod permissions;
+mod query;
+mod range;
+mod role;
+mod token;
+
+pub(super) use change::read_name;
+pub use change::{
+    MAX_NAME_BYTES, MAX_ROLES, MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL,
+    PermissionChange, PermissionRefusal, is_name,
+};
+pub use command::UserCommand;
+pub(crate) use command::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL, command_of};
+pub(super) use permissions::element;
+pub use permissions::{Permissions, User};
+pub use query::{KnownUsers, UserQuery};
+pub use range::KeyRange;
+pub use role::{MAX_PREFIX_BYTES, MAX_PREFIXES, Right, Role};
+pub use token::TokenHash;

@@ -1,0 +1,104 @@
+//! The query for who is who: the user that a client is, and the users to whom tokens belong.
+
+use super::change::{MAX_NAME_BYTES, is_name, read_token};
+use super::permissions::Permissions;
+use super::token::TokenHash;
+use crate::machine::fields::MAX_KEYS;
+use crate::model::{ByteReader, Malformed, PutBytes};
+
+/// The first byte of the query, and that of its answer.
+const QUERY: u8 = 15;
+const ANSWER: u8 = 47;
+
+/// Asks which user the client itself is, and to whom some tokens belong. Any client may ask that, since
+/// only those who have a token know its hash.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct UserQuery {
+    /// The hashes of the tokens, at most [`MAX_KEYS`].
+    pub tokens: Vec<TokenHash>,
+}
+
+/// The answer to a [`UserQuery`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct KnownUsers {
+    /// Whether permissions are on. Otherwise everybody may do everything.
+    pub is_enabled: bool,
+    /// The user that the client is, if it has shown that it is one.
+    pub client: Option<String>,
+    /// The user of each token, in the order of the query. `None` if nobody has the token.
+    pub owners: Vec<Option<String>>,
+}
+
+impl UserQuery {
+    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    pub fn encode(&self, out: &mut impl PutBytes) {
+        out.put_u8(QUERY);
+        out.put_u32_le(self.tokens.len() as u32);
+        self.tokens.iter().for_each(|token| out.put_slice(&token.0));
+    }
+
+    /// Reads what [`UserQuery::encode`] wrote; nothing may follow it.
+    pub fn decode(bytes: &[u8]) -> Result<UserQuery, Malformed> {
+        let mut reader = ByteReader::new(bytes);
+        match reader.u8("query")? {
+            QUERY => {}
+            other => return Err(reader.invalid("query", 1, u64::from(other))),
+        }
+        let count = reader.count("tokens", MAX_KEYS, TokenHash::BYTES)?;
+        let mut tokens = Vec::with_capacity(count);
+        for _ in 0..count {
+            tokens.push(read_token(&mut reader)?);
+        }
+        reader.finish()?;
+        Ok(UserQuery { tokens })
+    }
+
+    /// Whether an encoded query is one for users.
+    #[must_use]
+    pub fn is_kind_of(query: &[u8]) -> bool {
+        query.first() == Some(&QUERY)
+    }
+
+    /// Appends the answer to `out`. `client` is the user that asks.
+    pub fn answer(&self, client: Option<&str>, users: &Permissions, out: &mut impl PutBytes) {
+        out.put_u8(ANSWER);
+        out.put_bool(users.is_enabled());
+        put_user(client, out);
+        out.put_u32_le(self.tokens.len() as u32);
+        self.tokens.iter().for_each(|token| put_user(users.owner(token), out));
+    }
+}
+
+impl KnownUsers {
+    /// Reads the answer to a [`UserQuery`].
+    pub fn decode_answer(answer: &[u8]) -> Result<KnownUsers, Malformed> {
+        let mut reader = ByteReader::new(answer);
+        match reader.u8("answer")? {
+            ANSWER => {}
+            other => return Err(reader.invalid("answer", 1, u64::from(other))),
+        }
+        let is_enabled = reader.bool("enabled")?;
+        let client = read_user(&mut reader)?;
+        let count = reader.count("users", MAX_KEYS, 1)?;
+        let mut owners = Vec::with_capacity(count);
+        for _ in 0..count {
+            owners.push(read_user(&mut reader)?);
+        }
+        reader.finish()?;
+        Ok(KnownUsers { is_enabled, client, owners })
+    }
+}
+
+/// Nobody has an empty name.
+fn put_user(user: Option<&str>, out: &mut impl PutBytes) {
+    out.put_short_bytes(user.unwrap_or_default().as_bytes());
+}
+
+fn read_user(reader: &mut ByteReader<'_>) -> Result<Option<String>, Malformed> {
+    match reader.short_text("user", MAX_NAME_BYTES)? {
+        "" => Ok(None),
+        name if is_name(name) => Ok(Some(name.to_owned())),
+        name => Err(reader.invalid("user", name.len(), 0)),
+    }
+}

@@ -1,0 +1,149 @@
+//! Roles: what their users may do.
+
+use std::collections::BTreeMap;
+
+use super::range::KeyRange;
+use crate::model::{ByteReader, Malformed, PutBytes};
+
+/// The longest prefix of keys in a role, in bytes.
+pub const MAX_PREFIX_BYTES: u8 = u8::MAX;
+
+/// The most prefixes of keys in a role.
+pub const MAX_PREFIXES: u8 = 32;
+
+/// What can be permitted for keys.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Right {
+    /// See keys, values and changes.
+    Read = 1,
+    /// Create, change and delete keys.
+    Write = 2,
+}
+
+/// What a role permits: reading or writing the keys with some prefixes, or everything.
+///
+/// ```
+/// use raft_node::kv::{Right, Role};
+///
+/// let mut billing = Role::default();
+/// billing.permit(b"config/", Right::Read).permit(b"billing/", Right::Write);
+/// assert!(billing.permits_key(Right::Write, b"billing/7"));
+/// assert!(!billing.permits_key(Right::Read, b"billing/7"));
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Role {
+    is_admin: bool,
+    /// The permitted rights, each a bit, by the prefix of the keys.
+    prefixes: BTreeMap<Vec<u8>, u8>,
+}
+
+impl Role {
+    /// A role that permits everything: all keys, and the members, snapshots, logs and users of the
+    /// cluster.
+    #[must_use]
+    pub const fn admin() -> Role {
+        Role { is_admin: true, prefixes: BTreeMap::new() }
+    }
+
+    /// Also permits this for all keys with this prefix. The empty prefix stands for all keys.
+    pub fn permit(&mut self, prefix: &[u8], right: Right) -> &mut Role {
+        *self.prefixes.entry(prefix.to_vec()).or_default() |= right as u8;
+        self
+    }
+
+    /// Whether the role permits everything.
+    #[must_use]
+    pub const fn is_admin(&self) -> bool {
+        self.is_admin
+    }
+
+    /// The prefixes for which the role permits this, in order.
+    pub fn prefixes(&self, right: Right) -> impl Iterator<Item = &[u8]> {
+        let permitted = self.prefixes.iter().filter(move |(_, rights)| **rights & right as u8 != 0);
+        permitted.map(|(prefix, _)| prefix.as_slice())
+    }
+
+    /// Whether the role permits this for `key`.
+    #[must_use]
+    pub fn permits_key(&self, right: Right, key: &[u8]) -> bool {
+        self.is_admin || self.prefixes(right).any(|prefix| key.starts_with(prefix))
+    }
+
+    /// If the role permits this for `key`, a range around it for which it does, too.
+    #[must_use]
+    pub fn permitted_around(&self, right: Right, key: &[u8]) -> Option<KeyRange> {
+        if self.is_admin {
+            return Some(KeyRange::all());
+        }
+        self.prefixes(right).find(|prefix| key.starts_with(prefix)).map(KeyRange::prefix)
+    }
+
+    /// Whether the role permits this for all keys of a range. One prefix must cover all of them.
+    #[must_use]
+    pub fn permits_range(&self, right: Right, keys: &KeyRange) -> bool {
+        self.is_admin || self.prefixes(right).any(|prefix| KeyRange::prefix(prefix).covers(keys))
+    }
+
+    /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
+    ///
+    /// # Panics
+    ///
+    /// If there are more than 255 prefixes, or one has more than 255 bytes: that has no encoding.
+    pub(crate) fn encode(&self, out: &mut impl PutBytes) {
+        out.put_bool(self.is_admin);
+        out.put_u8(u8::try_from(self.prefixes.len()).expect("a role has at most 255 prefixes"));
+        for (prefix, rights) in &self.prefixes {
+            out.put_short_bytes(prefix);
+            out.put_u8(*rights);
+        }
+    }
+
+    pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Role, Malformed> {
+        let mut role = Role { is_admin: reader.bool("admin")?, prefixes: BTreeMap::new() };
+        let count = reader.u8("prefixes")?;
+        if count > MAX_PREFIXES {
+            return Err(reader.invalid("prefixes", 1, u64::from(count)));
+        }
+        for _ in 0..count {
+            let prefix = reader.short_bytes("prefix", MAX_PREFIX_BYTES)?;
+            if role.prefixes.last_key_value().is_some_and(|(last, _)| &last[..] >= prefix) {
+                return Err(reader.invalid("prefix", prefix.len(), 0));
+            }
+            let rights = reader.u8("rights")?;
+            if !(1..=Right::Read as u8 | Right::Write as u8).contains(&rights) {
+                return Err(reader.invalid("rights", 1, u64::from(rights)));
+            }
+            role.prefixes.insert(prefix.to_vec(), rights);
+        }
+        Ok(role)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_prefix_must_cover_all_keys_of_a_range() {
+        let mut role = Role::default();
+        role.permit(b"a/", Right::Read).permit(b"b/", Right::Read).permit(b"b/", Right::Write);
+        let permits = |right, keys: KeyRange| role.permits_range(right, &keys);
+        assert!(permits(Right::Read, KeyRange::prefix(b"a/")));
+        assert!(permits(Right::Read, KeyRange::between(b"a/3", b"a0")));
+        assert!(permits(Right::Write, KeyRange::key(b"b/")));
+        assert!(!permits(Right::Write, KeyRange::key(b"a/")));
+        assert!(!permits(Right::Read, KeyRange::between(b"a/3", b"a00")));
+        assert!(!permits(Right::Read, KeyRange::between(b"a/", b"b/1")));
+        assert!(!permits(Right::Read, KeyRange::between(b"a/", b"")));
+        assert!(!permits(Right::Read, KeyRange::all()));
+        assert!(Role::admin().permits_range(Right::Write, &KeyRange::all()));
+    }
+
+    #[test]
+    fn the_empty_prefix_is_all_keys() {
+        let mut role = Role::default();
+        role.permit(b"", Right::Read);
+        assert!(role.permits_range(Right::Read, &KeyRange::all()));
+        assert!(role.permits_key(Right::Read, b"\xff") && !role.permits_key(Right::Write, b"k"));
+    }
+}

@@ -1,0 +1,38 @@
+//! Tokens, with which a program proves which user it is.
+
+use std::fmt;
+
+use sha2::{Digest, Sha256};
+
+/// The SHA-256 of a token. The cluster keeps only this, so nobody can read a token from a log, a
+/// snapshot or a backup. That is safe because tokens are 256 random bits, not passwords.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TokenHash(pub(crate) [u8; TokenHash::BYTES]);
+
+impl TokenHash {
+    /// The length of the hash.
+    pub(crate) const BYTES: usize = 32;
+
+    /// The hash of a token, which is the text that its user has, without a line break.
+    ///
+    /// ```
+    /// use raft_node::kv::TokenHash;
+    /// assert_eq!(TokenHash::of(b"abc").id(), "ba7816bf");
+    /// ```
+    #[must_use]
+    pub fn of(token: &[u8]) -> TokenHash {
+        TokenHash(Sha256::digest(token).into())
+    }
+
+    /// Identifies the token in listings: the first 8 hexadecimal digits of the hash.
+    #[must_use]
+    pub fn id(&self) -> String {
+        self.0[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+}
+
+impl fmt::Debug for TokenHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TokenHash({})", self.id())
+    }
+}

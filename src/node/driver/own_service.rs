@@ -1,0 +1,134 @@
+//! Serves a program's own state machine.
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::BytesMut;
+
+use super::access::Denied;
+use super::authorize::{Denial, Requester};
+use super::service::{Growth, MachineType, Served, Service, Streams, Usage};
+use super::{Halt, Limits};
+use crate::daemon;
+use crate::machine::apply::Applied;
+use crate::machine::command::{Envelope, bounded};
+use crate::machine::fields::MAX_COMMAND_BYTES;
+use crate::machine::own::Own;
+use crate::machine::snapshot::Image;
+use crate::machine::state::{Common, Replicated};
+use crate::machine::users::{Right, is_name};
+use crate::machine::{Error, StateMachine};
+use crate::model::{EntryRef, LogTime};
+use crate::wire::{RefusalCode, RequestBody};
+
+impl MachineType {
+    /// The type of a program's own machine.
+    ///
+    /// # Panics
+    ///
+    /// If it has a name that no machine can have.
+    #[must_use]
+    pub fn of<M: StateMachine>() -> MachineType {
+        assert!(
+            is_name(M::NAME),
+            "a machine's NAME has 1 to 58 of a-z, 0-9, - and _: {:?}",
+            M::NAME
+        );
+        MachineType::new::<Own<M>>()
+    }
+}
+
+struct OwnService<M> {
+    state: Replicated<Own<M>>,
+    answer: BytesMut,
+}
+
+impl<M: StateMachine> Served for Own<M> {
+    fn serve(state: Replicated<Own<M>>) -> Box<dyn Service> {
+        Box::new(OwnService { state, answer: BytesMut::new() })
+    }
+}
+
+impl<M> Streams for OwnService<M> {}
+
+impl<M: StateMachine> Service for OwnService<M> {
+    fn machine_type(&self) -> MachineType {
+        MachineType::new::<Own<M>>()
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        &self.state.machine.machine
+    }
+
+    fn common(&self) -> &Common {
+        &self.state
+    }
+
+    fn state_hash(&self) -> u128 {
+        self.state.state_hash()
+    }
+
+    fn image(&self) -> Image {
+        self.state.image()
+    }
+
+    fn due(&self) -> Option<LogTime> {
+        self.state.due()
+    }
+
+    fn usage(&self) -> Usage {
+        Usage { bytes: self.state.machine.bytes(), ..Usage::default() }
+    }
+
+    fn check(&self, command: &[u8], _: &Limits) -> Result<u32, Denied> {
+        bounded("the command", command.len(), MAX_COMMAND_BYTES as u64)
+            .map_err(|rejected| (RefusalCode::TooLarge, rejected.to_string()))?;
+        Replicated::<Own<M>>::decode(command).map(|_| 0).map_err(|error| {
+            let text =
+                format!("the state machine refuses the command: {error}; nothing was changed");
+            (RefusalCode::BadRequest, text)
+        })
+    }
+
+    fn growth(&self, command: &[u8]) -> Option<Growth> {
+        Own::<M>::decode(command).is_ok_and(|command| M::grows(&command)).then(Growth::default)
+    }
+
+    /// To a role, the machine is one key with its name.
+    fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial> {
+        let RequestBody::Write(command) = request else {
+            return requester.key(Right::Read, M::NAME.as_bytes());
+        };
+        // The end of a session can change the machine, too.
+        requester.key(Right::Write, M::NAME.as_bytes())?;
+        let name = Envelope::of(command)?.session_name();
+        name.map_or(Ok(()), |name| requester.session_name(name, &self.state))
+    }
+
+    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt> {
+        self.answer.clear();
+        let apply = AssertUnwindSafe(|| self.state.apply(entry, &mut self.answer));
+        // Where a panic doesn't unwind, only the program's hook can name the entry.
+        match daemon::applying(entry.id(), || catch_unwind(apply)) {
+            Ok(Ok(applied)) => Ok((applied, self.state.steps)),
+            Ok(Err(error)) => Err(Halt::Newer(error.to_string())),
+            Err(panic) => {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text = text.or(panic.downcast_ref().copied()).unwrap_or("no message");
+                Err(Halt::Panic(format!("{text}; {}", daemon::panicked_at(entry.id()))))
+            }
+        }
+    }
+
+    fn answer(&self) -> &[u8] {
+        &self.answer
+    }
+
+    fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
+        self.state.query_as(user, query, out)
+    }
+
+    fn install(&mut self, loaded: &mut dyn Any) {
+        std::mem::swap(self, loaded.downcast_mut().expect("it is of the same type"));
+    }
+}

@@ -1,0 +1,237 @@
+//! A state machine as the driver sees it. Only the key-value store needs all of this; a program's own
+//! machine gets it from [`StateMachine`](crate::machine::StateMachine).
+
+use std::any::Any;
+use std::fmt;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::access::Denied;
+use super::authorize::{Denial, Requester};
+use super::clients::{ClientId, ClientRead, Clients};
+use super::files::Files;
+use super::{Driver, Halt, Limits};
+use crate::machine::apply::Applied;
+use crate::machine::snapshot::{Image, Loader};
+use crate::machine::state::{Common, Replicated};
+use crate::machine::{Error, Native};
+use crate::model::{Batch, EntryRef, Index, LogTime, Time};
+use crate::wire::RequestBody;
+
+/// A state machine with its sessions and users.
+pub(crate) trait Service: Streams + Any + Send {
+    fn machine_type(&self) -> MachineType;
+    /// The machine, for those who know its type.
+    fn as_any(&self) -> &dyn Any;
+    fn common(&self) -> &Common;
+    fn state_hash(&self) -> u128;
+    fn image(&self) -> Image;
+    /// The earliest log time at which something expires.
+    fn due(&self) -> Option<LogTime>;
+    fn usage(&self) -> Usage;
+
+    /// Checks a command before it is proposed. Returns the feature level that it needs.
+    fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied>;
+    /// How a command may make the state larger; `None` if it can't.
+    fn growth(&self, command: &[u8]) -> Option<Growth>;
+    /// Decides about a command, or about a query or watch that is for the machine.
+    fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial>;
+
+    /// Applies the next entry. Also returns how many steps that took.
+    fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt>;
+    /// The answer to the last entry. Empty if it wasn't a command.
+    fn answer(&self) -> &[u8];
+    fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
+    /// Takes the state of `loaded`, which is of the same type and gets the old one.
+    fn install(&mut self, loaded: &mut dyn Any);
+
+    /// The earliest log time from which reads may have to wait for an entry.
+    fn next_expiry(&self) -> Option<LogTime> {
+        None
+    }
+
+    /// Whether the answer to a query might show something that had expired by `now`.
+    fn might_show_expired(&self, _query: &[u8], _now: LogTime) -> bool {
+        false
+    }
+
+    /// The feature level that a client needs to read an answer.
+    fn level_of_answer(&self, _answer: &[u8]) -> u32 {
+        0
+    }
+
+    /// Defragments about `bytes` of memory after this position. Returns where to go on.
+    fn relocate(&mut self, _after: &[u8], _bytes: usize) -> Option<Vec<u8>> {
+        None
+    }
+}
+
+/// Scans and watches, the requests with many replies. A machine that has none gets no such request.
+pub(crate) trait Streams {
+    /// Begins a watch. If the node `is_cut_off` from its leader, it may miss changes.
+    fn watch(&mut self, _: &mut Host<'_>, _: Watch, _is_cut_off: bool) {}
+
+    /// Says why a query can't be that of a scan.
+    fn check_scan(&self, _query: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Answers a confirmed scan with its first page. Returns how much work that was, in bytes of a reply.
+    fn scan(&mut self, _: &mut Host<'_>, _: &ClientRead, _heard_ago: Option<Duration>) -> usize {
+        0
+    }
+
+    /// These entries were applied.
+    fn applied(&mut self, _: &mut Host<'_>, _: &Batch) {}
+
+    /// Ends the streams that the present users and roles don't permit.
+    fn review(&mut self, _: &mut Host<'_>) {}
+
+    /// A turn begins. Scans may take `spare_memory` for the states that they read.
+    fn tick(&mut self, _: &mut Host<'_>, _is_cut_off: bool, _spare_memory: u64) {}
+
+    /// Produces replies, as far as this turn allows. Returns whether there were any.
+    fn work(&mut self, _: &mut Host<'_>) -> bool {
+        false
+    }
+
+    /// When there is something to do: `now` if this turn has left work.
+    fn deadline(&self, _: &Clients, _now: Time) -> Option<Time> {
+        None
+    }
+
+    /// A client has read some of its replies.
+    fn resume(&mut self, _: ClientId, _: &Clients) {}
+
+    /// A client has disconnected.
+    fn forget(&mut self, _: &mut Host<'_>, _: ClientId) {}
+
+    /// Ends all streams, because the node is shutting down.
+    fn stop(&mut self, _: &mut Host<'_>) {}
+}
+
+/// A client's request to watch keys.
+pub(crate) struct Watch {
+    pub(crate) client: ClientId,
+    pub(crate) request: u64,
+    /// The first entry whose changes it wants; `None` for the next one.
+    pub(crate) from: Option<Index>,
+    pub(crate) keys: Bytes,
+}
+
+/// What streams use of the driver.
+pub(crate) struct Host<'a> {
+    pub(crate) now: Time,
+    pub(crate) clients: &'a mut Clients,
+    pub(crate) limits: &'a Limits,
+    /// See [`Replica::copied`](super::replica::Replica::copied).
+    pub(crate) copied: u64,
+    files: &'a mut Files,
+}
+
+impl Host<'_> {
+    /// Lets the file thread drop something large.
+    pub(crate) fn free(&mut self, value: impl Any + Send) {
+        self.files.free(Box::new(value));
+    }
+}
+
+impl Driver {
+    pub(super) fn streams(&mut self) -> (&mut dyn Service, Host<'_>) {
+        let Driver { now, clients, requests, replica, files, .. } = self;
+        let (limits, copied) = (&requests.limits, replica.copied);
+        (&mut *replica.machine, Host { now: *now, clients, limits, copied, files })
+    }
+}
+
+/// How large a state is.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    pub(crate) keys: u64,
+    /// The bytes of the data itself.
+    pub(crate) bytes: u64,
+    /// What the structures around the data take.
+    pub(crate) overhead_bytes: u64,
+    /// What the applied entries take that are kept for watches.
+    pub(crate) history_bytes: u64,
+    /// Whether scans keep earlier states.
+    pub(crate) has_views: bool,
+}
+
+/// How a command may make the state larger.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Growth {
+    /// It only replaces values by others of the same length.
+    pub(crate) replaces: bool,
+    /// It may use the memory that is reserved for locks and leases.
+    pub(crate) is_for_locks: bool,
+}
+
+/// A machine that a node can serve.
+pub(crate) trait Served: Native {
+    fn serve(state: Replicated<Self>) -> Box<dyn Service>;
+}
+
+/// Loads a snapshot of any machine.
+pub(crate) trait Load: Send {
+    fn take(&mut self, bytes: &[u8]) -> Result<(), Error>;
+    fn finish(self: Box<Self>) -> Result<Machine, Error>;
+}
+
+impl<M: Served> Load for Loader<M> {
+    fn take(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        Loader::take(self, bytes)
+    }
+
+    fn finish(self: Box<Self>) -> Result<Machine, Error> {
+        Ok(Machine(M::serve(Loader::finish(*self)?)))
+    }
+}
+
+/// Which state machine a node runs.
+#[derive(Clone, Copy, Debug)]
+pub struct MachineType {
+    /// `None` for the key-value store.
+    pub name: Option<&'static str>,
+    empty: fn() -> Machine,
+    pub(crate) loader: fn() -> Box<dyn Load>,
+}
+
+impl MachineType {
+    pub(crate) const fn new<M: Served>() -> MachineType {
+        MachineType {
+            name: M::OWN_NAME,
+            empty: || Machine(M::serve(Replicated::default())),
+            loader: || Box::new(Loader::<M>::default()),
+        }
+    }
+
+    /// The machine before the first entry.
+    #[must_use]
+    pub fn empty(&self) -> Machine {
+        (self.empty)()
+    }
+}
+
+/// A state machine of any type, with its state.
+pub struct Machine(pub(crate) Box<dyn Service>);
+
+impl fmt::Debug for Machine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Debug for dyn Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Load")
+    }
+}
+
+impl fmt::Debug for dyn Service {
+    /// Leaves out the state, which may be large.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} at {}", self.machine_type().name, self.common().applied())
+    }
+}
