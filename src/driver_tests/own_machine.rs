@@ -117,7 +117,7 @@ fn a_panic_stops_the_node_and_names_the_entry() {
     cluster.ask(leader, 0, note(b"panic"));
     cluster.until("the leader stops", |it| !it.halts.is_empty());
     let (_, Halt::Panic(text)) = &cluster.halts[0] else { panic!("{:?}", cluster.halts) };
-    let entry = format!("entry {}:{}", entry.term, entry.index.next());
+    let entry = format!("entry {}@{}", entry.index.next(), entry.term);
     assert!(
         text.starts_with("a bug; the state machine panicked") && text.contains(&entry),
         "{text}"

@@ -141,7 +141,7 @@ fn a_command_of_a_newer_version_changes_nothing_and_is_named() {
     let mut state = noted(&[b"one"]);
     let before = state.state_hash();
     let error = apply(&mut state, &command(2, b"newer")).unwrap_err().to_string();
-    assert!(error.contains("entry 1:2: no such word"), "{error}");
+    assert!(error.contains("entry 2@1: no such word"), "{error}");
     assert_eq!((state.state_hash(), state.applied.index.0), (before, 1));
 }
 
