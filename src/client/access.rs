@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::Options;
+use super::{Greeting, Options};
 #[cfg(feature = "tls")]
 use crate::model::NodeId;
+use crate::model::StartNumber;
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, Expected, Files, Followed, Holder, LoadError, Session, Validity};
 use crate::wire::Authentication;
@@ -271,6 +272,14 @@ impl Options {
     #[must_use]
     pub fn with(self, access: &Access) -> Setup {
         Setup { options: self, access: access.clone() }
+    }
+}
+
+impl Setup {
+    /// The handshake of a new client.
+    pub(super) fn greeting(&self) -> Greeting {
+        let start = StartNumber(rand::random());
+        Greeting::new(self.options.cluster.as_deref(), start).with(&self.access)
     }
 }
 

@@ -60,9 +60,7 @@ impl Ask {
     ///
     /// If the command is longer than any node accepts.
     pub fn command(command: &Command<'_>) -> Result<Ask, Failure> {
-        let mut encoded = Vec::new();
-        command.encode(&mut encoded);
-        check_length(&encoded)?;
+        let encoded = encode(|out| command.encode(out))?;
         let once = !matches!(
             command,
             Command::Change { session: None, .. } | Command::Transact { session: None, .. }
@@ -76,10 +74,7 @@ impl Ask {
     ///
     /// If the query is longer than any node accepts.
     pub fn query(query: &Query<'_>, consistency: Consistency) -> Result<Ask, Failure> {
-        let mut encoded = Vec::new();
-        query.encode(&mut encoded);
-        check_length(&encoded)?;
-        Ok(Ask(Kind::Question { query: encoded, consistency }))
+        Ok(Ask(Kind::Question { query: encode(|out| query.encode(out))?, consistency }))
     }
 
     /// A request to look up keys. It is answered with [`ReplyBody::Answer`], which
@@ -89,10 +84,7 @@ impl Ask {
     ///
     /// If the query is longer than any node accepts.
     pub fn lookup(lookup: &Lookup<'_>, consistency: Consistency) -> Result<Ask, Failure> {
-        let mut encoded = Vec::new();
-        lookup.encode(&mut encoded);
-        check_length(&encoded)?;
-        Ok(Ask(Kind::Question { query: encoded, consistency }))
+        Ok(Ask(Kind::Question { query: encode(|out| lookup.encode(out))?, consistency }))
     }
 
     /// A request to change the users and roles. It is answered with [`ReplyBody::Done`], which
@@ -184,10 +176,7 @@ impl Ask {
     ///
     /// If the scan is longer than any node accepts.
     pub fn pages(scan: &Scan<'_>, consistency: Consistency) -> Result<Ask, Failure> {
-        let mut encoded = Vec::new();
-        Query::Scan(*scan).encode(&mut encoded);
-        check_length(&encoded)?;
-        Ok(Ask(Kind::Pages { query: encoded, consistency }))
+        Ok(Ask(Kind::Pages { query: encode(|out| Query::Scan(*scan).encode(out))?, consistency }))
     }
 
     /// A request to inspect keys and sessions. Its pages are replies like those of [`Ask::pages`],
@@ -200,10 +189,7 @@ impl Ask {
         inspection: &Inspection<'_>,
         consistency: Consistency,
     ) -> Result<Ask, Failure> {
-        let mut encoded = Vec::new();
-        inspection.encode(&mut encoded);
-        check_length(&encoded)?;
-        Ok(Ask(Kind::Pages { query: encoded, consistency }))
+        Ok(Ask(Kind::Pages { query: encode(|out| inspection.encode(out))?, consistency }))
     }
 
     /// A request for every change of these keys by the entry `from` and later ones, or from now on
@@ -287,6 +273,16 @@ impl Ask {
         }
     }
 
+    /// The length of its command or query.
+    pub(super) fn bytes(&self) -> usize {
+        match &self.0 {
+            Kind::Change { command: bytes, .. } | Kind::Question { query: bytes, .. } => {
+                bytes.len()
+            }
+            _ => 0,
+        }
+    }
+
     /// Whether it watches keys.
     pub(super) fn is_watch(&self) -> bool {
         matches!(self.0, Kind::Watch { .. })
@@ -347,11 +343,14 @@ impl Ask {
     }
 }
 
-/// Refuses a command or query that is longer than any node accepts.
-pub(super) fn check_length(encoded: &[u8]) -> Result<(), Failure> {
+/// Encodes a command or query, and refuses one that is longer than any node accepts.
+fn encode(encode: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<u8>, Failure> {
+    // Most requests fit, and need only this one allocation.
+    let mut encoded = Vec::with_capacity(256);
+    encode(&mut encoded);
     let bytes = encoded.len();
     if bytes <= MAX_COMMAND_BYTES {
-        return Ok(());
+        return Ok(encoded);
     }
     Err(Failure::refused(Reason::TooLarge { bytes }, Vec::new()))
 }

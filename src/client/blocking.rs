@@ -6,19 +6,23 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::ask::Ask;
-use super::call::{Call, Event, Next};
-use super::channel::Greeting;
 use super::clock::Clock;
-use super::finder::Finder;
-use super::link::{Link, ReceiveError};
-use super::run::LATE;
-use super::session::{Numbering, Session};
-use super::{AttemptResult, Done, Doubt, Endpoint, Failure, Options, Reason, Seen, Setup};
+use super::connection::{Broken, Connection};
+use super::dispatcher::Dispatcher;
+use super::options::LATE;
+use super::outcome::{UNEXPECTED, answer};
+use super::run::Run;
+use super::session::Numbering;
+use super::socket::Paced;
+use super::{AttemptResult, Done, Failure, Lost, Options, Reason, Seen, Setup};
 use crate::kv::{Answer, Query};
-use crate::model::{Configuration, Index, Malformed, NodeId, SnapshotId, StartNumber, Term, Time};
+use crate::model::{Configuration, Index, Malformed, NodeId, SnapshotId, Term, Time};
 use crate::wire::{
     EventPage, KeptSnapshot, LogPart, LogQuestion, NodeQuestion, ReplyBody, StatusReply,
 };
+
+/// A connection that was idle for longer is checked before something is sent on it.
+const FRESH: Duration = Duration::from_millis(100);
 
 /// A blocking client of a cluster. It sends one request at a time.
 ///
@@ -46,15 +50,14 @@ use crate::wire::{
 /// ```
 #[derive(Debug)]
 pub struct Client {
-    pub(super) options: Options,
-    greeting: Greeting,
-    pub(super) finder: Finder,
-    link: Option<Link>,
+    /// Only a pipeline needs the tags: they are the numbers of its changes.
+    pub(super) dispatcher: Dispatcher<Paced, u64>,
     pub(super) numbering: Numbering,
-    next_id: u64,
+    /// When the last request succeeded. After a refusal the node may close the connection.
+    succeeded: Option<Time>,
     /// The deadline of several requests that are one call together.
     all_by: Option<Time>,
-    clock: Clock,
+    pub(super) clock: Clock,
 }
 
 impl Client {
@@ -75,17 +78,11 @@ impl Client {
     /// If the options have no endpoint.
     #[must_use]
     pub fn with(setup: Setup) -> Client {
-        let Setup { options, access } = setup;
-        let finder = Finder::new(options.endpoints.clone(), options.fixed, rand::random());
-        let greeting = Greeting::new(options.cluster.as_deref(), StartNumber(rand::random()));
-        let greeting = greeting.with(&access);
+        let greeting = setup.greeting();
         Client {
-            options,
-            greeting,
-            finder,
-            link: None,
+            dispatcher: Dispatcher::new(setup.options, greeting, rand::random()),
             numbering: Numbering::default(),
-            next_id: 1,
+            succeeded: None,
             all_by: None,
             clock: Clock::start(),
         }
@@ -94,7 +91,7 @@ impl Client {
     /// The options that the client was created with.
     #[must_use]
     pub fn options(&self) -> &Options {
-        &self.options
+        &self.dispatcher.options
     }
 
     /// The verified certificate of the node that has answered last. `None` if the connection doesn't
@@ -102,19 +99,19 @@ impl Client {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn node_certificate(&self) -> Option<&crate::tls::Certificate> {
-        self.link.as_ref()?.connection.node_certificate()
+        self.dispatcher.connection.as_ref()?.node_certificate()
     }
 
     /// The highest feature level that the node which has answered last supports. `None` if the
     /// connection is closed.
     #[must_use]
     pub fn node_feature_level(&self) -> Option<u32> {
-        self.link.as_ref().map(|link| link.feature_level)
+        Some(self.dispatcher.connection.as_ref()?.node.as_ref()?.features.highest)
     }
 
     /// The options with the access that the client was created with.
     pub(super) fn setup(&self) -> Setup {
-        self.options.clone().with(self.greeting.access())
+        self.options().clone().with(self.dispatcher.access())
     }
 
     /// Reads the status of the node that answers. A leader also reports on the other nodes.
@@ -145,7 +142,7 @@ impl Client {
     pub fn ping(&mut self) -> Result<Duration, Failure> {
         self.as_one_call(|client| {
             // Connecting and the search for a node don't count.
-            if client.link.is_none() {
+            if client.dispatcher.connection.is_none() {
                 client.run(Ask::ping())?;
             }
             let start = Instant::now();
@@ -217,48 +214,32 @@ impl Client {
         }
     }
 
-    /// Takes the client apart for a pipeline, which continues with its connection and its leader.
-    pub(super) fn into_parts(self, session: Session) -> ClientParts {
-        let Client { options, greeting, finder, link, clock, .. } = self;
-        ClientParts { options, greeting, finder, link, session, clock }
-    }
-
-    pub(super) fn carry_out<T>(
+    /// Carries out a change, and decodes its answer.
+    pub(super) fn write<T>(
         &mut self,
         ask: Ask,
-        read: impl FnOnce(&Answer<'_>) -> Option<T>,
+        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
     ) -> Result<Done<T>, Failure> {
-        let ReplyBody::Done { at, answer } = self.run(ask)? else {
-            unreachable!("a call ends with the kind that was asked for");
-        };
-        let unreadable = |error| Failure::unknown(Doubt::Answer(error), Vec::new());
-        let result = Answer::decode(&answer)
-            .and_then(|answer| read(&answer).ok_or(UNEXPECTED))
-            .map_err(unreadable);
-        self.checked(result.map(|answer| Done { id: at, answer }))
+        let reply = self.run(ask)?;
+        self.checked(Done::decode(reply, decode))
     }
 
-    pub(super) fn query<T>(
+    /// Asks a question, and decodes its answer.
+    pub(super) fn read<T>(
+        &mut self,
+        ask: Ask,
+        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
+    ) -> Result<Seen<T>, Failure> {
+        let reply = self.run(ask)?;
+        self.checked(Seen::decode(reply, decode))
+    }
+
+    pub(super) fn query_store<T>(
         &mut self,
         query: &Query<'_>,
-        read: impl FnOnce(Answer<'_>) -> Option<T>,
+        read: impl FnOnce(&Answer<'_>) -> Option<T>,
     ) -> Result<Seen<T>, Failure> {
-        self.question(Ask::query(query, self.options.consistency)?, read)
-    }
-
-    pub(super) fn question<T>(
-        &mut self,
-        ask: Ask,
-        read: impl FnOnce(Answer<'_>) -> Option<T>,
-    ) -> Result<Seen<T>, Failure> {
-        let ReplyBody::Answer { read_index, log_time, heard_ago, answer } = self.run(ask)? else {
-            unreachable!("a call ends with the kind that was asked for");
-        };
-        let unreadable = |error| Failure::refused(Reason::Answer(error), Vec::new());
-        let result = Answer::decode(&answer)
-            .and_then(|answer| read(answer).ok_or(UNEXPECTED))
-            .map_err(unreadable);
-        self.checked(result.map(|answer| Seen { read_index, log_time, heard_ago, answer }))
+        self.read(Ask::query(query, self.options().consistency)?, answer(read))
     }
 
     /// Makes several requests one call: together they end within [`Options::timeout`].
@@ -266,7 +247,7 @@ impl Client {
         &mut self,
         requests: impl FnOnce(&mut Client) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        self.within(self.options.timeout, requests)
+        self.within(self.options().timeout, requests)
     }
 
     /// Makes several requests that together end within this time, and each of them within
@@ -290,129 +271,105 @@ impl Client {
         self.all_by.map_or(end, |all_by| all_by.min(end))
     }
 
-    /// Does what a call asks for until it has ended.
+    /// Carries out a request.
     pub(super) fn run(&mut self, ask: Ask) -> Result<ReplyBody, Failure> {
-        let (now, deadline) = (self.clock.now(), self.end_within(self.options.timeout));
+        let options = self.options();
         // A caller that isn't patient retries by itself, and a snapshot may take long.
-        let is_logged = self.options.patient && !ask.takes_its_time();
-        let mut late = is_logged.then(|| now + LATE);
-        let (mut call, mut next) =
-            Call::begin_by(deadline, ask, &self.options, &mut self.finder, now);
+        let mut late = (options.patient && !ask.takes_its_time()).then(|| self.clock.now() + LATE);
+        let deadline = self.end_within(options.timeout);
+        self.dispatcher.start(Run::begin(ask, options, deadline, options.timeout), 0);
         loop {
-            let is_late = late.is_some_and(|late| self.clock.now() >= late);
-            if is_late && !matches!(next, Next::End(_)) {
-                self.options.log_search();
-                late = None;
+            if late.take_if(|late| self.clock.now() >= *late).is_some() {
+                self.options().log_search();
             }
-            let event = match next {
-                Next::Connect { endpoint, until } => self.connect(&endpoint, until),
-                Next::Send { until } => self.exchange(&call, until, &mut late),
-                Next::Pause { until } => {
-                    thread::sleep(until.since(self.clock.now()));
-                    Event::TimePassed
-                }
-                Next::End(result) => return self.checked(result),
-            };
-            next = call.handle(&mut self.finder, self.clock.now(), event);
+            self.send(deadline);
+            self.wait(late.unwrap_or(deadline));
+            if let Some((_, result)) = self.dispatcher.take_ended() {
+                return result;
+            }
         }
     }
 
-    /// Keeps the open connection if it leads to this node, or opens a new one.
-    fn connect(&mut self, endpoint: &Endpoint, until: Time) -> Event {
-        if let Some(link) = &mut self.link
-            && link.endpoint.address == endpoint.address
-            && !link.is_closed()
+    /// Connects if that is needed, and sends what is due, until `latest` at most.
+    pub(super) fn send(&mut self, latest: Time) {
+        self.advance(latest);
+        self.flush(self.dispatcher.timer().map_or(latest, |timer| timer.min(latest)));
+    }
+
+    /// Like [`Client::send`], but leaves the requests in the output of the connection.
+    pub(super) fn advance(&mut self, latest: Time) {
+        let now = self.clock.now();
+        // Anything sent into a closed connection would needlessly have an unknown outcome.
+        if self.dispatcher.in_flight == 0
+            && self.succeeded.take().is_none_or(|at| now.since(at) >= FRESH)
         {
-            return Event::Connected;
+            self.receive(Duration::ZERO);
         }
-        self.link = None;
-        match Link::open(endpoint, &self.greeting, self.clock.instant(until)) {
-            Ok(link) => {
-                self.link = Some(link);
-                Event::Connected
-            }
-            Err(unopened) => Event::Unopened(unopened),
+        if let Some(dial) = self.dispatcher.advance(now) {
+            let deadline = self.clock.instant(dial.until.min(latest));
+            self.dispatcher.dialed(Paced::dial(&dial.address, deadline));
         }
     }
 
-    /// Sends the request and waits for its reply. If sending fails, the request still counts as
-    /// sent, since part or all of it may have arrived. If there is no reply by `late`, that is
-    /// logged once.
-    fn exchange(&mut self, call: &Call, until: Time, late: &mut Option<Time>) -> Event {
-        let mut link = self.link.take().expect("the call was told that it is connected");
-        if call.ask().has_effect() {
-            // The name is checked once for each connection.
-            self.options.check_name(&std::mem::take(&mut link.cluster_name));
+    pub(super) fn flush(&mut self, latest: Time) {
+        let deadline = self.clock.instant(latest);
+        if let Some(Err(error)) = self.dispatcher.connection.as_mut().map(|it| it.flush(deadline)) {
+            self.dispatcher.close(error.into());
         }
-        let id = self.next_id;
-        self.next_id += 1;
-        call.gather(&mut link.connection.channel, id);
-        let deadline = self.clock.instant(until);
-        let mut received = || -> Result<ReplyBody, ReceiveError> {
-            link.flush(deadline)?;
-            loop {
-                let so_far = late.map_or(until, |late| late.min(until));
-                match link.reply(self.clock.instant(so_far)) {
-                    Ok(reply) if reply.id == id => return Ok(reply.body),
-                    // This answers an earlier request, which has timed out.
-                    Ok(_) => {}
-                    Err(ReceiveError::Silent) if so_far < until => {
-                        self.options.log_search();
-                        *late = None;
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
+    }
+
+    /// Waits for something to happen, until `latest` at most.
+    pub(super) fn wait(&mut self, latest: Time) {
+        let Some(timer) = self.dispatcher.timer().filter(|_| self.dispatcher.is_waiting()) else {
+            return;
         };
-        match received() {
-            Ok(body) => {
-                self.link = Some(link);
-                Event::Replied(body)
-            }
-            Err(error) => error.lost().map_or(Event::TimePassed, Event::Lost),
+        let now = self.clock.now();
+        let left = timer.min(latest).since(now);
+        if self.dispatcher.connection.is_none() {
+            thread::sleep(left);
+        }
+        self.receive(left);
+        // Only now is it certain that no reply came in time, however late the client has looked.
+        self.dispatcher.time_passed(now);
+        let has_succeeded = matches!(self.dispatcher.ended.back(), Some((_, Ok(_))));
+        self.succeeded = has_succeeded.then(|| self.clock.now());
+    }
+
+    /// Processes what arrives within this time, or else all that has already arrived.
+    fn receive(&mut self, time: Duration) {
+        match self.dispatcher.connection.as_ref().map(|it| it.socket().allow_read(time)) {
+            Some(Err(error)) => self.dispatcher.close(error.into()),
+            _ => self.dispatcher.read(),
         }
     }
 
     /// Waits for the next reply to the last request, which has several.
     pub(super) fn further_reply(&mut self) -> Result<ReplyBody, AttemptResult> {
-        let deadline = self.clock.instant(self.end_within(self.options.timeout));
-        let Some(link) = &mut self.link else { return Err(AttemptResult::Cut) };
-        loop {
-            match link.reply(deadline) {
-                Ok(reply) if reply.id == self.next_id - 1 => return Ok(reply.body),
-                Ok(_) => {}
-                Err(error) => {
-                    self.link = None;
-                    return Err(error.result());
+        let deadline = self.clock.instant(self.end_within(self.options().timeout));
+        let Some(connection) = &mut self.dispatcher.connection else {
+            return Err(AttemptResult::Cut);
+        };
+        let result = loop {
+            match connection.receive(deadline, Connection::next_reply) {
+                Ok(Some(reply)) if reply.id == self.dispatcher.last_id => {
+                    self.succeeded = None;
+                    return Ok(reply.body);
                 }
+                Ok(Some(_)) => {}
+                Ok(None) => break AttemptResult::Silent,
+                Err(Broken::Tls(error)) => break AttemptResult::Unwelcome(error.to_string()),
+                Err(broken) => break Lost::from(broken).result(),
             }
-        }
-    }
-
-    /// Closes the connection. The next request opens another one.
-    pub(super) fn disconnect(&mut self) {
-        self.link = None;
+        };
+        self.dispatcher.disconnect();
+        Err(result)
     }
 
     /// Closes the connection if the node gave an answer that doesn't belong to the request.
     pub(super) fn checked<T>(&mut self, result: Result<T, Failure>) -> Result<T, Failure> {
         if result.as_ref().is_err_and(Failure::is_unreadable) {
-            self.link = None;
+            self.dispatcher.disconnect();
         }
         result
     }
-}
-
-/// The answer belongs to another kind of request.
-pub(super) const UNEXPECTED: Malformed =
-    Malformed::Invalid { field: "answer", offset: 0, found: 0 };
-
-/// The parts of a client that has opened a session.
-pub(super) struct ClientParts {
-    pub(super) options: Options,
-    pub(super) greeting: Greeting,
-    pub(super) finder: Finder,
-    pub(super) link: Option<Link>,
-    pub(super) session: Session,
-    pub(super) clock: Clock,
 }

@@ -5,13 +5,12 @@ use std::net::IpAddr;
 #[cfg(feature = "tls")]
 use std::panic::AssertUnwindSafe;
 
-use super::channel::{Channel, Greeting};
-use super::run::{Lost, Unopened};
-use super::{Access, AccessError};
+use super::channel::{Channel, ChannelEvent, Greeting};
+use super::{Access, AccessError, AttemptResult};
 use crate::model::NodeId;
 #[cfg(feature = "tls")]
 use crate::tls;
-use crate::wire::{FillEnd, HelloRefusal, Polled};
+use crate::wire::{FillEnd, HelloRefusal, Party, Polled, Reply, Verdict, WireError};
 
 /// A [`Channel`] over a socket. It uses TLS if the [`Access`] of its [`Greeting`] says so.
 ///
@@ -26,6 +25,8 @@ pub struct Connection<S> {
     access: Access,
     /// The revision of `access` with which the connection began.
     revision: u64,
+    /// What the node said of itself when it accepted the handshake.
+    pub(super) node: Option<Party>,
 }
 
 #[derive(Debug)]
@@ -56,7 +57,7 @@ impl<S: Read + Write> Connection<S> {
         let is_private = !stream.is_plain() || address.to_canonical().is_loopback();
         let authentication = access.authentication(is_private)?;
         let channel = Channel::authenticated(greeting, node, authentication);
-        Ok(Connection { channel, stream, access, revision })
+        Ok(Connection { channel, stream, access, revision, node: None })
     }
 
     /// Whether the files of its certificate or token have changed since it began. The node goes by what
@@ -116,6 +117,32 @@ impl<S: Read + Write> Connection<S> {
                 self.channel.read_from(&mut tls::Decrypted { session, source }, budget)
             }
         }
+    }
+
+    /// Returns the next reply if it has arrived completely. It checks the node's answer to the
+    /// handshake, which comes first.
+    #[doc(hidden)]
+    pub fn next_reply(&mut self) -> Result<Option<Reply>, Broken> {
+        loop {
+            let event = self.channel.next_event();
+            match event.map_err(|error| Broken::Lost(Lost::Malformed(error)))? {
+                Some(ChannelEvent::Greeted(answer)) => match answer.verdict {
+                    Verdict::Accepted { .. } => self.node = Some(answer.party),
+                    Verdict::Refused { code, text, .. } => {
+                        return Err(Broken::Refused { code, text });
+                    }
+                },
+                Some(ChannelEvent::Reply(reply)) => return Ok(Some(reply)),
+                Some(ChannelEvent::Goodbye(text)) => return Err(Broken::Lost(Lost::Goodbye(text))),
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Whether [`Connection::next_reply`] has found that the node accepts the handshake.
+    #[doc(hidden)]
+    pub const fn is_accepted(&self) -> bool {
+        self.node.is_some()
     }
 
     /// Whether the TLS handshake may still be going on, so that a write may have to read.
@@ -191,14 +218,74 @@ impl<S: Read + Write> Write for Stream<S> {
     }
 }
 
+/// Why a connection couldn't be opened.
+#[derive(Debug)]
+pub enum Unopened {
+    /// The address can't be reached.
+    Unreachable(io::Error),
+    /// The node refused the connection.
+    Refused {
+        /// The code of the refusal.
+        code: HelloRefusal,
+        /// The node's explanation.
+        text: String,
+    },
+    /// Something other than a node answered.
+    Foreign(WireError),
+}
+
+/// Why a connection was lost.
+#[derive(Debug)]
+pub enum Lost {
+    /// It ended.
+    Cut,
+    /// The node closed it for this reason.
+    Goodbye(String),
+    /// Bytes arrived that no node sends.
+    Malformed(WireError),
+}
+
+impl Lost {
+    pub(super) fn result(&self) -> AttemptResult {
+        match self {
+            Lost::Cut => AttemptResult::Cut,
+            Lost::Goodbye(text) => AttemptResult::Unwelcome(text.clone()),
+            Lost::Malformed(error) => AttemptResult::Unwelcome(error.to_string()),
+        }
+    }
+}
+
+impl Unopened {
+    pub(super) fn timed_out() -> Unopened {
+        Unopened::Unreachable(io::ErrorKind::TimedOut.into())
+    }
+}
+
+/// Why a connection has ended. It becomes an [`Unopened`] during the handshake, and a [`Lost`] after
+/// it.
+#[derive(Debug)]
+pub enum Broken {
+    /// The node refused the handshake.
+    Refused {
+        /// The code of the refusal.
+        code: HelloRefusal,
+        /// The node's explanation.
+        text: String,
+    },
+    /// The socket has failed, or the node has closed it or broken the protocol.
+    Lost(Lost),
+    /// TLS has failed.
+    Tls(io::Error),
+}
+
 /// Whether an error comes from TLS, and not from the socket.
 #[cfg(feature = "tls")]
-pub(super) fn is_by_tls(error: &io::Error) -> bool {
+fn is_by_tls(error: &io::Error) -> bool {
     tls::Failure::of(error).is_some()
 }
 
 #[cfg(not(feature = "tls"))]
-pub(super) const fn is_by_tls(_: &io::Error) -> bool {
+const fn is_by_tls(_: &io::Error) -> bool {
     false
 }
 
@@ -235,5 +322,33 @@ impl From<AccessError> for Unopened {
 impl From<io::Error> for Lost {
     fn from(error: io::Error) -> Lost {
         refusal(&error).map_or(Lost::Cut, Lost::Goodbye)
+    }
+}
+
+impl From<io::Error> for Broken {
+    fn from(error: io::Error) -> Broken {
+        if is_by_tls(&error) { Broken::Tls(error) } else { Broken::Lost(Lost::Cut) }
+    }
+}
+
+impl From<Broken> for Unopened {
+    fn from(broken: Broken) -> Unopened {
+        match broken {
+            Broken::Refused { code, text } => Unopened::Refused { code, text },
+            Broken::Lost(Lost::Cut) => Unopened::Unreachable(io::ErrorKind::ConnectionReset.into()),
+            Broken::Lost(Lost::Goodbye(text)) => Unopened::Unreachable(io::Error::other(text)),
+            Broken::Lost(Lost::Malformed(error)) => Unopened::Foreign(error),
+            Broken::Tls(error) => error.into(),
+        }
+    }
+}
+
+impl From<Broken> for Lost {
+    fn from(broken: Broken) -> Lost {
+        match broken {
+            Broken::Refused { text, .. } => Lost::Goodbye(text),
+            Broken::Lost(lost) => lost,
+            Broken::Tls(error) => error.into(),
+        }
     }
 }

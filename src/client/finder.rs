@@ -107,7 +107,9 @@ impl Finder {
 
     /// The node that was asked has answered properly: it stays the first choice.
     pub(super) fn found(&mut self, endpoint: &Endpoint) {
-        self.next = Some(endpoint.clone());
+        if self.next.as_ref() != Some(endpoint) {
+            self.next = Some(endpoint.clone());
+        }
         self.followed = None;
         self.in_vain = 0;
         self.pause = FIRST_PAUSE;

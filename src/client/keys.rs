@@ -1,24 +1,19 @@
 //! Requests that read and change keys.
 
+use super::outcome::answer;
 use super::values::Transacted;
-use super::{Client, Done, Failure, KeyLife, Page, Seen, Sum, Swap, Value};
+use super::{Changed, Client, Done, Failure, KeyLife, Page, Seen, Sum, Swap, Value};
 use crate::kv::{Answer, Expected, Lifetime, Operation, Query, Scan, Transaction};
 
 impl Client {
     /// Sets the value of a key. Returns the key's new version.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<Done<u64>, Failure> {
-        self.change(Operation::Put { key, value }, |answer| match answer {
-            Answer::Put { version } => Some(*version),
-            _ => None,
-        })
+        self.change(Operation::Put { key, value }, version)
     }
 
     /// Deletes a key. Returns whether it existed.
     pub fn delete(&mut self, key: &[u8]) -> Result<Done<bool>, Failure> {
-        self.change(Operation::Delete { key }, |answer| match answer {
-            Answer::Deleted { existed } => Some(*existed),
-            _ => None,
-        })
+        self.change(Operation::Delete { key }, existed)
     }
 
     /// Sets the value of a key if the key is as expected.
@@ -29,21 +24,12 @@ impl Client {
         value: &[u8],
     ) -> Result<Done<Swap>, Failure> {
         let operation = Operation::CompareAndSwap { key, expected, value };
-        self.change(operation, |answer| match answer {
-            Answer::Swapped { version } => Some(Swap::Swapped { version: *version }),
-            Answer::NotSwapped(found) => Some(Swap::from(*found)),
-            _ => None,
-        })
+        self.change(operation, swap)
     }
 
     /// Adds to the decimal number that is the value of a key. A missing key counts as 0.
     pub fn increment(&mut self, key: &[u8], by: i64) -> Result<Done<Sum>, Failure> {
-        self.change(Operation::Increment { key, by }, |answer| match answer {
-            Answer::Incremented { value, version } => {
-                Some(Sum { value: *value, version: *version })
-            }
-            _ => None,
-        })
+        self.change(Operation::Increment { key, by }, sum)
     }
 
     /// Reads one key. The answer is `None` if the key doesn't exist.
@@ -55,18 +41,12 @@ impl Client {
     /// Reads several keys at one index. The answer has the values of the first of them: as many as
     /// fit into one reply, and at least one.
     pub fn get(&mut self, keys: &[&[u8]]) -> Result<Seen<Vec<Option<Value>>>, Failure> {
-        let query = Query::Get { keys: keys.to_vec() };
-        self.query(&query, |answer| match answer {
-            Answer::Values(values) if (1..=keys.len()).contains(&values.len()) => {
-                Some(values.into_iter().map(|item| item.map(Value::from)).collect())
-            }
-            _ => None,
-        })
+        self.query_store(&Query::Get { keys: keys.to_vec() }, |answer| values(answer, keys.len()))
     }
 
     /// Reads one page of keys.
     pub fn scan(&mut self, scan: &Scan<'_>) -> Result<Seen<Page>, Failure> {
-        self.query(&Query::Scan(*scan), Page::from_answer)
+        self.query_store(&Query::Scan(*scan), Page::from_answer)
     }
 
     /// Sets the value of a key that expires. Returns the key's new version.
@@ -78,10 +58,7 @@ impl Client {
         value: &[u8],
         lifetime: Lifetime,
     ) -> Result<Done<u64>, Failure> {
-        self.change(Operation::PutFor { key, value, lifetime }, |answer| match answer {
-            Answer::Put { version } => Some(*version),
-            _ => None,
-        })
+        self.change(Operation::PutFor { key, value, lifetime }, version)
     }
 
     /// Sets how long a key lives from now on. Returns whether the key exists. This is no write: the
@@ -95,11 +72,10 @@ impl Client {
 
     /// Reads how long a key lives. The answer is `None` if the key doesn't exist.
     pub fn lifetime(&mut self, key: &[u8]) -> Result<Seen<Option<KeyLife>>, Failure> {
-        let seen = self.query(&Query::Lifetime { key }, |answer| match answer {
+        self.query_store(&Query::Lifetime { key }, |answer| match answer {
             Answer::KeyEnd(end) => Some(end.map(KeyLife::from)),
             _ => None,
-        })?;
-        Ok(seen)
+        })
     }
 
     /// Compares keys, then carries out one of two lists of steps, all at one index.
@@ -123,7 +99,7 @@ impl Client {
     /// ```
     pub fn transact(&mut self, transaction: &Transaction<'_>) -> Result<Done<Transacted>, Failure> {
         let ask = self.numbering.transact(transaction)?;
-        self.carry_out(ask, Transacted::from_answer)
+        self.write(ask, answer(Transacted::from_answer))
     }
 
     /// Carries out a transaction like [`Client::transact`]. `read` gets the whole answer, with those
@@ -158,7 +134,7 @@ impl Client {
         read: impl FnOnce(&Answer<'_>) -> T,
     ) -> Result<Done<T>, Failure> {
         let ask = self.numbering.transact(transaction)?;
-        self.carry_out(ask, |answer| Some(read(answer)))
+        self.write(ask, answer(|answer| Some(read(answer))))
     }
 
     fn change<T>(
@@ -167,6 +143,33 @@ impl Client {
         read: impl FnOnce(&Answer<'_>) -> Option<T>,
     ) -> Result<Done<T>, Failure> {
         let ask = self.numbering.change(operation)?;
-        self.carry_out(ask, read)
+        self.write(ask, answer(read))
     }
+}
+
+pub(super) const fn version(answer: &Answer<'_>) -> Option<u64> {
+    let Answer::Put { version } = *answer else { return None };
+    Some(version)
+}
+
+pub(super) const fn existed(answer: &Answer<'_>) -> Option<bool> {
+    let Answer::Deleted { existed } = *answer else { return None };
+    Some(existed)
+}
+
+pub(super) fn swap(answer: &Answer<'_>) -> Option<Swap> {
+    let Changed::Swap(swap) = Changed::from_answer(answer)? else { return None };
+    Some(swap)
+}
+
+pub(super) const fn sum(answer: &Answer<'_>) -> Option<Sum> {
+    let Answer::Incremented { value, version } = *answer else { return None };
+    Some(Sum { value, version })
+}
+
+/// The values of the first of so many keys.
+pub(super) fn values(answer: &Answer<'_>, keys: usize) -> Option<Vec<Option<Value>>> {
+    let Answer::Values(values) = answer else { return None };
+    let owned = || values.iter().map(|item| item.map(Value::from)).collect();
+    (1..=keys).contains(&values.len()).then(owned)
 }

@@ -41,11 +41,11 @@ mod channel;
 mod clock;
 mod connection;
 mod dial;
+mod dispatcher;
 mod endpoint;
 mod finder;
 mod inspection;
 mod keys;
-mod link;
 mod lock;
 mod options;
 mod outcome;
@@ -56,6 +56,7 @@ pub mod rules;
 mod run;
 mod session;
 mod sessions;
+mod socket;
 mod survey;
 mod values;
 mod watch;
@@ -83,6 +84,12 @@ pub use watch_rules::WatchEnd;
 
 #[doc(hidden)]
 pub use rules::*;
+// For the gate and raft-ctl. Any version may change them.
+#[doc(hidden)]
+pub use {
+    connection::Broken,
+    dispatcher::{Dial, Dispatcher},
+};
 
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,9 @@ use super::Endpoint;
 use crate::config::Config;
 use crate::wire::Consistency;
 
+/// After this time, a call that has no answer yet logs which nodes it tries.
+pub(super) const LATE: Duration = Duration::from_secs(1);
+
 /// Which nodes a client uses, how long it tries, and how fresh its reads are.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {

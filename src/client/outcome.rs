@@ -5,9 +5,13 @@ use std::io;
 use std::time::Duration;
 
 use super::Endpoint;
-use crate::kv::{MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Refusal};
+use crate::kv::{Answer, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Refusal};
 use crate::model::{Index, LogId, LogTime, Malformed};
-use crate::wire::{HelloRefusal, MEMORY_FULL, RefusalCode};
+use crate::wire::{HelloRefusal, MEMORY_FULL, RefusalCode, ReplyBody};
+
+/// The answer belongs to another kind of request.
+pub(super) const UNEXPECTED: Malformed =
+    Malformed::Invalid { field: "answer", offset: 0, found: 0 };
 
 /// A change that was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +36,41 @@ pub struct Seen<T> {
     pub heard_ago: Option<Duration>,
     /// What was read.
     pub answer: T,
+}
+
+impl<T> Done<T> {
+    /// Decodes the reply to a change. The change was applied, so a failure is never a refusal.
+    pub(super) fn decode(
+        reply: ReplyBody,
+        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
+    ) -> Result<Done<T>, Failure> {
+        let ReplyBody::Done { at, answer } = reply else {
+            unreachable!("a call ends with the kind that was asked for, not {reply:?}");
+        };
+        let unreadable = |error| Failure::unknown(Doubt::Answer(error), Vec::new());
+        Ok(Done { id: at, answer: decode(&answer).map_err(unreadable)? })
+    }
+}
+
+impl<T> Seen<T> {
+    /// Decodes the reply to a query.
+    pub(super) fn decode(
+        reply: ReplyBody,
+        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
+    ) -> Result<Seen<T>, Failure> {
+        let ReplyBody::Answer { read_index, log_time, heard_ago, answer } = reply else {
+            unreachable!("a call ends with the kind that was asked for, not {reply:?}");
+        };
+        let unreadable = |error| Failure::refused(Reason::Answer(error), Vec::new());
+        Ok(Seen { read_index, log_time, heard_ago, answer: decode(&answer).map_err(unreadable)? })
+    }
+}
+
+/// A decoder for an [`Answer`]. `read` returns `None` if it belongs to another kind of request.
+pub(super) fn answer<T>(
+    read: impl FnOnce(&Answer<'_>) -> Option<T>,
+) -> impl FnOnce(&[u8]) -> Result<T, Malformed> {
+    |bytes| read(&Answer::decode(bytes)?).ok_or(UNEXPECTED)
 }
 
 /// A request that had no effect, or whose outcome is unknown.

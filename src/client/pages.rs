@@ -1,10 +1,10 @@
 //! All pages of a scan or an inspection, one after the other.
 
 use super::ask::Ask;
-use super::blocking::UNEXPECTED;
+use super::outcome::{UNEXPECTED, answer};
 use super::{AttemptResult, Client, Failure, InspectedKey, Page, Seen};
 use crate::kv::{
-    Answer, InspectedPage, InspectedPart, Inspection, KeyRange, MAX_KEY_BYTES, RangeQuery, Scan,
+    InspectedPage, InspectedPart, Inspection, KeyRange, MAX_KEY_BYTES, RangeQuery, Scan,
 };
 use crate::model::Malformed;
 use crate::wire::ReplyBody;
@@ -109,9 +109,7 @@ impl Iterator for Pages<'_> {
     type Item = Result<Seen<Page>, Interrupted>;
 
     fn next(&mut self) -> Option<Result<Seen<Page>, Interrupted>> {
-        let page = self
-            .replies
-            .next(|answer| Page::from_answer(Answer::decode(answer)?).ok_or(UNEXPECTED))?;
+        let page = self.replies.next(answer(Page::from_answer))?;
         if let Ok(page) = &page {
             self.next = page.answer.cursor.clone().unwrap_or_default();
         }
@@ -192,7 +190,7 @@ impl<'a> Replies<'a> {
 
     /// Closes the connection, since nothing else on it can be trusted.
     fn unreadable(&mut self, error: Malformed) -> AttemptResult {
-        self.client.disconnect();
+        self.client.dispatcher.disconnect();
         AttemptResult::Unwelcome(format!("the answer can't be read: {error}"))
     }
 }
@@ -201,7 +199,7 @@ impl<'a> Replies<'a> {
 impl Drop for Replies<'_> {
     fn drop(&mut self) {
         if !self.is_over {
-            self.client.disconnect();
+            self.client.dispatcher.disconnect();
         }
     }
 }

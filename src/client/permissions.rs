@@ -1,13 +1,12 @@
 //! Requests about users, roles and permissions.
 
 use super::ask::Ask;
-use super::blocking::UNEXPECTED;
+use super::outcome::UNEXPECTED;
 use super::{Client, Done, Failure, Reason, Seen};
 use crate::kv::{
     KnownUsers, PermissionChange, PermissionRefusal, Permissions, TokenHash, UserQuery,
 };
-use crate::model::Malformed;
-use crate::wire::{NOT_A_USER, PERMISSION_DENIED, RefusalCode, ReplyBody};
+use crate::wire::{NOT_A_USER, PERMISSION_DENIED, RefusalCode};
 
 impl Client {
     /// Reads the users and roles. This needs a user with `admin`, if permissions are in force.
@@ -41,19 +40,6 @@ impl Client {
         })
     }
 
-    fn read<T>(
-        &mut self,
-        ask: Ask,
-        decode: impl FnOnce(&[u8]) -> Result<T, Malformed>,
-    ) -> Result<Seen<T>, Failure> {
-        let ReplyBody::Answer { read_index, log_time, heard_ago, answer } = self.run(ask)? else {
-            unreachable!("a call ends with the kind that was asked for");
-        };
-        let answer = decode(&answer);
-        let answer = answer.map_err(|error| Failure::refused(Reason::Answer(error), Vec::new()));
-        self.checked(answer.map(|answer| Seen { read_index, log_time, heard_ago, answer }))
-    }
-
     /// Changes the users and roles. The answer says whether the cluster has refused that. After an
     /// unknown outcome, the change can be repeated without harm.
     ///
@@ -79,12 +65,7 @@ impl Client {
         &mut self,
         change: &PermissionChange<'_>,
     ) -> Result<Done<Result<(), PermissionRefusal>>, Failure> {
-        let ReplyBody::Done { at, answer } = self.run(Ask::permission_change(change))? else {
-            unreachable!("a call ends with the kind that was asked for");
-        };
-        let answer = PermissionChange::decode_answer(&answer);
-        let answer = answer.map_err(|_| Failure::refused(Reason::Answer(UNEXPECTED), Vec::new()));
-        self.checked(answer.map(|answer| Done { id: at, answer }))
+        self.write(Ask::permission_change(change), PermissionChange::decode_answer)
     }
 }
 

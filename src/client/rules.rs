@@ -12,9 +12,8 @@
 pub use super::ask::Ask;
 pub use super::call::{Call, Event, Next};
 pub use super::channel::{Channel, ChannelEvent, Greeting};
-pub use super::connection::Connection;
+pub use super::connection::{Connection, Lost, Unopened};
 pub use super::dial::{dial, resolve};
 pub use super::finder::Finder;
-pub use super::run::{Lost, Unopened};
 pub use super::session::{Numbering, Session};
 pub use super::watch_rules::{WatchNext, Watching};

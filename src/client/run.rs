@@ -1,198 +1,338 @@
-//! The attempts of one request, and its outcome as a whole.
+//! The rules for one request: which node it goes to next, how long that node may take, what the end
+//! of an attempt means, and whether the request as a whole is done, refused or unknown.
 
-use std::io;
+use std::mem::take;
 use std::time::Duration;
 
-use super::{Attempt, AttemptResult, Doubt, Endpoint, Failure, Reason};
-use crate::kv::Refusal;
-use crate::model::Time;
-use crate::wire::{HelloRefusal, RefusalCode, WireError};
+use super::ask::Ask;
+use super::call::Next;
+use super::connection::{Lost, Unopened};
+use super::finder::{Finder, Step};
+use super::outcome::UNEXPECTED;
+use super::{Attempt, AttemptResult, Channel, Doubt, Endpoint, Failure, Options, Reason};
+use crate::kv::{Answer, Refusal};
+use crate::model::{Index, Term, Time};
+use crate::wire::{HelloRefusal, LeaderHint, MEMORY_FULL, RefusalCode, ReplyBody};
 
-/// After this time, a call that has no answer yet logs which nodes it tries.
-pub(super) const LATE: Duration = Duration::from_secs(1);
+/// The longest time for connecting to a node while there are others to try.
+const MAX_CONNECT_TIME: Duration = Duration::from_secs(1);
 
-/// Why a connection couldn't be opened.
-#[derive(Debug)]
-pub enum Unopened {
-    /// The address can't be reached.
-    Unreachable(io::Error),
-    /// The node refused the connection.
-    Refused {
-        /// The code of the refusal.
-        code: HelloRefusal,
-        /// The node's explanation.
-        text: String,
-    },
-    /// Something other than a node answered.
-    Foreign(WireError),
-}
+/// The least time that a node gets to answer if another node could be asked instead.
+const LEAST_ANSWER: Duration = Duration::from_secs(1);
 
-/// Why a connection was lost.
-#[derive(Debug)]
-pub enum Lost {
-    /// It ended.
-    Cut,
-    /// The node closed it for this reason.
-    Goodbye(String),
-    /// Bytes arrived that no node sends.
-    Malformed(WireError),
-}
-
-impl Lost {
-    pub(super) fn result(&self) -> AttemptResult {
-        match self {
-            Lost::Cut => AttemptResult::Cut,
-            Lost::Goodbye(text) => AttemptResult::Unwelcome(text.clone()),
-            Lost::Malformed(error) => AttemptResult::Unwelcome(error.to_string()),
-        }
-    }
-
-    pub(super) fn doubt(&self, endpoint: &Endpoint) -> Doubt {
-        match self {
-            Lost::Cut | Lost::Malformed(_) => Doubt::Cut(endpoint.clone()),
-            Lost::Goodbye(text) => Doubt::Closed(endpoint.clone(), text.clone()),
-        }
-    }
-}
-
-/// The attempts of one request.
+/// A request, and what its attempts have shown so far.
 #[derive(Debug)]
 pub(super) struct Run {
-    deadline: Time,
+    pub(super) ask: Ask,
+    pub(super) deadline: Time,
+    /// How long the client's calls may take.
     timeout: Duration,
+    patient: bool,
+    fixed: bool,
+    /// Only one node is asked, and only once, so it gets all of the time.
+    is_only: bool,
+    is_pipelined: bool,
     /// The last attempt at each node.
     tried: Vec<Attempt>,
     /// Why the request may have taken effect, if the outcome of an attempt is unknown.
-    doubt: Option<Doubt>,
+    pub(super) doubt: Option<Doubt>,
     /// The last refusal of the request by a node.
     refused: Option<(RefusalCode, String)>,
     /// The last refusal of a connection by a node.
     unwelcome: Option<Reason>,
     /// Whether any node accepted a connection.
     met: bool,
+    /// The first entry whose changes one of the nodes asked so far still has, if a watch begins
+    /// before that.
+    gone: Option<Index>,
+}
+
+/// What follows an attempt.
+pub(super) enum Judged {
+    End(Result<ReplyBody, Failure>),
+    Retry(Retry),
+}
+
+/// Where a request is sent again.
+#[derive(Debug)]
+pub(super) enum Retry {
+    /// To the leader that the node has named, or else to the next node.
+    Elsewhere(Option<(Term, Endpoint)>),
+    /// To the same node, after a pause.
+    Later(Endpoint),
 }
 
 impl Run {
-    /// Begins a request that ends by `deadline`. The client's calls may take `timeout`.
-    pub(super) fn begin(deadline: Time, timeout: Duration) -> Run {
+    /// Begins a request that ends by `deadline`. Failures name `timeout` as the time that it had.
+    pub(super) fn begin(ask: Ask, options: &Options, deadline: Time, timeout: Duration) -> Run {
         Run {
+            ask,
             deadline,
             timeout,
+            patient: options.patient,
+            fixed: options.fixed,
+            is_only: !options.patient && options.endpoints.len() == 1,
+            is_pipelined: false,
             tried: Vec::new(),
             doubt: None,
             refused: None,
             unwelcome: None,
             met: false,
+            gone: None,
         }
     }
 
-    /// How long a call may take.
-    pub(super) fn timeout(&self) -> Duration {
-        self.timeout
+    /// Begins a change of a pipeline, which is retried until the cluster has decided it.
+    pub(super) fn pipelined(ask: Ask, options: &Options) -> Run {
+        let run = Run::begin(ask, options, Time::from_nanos(u64::MAX), options.timeout);
+        Run { patient: true, fixed: false, is_only: false, is_pipelined: true, ..run }
     }
 
-    pub(super) fn left(&self, now: Time) -> Duration {
-        self.deadline.since(now)
+    /// Whether to connect or to pause before the next attempt. `None`: give up.
+    pub(super) fn next(
+        &self,
+        retry: Option<Retry>,
+        finder: &mut Finder,
+        now: Time,
+    ) -> Option<Next> {
+        let left = self.deadline.since(now);
+        let pause =
+            |pause| (self.patient && pause < left).then(|| Next::Pause { until: now + pause });
+        match retry {
+            Some(Retry::Later(endpoint)) => return pause(finder.busy(&endpoint)),
+            Some(Retry::Elsewhere(leader)) => finder.redirected(leader),
+            None => {}
+        }
+        if left.is_zero() {
+            return None;
+        }
+        match finder.step() {
+            Step::Ask(endpoint) => {
+                let longest = if self.is_only { left } else { left.min(MAX_CONNECT_TIME) };
+                Some(Next::Connect { endpoint, until: now + longest })
+            }
+            // All nodes were asked, and none gets back the changes that it has discarded.
+            Step::Pause(_) if self.gone.is_some() => None,
+            Step::Pause(time) => pause(time),
+        }
     }
 
-    pub(super) fn is_over(&self, now: Time) -> bool {
-        self.left(now).is_zero()
-    }
-
-    /// A node accepted the connection.
-    pub(super) fn met(&mut self) {
-        self.met = true;
-    }
-
-    /// An attempt failed.
-    pub(super) fn note(&mut self, endpoint: &Endpoint, result: AttemptResult) {
-        self.tried.retain(|attempt| attempt.endpoint.address != endpoint.address);
-        self.tried.push(Attempt { endpoint: endpoint.clone(), result });
-    }
-
-    /// A node refused the request.
-    pub(super) fn refused(&mut self, endpoint: &Endpoint, code: RefusalCode, text: &str) {
-        self.refused = Some((code, text.to_owned()));
-        let text = text.to_owned();
-        self.note(endpoint, AttemptResult::Refused { code: code.name(), text });
-    }
-
-    /// A connection couldn't be opened.
-    pub(super) fn unopened(&mut self, endpoint: &Endpoint, unopened: Unopened) {
-        match unopened {
+    /// A connection couldn't be opened, so nothing was sent.
+    pub(super) fn unopened(&mut self, endpoint: &Endpoint, unopened: &Unopened) {
+        let (code, text) = match unopened {
             Unopened::Unreachable(error) => {
                 let (kind, text) = (error.kind(), error.to_string());
-                self.note(endpoint, AttemptResult::Unreachable { kind, text });
+                return self.note(endpoint, AttemptResult::Unreachable { kind, text });
             }
-            Unopened::Refused { code, text } => self.unwelcome(endpoint, code, &text),
-            Unopened::Foreign(error) => {
-                self.unwelcome(endpoint, HelloRefusal::PROTOCOL, &error.to_string());
+            Unopened::Refused { code, text } => (*code, text.clone()),
+            Unopened::Foreign(error) => (HelloRefusal::PROTOCOL, error.to_string()),
+        };
+        self.unwelcome = Some(Reason::Door { code, text: format!("{endpoint}: {text}") });
+        self.note(endpoint, AttemptResult::Unwelcome(text));
+    }
+
+    /// A node has accepted the connection. Returns how long it may take to answer, or `None` if the
+    /// deadline has passed.
+    pub(super) fn connected(&mut self, now: Time) -> Option<Duration> {
+        self.met = true;
+        let left = Some(self.deadline.since(now)).filter(|left| !left.is_zero())?;
+        // A request that another node could answer doesn't wait for this one until the deadline.
+        let may_go_elsewhere = self.ask.is_repeatable() && !self.ask.takes_its_time();
+        Some(if may_go_elsewhere && !self.is_only {
+            left.min(patience(self.timeout))
+        } else {
+            left
+        })
+    }
+
+    /// Adds the request to the output of the channel.
+    pub(super) fn gather(&self, channel: &mut Channel, id: u64, timeout: Duration) {
+        // A change in a long queue may wait for longer than the node may be silent.
+        self.ask.gather(channel, id, if self.is_pipelined { self.timeout } else { timeout });
+    }
+
+    /// Decides what a reply means for the request.
+    pub(super) fn replied(
+        &mut self,
+        finder: &mut Finder,
+        from: &Endpoint,
+        body: ReplyBody,
+    ) -> Judged {
+        match body {
+            ReplyBody::Refused { code, leader, text } => {
+                self.refused(from, code, leader.as_ref(), text)
+            }
+            ReplyBody::Unknown { text } => {
+                self.in_doubt(from, AttemptResult::Unknown(text.clone()), Doubt::Node(text))
+            }
+            // Another node may still have these changes.
+            ReplyBody::Gone { first } if self.ask.is_watch() => {
+                self.gone = self.gone.into_iter().chain([first]).min();
+                Judged::Retry(Retry::Elsewhere(None))
+            }
+            answer if self.ask.is_answered_by(&answer) => {
+                match self.ask.is_for_any() {
+                    true => finder.served(from),
+                    false => finder.found(from),
+                }
+                Judged::End(self.settle(answer))
+            }
+            // The answer is of the wrong kind, so nobody knows what the node did.
+            _ => {
+                if self.ask.has_effect() {
+                    self.doubt = Some(Doubt::Answer(UNEXPECTED));
+                }
+                Judged::End(Err(self.fail(Reason::Answer(UNEXPECTED))))
             }
         }
     }
 
-    /// A node refused the connection, or something other than a node answered.
-    fn unwelcome(&mut self, endpoint: &Endpoint, code: HelloRefusal, text: &str) {
-        self.unwelcome = Some(Reason::Door { code, text: format!("{endpoint}: {text}") });
-        self.note(endpoint, AttemptResult::Unwelcome(text.to_owned()));
+    /// The connection was lost after the request, or part of it, was sent.
+    pub(super) fn lost(&mut self, endpoint: &Endpoint, lost: &Lost) -> Judged {
+        let doubt = match lost {
+            Lost::Cut | Lost::Malformed(_) => Doubt::Cut(endpoint.clone()),
+            Lost::Goodbye(text) => Doubt::Closed(endpoint.clone(), text.clone()),
+        };
+        self.in_doubt(endpoint, lost.result(), doubt)
     }
 
-    /// The outcome of an attempt is unknown: it may have taken effect.
-    pub(super) fn doubts(&mut self, doubt: Doubt) {
-        self.doubt = Some(doubt);
+    /// The node hasn't answered in time.
+    pub(super) fn timed_out(&mut self, endpoint: &Endpoint) -> Judged {
+        self.in_doubt(endpoint, AttemptResult::Silent, Doubt::TimedOut(self.timeout))
     }
 
-    /// The failure for this reason. It is unknown if the outcome of an earlier attempt is.
-    pub(super) fn fail(&mut self, reason: Reason) -> Failure {
-        failure(reason, self.doubt.take(), std::mem::take(&mut self.tried))
+    /// The outcome when there are no more attempts.
+    pub(super) fn give_up(&mut self) -> Result<ReplyBody, Failure> {
+        let doubt = self.doubt.take();
+        self.gone.map(|first| ReplyBody::Gone { first }).ok_or_else(|| self.report(doubt))
     }
 
-    /// The failure after the state machine refused the command.
-    pub(super) fn refused_by_store(&mut self, refusal: Refusal) -> Failure {
-        refused_by_store(refusal, self.doubt.take(), std::mem::take(&mut self.tried))
-    }
-
-    /// The failure at the deadline.
-    pub(super) fn give_up(&mut self) -> Failure {
+    /// Why the attempts since the last report have failed.
+    pub(super) fn report(&mut self, doubt: Option<Doubt>) -> Failure {
+        let met = take(&mut self.met);
         let reason = match (self.refused.take(), self.unwelcome.take()) {
             (Some((RefusalCode::NoLeader | RefusalCode::NotLeader, _)), _) => Reason::NoLeader,
             (Some((code, text)), _) => Reason::Node { code, text },
-            (None, _) if self.met => Reason::TimedOut(self.timeout),
+            (None, _) if met => Reason::TimedOut(self.timeout),
             (None, Some(unwelcome)) => unwelcome,
             // An earlier request of the same call has used up the time.
             (None, None) if self.tried.is_empty() => Reason::TimedOut(self.timeout),
             (None, None) => Reason::CannotConnect,
         };
-        self.fail(reason)
+        failure(reason, doubt, take(&mut self.tried))
+    }
+
+    /// The node refused the request, so this attempt had no effect.
+    fn refused(
+        &mut self,
+        endpoint: &Endpoint,
+        code: RefusalCode,
+        leader: Option<&LeaderHint>,
+        text: String,
+    ) -> Judged {
+        let (code, text) = match code {
+            RefusalCode::BadRequest if self.ask.is_well_formed() => {
+                (RefusalCode::Unsupported, format!("the node runs an earlier version: {text}"))
+            }
+            _ => (code, text),
+        };
+        self.refused = Some((code, text.clone()));
+        self.note(endpoint, AttemptResult::Refused { code: code.name(), text: text.clone() });
+        let stays = self.fixed && code == RefusalCode::NotLeader && !self.ask.is_for_any();
+        // Each attempt makes all nodes write their whole state.
+        let is_too_large = code == RefusalCode::DiskFull && self.ask.takes_its_time();
+        if is_final(code, &text) || stays || is_too_large {
+            return Judged::End(Err(self.fail(Reason::Node { code, text })));
+        }
+        // If any node can answer, the next one is asked instead.
+        Judged::Retry(match waits(code) && !self.ask.is_for_any() {
+            true => Retry::Later(endpoint.clone()),
+            false => Retry::Elsewhere(leader.and_then(named)),
+        })
+    }
+
+    /// The outcome of an attempt is unknown.
+    fn in_doubt(&mut self, endpoint: &Endpoint, result: AttemptResult, doubt: Doubt) -> Judged {
+        self.note(endpoint, result);
+        if self.ask.has_effect() {
+            self.doubt = Some(doubt);
+        }
+        match self.ask.is_repeatable() {
+            true => Judged::Retry(Retry::Elsewhere(None)),
+            false => Judged::End(self.give_up()),
+        }
+    }
+
+    /// Checks whether the state machine refused the command. The caller checks the rest of the
+    /// answer.
+    fn settle(&mut self, body: ReplyBody) -> Result<ReplyBody, Failure> {
+        let ReplyBody::Done { answer, .. } = &body else { return Ok(body) };
+        let Ok(Answer::Refused(refusal)) = Answer::decode(answer) else { return Ok(body) };
+        match refusal {
+            // This is the answer to the command, whichever attempt was applied first.
+            Refusal::NotANumber | Refusal::Overflow | Refusal::TooManyKeys => self.doubt = None,
+            // No other process uses the numbers of a pipeline, so there was no earlier attempt.
+            _ if self.is_pipelined && self.doubt.is_none() => {}
+            // The outcome of an earlier attempt is unknown, also if another process made it.
+            Refusal::SessionForgotten | Refusal::NumberForgotten { .. } => {
+                self.doubt = Some(Doubt::Forgotten(refusal));
+            }
+            // This attempt certainly had no effect. An earlier one may have had.
+            Refusal::AboveWindow { .. }
+            | Refusal::SessionInUse { .. }
+            | Refusal::OpeningAhead { .. } => {}
+        }
+        Err(self.fail(Reason::Store(refusal)))
+    }
+
+    fn note(&mut self, endpoint: &Endpoint, result: AttemptResult) {
+        self.tried.retain(|attempt| attempt.endpoint.address != endpoint.address);
+        self.tried.push(Attempt { endpoint: endpoint.clone(), result });
+    }
+
+    fn fail(&mut self, reason: Reason) -> Failure {
+        failure(reason, self.doubt.take(), take(&mut self.tried))
     }
 }
 
 /// The failure for this reason. It is unknown if the outcome of an earlier attempt is.
-pub(super) fn failure(reason: Reason, doubt: Option<Doubt>, tried: Vec<Attempt>) -> Failure {
+fn failure(reason: Reason, doubt: Option<Doubt>, tried: Vec<Attempt>) -> Failure {
     match doubt {
         Some(doubt) => Failure::unknown(doubt, tried),
         None => Failure::refused(reason, tried),
     }
 }
 
-/// The failure after the state machine refused the command, where an earlier attempt may have left
-/// a doubt.
-pub(super) fn refused_by_store(
-    refusal: Refusal,
-    doubt: Option<Doubt>,
-    tried: Vec<Attempt>,
-) -> Failure {
-    let doubt = match refusal {
-        // This is the answer to the command, whichever attempt was applied first.
-        Refusal::NotANumber | Refusal::Overflow | Refusal::TooManyKeys => None,
-        // The outcome of an earlier attempt is unknown, also if another process made it.
-        Refusal::SessionForgotten | Refusal::NumberForgotten { .. } => {
-            Some(Doubt::Forgotten(refusal))
-        }
-        // This attempt certainly had no effect. An earlier one may have had.
-        Refusal::AboveWindow { .. }
-        | Refusal::SessionInUse { .. }
-        | Refusal::OpeningAhead { .. } => doubt,
-    };
-    failure(Reason::Store(refusal), doubt, tried)
+/// How long a node may be silent before another one is asked.
+pub(super) fn patience(timeout: Duration) -> Duration {
+    (timeout / 3).max(LEAST_ANSWER)
+}
+
+/// Whether a request that was refused with this code and text isn't sent again.
+fn is_final(code: RefusalCode, text: &str) -> bool {
+    let is_for_a_person = matches!(
+        code,
+        RefusalCode::TransferFailed | RefusalCode::ChangeUnderWay | RefusalCode::NoLiveQuorum
+    );
+    // Deletions make room, and they may have to wait until this request has ended.
+    !code.retry_safe() || is_for_a_person || text.starts_with(MEMORY_FULL)
+}
+
+/// Whether the node that refuses is the right one and only needs time.
+fn waits(code: RefusalCode) -> bool {
+    matches!(
+        code,
+        RefusalCode::Busy
+            | RefusalCode::DiskFull
+            | RefusalCode::NotYet
+            | RefusalCode::NoTarget
+            | RefusalCode::Transferring
+    )
+}
+
+/// The endpoint of the leader that a node names.
+fn named(hint: &LeaderHint) -> Option<(Term, Endpoint)> {
+    let mut endpoint = Endpoint::parse(&hint.address).ok()?;
+    endpoint.node = Some(hint.id);
+    Some((hint.term, endpoint))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::blocking::ClientParts;
+use super::outcome::answer;
 use super::session::{Session, ask_state};
 use super::{Client, Done, Failure, NumberOutcome, Seen};
 use crate::kv::{Answer, Inspection, Query, SessionState};
@@ -16,15 +16,15 @@ impl Client {
     /// Reads what the cluster remembers of a session.
     pub fn session_state(&mut self, name: &[u8]) -> Result<Seen<Option<SessionState>>, Failure> {
         let ask = ask_state(name, self.options().consistency)?;
-        self.question(ask, session_state)
+        self.read(ask, answer(session_state))
     }
 
     /// Reads what the cluster remembers of the sessions whose names come after this one, in the
     /// order of their names: [`MAX_KEYS`](crate::kv::MAX_KEYS) sessions, or all that are left.
     pub fn sessions(&mut self, behind: &[u8]) -> Result<Seen<NamedSessions>, Failure> {
-        self.query(&Query::Sessions { behind }, |answer| match answer {
+        self.query_store(&Query::Sessions { behind }, |answer| match answer {
             Answer::Sessions(sessions) => {
-                Some(sessions.into_iter().map(|(name, state)| (name.to_vec(), state)).collect())
+                Some(sessions.iter().map(|(name, state)| (name.to_vec(), *state)).collect())
             }
             _ => None,
         })
@@ -33,8 +33,8 @@ impl Client {
     /// Reads the outcome of a number in a session, whichever client used that number.
     pub fn outcome(&mut self, name: &[u8], number: u64) -> Result<Seen<NumberOutcome>, Failure> {
         let query = Query::Outcome { name, number };
-        self.query(&query, |answer| match answer {
-            Answer::Outcome(outcome) => NumberOutcome::from_answer(&outcome),
+        self.query_store(&query, |answer| match answer {
+            Answer::Outcome(outcome) => NumberOutcome::from_answer(outcome),
             _ => None,
         })
     }
@@ -76,7 +76,7 @@ impl Client {
     pub fn keep_session(&mut self) -> Result<(), Failure> {
         let session = self.numbering.session().expect("a session is open");
         let ask = session.open()?;
-        self.carry_out(ask, opened).map(|_| ())
+        self.write(ask, answer(opened)).map(|_| ())
     }
 
     /// Opens a session of this name, or keeps the existing one alive, whoever opened it. It is
@@ -175,7 +175,7 @@ impl Client {
         let longest = settings.answer.session_timeout;
         let timeout = timeout.map_or(longest, |own| own.min(longest));
         let session = Session::new(name, opened_at).with_timeout(Some(timeout));
-        let Done { id, .. } = self.carry_out(session.open()?, opened)?;
+        let Done { id, .. } = self.write(session.open()?, answer(opened))?;
         Ok(Done { id, answer: timeout })
     }
 
@@ -188,7 +188,7 @@ impl Client {
     pub fn close_session(&mut self) -> Result<(), Failure> {
         let Some(session) = self.numbering.session() else { return Ok(()) };
         let ask = session.close()?;
-        self.carry_out(ask, closed)?;
+        self.write(ask, answer(closed))?;
         self.numbering.end();
         Ok(())
     }
@@ -197,35 +197,24 @@ impl Client {
     pub fn end_session(&mut self, name: &[u8]) -> Result<bool, Failure> {
         self.as_one_call(|client| {
             let Some(open) = client.open_state(name)?.answer else { return Ok(false) };
-            client.carry_out(Session::new(name, open.opened_at).close()?, closed)?;
+            client.write(Session::new(name, open.opened_at).close()?, answer(closed))?;
             Ok(true)
         })
     }
 
     /// Reads what the cluster remembers of the session of this name, if it is open.
     fn open_state(&mut self, name: &[u8]) -> Result<Seen<Option<SessionState>>, Failure> {
-        let seen = self.question(Session::ask(name)?, session_state)?;
+        let seen = self.read(Session::ask(name)?, answer(session_state))?;
         Ok(Seen { answer: seen.answer.filter(|state| !state.is_closed()), ..seen })
     }
 
-    /// Continues with a session that is open.
-    pub(super) fn adopt(&mut self, session: Session) {
-        self.numbering.begin(session);
-    }
-
-    /// Opens a session for a pipeline, which continues with the same connection and leader.
-    pub(super) fn into_session(mut self, name: &[u8]) -> Result<ClientParts, Failure> {
-        let session = self.fresh_session(name, None)?;
-        Ok(self.into_parts(session))
-    }
-
-    fn fresh_session(
+    pub(super) fn fresh_session(
         &mut self,
         name: &[u8],
         timeout: Option<Duration>,
     ) -> Result<Session, Failure> {
         self.as_one_call(|client| {
-            let opened_at = client.question(Session::ask(name)?, session_state)?.log_time;
+            let opened_at = client.read(Session::ask(name)?, answer(session_state))?.log_time;
             client.open_as_of(name, opened_at, timeout)
         })
     }
@@ -237,7 +226,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Session, Failure> {
         let session = Session::new(name, opened_at).with_timeout(timeout);
-        self.carry_out(session.open()?, opened)?;
+        self.write(session.open()?, answer(opened))?;
         Ok(session)
     }
 
@@ -256,26 +245,26 @@ impl Client {
     /// This first asks the cluster what it remembers of the session. [`Failure::Unknown`] means
     /// that it no longer remembers the session, so nobody can tell whether the number was used.
     pub fn number_next(&mut self, name: &[u8], number: u64) -> Result<(), Failure> {
-        let seen = self.question(Session::ask(name)?, session_state)?;
+        let seen = self.read(Session::ask(name)?, answer(session_state))?;
         self.numbering.number_next(name, number, &seen)
     }
 }
 
-fn session_state(answer: Answer<'_>) -> Option<Option<SessionState>> {
+pub(super) const fn session_state(answer: &Answer<'_>) -> Option<Option<SessionState>> {
     match answer {
-        Answer::Session(state) => Some(state),
+        Answer::Session(state) => Some(*state),
         _ => None,
     }
 }
 
-const fn closed(answer: &Answer<'_>) -> Option<()> {
+pub(super) const fn closed(answer: &Answer<'_>) -> Option<()> {
     match answer {
         Answer::SessionClosed => Some(()),
         _ => None,
     }
 }
 
-const fn opened(answer: &Answer<'_>) -> Option<()> {
+pub(super) const fn opened(answer: &Answer<'_>) -> Option<()> {
     match answer {
         Answer::SessionOpened => Some(()),
         _ => None,

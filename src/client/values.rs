@@ -197,9 +197,9 @@ pub struct Page {
 
 impl Page {
     /// Reads the answer to a scan; `None` if it is the answer to something else.
-    pub(super) fn from_answer(answer: Answer<'_>) -> Option<Page> {
+    pub(super) fn from_answer(answer: &Answer<'_>) -> Option<Page> {
         let Answer::Page { items, cursor } = answer else { return None };
-        let records = items.into_iter().map(Into::into).collect();
+        let records = items.iter().copied().map(Into::into).collect();
         Some(Page { records, cursor: cursor.map(<[u8]>::to_vec) })
     }
 }

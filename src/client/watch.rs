@@ -1,18 +1,19 @@
 //! A watch over blocking sockets.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::call::Event;
 use super::clock::Clock;
 use super::finder::Finder;
-use super::link::Link;
-use super::run::LATE;
+use super::options::LATE;
+use super::socket::Paced;
 use super::{
-    Endpoint, EventDetails, Greeting, Lost, Options, Setup, Told, WatchEnd, WatchNext, Watching,
+    Broken, Connection, Endpoint, EventDetails, Greeting, Lost, Options, Setup, Told, Unopened,
+    WatchEnd, WatchNext, Watching,
 };
 use crate::kv::{KeyRange, WatchQuery};
-use crate::model::{Index, StartNumber, Time};
+use crate::model::{Index, Time};
 
 /// Reports every change of some keys, in the order of the log.
 ///
@@ -48,7 +49,7 @@ pub struct Watch {
     late: Option<Time>,
     greeting: Greeting,
     finder: Finder,
-    link: Option<Link>,
+    connection: Option<Connection<Paced>>,
     /// What to do next; `None` at the beginning and after an end.
     doing: Option<WatchNext>,
     /// Changes that have arrived and weren't returned yet.
@@ -115,10 +116,8 @@ impl Watch {
     }
 
     fn open_as(setup: Setup, query: WatchQuery, from: Option<Index>) -> Result<Watch, WatchEnd> {
-        let Setup { options, access } = setup;
+        let (greeting, options) = (setup.greeting(), setup.options);
         let finder = Finder::new(options.endpoints.clone(), options.fixed, rand::random());
-        let greeting = Greeting::new(options.cluster.as_deref(), StartNumber(rand::random()));
-        let greeting = greeting.with(&access);
         let clock = Clock::start();
         let mut watch = Watch {
             rules: Watching::with(options.clone(), query, from),
@@ -126,7 +125,7 @@ impl Watch {
             late: Some(clock.now() + LATE),
             greeting,
             finder,
-            link: None,
+            connection: None,
             doing: None,
             told: None,
             ahead_of: None,
@@ -138,7 +137,8 @@ impl Watch {
             // The search for a node has a deadline of its own.
             watch.step(Time::from_nanos(u64::MAX))?;
         }
-        let last = watch.link.as_ref().map(|link| link.last);
+        let last =
+            watch.connection.as_ref().and_then(|it| it.node.as_ref()).map(|node| node.last.index);
         watch.ahead_of = last.filter(|last| from.is_some_and(|from| from > last.next()));
         Ok(watch)
     }
@@ -249,50 +249,57 @@ impl Watch {
     }
 
     fn connect(&mut self, endpoint: &Endpoint, until: Time) -> WatchNext {
-        self.link = None;
-        match Link::open(endpoint, &self.greeting, self.clock.instant(until)) {
-            Ok(link) => {
-                let cluster = link.cluster;
-                self.link = Some(link);
+        self.connection = None;
+        match self.handshake(endpoint, self.clock.instant(until)) {
+            Ok(connection) => {
+                let node = self.connection.insert(connection).node.as_ref();
+                let cluster = node.and_then(|node| Some((node.cluster?, node.epoch)));
                 self.rules.connected(&mut self.finder, self.clock.now(), cluster)
             }
             Err(unopened) => self.handle(Event::Unopened(unopened)),
         }
     }
 
+    fn handshake(&self, to: &Endpoint, deadline: Instant) -> Result<Connection<Paced>, Unopened> {
+        let (socket, address) = Paced::dial(&to.address, deadline)?;
+        let mut connection = Connection::begin(&self.greeting, to.node, socket, address)?;
+        connection.flush(deadline).map_err(Broken::from)?;
+        let accepted = connection.receive(deadline, |connection| {
+            connection.next_reply()?;
+            Ok(connection.is_accepted().then_some(()))
+        })?;
+        accepted.map(|()| connection).ok_or_else(Unopened::timed_out)
+    }
+
     /// If the connection doesn't take the request, the next wait for a reply finds that it is lost.
     fn send(&mut self, until: Time) {
-        let Some(link) = &mut self.link else { return };
+        let Some(connection) = &mut self.connection else { return };
         self.last_id += 1;
         if !self.rules.is_listening() {
             self.request = self.last_id;
         }
-        self.rules.gather(&mut link.connection.channel, self.last_id);
-        if link.flush(self.clock.instant(until)).is_err() {
-            self.link = None;
+        self.rules.gather(&mut connection.channel, self.last_id);
+        if connection.flush(self.clock.instant(until)).is_err() {
+            self.connection = None;
         }
     }
 
     /// Waits for the next reply or the end of the connection; `None` if there was neither in time.
     fn receive(&mut self, until: Time) -> Option<Event> {
-        let Some(link) = &mut self.link else { return Some(Event::Lost(Lost::Cut)) };
+        let Some(connection) = &mut self.connection else { return Some(Event::Lost(Lost::Cut)) };
         loop {
-            match link.reply(self.clock.instant(until)) {
+            let lost = match connection.receive(self.clock.instant(until), Connection::next_reply) {
+                Ok(None) => return None,
                 // The node ends the watch when the earlier token is removed.
-                Ok(_) if link.connection.is_outdated() => {
-                    self.link = None;
-                    return Some(Event::Lost(Lost::Cut));
-                }
-                Ok(reply) if [self.request, self.last_id].contains(&reply.id) => {
+                Ok(Some(_)) if connection.is_outdated() => Lost::Cut,
+                Ok(Some(reply)) if [self.request, self.last_id].contains(&reply.id) => {
                     return Some(Event::Replied(reply.body));
                 }
-                Ok(_) => {}
-                Err(error) => {
-                    let lost = error.lost()?;
-                    self.link = None;
-                    return Some(Event::Lost(lost));
-                }
-            }
+                Ok(Some(_)) => continue,
+                Err(broken) => broken.into(),
+            };
+            self.connection = None;
+            return Some(Event::Lost(lost));
         }
     }
 }

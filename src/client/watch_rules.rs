@@ -1,8 +1,9 @@
 //! The rules of a watch, without socket, clock or randomness: at which node and entry it continues,
 //! and what it has already reported.
 
-use super::call::{Call, Event, Next, patience};
+use super::call::{Call, Event, Next};
 use super::finder::Finder;
+use super::run::patience;
 use super::{Ask, Endpoint, EventDetails, Failure, KeyDetails, KeyEvent, Options, Reason, Told};
 use crate::kv::{self, DetailedEvent, KeyRange, WatchQuery};
 use crate::model::{ClusterId, Epoch, Index, Malformed, Time};

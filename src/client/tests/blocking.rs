@@ -51,7 +51,7 @@ fn client(nodes: &[&FakeNode], timeout: Duration) -> Client {
     // The first node is chosen at random, so that clients spread over all nodes.
     loop {
         let client = Client::new(options(nodes, timeout));
-        if client.finder.clone().step() == Step::Ask(nodes[0].endpoint()) {
+        if client.dispatcher.finder.clone().step() == Step::Ask(nodes[0].endpoint()) {
             return client;
         }
     }

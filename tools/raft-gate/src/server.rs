@@ -30,14 +30,14 @@ use crate::keepalive::KEEPALIVE;
 use crate::redis::gate::{Gate, Now, Settings};
 use crate::redis::resp::{Filled, Reader};
 use crate::redis::socket::Socket;
-use crate::redis::upstream::{Dialer, Ended, Io, LANES, Lane, Lanes};
+use crate::redis::upstream::{Dialer, Ended, Io, Pool, UPSTREAMS, Upstream};
 
 const SIGNALS: Token = Token(0);
 const WAKER: Token = Token(1);
 const LISTENER: Token = Token(2);
-/// The tokens of the lanes follow each other from here on, and then those of the clients.
-const FIRST_LANE: usize = 8;
-const CLIENTS: usize = FIRST_LANE + LANES;
+/// The tokens of the upstream connections follow each other from here on, and then those of the clients.
+const FIRST_UPSTREAM: usize = 8;
+const CLIENTS: usize = FIRST_UPSTREAM + UPSTREAMS;
 
 /// How much is read from a client in one turn.
 const READ_BYTES: usize = 64 << 10;
@@ -86,7 +86,7 @@ pub(crate) struct Server {
     options: Options,
     cluster: Arc<Cluster>,
     dialer: Dialer,
-    lanes: Lanes,
+    upstreams: Pool,
     /// The sockets, at the places of their clients.
     sockets: Vec<Option<Socket>>,
     /// The places of clients that have something to read or to write.
@@ -142,7 +142,7 @@ impl Server {
             options: options.clone(),
             cluster,
             dialer,
-            lanes: Lanes::new(options, &greeting, access, Token(FIRST_LANE)),
+            upstreams: Pool::new(options, &greeting, access, Token(FIRST_UPSTREAM)),
             sockets: Vec::new(),
             busy: VecDeque::new(),
             served: Vec::new(),
@@ -162,7 +162,7 @@ impl Server {
             self.manager.feed();
             let timeouts = [self.timeout(), self.manager.patience()];
             let timeout = timeouts.into_iter().flatten().min();
-            let waited = self.polls.wait(&mut events, timeout, self.lanes.carry_many());
+            let waited = self.polls.wait(&mut events, timeout, self.upstreams.carry_many());
             waited.map_err(|error| Exit::System { what: "to wait for events", error })?;
             let now = now();
             for event in events.iter().flatten() {
@@ -184,11 +184,11 @@ impl Server {
         if self.has_arrivals || !self.busy.is_empty() || !self.gate.woken.is_empty() {
             return Some(Duration::ZERO);
         }
-        let lanes = self.lanes.iter().filter_map(Lane::deadline);
+        let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
         let scripts = self.gate.has_programs().then_some(self.scripts_from);
         let now = now().time;
         let others = [self.gate.deadline(), self.stops_by(), scripts, Some(self.next_check)];
-        Some(lanes.chain(others.into_iter().flatten()).min()?.since(now))
+        Some(upstreams.chain(others.into_iter().flatten()).min()?.since(now))
     }
 
     fn take(&mut self, event: &Event, now: Now) -> Result<(), Exit> {
@@ -197,11 +197,13 @@ impl Server {
             LISTENER => self.has_arrivals = self.listener.is_some(),
             WAKER => {
                 while let Some(dialed) = self.dialer.take() {
-                    let lane = dialed.lane;
-                    self.with_lane(lane, now, |lane, io| lane.dialed(dialed, io));
+                    let upstream = dialed.upstream;
+                    self.with_upstream(upstream, now, |upstream, io| upstream.dialed(dialed, io));
                 }
             }
-            Token(token) if token < CLIENTS => self.with_lane(token - FIRST_LANE, now, Lane::ready),
+            Token(token) if token < CLIENTS => {
+                self.with_upstream(token - FIRST_UPSTREAM, now, Upstream::ready)
+            }
             Token(token) => {
                 let place = token - CLIENTS;
                 if let Some(Some(socket)) = self.sockets.get_mut(place) {
@@ -257,7 +259,7 @@ impl Server {
     fn has_stopped(&self) -> bool {
         let is_done = || {
             self.gate.clients.is_empty()
-                && self.lanes.iter().all(Lane::is_idle)
+                && self.upstreams.iter().all(Upstream::is_idle)
                 && self.etcd.as_ref().is_none_or(Etcd::has_stopped)
         };
         self.stops_by().is_some_and(|by| is_done() || now().time >= by)
@@ -265,7 +267,7 @@ impl Server {
 
     /// Closes the sessions in the cluster.
     fn close_sessions(&mut self) -> Result<(), Exit> {
-        let sessions = self.lanes.iter().filter_map(Lane::open_session);
+        let sessions = self.upstreams.iter().filter_map(Upstream::open_session);
         let sessions = sessions.chain(self.etcd.iter().flat_map(Etcd::sessions)).collect();
         let closed = cluster::close_sessions(self.options.clone(), sessions);
         while closed.recv_timeout(GLANCE) == Err(RecvTimeoutError::Timeout) {
@@ -274,15 +276,15 @@ impl Server {
         Ok(())
     }
 
-    /// Lets a lane do something, and takes the work that it has ended.
-    fn with_lane(
+    /// Lets an upstream connection do something, and takes the work that it has ended.
+    fn with_upstream(
         &mut self,
         number: usize,
         now: Now,
-        act: impl FnOnce(&mut Lane, &Io<'_>) -> Option<Ended>,
+        act: impl FnOnce(&mut Upstream, &Io<'_>) -> Option<Ended>,
     ) {
         let io = Io { registry: self.polls.main.registry(), dialer: &self.dialer, now: now.time };
-        if let Some((work, result)) = act(self.lanes.get_mut(number), &io) {
+        if let Some((work, result)) = act(self.upstreams.get_mut(number), &io) {
             let result = result.map_err(|failure| self.cluster.explain(failure));
             self.gate.answered(work, result, now);
         }
@@ -441,11 +443,16 @@ impl Server {
             self.next_check = now.time + self.stopping.map_or(CHECK_INTERVAL, |_| GLANCE);
             self.has_arrivals = self.listener.is_some();
             self.check_clients(now.time);
-            self.lanes.close_idle(now.time);
+            self.upstreams.close_idle(now.time);
         }
-        for number in 0..LANES {
-            if self.lanes.get_mut(number).deadline().is_some_and(|deadline| deadline <= now.time) {
-                self.with_lane(number, now, Lane::time_passed);
+        for number in 0..UPSTREAMS {
+            if self
+                .upstreams
+                .get_mut(number)
+                .deadline()
+                .is_some_and(|deadline| deadline <= now.time)
+            {
+                self.with_upstream(number, now, Upstream::time_passed);
             }
         }
     }
@@ -481,10 +488,10 @@ impl Server {
         })
     }
 
-    /// Gives idle lanes the next pieces of work.
+    /// Gives idle upstream connections the next pieces of work.
     fn give_work(&mut self, now: Now) {
-        while let Some((number, work)) = self.lanes.next_work(&mut self.gate) {
-            self.with_lane(number, now, |lane, io| lane.begin(work, io));
+        while let Some((number, work)) = self.upstreams.next_work(&mut self.gate) {
+            self.with_upstream(number, now, |upstream, io| upstream.begin(work, io));
         }
     }
 

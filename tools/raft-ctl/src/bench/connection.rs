@@ -1,4 +1,5 @@
-//! A connection of the load generator, with its requests in flight.
+//! A connection of the load generator, with its requests in flight. It uses the client's connection
+//! without its dispatcher, because a benchmark must count failures and not retry them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
-use raft_node::client::rules::{self, ChannelEvent, Greeting};
+use raft_node::client::Broken;
+use raft_node::client::rules::{self, Greeting, Lost};
 use raft_node::kv::{Command, Operation, Query};
 use raft_node::model::{Index, NodeId};
-use raft_node::wire::{FillEnd, ReplyBody, Verdict};
+use raft_node::wire::{FillEnd, ReplyBody};
 
 use super::plan::{Maker, Mark, Plan};
 use crate::explain;
@@ -24,7 +26,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Connection {
     token: Token,
     link: Option<rules::Connection<TcpStream>>,
-    ready: bool,
     /// When it began to connect.
     begun: Instant,
     /// Nothing is sent and no connection is opened before this time.
@@ -67,7 +68,6 @@ impl Connection {
         Connection {
             token,
             link: None,
-            ready: false,
             begun: now,
             resume_at: now,
             slots: vec![None; usize::from(depth)],
@@ -80,7 +80,7 @@ impl Connection {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.ready
+        self.link.as_ref().is_some_and(rules::Connection::is_accepted)
     }
 
     pub(super) fn may_act(&self, now: Instant) -> bool {
@@ -89,7 +89,7 @@ impl Connection {
 
     /// Whether connecting has taken longer than this.
     pub(super) fn is_overdue(&self, now: Instant, timeout: Duration) -> bool {
-        self.link.is_some() && !self.ready && now.duration_since(self.begun) > timeout
+        self.link.is_some() && !self.is_ready() && now.duration_since(self.begun) > timeout
     }
 
     pub(super) fn under_way(&self) -> usize {
@@ -97,7 +97,7 @@ impl Connection {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.ready && !self.free.is_empty()
+        self.is_ready() && !self.free.is_empty()
     }
 
     pub(super) fn connect(
@@ -111,7 +111,6 @@ impl Connection {
         registry.register(&mut stream, self.token, Interest::READABLE | Interest::WRITABLE)?;
         let begun = rules::Connection::begin(greeting, to.1, stream, to.0.ip());
         self.link = Some(begun.map_err(io::Error::other)?);
-        self.ready = false;
         self.begun = Instant::now();
         Ok(())
     }
@@ -120,7 +119,6 @@ impl Connection {
     pub(super) fn drop_stream(&mut self) -> Vec<Slot> {
         // Closing the socket also removes it from the poll.
         self.link = None;
-        self.ready = false;
         self.pause();
         self.give_up()
     }
@@ -169,40 +167,29 @@ impl Connection {
         }
     }
 
-    /// Reads what has arrived, and passes on each outcome. Returns false if the connection has
-    /// ended, which the poll may have reported.
+    /// Reads what has arrived, and passes on each outcome. Fails if the connection has ended, which the
+    /// poll may have reported.
     pub(super) fn read(
         &mut self,
         has_ended: bool,
         mut each: impl FnMut(Happened),
-    ) -> io::Result<bool> {
+    ) -> Result<(), Broken> {
+        const CUT: Broken = Broken::Lost(Lost::Cut);
+        let link = self.link.as_mut().ok_or(CUT)?;
         loop {
-            let Some(link) = &mut self.link else { return Ok(false) };
             let end = match link.read_polled(READ_BYTES, has_ended) {
-                Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(true),
+                Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(()),
                 result => result?,
             };
-            loop {
-                match link.channel.next_event().map_err(io::Error::other)? {
-                    Some(ChannelEvent::Greeted(answer)) => match answer.verdict {
-                        Verdict::Accepted { .. } => self.ready = true,
-                        Verdict::Refused { .. } => return Ok(false),
-                    },
-                    Some(ChannelEvent::Reply(reply)) => {
-                        let at = usize::try_from(reply.id).unwrap_or(usize::MAX);
-                        let Some(slot) = self.slots.get_mut(at).and_then(Option::take) else {
-                            return Err(io::Error::other("a reply to no request"));
-                        };
-                        self.free.push(at);
-                        tell(slot, reply.body, &mut each);
-                    }
-                    Some(ChannelEvent::Goodbye(_)) => return Ok(false),
-                    None => break,
-                }
+            while let Some(reply) = link.next_reply()? {
+                let at = usize::try_from(reply.id).unwrap_or(usize::MAX);
+                let slot = self.slots.get_mut(at).and_then(Option::take).ok_or(CUT)?;
+                self.free.push(at);
+                tell(slot, reply.body, &mut each);
             }
             match end {
-                FillEnd::Blocked => return Ok(true),
-                FillEnd::Closed => return Ok(false),
+                FillEnd::Blocked => return Ok(()),
+                FillEnd::Closed => return Err(CUT),
                 FillEnd::Budget => {}
             }
         }

@@ -283,7 +283,7 @@ impl Load {
         if refused {
             self.connections[at].pause();
         }
-        if !matches!(alive, Ok(true)) {
+        if alive.is_err() {
             self.targets.failed();
             self.lose(at);
             return;

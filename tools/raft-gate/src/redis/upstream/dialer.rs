@@ -8,7 +8,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use mio::Waker;
-use raft_node::client::{Endpoint, rules};
+use raft_node::client::rules;
+use raft_node::config::Address;
 
 /// Opens connections, and wakes the event loop when one is open.
 #[derive(Debug)]
@@ -21,7 +22,7 @@ pub(crate) struct Dialer {
 /// A connection that was asked for.
 #[derive(Debug)]
 pub(crate) struct Dialed {
-    pub(crate) lane: usize,
+    pub(crate) upstream: usize,
     pub(crate) attempt: u64,
     pub(crate) result: io::Result<TcpStream>,
 }
@@ -32,18 +33,18 @@ impl Dialer {
         Dialer { waker: Arc::new(waker), sender, receiver }
     }
 
-    /// Begins to open a connection for a lane.
-    pub(super) fn dial(&self, lane: usize, attempt: u64, endpoint: &Endpoint, within: Duration) {
+    /// Begins to open a socket for the upstream connection of this number.
+    pub(super) fn dial(&self, upstream: usize, attempt: u64, address: Address, within: Duration) {
         let (sender, waker) = (self.sender.clone(), Arc::clone(&self.waker));
-        let (address, deadline) = (endpoint.address.clone(), Instant::now() + within);
+        let deadline = Instant::now() + within;
         let begun = thread::Builder::new().name("connect".to_owned()).spawn(move || {
             let result = rules::dial(&address, deadline);
             // At the end of the process, nobody takes it any more.
-            let _ = sender.send(Dialed { lane, attempt, result });
+            let _ = sender.send(Dialed { upstream, attempt, result });
             let _ = waker.wake();
         });
         if let Err(error) = begun {
-            let _ = self.sender.send(Dialed { lane, attempt, result: Err(error) });
+            let _ = self.sender.send(Dialed { upstream, attempt, result: Err(error) });
             let _ = self.waker.wake();
         }
     }

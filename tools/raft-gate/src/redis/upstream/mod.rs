@@ -1,17 +1,16 @@
 //! The gate's connections to the cluster.
 //!
-//! A lane carries one question or one batch of changes at a time, and follows the leader by the rules
-//! of the client library. Several lanes work side by side, so that the next batch is under way while
-//! the cluster syncs the one before. Each lane for changes has a session of its own: when a leader
-//! dies, the lane sends its batch again to the next one, and it takes effect once.
+//! An upstream connection carries one question or one batch of changes at a time, and follows the
+//! leader with the client library's dispatcher. Several work side by side, so that the next batch is in
+//! flight while the cluster syncs the one before. Each connection for changes has a session of its own:
+//! when a leader dies, the batch is sent again to the next one, and takes effect once.
 //!
-//! Nodes decide by its connection what a lane may do, so each connection belongs to one user.
+//! Nodes grant permissions by connection, so each connection belongs to one user.
 
+mod connection;
 mod dialer;
-mod lane;
-mod lanes;
-mod link;
+mod pool;
 
+pub(crate) use connection::{Ended, Io, Upstream};
 pub(crate) use dialer::Dialer;
-pub(crate) use lane::{Ended, Io, Lane};
-pub(crate) use lanes::{LANES, Lanes};
+pub(crate) use pool::{Pool, UPSTREAMS};

@@ -1,4 +1,4 @@
-//! Which lane carries what: the gate's own lanes, and those for the users as which clients log in.
+//! Which upstream connection carries what: the gate's own, and those for the users of its clients.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use raft_node::client::rules::Greeting;
 use raft_node::client::{Access, Options};
 use raft_node::model::Time;
 
-use super::lane::{Lane, LaneKind};
+use super::connection::{Kind, Upstream};
 use crate::redis::gate::{Gate, UserId, Work};
 
 /// How many batches of changes, and how many questions, are under way at a time for the clients that
@@ -21,7 +21,7 @@ const USERS_READS: usize = 8;
 
 /// While so many batches of changes of a user are under way, a further one waits until it is half full.
 /// So a few clients share an entry with all that arrives meanwhile, and many keep the cluster busy.
-const EAGER_LANES: usize = 1;
+const EAGER_BATCHES: usize = 1;
 
 /// With so many commands in one batch, the cluster is busy: clients send the next ones all the time.
 const MANY: usize = 8;
@@ -32,57 +32,64 @@ const MAX_READS: usize = OWN_READS;
 /// After this time without work, the connection for a user is closed.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// How many lanes there are.
-pub(crate) const LANES: usize = OWN_LANES + USERS_CHANGES + USERS_READS;
-const OWN_LANES: usize = OWN_CHANGES + OWN_READS;
+/// How many connections there are.
+pub(crate) const UPSTREAMS: usize = OWN_UPSTREAMS + USERS_CHANGES + USERS_READS;
+const OWN_UPSTREAMS: usize = OWN_CHANGES + OWN_READS;
 
-/// All lanes. Those of the gate's own user come first. Each of the others serves whichever user needs it,
-/// and only has a connection for the one that it has served last.
+/// All upstream connections. Those of the gate's own user come first. Each of the others serves whichever
+/// user needs it, and only keeps a socket for the one that it has served last.
 #[derive(Debug)]
-pub(crate) struct Lanes {
-    all: Vec<Lane>,
+pub(crate) struct Pool {
+    all: Vec<Upstream>,
     /// The user who had the last turn.
     last: UserId,
 }
 
-impl Lanes {
-    /// The tokens of their connections begin with `first`.
+impl Pool {
+    /// The tokens of their sockets begin with `first`.
     pub(crate) fn new(
         options: &Options,
         greeting: &Greeting,
         access: &Access,
         first: Token,
-    ) -> Lanes {
+    ) -> Pool {
         let kinds = [
-            (LaneKind::Changes, OWN_CHANGES),
-            (LaneKind::Reads, OWN_READS),
-            (LaneKind::Changes, USERS_CHANGES),
-            (LaneKind::Reads, USERS_READS),
+            (Kind::Changes, OWN_CHANGES),
+            (Kind::Reads, OWN_READS),
+            (Kind::Changes, USERS_CHANGES),
+            (Kind::Reads, USERS_READS),
         ];
         let kinds = kinds.into_iter().flat_map(|(kind, count)| std::iter::repeat_n(kind, count));
-        let lanes = kinds.enumerate().map(|(number, kind)| {
+        let upstreams = kinds.enumerate().map(|(number, kind)| {
             let token = Token(first.0 + number);
-            Lane::new(kind, number, token, options.clone(), (greeting, access), rand::random())
+            Upstream::new(
+                kind,
+                number,
+                token,
+                options,
+                greeting.clone().with(access),
+                rand::random(),
+            )
         });
-        Lanes { all: lanes.collect(), last: UserId::GATE }
+        Pool { all: upstreams.collect(), last: UserId::GATE }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Lane> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Upstream> {
         self.all.iter()
     }
 
     /// Whether the only batch of changes that is under way has many commands. Further changes of its user
     /// wait for its end.
     pub(crate) fn carry_many(&self) -> bool {
-        let mut batches = self.all.iter().map(Lane::commands).filter(|commands| *commands > 0);
+        let mut batches = self.all.iter().map(Upstream::commands).filter(|commands| *commands > 0);
         batches.next().is_some_and(|commands| commands >= MANY) && batches.next().is_none()
     }
 
-    pub(crate) fn get_mut(&mut self, number: usize) -> &mut Lane {
+    pub(crate) fn get_mut(&mut self, number: usize) -> &mut Upstream {
         &mut self.all[number]
     }
 
-    /// The next piece of work, and the lane that can begin it.
+    /// The next piece of work, and the connection that can begin it.
     pub(crate) fn next_work(&mut self, gate: &mut Gate) -> Option<(usize, Work)> {
         let own = self.next_of(UserId::GATE, gate);
         if own.is_some() {
@@ -101,21 +108,27 @@ impl Lanes {
 
     fn next_of(&mut self, user: UserId, gate: &mut Gate) -> Option<(usize, Work)> {
         let is_gate = user == UserId::GATE;
-        let numbers = if is_gate { 0..OWN_LANES } else { OWN_LANES..LANES };
-        for kind in [LaneKind::Changes, LaneKind::Reads] {
+        let numbers = if is_gate { 0..OWN_UPSTREAMS } else { OWN_UPSTREAMS..UPSTREAMS };
+        for kind in [Kind::Changes, Kind::Reads] {
             let access = &gate.users[user].access;
-            let serves = |lane: &Lane| is_gate || lane.acts_as(access);
-            let lanes = numbers.clone().map(|number| (number, &self.all[number]));
-            let lanes = lanes.filter(|(_, lane)| lane.kind == kind);
-            let busy = lanes.clone().filter(|(_, lane)| !lane.is_idle() && serves(lane)).count();
+            let serves = |upstream: &Upstream| is_gate || upstream.acts_as(access);
+            let upstreams = numbers.clone().map(|number| (number, &self.all[number]));
+            let upstreams = upstreams.filter(|(_, upstream)| upstream.kind == kind);
+            let busy = upstreams
+                .clone()
+                .filter(|(_, upstream)| !upstream.is_idle() && serves(upstream))
+                .count();
             // One that has a connection for this user, or else the one that was idle for longest.
-            let rank = |lane: &Lane| if serves(lane) { None } else { Some(lane.used) };
-            let idle = lanes.filter(|(_, lane)| lane.is_idle());
-            let Some((number, _)) = idle.min_by_key(|(_, lane)| rank(lane)) else { continue };
+            let rank =
+                |upstream: &Upstream| if serves(upstream) { None } else { Some(upstream.used) };
+            let idle = upstreams.filter(|(_, upstream)| upstream.is_idle());
+            let Some((number, _)) = idle.min_by_key(|(_, upstream)| rank(upstream)) else {
+                continue;
+            };
             let work = match kind {
-                LaneKind::Changes => gate.next_change(user, busy >= EAGER_LANES),
-                LaneKind::Reads if busy < MAX_READS => gate.next_read(user),
-                LaneKind::Reads => None,
+                Kind::Changes => gate.next_change(user, busy >= EAGER_BATCHES),
+                Kind::Reads if busy < MAX_READS => gate.next_read(user),
+                Kind::Reads => None,
             };
             if let Some(work) = work {
                 assert_eq!(work.user(), user, "the work of one user is never done as another one");
@@ -128,9 +141,9 @@ impl Lanes {
 
     /// Closes the connections that no user has needed for some time.
     pub(crate) fn close_idle(&mut self, now: Time) {
-        for lane in &mut self.all[OWN_LANES..] {
-            if lane.is_idle() && now.since(lane.used) >= IDLE {
-                lane.disconnect();
+        for upstream in &mut self.all[OWN_UPSTREAMS..] {
+            if upstream.is_idle() && now.since(upstream.used) >= IDLE {
+                upstream.disconnect();
             }
         }
     }

@@ -1,0 +1,404 @@
+//! The client's core: any number of requests over one connection that follows the leader. It opens no
+//! socket, never waits, and has neither clock nor randomness.
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::mem::take;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::call::Next;
+use super::connection::{Broken, Connection, Lost, Unopened};
+use super::run::{Judged, Retry, Run};
+use super::{Access, Ask, Doubt, Endpoint, Failure, Finder, Greeting, Options};
+use crate::config::Address;
+use crate::model::Time;
+use crate::wire::{FillEnd, Reply, ReplyBody};
+
+/// The most bytes that are read before the replies in them are processed.
+pub(super) const READ_BYTES: usize = 256 << 10;
+
+/// Carries out requests over sockets of type `S`. Each request has a tag of type `T`, which comes back
+/// with its outcome.
+///
+/// A loop calls [`send`](Self::send), and opens the socket that this may ask for. Then it waits for the
+/// socket until the [`timer`](Self::timer), calls [`read`](Self::read) or
+/// [`time_passed`](Self::time_passed), and [takes the outcomes](Self::take_ended).
+///
+/// Requests are sent as they come, until an attempt fails. Then the dispatcher sends nothing until the
+/// node has answered the others, whose outcomes would be unknown if it left at once. After that it
+/// pauses or changes the node, and sends all remaining requests in their order.
+#[derive(Debug)]
+pub struct Dispatcher<S, T> {
+    pub(super) options: Options,
+    pub(super) greeting: Greeting,
+    pub(super) finder: Finder,
+    /// The node of the connection, or the one that is being dialed.
+    endpoint: Endpoint,
+    pub(super) connection: Option<Connection<S>>,
+    /// A request has timed out on the connection, which is closed once it owes no more replies. The
+    /// node may have stopped reading, and requests would pile up.
+    is_stalled: bool,
+    stage: Stage,
+    /// What the first failed attempt since the last search suggests.
+    retry: Option<Retry>,
+    /// The requests that haven't ended, by rising id.
+    requests: VecDeque<Request<T>>,
+    /// How many of them await a reply. While the stage is `Sending`, these are the first ones.
+    pub(super) in_flight: usize,
+    /// The length of their commands and queries.
+    pub(super) bytes: usize,
+    pub(super) last_id: u64,
+    /// When a reply was last seen. `None`: just now, and the next call that is told the time sets it.
+    heard: Option<Time>,
+    /// No request times out before this. It may be too early, which saves a search after each reply.
+    timer: Option<Time>,
+    pub(super) ended: VecDeque<(T, Result<ReplyBody, Failure>)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    /// The next request needs a search for a node, once none is in flight.
+    Searching,
+    Pausing {
+        until: Time,
+    },
+    Connecting {
+        until: Time,
+    },
+    Sending,
+}
+
+#[derive(Debug)]
+struct Request<T> {
+    /// Its number on the wire. It is never sent twice on a connection without a reply in between.
+    id: u64,
+    run: Run,
+    /// If it awaits a reply: when it was sent, and how long the node may be silent.
+    sent: Option<(Time, Duration)>,
+    tag: T,
+}
+
+/// A socket that the loop must open, and hand to [`Dispatcher::dialed`].
+#[derive(Debug)]
+pub struct Dial {
+    /// Where it leads.
+    pub address: Address,
+    /// When to give up.
+    pub until: Time,
+}
+
+impl<S: Read + Write, T> Dispatcher<S, T> {
+    /// The seed is that of a [`Finder`].
+    ///
+    /// # Panics
+    ///
+    /// If the options have no endpoint.
+    #[must_use]
+    pub fn new(options: Options, greeting: Greeting, seed: u64) -> Dispatcher<S, T> {
+        Dispatcher {
+            finder: Finder::new(options.endpoints.clone(), options.fixed, seed),
+            endpoint: options.endpoints[0].clone(),
+            options,
+            greeting,
+            connection: None,
+            is_stalled: false,
+            stage: Stage::Searching,
+            retry: None,
+            requests: VecDeque::new(),
+            in_flight: 0,
+            bytes: 0,
+            last_id: 0,
+            heard: Some(Time::ZERO),
+            timer: None,
+            ended: VecDeque::new(),
+        }
+    }
+
+    /// As whom it connects.
+    pub const fn access(&self) -> &Access {
+        self.greeting.access()
+    }
+
+    /// Closes the connection, and opens the next ones with this access.
+    pub fn set_access(&mut self, access: &Access) {
+        self.disconnect();
+        self.greeting = self.greeting.clone().with(access);
+    }
+
+    /// Adds a request that ends at most `timeout` after `now`.
+    pub fn submit(&mut self, ask: Ask, tag: T, now: Time, timeout: Duration) {
+        self.start(Run::begin(ask, &self.options, now + timeout, timeout), tag);
+    }
+
+    pub(super) fn start(&mut self, run: Run, tag: T) {
+        self.last_id += 1;
+        self.bytes += run.ask.bytes();
+        self.wake_by(run.deadline);
+        self.requests.push_back(Request { id: self.last_id, run, sent: None, tag });
+    }
+
+    /// The tags of the requests that haven't ended, the oldest first.
+    pub(super) fn pending(&self) -> impl ExactSizeIterator<Item = &T> {
+        self.requests.iter().map(|request| &request.tag)
+    }
+
+    /// Takes the next outcome.
+    pub fn take_ended(&mut self) -> Option<(T, Result<ReplyBody, Failure>)> {
+        self.ended.pop_front()
+    }
+
+    /// When to call [`Dispatcher::time_passed`].
+    pub fn timer(&self) -> Option<Time> {
+        match self.stage {
+            Stage::Pausing { until } | Stage::Connecting { until } => {
+                Some(self.timer.map_or(until, |timer| timer.min(until)))
+            }
+            Stage::Searching | Stage::Sending => self.timer,
+        }
+    }
+
+    /// Whether only the socket or the timer can bring progress.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.in_flight > 0 || matches!(self.stage, Stage::Pausing { .. } | Stage::Connecting { .. })
+    }
+
+    /// Sends what is due, as far as a non-blocking socket takes it.
+    pub fn send(&mut self, now: Time) -> Option<Dial> {
+        loop {
+            let dial = self.advance(now);
+            match self.connection.as_mut().map(Connection::write) {
+                Some(Err(error)) => self.close(error.into()),
+                _ => return dial,
+            }
+        }
+    }
+
+    /// Like [`Dispatcher::send`], but leaves the requests in the output of the connection.
+    pub(super) fn advance(&mut self, now: Time) -> Option<Dial> {
+        self.heard.get_or_insert(now);
+        while self.in_flight < self.requests.len() {
+            match self.stage {
+                Stage::Sending if self.is_usable() => self.gather(now),
+                Stage::Sending => self.stage = Stage::Searching,
+                Stage::Searching if self.in_flight == 0 => return self.search(now),
+                _ => break,
+            }
+        }
+        None
+    }
+
+    /// Takes the socket of the last [`Dial`], and the address that it is connected to.
+    pub fn dialed(&mut self, socket: io::Result<(S, IpAddr)>) {
+        if !matches!(self.stage, Stage::Connecting { .. }) {
+            return;
+        }
+        let begun = socket.map_err(Unopened::Unreachable).and_then(|(socket, address)| {
+            Ok(Connection::begin(&self.greeting, self.endpoint.node, socket, address)?)
+        });
+        match begun {
+            Ok(connection) => self.connection = Some(connection),
+            Err(unopened) => self.unopened(&unopened),
+        }
+    }
+
+    /// Reads until the socket would block, and processes the replies.
+    pub fn read(&mut self) {
+        while let Some(connection) = &mut self.connection {
+            let end = connection.read(READ_BYTES);
+            // Replies that came before the end of the connection still count.
+            if !self.take_replies() {
+                return;
+            }
+            match end {
+                Ok(FillEnd::Budget) => {}
+                Ok(FillEnd::Blocked) => return,
+                Ok(FillEnd::Closed) => self.disconnect(),
+                Err(error) => self.close(error.into()),
+            }
+        }
+    }
+
+    /// Ends the pauses, attempts and requests whose time is over.
+    pub fn time_passed(&mut self, now: Time) {
+        match self.stage {
+            Stage::Connecting { until } if until <= now => self.unopened(&Unopened::timed_out()),
+            Stage::Pausing { until } if until <= now => self.stage = Stage::Searching,
+            _ => {}
+        }
+        if self.timer.take_if(|timer| *timer <= now).is_none() {
+            return;
+        }
+        let heard = *self.heard.get_or_insert(now);
+        let mut at = 0;
+        while let Some(Request { run, sent, .. }) = self.requests.get_mut(at) {
+            // A node that answers other requests isn't silent.
+            let silent_by = |(since, patience): (Time, Duration)| since.max(heard) + patience;
+            let due = sent.map(silent_by).map_or(run.deadline, |by| by.min(run.deadline));
+            if now < due {
+                self.wake_by(due);
+                at += 1;
+            } else if sent.is_some() {
+                let judged = run.timed_out(&self.endpoint);
+                self.is_stalled = true;
+                self.finder.lost();
+                self.end_attempt(at, judged);
+            } else {
+                self.give_up(at);
+            }
+        }
+    }
+
+    /// Closes the connection. The outcome of the attempts in flight is unknown.
+    pub fn disconnect(&mut self) {
+        self.close(Broken::Lost(Lost::Cut));
+    }
+
+    pub(super) fn close(&mut self, broken: Broken) {
+        if self.connection.take().is_none() {
+            return;
+        }
+        match self.stage {
+            Stage::Connecting { .. } => return self.unopened(&broken.into()),
+            Stage::Sending => self.stage = Stage::Searching,
+            Stage::Searching | Stage::Pausing { .. } => {}
+        }
+        let (lost, mut at) = (Lost::from(broken), 0);
+        while self.in_flight > 0 {
+            if self.requests[at].sent.is_none() {
+                at += 1;
+                continue;
+            }
+            let judged = self.requests[at].run.lost(&self.endpoint, &lost);
+            self.finder.lost();
+            self.end_attempt(at, judged);
+        }
+    }
+
+    /// Why no request has ended since the last report, or `None` if there is no request. The failure is
+    /// a refusal only if none of them can have taken effect.
+    pub(super) fn report(&mut self) -> Option<Failure> {
+        let has_doubt = self.requests.iter().any(|it| it.sent.is_some() || it.run.doubt.is_some());
+        let doubt = has_doubt.then_some(Doubt::TimedOut(self.options.timeout));
+        Some(self.requests.front_mut()?.run.report(doubt))
+    }
+
+    /// Whether the node has accepted the connection, with the client's present token and certificate.
+    fn is_usable(&self) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.is_accepted() && !it.is_outdated())
+    }
+
+    /// Goes to the next node, or pauses.
+    fn search(&mut self, now: Time) -> Option<Dial> {
+        // The request with the most time left sets the pace. After a long outage the oldest one is
+        // always about to time out, and would allow no handshake to finish.
+        let latest = self.requests.iter().max_by_key(|request| request.run.deadline)?;
+        match latest.run.next(self.retry.take(), &mut self.finder, now) {
+            Some(Next::Connect { endpoint, until }) => {
+                let is_open = endpoint.address == self.endpoint.address && self.is_usable();
+                self.endpoint = endpoint;
+                if !is_open {
+                    (self.connection, self.stage) = (None, Stage::Connecting { until });
+                    return Some(Dial { address: self.endpoint.address.clone(), until });
+                }
+                self.stage = Stage::Sending;
+                self.gather(now);
+            }
+            Some(Next::Pause { until }) => self.stage = Stage::Pausing { until },
+            _ => (0..self.requests.len()).for_each(|_| self.give_up(0)),
+        }
+        None
+    }
+
+    fn unopened(&mut self, unopened: &Unopened) {
+        (self.connection, self.stage) = (None, Stage::Searching);
+        for request in &mut self.requests {
+            request.run.unopened(&self.endpoint, unopened);
+        }
+    }
+
+    /// Adds the requests that wait to the output of the connection.
+    fn gather(&mut self, now: Time) {
+        while let Some(request) = self.requests.get_mut(self.in_flight) {
+            let Some(patience) = request.run.connected(now) else {
+                self.give_up(self.in_flight);
+                continue;
+            };
+            let connection = self.connection.as_mut().expect("the node has accepted it");
+            if let Some(node) = connection.node.as_mut().filter(|_| request.run.ask.has_effect()) {
+                // The name is checked once for each connection.
+                self.options.check_name(&take(&mut node.cluster_name));
+            }
+            request.run.gather(&mut connection.channel, request.id, patience);
+            request.sent = Some((now, patience));
+            self.in_flight += 1;
+            self.wake_by(now + patience);
+        }
+    }
+
+    /// Processes the replies that were read. Returns whether to go on reading.
+    fn take_replies(&mut self) -> bool {
+        while let Some(connection) = &mut self.connection {
+            let reply = connection.next_reply();
+            if connection.is_accepted() && matches!(self.stage, Stage::Connecting { .. }) {
+                self.stage = Stage::Sending;
+            }
+            let Reply { id, body } = match reply {
+                Ok(Some(reply)) => reply,
+                Ok(None) => return true,
+                Err(broken) => {
+                    self.close(broken);
+                    break;
+                }
+            };
+            // Without an attempt that awaits it, the reply has come too late.
+            let found = self.requests.binary_search_by_key(&id, |request| request.id).ok();
+            let Some(at) = found.filter(|at| self.requests[*at].sent.is_some()) else { continue };
+            let has_more_pages = matches!(body, ReplyBody::Part { .. });
+            let judged = self.requests[at].run.replied(&mut self.finder, &self.endpoint, body);
+            let is_unreadable = matches!(&judged, Judged::End(Err(it)) if it.is_unreadable());
+            self.heard = None;
+            self.end_attempt(at, judged);
+            if is_unreadable {
+                self.disconnect();
+            } else if has_more_pages {
+                // The loop takes the further pages from the connection itself.
+                break;
+            }
+        }
+        false
+    }
+
+    fn end_attempt(&mut self, at: usize, judged: Judged) {
+        self.requests[at].sent = None;
+        self.in_flight -= 1;
+        if self.is_stalled || matches!(judged, Judged::Retry(_)) {
+            self.stage = Stage::Searching;
+        }
+        if self.in_flight == 0 && take(&mut self.is_stalled) {
+            self.connection = None;
+        }
+        match judged {
+            Judged::End(result) => self.end(at, result),
+            Judged::Retry(retry) => _ = self.retry.get_or_insert(retry),
+        }
+    }
+
+    fn give_up(&mut self, at: usize) {
+        let result = self.requests[at].run.give_up();
+        self.end(at, result);
+    }
+
+    fn end(&mut self, at: usize, result: Result<ReplyBody, Failure>) {
+        let request = self.requests.remove(at).expect("it was found there");
+        self.bytes -= request.run.ask.bytes();
+        self.ended.push_back((request.tag, result));
+        if self.requests.is_empty() {
+            (self.stage, self.retry, self.timer) = (Stage::Searching, None, None);
+        }
+    }
+
+    fn wake_by(&mut self, time: Time) {
+        self.timer = Some(self.timer.map_or(time, |timer| timer.min(time)));
+    }
+}

@@ -1,0 +1,306 @@
+//! One question or one batch of changes at a time, from its start to its end.
+
+use std::time::Duration;
+
+use mio::net::TcpStream;
+use mio::{Interest, Registry, Token};
+use raft_node::client::rules::{Ask, Greeting, Numbering, Session};
+use raft_node::client::{Access, Dispatcher, Failure, Options, Reason, Refused, Seen};
+use raft_node::daemon;
+use raft_node::kv::{Answer, Query};
+use raft_node::model::{Index, LogTime, Malformed, Time};
+use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
+
+use super::dialer::{Dialed, Dialer};
+use crate::redis::gate::Work;
+
+/// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle
+/// for its timeout, which is an hour unless the cluster was founded with another one.
+const FRESH_SESSION: Duration = Duration::from_secs(600);
+
+/// What an upstream connection carries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    Changes,
+    Reads,
+}
+
+/// A piece of work that has ended.
+pub(crate) type Ended = (Work, Result<ReplyBody, Failure>);
+
+/// One question or one batch of changes at a time.
+#[derive(Debug)]
+pub(crate) struct Upstream {
+    pub(crate) kind: Kind,
+    number: usize,
+    token: Token,
+    timeout: Duration,
+    dispatcher: Dispatcher<TcpStream, Purpose>,
+    /// When it last began something.
+    pub(super) used: Time,
+    /// The number of the last socket that was dialed. Earlier ones come too late.
+    attempt: u64,
+    work: Option<Work>,
+    numbering: Numbering,
+    /// What the names of the connection's sessions begin with.
+    name: String,
+    /// How many sessions were begun. None has the name of another one, so that no number is taken for
+    /// one of an earlier session.
+    sessions: u64,
+    /// When the session was used last; `None` if none is open.
+    session_used: Option<Time>,
+}
+
+/// What a request is for.
+#[derive(Debug)]
+enum Purpose {
+    /// It asks for the log time, with which a session can begin.
+    AskSession,
+    OpenSession(Session),
+    /// It asks for what the cluster remembers of a session that a client uses.
+    AskNumber,
+    Work,
+}
+
+/// What an upstream connection needs from the event loop.
+pub(crate) struct Io<'a> {
+    pub(crate) registry: &'a Registry,
+    pub(crate) dialer: &'a Dialer,
+    pub(crate) now: Time,
+}
+
+impl Upstream {
+    pub(crate) fn new(
+        kind: Kind,
+        number: usize,
+        token: Token,
+        options: &Options,
+        greeting: Greeting,
+        seed: u64,
+    ) -> Upstream {
+        // The greeting has the name. With it here, each new socket would warn if the cluster has another.
+        let options = Options { cluster: None, ..options.clone() };
+        Upstream {
+            kind,
+            number,
+            token,
+            timeout: options.timeout,
+            dispatcher: Dispatcher::new(options, greeting, seed),
+            used: Time::ZERO,
+            attempt: 0,
+            work: None,
+            numbering: Numbering::default(),
+            name: format!("gate-{seed:016x}"),
+            sessions: 0,
+            session_used: None,
+        }
+    }
+
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.work.is_none()
+    }
+
+    /// How many commands the batch of changes holds that is under way.
+    pub(super) fn commands(&self) -> usize {
+        match &self.work {
+            Some(Work::Changes(batch)) => batch.commands(),
+            _ => 0,
+        }
+    }
+
+    /// Whether it connects as this user.
+    pub(super) fn acts_as(&self, access: &Access) -> bool {
+        self.dispatcher.access() == access
+    }
+
+    /// Connects as this user from now on. The connection must be idle. Its session can be used by all.
+    pub(super) fn act_as(&mut self, access: &Access) {
+        if !self.acts_as(access) {
+            daemon::keep_secrets();
+            self.dispatcher.set_access(access);
+        }
+    }
+
+    pub(super) fn disconnect(&mut self) {
+        self.dispatcher.disconnect();
+    }
+
+    /// When [`Upstream::time_passed`] has something to do.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.dispatcher.timer()
+    }
+
+    /// Begins a piece of work. Returns it if it has ended already.
+    pub(crate) fn begin(&mut self, work: Work, io: &Io<'_>) -> Option<Ended> {
+        assert!(self.is_idle(), "it carries one piece of work at a time");
+        self.work = Some(work);
+        self.used = io.now;
+        let is_fresh = |used: Time| io.now.since(used) < FRESH_SESSION;
+        if let Some(Work::Once(once)) = &self.work {
+            return self.submit(Session::ask(&once.session), Purpose::AskNumber, io);
+        }
+        if self.kind == Kind::Changes && !self.session_used.is_some_and(is_fresh) {
+            self.numbering.end();
+            self.sessions += 1;
+            return self.submit(Session::ask(&self.session_name()), Purpose::AskSession, io);
+        }
+        self.begin_work(io)
+    }
+
+    /// A socket is open, or couldn't be opened.
+    pub(crate) fn dialed(&mut self, dialed: Dialed, io: &Io<'_>) -> Option<Ended> {
+        if dialed.attempt != self.attempt {
+            return None;
+        }
+        self.dispatcher.dialed(dialed.result.and_then(|socket| {
+            socket.set_nonblocking(true)?;
+            let address = socket.peer_addr()?.ip();
+            let mut socket = TcpStream::from_std(socket);
+            io.registry.register(
+                &mut socket,
+                self.token,
+                Interest::READABLE | Interest::WRITABLE,
+            )?;
+            Ok((socket, address))
+        }));
+        self.advance(io)
+    }
+
+    /// Something has happened on the socket.
+    pub(crate) fn ready(&mut self, io: &Io<'_>) -> Option<Ended> {
+        self.dispatcher.read();
+        self.advance(io)
+    }
+
+    /// The [deadline](Upstream::deadline) has come.
+    pub(crate) fn time_passed(&mut self, io: &Io<'_>) -> Option<Ended> {
+        self.dispatcher.time_passed(io.now);
+        self.advance(io)
+    }
+
+    /// Sends the work itself.
+    fn begin_work(&mut self, io: &Io<'_>) -> Option<Ended> {
+        let ask = match self.work.as_ref().expect("it has work") {
+            Work::Changes(batch) => match batch.transaction.transaction() {
+                Ok(transaction) => {
+                    self.session_used = Some(io.now);
+                    self.numbering.transact(&transaction)
+                }
+                Err(error) => Err(too_large(&error)),
+            },
+            Work::Lookups(batch) => Ask::lookup(&batch.next(), Consistency::Lease),
+            Work::Once(_) => unreachable!("it has a number of its own"),
+            Work::Page(page) => Ask::query(&Query::Scan(page.scan()), Consistency::Lease),
+            Work::Logins(logins) => Ok(Ask::known_users(&logins.query, Consistency::Lease)),
+        };
+        self.submit(ask, Purpose::Work, io)
+    }
+
+    fn submit(
+        &mut self,
+        ask: Result<Ask, Failure>,
+        purpose: Purpose,
+        io: &Io<'_>,
+    ) -> Option<Ended> {
+        let ask = match ask {
+            Ok(ask) => ask,
+            Err(failure) => return self.end(Err(failure), io),
+        };
+        let since = self.work.as_ref().map_or(io.now, Work::since);
+        // What has waited for its turn has less time left.
+        let left = self.timeout.saturating_sub(io.now.since(since));
+        self.dispatcher.submit(ask, purpose, io.now, left.max(LEAST_TIMEOUT));
+        self.advance(io)
+    }
+
+    /// Sends what is due, and continues after a request that has ended. Returns the work if it has ended.
+    fn advance(&mut self, io: &Io<'_>) -> Option<Ended> {
+        if let Some(dial) = self.dispatcher.send(io.now) {
+            self.attempt += 1;
+            io.dialer.dial(self.number, self.attempt, dial.address, dial.until.since(io.now));
+        }
+        match self.dispatcher.take_ended()? {
+            (Purpose::AskSession, Ok(ReplyBody::Answer { log_time, .. })) => {
+                let session = Session::new(&self.session_name(), log_time);
+                self.submit(session.open(), Purpose::OpenSession(session), io)
+            }
+            (Purpose::OpenSession(session), Ok(_)) => {
+                self.numbering.begin(session);
+                self.session_used = Some(io.now);
+                self.begin_work(io)
+            }
+            (Purpose::AskNumber, Ok(ReplyBody::Answer { answer, log_time, .. })) => {
+                self.submit(self.number(&answer, log_time), Purpose::Work, io)
+            }
+            // Nothing of the work itself was sent.
+            (Purpose::AskSession | Purpose::AskNumber | Purpose::OpenSession(_), Err(failure)) => {
+                self.end(Err(self.nothing_sent(failure)), io)
+            }
+            (_, result) => self.end(result, io),
+        }
+    }
+
+    fn end(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_>) -> Option<Ended> {
+        let work = self.work.take()?;
+        let is_own = !matches!(work, Work::Once(_));
+        if let Err(failure) = &result
+            && is_own
+            && failure.is_by_end_of_session()
+        {
+            // The cluster has evicted the session, or was restored from an earlier backup. If that was
+            // the answer to the first attempt, nothing was done.
+            self.session_used = None;
+            let has_time = io.now.since(work.since()) < self.timeout;
+            if failure.tried().is_empty() && has_time {
+                return self.begin(work, io);
+            }
+        }
+        Some((work, result))
+    }
+
+    /// Gives a client's command the number that the client has chosen. `answer` says what the cluster
+    /// remembers of the session.
+    fn number(&self, answer: &[u8], log_time: LogTime) -> Result<Ask, Failure> {
+        let Some(Work::Once(once)) = &self.work else { panic!("{:?} has no number", self.work) };
+        let state = match Answer::decode(answer) {
+            Ok(Answer::Session(state)) => state,
+            _ => None,
+        };
+        let (read_index, heard_ago) = (Index::ZERO, None);
+        let seen = Seen { read_index, log_time, heard_ago, answer: state };
+        let mut numbering = Numbering::default();
+        numbering.number_next(&once.session, once.number, &seen)?;
+        numbering.transact(&once.transaction.transaction().map_err(|error| too_large(&error))?)
+    }
+
+    /// The failure of work that was never sent, because no session could be opened.
+    fn nothing_sent(&self, failure: Failure) -> Failure {
+        match failure {
+            Failure::Unknown(unknown) => {
+                let reason = Reason::TimedOut(self.timeout);
+                Failure::Refused(Box::new(Refused { reason, tried: unknown.tried }))
+            }
+            refused => refused,
+        }
+    }
+
+    fn session_name(&self) -> Vec<u8> {
+        format!("{}-{}", self.name, self.sessions).into_bytes()
+    }
+
+    /// The name of the session that is open, and how to reach it.
+    pub(crate) fn open_session(&self) -> Option<(Access, Vec<u8>)> {
+        self.session_used.map(|_| (self.dispatcher.access().clone(), self.session_name()))
+    }
+}
+
+/// A request gets at least this long, whatever its work has waited.
+const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The failure of changes that no transaction can hold. Each step was checked when it was added, so they
+/// are too many or too long together.
+fn too_large(error: &Malformed) -> Failure {
+    let text = format!("{error}; nothing was changed");
+    let reason = Reason::Node { code: RefusalCode::TooLarge, text };
+    Failure::Refused(Box::new(Refused { reason, tried: Vec::new() }))
+}
