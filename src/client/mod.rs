@@ -1,4 +1,4 @@
-//! The client library: blocking calls that find the leader and follow it.
+//! The client library: calls that find the leader and follow it.
 //!
 //! ```
 //! # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
@@ -27,6 +27,7 @@
 //! - [`Lock`] is a lock with a fencing token for the resource that it protects.
 //! - [`Access`] encrypts the connections, and proves to the nodes who the client is.
 //! - [`Pipeline`] keeps many changes in flight, each of them applied exactly once.
+//! - `AsyncClient`, with the feature `tokio`, serves many tasks over one connection.
 //!
 //! [`rules`] has the same client without sockets and clock, for programs with an event loop of
 //! their own.
@@ -35,6 +36,8 @@ mod access;
 #[cfg(feature = "tls")]
 mod access_files;
 mod ask;
+#[cfg(feature = "tokio")]
+mod asynchronous;
 mod blocking;
 mod call;
 mod channel;
@@ -65,6 +68,8 @@ mod watch_rules;
 pub use access::{Access, AccessError, Setup};
 #[cfg(feature = "tls")]
 pub use access_files::AccessFiles;
+#[cfg(feature = "tokio")]
+pub use asynchronous::AsyncClient;
 pub use blocking::Client;
 pub use endpoint::{Endpoint, EndpointError};
 pub use inspection::{Inspected, InspectedKey, InspectedRange, InspectedSession};

@@ -1,5 +1,6 @@
 //! Tests with real processes, which are started, killed, paused and sent invalid input.
 
+mod asynchronous;
 mod bench;
 mod changing;
 mod command_line;

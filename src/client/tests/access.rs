@@ -40,7 +40,7 @@ fn files(authority: &Authority, issued: Option<&Issued>) -> (TempDir, Files) {
     (directory, Files { ca, own, revoked: None, revoked_may_be_missing: true })
 }
 
-fn credentials(authority: &Authority, issued: Option<&Issued>) -> Credentials {
+pub(super) fn credentials(authority: &Authority, issued: Option<&Issued>) -> Credentials {
     Credentials::load(&files(authority, issued).1).unwrap()
 }
 
@@ -54,7 +54,7 @@ fn encrypted(credentials: Credentials) -> FakeNode {
     )
 }
 
-fn node_of(authority: &Authority) -> FakeNode {
+pub(super) fn node_of(authority: &Authority) -> FakeNode {
     encrypted(credentials(authority, Some(&authority.issue("node-1.raft.raft.internal", 1))))
 }
 

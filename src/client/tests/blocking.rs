@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{done, encoded, endpoint, idle, options, refused, seen};
+use super::parts::{done, encoded, endpoint, idle, options, refused, seen, session_reaction};
 use crate::client::finder::Step;
 use crate::client::{
     AttemptResult, Client, Doubt, Failure, Options, Reason, Swap, Value, Watch, survey,
@@ -16,9 +16,7 @@ use crate::kv::{
     KeyRange, MAX_KEY_BYTES, Query, RangeQuery, Refusal, Scan, SessionState,
 };
 use crate::model::{Configuration, Index, LogId, LogTime, SnapshotId, Term};
-use crate::wire::{
-    Consistency, HelloRefusal, KeptSnapshot, RefusalCode, ReplyBody, Request, RequestBody,
-};
+use crate::wire::{Consistency, HelloRefusal, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
 
 const PUT: Answer<'static> = Answer::Put { version: 1 };
 
@@ -281,18 +279,6 @@ fn a_connection_that_was_closed_meanwhile_leaves_no_doubt() {
         let again = FakeNode::start_at(port, None, |_| done(6, &PUT));
         assert_eq!(client.put(b"k", b"2").unwrap().id.index, Index(6));
         assert_eq!(again.count(), 1);
-    }
-}
-
-/// The answers of a node without sessions.
-fn session_reaction(request: &Request) -> Reaction {
-    match &request.body {
-        RequestBody::Write(command) => match Command::decode(command).unwrap() {
-            Command::OpenSession { .. } => done(4, &Answer::SessionOpened),
-            Command::CloseSession(_) => done(9, &Answer::SessionClosed),
-            _ => done(5, &PUT),
-        },
-        _ => seen(77, &Answer::Session(None)),
     }
 }
 

@@ -6,6 +6,8 @@ use crate::{model, wire};
 mod access;
 mod adversary;
 mod asked;
+#[cfg(feature = "tokio")]
+mod asynchronous;
 mod blocking;
 mod call;
 #[cfg(feature = "tls")]

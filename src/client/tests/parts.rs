@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::fake::{FakeNode, Reaction};
 use crate::client::{Endpoint, Options};
-use crate::kv::Answer;
+use crate::kv::{Answer, Command};
 use crate::model::{Index, LogId, LogTime, NodeId, Term};
-use crate::wire::{LeaderHint, RefusalCode, ReplyBody};
+use crate::wire::{LeaderHint, RefusalCode, ReplyBody, Request, RequestBody};
 
 impl FakeNode {
     pub(super) fn endpoint(&self) -> Endpoint {
@@ -54,6 +54,27 @@ pub(super) fn refused(code: RefusalCode, leader: Option<(u64, u16)>) -> Reaction
         address: format!("127.0.0.1:{port}"),
     });
     Reaction::Reply(ReplyBody::Refused { code, leader, text: code.meaning().to_owned() })
+}
+
+/// The number of a change in its session.
+pub(super) fn number(request: &Request) -> Option<u64> {
+    let RequestBody::Write(command) = &request.body else { return None };
+    match Command::decode(command).unwrap() {
+        Command::Change { session, .. } => session.map(|part| part.number),
+        _ => None,
+    }
+}
+
+/// The answers of a node without sessions. Every change is a put.
+pub(super) fn session_reaction(request: &Request) -> Reaction {
+    let RequestBody::Write(command) = &request.body else {
+        return seen(77, &Answer::Session(None));
+    };
+    match Command::decode(command).unwrap() {
+        Command::CloseSession(_) => done(9, &Answer::SessionClosed),
+        Command::OpenSession { .. } => done(4, &Answer::SessionOpened),
+        _ => done(5, &Answer::Put { version: 1 }),
+    }
 }
 
 /// Waits for this long without sending a request.

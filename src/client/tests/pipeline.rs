@@ -4,30 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{done, idle, options, refused, seen};
+use super::parts::{done, idle, number, options, refused, session_reaction};
 use crate::client::{Failure, Pipeline, Reason, Ticket};
 use crate::kv::{Answer, Command, Operation, Refusal, SESSION_WINDOW};
-use crate::wire::{RefusalCode, ReplyBody, Request, RequestBody};
-
-/// The number of a change in its session.
-fn number(request: &Request) -> Option<u64> {
-    let RequestBody::Write(command) = &request.body else { return None };
-    match Command::decode(command).unwrap() {
-        Command::Change { session, .. } => session.map(|part| part.number),
-        _ => None,
-    }
-}
-
-/// The answer of every node to a request that isn't a change.
-fn session_reaction(request: &Request) -> Reaction {
-    let RequestBody::Write(command) = &request.body else {
-        return seen(77, &Answer::Session(None));
-    };
-    match Command::decode(command).unwrap() {
-        Command::CloseSession(_) => done(9, &Answer::SessionClosed),
-        _ => done(4, &Answer::SessionOpened),
-    }
-}
+use crate::wire::{RefusalCode, ReplyBody, RequestBody};
 
 fn put(pipeline: &mut Pipeline, key: u64) -> Option<Ticket> {
     let (key, value) = (key.to_be_bytes(), [1; 100]);

@@ -1,0 +1,283 @@
+//! The client for tokio.
+
+mod task;
+mod window;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use self::task::{Job, MAX_REQUESTS, Waiter};
+use self::window::{Number, Window};
+use super::clock::Clock;
+use super::dispatcher::Dispatcher;
+use super::keys::{existed, sum, swap, values, version};
+use super::outcome::answer;
+use super::run::Run;
+use super::sessions::{closed, opened, session_state};
+use super::{
+    Ask, Done, Doubt, Failure, Options, Page, Reason, Seen, Session, Setup, Sum, Swap, Transacted,
+    Value,
+};
+use crate::kv::{
+    Answer, Command, Expected, Lifetime, Operation, Query, Scan, SessionPart, Transaction,
+};
+use crate::model::Time;
+use crate::wire::ReplyBody;
+
+/// A client for tokio, with the calls and outcomes of [`Client`](super::Client). It needs the feature
+/// `tokio`.
+///
+/// Clones are cheap, and share one connection and one session. Their requests are in flight at the same
+/// time, and may take effect in any order. Every call ends within [`Options::timeout`].
+///
+/// You can drop a future at any time. That is like [`Failure::Unknown`]: its change takes effect once or
+/// not at all, possibly after later calls.
+///
+/// ```
+/// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
+/// use raft_node::client::{AsyncClient, Endpoint, Options};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
+/// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
+/// let client = AsyncClient::new(Options::new(vec![endpoint]));
+/// client.open_session(b"web-1").await?;
+/// let clone = client.clone();
+/// let task = tokio::spawn(async move { clone.increment(b"visits", 1).await });
+/// client.increment(b"visits", 1).await?;
+/// task.await??;
+/// assert_eq!(client.get_one(b"visits").await?.answer.expect("it was written").value, b"2");
+/// client.close_session().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct AsyncClient(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    options: Options,
+    clock: Clock,
+    jobs: mpsc::Sender<Job>,
+    /// It stays locked while a session is opened. Two tasks could otherwise open the same session,
+    /// and both would use its numbers from 1 on.
+    session: Mutex<Option<Arc<Window>>>,
+}
+
+impl AsyncClient {
+    /// Creates a client, which connects when it sends its first request. A task of the present
+    /// runtime serves it until all clones are dropped and their requests have ended.
+    ///
+    /// # Panics
+    ///
+    /// If the options have no endpoint, or outside a tokio runtime. The runtime needs I/O and time
+    /// enabled.
+    #[must_use]
+    pub fn new(options: Options) -> AsyncClient {
+        AsyncClient::with(options.into())
+    }
+
+    /// Like [`AsyncClient::new`], with an [`Access`](super::Access) for TLS and tokens.
+    #[must_use]
+    pub fn with(setup: Setup) -> AsyncClient {
+        let dispatcher = Dispatcher::new(setup.options.clone(), setup.greeting(), rand::random());
+        let ((jobs, queue), clock) = (mpsc::channel(MAX_REQUESTS), Clock::start());
+        tokio::spawn(task::serve(dispatcher, queue, clock));
+        let session = Mutex::new(None);
+        AsyncClient(Arc::new(Shared { options: setup.options, clock, jobs, session }))
+    }
+
+    /// The options that the client was created with.
+    #[must_use]
+    pub fn options(&self) -> &Options {
+        &self.0.options
+    }
+
+    /// Reads one key. The answer is `None` if the key doesn't exist.
+    pub async fn get_one(&self, key: &[u8]) -> Result<Seen<Option<Value>>, Failure> {
+        self.query_store(&Query::Get { keys: vec![key] }, |answer| values(answer, 1)?.pop()).await
+    }
+
+    /// Reads several keys at one index, as [`Client::get`](super::Client::get) does.
+    pub async fn get(&self, keys: &[&[u8]]) -> Result<Seen<Vec<Option<Value>>>, Failure> {
+        let query = Query::Get { keys: keys.to_vec() };
+        self.query_store(&query, |answer| values(answer, keys.len())).await
+    }
+
+    /// Reads one page of keys.
+    pub async fn scan(&self, scan: &Scan<'_>) -> Result<Seen<Page>, Failure> {
+        self.query_store(&Query::Scan(*scan), Page::from_answer).await
+    }
+
+    /// Sets the value of a key. Returns the key's new version.
+    pub async fn put(&self, key: &[u8], value: &[u8]) -> Result<Done<u64>, Failure> {
+        self.change(Operation::Put { key, value }, version).await
+    }
+
+    /// Sets the value of a key that expires, as [`Client::put_for`](super::Client::put_for) does.
+    pub async fn put_for(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        lifetime: Lifetime,
+    ) -> Result<Done<u64>, Failure> {
+        self.change(Operation::PutFor { key, value, lifetime }, version).await
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub async fn delete(&self, key: &[u8]) -> Result<Done<bool>, Failure> {
+        self.change(Operation::Delete { key }, existed).await
+    }
+
+    /// Sets the value of a key if the key is as expected.
+    pub async fn compare_and_swap(
+        &self,
+        key: &[u8],
+        expected: Expected<'_>,
+        value: &[u8],
+    ) -> Result<Done<Swap>, Failure> {
+        self.change(Operation::CompareAndSwap { key, expected, value }, swap).await
+    }
+
+    /// Adds to the decimal number that is the value of a key. A missing key counts as 0.
+    pub async fn increment(&self, key: &[u8], by: i64) -> Result<Done<Sum>, Failure> {
+        self.change(Operation::Increment { key, by }, sum).await
+    }
+
+    /// Compares keys, then carries out one of two lists of steps, all at one index.
+    pub async fn transact(
+        &self,
+        transaction: &Transaction<'_>,
+    ) -> Result<Done<Transacted>, Failure> {
+        let transaction = *transaction;
+        let reply = self.write(|session| Ask::command(&Command::Transact { session, transaction }));
+        Done::decode(reply.await?, answer(Transacted::from_answer))
+    }
+
+    /// Opens a session for this client and its clones, as
+    /// [`Client::open_session`](super::Client::open_session) does: from now on a change is sent again
+    /// after a lost answer, and takes effect once. Changes that begin meanwhile wait for this call.
+    pub async fn open_session(&self, name: &[u8]) -> Result<(), Failure> {
+        self.open_session_for(name, None).await
+    }
+
+    /// Like [`AsyncClient::open_session`], but the session expires after this much log time without a
+    /// change or a call of [`AsyncClient::keep_session`].
+    pub async fn open_session_for(
+        &self,
+        name: &[u8],
+        timeout: Option<Duration>,
+    ) -> Result<(), Failure> {
+        let deadline = self.deadline();
+        let mut open = self.before(deadline, self.0.session.lock()).await?;
+        let state = self.run(Session::ask(name)?, deadline).await?;
+        let opened_at = Seen::decode(state, answer(session_state))?.log_time;
+        let session = Session::new(name, opened_at).with_timeout(timeout);
+        Done::decode(self.run(session.open()?, deadline).await?, answer(opened))?;
+        *open = Some(Arc::new(Window::new(session)));
+        Ok(())
+    }
+
+    /// Keeps the open session alive when there is nothing to change. Without one, this does nothing.
+    ///
+    /// # Errors
+    ///
+    /// If [`Failure::is_by_end_of_session`], the session has ended, and the keys that lived with it
+    /// are gone. After any other failure you can call this again.
+    pub async fn keep_session(&self) -> Result<(), Failure> {
+        let deadline = self.deadline();
+        let open = self.before(deadline, self.0.session.lock()).await?.clone();
+        let Some(window) = open else { return Ok(()) };
+        Done::decode(self.run(window.session.open()?, deadline).await?, answer(opened)).map(drop)
+    }
+
+    /// Closes the open session, if there is one, and removes the keys that live with it. Changes that
+    /// are still in flight may fail.
+    ///
+    /// # Errors
+    ///
+    /// If this fails, the session may still be open, and you can call this again.
+    pub async fn close_session(&self) -> Result<(), Failure> {
+        let deadline = self.deadline();
+        let mut open = self.before(deadline, self.0.session.lock()).await?;
+        let Some(window) = &*open else { return Ok(()) };
+        Done::decode(self.run(window.session.close()?, deadline).await?, answer(closed))?;
+        *open = None;
+        Ok(())
+    }
+
+    async fn query_store<T>(
+        &self,
+        query: &Query<'_>,
+        read: impl FnOnce(&Answer<'_>) -> Option<T>,
+    ) -> Result<Seen<T>, Failure> {
+        let ask = Ask::query(query, self.options().consistency)?;
+        Seen::decode(self.run(ask, self.deadline()).await?, answer(read))
+    }
+
+    async fn change<T>(
+        &self,
+        operation: Operation<'_>,
+        read: fn(&Answer<'_>) -> Option<T>,
+    ) -> Result<Done<T>, Failure> {
+        let reply = self.write(|session| Ask::command(&Command::Change { session, operation }));
+        Done::decode(reply.await?, answer(read))
+    }
+
+    /// Carries out a change, with the next number if a session is open.
+    async fn write(
+        &self,
+        ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+    ) -> Result<ReplyBody, Failure> {
+        let deadline = self.deadline();
+        let numbered = async {
+            let window = self.0.session.lock().await.clone()?;
+            Some(window.take().await)
+        };
+        let number = self.before(deadline, numbered).await?;
+        let ask = ask(number.as_ref().map(Number::part))?;
+        self.submit(ask, number, deadline).await
+    }
+
+    async fn run(&self, ask: Ask, deadline: Time) -> Result<ReplyBody, Failure> {
+        self.submit(ask, None, deadline).await
+    }
+
+    /// Hands a request to the task, which carries it out whether this future is dropped or not.
+    async fn submit(
+        &self,
+        ask: Ask,
+        number: Option<Number>,
+        deadline: Time,
+    ) -> Result<ReplyBody, Failure> {
+        let has_effect = ask.has_effect();
+        let run = Run::begin(ask, self.options(), deadline, self.options().timeout);
+        let (outcome, receiver) = oneshot::channel();
+        let job = self.0.jobs.send((run, Waiter { outcome, _number: number }));
+        let is_queued = self.before(deadline, job).await?.is_ok();
+        receiver.await.unwrap_or_else(|_| {
+            let text = "the client's runtime has shut down; the change may have taken effect";
+            Err(match is_queued && has_effect {
+                true => Failure::unknown(Doubt::Node(text.to_owned()), Vec::new()),
+                false => Failure::refused(Reason::CannotConnect, Vec::new()),
+            })
+        })
+    }
+
+    fn deadline(&self) -> Time {
+        self.0.clock.now() + self.options().timeout
+    }
+
+    /// Waits for something that a request needs before it can be sent.
+    async fn before<T>(
+        &self,
+        deadline: Time,
+        future: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let result = tokio::time::timeout(deadline.since(self.0.clock.now()), future).await;
+        result.map_err(|_| Failure::refused(Reason::TimedOut(self.options().timeout), Vec::new()))
+    }
+}

@@ -1,0 +1,92 @@
+//! The async client with real nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use raft_node::client::{AsyncClient, Options, Swap};
+use raft_node::kv::{Comparison, Expected, Lifetime, Operation, Scan, Step, TransactionBuilder};
+use tokio::task::JoinSet;
+
+use crate::bench::{Cluster, PATIENCE, Shape, wait_for};
+
+async fn client_in_a_session(cluster: &Cluster) -> AsyncClient {
+    let client = AsyncClient::new(Options { timeout: PATIENCE, ..cluster.options(cluster.ids()) });
+    client.open_session(b"async").await.expect("there is a leader");
+    client
+}
+
+#[tokio::test]
+async fn every_call_does_what_the_blocking_one_does() {
+    let cluster = Cluster::start(&Shape::default());
+    let client = client_in_a_session(&cluster).await;
+    assert_eq!(client.put(b"a", b"1").await.unwrap().answer, 1);
+    let swap = client.compare_and_swap(b"a", Expected::Value(b"1"), b"2").await.unwrap();
+    assert_eq!(swap.answer, Swap::Swapped { version: 2 });
+    let mut builder = TransactionBuilder::default();
+    builder.when(&Comparison::absent(b"b"));
+    builder.then(&Step::Change(Operation::Put { key: b"b", value: b"3" }));
+    for matched in [true, false] {
+        let done = client.transact(&builder.transaction().unwrap()).await.unwrap();
+        assert_eq!(done.answer.matched, matched);
+    }
+    assert!(client.delete(b"a").await.unwrap().answer);
+    let values = client.get(&[b"a", b"b"]).await.unwrap().answer;
+    let values: Vec<_> = values.into_iter().map(|it| Some(it?.value)).collect();
+    assert_eq!(values, [None, Some(b"3".to_vec())]);
+    client.put_for(b"c", b"4", Lifetime::Session).await.unwrap();
+    client.keep_session().await.unwrap();
+    assert_eq!(client.scan(&Scan::ALL).await.unwrap().answer.records.len(), 2);
+    client.close_session().await.unwrap();
+    assert_eq!(client.get_one(b"c").await.unwrap().answer, None);
+}
+
+/// Each key is incremented by one call. Every other future is dropped after a millisecond.
+#[tokio::test]
+async fn writes_of_many_tasks_take_effect_once_while_futures_are_dropped_and_leaders_killed() {
+    let mut cluster = Cluster::start(&Shape::default());
+    let client = client_in_a_session(&cluster).await;
+    let (done, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let mut tasks = JoinSet::new();
+    for task in 0..16 {
+        let (client, done, stop) = (client.clone(), Arc::clone(&done), Arc::clone(&stop));
+        tasks.spawn(async move {
+            let mut dropped = Vec::new();
+            while !stop.load(Ordering::Relaxed) {
+                let key = format!("{task}:{}", dropped.len());
+                let increment = client.increment(key.as_bytes(), 1);
+                let _ = tokio::time::timeout(Duration::from_millis(1), increment).await;
+                dropped.push(key);
+                let sum = client.increment(&[task], 1).await.expect("it is retried").answer;
+                assert_eq!(sum.value, dropped.len() as i64, "none is lost or doubled");
+                done.fetch_add(1, Ordering::Relaxed);
+            }
+            dropped
+        });
+    }
+    let killer = thread::spawn(move || {
+        for kills in (0..3).rev() {
+            let enough = done.load(Ordering::Relaxed) + 100;
+            wait_for("writes", || (done.load(Ordering::Relaxed) >= enough).then_some(()));
+            if kills > 0 {
+                let leader = cluster.wait_for_leader();
+                cluster.node(leader).kill();
+                cluster.start_node(leader);
+            }
+        }
+        stop.store(true, Ordering::Relaxed);
+        cluster
+    });
+    let dropped = tasks.join_all().await.concat();
+    let _cluster = killer.join().unwrap();
+    let mut applied = 0;
+    for keys in dropped.chunks(100) {
+        let keys: Vec<&[u8]> = keys.iter().map(String::as_bytes).collect();
+        for value in client.get(&keys).await.unwrap().answer.into_iter().flatten() {
+            assert_eq!(value.value, b"1");
+            applied += 1;
+        }
+    }
+    assert!(applied > 0);
+}
