@@ -15,6 +15,7 @@ mod call;
 #[allow(clippy::duplicate_mod, reason = "those tests have it in a module of their own")]
 #[path = "../../../tests/certificates/mod.rs"]
 mod certificates;
+mod dispatcher;
 mod fake;
 mod lock;
 mod parts;

@@ -1,0 +1,61 @@
+//! The dispatcher with several requests, at times that the test chooses.
+
+use std::net::{Ipv4Addr, TcpStream};
+use std::thread;
+use std::time::Duration;
+
+use super::fake::{FakeNode, Reaction};
+use super::parts::options;
+use crate::client::{Ask, Dispatcher, Greeting};
+use crate::model::{StartNumber, Time};
+use crate::wire::{ReplyBody, RequestBody};
+
+const TIMEOUT: Duration = Duration::from_secs(9);
+
+fn at(milliseconds: u64) -> Time {
+    Time::ZERO + Duration::from_millis(milliseconds)
+}
+
+/// A dispatcher with an old request for the status and a young ping, and a node that answers only pings.
+fn two_requests(ping_at: Time) -> (FakeNode, Dispatcher<TcpStream, &'static str>) {
+    let node = FakeNode::start(|request| match request.body {
+        RequestBody::Ping => Reaction::Reply(ReplyBody::Pong),
+        _ => Reaction::Silence,
+    });
+    let greeting = Greeting::new(None, StartNumber(1));
+    let mut dispatcher = Dispatcher::new(options(&[&node], TIMEOUT), greeting, 0);
+    dispatcher.submit(Ask::status(), "status", Time::ZERO, TIMEOUT);
+    dispatcher.submit(Ask::ping(), "ping", ping_at, TIMEOUT);
+    (node, dispatcher)
+}
+
+#[test]
+fn a_request_that_is_about_to_time_out_does_not_cut_the_handshake_short() {
+    let (_node, mut dispatcher) = two_requests(at(8999));
+    assert_eq!(dispatcher.send(at(8999)).unwrap().until, at(9999));
+    assert_eq!(dispatcher.timer(), Some(at(9000)));
+    dispatcher.time_passed(at(9000));
+    assert!(matches!(dispatcher.take_ended(), Some(("status", Err(_)))));
+    assert!(dispatcher.send(at(9000)).is_none() && dispatcher.take_ended().is_none());
+    assert_eq!(dispatcher.timer(), Some(at(9999)));
+}
+
+#[test]
+fn a_node_is_silent_only_from_its_last_reply_on() {
+    let (node, mut dispatcher) = two_requests(Time::ZERO);
+    dispatcher.send(Time::ZERO).unwrap();
+    let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    dispatcher.dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
+    while dispatcher.take_ended().is_none() {
+        dispatcher.send(Time::ZERO);
+        thread::sleep(Duration::from_millis(1)); // polls
+        dispatcher.read();
+    }
+    // The pong is noticed after 2 seconds, and the node may be silent for 3.
+    dispatcher.send(at(2000));
+    dispatcher.time_passed(at(4999));
+    assert!(dispatcher.connection.is_some());
+    dispatcher.time_passed(at(5000));
+    assert!(dispatcher.connection.is_none() && dispatcher.take_ended().is_none());
+}
