@@ -7,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 use super::{Channel, Failure, Reason};
 use crate::kv::{
     Command, Inspection, KeyRange, Lookup, MAX_COMMAND_BYTES, PermissionChange, Permissions, Query,
-    Scan, UserQuery, WatchQuery,
+    Scan, SessionPart, UserQuery, WatchQuery, is_name,
 };
+use crate::machine::own;
 use crate::model::{Configuration, Index, NodeId, SnapshotId};
 use crate::wire::{Consistency, LogQuestion, NodeQuestion, ReplyBody, RequestBody};
 
@@ -75,6 +76,38 @@ impl Ask {
     /// If the query is longer than any node accepts.
     pub fn query(query: &Query<'_>, consistency: Consistency) -> Result<Ask, Failure> {
         Ok(Ask(Kind::Question { query: encode(|out| query.encode(out))?, consistency }))
+    }
+
+    /// A request to carry out a command of the state machine of this name. It is answered with
+    /// [`ReplyBody::Done`], which `machine::own::decode_reply` reads.
+    ///
+    /// # Errors
+    ///
+    /// If no machine can have this name, or the command is longer than any node accepts.
+    pub fn propose(
+        session: Option<SessionPart<'_>>,
+        machine: &str,
+        command: &[u8],
+    ) -> Result<Ask, Failure> {
+        check_machine(machine)?;
+        let command = encode(|out| own::encode_command(session.as_ref(), machine, command, out))?;
+        Ok(Ask(Kind::Change { command, once: session.is_some() }))
+    }
+
+    /// A request to answer a query of the state machine of this name. It is answered with
+    /// [`ReplyBody::Answer`], which `machine::own::decode_reply` reads.
+    ///
+    /// # Errors
+    ///
+    /// If no machine can have this name, or the query is longer than any node accepts.
+    pub fn query_bytes(
+        machine: &str,
+        query: &[u8],
+        consistency: Consistency,
+    ) -> Result<Ask, Failure> {
+        check_machine(machine)?;
+        let query = encode(|out| own::encode_query(machine, query, out))?;
+        Ok(Ask(Kind::Question { query, consistency }))
     }
 
     /// A request to look up keys. It is answered with [`ReplyBody::Answer`], which
@@ -341,6 +374,11 @@ impl Ask {
             }
         }
     }
+}
+
+fn check_machine(name: &str) -> Result<(), Failure> {
+    let wrong = || Failure::unsent(format!("no state machine can have the name {name:?}"));
+    is_name(name).then_some(()).ok_or_else(wrong)
 }
 
 /// Encodes a command or query, and refuses one that is longer than any node accepts.

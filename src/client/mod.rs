@@ -55,6 +55,7 @@ mod outcome;
 mod pages;
 mod permissions;
 mod pipeline;
+mod proposals;
 pub mod rules;
 mod run;
 mod session;

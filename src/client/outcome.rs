@@ -92,6 +92,12 @@ impl Failure {
         Failure::Refused(Box::new(Refused { reason, tried }))
     }
 
+    /// The refusal of a request that no node would accept.
+    pub(super) fn unsent(mut text: String) -> Failure {
+        text.push_str("; nothing was sent");
+        Failure::refused(Reason::Node { code: RefusalCode::BadRequest, text }, Vec::new())
+    }
+
     pub(super) fn unknown(doubt: Doubt, tried: Vec<Attempt>) -> Failure {
         Failure::Unknown(Box::new(Unknown { doubt, tried }))
     }

@@ -77,7 +77,7 @@ impl Numbering {
     ///
     /// If the change is longer than any node accepts.
     pub fn change(&mut self, operation: Operation<'_>) -> Result<Ask, Failure> {
-        self.ask(Change::Operation(operation))
+        self.ask(|session| Ask::command(&Command::Change { session, operation }))
     }
 
     /// Makes a request from a transaction, with the next number.
@@ -86,40 +86,37 @@ impl Numbering {
     ///
     /// If the transaction is longer than any node accepts.
     pub fn transact(&mut self, transaction: &Transaction<'_>) -> Result<Ask, Failure> {
-        self.ask(Change::Transaction(*transaction))
+        self.ask(|session| Ask::command(&Command::Transact { session, transaction: *transaction }))
     }
 
-    fn ask(&mut self, change: Change<'_>) -> Result<Ask, Failure> {
+    /// Makes a request from a command of the state machine of this name, with the next number.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Ask::propose`].
+    pub fn propose(&mut self, machine: &str, command: &[u8]) -> Result<Ask, Failure> {
+        self.ask(|session| Ask::propose(session, machine, command))
+    }
+
+    fn ask(
+        &mut self,
+        ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+    ) -> Result<Ask, Failure> {
         if let Some(numbered) = self.next.take() {
-            return Ask::command(&change.command(Some(numbered.part())));
+            return ask(Some(numbered.part()));
         }
         let Some(session) = &mut self.session else {
-            return Ask::command(&change.command(None));
+            return ask(None);
         };
         // The client only waits for this number: it knows the outcomes of earlier ones, or has
         // given them up.
         let number = session.take();
-        Ask::command(&change.command(Some(session.part(number, number))))
+        ask(Some(session.part(number, number)))
     }
 
     /// The session that is open.
     pub(super) fn session(&self) -> Option<&Session> {
         self.session.as_ref()
-    }
-}
-
-/// A change of one key, or a transaction.
-enum Change<'a> {
-    Operation(Operation<'a>),
-    Transaction(Transaction<'a>),
-}
-
-impl<'a> Change<'a> {
-    const fn command(self, session: Option<SessionPart<'a>>) -> Command<'a> {
-        match self {
-            Change::Operation(operation) => Command::Change { session, operation },
-            Change::Transaction(transaction) => Command::Transact { session, transaction },
-        }
     }
 }
 

@@ -14,6 +14,9 @@ use super::clock::Clock;
 use super::dispatcher::Dispatcher;
 use super::keys::{existed, sum, swap, values, version};
 use super::outcome::answer;
+use super::proposals::reply_bytes;
+#[cfg(feature = "serde")]
+use super::proposals::{from_cbor, to_cbor};
 use super::run::Run;
 use super::sessions::{closed, opened, session_state};
 use super::{
@@ -23,6 +26,8 @@ use super::{
 use crate::kv::{
     Answer, Command, Expected, Lifetime, Operation, Query, Scan, SessionPart, Transaction,
 };
+#[cfg(feature = "serde")]
+use crate::machine::SerdeMachine;
 use crate::model::Time;
 use crate::wire::ReplyBody;
 
@@ -94,6 +99,48 @@ impl AsyncClient {
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.0.options
+    }
+
+    /// Has the cluster apply a command of its state machine `M`, as
+    /// [`Client::propose`](super::Client::propose) does.
+    #[cfg(feature = "serde")]
+    pub async fn propose<M: SerdeMachine>(
+        &self,
+        command: &M::Command,
+    ) -> Result<Done<M::Reply>, Failure> {
+        let command = to_cbor(command)?;
+        Done::decode(
+            self.write(|session| Ask::propose(session, M::NAME, &command)).await?,
+            from_cbor,
+        )
+    }
+
+    /// Asks the cluster's state machine `M`, with the consistency of the options.
+    #[cfg(feature = "serde")]
+    pub async fn query<M: SerdeMachine>(
+        &self,
+        query: &M::Query,
+    ) -> Result<Seen<M::Answer>, Failure> {
+        let ask = Ask::query_bytes(M::NAME, &to_cbor(query)?, self.options().consistency)?;
+        Seen::decode(self.run(ask, self.deadline()).await?, from_cbor)
+    }
+
+    /// Like `propose`, for the machine of this name, which has encodings of its own.
+    pub async fn propose_bytes(
+        &self,
+        machine: &str,
+        command: &[u8],
+    ) -> Result<Done<Vec<u8>>, Failure> {
+        Done::decode(
+            self.write(|session| Ask::propose(session, machine, command)).await?,
+            reply_bytes,
+        )
+    }
+
+    /// Like `query`, for a machine with encodings of its own.
+    pub async fn query_bytes(&self, machine: &str, query: &[u8]) -> Result<Seen<Vec<u8>>, Failure> {
+        let ask = Ask::query_bytes(machine, query, self.options().consistency)?;
+        Seen::decode(self.run(ask, self.deadline()).await?, reply_bytes)
     }
 
     /// Reads one key. The answer is `None` if the key doesn't exist.

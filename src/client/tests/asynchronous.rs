@@ -142,3 +142,22 @@ async fn tls_and_a_token_work_as_in_the_blocking_client() {
     let proofs: Vec<_> = node.hellos().into_iter().map(|it| it.authentication.proof).collect();
     assert_eq!(proofs, [b"secret"]);
 }
+
+#[cfg(feature = "serde")]
+#[tokio::test]
+async fn another_machine_gets_commands_and_queries() {
+    use super::proposals::{Echo, echo};
+
+    let (_node, options) = echo();
+    let client = AsyncClient::new(options);
+    // A task takes only futures that are `Send`.
+    let task = tokio::spawn(async move {
+        client.open_session(b"s").await.unwrap();
+        assert_eq!(client.propose::<Echo>(&Some(7)).await.unwrap().answer, 7);
+        assert!(matches!(client.propose::<Echo>(&None).await, Err(Failure::Unknown(_))));
+        assert_eq!(client.query::<Echo>(&"hello".to_owned()).await.unwrap().answer, "hello");
+        assert_eq!(client.propose_bytes("echo", b"a").await.unwrap().answer, b"a");
+        assert_eq!(client.query_bytes("echo", b"b").await.unwrap().answer, b"b");
+    });
+    task.await.unwrap();
+}

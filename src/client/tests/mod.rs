@@ -20,5 +20,7 @@ mod fake;
 mod lock;
 mod parts;
 mod pipeline;
+#[cfg(feature = "serde")]
+mod proposals;
 mod sessions;
 mod watching;

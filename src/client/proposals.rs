@@ -1,0 +1,70 @@
+//! Commands and queries for a program's own state machine.
+
+use super::outcome::UNEXPECTED;
+use super::{Ask, Client, Done, Failure, Seen};
+#[cfg(feature = "serde")]
+use crate::machine::SerdeMachine;
+use crate::machine::own;
+use crate::model::Malformed;
+
+impl Client {
+    /// Has the cluster apply a command of its state machine `M`, and returns the machine's reply. In a
+    /// session the command takes effect exactly once, like every other change.
+    ///
+    /// # Errors
+    ///
+    /// A cluster with another machine refuses. If the reply can't be decoded, the failure is
+    /// [`Failure::Unknown`]: don't send the command again.
+    #[cfg(feature = "serde")]
+    pub fn propose<M: SerdeMachine>(
+        &mut self,
+        command: &M::Command,
+    ) -> Result<Done<M::Reply>, Failure> {
+        let ask = self.numbering.propose(M::NAME, &to_cbor(command)?)?;
+        self.write(ask, from_cbor)
+    }
+
+    /// Asks the cluster's state machine `M`, with the consistency of the options.
+    #[cfg(feature = "serde")]
+    pub fn query<M: SerdeMachine>(&mut self, query: &M::Query) -> Result<Seen<M::Answer>, Failure> {
+        self.read(
+            Ask::query_bytes(M::NAME, &to_cbor(query)?, self.options().consistency)?,
+            from_cbor,
+        )
+    }
+
+    /// Like `propose`, for the [`StateMachine`](crate::machine::StateMachine) of this name, which has
+    /// encodings of its own.
+    pub fn propose_bytes(
+        &mut self,
+        machine: &str,
+        command: &[u8],
+    ) -> Result<Done<Vec<u8>>, Failure> {
+        let ask = self.numbering.propose(machine, command)?;
+        self.write(ask, reply_bytes)
+    }
+
+    /// Like `query`, for a machine with encodings of its own.
+    pub fn query_bytes(&mut self, machine: &str, query: &[u8]) -> Result<Seen<Vec<u8>>, Failure> {
+        self.read(Ask::query_bytes(machine, query, self.options().consistency)?, reply_bytes)
+    }
+}
+
+pub(super) fn reply_bytes(answer: &[u8]) -> Result<Vec<u8>, Malformed> {
+    own::decode_reply(answer).map(<[u8]>::to_vec).ok_or(UNEXPECTED)
+}
+
+#[cfg(feature = "serde")]
+pub(super) fn to_cbor(request: &impl serde::Serialize) -> Result<Vec<u8>, Failure> {
+    own::to_cbor(request)
+        .map_err(|error| Failure::unsent(format!("the request can't be encoded: {error}")))
+}
+
+#[cfg(feature = "serde")]
+pub(super) fn from_cbor<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, Malformed> {
+    own::from_cbor(own::decode_reply(answer).ok_or(UNEXPECTED)?).map_err(|error| {
+        // A failure has no room for the text.
+        log::warn!("the reply of the state machine can't be decoded: {:?}", error.to_string());
+        UNEXPECTED
+    })
+}
