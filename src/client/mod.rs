@@ -1,4 +1,4 @@
-//! The client library: blocking calls that find the leader and follow it.
+//! The client library: calls that find the leader and follow it.
 //!
 //! ```
 //! # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
@@ -27,6 +27,7 @@
 //! - [`Lock`] is a lock with a fencing token for the resource that it protects.
 //! - [`Access`] encrypts the connections, and proves to the nodes who the client is.
 //! - [`Pipeline`] keeps many changes in flight, each of them applied exactly once.
+//! - `AsyncClient`, with the feature `tokio`, serves many tasks over one connection.
 //!
 //! [`rules`] has the same client without sockets and clock, for programs with an event loop of
 //! their own.
@@ -35,27 +36,31 @@ mod access;
 #[cfg(feature = "tls")]
 mod access_files;
 mod ask;
+#[cfg(feature = "tokio")]
+mod asynchronous;
 mod blocking;
 mod call;
 mod channel;
 mod clock;
 mod connection;
 mod dial;
+mod dispatcher;
 mod endpoint;
 mod finder;
 mod inspection;
 mod keys;
-mod link;
 mod lock;
 mod options;
 mod outcome;
 mod pages;
 mod permissions;
 mod pipeline;
+mod proposals;
 pub mod rules;
 mod run;
 mod session;
 mod sessions;
+mod socket;
 mod survey;
 mod values;
 mod watch;
@@ -64,6 +69,8 @@ mod watch_rules;
 pub use access::{Access, AccessError, Setup};
 #[cfg(feature = "tls")]
 pub use access_files::AccessFiles;
+#[cfg(feature = "tokio")]
+pub use asynchronous::AsyncClient;
 pub use blocking::Client;
 pub use endpoint::{Endpoint, EndpointError};
 pub use inspection::{Inspected, InspectedKey, InspectedRange, InspectedSession};
@@ -83,6 +90,12 @@ pub use watch_rules::WatchEnd;
 
 #[doc(hidden)]
 pub use rules::*;
+// For the gate and raft-ctl. Any version may change them.
+#[doc(hidden)]
+pub use {
+    connection::Broken,
+    dispatcher::{Dial, Dispatcher},
+};
 
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,8 @@ use crate::{model, wire};
 mod access;
 mod adversary;
 mod asked;
+#[cfg(feature = "tokio")]
+mod asynchronous;
 mod blocking;
 mod call;
 #[cfg(feature = "tls")]
@@ -13,9 +15,12 @@ mod call;
 #[allow(clippy::duplicate_mod, reason = "those tests have it in a module of their own")]
 #[path = "../../../tests/certificates/mod.rs"]
 mod certificates;
+mod dispatcher;
 mod fake;
 mod lock;
 mod parts;
 mod pipeline;
+#[cfg(feature = "serde")]
+mod proposals;
 mod sessions;
 mod watching;
