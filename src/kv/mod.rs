@@ -54,13 +54,15 @@ pub(crate) use store::Store;
 pub use transaction::{Step, Transaction, TransactionBuilder};
 
 pub use crate::machine::apply::{Applied, ApplyError};
+pub use crate::machine::checkpoint::{
+    Checkpoint, CheckpointReport, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel,
+};
 pub use crate::machine::command::{Rejected, SessionId, SessionPart};
 pub use crate::machine::fields::{
     MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES,
 };
-pub use crate::machine::keeper::{KEPT_POINTS, PointKeeper, PointVerdict, PointVerdict as Verdict};
-pub use crate::machine::point::{
-    FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Point, PointReport,
+pub use crate::machine::keeper::{
+    CheckpointKeeper, CheckpointVerdict, CheckpointVerdict as Verdict, KEPT_CHECKPOINTS,
 };
 pub use crate::machine::sessions::{
     ANSWER_OVERHEAD, CommandRefusal, CommandRefusal as Refusal, MAX_SESSION_KEYS, NumberOutcome,

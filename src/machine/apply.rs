@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 
+use super::checkpoint::{Checkpoint, CheckpointReport, FEATURE_LEVEL, FeatureLevel};
 use super::command::{CLOSE_SESSION, Envelope, OPEN_SESSION};
 use super::fields::MAX_REMOVED;
-use super::point::{FEATURE_LEVEL, FeatureLevel, Point, PointReport};
 use super::sessions::{Admission, CommandRefusal, Moment};
 use super::settings::Settings;
 use super::state::Replicated;
 use super::users::{FOREIGN_SESSION_ANSWER, PermissionChange, UserCommand};
 use super::{Context, Error, Native};
-use crate::model::{EntryKind, EntryRef, Founding, LogId, Malformed};
+use crate::model::{Bootstrap, EntryKind, EntryRef, LogId, Malformed};
 
 /// The result of applying an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,10 +26,10 @@ pub enum Applied {
         /// reply.
         id: LogId,
     },
-    /// The entry is a [`Point`], at which each replica reports its state hash.
+    /// The entry is a [`Checkpoint`], at which each replica reports its state hash.
     Point {
         /// What to report.
-        report: PointReport,
+        report: CheckpointReport,
         /// Whether a snapshot is to be taken of this state.
         snapshot: bool,
     },
@@ -90,11 +90,11 @@ pub enum ApplyError {
 /// A decoded entry. Entries are decoded before anything is changed.
 enum Work<'a, M: Native> {
     Nothing,
-    Founding(Settings),
+    Bootstrap(Settings),
     Settings(Settings),
     Command(Decoded<'a, M>, Option<UserCommand<'a>>),
     Permissions(PermissionChange<'a>),
-    Point(Point),
+    Checkpoint(Checkpoint),
     FeatureLevel(u32),
 }
 
@@ -106,8 +106,8 @@ impl<'a, M: Native> Work<'a, M> {
         let (id, kind, payload) = (entry.id(), entry.kind(), entry.payload());
         Ok(match kind {
             EntryKind::NOOP | EntryKind::CONFIGURATION => Work::Nothing,
-            EntryKind::FOUNDING => {
-                Work::Founding(Settings::decode_first(&Founding::decode(payload)?.settings)?.0)
+            EntryKind::BOOTSTRAP => {
+                Work::Bootstrap(Settings::decode_first(&Bootstrap::decode(payload)?.settings)?.0)
             }
             EntryKind::COMMAND => Work::Command(Replicated::<M>::decode(payload)?, None),
             EntryKind::USER_COMMAND => {
@@ -116,7 +116,7 @@ impl<'a, M: Native> Work<'a, M> {
             }
             EntryKind::SETTINGS => Work::Settings(Settings::decode(payload)?),
             EntryKind::PERMISSIONS => Work::Permissions(PermissionChange::decode(payload)?),
-            EntryKind::POINT => Work::Point(Point::decode(payload)?),
+            EntryKind::CHECKPOINT => Work::Checkpoint(Checkpoint::decode(payload)?),
             EntryKind::FEATURE_LEVEL => match FeatureLevel::decode(payload)? {
                 FeatureLevel { level, version } if level > FEATURE_LEVEL => {
                     Err(ApplyError::NewerLevel { id, level, version: version.to_owned() })?
@@ -166,7 +166,7 @@ impl<M: Native> Replicated<M> {
         self.call(None, None, M::expire);
         Ok(match work {
             Work::Nothing => Applied::Nothing,
-            Work::Founding(settings) => {
+            Work::Bootstrap(settings) => {
                 self.set(settings);
                 Applied::Nothing
             }
@@ -189,8 +189,8 @@ impl<M: Native> Replicated<M> {
                 PermissionChange::encode_answer(changed, out);
                 Applied::Answered { id }
             }
-            Work::Point(Point { snapshot }) => {
-                let report = PointReport { index: id.index, hash: self.state_hash() };
+            Work::Checkpoint(Checkpoint { snapshot }) => {
+                let report = CheckpointReport { index: id.index, hash: self.state_hash() };
                 Applied::Point { report, snapshot }
             }
             Work::FeatureLevel(level) if level > self.feature_level => {

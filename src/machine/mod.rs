@@ -5,6 +5,7 @@
 //! effect exactly once, users and roles, the settings, the feature level, and the state hash.
 
 pub(crate) mod apply;
+pub(crate) mod checkpoint;
 pub(crate) mod command;
 mod context;
 pub(crate) mod fields;
@@ -13,7 +14,6 @@ pub(crate) mod key;
 mod native;
 #[doc(hidden)]
 pub mod own;
-pub(crate) mod point;
 #[cfg(feature = "serde")]
 mod serde_machine;
 pub(crate) mod sessions;

@@ -52,8 +52,8 @@ impl<M: Native> Replicated<M> {
         self.machine.hash().wrapping_add(self.sum())
     }
 
-    /// The earliest log time at which something expires. A point is worth proposing then, since only
-    /// an entry removes it.
+    /// The earliest log time at which something expires. A checkpoint is worth proposing then,
+    /// since only an entry removes it.
     #[must_use]
     pub fn due(&self) -> Option<LogTime> {
         self.sessions.due(&self.settings).into_iter().chain(self.machine.deadline()).min()

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 
 use super::driver::{Load, Machine, MachineType};
 use crate::machine::Error;
-use crate::machine::point::FEATURE_LEVEL;
+use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::snapshot::{Image, LAYOUT, LoadError};
 use crate::model::{LogId, LogTime};
 use crate::storage::{Refusal, SnapshotSink, SnapshotSource};

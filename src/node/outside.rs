@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::connections::connection::{Callee, ConnectionId};
 use crate::config::Address;
-use crate::machine::point::FEATURE_LEVEL;
+use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::model::{LogTime, Time};
 use crate::storage::{FileReport, FileWork, LogReport, LogWork, StorageError};
 use crate::wire::NodeQuestion;

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::part::{AnswerRecord, End, Head, LAYOUT, Part, SessionRecord};
+use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::own::{describe, split_name};
-use crate::machine::point::FEATURE_LEVEL;
 use crate::machine::sessions::{CLOSED, SESSION_WINDOW, Sessions};
 use crate::machine::settings::Settings;
 use crate::machine::state::{Common, Replicated};

@@ -12,7 +12,7 @@ use super::restore::{Backup, Restores};
 use crate::config::{Config, Node, StorageClass, SyncPolicy};
 use crate::machine::own::{describe as describe_machine, split_name};
 use crate::model::{
-    Boot, ClusterId, Epoch, FoundingEntry, Incarnation, LogTime, Member, PermissionEntries,
+    Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
     SnapshotId,
 };
 use crate::node::advice::with_advice;
@@ -30,7 +30,7 @@ use crate::wire::KeptSnapshot;
 /// An open data directory.
 pub enum Store {
     /// It has no log: the node is in no cluster yet.
-    Unformed(Unfounded),
+    Unformed(BlankStore),
     /// It has a log.
     Formed(Box<Formed>),
 }
@@ -40,41 +40,41 @@ impl Store {
     #[must_use]
     pub fn member(&self) -> Member {
         match self {
-            Store::Unformed(unfounded) => unfounded.member,
+            Store::Unformed(blank) => blank.member,
             Store::Formed(formed) => formed.member,
         }
     }
 
     pub(crate) fn machine_type(&self) -> MachineType {
         match self {
-            Store::Unformed(unfounded) => unfounded.machine,
+            Store::Unformed(blank) => blank.machine,
             Store::Formed(formed) => formed.machine.0.machine_type(),
         }
     }
 }
 
 /// Stores the first entry of a log.
-type Found = dyn FnOnce(&FoundingEntry, Epoch) -> Result<Formed, StorageError>;
+type StoreBootstrap = dyn FnOnce(&BootstrapEntry, Epoch) -> Result<Formed, StorageError>;
 
 /// A data directory without a log.
-pub struct Unfounded {
+pub struct BlankStore {
     pub(crate) member: Member,
     pub(crate) boot: Boot,
     /// The snapshot that the new cluster is to restore.
     pub(crate) restores: Option<Restores>,
     machine: MachineType,
-    found: Box<Found>,
+    store_bootstrap: Box<StoreBootstrap>,
 }
 
-impl Unfounded {
-    /// Makes `founding` the durable first entry of the log, with the restored state if there is
+impl BlankStore {
+    /// Makes `bootstrap` the durable first entry of the log, with the restored state if there is
     /// one. `epoch` is the cluster's present epoch.
-    pub(crate) fn found(
+    pub(crate) fn bootstrap(
         self,
-        founding: &FoundingEntry,
+        bootstrap: &BootstrapEntry,
         epoch: Epoch,
     ) -> Result<Formed, StorageError> {
-        (self.found)(founding, epoch)
+        (self.store_bootstrap)(bootstrap, epoch)
     }
 }
 
@@ -93,7 +93,7 @@ pub struct Formed {
     pub(crate) log_bytes: u64,
     pub(crate) segments: usize,
     /// The cluster's first entry, for nodes that haven't got it yet.
-    pub(crate) founding: FoundingEntry,
+    pub(crate) bootstrap: BootstrapEntry,
     pub(crate) workers: Workers,
 }
 
@@ -186,13 +186,13 @@ fn open_into<D: Disk>(
                 }
                 None => (None, None),
             };
-            (Store::Unformed(unfounded(unformed, machine, restores, beginning)), report)
+            (Store::Unformed(blank(unformed, machine, restores, beginning)), report)
         }
         Opened::Formed(recovered) => {
-            check_machine(directory, &recovered.founding, machine)?;
+            check_machine(directory, &recovered.bootstrap, machine)?;
             let mut report = recovered.report.clone();
             if let Some(backup) = backup {
-                backup.check_done(directory, &recovered.founding)?;
+                backup.check_done(directory, &recovered.bootstrap)?;
                 report.notes.push(DONE.to_owned());
             }
             (Store::Formed(Box::new(formed(*recovered, machine))), report)
@@ -216,8 +216,12 @@ fn open_into<D: Disk>(
 }
 
 /// Refuses the directory of another state machine. If it has a snapshot, loading that has refused it.
-fn check_machine(directory: &Path, founding: &FoundingEntry, own: MachineType) -> Result<(), Exit> {
-    match split_name(&founding.founding().settings) {
+fn check_machine(
+    directory: &Path,
+    bootstrap: &BootstrapEntry,
+    own: MachineType,
+) -> Result<(), Exit> {
+    match split_name(&bootstrap.bootstrap().settings) {
         Ok((found, _)) if found != own.name => Err(Exit::Configuration(format!(
             "{}: this directory has the log of {}, and this program runs {}; nothing was changed: \
              start the program that wrote it, or give this one its own DataDirectory",
@@ -248,22 +252,22 @@ pub(crate) fn options(config: &Config, node: &Node, random: (u128, u64)) -> Open
 const DONE: &str = "this cluster was already restored from the file of --restore: the flag has no \
                     effect any more and can be removed";
 
-fn unfounded<D: Disk>(
+fn blank<D: Disk>(
     unformed: Box<Unformed<D>>,
     machine: MachineType,
     restores: Option<Restores>,
     beginning: Option<Beginning>,
-) -> Unfounded {
+) -> BlankStore {
     let identity = unformed.identity();
-    Unfounded {
+    BlankStore {
         member: Member { id: identity.node, incarnation: identity.incarnation },
         boot: unformed.boot(),
         restores,
         machine,
-        found: Box::new(move |founding, epoch| {
+        store_bootstrap: Box::new(move |bootstrap, epoch| {
             let recovered = match beginning {
-                Some(beginning) => unformed.restore(beginning, founding),
-                None => unformed.found_in(founding, epoch),
+                Some(beginning) => unformed.restore(beginning, bootstrap),
+                None => unformed.bootstrap_in(bootstrap, epoch),
             };
             recovered.map(|recovered| formed(recovered, machine))
         }),
@@ -271,10 +275,11 @@ fn unfounded<D: Disk>(
 }
 
 fn formed<D: Disk>(recovered: Recovered<D>, machine: MachineType) -> Formed {
-    let Recovered { identity, founding, restored, mut writer, mut files, snapshot, .. } = recovered;
+    let Recovered { identity, bootstrap, restored, mut writer, mut files, snapshot, .. } =
+        recovered;
     let (machine, snapshots) = loaded(machine, snapshot, &restored.snapshots, recovered.older_time);
     Formed {
-        founding,
+        bootstrap,
         member: Member { id: identity.node, incarnation: identity.incarnation },
         cluster: recovered.cluster,
         epoch: recovered.epoch,

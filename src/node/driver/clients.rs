@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::authorize::{Identity, Requester};
-use crate::machine::point::FEATURE_LEVEL;
+use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::users::Permissions;
 use crate::model::{LogTime, Time};
 use crate::wire::{Consistency, RefusalCode, encode_refused};

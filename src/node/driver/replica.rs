@@ -1,8 +1,8 @@
 //! The state machine of this node, and the committed entries on their way to it from memory or
 //! disk.
 
+use super::checkpoints::{Checkpoints, is_change};
 use super::disk_reads::{DiskRead, Reader, Source};
-use super::points::{Points, is_change};
 use super::proposals::Outcome;
 use super::recent::Recent;
 use super::service::Service;
@@ -29,8 +29,8 @@ pub(super) struct Replica {
     /// How many bytes all entries so far would have copied if a snapshot or a scan had always kept an
     /// earlier state.
     pub(super) copied: u64,
-    /// The points at which the members compare their states.
-    pub(super) points: Points,
+    /// The checkpoints at which the members compare their states.
+    pub(super) checkpoints: Checkpoints,
 }
 
 /// The committed entries that the state machine hasn't applied yet.
@@ -224,7 +224,7 @@ impl Driver {
         let id = entry.id();
         let (applied, steps) = self.replica.machine.apply(entry)?;
         self.replica.applying.applied_to(id.index);
-        self.replica.points.applied(entry.kind(), self.now);
+        self.replica.checkpoints.applied(entry.kind(), self.now);
         let time = self.state().log_time();
         self.snapshots.schedule.applied(entry.bytes().len(), is_change(entry.kind()), time);
         match self.requests.proposals.applied(id) {
@@ -244,9 +244,9 @@ impl Driver {
         }
         match applied {
             Applied::Point { report, snapshot } => {
-                self.reached_point(report);
-                // If the disk had no space for a snapshot, this node tries again at the next point,
-                // even if the leader doesn't want a snapshot there.
+                self.reached_checkpoint(report);
+                // If the disk had no space for a snapshot, this node tries again at the next
+                // checkpoint, even if the leader doesn't want a snapshot there.
                 if snapshot || self.snapshots.schedule.is_tried_again(self.now) {
                     self.begin_snapshot(id, time);
                 }

@@ -11,10 +11,10 @@ use super::proposals::{Proposal, Proposals, Waiter};
 use super::reads::Reads;
 use super::service::Watch;
 use super::{Asked, ClientId, Driver};
+use crate::machine::checkpoint::Checkpoint;
 use crate::machine::command::{Envelope, Rejected};
 use crate::machine::fields::MAX_COMMAND_BYTES;
 use crate::machine::own::{describe, split_name};
-use crate::machine::point::Point;
 use crate::machine::state::Common;
 use crate::machine::users::{
     FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, UserQuery,
@@ -137,13 +137,13 @@ impl Driver {
                 self.take_snapshot(Waiter { client, request: id, since: self.now, deadline });
             }
             RequestBody::Snapshots => self.tell_snapshots(client, id),
-            RequestBody::ChangeMembers { expected, members } => {
+            RequestBody::ChangeMembers { expected, members: configuration } => {
                 let waiter = Waiter { client, request: id, since: self.now, deadline };
-                self.change_members(waiter, expected, members.seats().to_vec());
+                self.change_members(waiter, expected, configuration.members().to_vec());
             }
             RequestBody::Log(question) => self.read_log_for(client, id, &question),
             RequestBody::SnapshotPiece { snapshot, offset } => {
-                self.read_piece_for_client(client, id, snapshot, offset);
+                self.read_chunk_for_client(client, id, snapshot, offset);
             }
         }
     }
@@ -230,10 +230,10 @@ impl Driver {
     }
 
     /// Proposes an entry at which all members compare their states.
-    pub(super) fn propose_point(&mut self, point: Point) {
+    pub(super) fn propose_checkpoint(&mut self, checkpoint: Checkpoint) {
         let mut payload = BytesMut::new();
-        point.encode(&mut payload);
-        self.propose_own(EntryKind::POINT, payload);
+        checkpoint.encode(&mut payload);
+        self.propose_own(EntryKind::CHECKPOINT, payload);
     }
 
     /// Proposes an entry for the node itself.
@@ -252,7 +252,7 @@ impl Driver {
                 self.refuse_stopping(read.client, read.request);
             }
             Consistency::Linearizable | Consistency::Lease => {
-                self.replica.points.read(self.now);
+                self.replica.checkpoints.read(self.now);
                 if let Err(read) = self.requests.reads.add(read) {
                     self.refuse(read.client, read.request, Refusal::Busy);
                 }
@@ -386,7 +386,8 @@ impl Driver {
         let leader = leader.filter(|leader| *leader != self.about.me)?;
         let (_, configuration) = self.raft.configuration();
         let told = self.peers.address(leader.id);
-        let address = told.or_else(|| configuration.seat(leader).map(|seat| seat.address.as_str()));
+        let address =
+            told.or_else(|| configuration.member(leader).map(|member| member.address.as_str()));
         let address = address.unwrap_or_default().to_owned();
         Some(LeaderHint { id: leader.id, term, address })
     }
@@ -458,7 +459,7 @@ fn explain(reason: Refusal) -> (RefusalCode, &'static str) {
             "another membership change, or the first entry of this term, isn't committed yet; try \
              again in a moment",
         ),
-        Refusal::NoSeat => (RefusalCode::BadRequest, "there is no vacant seat for this node"),
+        Refusal::NoVacancy => (RefusalCode::BadRequest, "there is no vacant seat for this node"),
         Refusal::Change(reason) => (change_code(reason), "this membership change isn't possible"),
     }
 }
@@ -471,11 +472,11 @@ const fn change_code(reason: ChangeRefusal) -> RefusalCode {
         ChangeRefusal::NoLiveQuorum { .. } => RefusalCode::NoLiveQuorum,
         ChangeRefusal::UsedBefore(_) => RefusalCode::UsedBefore,
         ChangeRefusal::NoVoters
-        | ChangeRefusal::TwoSeats(_)
+        | ChangeRefusal::ListedTwice(_)
         | ChangeRefusal::SameAddress(..)
         | ChangeRefusal::BadAddress(_)
         | ChangeRefusal::NoIncarnation(_)
         | ChangeRefusal::NoGoal(_)
-        | ChangeRefusal::TooManySeats { .. } => RefusalCode::BadMembers,
+        | ChangeRefusal::TooManyMembers { .. } => RefusalCode::BadMembers,
     }
 }

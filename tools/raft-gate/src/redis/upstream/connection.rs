@@ -15,7 +15,7 @@ use super::dialer::{Dialed, Dialer};
 use crate::redis::gate::Work;
 
 /// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle
-/// for its timeout, which is an hour unless the cluster was founded with another one.
+/// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
 
 /// What an upstream connection carries.
