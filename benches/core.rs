@@ -11,8 +11,8 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mimalloc::MiMalloc;
 use raft_node::model::{
     Append, Batch, BatchBuilder, Body, Boot, Configuration, ENTRY_HEADER_BYTES, EntryKind,
-    HardState, Incarnation, Index, LogId, LogTime, Member, Message, NodeId, Seat, Span, Standing,
-    Term, TermRun, Time,
+    HardState, Incarnation, Index, LogId, LogTime, Member, MemberInfo, MemberRole, Message, NodeId,
+    Span, Term, TermRun, Time,
 };
 use raft_node::raft::{Config, Input, Output, Raft, Restored, Token};
 
@@ -65,15 +65,15 @@ fn config(me: Member) -> Config {
     }
 }
 
-/// A log that contains only the founding entry.
-fn founded() -> Restored {
-    let seat = |number| Seat {
+/// A log that contains only the bootstrap entry.
+fn bootstrapped() -> Restored {
+    let info = |number| MemberInfo {
         id: member(number).id,
         incarnation: Some(member(number).incarnation),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: format!("host{number}:3111"),
     };
-    let configuration = Configuration::new((1..=NODES).map(seat).collect());
+    let configuration = Configuration::new((1..=NODES).map(info).collect());
     Restored {
         hard_state: HardState::default(),
         base: LogId::ORIGIN,
@@ -90,7 +90,7 @@ fn founded() -> Restored {
 
 impl Node {
     fn new(me: Member) -> Node {
-        let raft = Raft::new(config(me), founded(), Time::ZERO, me.id.number().into());
+        let raft = Raft::new(config(me), bootstrapped(), Time::ZERO, me.id.number().into());
         let recent = VecDeque::new();
         Node { raft, builder: BatchBuilder::default(), recent, inputs: Vec::new() }
     }

@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use mimalloc::MiMalloc;
 use raft_node::kv::{Command, Loader, Machine, Operation};
 use raft_node::model::{
-    Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, MAX_PIECE_BYTES, Term,
+    Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, MAX_CHUNK_BYTES, Term,
 };
 use rustix::time::{ClockId, clock_gettime};
 
@@ -137,16 +137,16 @@ fn measure(name: &str, order: Order, keys: u64) {
 
     let (mut image, mut loader) = (log.machine.image(), Loader::new());
     let (mut written, mut loaded, mut bytes) = (Duration::ZERO, Duration::ZERO, 0);
-    let mut piece = BytesMut::new();
+    let mut chunk = BytesMut::new();
     let mut more = true;
     while more {
-        piece.clear();
+        chunk.clear();
         let start = processor_time();
-        more = image.next(&mut piece, MAX_PIECE_BYTES);
+        more = image.next(&mut chunk, MAX_CHUNK_BYTES);
         written += processor_time() - start;
-        bytes += piece.len();
+        bytes += chunk.len();
         let start = processor_time();
-        loader.take(&piece).expect("a good image");
+        loader.take(&chunk).expect("a good image");
         loaded += processor_time() - start;
     }
     let copy = loader.finish().expect("a whole image");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mimalloc::MiMalloc;
 use raft_node::model::{
-    Batch, BatchBuilder, EntryHeader, EntryKind, FoundingEntry, HardState, LogId, LogTime, Term,
+    Batch, BatchBuilder, BootstrapEntry, EntryHeader, EntryKind, HardState, LogId, LogTime, Term,
     WriteSeq,
 };
 use raft_node::storage::{
@@ -48,10 +48,10 @@ fn open<D: Disk>(disk: D, path: &Path) -> Opened<D> {
     Directory::open(disk, path, options, &mut sinks).expect("the disk is good")
 }
 
-/// The batches that fill a segment after the founding entry.
+/// The batches that fill a segment after the bootstrap entry.
 fn blocks() -> Vec<Batch> {
     let mut builder = BatchBuilder::default();
-    let mut last = FoundingEntry::ID.index;
+    let mut last = BootstrapEntry::ID.index;
     let mut block = || {
         while builder.bytes_len() < BLOCK_BYTES {
             last = last.next();
@@ -64,11 +64,11 @@ fn blocks() -> Vec<Batch> {
     (0..BLOCKS).map(|_| block()).collect()
 }
 
-/// The writer of a log that contains only its founding entry.
+/// The writer of a log that contains only its bootstrap entry.
 fn writer<D: Disk>(disk: D, path: &Path) -> LogWriter<D> {
     match open(disk, path) {
         Opened::Unformed(unformed) => {
-            unformed.found(&lone_driver::founding()).expect("the disk is good").writer
+            unformed.bootstrap(&lone_driver::bootstrap()).expect("the disk is good").writer
         }
         Opened::Formed(_) => unreachable!("the disk is new"),
     }
@@ -76,7 +76,7 @@ fn writer<D: Disk>(disk: D, path: &Path) -> LogWriter<D> {
 
 /// Appends these blocks, and returns how long that took.
 fn append<D: Disk>(writer: &mut LogWriter<D>, blocks: &[Batch]) -> Duration {
-    let mut keep = FoundingEntry::ID;
+    let mut keep = BootstrapEntry::ID;
     let works: Vec<LogWork> = (1..)
         .zip(blocks)
         .map(|(seq, block)| {
@@ -121,7 +121,7 @@ fn storage(criterion: &mut Criterion) {
             Opened::Formed(recovered) => {
                 assert_eq!(recovered.restored.last, blocks[BLOCKS - 1].last().index)
             }
-            Opened::Unformed(_) => unreachable!("it was founded"),
+            Opened::Unformed(_) => unreachable!("it was bootstrapped"),
         });
     });
     group.finish();

@@ -18,7 +18,7 @@ use raft_node::storage::{
 };
 use raft_node::wire::{Request, RequestBody, StorageKind};
 
-use lone_driver::{ADDRESS, ON_REQUEST, founding, member};
+use lone_driver::{ADDRESS, ON_REQUEST, bootstrap, member};
 
 const CLIENT: ClientId = ClientId(9);
 
@@ -57,7 +57,7 @@ fn open() -> Recovered<MemoryDisk> {
     let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("the disk is new") };
     let opened = Directory::open(disk, Path::new("/data"), options, &mut sinks);
     match opened.expect("the disk is good") {
-        Opened::Unformed(unformed) => unformed.found(&founding()).expect("the disk is good"),
+        Opened::Unformed(unformed) => unformed.bootstrap(&bootstrap()).expect("the disk is good"),
         Opened::Formed(_) => unreachable!("the disk is new"),
     }
 }
@@ -111,7 +111,7 @@ impl Node {
                 max_memory: Some(1 << 30),
                 excess_memory: None,
             },
-            founding: recovered.founding.clone(),
+            bootstrap: recovered.bootstrap.clone(),
             raft: Raft::new(config(), recovered.restored.clone(), Time::ZERO, 1),
             machine: Machine::new(),
             max_batch_bytes: 1 << 20,
@@ -172,13 +172,13 @@ impl Node {
                 match output {
                     DriverOutput::Log(work) => self.log_works.push(work),
                     DriverOutput::File(work) => file_works.push(work),
-                    DriverOutput::ToClient { replies: piece, .. } => replies.push(piece),
+                    DriverOutput::ToClient { replies: chunk, .. } => replies.push(chunk),
                     _ => {}
                 }
             }
-            for piece in replies.drain(..) {
-                let (client, bytes) = (CLIENT, piece.len());
-                drop(piece);
+            for chunk in replies.drain(..) {
+                let (client, bytes) = (CLIENT, chunk.len());
+                drop(chunk);
                 self.driver.handle(self.now, DriverInput::ClientSent { client, bytes });
                 self.answered += 1;
             }

@@ -21,7 +21,7 @@ use raft_node::wire::{
     FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, StorageKind, Traffic,
 };
 
-use crate::lone_driver::{ADDRESS, ON_REQUEST, founding, member};
+use crate::lone_driver::{ADDRESS, ON_REQUEST, bootstrap, member};
 use crate::turns::{Turn, mixed, processor_time};
 
 const WRITER: ClientId = ClientId(9);
@@ -94,7 +94,7 @@ fn open(path: &Path) -> Recovered<RealDisk> {
     let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("the directory is new") };
     let opened = Directory::open(RealDisk, path, options, &mut sinks);
     match opened.expect("the directory can be opened") {
-        Opened::Unformed(unformed) => unformed.found(&founding()).expect("the disk is good"),
+        Opened::Unformed(unformed) => unformed.bootstrap(&bootstrap()).expect("the disk is good"),
         Opened::Formed(_) => unreachable!("the directory is new"),
     }
 }
@@ -143,7 +143,7 @@ fn parts(recovered: &Recovered<RealDisk>) -> Parts {
             max_memory: None,
             excess_memory: None,
         },
-        founding: recovered.founding.clone(),
+        bootstrap: recovered.bootstrap.clone(),
         raft: Raft::new(config(), recovered.restored.clone(), Time::ZERO, 1),
         machine: Machine::new(),
         max_batch_bytes: 4 << 20,

@@ -33,7 +33,7 @@ enum Kind {
     Transfer(Option<NodeId>),
     TakeSnapshot,
     Snapshots,
-    SnapshotPiece {
+    SnapshotChunk {
         snapshot: SnapshotId,
         offset: u64,
     },
@@ -160,8 +160,8 @@ impl Ask {
 
     /// A request for the bytes of a snapshot file, beginning at `offset`.
     #[must_use]
-    pub fn snapshot_piece(snapshot: SnapshotId, offset: u64) -> Ask {
-        Ask(Kind::SnapshotPiece { snapshot, offset })
+    pub fn snapshot_chunk(snapshot: SnapshotId, offset: u64) -> Ask {
+        Ask(Kind::SnapshotChunk { snapshot, offset })
     }
 
     /// A request to change the members to these. The leader refuses it unless the configuration at
@@ -229,7 +229,7 @@ impl Ask {
             Kind::Question { consistency, .. } | Kind::Pages { consistency, .. } => {
                 *consistency != Consistency::Lease
             }
-            Kind::Status | Kind::Ping | Kind::Snapshots | Kind::SnapshotPiece { .. } => true,
+            Kind::Status | Kind::Ping | Kind::Snapshots | Kind::SnapshotChunk { .. } => true,
             Kind::Log(_) | Kind::Watch { .. } => true,
         }
     }
@@ -242,7 +242,7 @@ impl Ask {
             Kind::Question { .. } | Kind::Status | Kind::Ping | Kind::Log(_) => true,
             Kind::Pages { .. } | Kind::Watch { .. } => true,
             // One more snapshot changes nothing but the time when the log is removed.
-            Kind::TakeSnapshot | Kind::Snapshots | Kind::SnapshotPiece { .. } => true,
+            Kind::TakeSnapshot | Kind::Snapshots | Kind::SnapshotChunk { .. } => true,
             // The second attempt finds the change done, or is refused because `expected` is no
             // longer in force.
             Kind::ChangeMembers { .. } => true,
@@ -263,7 +263,7 @@ impl Ask {
             Kind::Change { .. } | Kind::Transfer(_) | Kind::ChangeMembers { .. } => true,
             Kind::Question { .. } | Kind::Status | Kind::Ping | Kind::Log(_) => false,
             Kind::Pages { .. } | Kind::Watch { .. } => false,
-            Kind::TakeSnapshot | Kind::Snapshots | Kind::SnapshotPiece { .. } => false,
+            Kind::TakeSnapshot | Kind::Snapshots | Kind::SnapshotChunk { .. } => false,
         }
     }
 
@@ -302,7 +302,7 @@ impl Ask {
                 | (Kind::Ping, ReplyBody::Pong)
                 | (Kind::Transfer(_), ReplyBody::Transferred { .. })
                 | (Kind::TakeSnapshot | Kind::Snapshots, ReplyBody::Snapshots(_))
-                | (Kind::SnapshotPiece { .. }, ReplyBody::Piece(_))
+                | (Kind::SnapshotChunk { .. }, ReplyBody::Piece(_))
                 | (Kind::ChangeMembers { .. }, ReplyBody::Members { .. })
                 | (Kind::Log(_), ReplyBody::Log(_))
                 | (Kind::Pages { .. }, ReplyBody::Part { .. } | ReplyBody::Answer { .. })
@@ -322,7 +322,7 @@ impl Ask {
             Kind::Transfer(to) => channel.request(id, timeout, RequestBody::Transfer(*to)),
             Kind::TakeSnapshot => channel.request(id, timeout, RequestBody::TakeSnapshot),
             Kind::Snapshots => channel.request(id, timeout, RequestBody::Snapshots),
-            Kind::SnapshotPiece { snapshot, offset } => {
+            Kind::SnapshotChunk { snapshot, offset } => {
                 let (snapshot, offset) = (*snapshot, *offset);
                 channel.request(id, timeout, RequestBody::SnapshotPiece { snapshot, offset });
             }

@@ -200,9 +200,9 @@ impl Client {
 
     /// Reads the file of a snapshot that the node keeps, from `offset` on, which must be before the
     /// end of the file. Returns at least one byte and at most
-    /// [`MAX_PIECE_BYTES`](crate::model::MAX_PIECE_BYTES).
-    pub fn snapshot_piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, Failure> {
-        match self.run(Ask::snapshot_piece(snapshot, offset))? {
+    /// [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES).
+    pub fn snapshot_chunk(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, Failure> {
+        match self.run(Ask::snapshot_chunk(snapshot, offset))? {
             ReplyBody::Piece(bytes) if !bytes.is_empty() => Ok(bytes),
             ReplyBody::Piece(_) => Err(Failure::refused(Reason::Answer(UNEXPECTED), Vec::new())),
             other => unreachable!("a call ends with the kind that was asked for, not {other:?}"),

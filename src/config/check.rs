@@ -7,7 +7,7 @@ use super::report::{Origin, Origins, Report};
 use super::settings::{Config, Node, Role};
 use super::table::SEGMENT_RESERVE;
 use super::values::{show_duration, show_size};
-use crate::model::MAX_SEATS;
+use crate::model::MAX_MEMBERS;
 
 /// With fewer heartbeats in an election timeout, a single late one would start an election. That is
 /// an error.
@@ -22,7 +22,7 @@ const SHORT_ELECTION_TIMEOUT: Duration = Duration::from_millis(100);
 const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most nodes, which is also the most members of a cluster.
-pub(super) const MAX_NODES: usize = MAX_SEATS as usize;
+pub(super) const MAX_NODES: usize = MAX_MEMBERS as usize;
 
 /// More voters than these slow down each write, and help only against unlikely failures.
 const MANY_VOTERS: usize = 7;

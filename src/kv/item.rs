@@ -51,7 +51,8 @@ pub(super) struct Stored<'a> {
 pub(super) const CREATION_LEVEL: u32 = 5;
 
 /// What is told as the creation index of a key that was written a second time before the cluster
-/// reached feature level 5. No key has been created by the first entry, which founds the cluster.
+/// reached feature level 5. No key has been created by the first entry, which bootstraps the
+/// cluster.
 pub const UNKNOWN_CREATION: Index = Index(1);
 
 impl<'a> Stored<'a> {

@@ -1,25 +1,25 @@
-//! Compares the state hashes that the replicas report at points.
+//! Compares the state hashes that the replicas report at checkpoints.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::PointReport;
-use crate::model::{Configuration, Index, Member, Seat, Standing};
+use super::CheckpointReport;
+use crate::model::{Configuration, Index, Member, MemberInfo, MemberRole};
 
 /// How many reports are kept for each member.
-pub const KEPT_POINTS: usize = 64;
+pub const KEPT_CHECKPOINTS: usize = 64;
 
-/// The last [`KEPT_POINTS`] reports of each member.
+/// The last [`KEPT_CHECKPOINTS`] reports of each member.
 ///
 /// It finds members whose state differs. The caller decides what to do about them.
 #[derive(Clone, Debug, Default)]
-pub struct PointKeeper {
-    reports: BTreeMap<Member, VecDeque<PointReport>>,
+pub struct CheckpointKeeper {
+    reports: BTreeMap<Member, VecDeque<CheckpointReport>>,
     held: Option<Index>,
 }
 
-/// How the state of a member compares with that of the others, by their reports at one point.
+/// How the state of a member compares with that of the others, by their reports at one checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PointVerdict {
+pub enum CheckpointVerdict {
     /// Too few members have reported to tell, and no report contradicts that of this member.
     Undecided,
     /// The member has the same state as a majority.
@@ -34,18 +34,18 @@ pub enum PointVerdict {
     Disputed,
 }
 
-impl PointKeeper {
-    /// Records what `member`, which may be this node, reports at a committed point. The report
-    /// replaces the member's last one if both are of the same point, and is dropped if it is of an
-    /// earlier one.
-    pub fn hear(&mut self, member: Member, report: PointReport) {
+impl CheckpointKeeper {
+    /// Records what `member`, which may be this node, reports at a committed checkpoint. The report
+    /// replaces the member's last one if both are of the same checkpoint, and is dropped if it is
+    /// of an earlier one.
+    pub fn hear(&mut self, member: Member, report: CheckpointReport) {
         let held = self.held;
         let reports = self.reports.entry(member).or_default();
         match reports.back_mut() {
             Some(last) if last.index == report.index => *last = report,
             Some(last) if last.index > report.index => {}
             _ => {
-                if reports.len() == KEPT_POINTS {
+                if reports.len() == KEPT_CHECKPOINTS {
                     let oldest = reports.front().map(|report| report.index);
                     reports.remove(usize::from(oldest == held));
                 }
@@ -54,13 +54,13 @@ impl PointKeeper {
         }
     }
 
-    /// Keeps the reports at this point from now on, however old they get. Those at the point that
-    /// was held before are kept no longer than others.
+    /// Keeps the reports at this checkpoint from now on, however old they get. Those at the
+    /// checkpoint that was held before are kept no longer than others.
     pub const fn hold(&mut self, index: Option<Index>) {
         self.held = index;
     }
 
-    /// The point whose reports are kept, however old they get.
+    /// The checkpoint whose reports are kept, however old they get.
     #[must_use]
     pub const fn held(&self) -> Option<Index> {
         self.held
@@ -88,25 +88,25 @@ impl PointKeeper {
         member: Member,
         index: Index,
         configuration: &Configuration,
-    ) -> PointVerdict {
-        let Some(own) = self.report(member, index) else { return PointVerdict::Undecided };
-        let members = configuration.seats().iter().filter_map(Seat::member);
+    ) -> CheckpointVerdict {
+        let Some(own) = self.report(member, index) else { return CheckpointVerdict::Undecided };
+        let members = configuration.members().iter().filter_map(MemberInfo::identity);
         let hashes: Vec<u128> = members.filter_map(|member| self.report(member, index)).collect();
         match hashes.iter().find(|&&hash| self.has_majority(hash, index, configuration)) {
-            Some(&majority) if majority == own => PointVerdict::Agrees,
-            Some(&majority) => PointVerdict::Differs { majority },
-            None if hashes.iter().all(|&hash| hash == own) => PointVerdict::Undecided,
-            None => PointVerdict::Disputed,
+            Some(&majority) if majority == own => CheckpointVerdict::Agrees,
+            Some(&majority) => CheckpointVerdict::Differs { majority },
+            None if hashes.iter().all(|&hash| hash == own) => CheckpointVerdict::Undecided,
+            None => CheckpointVerdict::Disputed,
         }
     }
 
     fn has_majority(&self, hash: u128, index: Index, configuration: &Configuration) -> bool {
-        let reports_it = |seat: &Seat| {
-            seat.member().is_some_and(|member| self.report(member, index) == Some(hash))
+        let reports_it = |info: &MemberInfo| {
+            info.identity().is_some_and(|member| self.report(member, index) == Some(hash))
         };
-        [Standing::votes_in_outgoing, Standing::votes_in_incoming].into_iter().all(|votes| {
-            let voters = || configuration.seats().iter().filter(|seat| votes(seat.standing));
-            2 * voters().filter(|seat| reports_it(seat)).count() > voters().count()
+        [MemberRole::votes_in_outgoing, MemberRole::votes_in_incoming].into_iter().all(|votes| {
+            let voters = || configuration.members().iter().filter(|info| votes(info.standing));
+            2 * voters().filter(|info| reports_it(info)).count() > voters().count()
         })
     }
 }

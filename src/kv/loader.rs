@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::SESSION_WINDOW;
+use super::checkpoint::FEATURE_LEVEL;
 use super::fields::MAX_STEPS;
 use super::item::{CREATION_LEVEL, Stored};
 use super::lifetime::{KeyEnd, MAX_SESSION_KEYS};
@@ -11,7 +12,6 @@ use super::machine::Machine;
 use super::part::{AnswerRecord, End, Head, LAYOUT, Part, SessionRecord};
 use super::permission_change::PERMISSIONS_LEVEL;
 use super::permissions::Permissions;
-use super::point::FEATURE_LEVEL;
 use super::session::{CLOSED, Sessions};
 use super::settings::Settings;
 use super::state::State;

@@ -7,18 +7,18 @@ use bytes::BytesMut;
 
 use super::answer::Answer;
 use super::change::Context;
+use super::checkpoint::{Checkpoint, CheckpointReport, FEATURE_LEVEL, FeatureLevel};
 use super::command::{Command, SessionPart};
 use super::item::CREATION_LEVEL;
 use super::key::Key;
 use super::permission_change::PermissionChange;
-use super::point::{FEATURE_LEVEL, FeatureLevel, Point, PointReport};
 use super::requirements::Requirements;
 use super::session::{Admission, Moment};
 use super::settings::Settings;
 use super::state::{Effects, State};
 use super::store::Store;
 use super::user_command::{FOREIGN_SESSION_ANSWER, UserCommand};
-use crate::model::{EntryKind, EntryRef, Founding, Index, LogId, LogTime, Malformed};
+use crate::model::{Bootstrap, EntryKind, EntryRef, Index, LogId, LogTime, Malformed};
 
 /// The replicated state machine. It applies every committed entry exactly once, in order. Nothing
 /// else changes it, so the same entries give the same state and the same answers on every node.
@@ -65,10 +65,10 @@ pub enum Applied {
         /// reply.
         id: LogId,
     },
-    /// The entry is a [`Point`], at which each replica reports its state hash.
+    /// The entry is a [`Checkpoint`], at which each replica reports its state hash.
     Point {
         /// What to report.
-        report: PointReport,
+        report: CheckpointReport,
         /// Whether a snapshot is to be taken of this state.
         snapshot: bool,
     },
@@ -165,7 +165,7 @@ impl Machine {
         self.expired_before = effects.expired.len();
         Ok(match work {
             Work::Nothing => Applied::Nothing,
-            Work::Founding(settings) => {
+            Work::Bootstrap(settings) => {
                 self.state.set(settings, effects);
                 Applied::Nothing
             }
@@ -195,8 +195,8 @@ impl Machine {
                 PermissionChange::encode_answer(changed, out);
                 Applied::Answered { id }
             }
-            Work::Point(Point { snapshot }) => {
-                let report = PointReport { index: id.index, hash: self.state.state_hash() };
+            Work::Checkpoint(Checkpoint { snapshot }) => {
+                let report = CheckpointReport { index: id.index, hash: self.state.state_hash() };
                 Applied::Point { report, snapshot }
             }
             Work::FeatureLevel(level) if level > self.state.feature_level => {
@@ -269,11 +269,11 @@ impl Deref for Machine {
 /// A decoded entry. Entries are decoded before anything is changed.
 enum Work<'a> {
     Nothing,
-    Founding(Settings),
+    Bootstrap(Settings),
     Settings(Settings),
     Command(Command<'a>, Requirements, Option<UserCommand<'a>>),
     Permissions(PermissionChange<'a>),
-    Point(Point),
+    Checkpoint(Checkpoint),
     FeatureLevel(u32),
 }
 
@@ -282,7 +282,7 @@ impl<'a> Work<'a> {
         let (id, kind) = (entry.id(), entry.kind());
         let work = match kind {
             EntryKind::NOOP | EntryKind::CONFIGURATION => Ok(Work::Nothing),
-            EntryKind::FOUNDING => decode_founding(entry.payload()).map(Work::Founding),
+            EntryKind::BOOTSTRAP => decode_bootstrap(entry.payload()).map(Work::Bootstrap),
             EntryKind::COMMAND => Command::read(entry.payload())
                 .map(|(command, required)| Work::Command(command, required, None)),
             EntryKind::USER_COMMAND => UserCommand::decode(entry.payload()).and_then(|sent| {
@@ -293,7 +293,7 @@ impl<'a> Work<'a> {
             EntryKind::PERMISSIONS => {
                 PermissionChange::decode(entry.payload()).map(Work::Permissions)
             }
-            EntryKind::POINT => Point::decode(entry.payload()).map(Work::Point),
+            EntryKind::CHECKPOINT => Checkpoint::decode(entry.payload()).map(Work::Checkpoint),
             EntryKind::FEATURE_LEVEL => match FeatureLevel::decode(entry.payload()) {
                 Ok(FeatureLevel { level, version }) if level > FEATURE_LEVEL => {
                     return Err(ApplyError::NewerLevel { id, level, version: version.to_owned() });
@@ -306,8 +306,8 @@ impl<'a> Work<'a> {
     }
 }
 
-fn decode_founding(payload: &[u8]) -> Result<Settings, Malformed> {
-    Ok(Settings::decode_first(&Founding::decode(payload)?.settings)?.0)
+fn decode_bootstrap(payload: &[u8]) -> Result<Settings, Malformed> {
+    Ok(Settings::decode_first(&Bootstrap::decode(payload)?.settings)?.0)
 }
 
 impl State {

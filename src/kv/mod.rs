@@ -9,6 +9,7 @@ mod action;
 mod activity;
 mod answer;
 mod change;
+mod checkpoint;
 mod command;
 mod condition;
 mod detailed_event;
@@ -31,7 +32,6 @@ mod operation;
 mod part;
 mod permission_change;
 mod permissions;
-mod point;
 mod query;
 mod range;
 mod refusal;
@@ -52,6 +52,11 @@ mod value;
 
 pub use action::Action;
 pub use answer::{Answer, is_newer_answer};
+#[cfg(feature = "server")]
+pub(crate) use checkpoint::version_of_level;
+pub use checkpoint::{
+    Checkpoint, CheckpointReport, FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel,
+};
 pub use command::{
     Command, Rejected, SessionId, SessionPart, check_command, level_of_command, sets_values,
 };
@@ -68,7 +73,9 @@ pub use inspection::{
 };
 pub use inspection_pages::{InspectionPage, InspectionPosition};
 pub use item::{Found, Item, PageItem, UNKNOWN_CREATION};
-pub use keeper::{KEPT_POINTS, PointKeeper, PointVerdict, PointVerdict as Verdict};
+pub use keeper::{
+    CheckpointKeeper, CheckpointVerdict, CheckpointVerdict as Verdict, KEPT_CHECKPOINTS,
+};
 pub use lifetime::{KeyEnd, Lifetime, MAX_SESSION_KEYS, MAX_TIME_TO_LIVE};
 pub use loader::{LoadError, Loader};
 pub use lookup::{KeyState, Lookup};
@@ -80,9 +87,6 @@ pub use permission_change::{
     PermissionChange, PermissionRefusal, is_name,
 };
 pub use permissions::{Permissions, User};
-#[cfg(feature = "server")]
-pub(crate) use point::version_of_level;
-pub use point::{FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Point, PointReport};
 pub use query::{MAX_ANSWER_BYTES, MAX_KEYS, Query, Scan};
 pub use range::KeyRange;
 pub use refusal::{CommandRefusal, CommandRefusal as Refusal};

@@ -13,7 +13,8 @@ const LAYOUT: u8 = 1;
 
 const ENCODED_BYTES: usize = 21;
 
-/// The lowest feature level that a founding entry can record: earlier versions can't read it there.
+/// The lowest feature level that a bootstrap entry can record: earlier versions can't read it
+/// there.
 #[cfg(feature = "server")]
 const FIRST_RECORDED_LEVEL: u32 = 6;
 
@@ -24,7 +25,7 @@ const MAX_SESSIONS: u32 = 1 << 20;
 pub(super) const MIN_ANSWER_BYTES: u64 = 8 << 20;
 const MAX_ANSWER_BYTES: u64 = 16 << 30;
 
-/// Limits and timeouts that are part of the replicated state. The founding entry sets them, and
+/// Limits and timeouts that are part of the replicated state. The bootstrap entry sets them, and
 /// only a later entry changes them.
 ///
 /// ```
@@ -57,8 +58,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The encoding, the payload of a settings entry and a part of the founding one:
-    /// layout (1 byte: 1), session timeout in nanoseconds (8), sessions (4), answer bytes (8).
+    /// The encoding, the payload of a settings entry and a part of the bootstrap entry: layout (1
+    /// byte: 1), session timeout in nanoseconds (8), sessions (4), answer bytes (8).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(ENCODED_BYTES);
@@ -95,8 +96,8 @@ impl Settings {
         Ok(Settings { session_timeout, max_sessions, max_answer_bytes })
     }
 
-    /// Appends the feature level that all founders support to the encoded settings of a founding
-    /// entry, if all of them can read it there.
+    /// Appends the feature level that all initial members support to the encoded settings of a
+    /// bootstrap entry, if all of them can read it there.
     #[cfg(feature = "server")]
     pub(crate) fn record_level(encoded: &mut Vec<u8>, level: u32) {
         if level >= FIRST_RECORDED_LEVEL {
@@ -104,8 +105,8 @@ impl Settings {
         }
     }
 
-    /// Reads the settings of a founding entry, and the feature level that all founders support if the
-    /// entry records it.
+    /// Reads the settings of a bootstrap entry, and the feature level that all initial members
+    /// support if the entry records it.
     pub fn decode_first(bytes: &[u8]) -> Result<(Settings, Option<u32>), Malformed> {
         match bytes.split_last_chunk().filter(|(settings, _)| settings.len() == ENCODED_BYTES) {
             Some((settings, level)) => {

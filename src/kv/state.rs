@@ -213,8 +213,8 @@ impl State {
         self.sessions.answer_bytes()
     }
 
-    /// The earliest log time at which a key or a session expires. A point is worth proposing then,
-    /// since only an entry removes them.
+    /// The earliest log time at which a key or a session expires. A checkpoint is worth proposing
+    /// then, since only an entry removes them.
     #[must_use]
     pub fn due(&self) -> Option<LogTime> {
         self.sessions.due(&self.settings).into_iter().chain(self.store.expirations.due()).min()

@@ -2,8 +2,8 @@
 
 use super::{ByteReader, Incarnation, Malformed, Member, NodeId, PutBytes};
 
-/// The most seats that a configuration can have.
-pub const MAX_SEATS: u32 = 64;
+/// The most members that a configuration can have.
+pub const MAX_MEMBERS: u32 = 64;
 
 /// The longest address in bytes: a host name of 253 and a port.
 pub const MAX_ADDRESS_BYTES: u8 = 255;
@@ -11,14 +11,14 @@ pub const MAX_ADDRESS_BYTES: u8 = 255;
 /// How many of the members that were removed last a configuration remembers.
 pub const MAX_REMOVED: u32 = 64;
 
-/// Whether a seat votes, and what it becomes when the change of members is over.
+/// Whether a member votes, and what it becomes when the change of members is over.
 ///
 /// A change of voters is first *prepared* (`Joining`, `Leaving`, `Retiring`): it waits until the
 /// joining members have caught up. Then it is *joint* (paper, section 6; `Incoming`, `Outgoing`,
 /// `Demoted`): there is an outgoing and an incoming set of voters, and a decision needs a majority
 /// of each.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Standing {
+pub enum MemberRole {
     /// Receives the log without a vote.
     Learner = 0,
     /// Votes, and remains a voter.
@@ -37,156 +37,163 @@ pub enum Standing {
     Retiring = 7,
 }
 
-impl Standing {
-    /// All standings, ordered by their number in the encoding.
-    pub const ALL: [Standing; 8] = [
-        Standing::Learner,
-        Standing::Voter,
-        Standing::Incoming,
-        Standing::Outgoing,
-        Standing::Demoted,
-        Standing::Joining,
-        Standing::Leaving,
-        Standing::Retiring,
+impl MemberRole {
+    /// All roles, ordered by their number in the encoding.
+    pub const ALL: [MemberRole; 8] = [
+        MemberRole::Learner,
+        MemberRole::Voter,
+        MemberRole::Incoming,
+        MemberRole::Outgoing,
+        MemberRole::Demoted,
+        MemberRole::Joining,
+        MemberRole::Leaving,
+        MemberRole::Retiring,
     ];
 
-    /// Whether the seat votes in the outgoing set. Where the configuration isn't joint, that is the
-    /// only set.
+    /// Whether the member votes in the outgoing set. Where the configuration isn't joint, that is
+    /// the only set.
     #[must_use]
     pub const fn votes_in_outgoing(self) -> bool {
-        !matches!(self, Standing::Learner | Standing::Joining | Standing::Incoming)
+        !matches!(self, MemberRole::Learner | MemberRole::Joining | MemberRole::Incoming)
     }
 
-    /// Whether the seat votes in the incoming set. Where the configuration isn't joint, that is the
-    /// only set.
+    /// Whether the member votes in the incoming set. Where the configuration isn't joint, that is
+    /// the only set.
     #[must_use]
     pub const fn votes_in_incoming(self) -> bool {
-        self.is_settled_voter() || matches!(self, Standing::Incoming)
+        self.is_settled_voter() || matches!(self, MemberRole::Incoming)
     }
 
-    /// Whether the seat votes in at least one set.
+    /// Whether the member votes in at least one set.
     #[must_use]
     pub const fn votes(self) -> bool {
-        !matches!(self, Standing::Learner | Standing::Joining)
+        !matches!(self, MemberRole::Learner | MemberRole::Joining)
     }
 
-    /// Whether the seat votes in both sets, or in the only one.
+    /// Whether the member votes in both sets, or in the only one.
     const fn is_settled_voter(self) -> bool {
-        matches!(self, Standing::Voter | Standing::Leaving | Standing::Retiring)
+        matches!(self, MemberRole::Voter | MemberRole::Leaving | MemberRole::Retiring)
     }
 
-    /// The standing once the change is over: `Voter`, `Learner`, or `None` if the seat is removed.
+    /// The role once the change is over: `Voter`, `Learner`, or `None` if the member is removed.
     #[must_use]
-    pub const fn goal(self) -> Option<Standing> {
+    pub const fn goal(self) -> Option<MemberRole> {
         match self {
-            Standing::Voter | Standing::Joining | Standing::Incoming => Some(Standing::Voter),
-            Standing::Learner | Standing::Retiring | Standing::Demoted => Some(Standing::Learner),
-            Standing::Leaving | Standing::Outgoing => None,
+            MemberRole::Voter | MemberRole::Joining | MemberRole::Incoming => {
+                Some(MemberRole::Voter)
+            }
+            MemberRole::Learner | MemberRole::Retiring | MemberRole::Demoted => {
+                Some(MemberRole::Learner)
+            }
+            MemberRole::Leaving | MemberRole::Outgoing => None,
         }
     }
 
-    /// The standing with this number in the encoding.
-    fn from_number(number: u8) -> Option<Standing> {
-        Standing::ALL.into_iter().find(|standing| *standing as u8 == number)
+    /// The role with this number in the encoding.
+    fn from_number(number: u8) -> Option<MemberRole> {
+        MemberRole::ALL.into_iter().find(|role| *role as u8 == number)
     }
 }
 
-/// The place of one member in a configuration.
+/// One member of a configuration: its identity, role and address.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Seat {
+pub struct MemberInfo {
     /// The number of the node.
     pub id: NodeId,
-    /// The incarnation of the node. It is `None` for a founder that was absent when the cluster
-    /// formed. Such a vacant seat counts towards the size of the quorum, but casts no vote until a
-    /// later change of members fills in its incarnation.
+    /// The incarnation of the node. It is `None` for an initial member that was absent when the
+    /// cluster formed. Such a vacancy counts towards the size of the quorum, but casts no vote
+    /// until a later change of members fills in its incarnation.
     pub incarnation: Option<Incarnation>,
-    /// Whether the seat votes.
-    pub standing: Standing,
+    /// Whether the member votes.
+    pub standing: MemberRole,
     /// Where the node is reached, as `host:port`. This is a hint and doesn't identify the node.
     pub address: String,
 }
 
-impl Seat {
-    /// The member that holds this seat, unless the seat is vacant.
+impl MemberInfo {
+    /// The member's id and incarnation. `None` for a vacancy.
     #[must_use]
-    pub fn member(&self) -> Option<Member> {
+    pub fn identity(&self) -> Option<Member> {
         self.incarnation.map(|incarnation| Member { id: self.id, incarnation })
     }
 
-    /// The seat once the current change of members is over. `None` if it is removed.
+    /// The member once the current change of members is over. `None` if it is removed.
     #[must_use]
-    pub fn at_its_goal(&self) -> Option<Seat> {
-        Some(Seat { standing: self.standing.goal()?, ..self.clone() })
+    pub fn at_its_goal(&self) -> Option<MemberInfo> {
+        Some(MemberInfo { standing: self.standing.goal()?, ..self.clone() })
     }
 }
 
 /// The members of the cluster. The latest configuration in the log is in force, whether it is
 /// committed or not (dissertation, section 4.1).
 ///
-/// Seats are ordered by id, then by incarnation. One id can have two seats with different
+/// Members are ordered by id, then by incarnation. One id can be listed twice, with different
 /// incarnations. A configuration also remembers the [`MAX_REMOVED`] members that were removed last:
 /// a pair of id and incarnation is never used again, and a removed node can be told that it was
 /// removed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Configuration {
-    seats: Vec<Seat>,
+    members: Vec<MemberInfo>,
     /// The member that was removed last is at the end.
     removed: Vec<Member>,
 }
 
 impl Configuration {
-    /// A configuration with these seats and no removed members.
+    /// A configuration with these members and no removed members.
     ///
     /// # Panics
     ///
-    /// If a seat occurs twice, an address is too long or there are too many seats. The caller must
-    /// have checked that.
+    /// If a member occurs twice, an address is too long or there are too many members. The caller
+    /// must have checked that.
     #[must_use]
-    pub fn new(mut seats: Vec<Seat>) -> Configuration {
-        seats.sort_by_key(|seat| (seat.id, seat.incarnation));
-        assert!(seats.len() <= MAX_SEATS as usize, "{} seats", seats.len());
-        for pair in seats.windows(2) {
-            let keys = pair.iter().map(|seat| (seat.id, seat.incarnation)).collect::<Vec<_>>();
-            assert!(keys[0] != keys[1], "node {} has the same seat twice", pair[0].id);
+    pub fn new(mut members: Vec<MemberInfo>) -> Configuration {
+        members.sort_by_key(|member| (member.id, member.incarnation));
+        assert!(members.len() <= MAX_MEMBERS as usize, "{} members", members.len());
+        for pair in members.windows(2) {
+            let keys =
+                pair.iter().map(|member| (member.id, member.incarnation)).collect::<Vec<_>>();
+            assert!(keys[0] != keys[1], "node {} has the same member twice", pair[0].id);
         }
-        assert!(seats.iter().all(|seat| seat.address.len() <= usize::from(MAX_ADDRESS_BYTES)));
-        Configuration { seats, removed: Vec::new() }
+        assert!(
+            members.iter().all(|member| member.address.len() <= usize::from(MAX_ADDRESS_BYTES))
+        );
+        Configuration { members, removed: Vec::new() }
     }
 
-    /// The next configuration, with these seats. It remembers members that lose their seat as
+    /// The next configuration, with these members. It remembers those that it no longer lists as
     /// removed.
     ///
     /// # Panics
     ///
     /// As [`Configuration::new`].
     #[must_use]
-    pub fn followed_by(&self, seats: Vec<Seat>) -> Configuration {
-        let mut next = Configuration::new(seats);
-        let members = self.seats.iter().filter_map(Seat::member);
-        let gone = members.filter(|member| next.seat(*member).is_none());
+    pub fn followed_by(&self, infos: Vec<MemberInfo>) -> Configuration {
+        let mut next = Configuration::new(infos);
+        let members = self.members.iter().filter_map(MemberInfo::identity);
+        let gone = members.filter(|member| next.member(*member).is_none());
         let mut removed: Vec<Member> = self.removed.iter().copied().chain(gone).collect();
         removed.drain(..removed.len().saturating_sub(MAX_REMOVED as usize));
         next.removed = removed;
         next
     }
 
-    /// The seats, ordered by id and incarnation.
+    /// The members, ordered by id and incarnation.
     #[must_use]
-    pub fn seats(&self) -> &[Seat] {
-        &self.seats
+    pub fn members(&self) -> &[MemberInfo] {
+        &self.members
     }
 
-    /// The seat of `member`.
+    /// The role and address of `member`.
     #[must_use]
-    pub fn seat(&self, member: Member) -> Option<&Seat> {
-        self.seats.iter().find(|seat| seat.member() == Some(member))
+    pub fn member(&self, member: Member) -> Option<&MemberInfo> {
+        self.members.iter().find(|info| info.identity() == Some(member))
     }
 
-    /// Whether `member` has a seat, or its node has a vacant one.
+    /// Whether `member` is listed, or its node has a vacancy.
     #[must_use]
-    pub fn has_seat_for(&self, member: Member) -> bool {
-        let mut seats = self.seats.iter().filter(|seat| seat.id == member.id);
-        seats.any(|seat| seat.incarnation.is_none_or(|own| own == member.incarnation))
+    pub fn has_place_for(&self, member: Member) -> bool {
+        let mut members = self.members.iter().filter(|info| info.id == member.id);
+        members.any(|info| info.incarnation.is_none_or(|own| own == member.incarnation))
     }
 
     /// The members that were removed last, the latest at the end.
@@ -201,49 +208,55 @@ impl Configuration {
         self.removed.contains(&member)
     }
 
-    /// The seats once the current change of members is over. Without a change these are the present
-    /// seats.
+    /// The members once the current change of members is over. Without a change these are the
+    /// present members.
     #[must_use]
-    pub fn goal(&self) -> Vec<Seat> {
-        self.seats.iter().filter_map(Seat::at_its_goal).collect()
+    pub fn goal(&self) -> Vec<MemberInfo> {
+        self.members.iter().filter_map(MemberInfo::at_its_goal).collect()
     }
 
     /// Whether a change of voters is waiting for its joining members to catch up.
     #[must_use]
     pub fn is_prepared(&self) -> bool {
-        self.seats.iter().any(|seat| {
-            matches!(seat.standing, Standing::Joining | Standing::Leaving | Standing::Retiring)
+        self.members.iter().any(|member| {
+            matches!(
+                member.standing,
+                MemberRole::Joining | MemberRole::Leaving | MemberRole::Retiring
+            )
         })
     }
 
     /// Whether there are two sets of voters, so that a decision needs a majority of each.
     #[must_use]
     pub fn is_joint(&self) -> bool {
-        self.seats.iter().any(|seat| {
-            matches!(seat.standing, Standing::Incoming | Standing::Outgoing | Standing::Demoted)
+        self.members.iter().any(|member| {
+            matches!(
+                member.standing,
+                MemberRole::Incoming | MemberRole::Outgoing | MemberRole::Demoted
+            )
         })
     }
 
     /// Whether `member` votes in at least one set.
     #[must_use]
     pub fn is_voter(&self, member: Member) -> bool {
-        self.seat(member).is_some_and(|seat| seat.standing.votes())
+        self.member(member).is_some_and(|info| info.standing.votes())
     }
 
     /// Appends the encoding to `out`.
     ///
-    /// The layout is: number of seats (2 bytes) and of removed members (2). Then for each seat: id
-    /// (2), standing (1), whether there is an incarnation (1), the incarnation or zero (16),
-    /// address (1 + length). Then for each removed member: id (2), incarnation (16).
+    /// The layout is: number of members (2 bytes) and of removed members (2). Then for each member:
+    /// id (2), role (1), whether there is an incarnation (1), the incarnation or zero (16), address
+    /// (1 + length). Then for each removed member: id (2), incarnation (16).
     pub fn encode(&self, out: &mut impl PutBytes) {
-        out.put_u16_le(self.seats.len() as u16);
+        out.put_u16_le(self.members.len() as u16);
         out.put_u16_le(self.removed.len() as u16);
-        for seat in &self.seats {
-            out.put_u16_le(seat.id.number());
-            out.put_u8(seat.standing as u8);
-            out.put_bool(seat.incarnation.is_some());
-            out.put_u128_le(seat.incarnation.map_or(0, |incarnation| incarnation.0));
-            out.put_short_bytes(seat.address.as_bytes());
+        for info in &self.members {
+            out.put_u16_le(info.id.number());
+            out.put_u8(info.standing as u8);
+            out.put_bool(info.incarnation.is_some());
+            out.put_u128_le(info.incarnation.map_or(0, |incarnation| incarnation.0));
+            out.put_short_bytes(info.address.as_bytes());
         }
         for member in &self.removed {
             out.put_u16_le(member.id.number());
@@ -253,17 +266,17 @@ impl Configuration {
 
     /// Reads what [`Configuration::encode`] wrote.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Configuration, Malformed> {
-        let count = bounded(reader, "seats", MAX_SEATS)?;
+        let count = bounded(reader, "seats", MAX_MEMBERS)?;
         let removed = bounded(reader, "removed members", MAX_REMOVED)?;
-        let mut seats: Vec<Seat> = Vec::with_capacity(count);
+        let mut members: Vec<MemberInfo> = Vec::with_capacity(count);
         for _ in 0..count {
-            let seat = decode_seat(reader)?;
-            if let Some(last) = seats.last()
-                && (last.id, last.incarnation) >= (seat.id, seat.incarnation)
+            let member = decode_member(reader)?;
+            if let Some(last) = members.last()
+                && (last.id, last.incarnation) >= (member.id, member.incarnation)
             {
-                return Err(reader.invalid("seat order", 0, u64::from(seat.id.number())));
+                return Err(reader.invalid("seat order", 0, u64::from(member.id.number())));
             }
-            seats.push(seat);
+            members.push(member);
         }
         let mut gone: Vec<Member> = Vec::with_capacity(removed);
         for _ in 0..removed {
@@ -271,7 +284,7 @@ impl Configuration {
             let incarnation = Incarnation(reader.u128("removed incarnation")?);
             gone.push(Member { id, incarnation });
         }
-        Ok(Configuration { seats, removed: gone })
+        Ok(Configuration { members, removed: gone })
     }
 }
 
@@ -292,10 +305,10 @@ fn decode_id(reader: &mut ByteReader<'_>, field: &'static str) -> Result<NodeId,
     NodeId::new(reader.u16(field)?).ok_or_else(|| reader.invalid(field, 2, 0))
 }
 
-fn decode_seat(reader: &mut ByteReader<'_>) -> Result<Seat, Malformed> {
+fn decode_member(reader: &mut ByteReader<'_>) -> Result<MemberInfo, Malformed> {
     let id = decode_id(reader, "seat id")?;
     let number = reader.u8("standing")?;
-    let standing = Standing::from_number(number)
+    let standing = MemberRole::from_number(number)
         .ok_or_else(|| reader.invalid("standing", 1, u64::from(number)))?;
     let present = reader.bool("incarnation present")?;
     let incarnation = reader.u128("incarnation")?;
@@ -304,7 +317,7 @@ fn decode_seat(reader: &mut ByteReader<'_>) -> Result<Seat, Malformed> {
     }
     let incarnation = present.then_some(Incarnation(incarnation));
     let address = reader.short_text("address", MAX_ADDRESS_BYTES)?.to_owned();
-    Ok(Seat { id, incarnation, standing, address })
+    Ok(MemberInfo { id, incarnation, standing, address })
 }
 
 #[cfg(test)]
@@ -312,8 +325,8 @@ mod tests {
     use super::*;
     use bytes::BufMut;
 
-    fn seat(id: u16, incarnation: Option<u128>, standing: Standing) -> Seat {
-        Seat {
+    fn member_info(id: u16, incarnation: Option<u128>, standing: MemberRole) -> MemberInfo {
+        MemberInfo {
             id: NodeId::new(id).unwrap(),
             incarnation: incarnation.map(Incarnation),
             standing,
@@ -323,15 +336,15 @@ mod tests {
 
     fn joint() -> Configuration {
         let before = Configuration::new(vec![
-            seat(1, Some(5), Standing::Learner),
-            seat(5, Some(6), Standing::Learner),
+            member_info(1, Some(5), MemberRole::Learner),
+            member_info(5, Some(6), MemberRole::Learner),
         ]);
         before.followed_by(vec![
-            seat(3, Some(9), Standing::Incoming),
-            seat(1, Some(7), Standing::Voter),
-            seat(3, Some(8), Standing::Outgoing),
-            seat(2, None, Standing::Voter),
-            seat(4, Some(1), Standing::Learner),
+            member_info(3, Some(9), MemberRole::Incoming),
+            member_info(1, Some(7), MemberRole::Voter),
+            member_info(3, Some(8), MemberRole::Outgoing),
+            member_info(2, None, MemberRole::Voter),
+            member_info(4, Some(1), MemberRole::Learner),
         ])
     }
 
@@ -352,12 +365,12 @@ mod tests {
     }
 
     #[test]
-    fn one_id_can_have_two_seats_with_different_incarnations() {
+    fn one_id_can_be_listed_with_two_incarnations() {
         let joint = joint();
         assert!(joint.is_joint());
-        assert_eq!(joint.seat(member(3, 8)).unwrap().standing, Standing::Outgoing);
-        assert_eq!(joint.seat(member(3, 9)).unwrap().standing, Standing::Incoming);
-        assert!(joint.seat(member(3, 10)).is_none());
+        assert_eq!(joint.member(member(3, 8)).unwrap().standing, MemberRole::Outgoing);
+        assert_eq!(joint.member(member(3, 9)).unwrap().standing, MemberRole::Incoming);
+        assert!(joint.member(member(3, 10)).is_none());
     }
 
     #[test]
@@ -365,8 +378,11 @@ mod tests {
         assert_eq!(joint().removed(), [member(1, 5), member(5, 6)]);
         let mut configuration = joint();
         for incarnation in 0..=u128::from(MAX_REMOVED) {
-            configuration =
-                configuration.followed_by(vec![seat(9, Some(incarnation), Standing::Voter)]);
+            configuration = configuration.followed_by(vec![member_info(
+                9,
+                Some(incarnation),
+                MemberRole::Voter,
+            )]);
         }
         assert!(!configuration.was_removed(member(5, 6)));
         assert!(configuration.was_removed(member(9, 0)));
@@ -377,23 +393,23 @@ mod tests {
     }
 
     #[test]
-    fn every_standing_reads_back_and_has_a_lasting_goal() {
-        let all: Vec<Standing> = (0..=u8::MAX).map_while(Standing::from_number).collect();
+    fn every_role_reads_back_and_has_a_lasting_goal() {
+        let all: Vec<MemberRole> = (0..=u8::MAX).map_while(MemberRole::from_number).collect();
         assert_eq!(all.len(), 8);
-        for (standing, number) in all.iter().zip(0..) {
-            assert_eq!(*standing as u8, number);
-            let goal = standing.goal();
-            assert!(goal.is_none_or(|goal| goal.goal() == Some(goal)), "{standing:?}");
-            let counts = standing.votes_in_outgoing() || standing.votes_in_incoming();
-            assert_eq!(standing.votes(), counts, "{standing:?}");
+        for (role, number) in all.iter().zip(0..) {
+            assert_eq!(*role as u8, number);
+            let goal = role.goal();
+            assert!(goal.is_none_or(|goal| goal.goal() == Some(goal)), "{role:?}");
+            let counts = role.votes_in_outgoing() || role.votes_in_incoming();
+            assert_eq!(role.votes(), counts, "{role:?}");
         }
     }
 
     #[test]
-    fn more_seats_or_removed_members_than_there_may_be_are_refused_before_they_are_read() {
-        for (seats, removed, field) in [(65, 0, "seats"), (0, 65, "removed members")] {
+    fn more_members_or_removed_members_than_there_may_be_are_refused_before_they_are_read() {
+        for (members, removed, field) in [(65, 0, "seats"), (0, 65, "removed members")] {
             let mut bytes = Vec::new();
-            bytes.put_u16_le(seats);
+            bytes.put_u16_le(members);
             bytes.put_u16_le(removed);
             let error = Configuration::decode(&mut ByteReader::new(&bytes)).unwrap_err();
             assert!(matches!(error, Malformed::Invalid { field: at, .. } if at == field));
@@ -401,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seat_out_of_order_is_refused() {
+    fn a_member_out_of_order_is_refused() {
         let mut bytes = Vec::new();
         bytes.put_u32_le(2);
         for _ in 0..2 {

@@ -27,16 +27,16 @@ impl EntryKind {
     /// The empty first entry of a leader's term. Committing it also commits the entries of earlier
     /// terms (paper, section 8).
     pub const NOOP: EntryKind = EntryKind(0);
-    /// The first entry of a cluster: a [`Founding`](super::Founding).
-    pub const FOUNDING: EntryKind = EntryKind(1);
+    /// The first entry of a cluster: a [`Bootstrap`](super::Bootstrap).
+    pub const BOOTSTRAP: EntryKind = EntryKind(1);
     /// A [`Configuration`](super::Configuration). It is in force from the moment it is stored.
     pub const CONFIGURATION: EntryKind = EntryKind(2);
     /// A client's command for the state machine.
     pub const COMMAND: EntryKind = EntryKind(3);
     /// A change of the replicated settings.
     pub const SETTINGS: EntryKind = EntryKind(4);
-    /// A point at which every replica reports the hash of its state.
-    pub const POINT: EntryKind = EntryKind(5);
+    /// A checkpoint at which every replica reports the hash of its state.
+    pub const CHECKPOINT: EntryKind = EntryKind(5);
     /// Raises the cluster's feature level.
     pub const FEATURE_LEVEL: EntryKind = EntryKind(6);
     /// A client's change of the users and roles.
@@ -49,11 +49,11 @@ impl EntryKind {
     pub const fn name(self) -> Option<&'static str> {
         Some(match self {
             EntryKind::NOOP => "noop",
-            EntryKind::FOUNDING => "founding",
+            EntryKind::BOOTSTRAP => "founding",
             EntryKind::CONFIGURATION => "configuration",
             EntryKind::COMMAND => "command",
             EntryKind::SETTINGS => "settings",
-            EntryKind::POINT => "point",
+            EntryKind::CHECKPOINT => "point",
             EntryKind::FEATURE_LEVEL => "feature_level",
             EntryKind::PERMISSIONS => "permissions",
             EntryKind::USER_COMMAND => "user_command",

@@ -156,8 +156,8 @@ mod tests {
             let whole = Hash128::element(bytes[0]).bytes(&bytes[1..length]).finish();
             for cut in 1..length {
                 let (first, second) = bytes[1..length].split_at(cut - 1);
-                let pieces = Hash128::element(bytes[0]).bytes(first).bytes(second).finish();
-                assert_eq!(pieces, whole, "{length} bytes cut at {cut}");
+                let chunks = Hash128::element(bytes[0]).bytes(first).bytes(second).finish();
+                assert_eq!(chunks, whole, "{length} bytes cut at {cut}");
             }
         }
     }

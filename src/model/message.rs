@@ -66,7 +66,7 @@ pub enum Body {
         /// The log time that an entry of the leader would carry now.
         log_time: LogTime,
         /// What the leader knows of each member. Empty in rounds that only confirm reads.
-        levels: Vec<PeerLevel>,
+        levels: Vec<PeerMatch>,
     },
     /// The answer to a [`Body::Heartbeat`]: the sender follows the leader of this term, or has a
     /// later term than the heartbeat.
@@ -85,10 +85,10 @@ pub enum Body {
     TimeoutNow,
     /// Bytes of a snapshot, for a member that needs entries which the leader's log no longer holds
     /// (paper, section 7).
-    Piece(Piece),
+    Piece(Chunk),
     /// The answer to a [`Body::Piece`]. A follower also sends it when it has stored or loaded more
     /// of the snapshot.
-    PieceReply(PieceReply),
+    PieceReply(ChunkReply),
     /// A follower with waiting reads asks for the index that is committed by now (dissertation,
     /// section 6.4).
     ReadIndex(ReadQuestion),
@@ -154,19 +154,19 @@ pub enum AppendReply {
 
 /// Some bytes of a snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece {
+pub struct Chunk {
     /// The snapshot that the bytes belong to.
     pub snapshot: SnapshotId,
     /// The offset of the first byte in the file.
     pub offset: u64,
-    /// At most [`MAX_PIECE_BYTES`](super::MAX_PIECE_BYTES). Without bytes, the message asks how
+    /// At most [`MAX_CHUNK_BYTES`](super::MAX_CHUNK_BYTES). Without bytes, the message asks how
     /// much of the snapshot the receiver has.
     pub bytes: Bytes,
 }
 
-/// A follower's answer to a [`Piece`].
+/// A follower's answer to a [`Chunk`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PieceReply {
+pub struct ChunkReply {
     /// The snapshot that the follower is receiving or has received.
     pub snapshot: SnapshotId,
     /// How much of it the follower has.
@@ -187,7 +187,7 @@ pub enum Receipt {
 /// What the leader knows of a member. Each heartbeat tells it to all members, so they can recognise
 /// a node that has lost acknowledged data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PeerLevel {
+pub struct PeerMatch {
     /// The member.
     pub member: Member,
     /// The last index up to which the member's log equals the leader's and is durable.

@@ -10,10 +10,10 @@
 use std::time::Duration;
 
 mod batch;
+mod bootstrap;
 mod codec;
 mod configuration;
 mod entry;
-mod founding;
 mod hash;
 mod ids;
 mod message;
@@ -24,23 +24,25 @@ mod span;
 mod time;
 
 pub use batch::{Batch, BatchBuilder, BatchError, EntryMark};
+pub use bootstrap::{Bootstrap, BootstrapEntry};
 pub use codec::{ByteReader, Malformed, PutBytes, printable};
-pub use configuration::{Configuration, MAX_ADDRESS_BYTES, MAX_REMOVED, MAX_SEATS, Seat, Standing};
+pub use configuration::{
+    Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,
+};
 pub use entry::{
     ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind, EntryRef, MAX_ENTRY_BYTES,
 };
-pub use founding::{Founding, FoundingEntry};
 pub use hash::Hash128;
 pub use ids::{
     Boot, ClusterId, Epoch, Incarnation, Index, LogId, Member, NodeId, Round, StartNumber, Term,
     WriteSeq,
 };
 pub use message::{
-    Append, AppendReply, Body, Message, PeerLevel, Piece, PieceReply, ReadQuestion, Receipt,
+    Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
 };
 pub use permission_entries::PermissionEntries;
 pub use restored::Restored;
-pub use snapshot::{MAX_PIECE_BYTES, SnapshotId};
+pub use snapshot::{MAX_CHUNK_BYTES, SnapshotId};
 pub use span::{Span, TermRun};
 pub use time::{LogTime, Time};
 

@@ -5,7 +5,7 @@ use super::{Boot, Configuration, HardState, Index, LogId, LogTime, SnapshotId, T
 /// What the disk held at the start. All of it is durable. Storage finds it, and the core begins with it.
 #[derive(Clone, Debug)]
 pub struct Restored {
-    /// Term, vote and pledge.
+    /// Term, vote and lease grant.
     pub hard_state: HardState,
     /// The id before the first entry of the log: [`LogId::ORIGIN`], or the id of an entry that a
     /// snapshot covers.

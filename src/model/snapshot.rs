@@ -5,8 +5,8 @@ use std::fmt;
 use super::{ByteReader, Index, LogId, Malformed, PutBytes, Term};
 
 /// The most bytes of a snapshot file that are sent, stored or read at a time. With its header, such
-/// a piece fits into a frame of 64 KiB. It is a whole number of pages.
-pub const MAX_PIECE_BYTES: usize = 60 << 10;
+/// a chunk fits into a frame of 64 KiB. It is a whole number of pages.
+pub const MAX_CHUNK_BYTES: usize = 60 << 10;
 
 /// Identifies a snapshot file. Replicas that take a snapshot after the same entry make the same
 /// bytes, so any node with that snapshot can continue a snapshot transfer.

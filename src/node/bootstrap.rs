@@ -1,10 +1,11 @@
 //! How a new cluster forms.
 //!
 //! When all nodes of raft.ini are up and their directories are empty, the voter with the lowest id
-//! stores the founding entry and offers it to the others. Each stores the same bytes before it
+//! stores the bootstrap entry and offers it to the others. Each stores the same bytes before it
 //! takes part. With `--form` or `InMemoryStorage` a quorum is enough: the lowest voter that is up
-//! founds the cluster, and the absent nodes get vacant seats. A founding after which nothing was
-//! committed binds no node, so if two nodes found a cluster at the same time, one gives way.
+//! bootstraps the cluster, and the absent nodes get vacancies. A bootstrap entry after which
+//! nothing was committed binds no node, so if two nodes bootstrap a cluster at the same time, one
+//! gives way.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,20 +14,20 @@ use std::time::Duration;
 use crate::config::Address;
 use crate::kv::Settings;
 use crate::model::{
-    ClusterId, Configuration, Epoch, Founding, FoundingEntry, Incarnation, LogId, LogTime, Member,
-    NodeId, Seat, SnapshotId, Standing, Term, Time,
+    Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, LogId, LogTime,
+    Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term, Time,
 };
 use crate::wire::{Awaited, HelloRefusal};
 
-/// With `--form`: how long the set of connected nodes must stay the same before a quorum founds the
-/// cluster. So nodes that are started together all get a seat with their incarnation.
+/// With `--form`: how long the set of connected nodes must stay the same before a quorum bootstraps
+/// the cluster. So nodes that are started together all become members with their incarnation.
 const SETTLING: Duration = Duration::from_secs(1);
 
 /// The first epoch of every cluster. 0 means none.
 const FIRST_EPOCH: Epoch = Epoch(1);
 
-/// Why a quorum hasn't founded the cluster. Shown of the lowest voter that is up: either this node
-/// is it and was started without `--form`, or this node was started with it and another one is
+/// Why a quorum hasn't bootstrapped the cluster. Shown of the lowest voter that is up: either this
+/// node is it and was started without `--form`, or this node was started with it and another one is
 /// lower.
 const NEEDS_FORM: &str = "founds the cluster, as the lowest voter that is up; without the missing \
                           nodes it does so only if it was started with --form, which is safe only \
@@ -51,14 +52,14 @@ pub enum Begin {
     Together,
     /// It forms a cluster as soon as a quorum of the nodes of raft.ini is up.
     Quorum,
-    /// It waits until an existing cluster adds it, and never founds one. It finds the cluster
+    /// It waits until an existing cluster adds it, and never bootstraps one. It finds the cluster
     /// through the nodes of raft.ini and this address.
     Join(Option<Address>),
 }
 
 /// A node of raft.ini.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Founder {
+pub(crate) struct InitialMember {
     pub(crate) id: NodeId,
     /// The address at which it is reached, as `host:port`.
     pub(crate) address: String,
@@ -72,10 +73,10 @@ pub(crate) struct Plan {
     /// The id that the cluster must have, if raft.ini sets one.
     pub(crate) cluster: Option<ClusterId>,
     /// All nodes of raft.ini, ordered by id.
-    pub(crate) founders: Vec<Founder>,
+    pub(crate) initial_members: Vec<InitialMember>,
     /// Whether a quorum of the voters may found the cluster.
     pub(crate) quorum_is_enough: bool,
-    /// Whether the node waits until a cluster adds it, and never founds one.
+    /// Whether the node waits until a cluster adds it, and never bootstraps one.
     pub(crate) joins: bool,
     /// The state machine's first settings.
     pub(crate) settings: Vec<u8>,
@@ -130,13 +131,20 @@ impl Forming {
         self.levels.insert(member.id, (member, level));
     }
 
-    /// The highest feature level that all these founders support; 0 if this node hasn't met them all.
-    pub(crate) fn level_of(&self, founders: &Configuration) -> u32 {
+    /// The highest feature level that all these initial members support; 0 if this node hasn't met
+    /// them all.
+    pub(crate) fn level_of(&self, initial_members: &Configuration) -> u32 {
         let level = |member: Member| match self.levels.get(&member.id) {
             Some((met, level)) if *met == member => *level,
             _ => 0,
         };
-        founders.seats().iter().filter_map(Seat::member).map(level).min().unwrap_or(0)
+        initial_members
+            .members()
+            .iter()
+            .filter_map(MemberInfo::identity)
+            .map(level)
+            .min()
+            .unwrap_or(0)
     }
 
     /// Records that a node isn't connected or can't take part, and why.
@@ -164,17 +172,17 @@ impl Forming {
         self.refusals.values().any(|(code, _)| *code == HelloRefusal::WIPED)
     }
 
-    /// Returns the founding entry if this node has to make it now. `random` becomes the cluster's
+    /// Returns the bootstrap entry if this node has to make it now. `random` becomes the cluster's
     /// id unless raft.ini sets one, and `wall` is the present wall time.
-    pub(crate) fn found(&self, now: Time, wall: LogTime, random: u128) -> Option<FoundingEntry> {
+    pub(crate) fn found(&self, now: Time, wall: LogTime, random: u128) -> Option<BootstrapEntry> {
         if !self.may_found(now) {
             return None;
         }
         let cluster = self.plan.cluster.unwrap_or(ClusterId(random.max(1)));
-        let configuration = Configuration::new(self.seats());
+        let configuration = Configuration::new(self.members());
         let mut settings = self.plan.settings.clone();
         Settings::record_level(&mut settings, self.level_of(&configuration));
-        let founding = Founding {
+        let bootstrap = Bootstrap {
             cluster,
             epoch: FIRST_EPOCH,
             founder: self.me.id,
@@ -183,7 +191,7 @@ impl Forming {
             settings,
             restored: self.plan.restores,
         };
-        Some(FoundingEntry::make(founding, wall))
+        Some(BootstrapEntry::make(bootstrap, wall))
     }
 
     /// When [`Forming::found`] may return an entry although no node connects or disconnects.
@@ -193,45 +201,47 @@ impl Forming {
     }
 
     /// The nodes that this node waits for, and why. If the list is empty, it waits until a member
-    /// of a cluster offers it the founding entry.
+    /// of a cluster offers it the bootstrap entry.
     pub(crate) fn waits_for(&self) -> Vec<Awaited> {
-        let awaited = |founder: &Founder, why: &str| Awaited {
-            id: founder.id,
-            address: founder.address.clone(),
+        let awaited = |initial: &InitialMember, why: &str| Awaited {
+            id: initial.id,
+            address: initial.address.clone(),
             why: why.to_owned(),
         };
-        let others = self.plan.founders.iter().filter(|founder| founder.id != self.me.id);
-        let missing = others.filter(|founder| {
-            !self.present.contains_key(&founder.id) || self.refusals.contains_key(&founder.id)
+        let others = self.plan.initial_members.iter().filter(|initial| initial.id != self.me.id);
+        let missing = others.filter(|initial| {
+            !self.present.contains_key(&initial.id) || self.refusals.contains_key(&initial.id)
         });
         let refusal = |id| self.refusals.get(&id).map(|(_, why)| why);
         let why =
             |id| refusal(id).or(self.absent.get(&id)).map_or("not reached yet", String::as_str);
         let mut waits: Vec<Awaited> =
-            missing.map(|founder| awaited(founder, why(founder.id))).collect();
-        let lowest = self.plan.founders.iter().find(|founder| {
-            founder.votes && (founder.id == self.me.id || self.present.contains_key(&founder.id))
+            missing.map(|initial| awaited(initial, why(initial.id))).collect();
+        let lowest = self.plan.initial_members.iter().find(|initial| {
+            initial.votes && (initial.id == self.me.id || self.present.contains_key(&initial.id))
         });
-        waits.extend(lowest.zip(self.why_not_founded()).map(|(lowest, why)| awaited(lowest, why)));
+        waits.extend(
+            lowest.zip(self.why_not_bootstrapped()).map(|(lowest, why)| awaited(lowest, why)),
+        );
         waits
     }
 
-    /// Checks a founding entry that another node offers.
+    /// Checks a bootstrap entry that another node offers.
     ///
-    /// The founding needn't have a seat for this node. The other node has accepted its hello, so
-    /// this node has a seat in a later configuration.
-    pub(crate) fn accepts(&self, founding: &Founding) -> Result<(), String> {
-        check_cluster_identity(&self.plan, founding)?;
+    /// The bootstrap entry needn't list this node. The other node has accepted its hello, so this
+    /// node is in a later configuration.
+    pub(crate) fn accepts(&self, bootstrap: &Bootstrap) -> Result<(), String> {
+        check_cluster_identity(&self.plan, bootstrap)?;
         // A node that is added later gets the state from the leader.
         let must_have =
-            founding.configuration.has_seat_for(self.me) || self.plan.restores.is_some();
-        match must_have && founding.restored != self.plan.restores {
-            true => Err(restored_differs(founding.restored, self.plan.restores)),
+            bootstrap.configuration.has_place_for(self.me) || self.plan.restores.is_some();
+        match must_have && bootstrap.restored != self.plan.restores {
+            true => Err(restored_differs(bootstrap.restored, self.plan.restores)),
             false => Ok(()),
         }
     }
 
-    /// Whether the node waits until a cluster adds it, and never founds one.
+    /// Whether the node waits until a cluster adds it, and never bootstraps one.
     pub(crate) const fn joins(&self) -> bool {
         self.plan.joins
     }
@@ -241,18 +251,18 @@ impl Forming {
         if self.plan.joins || !nobody_has_formed || !self.is_lowest() {
             return false;
         }
-        let all_are_there = self.present.len() + 1 == self.plan.founders.len();
+        let all_are_there = self.present.len() + 1 == self.plan.initial_members.len();
         let is_settled = self.changed_at + SETTLING <= now;
         all_are_there || (self.plan.quorum_is_enough && self.has_quorum() && is_settled)
     }
 
-    /// Why the lowest voter that is up may not have founded the cluster.
-    fn why_not_founded(&self) -> Option<&'static str> {
+    /// Why the lowest voter that is up may not have bootstrapped the cluster.
+    fn why_not_bootstrapped(&self) -> Option<&'static str> {
         if self.present.is_empty() || self.present.values().any(|present| present.has_formed) {
             return None;
         }
         let (is_founder, joins) = (self.is_lowest(), self.plan.joins);
-        if self.present.len() + 1 == self.plan.founders.len() {
+        if self.present.len() + 1 == self.plan.initial_members.len() {
             return match is_founder {
                 true => joins.then_some(JOINS_ITSELF),
                 false => Some(MAY_JOIN),
@@ -265,67 +275,69 @@ impl Forming {
 
     /// Whether this node is a voter and no connected voter has a lower id.
     fn is_lowest(&self) -> bool {
-        let votes = |id: NodeId| self.plan.founders.iter().any(|node| node.id == id && node.votes);
+        let votes =
+            |id: NodeId| self.plan.initial_members.iter().any(|node| node.id == id && node.votes);
         votes(self.me.id) && !self.present.keys().any(|id| *id < self.me.id && votes(*id))
     }
 
     fn has_quorum(&self) -> bool {
-        let voters = || self.plan.founders.iter().filter(|founder| founder.votes);
+        let voters = || self.plan.initial_members.iter().filter(|initial| initial.votes);
         let is_there = |id| id == self.me.id || self.present.contains_key(&id);
-        let there = voters().filter(|founder| is_there(founder.id)).count();
+        let there = voters().filter(|initial| is_there(initial.id)).count();
         there > voters().count() / 2
     }
 
-    fn seats(&self) -> Vec<Seat> {
+    fn members(&self) -> Vec<MemberInfo> {
         let incarnation = |id| match id == self.me.id {
             true => Some(self.me.incarnation),
             false => self.present.get(&id).map(|present| present.incarnation),
         };
-        let seat = |founder: &Founder| Seat {
-            id: founder.id,
-            incarnation: incarnation(founder.id),
-            standing: if founder.votes { Standing::Voter } else { Standing::Learner },
-            address: founder.address.clone(),
+        let member = |initial: &InitialMember| MemberInfo {
+            id: initial.id,
+            incarnation: incarnation(initial.id),
+            standing: if initial.votes { MemberRole::Voter } else { MemberRole::Learner },
+            address: initial.address.clone(),
         };
-        self.plan.founders.iter().map(seat).collect()
+        self.plan.initial_members.iter().map(member).collect()
     }
 }
 
-/// Checks that raft.ini doesn't name another cluster than the one that `founding` begins.
-fn check_cluster_identity(plan: &Plan, founding: &Founding) -> Result<(), String> {
-    if founding.name != plan.cluster_name {
+/// Checks that raft.ini doesn't name another cluster than the one that `bootstrap` begins.
+fn check_cluster_identity(plan: &Plan, bootstrap: &Bootstrap) -> Result<(), String> {
+    if bootstrap.name != plan.cluster_name {
         return Err(format!(
             "the offered cluster is named {:?}, but this node's raft.ini says {:?}",
-            founding.name, plan.cluster_name
+            bootstrap.name, plan.cluster_name
         ));
     }
-    if let Some(wanted) = plan.cluster.filter(|wanted| *wanted != founding.cluster) {
+    if let Some(wanted) = plan.cluster.filter(|wanted| *wanted != bootstrap.cluster) {
         return Err(format!(
             "the offered cluster is {}, but this node's raft.ini says ClusterId = {wanted}",
-            founding.cluster
+            bootstrap.cluster
         ));
     }
     Ok(())
 }
 
-/// Checks whether `me` may give up its own founding for `founding`. Its founders may. If the other
-/// cluster has committed entries after its founding (`is_decided`), any node may: it may have been
-/// added since, and if it wasn't, the members refuse it. An undecided cluster might never form.
+/// Checks whether `me` may give up its own bootstrap entry for `bootstrap`. Its initial members
+/// may. If the other cluster has committed entries after its bootstrap entry (`is_decided`), any
+/// node may: it may have been added since, and if it wasn't, the members refuse it. An undecided
+/// cluster might never form.
 pub(crate) fn may_change_to(
     me: Member,
     plan: &Plan,
-    founding: &Founding,
+    bootstrap: &Bootstrap,
     is_decided: bool,
 ) -> Result<(), String> {
-    check_cluster_identity(plan, founding)?;
-    if founding.restored != plan.restores {
-        return Err(restored_differs(founding.restored, plan.restores));
+    check_cluster_identity(plan, bootstrap)?;
+    if bootstrap.restored != plan.restores {
+        return Err(restored_differs(bootstrap.restored, plan.restores));
     }
-    let members = &founding.configuration;
-    if is_decided || members.has_seat_for(me) {
+    let configuration = &bootstrap.configuration;
+    if is_decided || configuration.has_place_for(me) {
         return Ok(());
     }
-    Err(match members.seats().iter().any(|seat| seat.id == me.id) {
+    Err(match configuration.members().iter().any(|member| member.id == me.id) {
         true => format!(
             "node {} is a member of the offered cluster, with a different data directory",
             me.id
@@ -336,8 +348,8 @@ pub(crate) fn may_change_to(
 
 /// Explains why a node can't take part without the state that the cluster was restored from: a
 /// majority of such nodes could elect a leader with an empty state.
-fn restored_differs(founding: Option<SnapshotId>, own: Option<SnapshotId>) -> String {
-    match (founding, own) {
+fn restored_differs(bootstrap: Option<SnapshotId>, own: Option<SnapshotId>) -> String {
+    match (bootstrap, own) {
         (Some(restored), None) => format!(
             "the cluster was restored from the snapshot up to {restored}: start this node with \
              --restore and the same file",
@@ -358,44 +370,48 @@ fn restored_differs(founding: Option<SnapshotId>, own: Option<SnapshotId>) -> St
     }
 }
 
-/// A node's founding entry, as compared with another node's.
+/// A node's bootstrap entry, as compared with another node's.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim<'a> {
-    pub(crate) founding: &'a Founding,
+    pub(crate) bootstrap: &'a Bootstrap,
     /// The term of the node's last entry.
     pub(crate) last_term: Term,
 }
 
 impl Claim<'_> {
-    /// Whether this founding is given up for the other one, while no entry after it is committed.
-    /// The founding with the later election wins, as in a log, where a later leader's entries
-    /// replace earlier ones. In the same term, the one of the lower founder wins.
+    /// Whether this bootstrap entry is given up for the other one, while no entry after it is
+    /// committed. The bootstrap entry with the later election wins, as in a log, where a later
+    /// leader's entries replace earlier ones. In the same term, the one of the lower founder wins.
     pub(crate) fn gives_way_to(&self, other: &Claim<'_>) -> bool {
         let rank = |claim: &Claim<'_>| {
-            let Founding { founder, cluster, .. } = claim.founding;
+            let Bootstrap { founder, cluster, .. } = claim.bootstrap;
             (Reverse(claim.last_term), *founder, *cluster)
         };
         let voters = |claim: &Claim<'_>| -> Vec<NodeId> {
-            let seats = claim.founding.configuration.seats().iter();
-            seats.filter(|seat| seat.standing.votes()).map(|seat| seat.id).collect()
+            let members = claim.bootstrap.configuration.members().iter();
+            members.filter(|member| member.standing.votes()).map(|member| member.id).collect()
         };
-        // A cluster that restores a snapshot is founded only when all nodes are up.
-        let is_restored = |claim: &Claim<'_>| claim.founding.restored.is_some();
+        // A cluster that restores a snapshot is bootstrapped only when all nodes are up.
+        let is_restored = |claim: &Claim<'_>| claim.bootstrap.restored.is_some();
         if is_restored(self) || is_restored(other) {
             return false;
         }
         // Majorities of different sets of voters may have no node in common.
-        self.founding.cluster != other.founding.cluster
+        self.bootstrap.cluster != other.bootstrap.cluster
             && voters(self) == voters(other)
             && rank(other) < rank(self)
     }
 }
 
 /// A warning for a cluster that forms without some of its voters.
-pub(crate) fn absent_founders(members: &Configuration) -> Option<String> {
-    let voters: Vec<&Seat> = members.seats().iter().filter(|seat| seat.standing.votes()).collect();
-    let absent: Vec<NodeId> =
-        voters.iter().filter(|seat| seat.member().is_none()).map(|seat| seat.id).collect();
+pub(crate) fn absent_initial_members(configuration: &Configuration) -> Option<String> {
+    let voters: Vec<&MemberInfo> =
+        configuration.members().iter().filter(|member| member.standing.votes()).collect();
+    let absent: Vec<NodeId> = voters
+        .iter()
+        .filter(|member| member.identity().is_none())
+        .map(|member| member.id)
+        .collect();
     if absent.is_empty() {
         return None;
     }
@@ -409,21 +425,22 @@ pub(crate) fn absent_founders(members: &Configuration) -> Option<String> {
 }
 
 /// Explains why the voters that are up can't elect a leader, if the reason is that others were
-/// absent when the cluster formed. A vacant seat has no vote until a leader has recorded the
+/// absent when the cluster formed. A vacancy has no vote until a leader has recorded the
 /// incarnation of the node that takes it. Otherwise a node that was wiped could vote twice.
 pub(crate) fn missing_votes(
-    members: &Configuration,
+    configuration: &Configuration,
     is_there: impl Fn(Member) -> bool,
 ) -> Option<String> {
-    let voters: Vec<&Seat> = members.seats().iter().filter(|seat| seat.standing.votes()).collect();
+    let voters: Vec<&MemberInfo> =
+        configuration.members().iter().filter(|info| info.standing.votes()).collect();
     let absent: Vec<NodeId> =
-        voters.iter().filter(|seat| seat.member().is_none()).map(|seat| seat.id).collect();
-    let known = || voters.iter().filter_map(|seat| seat.member());
+        voters.iter().filter(|info| info.identity().is_none()).map(|info| info.id).collect();
+    let known = || voters.iter().filter_map(|info| info.identity());
     let down: Vec<NodeId> =
         known().filter(|member| !is_there(*member)).map(|member| member.id).collect();
     let needed = voters.len() / 2 + 1;
     let lacking = needed.saturating_sub(known().count() - down.len());
-    if absent.is_empty() || members.is_joint() || lacking == 0 || down.len() < lacking {
+    if absent.is_empty() || configuration.is_joint() || lacking == 0 || down.len() < lacking {
         return None;
     }
     let start = match down.len() == lacking {
@@ -449,7 +466,7 @@ fn nodes(ids: &[NodeId]) -> String {
     }
 }
 
-/// Whether a log with this last entry may contain nothing but elections after its founding entry.
+/// Whether a log with this last entry may contain nothing but elections after its bootstrap entry.
 /// Then each entry has a term of its own, so the index is at most the term plus one.
 pub(crate) const fn may_be_undecided(last: LogId) -> bool {
     last.index.0 <= last.term.0.saturating_add(1)

@@ -90,7 +90,7 @@ impl Sender<'_> {
                 }
             }
             Pace::Replicate => while self.has_room(progress) && self.send_next(progress) {},
-            Pace::Snapshot(sending) => self.pump_pieces(progress, sending),
+            Pace::Snapshot(sending) => self.pump_chunks(progress, sending),
         }
     }
 

@@ -57,7 +57,7 @@ pub struct Raft {
     pub(super) started: Time,
     /// Until then this node gives no vote, because a leader's lease may rely on that. Candidates
     /// that the leader itself asked to take over are exempt.
-    pub(super) pledged_until: Time,
+    pub(super) granted_until: Time,
     /// When a leader's message last arrived.
     pub(super) leader_heard: Option<Time>,
     /// When a quorum last answered this node while it led. Says how old its state may be, and has no
@@ -134,7 +134,7 @@ impl Raft {
             role: Role::Follower(Following::new(None)),
             follower_reads: FollowerReads::default(),
             started: now,
-            pledged_until: now + restored.hard_state.pledge,
+            granted_until: now + restored.hard_state.pledge,
             leader_heard: None,
             led_until: None,
             disk: None,
@@ -165,9 +165,11 @@ impl Raft {
             Input::Propose { token, kind, bytes } => self.propose(token, kind, bytes),
             Input::Read { token, by_lease } => self.read(token, by_lease),
             Input::Transfer { token, to, reason } => self.transfer_leadership(token, to, reason),
-            Input::Seat { token, member, address } => self.seat(token, member, address),
-            Input::ChangeMembers { token, expected, seats } => {
-                self.change_members(token, expected, seats);
+            Input::FillVacancy { token, member, address } => {
+                self.fill_vacancy(token, member, address)
+            }
+            Input::ChangeMembers { token, expected, members } => {
+                self.change_members(token, expected, members);
             }
             Input::Campaign => self.stand_if_allowed("asked to campaign"),
             Input::Persisted(seq) => self.persisted(seq),
@@ -178,9 +180,9 @@ impl Raft {
                 self.log_read(peer, ticket, first, &bytes);
             }
             Input::SnapshotSaved(snapshot) => self.snapshot_saved(snapshot),
-            Input::PieceRead { peer, ticket, bytes } => self.piece_read(peer, ticket, bytes),
-            Input::PieceLost { peer, ticket } => self.piece_lost(peer, ticket),
-            Input::PieceStored { snapshot, has } => self.piece_stored(snapshot, has),
+            Input::ChunkRead { peer, ticket, bytes } => self.chunk_read(peer, ticket, bytes),
+            Input::ChunkLost { peer, ticket } => self.chunk_lost(peer, ticket),
+            Input::ChunkStored { snapshot, has } => self.chunk_stored(snapshot, has),
             Input::SnapshotReceived { snapshot, configuration, log_time } => {
                 self.snapshot_received(snapshot, configuration, log_time);
             }
@@ -212,7 +214,7 @@ impl Raft {
     /// a write seals the entries that the messages carry.
     fn settle(&mut self) {
         self.continue_change();
-        self.settle_pledge();
+        self.settle_lease_grant();
         while let Some(write) = self.gates.next_write(&self.log) {
             self.outputs.push_back(Output::Write(write));
         }
@@ -248,7 +250,7 @@ impl Raft {
     /// Appends a client's entry, or refuses it.
     fn propose(&mut self, token: Token, kind: EntryKind, bytes: u64) {
         let owned =
-            matches!(kind, EntryKind::NOOP | EntryKind::FOUNDING | EntryKind::CONFIGURATION);
+            matches!(kind, EntryKind::NOOP | EntryKind::BOOTSTRAP | EntryKind::CONFIGURATION);
         assert!(!owned, "entries of kind {kind:?} aren't proposed");
         match self.proposal_refusal(bytes) {
             Some(reason) => self.outputs.push_back(Output::Refused { token, reason }),

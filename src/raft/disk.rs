@@ -32,9 +32,9 @@ impl Raft {
     /// them would be a better leader.
     fn others_are_ahead(&self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
-        let level = self.configurations.voters().reached(Index::ZERO, |voter| {
+        let quorum_index = self.configurations.voters().reached(Index::ZERO, |voter| {
             leading.peer(voter).map_or(Index::ZERO, |progress| progress.matched)
         });
-        level > self.gates.durable_index()
+        quorum_index > self.gates.durable_index()
     }
 }

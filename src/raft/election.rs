@@ -54,7 +54,7 @@ impl Raft {
         }
         let most = self.config.election_timeout / 2;
         let timeout = self.random.between(most / 2, most);
-        self.timers.set(Timer::Election, self.pledged_until + timeout);
+        self.timers.set(Timer::Election, self.granted_until + timeout);
     }
 
     pub(super) fn election_timeout(&mut self) {
@@ -90,19 +90,19 @@ impl Raft {
 
     /// Stands for election if this node may do so and isn't the leader.
     pub(super) fn stand_if_allowed(&mut self, reason: &'static str) {
-        if self.role.kind() == RoleKind::Leader || self.is_pledged() {
+        if self.role.kind() == RoleKind::Leader || self.has_granted_lease() {
             return;
         }
         if !self.may_stand() {
             self.forget_leader("no message from a leader");
         } else if self.config.pre_vote {
-            self.ask_before_standing(reason);
+            self.begin_pre_vote(reason);
         } else {
             self.stand(false, reason);
         }
     }
 
-    fn ask_before_standing(&mut self, reason: &'static str) {
+    fn begin_pre_vote(&mut self, reason: &'static str) {
         self.set_election_timer();
         self.change_role(Role::PreCandidate(Votes::default()), reason);
         for peer in self.others() {
@@ -184,7 +184,7 @@ impl Raft {
     }
 
     /// Whether this node should refuse its vote to others: it heard from a leader less than an
-    /// election timeout ago, or its pledge to a leader is still in force. A leader counts as
+    /// election timeout ago, or its lease grant to a leader is still in force. A leader counts as
     /// hearing itself while a quorum answers it.
     pub(super) fn has_heard_leader(&self) -> bool {
         let heard = match &self.role {
@@ -192,7 +192,7 @@ impl Raft {
             _ => self.leader_heard,
         };
         heard.is_some_and(|heard| self.now < heard + self.config.election_timeout)
-            || self.is_pledged()
+            || self.has_granted_lease()
     }
 
     /// Answers whether the sender would get a vote. This promises nothing and changes nothing.

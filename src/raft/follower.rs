@@ -30,7 +30,7 @@ pub(super) struct Following {
 #[derive(Clone, Debug, Default)]
 struct Owed {
     /// The matched and durable index, even if they haven't risen.
-    level: bool,
+    indexes: bool,
     /// Entries were dropped because too much isn't durable yet.
     busy: bool,
     /// The lowest [`Append::prev`] that isn't in the log.
@@ -67,7 +67,7 @@ impl Raft {
             Fit::Impossible(reason) => return self.dropped(from, reason),
             Fit::Conflict => return self.owe_conflict(append.prev),
             Fit::Held(last) => {
-                self.owe(|owed| owed.level = true);
+                self.owe(|owed| owed.indexes = true);
                 self.matched_to(last, append.commit);
                 return;
             }
@@ -228,7 +228,7 @@ impl Raft {
         } else if let Some(prev) = conflict {
             let hint = log.last_within(prev).unwrap_or(log.base());
             Some(AppendReply::Conflict { rejected: prev.index, hint })
-        } else if owed.level || owed.conflict.is_some() || durable > following.acknowledged {
+        } else if owed.indexes || owed.conflict.is_some() || durable > following.acknowledged {
             Some(AppendReply::Accepted { matched, durable })
         } else {
             None
@@ -237,7 +237,7 @@ impl Raft {
             following.acknowledged = durable;
         }
         if let Some(round) = owed.round {
-            let pledge = self.pledge();
+            let pledge = self.lease_grant();
             self.send(leader, Body::HeartbeatReply { round, matched, durable, pledge });
         }
         if let Some(reply) = reply {
@@ -250,7 +250,7 @@ impl Raft {
 fn configurations_of(batch: &Batch) -> Option<Vec<(Index, Configuration)>> {
     let mut found = Vec::new();
     for mark in batch.marks() {
-        if !matches!(mark.kind, EntryKind::CONFIGURATION | EntryKind::FOUNDING) {
+        if !matches!(mark.kind, EntryKind::CONFIGURATION | EntryKind::BOOTSTRAP) {
             continue;
         }
         let entry = batch.entry(mark.id.index)?;

@@ -5,7 +5,7 @@
 //!   [`Gates::assert_open`].
 //! - A granted vote is sent only after that vote is durable. Likewise, a candidate counts its own
 //!   vote only then.
-//! - A pledge is never longer than the one in the durable hard state.
+//! - A lease grant is never longer than the one in the durable hard state.
 //! - An entry is written only after its term is durable. Hard state and entries share a numbered
 //!   write, and the hard state is made durable first.
 //! - What a follower reports about its log is `min(matched, durable)`, read when the message is
@@ -96,17 +96,17 @@ impl Gates {
         self.current
     }
 
-    pub(super) const fn pledge(&self) -> Duration {
+    pub(super) const fn lease_grant(&self) -> Duration {
         self.current.pledge
     }
 
-    pub(super) const fn durable_pledge(&self) -> Duration {
+    pub(super) const fn durable_lease_grant(&self) -> Duration {
         self.durable.pledge
     }
 
-    /// Allows pledges of this length once the hard state is durable.
-    pub(super) const fn pledge_up_to(&mut self, pledge: Duration) {
-        self.current.pledge = pledge;
+    /// Allows lease grants of this length once the hard state is durable.
+    pub(super) const fn grant_leases_up_to(&mut self, grant: Duration) {
+        self.current.pledge = grant;
     }
 
     pub(super) const fn durable_index(&self) -> Index {
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn no_earlier_write_raises_the_level_above_what_was_kept() {
+    fn no_earlier_write_raises_the_durable_index_above_what_was_kept() {
         let (mut log, mut gates) = (log(&[1, 1, 1]), gates(1));
         assert_eq!(gates.next_write(&log).unwrap().seq, WriteSeq(1));
         log.truncate(Index(1));

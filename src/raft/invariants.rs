@@ -4,7 +4,7 @@
 use super::core::{Raft, Role};
 use super::follower::Following;
 use super::replication::Leading;
-use crate::model::{HardState, Index, LogId, Member, Seat, Standing, WriteSeq};
+use crate::model::{HardState, Index, LogId, Member, MemberInfo, MemberRole, WriteSeq};
 
 /// The values that a step may only change in certain ways.
 #[derive(Clone, Debug)]
@@ -106,7 +106,7 @@ impl Raft {
         let before = self.log.term(leading.term_start.previous());
         assert!(before.is_none_or(|term| term < self.gates.term()));
         if self.commit >= leading.term_start && self.commit >= self.configurations.index() {
-            let reached = self.quorum_level(leading);
+            let reached = self.quorum_index(leading);
             assert!(self.commit <= reached, "committed {} on a quorum of {reached}", self.commit);
         }
         self.check_changes(leading);
@@ -126,7 +126,7 @@ impl Raft {
 
     /// Once a leader has committed an entry of its term, it has at most one uncommitted
     /// configuration. What is committed under the configuration in force is on a majority of each
-    /// set of voters. This is counted seat by seat, without the code that the core itself uses.
+    /// set of voters. This is counted member by member, without the code that the core itself uses.
     fn check_changes(&self, leading: &Leading) {
         if self.commit < leading.term_start {
             return;
@@ -136,14 +136,16 @@ impl Raft {
         if pending == 1 {
             return;
         }
-        let level = |member| match leading.peer(member) {
+        let match_index = |member| match leading.peer(member) {
             _ if member == self.config.me => self.gates.durable_index(),
             progress => progress.map_or(Index::ZERO, |progress| progress.matched),
         };
-        for votes in [Standing::votes_in_outgoing, Standing::votes_in_incoming] {
-            let seats = self.configurations.current().seats();
-            let set = || seats.iter().filter(|seat| votes(seat.standing));
-            let holds = |seat: &&Seat| seat.member().is_some_and(|it| level(it) >= self.commit);
+        for votes in [MemberRole::votes_in_outgoing, MemberRole::votes_in_incoming] {
+            let members = self.configurations.current().members();
+            let set = || members.iter().filter(|info| votes(info.standing));
+            let holds = |info: &&MemberInfo| {
+                info.identity().is_some_and(|it| match_index(it) >= self.commit)
+            };
             let (count, voters) = (set().filter(holds).count(), set().count());
             assert!(count * 2 > voters, "{} is on {count} of {voters} disks", self.commit);
         }
@@ -178,7 +180,7 @@ impl Raft {
         assert!(self.apply_issued >= before.apply_issued && self.applied >= before.applied);
         assert!(self.gates.last_seq() >= before.last_seq, "a write was numbered twice");
         if self.log.holds(before.last) {
-            assert!(self.gates.durable_index() >= before.durable, "the durable level fell");
+            assert!(self.gates.durable_index() >= before.durable, "the durable index fell");
         }
         let leads = matches!(self.role, Role::Leader(_));
         if leads && before.leads && term == before.hard_state.term {
@@ -195,7 +197,7 @@ impl Raft {
             let fell = |(member, matched): &(Member, Index)| {
                 leading.peer(*member).is_some_and(|peer| peer.matched < *matched)
             };
-            assert!(!before.matched.iter().any(fell), "a matched level fell");
+            assert!(!before.matched.iter().any(fell), "a match index fell");
         }
     }
 }

@@ -8,7 +8,7 @@ use super::event::Event;
 use super::membership_change::ChangeRefusal;
 use crate::model::{
     Batch, Boot, Configuration, EntryHeader, EntryKind, HardState, Index, LogId, LogTime, Member,
-    Message, NodeId, Seat, SnapshotId, Span, Term, WriteSeq,
+    MemberInfo, Message, NodeId, SnapshotId, Span, Term, WriteSeq,
 };
 
 /// The settings of a node's core. They don't change while it runs.
@@ -71,7 +71,7 @@ pub enum Input {
     Propose {
         /// Returned in [`Output::Proposed`] or [`Output::Refused`].
         token: Token,
-        /// The kind of the entry: a command, settings, a point or a feature level.
+        /// The kind of the entry: a command, settings, a checkpoint or a feature level.
         kind: EntryKind,
         /// The length of the entry once it is encoded.
         bytes: u64,
@@ -104,24 +104,24 @@ pub enum Input {
     /// Change the members. The core answers at once: with [`Output::Proposed`] and the first
     /// configuration of the change, with [`Output::Unchanged`], or with [`Output::Refused`]. Once
     /// that first configuration is committed, the change completes on its own, even under another
-    /// leader, because the seats say what is left to do.
+    /// leader, because the members' roles say what is left to do.
     ChangeMembers {
         /// Returned with the answer.
         token: Token,
         /// The log index of the configuration that the caller has seen. If another one is in force,
         /// the core refuses the change, unless it asks for the same members.
         expected: Index,
-        /// The wanted members, in any order, each a [`Voter`](crate::model::Standing::Voter) or a
-        /// [`Learner`](crate::model::Standing::Learner). New voters start as learners and get their
-        /// votes once all of them have caught up.
-        seats: Vec<Seat>,
+        /// The wanted members, in any order, each a [`Voter`](crate::model::MemberRole::Voter) or a
+        /// [`Learner`](crate::model::MemberRole::Learner). New voters start as learners and get
+        /// their votes once all of them have caught up.
+        members: Vec<MemberInfo>,
     },
-    /// Fill the vacant seat of `member.id` with this incarnation, because a founder that was absent
-    /// has arrived. Answered by [`Output::Proposed`] or [`Output::Refused`].
-    Seat {
+    /// Fill the vacancy of `member.id` with this incarnation, because an initial member that was
+    /// absent has arrived. Answered by [`Output::Proposed`] or [`Output::Refused`].
+    FillVacancy {
         /// Returned with the answer.
         token: Token,
-        /// The founder that has arrived.
+        /// The member that has arrived.
         member: Member,
         /// Where it is reached, as `host:port`, in at most
         /// [`MAX_ADDRESS_BYTES`](crate::model::MAX_ADDRESS_BYTES). Neither raft.ini nor a hello can
@@ -158,28 +158,28 @@ pub enum Input {
     /// This node took a snapshot after an entry that is applied and durable here. The file has its
     /// final name, durably, and was verified by reading it again.
     SnapshotSaved(SnapshotId),
-    /// The bytes that [`Output::ReadPiece`] asked for are in memory. If they come too late to be
+    /// The bytes that [`Output::ReadChunk`] asked for are in memory. If they come too late to be
     /// useful, the core ignores them.
-    PieceRead {
+    ChunkRead {
         /// The peer for which they were read.
         peer: Member,
-        /// The ticket of the [`Output::ReadPiece`].
+        /// The ticket of the [`Output::ReadChunk`].
         ticket: u64,
         /// How many bytes there are, at least one. Fewer than requested only at the end of the
         /// file.
         bytes: u64,
     },
-    /// The file that [`Output::ReadPiece`] named is gone or damaged.
-    PieceLost {
+    /// The file that [`Output::ReadChunk`] named is gone or damaged.
+    ChunkLost {
         /// The peer for which it was to be read.
         peer: Member,
-        /// The ticket of the [`Output::ReadPiece`].
+        /// The ticket of the [`Output::ReadChunk`].
         ticket: u64,
     },
-    /// The answer to one [`Output::StorePiece`]. If the piece was damaged or there was no space for
+    /// The answer to one [`Output::StoreChunk`]. If the chunk was damaged or there was no space for
     /// it, `has` shows that it is missing, and the core asks for it again.
-    PieceStored {
-        /// The snapshot that the piece belongs to.
+    ChunkStored {
+        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
         /// How many bytes from the beginning of the file are stored.
         has: u64,
@@ -294,9 +294,9 @@ pub enum Output {
     /// node.
     Release(Index),
     /// Read and verify bytes of a snapshot for a peer. There is one such read at a time for each
-    /// peer. Tickets are shared with [`Output::ReadLog`]. Answered by [`Input::PieceRead`] or
-    /// [`Input::PieceLost`].
-    ReadPiece {
+    /// peer. Tickets are shared with [`Output::ReadLog`]. Answered by [`Input::ChunkRead`] or
+    /// [`Input::ChunkLost`].
+    ReadChunk {
         /// The peer for which to read.
         peer: Member,
         /// A number that grows with each read. Returned with the answer.
@@ -305,12 +305,12 @@ pub enum Output {
         snapshot: SnapshotId,
         /// The offset of the first byte in its file.
         offset: u64,
-        /// How many bytes to read, at most [`MAX_PIECE_BYTES`](crate::model::MAX_PIECE_BYTES). Read
+        /// How many bytes to read, at most [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES). Read
         /// fewer only where the file ends.
         max_bytes: u64,
     },
     /// Send a [`crate::model::Body::Piece`] with the bytes that were just read for this peer.
-    SendPiece {
+    SendChunk {
         /// The receiver.
         to: Member,
         /// The sender's term.
@@ -323,11 +323,11 @@ pub enum Output {
         bytes: u64,
     },
     /// Write these bytes to the file of the snapshot that is being received. Anything received of
-    /// another snapshot may be deleted. Answered by [`Input::PieceStored`].
-    StorePiece {
+    /// another snapshot may be deleted. Answered by [`Input::ChunkStored`].
+    StoreChunk {
         /// The snapshot that is being received.
         snapshot: SnapshotId,
-        /// The offset of the bytes in the file. It is the end of the last piece, or lower if that
+        /// The offset of the bytes in the file. It is the end of the last chunk, or lower if that
         /// one was damaged.
         offset: u64,
         /// The bytes to write.
@@ -367,7 +367,7 @@ pub enum Output {
 pub struct Write {
     /// Grows by one with each write.
     pub seq: WriteSeq,
-    /// Term, vote and pledge, if they have changed.
+    /// Term, vote and lease grant, if they have changed.
     pub hard_state: Option<HardState>,
     /// The last entry of earlier writes that remains in the log. Entries above it are replaced.
     pub keep: LogId,
@@ -393,11 +393,11 @@ pub enum Refusal {
     NoTarget,
     /// The other node didn't take over in time. This node still leads.
     TransferFailed,
-    /// A vacant seat can't be filled yet, because another change of members or the first entry of
-    /// this leader's term isn't committed.
+    /// A vacancy can't be filled yet, because another change of members or the first entry of this
+    /// leader's term isn't committed.
     NotYet,
-    /// The configuration has no vacant seat for this node id, or this member was removed.
-    NoSeat,
+    /// The configuration has no vacancy for this node id, or this member was removed.
+    NoVacancy,
     /// The change of members isn't possible.
     Change(ChangeRefusal),
 }

@@ -6,7 +6,7 @@ use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::{Output, Refusal, Token};
 use super::timers::Timer;
-use crate::model::{Body, Member, NodeId, Standing, Time};
+use crate::model::{Body, Member, MemberRole, NodeId, Time};
 
 /// A leadership transfer that is under way. Meanwhile the leader accepts no proposals.
 #[derive(Clone, Debug)]
@@ -86,9 +86,9 @@ impl Raft {
         let patience = self.config.election_timeout;
         let configuration = self.configurations.current();
         let stays = |member| {
-            let seat = configuration.seat(member);
-            seat.is_some_and(|it| {
-                it.standing.votes() && it.standing.goal() == Some(Standing::Voter)
+            let info = configuration.member(member);
+            info.is_some_and(|it| {
+                it.standing.votes() && it.standing.goal() == Some(MemberRole::Voter)
             })
         };
         let able = leading.peers.iter().filter(|progress| {
@@ -112,7 +112,7 @@ impl Raft {
     /// is chosen. If there is none, the transfer fails at once.
     pub(super) fn successor_disconnected(&mut self, gone: Member) {
         let next = self.successor(None);
-        let is_member = self.configurations.current().seat(self.config.me).is_some();
+        let is_member = self.configurations.current().member(self.config.me).is_some();
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(mut transfer) = leading.transfer.take_if(|now| now.target == gone) else { return };
         match next.filter(|_| !transfer.is_chosen) {

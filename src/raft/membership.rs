@@ -1,4 +1,4 @@
-//! The configurations in the log, and filling a vacant seat (dissertation, chapter 4).
+//! The configurations in the log, and filling a vacancy (dissertation, chapter 4).
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use super::event::Event;
 use super::io::{Output, Refusal, Token};
 use super::quorum::Voters;
 use crate::model::{
-    ByteReader, Configuration, EntryKind, EntryRef, Founding, Index, Malformed, Member, Seat,
+    Bootstrap, ByteReader, Configuration, EntryKind, EntryRef, Index, Malformed, Member, MemberInfo,
 };
 
 /// The configurations in the log, each with its index. The last one is in force as soon as it is
@@ -47,7 +47,7 @@ impl Configurations {
         self.stack.back().expect("there always is a configuration").0
     }
 
-    /// The log index of the oldest configuration that is kept: that of the founding entry, of the
+    /// The log index of the oldest configuration that is kept: that of the bootstrap entry, of the
     /// base of the log, or of the last one that was applied. It is committed, so it is never
     /// replaced.
     pub(super) fn oldest_index(&self) -> Index {
@@ -118,7 +118,7 @@ impl Configurations {
 /// The configuration in an entry, if it is of a kind that has one.
 pub(super) fn configuration_of(entry: EntryRef<'_>) -> Result<Option<Configuration>, Malformed> {
     match entry.kind() {
-        EntryKind::FOUNDING => Ok(Some(Founding::decode(entry.payload())?.configuration)),
+        EntryKind::BOOTSTRAP => Ok(Some(Bootstrap::decode(entry.payload())?.configuration)),
         EntryKind::CONFIGURATION => {
             let mut reader = ByteReader::new(entry.payload());
             let configuration = Configuration::decode(&mut reader)?;
@@ -145,7 +145,7 @@ impl Raft {
     /// leader. That candidate may have an uncommitted configuration in which this node votes, so
     /// that it can't win without this node, and nobody else without the candidate.
     pub(super) fn may_stand(&self) -> bool {
-        let is_member = self.configurations.current().seat(self.config.me).is_some();
+        let is_member = self.configurations.current().member(self.config.me).is_some();
         if is_member && self.has_newer_log && self.leader().is_none() {
             return true;
         }
@@ -154,8 +154,11 @@ impl Raft {
 
     /// All other members, voters and learners.
     pub(super) fn others(&self) -> Vec<Member> {
-        let seats = self.configurations.current().seats().iter();
-        seats.filter_map(Seat::member).filter(|member| *member != self.config.me).collect()
+        let members = self.configurations.current().members().iter();
+        members
+            .filter_map(MemberInfo::identity)
+            .filter(|member| *member != self.config.me)
+            .collect()
     }
 
     pub(super) fn enter_configuration(&mut self, index: Index, configuration: Configuration) {
@@ -191,26 +194,26 @@ impl Raft {
         }
     }
 
-    /// Fills the vacant seat of `member.id`. Every set of voters keeps its size and its present
+    /// Fills the vacancy of `member.id`. Every set of voters keeps its size and its present
     /// members, so any majority before overlaps with any majority after. An ordinary entry is
     /// therefore enough.
-    pub(super) fn seat(&mut self, token: Token, member: Member, address: String) {
-        if let Some(reason) = self.seat_refusal(member) {
+    pub(super) fn fill_vacancy(&mut self, token: Token, member: Member, address: String) {
+        if let Some(reason) = self.vacancy_refusal(member) {
             self.outputs.push_back(Output::Refused { token, reason });
             return;
         }
         let current = self.configurations.current();
-        let seats = current.seats().iter().map(|seat| {
-            let vacant = seat.id == member.id && seat.incarnation.is_none();
-            let incarnation = if vacant { Some(member.incarnation) } else { seat.incarnation };
-            let address = if vacant { address.clone() } else { seat.address.clone() };
-            Seat { incarnation, address, ..*seat }
+        let members = current.members().iter().map(|info| {
+            let vacant = info.id == member.id && info.incarnation.is_none();
+            let incarnation = if vacant { Some(member.incarnation) } else { info.incarnation };
+            let address = if vacant { address.clone() } else { info.address.clone() };
+            MemberInfo { incarnation, address, ..*info }
         });
-        let next = current.followed_by(seats.collect());
+        let next = current.followed_by(members.collect());
         self.append_configuration(Some(token), next);
     }
 
-    fn seat_refusal(&self, member: Member) -> Option<Refusal> {
+    fn vacancy_refusal(&self, member: Member) -> Option<Refusal> {
         let Role::Leader(leading) = &self.role else {
             return Some(Refusal::NotLeader(self.leader()));
         };
@@ -221,8 +224,8 @@ impl Raft {
             return Some(Refusal::NotYet);
         }
         let configuration = self.configurations.current();
-        let vacant = |seat: &Seat| seat.id == member.id && seat.incarnation.is_none();
-        let used = configuration.seat(member).is_some() || configuration.was_removed(member);
-        (used || !configuration.seats().iter().any(vacant)).then_some(Refusal::NoSeat)
+        let vacant = |info: &MemberInfo| info.id == member.id && info.incarnation.is_none();
+        let used = configuration.member(member).is_some() || configuration.was_removed(member);
+        (used || !configuration.members().iter().any(vacant)).then_some(Refusal::NoVacancy)
     }
 }

@@ -16,8 +16,8 @@ use super::core::{Raft, Role};
 use super::io::{Output, Refusal, Token};
 use super::replication::Leading;
 use crate::model::{
-    Configuration, ENTRY_HEADER_BYTES, EntryKind, Index, MAX_ADDRESS_BYTES, MAX_SEATS, Member,
-    NodeId, Seat, Standing,
+    Configuration, ENTRY_HEADER_BYTES, EntryKind, Index, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member,
+    MemberInfo, MemberRole, NodeId,
 };
 
 /// Why a change of members was refused.
@@ -73,36 +73,35 @@ pub enum ChangeRefusal {
     /// The same id and incarnation were a member before.
     #[error("node {id} was a member before, and needs a new data directory", id = .0.id)]
     UsedBefore(Member),
-    /// A node id may have two seats only if one is a voter's, the other a learner's, and their
-    /// incarnations differ.
+    /// A node id may be listed twice only as a voter and a learner, with different incarnations.
     #[error(
         "node {0} may have two seats only as a voter and a learner with different data directories"
     )]
-    TwoSeats(NodeId),
+    ListedTwice(NodeId),
     /// Two node ids have the same address.
     #[error("nodes {0} and {1} have the same address")]
     SameAddress(NodeId, NodeId),
-    /// A seat has no address, or one that is too long.
+    /// A member has no address, or one that is too long.
     #[error("the address of node {0} is empty or longer than {MAX_ADDRESS_BYTES} bytes")]
     BadAddress(NodeId),
-    /// A seat has no incarnation, and isn't a seat that is vacant already.
+    /// A member has no incarnation, and isn't a vacancy already.
     #[error("node {0} has no incarnation")]
     NoIncarnation(NodeId),
-    /// A seat is neither a voter's nor a learner's.
+    /// A member is neither a voter nor a learner.
     #[error("node {0} would be neither a voter nor a learner")]
     NoGoal(NodeId),
-    /// There would be too many seats during the change. Seats that are to be removed count until it
-    /// is over.
-    #[error("the change needs {seats} seats, and at most {MAX_SEATS} are allowed")]
-    TooManySeats {
-        /// How many seats there would be.
-        seats: usize,
+    /// There would be too many members during the change. Members that are to be removed count
+    /// until it is over.
+    #[error("the change needs {members} seats, and at most {MAX_MEMBERS} are allowed")]
+    TooManyMembers {
+        /// How many members there would be.
+        members: usize,
     },
 }
 
 impl Raft {
     /// Changes the members to `goal`, if the configuration at `expected` is in force.
-    pub(super) fn change_members(&mut self, token: Token, expected: Index, goal: Vec<Seat>) {
+    pub(super) fn change_members(&mut self, token: Token, expected: Index, goal: Vec<MemberInfo>) {
         match self.plan_change(expected, goal) {
             Err(reason) => self.outputs.push_back(Output::Refused { token, reason }),
             Ok(None) => {
@@ -118,7 +117,7 @@ impl Raft {
     fn plan_change(
         &self,
         expected: Index,
-        mut goal: Vec<Seat>,
+        mut goal: Vec<MemberInfo>,
     ) -> Result<Option<Configuration>, Refusal> {
         let Role::Leader(leading) = &self.role else {
             return Err(Refusal::NotLeader(self.leader()));
@@ -128,7 +127,7 @@ impl Raft {
         }
         self.may_change(leading)?;
         let current = self.configurations.current();
-        goal.sort_by_key(|seat| (seat.id, seat.incarnation));
+        goal.sort_by_key(|member| (member.id, member.incarnation));
         if goal == current.goal() {
             return Ok(None);
         }
@@ -141,14 +140,14 @@ impl Raft {
         }
         check_goal(&goal, current)?;
         self.check_live(leading, &goal)?;
-        let mut seats = prepared(current, &goal);
-        if seats.len() > MAX_SEATS as usize {
-            return Err(ChangeRefusal::TooManySeats { seats: seats.len() }.into());
+        let mut members = prepared(current, &goal);
+        if members.len() > MAX_MEMBERS as usize {
+            return Err(ChangeRefusal::TooManyMembers { members: members.len() }.into());
         }
-        if self.have_caught_up(leading, &seats) {
-            seats = joint(&seats);
+        if self.have_caught_up(leading, &members) {
+            members = joint(&members);
         }
-        Ok(Some(current.followed_by(seats)))
+        Ok(Some(current.followed_by(members)))
     }
 
     /// Whether the leader may append a configuration. At most one may be uncommitted at a time.
@@ -169,12 +168,12 @@ impl Raft {
 
     /// Whether a majority of the future voters is live. New members count as live, because the
     /// change waits for them.
-    fn check_live(&self, leading: &Leading, goal: &[Seat]) -> Result<(), ChangeRefusal> {
+    fn check_live(&self, leading: &Leading, goal: &[MemberInfo]) -> Result<(), ChangeRefusal> {
         let patience = self.config.election_timeout;
         let (mut live, mut unheard, mut voters) = (0, 0, 0);
-        for seat in goal.iter().filter(|seat| seat.standing == Standing::Voter) {
+        for info in goal.iter().filter(|info| info.standing == MemberRole::Voter) {
             voters += 1;
-            let Some(member) = seat.member() else { continue };
+            let Some(member) = info.identity() else { continue };
             match leading.peer(member) {
                 Some(progress) if progress.is_live(self.now, patience) => live += 1,
                 Some(progress) if progress.is_unheard(self.now, patience) => unheard += 1,
@@ -193,17 +192,17 @@ impl Raft {
     }
 
     /// Whether all joining members have caught up and a majority of the future voters is live.
-    fn have_caught_up(&self, leading: &Leading, seats: &[Seat]) -> bool {
+    fn have_caught_up(&self, leading: &Leading, members: &[MemberInfo]) -> bool {
         let patience = self.config.election_timeout;
-        let mut joining = seats.iter().filter(|seat| seat.standing == Standing::Joining);
-        let joining = joining.all(|seat| {
+        let mut joining = members.iter().filter(|info| info.standing == MemberRole::Joining);
+        let joining = joining.all(|info| {
             // A leader can be a joining member itself, if the last configuration took its vote away
             // and this change gives it back.
-            let leads = seat.member() == Some(self.config.me);
-            let progress = seat.member().and_then(|member| leading.peer(member));
+            let leads = info.identity() == Some(self.config.me);
+            let progress = info.identity().and_then(|member| leading.peer(member));
             leads || progress.is_some_and(|progress| progress.has_caught_up(self.now, patience))
         });
-        let goal: Vec<Seat> = seats.iter().filter_map(Seat::at_its_goal).collect();
+        let goal: Vec<MemberInfo> = members.iter().filter_map(MemberInfo::at_its_goal).collect();
         joining && self.check_live(leading, &goal).is_ok()
     }
 
@@ -216,19 +215,19 @@ impl Raft {
         }
         let current = self.configurations.current();
         let is_transferring = leading.transfer.is_some();
-        let seats = if current.is_joint() && !is_transferring {
+        let members = if current.is_joint() && !is_transferring {
             current.goal()
         } else if current.is_prepared() && !is_transferring {
-            if !self.have_caught_up(leading, current.seats()) {
+            if !self.have_caught_up(leading, current.members()) {
                 return;
             }
-            joint(current.seats())
+            joint(current.members())
         } else if !self.is_voter() {
             return self.yield_leadership("this node is no longer a voter");
         } else {
             return;
         };
-        let next = current.followed_by(seats);
+        let next = current.followed_by(members);
         self.append_configuration(None, next);
     }
 
@@ -245,84 +244,84 @@ impl Raft {
 
 /// Checks everything about a wanted set of members that doesn't depend on their state. `goal` is
 /// ordered.
-fn check_goal(goal: &[Seat], current: &Configuration) -> Result<(), ChangeRefusal> {
-    for seat in goal {
-        if !matches!(seat.standing, Standing::Voter | Standing::Learner) {
-            return Err(ChangeRefusal::NoGoal(seat.id));
+fn check_goal(goal: &[MemberInfo], current: &Configuration) -> Result<(), ChangeRefusal> {
+    for info in goal {
+        if !matches!(info.standing, MemberRole::Voter | MemberRole::Learner) {
+            return Err(ChangeRefusal::NoGoal(info.id));
         }
-        if seat.address.is_empty() || seat.address.len() > usize::from(MAX_ADDRESS_BYTES) {
-            return Err(ChangeRefusal::BadAddress(seat.id));
+        if info.address.is_empty() || info.address.len() > usize::from(MAX_ADDRESS_BYTES) {
+            return Err(ChangeRefusal::BadAddress(info.id));
         }
-        match seat.member() {
-            None if find(current.seats(), seat).is_none() => {
-                return Err(ChangeRefusal::NoIncarnation(seat.id));
+        match info.identity() {
+            None if find(current.members(), info).is_none() => {
+                return Err(ChangeRefusal::NoIncarnation(info.id));
             }
             Some(member) if current.was_removed(member) => {
                 return Err(ChangeRefusal::UsedBefore(member));
             }
             _ => {}
         }
-        for other in goal.iter().filter(|other| !std::ptr::eq(*other, seat)) {
-            if other.id == seat.id {
-                let is_same = other.incarnation == seat.incarnation;
-                if is_same || other.standing == seat.standing {
-                    return Err(ChangeRefusal::TwoSeats(seat.id));
+        for other in goal.iter().filter(|other| !std::ptr::eq(*other, info)) {
+            if other.id == info.id {
+                let is_same = other.incarnation == info.incarnation;
+                if is_same || other.standing == info.standing {
+                    return Err(ChangeRefusal::ListedTwice(info.id));
                 }
-            } else if other.address == seat.address {
-                return Err(ChangeRefusal::SameAddress(seat.id, other.id));
+            } else if other.address == info.address {
+                return Err(ChangeRefusal::SameAddress(info.id, other.id));
             }
         }
     }
-    let mut voters = goal.iter().filter(|seat| seat.standing == Standing::Voter);
-    if !voters.any(|seat| seat.incarnation.is_some()) {
+    let mut voters = goal.iter().filter(|info| info.standing == MemberRole::Voter);
+    if !voters.any(|info| info.incarnation.is_some()) {
         return Err(ChangeRefusal::NoVoters);
     }
     Ok(())
 }
 
-/// The seats of the prepared configuration, with which a change to `goal` begins. It has the same
+/// The members of the prepared configuration, with which a change to `goal` begins. It has the same
 /// voters as before.
-fn prepared(current: &Configuration, goal: &[Seat]) -> Vec<Seat> {
-    let mut seats: Vec<Seat> = Vec::with_capacity(goal.len());
-    for seat in current.seats() {
-        let goal = find(goal, seat);
-        let standing = match (seat.standing.votes(), goal.map(|goal| goal.standing)) {
-            (true, Some(Standing::Voter)) => Standing::Voter,
-            (true, Some(_)) => Standing::Retiring,
-            (true, None) => Standing::Leaving,
-            (false, Some(Standing::Voter)) => Standing::Joining,
-            (false, Some(_)) => Standing::Learner,
+fn prepared(current: &Configuration, goal: &[MemberInfo]) -> Vec<MemberInfo> {
+    let mut members: Vec<MemberInfo> = Vec::with_capacity(goal.len());
+    for member in current.members() {
+        let goal = find(goal, member);
+        let standing = match (member.standing.votes(), goal.map(|goal| goal.standing)) {
+            (true, Some(MemberRole::Voter)) => MemberRole::Voter,
+            (true, Some(_)) => MemberRole::Retiring,
+            (true, None) => MemberRole::Leaving,
+            (false, Some(MemberRole::Voter)) => MemberRole::Joining,
+            (false, Some(_)) => MemberRole::Learner,
             (false, None) => continue,
         };
-        let address = goal.map_or(&seat.address, |goal| &goal.address).clone();
-        seats.push(Seat { standing, address, ..seat.clone() });
+        let address = goal.map_or(&member.address, |goal| &goal.address).clone();
+        members.push(MemberInfo { standing, address, ..member.clone() });
     }
-    for new in goal.iter().filter(|goal| find(current.seats(), goal).is_none()) {
+    for new in goal.iter().filter(|goal| find(current.members(), goal).is_none()) {
         let standing = match new.standing {
-            Standing::Voter => Standing::Joining,
+            MemberRole::Voter => MemberRole::Joining,
             other => other,
         };
-        seats.push(Seat { standing, ..new.clone() });
+        members.push(MemberInfo { standing, ..new.clone() });
     }
-    seats
+    members
 }
 
-/// The seats of the joint configuration that follows a prepared one.
-fn joint(prepared: &[Seat]) -> Vec<Seat> {
-    let entered = prepared.iter().map(|seat| {
-        let standing = match seat.standing {
-            Standing::Joining => Standing::Incoming,
-            Standing::Leaving => Standing::Outgoing,
-            Standing::Retiring => Standing::Demoted,
+/// The members of the joint configuration that follows a prepared one.
+fn joint(prepared: &[MemberInfo]) -> Vec<MemberInfo> {
+    let entered = prepared.iter().map(|member| {
+        let standing = match member.standing {
+            MemberRole::Joining => MemberRole::Incoming,
+            MemberRole::Leaving => MemberRole::Outgoing,
+            MemberRole::Retiring => MemberRole::Demoted,
             other => other,
         };
-        Seat { standing, ..seat.clone() }
+        MemberInfo { standing, ..member.clone() }
     });
     entered.collect()
 }
 
-fn find<'a>(seats: &'a [Seat], wanted: &Seat) -> Option<&'a Seat> {
-    seats.iter().find(|seat| (seat.id, seat.incarnation) == (wanted.id, wanted.incarnation))
+fn find<'a>(members: &'a [MemberInfo], wanted: &MemberInfo) -> Option<&'a MemberInfo> {
+    members.iter().find(|member| (member.id, member.incarnation) == (wanted.id, wanted.incarnation))
 }
 
 #[cfg(test)]
@@ -334,28 +333,36 @@ mod tests {
 
     /// Up to eight nodes, each with one of two incarnations: a wanted set of members, or a
     /// configuration without a change.
-    fn seats() -> impl Strategy<Value = Vec<Seat>> {
-        let seat = |id: u16| {
+    fn members() -> impl Strategy<Value = Vec<MemberInfo>> {
+        let member = |id: u16| {
             (0..4_u8, 0..2_u128).prop_map(move |(standing, number)| {
                 let standing = match standing {
-                    0 | 1 => Standing::Voter,
-                    2 => Standing::Learner,
+                    0 | 1 => MemberRole::Voter,
+                    2 => MemberRole::Learner,
                     _ => return None,
                 };
                 let id = NodeId::new(id).unwrap();
                 let incarnation = Some(Incarnation(number));
-                Some(Seat { id, incarnation, standing, address: format!("host{id}:{number}") })
+                Some(MemberInfo {
+                    id,
+                    incarnation,
+                    standing,
+                    address: format!("host{id}:{number}"),
+                })
             })
         };
         (1..9_u16)
-            .map(seat)
+            .map(member)
             .collect::<Vec<_>>()
-            .prop_map(|seats| seats.into_iter().flatten().collect())
+            .prop_map(|members| members.into_iter().flatten().collect())
     }
 
-    fn set(seats: &[Seat], votes: fn(Standing) -> bool) -> Vec<(NodeId, Option<Incarnation>)> {
-        let voters = seats.iter().filter(|seat| votes(seat.standing));
-        let mut set: Vec<_> = voters.map(|seat| (seat.id, seat.incarnation)).collect();
+    fn set(
+        members: &[MemberInfo],
+        votes: fn(MemberRole) -> bool,
+    ) -> Vec<(NodeId, Option<Incarnation>)> {
+        let voters = members.iter().filter(|member| votes(member.standing));
+        let mut set: Vec<_> = voters.map(|member| (member.id, member.incarnation)).collect();
         set.sort_unstable();
         set
     }
@@ -365,28 +372,28 @@ mod tests {
 
         #[test]
         fn each_step_changes_one_set_of_voters_and_the_last_is_what_was_asked_for(
-            now in seats(),
-            goal in seats(),
+            now in members(),
+            goal in members(),
         ) {
-            let both = [Standing::votes_in_outgoing, Standing::votes_in_incoming];
+            let both = [MemberRole::votes_in_outgoing, MemberRole::votes_in_incoming];
             let current = Configuration::new(now);
-            let voters = set(current.seats(), Standing::votes);
+            let voters = set(current.members(), MemberRole::votes);
             let prepared = current.followed_by(prepared(&current, &goal));
             prop_assert!(!prepared.is_joint());
             for votes in both {
-                prop_assert_eq!(set(prepared.seats(), votes), voters.clone());
+                prop_assert_eq!(set(prepared.members(), votes), voters.clone());
             }
             prop_assert_eq!(prepared.goal(), goal.clone());
-            let joint = prepared.followed_by(joint(prepared.seats()));
+            let joint = prepared.followed_by(joint(prepared.members()));
             prop_assert!(!joint.is_prepared());
-            prop_assert_eq!(set(joint.seats(), Standing::votes_in_outgoing), voters.clone());
-            let to_be = set(&goal, Standing::votes);
-            prop_assert_eq!(set(joint.seats(), Standing::votes_in_incoming), to_be.clone());
+            prop_assert_eq!(set(joint.members(), MemberRole::votes_in_outgoing), voters.clone());
+            let to_be = set(&goal, MemberRole::votes);
+            prop_assert_eq!(set(joint.members(), MemberRole::votes_in_incoming), to_be.clone());
             prop_assert_eq!(joint.is_joint(), voters != to_be);
             let over = joint.followed_by(joint.goal());
-            prop_assert_eq!(over.seats(), goal.as_slice());
+            prop_assert_eq!(over.members(), goal.as_slice());
             prop_assert!(!over.is_joint() && !over.is_prepared());
-            let gone = current.seats().iter().filter(|seat| find(&goal, seat).is_none());
+            let gone = current.members().iter().filter(|member| find(&goal, member).is_none());
             prop_assert_eq!(gone.count(), over.removed().len());
         }
     }

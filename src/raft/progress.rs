@@ -31,7 +31,7 @@ pub(super) struct Progress {
     pub(super) round: Round,
     pub(super) round_trip: Option<Duration>,
     /// Until when the leader may rely on the member to give no vote.
-    pub(super) pledged_until: Time,
+    pub(super) granted_until: Time,
     /// Whether it was reported that neither the log nor a snapshot holds what the member needs.
     pub(super) no_snapshot_reported: bool,
     lap: Lap,
@@ -89,7 +89,7 @@ impl Progress {
             is_silence_reported: false,
             round: Round::ZERO,
             round_trip: None,
-            pledged_until: Time::ZERO,
+            granted_until: Time::ZERO,
             no_snapshot_reported: false,
             lap: Lap { goal: next.previous(), began: now, took: None },
         }
@@ -133,7 +133,7 @@ impl Progress {
 
     /// The member's log equals the leader's up to `matched`, and is durable up to `durable`.
     /// Returns whether the durable index has risen.
-    pub(super) fn levels(&mut self, matched: Index, durable: Index, now: Time) -> bool {
+    pub(super) fn acknowledge(&mut self, matched: Index, durable: Index, now: Time) -> bool {
         let risen = durable > self.matched;
         self.matched = self.matched.max(durable);
         let goes_on = match self.pace {
@@ -277,8 +277,8 @@ mod tests {
         Progress::new(member, Index(next), NOW)
     }
 
-    fn levels(progress: &mut Progress, matched: u64, durable: u64) {
-        progress.levels(Index(matched), Index(durable), NOW);
+    fn acknowledge(progress: &mut Progress, matched: u64, durable: u64) {
+        progress.acknowledge(Index(matched), Index(durable), NOW);
     }
 
     fn send(progress: &mut Progress, last: u64) {
@@ -290,9 +290,9 @@ mod tests {
     #[test]
     fn an_answered_probe_opens_the_window() {
         let mut progress = progress(10);
-        levels(&mut progress, 4, 4);
+        acknowledge(&mut progress, 4, 4);
         assert_eq!(progress.pace, Pace::Probe { asked: None }, "an older answer says too little");
-        levels(&mut progress, 9, 6);
+        acknowledge(&mut progress, 9, 6);
         assert_eq!(
             (progress.pace, progress.matched, progress.next),
             (Pace::Replicate, Index(6), Index(10))
@@ -306,7 +306,7 @@ mod tests {
         let mut progress = progress(9);
         let mut hear = |matched, last, millis| {
             progress.hear(at(millis));
-            progress.levels(Index(matched), Index(matched), at(millis));
+            progress.acknowledge(Index(matched), Index(matched), at(millis));
             progress.count_laps(Index(last), at(millis));
             progress.has_caught_up(at(millis), patience)
         };
@@ -322,13 +322,13 @@ mod tests {
     }
 
     #[test]
-    fn reordered_answers_never_move_levels_back() {
+    fn reordered_answers_never_lower_the_match_index() {
         let mut progress = progress(1);
-        levels(&mut progress, 0, 0);
+        acknowledge(&mut progress, 0, 0);
         send(&mut progress, 5);
         send(&mut progress, 9);
-        levels(&mut progress, 9, 9);
-        levels(&mut progress, 5, 5);
+        acknowledge(&mut progress, 9, 9);
+        acknowledge(&mut progress, 5, 5);
         progress.conflict(Index(4), Index(2));
         assert_eq!((progress.matched, progress.next), (Index(9), Index(10)));
         assert_eq!((progress.window.bytes(), progress.pace), (0, Pace::Replicate));
@@ -337,9 +337,9 @@ mod tests {
     #[test]
     fn a_conflict_below_what_is_durable_is_an_old_one() {
         let mut progress = progress(1);
-        levels(&mut progress, 0, 0);
+        acknowledge(&mut progress, 0, 0);
         send(&mut progress, 9);
-        levels(&mut progress, 5, 5);
+        acknowledge(&mut progress, 5, 5);
         progress.conflict(Index(4), Index(2));
         assert_eq!((progress.next, progress.pace), (Index(10), Pace::Replicate));
     }
@@ -363,10 +363,10 @@ mod tests {
         progress.conflict(Index(9), Index(4));
         progress.busy(Index(3), NOW);
         progress.remind(Index(0));
-        levels(&mut progress, 7, 7);
+        acknowledge(&mut progress, 7, 7);
         assert!(progress.snapshot_sending().is_some());
         progress.reading = Some(1);
-        levels(&mut progress, 8, 2);
+        acknowledge(&mut progress, 8, 2);
         assert_eq!((progress.pace, progress.reading), (Pace::Replicate, None));
     }
 
@@ -374,12 +374,12 @@ mod tests {
     fn a_busy_member_gets_no_entries_until_its_durable_index_rises() {
         let mut progress = progress(5);
         progress.busy(Index(4), NOW);
-        levels(&mut progress, 4, 0);
+        acknowledge(&mut progress, 4, 0);
         assert_eq!(progress.pace, Pace::Busy { asked: NOW });
-        levels(&mut progress, 4, 1);
+        acknowledge(&mut progress, 4, 1);
         assert_eq!((progress.pace, progress.next), (Pace::Replicate, Index(5)));
         progress.busy(Index(4), NOW);
-        levels(&mut progress, 6, 1);
+        acknowledge(&mut progress, 6, 1);
         assert_eq!((progress.pace, progress.next), (Pace::Replicate, Index(7)));
     }
 
@@ -387,14 +387,14 @@ mod tests {
     fn messages_in_flight_are_late_only_if_none_is_acknowledged() {
         let later = NOW + Duration::from_millis(30);
         let mut progress = progress(1);
-        levels(&mut progress, 0, 0);
+        acknowledge(&mut progress, 0, 0);
         assert_eq!(progress.window.waiting_since(), None);
         send(&mut progress, 4);
         send(&mut progress, 8);
         assert_eq!(progress.window.waiting_since(), Some(NOW));
-        progress.levels(Index(4), Index(0), later);
+        progress.acknowledge(Index(4), Index(0), later);
         assert_eq!(progress.window.waiting_since(), Some(later));
-        progress.levels(Index(8), Index(0), later);
+        progress.acknowledge(Index(8), Index(0), later);
         assert_eq!(progress.window.waiting_since(), None);
     }
 
@@ -402,7 +402,7 @@ mod tests {
     fn a_member_that_reports_less_than_it_took_is_asked() {
         let replicating = || {
             let mut progress = progress(1);
-            levels(&mut progress, 0, 0);
+            acknowledge(&mut progress, 0, 0);
             send(&mut progress, 8);
             progress
         };
@@ -410,7 +410,7 @@ mod tests {
         underway.remind(Index(5));
         assert_eq!(underway.pace, Pace::Replicate, "the rest may be on its way");
         let mut taken = replicating();
-        levels(&mut taken, 8, 3);
+        acknowledge(&mut taken, 8, 3);
         taken.remind(Index(8));
         assert_eq!(taken.pace, Pace::Replicate);
         taken.remind(Index(5));
@@ -422,9 +422,9 @@ mod tests {
     #[test]
     fn after_a_new_connection_the_leader_continues_from_what_arrived() {
         let mut progress = progress(1);
-        levels(&mut progress, 0, 0);
+        acknowledge(&mut progress, 0, 0);
         send(&mut progress, 8);
-        levels(&mut progress, 8, 3);
+        acknowledge(&mut progress, 8, 3);
         progress.reset(Index(0), None);
         assert_eq!((progress.next, progress.window.messages()), (Index(9), 0));
         progress.conflict(Index(8), Index(6));

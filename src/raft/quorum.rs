@@ -1,11 +1,11 @@
 //! Majorities: of one set of voters, or of two while a configuration is joint (paper, section 6).
 
-use crate::model::{Configuration, MAX_SEATS, Member};
+use crate::model::{Configuration, MAX_MEMBERS, Member};
 
 /// The voters of a configuration, prepared for counting.
 ///
-/// A vacant seat counts towards the size of its set, but never towards a majority. A set without
-/// voters has no majority.
+/// A vacancy counts towards the size of its set, but never towards a majority. A set without voters
+/// has no majority.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Voters {
     outgoing: Vec<Option<Member>>,
@@ -23,13 +23,13 @@ pub(super) enum Tally {
 
 impl Voters {
     pub(super) fn new(configuration: &Configuration) -> Voters {
-        let set = |counts: fn(&crate::model::Seat) -> bool| -> Vec<Option<Member>> {
-            let seats = configuration.seats().iter();
-            seats.filter(|seat| counts(seat)).map(|seat| seat.member()).collect()
+        let set = |counts: fn(&crate::model::MemberInfo) -> bool| -> Vec<Option<Member>> {
+            let members = configuration.members().iter();
+            members.filter(|member| counts(member)).map(|member| member.identity()).collect()
         };
-        let outgoing = set(|seat| seat.standing.votes_in_outgoing());
+        let outgoing = set(|member| member.standing.votes_in_outgoing());
         let incoming =
-            configuration.is_joint().then(|| set(|seat| seat.standing.votes_in_incoming()));
+            configuration.is_joint().then(|| set(|member| member.standing.votes_in_incoming()));
         Voters { outgoing, incoming }
     }
 
@@ -37,17 +37,17 @@ impl Voters {
         self.sets().any(|set| set.contains(&Some(member)))
     }
 
-    /// The highest level that a majority of each set has reached. `level` gives the level of one
-    /// voter. `lowest` is the level of a vacant seat, and the result for an empty set.
-    pub(super) fn reached<L: Copy + Ord>(&self, lowest: L, level: impl Fn(Member) -> L) -> L {
+    /// The highest value that a majority of each set has reached. `value_of` gives the value of one
+    /// voter. `lowest` is the value of a vacancy, and the result for an empty set.
+    pub(super) fn reached<L: Copy + Ord>(&self, lowest: L, value_of: impl Fn(Member) -> L) -> L {
         let reached = self.sets().map(|set| {
-            let mut levels = [lowest; MAX_SEATS as usize];
-            let levels = &mut levels[..set.len()];
-            for (slot, voter) in levels.iter_mut().zip(set) {
-                *slot = voter.map_or(lowest, &level);
+            let mut values = [lowest; MAX_MEMBERS as usize];
+            let values = &mut values[..set.len()];
+            for (slot, voter) in values.iter_mut().zip(set) {
+                *slot = voter.map_or(lowest, &value_of);
             }
-            levels.sort_unstable_by(|one, other| other.cmp(one));
-            levels.get(set.len() / 2).copied().unwrap_or(lowest)
+            values.sort_unstable_by(|one, other| other.cmp(one));
+            values.get(set.len() / 2).copied().unwrap_or(lowest)
         });
         reached.min().unwrap_or(lowest)
     }
@@ -80,62 +80,62 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{Incarnation, NodeId, Seat, Standing};
+    use crate::model::{Incarnation, MemberInfo, MemberRole, NodeId};
 
-    fn seat(id: u16, vacant: bool, standing: Standing) -> Seat {
+    fn member_info(id: u16, vacant: bool, standing: MemberRole) -> MemberInfo {
         let incarnation = (!vacant).then_some(Incarnation(u128::from(id)));
-        Seat { id: NodeId::new(id).unwrap(), incarnation, standing, address: String::new() }
+        MemberInfo { id: NodeId::new(id).unwrap(), incarnation, standing, address: String::new() }
     }
 
     fn member(id: u16) -> Member {
         Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(u128::from(id)) }
     }
 
-    /// Up to nine seats: the standing of each, whether it is vacant, and its level.
-    fn seats() -> impl Strategy<Value = Vec<(usize, bool, u64)>> {
+    /// Up to nine members: the role of each, whether it is vacant, and its value.
+    fn members() -> impl Strategy<Value = Vec<(usize, bool, u64)>> {
         prop::collection::vec((0..8_usize, prop::bool::weighted(0.2), 0..6_u64), 0..10)
     }
 
-    fn build(seats: &[(usize, bool, u64)]) -> (Configuration, BTreeMap<Member, u64>) {
-        let made = seats
+    fn build(members: &[(usize, bool, u64)]) -> (Configuration, BTreeMap<Member, u64>) {
+        let made = members
             .iter()
             .zip(1..)
-            .map(|(&(standing, vacant, _), id)| seat(id, vacant, Standing::ALL[standing]));
-        let levels = seats.iter().zip(1..).map(|(&(_, _, level), id)| (member(id), level));
-        (Configuration::new(made.collect()), levels.collect())
+            .map(|(&(role, vacant, _), id)| member_info(id, vacant, MemberRole::ALL[role]));
+        let values = members.iter().zip(1..).map(|(&(_, _, value), id)| (member(id), value));
+        (Configuration::new(made.collect()), values.collect())
     }
 
     /// The majority rule as in the paper: more than half of each set, one set after the other.
     fn majority(configuration: &Configuration, holds: &dyn Fn(Member) -> bool) -> bool {
-        let more_than_half = |counts: &dyn Fn(&Seat) -> bool| {
-            let set: Vec<&Seat> =
-                configuration.seats().iter().filter(|seat| counts(seat)).collect();
-            let holding = set.iter().filter(|seat| seat.member().is_some_and(holds)).count();
+        let more_than_half = |counts: &dyn Fn(&MemberInfo) -> bool| {
+            let set: Vec<&MemberInfo> =
+                configuration.members().iter().filter(|member| counts(member)).collect();
+            let holding = set.iter().filter(|member| member.identity().is_some_and(holds)).count();
             holding * 2 > set.len()
         };
-        more_than_half(&|seat| seat.standing.votes_in_outgoing())
-            && more_than_half(&|seat| seat.standing.votes_in_incoming())
+        more_than_half(&|member| member.standing.votes_in_outgoing())
+            && more_than_half(&|member| member.standing.votes_in_incoming())
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4096))]
 
         #[test]
-        fn what_is_reached_is_what_trying_every_level_finds(seats in seats()) {
-            let (configuration, levels) = build(&seats);
+        fn what_is_reached_is_what_trying_every_index_finds(members in members()) {
+            let (configuration, values) = build(&members);
             let expected = (0..6)
-                .filter(|&tried| majority(&configuration, &|member| levels[&member] >= tried))
+                .filter(|&tried| majority(&configuration, &|member| values[&member] >= tried))
                 .max()
                 .unwrap_or(0);
-            let reached = Voters::new(&configuration).reached(0, |member| levels[&member]);
+            let reached = Voters::new(&configuration).reached(0, |member| values[&member]);
             prop_assert_eq!(reached, expected);
         }
 
         #[test]
-        fn a_vote_is_lost_exactly_when_no_further_answers_could_win_it(seats in seats()) {
-            let (configuration, levels) = build(&seats);
-            // Levels 0 and 1 mean granted, 2 and 3 refused, others no answer yet.
-            let vote = |member: Member| match levels[&member] {
+        fn a_vote_is_lost_exactly_when_no_further_answers_could_win_it(members in members()) {
+            let (configuration, values) = build(&members);
+            // Values 0 and 1 mean granted, 2 and 3 refused, others no answer yet.
+            let vote = |member: Member| match values[&member] {
                 0 | 1 => Some(true),
                 2 | 3 => Some(false),
                 _ => None,
@@ -160,23 +160,26 @@ mod tests {
     }
 
     #[test]
-    fn vacant_seats_count_in_the_size_only() {
-        let seats = [(1, false), (2, false), (3, true), (4, true)];
-        let seats = seats.iter().map(|&(id, vacant)| seat(id, vacant, Standing::Voter)).collect();
-        let voters = Voters::new(&Configuration::new(seats));
+    fn vacancies_count_in_the_size_only() {
+        let members = [(1, false), (2, false), (3, true), (4, true)];
+        let members = members
+            .iter()
+            .map(|&(id, vacant)| member_info(id, vacant, MemberRole::Voter))
+            .collect();
+        let voters = Voters::new(&Configuration::new(members));
         assert!(!voters.agree(|_| true), "two present of four are no majority");
     }
 
     #[test]
     fn a_joint_configuration_needs_both_majorities() {
-        let seats = vec![
-            seat(1, false, Standing::Voter),
-            seat(2, false, Standing::Outgoing),
-            seat(3, false, Standing::Demoted),
-            seat(4, false, Standing::Incoming),
-            seat(5, false, Standing::Incoming),
+        let members = vec![
+            member_info(1, false, MemberRole::Voter),
+            member_info(2, false, MemberRole::Outgoing),
+            member_info(3, false, MemberRole::Demoted),
+            member_info(4, false, MemberRole::Incoming),
+            member_info(5, false, MemberRole::Incoming),
         ];
-        let voters = Voters::new(&Configuration::new(seats));
+        let voters = Voters::new(&Configuration::new(members));
         let ids = |ids: &'static [u16]| move |member: Member| ids.contains(&member.id.number());
         assert!(!voters.agree(ids(&[1, 2, 3])));
         assert!(!voters.agree(ids(&[1, 4, 5])));

@@ -12,7 +12,7 @@ use super::lease::relied_on;
 use super::progress::Progress;
 use super::reads::WaitingRead;
 use super::timers::Timer;
-use crate::model::{AppendReply, Body, Index, LogId, Member, Message, PeerLevel, Round, Time};
+use crate::model::{AppendReply, Body, Index, LogId, Member, Message, PeerMatch, Round, Time};
 
 /// For how many rounds the start time is kept, to measure round trips.
 const TIMED_ROUNDS: usize = 16;
@@ -119,12 +119,12 @@ impl Raft {
         let beat = std::mem::take(&mut leading.beat);
         let (round, commit) = (leading.round, self.commit);
         let log_time = self.clock.read(self.now);
-        // A round between two heartbeats only serves reads, so it carries no levels.
-        let levels = if beat { self.peer_levels() } else { Vec::new() };
+        // A round between two heartbeats only serves reads, so it carries no match indexes.
+        let matches = if beat { self.peer_matches() } else { Vec::new() };
         self.gates.assert_open();
         let Role::Leader(leading) = &self.role else { return };
         for progress in &leading.peers {
-            let body = Body::Heartbeat { round, commit, log_time, levels: levels.clone() };
+            let body = Body::Heartbeat { round, commit, log_time, levels: matches.clone() };
             let (from, to, term) = (self.config.me, progress.member, self.gates.term());
             self.outputs.push_back(Output::Send(Message { from, to, term, body }));
         }
@@ -137,7 +137,7 @@ impl Raft {
         leading.rounds.iter().find(|(timed, _)| *timed == round).map(|(_, begun)| *begun)
     }
 
-    fn peer_levels(&self) -> Vec<PeerLevel> {
+    fn peer_matches(&self) -> Vec<PeerMatch> {
         let Role::Leader(leading) = &self.role else { return Vec::new() };
         let own = (self.config.me, self.gates.durable_index(), self.boot);
         let peers = leading.peers.iter().map(|progress| {
@@ -146,15 +146,17 @@ impl Raft {
         });
         std::iter::once(own)
             .chain(peers)
-            .map(|(member, matched, boot)| PeerLevel { member, matched, boot })
+            .map(|(member, matched, boot)| PeerMatch { member, matched, boot })
             .collect()
     }
 
     pub(super) fn on_append_reply(&mut self, from: Member, reply: AppendReply) {
         match reply {
-            AppendReply::Accepted { matched, durable } => self.hear_levels(from, matched, durable),
+            AppendReply::Accepted { matched, durable } => {
+                self.on_acknowledged(from, matched, durable)
+            }
             AppendReply::Busy { matched, durable } => {
-                self.hear_levels(from, matched, durable);
+                self.on_acknowledged(from, matched, durable);
                 let now = self.now;
                 if matched <= self.log.last_index()
                     && let Role::Leader(leading) = &mut self.role
@@ -184,7 +186,7 @@ impl Raft {
         from: Member,
         round: Round,
         (matched, durable): (Index, Index),
-        pledge: Duration,
+        grant: Duration,
     ) {
         let now = self.now;
         if let Role::Leader(leading) = &mut self.role
@@ -195,15 +197,15 @@ impl Raft {
             progress.round = progress.round.max(round);
             if let Some((_, begun)) = leading.rounds.iter().find(|(timed, _)| *timed == round) {
                 progress.round_trip = Some(now.since(*begun));
-                let until = *begun + relied_on(pledge);
-                progress.pledged_until = progress.pledged_until.max(until);
+                let until = *begun + relied_on(grant);
+                progress.granted_until = progress.granted_until.max(until);
             }
             progress.remind(matched);
         }
-        self.hear_levels(from, matched, durable);
+        self.on_acknowledged(from, matched, durable);
     }
 
-    pub(super) fn hear_levels(&mut self, from: Member, matched: Index, durable: Index) {
+    pub(super) fn on_acknowledged(&mut self, from: Member, matched: Index, durable: Index) {
         let (now, last) = (self.now, self.log.last_index());
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(progress) = leading.peer_mut(from) else { return };
@@ -212,7 +214,7 @@ impl Raft {
         }
         progress.hear(now);
         let sending = progress.snapshot_sending();
-        let has_risen = progress.levels(matched, durable, now);
+        let has_risen = progress.acknowledge(matched, durable, now);
         progress.count_laps(last, now);
         if let Some(sending) = sending.filter(|_| progress.snapshot_sending().is_none()) {
             let snapshot = sending.snapshot;
@@ -228,7 +230,7 @@ impl Raft {
     /// (paper, section 5.4.2). The quorum is counted anew each time.
     pub(super) fn advance_commit(&mut self) {
         let Role::Leader(leading) = &self.role else { return };
-        let reached = self.quorum_level(leading);
+        let reached = self.quorum_index(leading);
         let is_first = self.commit < leading.term_start;
         if reached > self.commit && reached >= leading.term_start {
             self.commit = reached;
@@ -239,7 +241,7 @@ impl Raft {
     }
 
     /// The highest index that a quorum holds durably.
-    pub(super) fn quorum_level(&self, leading: &Leading) -> Index {
+    pub(super) fn quorum_index(&self, leading: &Leading) -> Index {
         let (me, own) = (self.config.me, self.gates.durable_index());
         self.configurations.voters().reached(Index::ZERO, |voter| {
             if voter == me {
@@ -278,7 +280,7 @@ impl Raft {
         let (now, patience) = (self.now, self.config.election_timeout);
         let silent = leading.peers.iter().filter(|progress| !progress.is_live(now, patience));
         let voters = self.configurations.current();
-        let votes = |member: &Member| voters.seat(*member).is_some_and(|it| it.standing.votes());
+        let votes = |member: &Member| voters.member(*member).is_some_and(|it| it.standing.votes());
         let silent = silent.map(|progress| progress.member).filter(votes).collect();
         self.event(Event::QuorumLost { heard_ago, silent });
     }

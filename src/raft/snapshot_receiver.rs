@@ -4,7 +4,7 @@ use super::core::{Raft, Role};
 use super::event::Event;
 use super::io::Output;
 use crate::model::{
-    Body, Configuration, Index, LogId, LogTime, Member, Piece, PieceReply, Receipt, SnapshotId,
+    Body, Chunk, ChunkReply, Configuration, Index, LogId, LogTime, Member, Receipt, SnapshotId,
 };
 
 /// A snapshot that this node is receiving. It outlives a change of leaders: any leader that has the
@@ -16,7 +16,7 @@ pub(super) struct SnapshotReceiving {
     has: u64,
     /// How many bytes were given out to be stored.
     taken: u64,
-    /// How many pieces were given out and not yet reported as stored.
+    /// How many chunks were given out and not yet reported as stored.
     storing: u64,
     /// Whether a leader has offered this snapshot since the node started.
     is_wanted: bool,
@@ -68,11 +68,11 @@ impl SnapshotReceiving {
 }
 
 impl Raft {
-    pub(super) fn on_piece(&mut self, from: Member, piece: Piece) {
+    pub(super) fn on_chunk(&mut self, from: Member, chunk: Chunk) {
         if !self.follow(from) {
             return self.dropped(from, "a second leader in one term");
         }
-        let snapshot = piece.snapshot;
+        let snapshot = chunk.snapshot;
         let last = snapshot.last.index;
         match self.coverage(snapshot.last) {
             Coverage::Contradicts => {
@@ -81,7 +81,7 @@ impl Raft {
             Coverage::Held => self.matched_to(last, last),
             Coverage::Missing => {}
         }
-        self.snapshot_offered(snapshot, piece.bytes.is_empty());
+        self.snapshot_offered(snapshot, chunk.bytes.is_empty());
         if last <= self.commit {
             return;
         }
@@ -91,11 +91,11 @@ impl Raft {
             Some(receiving) if receiving.is_loading => return,
             // The leader learns from the answer which snapshot this node already has a part of, and
             // may continue with that one.
-            Some(receiving) if receiving.taken > 0 && piece.bytes.is_empty() => return,
-            Some(_) | None if piece.offset > 0 => return,
+            Some(receiving) if receiving.taken > 0 && chunk.bytes.is_empty() => return,
+            Some(_) | None if chunk.offset > 0 => return,
             other => self.begin_receiving(snapshot, other),
         }
-        self.take_piece(piece);
+        self.take_chunk(chunk);
     }
 
     /// How the log relates to a snapshot that ends with `last`. A snapshot covers only committed
@@ -130,19 +130,19 @@ impl Raft {
         self.event(Event::Receiving { snapshot, has: 0, what: "begins" });
     }
 
-    fn take_piece(&mut self, piece: Piece) {
+    fn take_chunk(&mut self, chunk: Chunk) {
         let Some(receiving) = &mut self.receiving else { return };
         let (snapshot, has) = receiving.progress();
         let goes_on = !receiving.is_wanted && has > 0;
         receiving.is_wanted = true;
-        let bytes = piece.bytes.len() as u64;
+        let bytes = chunk.bytes.len() as u64;
         let waiting = receiving.taken - receiving.has;
         let has_room = waiting == 0 || waiting + bytes <= self.config.max_unpersisted_bytes;
-        if bytes > 0 && piece.offset == receiving.taken && has_room && !receiving.is_loading {
+        if bytes > 0 && chunk.offset == receiving.taken && has_room && !receiving.is_loading {
             receiving.taken += bytes;
             receiving.storing += 1;
-            let Piece { snapshot, offset, bytes } = piece;
-            self.outputs.push_back(Output::StorePiece { snapshot, offset, bytes });
+            let Chunk { snapshot, offset, bytes } = chunk;
+            self.outputs.push_back(Output::StoreChunk { snapshot, offset, bytes });
         } else if bytes > 0 {
             self.owe_receipt();
         }
@@ -159,7 +159,7 @@ impl Raft {
         }
     }
 
-    pub(super) fn piece_stored(&mut self, snapshot: SnapshotId, has: u64) {
+    pub(super) fn chunk_stored(&mut self, snapshot: SnapshotId, has: u64) {
         if let Some(receiving) = &mut self.receiving
             && receiving.snapshot == snapshot
             && !receiving.is_loading
@@ -268,7 +268,7 @@ impl Raft {
             let snapshot = offered.snapshot;
             following.offered = None;
             following.acknowledged = following.acknowledged.max(last);
-            PieceReply { snapshot, receipt: Receipt::Done }
+            ChunkReply { snapshot, receipt: Receipt::Done }
         } else {
             let Some(receiving) = &self.receiving else { return };
             let state = Some(receiving.progress());
@@ -276,7 +276,7 @@ impl Raft {
                 return;
             }
             (offered.told, offered.owed) = (state, false);
-            PieceReply { snapshot: receiving.snapshot, receipt: Receipt::Has(receiving.has) }
+            ChunkReply { snapshot: receiving.snapshot, receipt: Receipt::Has(receiving.has) }
         };
         self.send(leader, Body::PieceReply(reply));
     }

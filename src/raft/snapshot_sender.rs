@@ -1,7 +1,7 @@
 //! The leader's side of a snapshot transfer (dissertation, chapter 5; paper, section 7). A member
 //! gets a snapshot if it needs entries that the leader's log no longer holds.
 //!
-//! The leader asks how much of the snapshot the member has and sends the rest, a few pieces ahead
+//! The leader asks how much of the snapshot the member has and sends the rest, a few chunks ahead
 //! of what the member has stored. Whenever something may have been lost, it asks again.
 
 use std::time::Duration;
@@ -14,11 +14,11 @@ use super::event::Event;
 use super::io::Output;
 use super::progress::{Pace, Progress};
 use crate::model::{
-    Body, MAX_PIECE_BYTES, Member, Message, Piece, PieceReply, Receipt, SnapshotId, Time,
+    Body, Chunk, ChunkReply, MAX_CHUNK_BYTES, Member, Message, Receipt, SnapshotId, Time,
 };
 
-/// How many pieces may be in flight to one member.
-const PIECES: u64 = 4;
+/// How many chunks may be in flight to one member.
+const CHUNKS: u64 = 4;
 
 /// After this many election timeouts without progress, the leader sends the newest snapshot instead
 /// of the one it began with. Until then that one is kept on disk. The limit keeps a member that
@@ -87,7 +87,7 @@ impl SnapshotSending {
         self.sent += bytes;
         assert!(
             self.sent <= self.snapshot.bytes,
-            "a piece from beyond the end of {}",
+            "a chunk from beyond the end of {}",
             self.snapshot
         );
     }
@@ -106,15 +106,15 @@ impl SnapshotSending {
 
     /// How many bytes to read next, if the window has room for them.
     fn room(&self, max_inflight_bytes: u64) -> Option<u64> {
-        let piece = (max_inflight_bytes / PIECES).clamp(1, MAX_PIECE_BYTES as u64);
-        let has_room = self.sent - self.has + piece <= piece * PIECES;
+        let chunk = (max_inflight_bytes / CHUNKS).clamp(1, MAX_CHUNK_BYTES as u64);
+        let has_room = self.sent - self.has + chunk <= chunk * CHUNKS;
         (matches!(self.stage, Stage::Sending { .. }) && has_room && self.sent < self.snapshot.bytes)
-            .then_some(piece)
+            .then_some(chunk)
     }
 }
 
 impl Raft {
-    pub(super) fn on_piece_reply(&mut self, from: Member, reply: PieceReply) {
+    pub(super) fn on_chunk_reply(&mut self, from: Member, reply: ChunkReply) {
         let (now, last) = (self.now, reply.snapshot.last);
         let held = self.log.term(last.index);
         let is_of_this_log = held.is_none_or(|term| term == last.term);
@@ -124,7 +124,7 @@ impl Raft {
         progress.hear(now);
         let has = match reply.receipt {
             Receipt::Done if is_of_this_log => {
-                return self.hear_levels(from, last.index, last.index);
+                return self.on_acknowledged(from, last.index, last.index);
             }
             Receipt::Done => return,
             Receipt::Has(has) => has,
@@ -158,29 +158,29 @@ impl Raft {
     }
 
     /// Bytes of a snapshot were read from disk.
-    pub(super) fn piece_read(&mut self, peer: Member, ticket: u64, bytes: u64) {
-        let Some(mut sending) = self.awaited_piece(peer, ticket) else { return };
-        assert!(bytes > 0, "a piece of {} without bytes", sending.snapshot);
+    pub(super) fn chunk_read(&mut self, peer: Member, ticket: u64, bytes: u64) {
+        let Some(mut sending) = self.awaited_chunk(peer, ticket) else { return };
+        assert!(bytes > 0, "a chunk of {} without bytes", sending.snapshot);
         let (snapshot, offset) = (sending.snapshot, sending.sent);
         sending.sent_more(bytes, self.now);
         let term = self.gates.term();
-        self.outputs.push_back(Output::SendPiece { to: peer, term, snapshot, offset, bytes });
+        self.outputs.push_back(Output::SendChunk { to: peer, term, snapshot, offset, bytes });
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(progress) = leading.peer_mut(peer) else { return };
         progress.pace = Pace::Snapshot(sending);
     }
 
     /// The file of a snapshot is gone or damaged. Members that were receiving it get another one.
-    pub(super) fn piece_lost(&mut self, peer: Member, ticket: u64) {
-        if let Some(sending) = self.awaited_piece(peer, ticket)
+    pub(super) fn chunk_lost(&mut self, peer: Member, ticket: u64) {
+        if let Some(sending) = self.awaited_chunk(peer, ticket)
             && self.snapshots.lose(&sending.snapshot)
         {
             self.event(Event::SnapshotLost(sending.snapshot));
         }
     }
 
-    /// The transfer for which a piece was read, unless the piece is no longer useful.
-    fn awaited_piece(&mut self, peer: Member, ticket: u64) -> Option<SnapshotSending> {
+    /// The transfer for which a chunk was read, unless the chunk is no longer useful.
+    fn awaited_chunk(&mut self, peer: Member, ticket: u64) -> Option<SnapshotSending> {
         let Role::Leader(leading) = &mut self.role else { return None };
         let progress = leading.peer_mut(peer)?;
         if progress.reading != Some(ticket) {
@@ -207,8 +207,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Asks how much the member has, or has the next piece read from disk.
-    pub(super) fn pump_pieces(&mut self, progress: &mut Progress, sending: SnapshotSending) {
+    /// Asks how much the member has, or has the next chunk read from disk.
+    pub(super) fn pump_chunks(&mut self, progress: &mut Progress, sending: SnapshotSending) {
         let patience = self.config.election_timeout;
         let may_change = sending.may_change(self.now, patience);
         let mut sending = match self.snapshots.newest() {
@@ -233,7 +233,7 @@ impl Sender<'_> {
             let (peer, ticket) = (progress.member, *self.last_ticket);
             progress.reading = Some(ticket);
             let (snapshot, offset) = (sending.snapshot, sending.sent);
-            self.outputs.push_back(Output::ReadPiece { peer, ticket, snapshot, offset, max_bytes });
+            self.outputs.push_back(Output::ReadChunk { peer, ticket, snapshot, offset, max_bytes });
         }
         progress.pace = Pace::Snapshot(sending);
     }
@@ -254,7 +254,7 @@ impl Sender<'_> {
     }
 
     fn ask_about(&mut self, to: Member, snapshot: SnapshotId) {
-        let body = Body::Piece(Piece { snapshot, offset: 0, bytes: Bytes::new() });
+        let body = Body::Piece(Chunk { snapshot, offset: 0, bytes: Bytes::new() });
         let (from, term) = (self.config.me, self.term);
         self.outputs.push_back(Output::Send(Message { from, to, term, body }));
     }

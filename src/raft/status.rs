@@ -112,7 +112,7 @@ impl Raft {
         }
     }
 
-    /// Term, vote and pledge as they are now. They may not be durable yet.
+    /// Term, vote and lease grant as they are now. They may not be durable yet.
     #[must_use]
     pub const fn hard_state(&self) -> HardState {
         self.gates.hard_state()
@@ -212,7 +212,7 @@ impl Raft {
         self.gates.vote_is_durable() && self.gates.durable_index() == self.log.last_index()
     }
 
-    /// Whether this node could still join another cluster: its log holds nothing but the founding
+    /// Whether this node could still join another cluster: its log holds nothing but the bootstrap
     /// entry and the no-ops of leaders, and none of these no-ops is known to be committed. Until
     /// one is, a leader accepts no other entry.
     #[must_use]
@@ -287,12 +287,12 @@ impl Raft {
 
     fn peer_status(&self, progress: &Progress) -> PeerStatus {
         let sending = progress.snapshot_sending();
-        let pieces = sending.map_or(0, |sending| sending.sent - sending.has);
+        let chunks = sending.map_or(0, |sending| sending.sent - sending.has);
         PeerStatus {
             member: progress.member,
             matched: progress.matched,
             next: progress.next,
-            inflight_bytes: progress.window.bytes() + pieces,
+            inflight_bytes: progress.window.bytes() + chunks,
             snapshot: sending.map(|sending| (sending.snapshot, sending.has)),
             heard_ago: progress.was_heard.then(|| self.now.since(progress.heard)),
             round_trip: progress.round_trip,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::core::{PeerContact, Raft, Role};
 use crate::model::{
-    Append, Body, Boot, Index, LogId, MAX_PIECE_BYTES, Member, Message, Piece, Round, Term,
+    Append, Body, Boot, Chunk, Index, LogId, MAX_CHUNK_BYTES, Member, Message, Round, Term,
 };
 
 /// How far the term of a message may be above this node's own. The limit keeps a damaged or foreign
@@ -33,7 +33,7 @@ impl Raft {
             }
             Body::Vote { transfer: false, .. }
                 if term > self.gates.term() && self.has_heard_leader()
-                    || term == self.gates.term() && self.is_pledged() =>
+                    || term == self.gates.term() && self.has_granted_lease() =>
             {
                 return self.dropped(from, "asks for a vote while a leader is heard");
             }
@@ -99,8 +99,8 @@ impl Raft {
                 self.on_heartbeat_reply(from, round, (matched, durable), pledge);
             }
             Body::TimeoutNow => self.on_timeout_now(from),
-            Body::Piece(piece) => self.on_piece(from, piece),
-            Body::PieceReply(reply) => self.on_piece_reply(from, reply),
+            Body::Piece(chunk) => self.on_chunk(from, chunk),
+            Body::PieceReply(reply) => self.on_chunk_reply(from, reply),
             Body::ReadIndex(question) => self.on_read_index(from, question),
             Body::ReadIndexReply { question, confirmed } => {
                 self.on_read_index_reply(from, question, confirmed);
@@ -117,7 +117,7 @@ impl Raft {
             if let Some(progress) = leading.peer_mut(peer) {
                 progress.reset(base, None);
             }
-        } else if peer != self.config.me && self.configurations.current().seat(peer).is_some() {
+        } else if peer != self.config.me && self.configurations.current().member(peer).is_some() {
             self.request_vote(peer);
         }
         if self.leader() == Some(peer) {
@@ -152,7 +152,7 @@ impl Raft {
     pub(super) fn forget_unknown_peers(&mut self) {
         let configuration = self.configurations.current();
         self.contacts
-            .retain(|peer, heard| heard.is_connected || configuration.seat(*peer).is_some());
+            .retain(|peer, heard| heard.is_connected || configuration.member(*peer).is_some());
     }
 }
 
@@ -168,21 +168,21 @@ fn malformed(message: &Message) -> Option<&'static str> {
         Body::Append(append) => {
             malformed_append(message.term, append).then_some("malformed append")
         }
-        Body::Piece(piece) => {
-            (ahead(piece.snapshot.last) || malformed_piece(piece)).then_some("malformed piece")
+        Body::Piece(chunk) => {
+            (ahead(chunk.snapshot.last) || malformed_chunk(chunk)).then_some("malformed piece")
         }
         _ => None,
     }
 }
 
-/// A snapshot must end with an entry, and a piece must lie within its file.
-fn malformed_piece(piece: &Piece) -> bool {
-    let Piece { snapshot, offset, bytes } = piece;
+/// A snapshot must end with an entry, and a chunk must lie within its file.
+fn malformed_chunk(chunk: &Chunk) -> bool {
+    let Chunk { snapshot, offset, bytes } = chunk;
     let end = offset.checked_add(bytes.len() as u64);
     snapshot.last.index == Index::ZERO
         || snapshot.last.index.0 > MAX_INDEX
         || snapshot.bytes == 0
-        || bytes.len() > MAX_PIECE_BYTES
+        || bytes.len() > MAX_CHUNK_BYTES
         || end.is_none_or(|end| end > snapshot.bytes)
 }
 

@@ -106,7 +106,7 @@ impl LogView {
         (index == self.base.index && self.base.term <= bound.term).then_some(self.base)
     }
 
-    /// Whether the log holds the founding entry and nothing else but the first entries of leaders,
+    /// Whether the log holds the bootstrap entry and nothing else but the first entries of leaders,
     /// one for each term.
     pub(super) fn holds_only_elections(&self) -> bool {
         self.base == LogId::ORIGIN && self.runs.len() as u64 == self.last.0

@@ -48,8 +48,8 @@ impl Holder for RepairSource {
         Ok(kept.first().map(|kept| kept.id))
     }
 
-    fn piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String> {
-        self.client.snapshot_piece(snapshot, offset).map_err(reason)
+    fn chunk(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String> {
+        self.client.snapshot_chunk(snapshot, offset).map_err(reason)
     }
 
     fn wait(&mut self) {

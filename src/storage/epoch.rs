@@ -4,7 +4,7 @@
 //! The log gets another segment, whose head names the new epoch. In the directory that the other
 //! survivors follow, the segment contains the first entry of the epoch. The directory changes to
 //! the new epoch in one step, when that segment gets its final name. Before this step, only the
-//! term may have risen. After it, a start finishes the rest, as it does for a founding.
+//! term may have risen. After it, a start finishes the rest, as it does for a bootstrap.
 
 use std::io::ErrorKind;
 use std::path::Path;

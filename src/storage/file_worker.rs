@@ -70,14 +70,14 @@ impl<D: Disk> FileWorker<D> {
             }
             FileWork::BeginSnapshot { head, source } => self.snapshots.begin(head, source),
             FileWork::ContinueSnapshot { budget } => self.snapshots.continue_build(budget),
-            FileWork::ReadPiece { ticket, snapshot, offset, max_bytes } => {
-                let read = self.snapshots.piece(snapshot, offset, max_bytes);
+            FileWork::ReadChunk { ticket, snapshot, offset, max_bytes } => {
+                let read = self.snapshots.chunk(snapshot, offset, max_bytes);
                 reported(ticket, read, |found| match found {
-                    Some(bytes) => FileReport::Piece { ticket, bytes },
-                    None => FileReport::PieceLost { ticket },
+                    Some(bytes) => FileReport::Chunk { ticket, bytes },
+                    None => FileReport::ChunkLost { ticket },
                 })
             }
-            FileWork::StorePiece { snapshot, offset, bytes } => {
+            FileWork::StoreChunk { snapshot, offset, bytes } => {
                 self.snapshots.store(snapshot, offset, &bytes)
             }
             FileWork::DiscardReceived { snapshot } => self.snapshots.discard(snapshot),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::model::{ByteReader, ClusterId, Epoch, FoundingEntry, Incarnation, NodeId, PutBytes};
+use crate::model::{BootstrapEntry, ByteReader, ClusterId, Epoch, Incarnation, NodeId, PutBytes};
 
 use super::layout::Layout;
 use super::page::{PAGE_BYTES, PageFault, PageKind};
@@ -29,10 +29,10 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// This identity, as a member of the cluster that begins with `founding`.
-    pub(super) fn founded(&self, founding: &FoundingEntry) -> Identity {
-        let founding = founding.founding();
-        Identity { cluster: Some((founding.cluster, founding.epoch)), ..*self }
+    /// This identity, as a member of the cluster that begins with `bootstrap`.
+    pub(super) fn bootstrapped(&self, bootstrap: &BootstrapEntry) -> Identity {
+        let bootstrap = bootstrap.bootstrap();
+        Identity { cluster: Some((bootstrap.cluster, bootstrap.epoch)), ..*self }
     }
 
     /// The flags for a page with this identity.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::model::{Batch, FoundingEntry, HardState, LogId, WriteSeq};
+use crate::model::{Batch, BootstrapEntry, HardState, LogId, WriteSeq};
 
 use super::block::BLOCK_HEAD_BYTES;
 use super::hard_state::{Floor, HardStateFile};
@@ -54,7 +54,7 @@ impl<D: Disk> LogWriter<D> {
             }
             LogWork::Mark => self.mark().map(|()| LogDone::Marked),
             LogWork::Reset { seq, hard_state, base } => self.reset(seq, hard_state, base),
-            LogWork::Refound { founding } => self.refound(&founding),
+            LogWork::Refound { bootstrap } => self.refound(&bootstrap),
             LogWork::Stop => self.stop(),
         };
         match done {
@@ -174,13 +174,14 @@ impl<D: Disk> LogWriter<D> {
         spare: Spare<D>,
         before: LogId,
         reset: bool,
-        founding: Option<&FoundingEntry>,
+        bootstrap: Option<&BootstrapEntry>,
     ) -> Result<(), StorageError> {
         let record = self.hard_state.record();
         let ordinal = self.open.head.ordinal + 1;
-        let identity = founding.map_or(record.identity, |entry| record.identity.founded(entry));
+        let identity =
+            bootstrap.map_or(record.identity, |entry| record.identity.bootstrapped(entry));
         let new = NewSegment { identity, ordinal, before, reset, boot: record.boot };
-        let batch = founding.map(FoundingEntry::batch);
+        let batch = bootstrap.map(BootstrapEntry::batch);
         self.open = OpenSegment::begin(&self.shared, spare, new, batch)?;
         let floor = Floor { ordinal, offset: self.open.end() };
         self.hard_state.save(|record| {
@@ -217,19 +218,19 @@ impl<D: Disk> LogWriter<D> {
         Ok(LogDone::Written { seq, bytes: 0, rotated })
     }
 
-    fn refound(&mut self, founding: &FoundingEntry) -> Result<LogDone, StorageError> {
+    fn refound(&mut self, bootstrap: &BootstrapEntry) -> Result<LogDone, StorageError> {
         {
             let map = self.shared.map();
             let (base, last, terms) = (map.base(), map.last(), map.runs().len() as u64);
             let only = base == LogId::ORIGIN && terms == last.index.0;
             assert!(only, "a log up to {last} with {terms} terms can't be given up");
         }
-        let needed = BLOCK_HEAD_BYTES + founding.batch().bytes_len();
+        let needed = BLOCK_HEAD_BYTES + bootstrap.batch().bytes_len();
         let (spare, _) = self.spare(needed as u64)?;
-        self.begin_segment(spare, LogId::ORIGIN, true, Some(founding))?;
+        self.begin_segment(spare, LogId::ORIGIN, true, Some(bootstrap))?;
         let identity = self.hard_state.record().identity;
         identity::write(&self.shared.disk, &self.shared.layout, &identity)?;
-        Ok(LogDone::Refounded)
+        Ok(LogDone::Rebootstrapped)
     }
 
     fn stop(&mut self) -> Result<LogDone, StorageError> {
@@ -247,6 +248,6 @@ impl<D: Disk> LogWriter<D> {
 fn entry_bytes(done: &LogDone) -> u64 {
     match done {
         LogDone::Written { bytes, .. } => *bytes,
-        LogDone::Marked | LogDone::Refounded | LogDone::Stopped => 0,
+        LogDone::Marked | LogDone::Rebootstrapped | LogDone::Stopped => 0,
     }
 }

@@ -7,7 +7,7 @@
 //! Public only for the programs and tests of this project: any version may change it.
 //!
 //! - [`Directory::open`] opens a data directory: it formats an empty one and recovers the log.
-//! - [`Unformed::found`] stores the first entry of a cluster, [`Unformed::restore`] the state that
+//! - [`Unformed::bootstrap`] stores the first entry of a cluster, [`Unformed::restore`] the state that
 //!   a restored cluster begins with.
 //! - [`LogWriter`] and [`FileWorker`] do the work of the log thread and the file thread.
 //! - [`SnapshotSource`] and [`SnapshotSink`] connect snapshots to the state machine.

@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::model::{Configuration, FoundingEntry, Index, LogId, LogTime, PermissionEntries};
+use crate::model::{BootstrapEntry, Configuration, Index, LogId, LogTime, PermissionEntries};
 
 use super::hard_state::Record;
 use super::layout::{BAD, Layout, UNFINISHED, parse_segment_name};
@@ -24,8 +24,8 @@ pub(super) struct LogFound {
     pub(super) last_time: Option<LogTime>,
     pub(super) configurations: Vec<(Index, Configuration)>,
     pub(super) permissions: PermissionEntries,
-    /// The founding entry, if the log begins with it.
-    pub(super) founding: Option<FoundingEntry>,
+    /// The bootstrap entry, if the log begins with it.
+    pub(super) bootstrap: Option<BootstrapEntry>,
     /// The segments that were read, in order.
     pub(super) segments: Vec<SegmentRead>,
     /// Segments that a later one has voided, in order.
@@ -60,7 +60,7 @@ impl LogFound {
             last_time: None,
             configurations: Vec::new(),
             permissions: PermissionEntries { last: Index::ZERO, last_enabling: Index::ZERO },
-            founding: None,
+            bootstrap: None,
             segments: Vec::new(),
             void: Vec::new(),
             unfinished: Vec::new(),
@@ -408,8 +408,8 @@ impl<D: Disk> LogReader<'_, D> {
         self.found.configurations.extend(block.configurations);
         self.found.permissions.cut(before.index);
         self.found.permissions.append(block.permissions);
-        if block.founding.is_some() || before < FoundingEntry::ID {
-            self.found.founding = block.founding;
+        if block.bootstrap.is_some() || before < BootstrapEntry::ID {
+            self.found.bootstrap = block.bootstrap;
         }
         Ok(())
     }

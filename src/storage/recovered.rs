@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::model::{
-    ClusterId, Configuration, Epoch, FoundingEntry, Index, LogTime, PermissionEntries, Restored,
+    BootstrapEntry, ClusterId, Configuration, Epoch, Index, LogTime, PermissionEntries, Restored,
     SnapshotId,
 };
 
@@ -23,8 +23,8 @@ pub struct Recovered<D: Disk> {
     pub cluster: ClusterId,
     /// The cluster's epoch.
     pub epoch: Epoch,
-    /// The founding entry, the first one of the cluster.
-    pub founding: FoundingEntry,
+    /// The bootstrap entry, the first one of the cluster.
+    pub bootstrap: BootstrapEntry,
     /// What the core begins with.
     pub restored: Restored,
     /// The snapshot that was loaded. The log continues after it.
@@ -50,7 +50,7 @@ pub(super) struct RecoveredParts<D: Disk> {
     pub(super) shared: Shared<D>,
     pub(super) hard_state: HardStateFile<D>,
     pub(super) open: OpenSegment<D>,
-    pub(super) founding: FoundingEntry,
+    pub(super) bootstrap: BootstrapEntry,
     pub(super) last_time: LogTime,
     pub(super) configurations: Vec<(Index, Configuration)>,
     pub(super) permissions: PermissionEntries,
@@ -88,7 +88,7 @@ impl<D: Disk> RecoveredParts<D> {
             identity: record.identity,
             cluster,
             epoch,
-            founding: self.founding,
+            bootstrap: self.bootstrap,
             restored,
             snapshot: self.snapshot,
             older_time: self.older_time,

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use crate::model::{
-    Batch, ByteReader, Configuration, ENTRY_FORMAT, EntryError, EntryKind, EntryRef, FoundingEntry,
-    Index, LogTime, MAX_ENTRY_BYTES, PermissionEntries, Term, TermRun,
+    Batch, BootstrapEntry, ByteReader, Configuration, ENTRY_FORMAT, EntryError, EntryKind,
+    EntryRef, Index, LogTime, MAX_ENTRY_BYTES, PermissionEntries, Term, TermRun,
 };
 
 use super::block::{BLOCK_HEAD_BYTES, BlockHead};
@@ -28,8 +28,8 @@ pub(super) struct BlockFound {
     /// The configurations in it.
     pub(super) configurations: Vec<(Index, Configuration)>,
     pub(super) permissions: PermissionEntries,
-    /// The founding entry, if it is in it.
-    pub(super) founding: Option<FoundingEntry>,
+    /// The bootstrap entry, if it is in it.
+    pub(super) bootstrap: Option<BootstrapEntry>,
 }
 
 /// The contents of a segment.
@@ -202,7 +202,7 @@ fn read_block<F: DiskFile>(
         last_time: None,
         configurations: Vec::new(),
         permissions: PermissionEntries::default(),
-        founding: None,
+        bootstrap: None,
     };
     let mut at = head.entries_at();
     for _ in 0..head.count {
@@ -249,14 +249,14 @@ impl BlockFound {
         }
         let malformed = |error| format!("entry {id} is invalid: {error}");
         match entry.kind() {
-            EntryKind::FOUNDING => {
+            EntryKind::BOOTSTRAP => {
                 let batch = Batch::parse(Bytes::copy_from_slice(entry.bytes()));
-                let founding = batch.and_then(FoundingEntry::new);
-                let founding =
-                    founding.map_err(|error| format!("entry {id} is invalid: {error}"))?;
-                let configuration = founding.founding().configuration.clone();
+                let bootstrap = batch.and_then(BootstrapEntry::new);
+                let bootstrap =
+                    bootstrap.map_err(|error| format!("entry {id} is invalid: {error}"))?;
+                let configuration = bootstrap.bootstrap().configuration.clone();
                 self.configurations.push((id.index, configuration));
-                self.founding = Some(founding);
+                self.bootstrap = Some(bootstrap);
             }
             EntryKind::CONFIGURATION => {
                 let mut reader = ByteReader::new(entry.payload());

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use crate::model::{
-    Boot, ClusterId, Configuration, Epoch, FoundingEntry, HardState, Index, LogId, LogTime,
+    Boot, BootstrapEntry, ClusterId, Configuration, Epoch, HardState, Index, LogId, LogTime,
 };
 
 use super::hard_state::{self, Floor, HardStateFile, Record, RecordFound};
@@ -212,7 +212,7 @@ pub(super) fn check_owner(
 /// Checks that identity, hard state and log belong to the same cluster and epoch. They may differ
 /// if a crash has interrupted one of these:
 ///
-/// - a founding: the log then holds the founding entry and nothing else;
+/// - a bootstrap: the log then holds the bootstrap entry and nothing else;
 /// - a restore: the log is then empty and begins after the restored state;
 /// - a change of epoch, which begins with the log.
 fn check_cluster(
@@ -225,7 +225,8 @@ fn check_cluster(
     if of_log == identity.cluster && of_log == record.identity.cluster {
         return Ok(());
     }
-    if identity.cluster != of_log && (is_only_founded(log) || is_only_restored(identity, log)) {
+    if identity.cluster != of_log && (is_only_bootstrapped(log) || is_only_restored(identity, log))
+    {
         return Ok(());
     }
     if let (Some(first), Some(second), Some(third)) =
@@ -254,13 +255,13 @@ pub(super) fn cluster_of(log: &LogFound) -> Option<(ClusterId, Epoch)> {
     log.segments.last().and_then(|segment| segment.head.identity.cluster)
 }
 
-fn is_only_founded(log: &LogFound) -> bool {
-    let founding = log.founding.as_ref().map(FoundingEntry::founding);
-    let (Some(founding), Some((cluster, epoch))) = (founding, cluster_of(log)) else {
+fn is_only_bootstrapped(log: &LogFound) -> bool {
+    let bootstrap = log.bootstrap.as_ref().map(BootstrapEntry::bootstrap);
+    let (Some(bootstrap), Some((cluster, epoch))) = (bootstrap, cluster_of(log)) else {
         return false;
     };
-    // A node that joined after a change of epoch has a founding entry of an earlier epoch.
-    founding.cluster == cluster && founding.epoch <= epoch && log.map.last().index == Index(1)
+    // A node that joined after a change of epoch has a bootstrap entry of an earlier epoch.
+    bootstrap.cluster == cluster && bootstrap.epoch <= epoch && log.map.last().index == Index(1)
 }
 
 fn is_only_restored(identity: &Identity, log: &LogFound) -> bool {
@@ -281,7 +282,7 @@ fn find_restored<D: Disk>(
         return Ok(None);
     };
     if let Ok(file) = snapshot::open(disk, layout, *last, Access::ReadDevice)?
-        && file.head().founding.founding().restored.is_some()
+        && file.head().bootstrap.bootstrap().restored.is_some()
     {
         return Ok(Some((file.head().cluster, file.head().epoch)));
     }
@@ -304,7 +305,7 @@ pub(super) fn check_reach(
         let (directory, entries) = (layout.root.clone(), Some((Index(1), last)));
         Err(Corruption { directory, file, offset: 0, what, entries }.into())
     };
-    if base == LogId::ORIGIN && log.founding.is_none() {
+    if base == LogId::ORIGIN && log.bootstrap.is_none() {
         return damage("the founding entry is missing".to_owned(), None);
     }
     let snapshot = chosen.loaded.as_ref().map(|loaded| loaded.id.last.index);
@@ -349,7 +350,7 @@ fn finish<D: Disk>(parts: SharedParts<D>, checked: Checked) -> Result<Opened<D>,
     let left = last.clone();
     let last_time = last_time(&parts.disk, &parts.layout, &log, &chosen)?;
     let configurations = configurations(&log, &chosen);
-    let founding = founding(&log, &chosen);
+    let bootstrap = bootstrap(&log, &chosen);
     let LogFound { map, void, permissions, .. } = log;
     let shared = Shared::new(parts, map);
     let loaded = chosen.loaded.as_ref().map(|loaded| loaded.id.last);
@@ -384,7 +385,7 @@ fn finish<D: Disk>(parts: SharedParts<D>, checked: Checked) -> Result<Opened<D>,
         shared,
         hard_state,
         open,
-        founding,
+        bootstrap,
         last_time,
         configurations,
         permissions,
@@ -427,10 +428,10 @@ fn configurations(log: &LogFound, chosen: &Chosen) -> Vec<(Index, Configuration)
     found
 }
 
-/// The founding entry, from the log or from the snapshot.
-fn founding(log: &LogFound, chosen: &Chosen) -> FoundingEntry {
-    let of_snapshot = || chosen.loaded.as_ref().map(|loaded| loaded.head.founding.clone());
-    let found = log.founding.clone().or_else(of_snapshot);
+/// The bootstrap entry, from the log or from the snapshot.
+fn bootstrap(log: &LogFound, chosen: &Chosen) -> BootstrapEntry {
+    let of_snapshot = || chosen.loaded.as_ref().map(|loaded| loaded.head.bootstrap.clone());
+    let found = log.bootstrap.clone().or_else(of_snapshot);
     found.expect("a log begins with it or after a snapshot, as was checked")
 }
 

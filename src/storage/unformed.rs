@@ -1,6 +1,6 @@
-//! A directory without a log. The log begins with a founding entry or after a restored state.
+//! A directory without a log. The log begins with a bootstrap entry or after a restored state.
 
-use crate::model::{Boot, Epoch, Founding, FoundingEntry, LogId, LogTime, PermissionEntries};
+use crate::model::{Boot, Bootstrap, BootstrapEntry, Epoch, LogId, LogTime, PermissionEntries};
 
 use super::block::BLOCK_HEAD_BYTES;
 use super::hard_state::{Floor, HardStateFile};
@@ -64,29 +64,29 @@ impl<D: Disk> Unformed<D> {
         &self.report
     }
 
-    /// Durably begins the log with `founding`.
-    pub fn found(self, founding: &FoundingEntry) -> Result<Recovered<D>, StorageError> {
-        self.found_in(founding, founding.founding().epoch)
+    /// Durably begins the log with `bootstrap`.
+    pub fn bootstrap(self, bootstrap: &BootstrapEntry) -> Result<Recovered<D>, StorageError> {
+        self.bootstrap_in(bootstrap, bootstrap.bootstrap().epoch)
     }
 
     /// Durably begins the log with the first entry of a cluster that has reached this epoch. This
-    /// is [`Unformed::found`] for a node that joins after a later epoch has begun.
-    pub fn found_in(
+    /// is [`Unformed::bootstrap`] for a node that joins after a later epoch has begun.
+    pub fn bootstrap_in(
         mut self,
-        founding: &FoundingEntry,
+        bootstrap: &BootstrapEntry,
         epoch: Epoch,
     ) -> Result<Recovered<D>, StorageError> {
-        let open = self.begin_log(LogId::ORIGIN, (founding, epoch))?;
+        let open = self.begin_log(LogId::ORIGIN, (bootstrap, epoch))?;
         let Unformed { shared, hard_state, report } = self;
         let parts = RecoveredParts {
             shared,
             hard_state,
             open,
-            founding: founding.clone(),
-            last_time: founding.time(),
+            bootstrap: bootstrap.clone(),
+            last_time: bootstrap.time(),
             configurations: vec![(
-                FoundingEntry::ID.index,
-                founding.founding().configuration.clone(),
+                BootstrapEntry::ID.index,
+                bootstrap.bootstrap().configuration.clone(),
             )],
             permissions: PermissionEntries::default(),
             snapshot: None,
@@ -105,13 +105,13 @@ impl<D: Disk> Unformed<D> {
     pub fn restore(
         self,
         beginning: Beginning,
-        founding: &FoundingEntry,
+        bootstrap: &BootstrapEntry,
     ) -> Result<Recovered<D>, StorageError> {
         let Beginning { last, time, source, sink } = beginning;
-        let Founding { cluster, epoch, configuration, .. } = founding.founding().clone();
-        let configuration = (FoundingEntry::ID.index, configuration);
-        let founding = founding.clone();
-        let head = SnapshotHead { cluster, epoch, last, time, configuration, founding };
+        let Bootstrap { cluster, epoch, configuration, .. } = bootstrap.bootstrap().clone();
+        let configuration = (BootstrapEntry::ID.index, configuration);
+        let bootstrap = bootstrap.clone();
+        let head = SnapshotHead { cluster, epoch, last, time, configuration, bootstrap };
         let id = snapshot::build(&self.shared, head.clone(), source)?;
         self.continue_after(LoadedSnapshot { id, head, sink })
     }
@@ -122,15 +122,15 @@ impl<D: Disk> Unformed<D> {
         snapshot: LoadedSnapshot,
     ) -> Result<Recovered<D>, StorageError> {
         let LoadedSnapshot { id, head, .. } = &snapshot;
-        let (id, founding, last_time) = (*id, head.founding.clone(), head.time);
+        let (id, bootstrap, last_time) = (*id, head.bootstrap.clone(), head.time);
         let configurations = vec![head.configuration.clone()];
-        let open = self.begin_log(id.last, (&founding, founding.founding().epoch))?;
+        let open = self.begin_log(id.last, (&bootstrap, bootstrap.bootstrap().epoch))?;
         let Unformed { shared, hard_state, report } = self;
         let parts = RecoveredParts {
             shared,
             hard_state,
             open,
-            founding,
+            bootstrap,
             last_time,
             configurations,
             permissions: PermissionEntries::default(),
@@ -144,19 +144,19 @@ impl<D: Disk> Unformed<D> {
     }
 
     /// Publishes the first segment, which begins after `before`. After the origin, it contains the
-    /// founding entry. The segment names its cluster. So if a crash interrupts what follows, the
+    /// bootstrap entry. The segment names its cluster. So if a crash interrupts what follows, the
     /// next start can finish it.
     fn begin_log(
         &mut self,
         before: LogId,
-        (founding, epoch): (&FoundingEntry, Epoch),
+        (bootstrap, epoch): (&BootstrapEntry, Epoch),
     ) -> Result<OpenSegment<D>, StorageError> {
         let Unformed { shared, hard_state, .. } = self;
-        let first = Some(founding.batch()).filter(|_| before == LogId::ORIGIN);
+        let first = Some(bootstrap.batch()).filter(|_| before == LogId::ORIGIN);
         let entry_bytes = first.map_or(0, |first| BLOCK_HEAD_BYTES + first.bytes_len());
         let spare = shared.make_spare(shared.segment_bytes_for(entry_bytes as u64))?;
         let record = hard_state.record();
-        let cluster = Some((founding.founding().cluster, epoch));
+        let cluster = Some((bootstrap.bootstrap().cluster, epoch));
         let identity = Identity { cluster, ..record.identity };
         let ordinal = record.floor.ordinal + 1;
         let new = NewSegment { identity, ordinal, before, reset: true, boot: record.boot };

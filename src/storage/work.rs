@@ -4,7 +4,7 @@ use std::any::Any;
 
 use bytes::Bytes;
 
-use crate::model::{Batch, FoundingEntry, HardState, Index, LogId, SnapshotId, WriteSeq};
+use crate::model::{Batch, BootstrapEntry, HardState, Index, LogId, SnapshotId, WriteSeq};
 
 use super::{SnapshotFault, SnapshotHead, SnapshotSink, SnapshotSource, StorageError};
 
@@ -35,11 +35,11 @@ pub enum LogWork {
         /// The last entry of the snapshot.
         base: LogId,
     },
-    /// Replace the founding entry, and remove everything after it, which is at most one entry of
+    /// Replace the bootstrap entry, and remove everything after it, which is at most one entry of
     /// each term. Term and vote stay.
     Refound {
-        /// The new founding entry.
-        founding: FoundingEntry,
+        /// The new bootstrap entry.
+        bootstrap: BootstrapEntry,
     },
     /// The node stops: durably note that everything is durable.
     Stop,
@@ -71,8 +71,8 @@ pub enum LogDone {
     },
     /// Nothing new, but the log now says how far it is durable.
     Marked,
-    /// The log with its new founding entry.
-    Refounded,
+    /// The log with its new bootstrap entry.
+    Rebootstrapped,
     /// Everything, and the hard state says so. The log thread has nothing more to do.
     Stopped,
 }
@@ -119,25 +119,25 @@ pub enum FileWork {
         /// About how many bytes to write or to read back.
         budget: u64,
     },
-    /// Read a piece of a snapshot.
-    ReadPiece {
+    /// Read a chunk of a snapshot.
+    ReadChunk {
         /// The caller's number for this request.
         ticket: u64,
         /// The snapshot to read from.
         snapshot: SnapshotId,
-        /// The offset of the piece in the file.
+        /// The offset of the chunk in the file.
         offset: u64,
         /// How many bytes at most; never more than
-        /// [`MAX_PIECE_BYTES`](crate::model::MAX_PIECE_BYTES).
+        /// [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES).
         max_bytes: usize,
     },
-    /// Store a piece of a snapshot that is being received. If it belongs to another snapshot than
-    /// the previous pieces, those are discarded, unless they are being loaded. An empty piece only
+    /// Store a chunk of a snapshot that is being received. If it belongs to another snapshot than
+    /// the previous chunks, those are discarded, unless they are being loaded. An empty chunk only
     /// asks how much has been received.
-    StorePiece {
-        /// The snapshot that the piece belongs to.
+    StoreChunk {
+        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
-        /// The offset of the piece in the file.
+        /// The offset of the chunk in the file.
         offset: u64,
         /// The bytes. They are only stored if they follow what has been received.
         bytes: Bytes,
@@ -222,28 +222,29 @@ pub enum FileReport {
         /// The id of the snapshot.
         snapshot: SnapshotId,
     },
-    /// A piece, verified.
-    Piece {
+    /// A chunk, verified.
+    Chunk {
         /// The number of the request.
         ticket: u64,
-        /// At least one byte. A piece ends with its chunk, so it may be shorter than requested.
+        /// At least one byte. A read stops at the end of a chunk, so this may be shorter than
+        /// requested.
         bytes: Bytes,
     },
-    /// The snapshot was removed, is damaged, or ends before the piece.
-    PieceLost {
+    /// The snapshot was removed, is damaged, or ends before the chunk.
+    ChunkLost {
         /// The number of the request.
         ticket: u64,
     },
-    /// The piece was stored, or ignored because it doesn't follow what has been received.
-    PieceStored {
-        /// The snapshot that the piece belongs to.
+    /// The chunk was stored, or ignored because it doesn't follow what has been received.
+    ChunkStored {
+        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
         /// The offset of the next missing byte. It may be lower after a crash.
         has: u64,
     },
-    /// There is no space for a piece. The previous ones stay.
-    NoRoomForPiece {
-        /// The snapshot that the piece belongs to.
+    /// There is no space for a chunk. The previous ones stay.
+    NoRoomForChunk {
+        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
         /// The offset of the next missing byte.
         has: u64,

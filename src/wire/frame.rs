@@ -5,13 +5,13 @@ use std::fmt;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::append::APPEND_HEAD_BYTES;
+use super::chunk::CHUNK_HEAD_BYTES;
 use super::peer;
-use super::piece::PIECE_HEAD_BYTES;
-use super::{FoundingReply, Reply, Request, WireError, fields, founding};
+use super::{BootstrapReply, Reply, Request, WireError, bootstrap, fields};
 use super::{reply, request};
 use crate::model::{
-    BatchError, Body, ByteReader, FoundingEntry, Index, MAX_ADDRESS_BYTES, MAX_ENTRY_BYTES,
-    MAX_PIECE_BYTES, Malformed, Member, Term,
+    BatchError, Body, BootstrapEntry, ByteReader, Index, MAX_ADDRESS_BYTES, MAX_CHUNK_BYTES,
+    MAX_ENTRY_BYTES, Malformed, Member, Term,
 };
 
 /// The length of a frame's header: length (4), CRC-32 (4), kind (1), flags (1).
@@ -74,12 +74,12 @@ kinds! {
         "Entries of the leader's log, or a probe without entries."
     AppendReply 0x06 "append_reply" 25, 33,
         "The answer to append; also sent when more of the log is durable."
-    Heartbeat 0x07 "heartbeat" 36, 36 + 64 * peer::LEVEL_BYTES,
+    Heartbeat 0x07 "heartbeat" 36, 36 + 64 * peer::PEER_MATCH_BYTES,
         "Tells the followers that the leader is alive."
     HeartbeatReply 0x08 "heartbeat_reply" 40, 40, "The answer to heartbeat."
     TimeoutNow 0x09 "timeout_now" 8, 8, "Tells the receiver to stand for election at once."
     PointReport 0x0a "point_report" 24, 24, "The hash of the sender's state at a point."
-    Piece 0x0b "piece" PIECE_HEAD_BYTES, PIECE_HEAD_BYTES + MAX_PIECE_BYTES,
+    Piece 0x0b "piece" CHUNK_HEAD_BYTES, CHUNK_HEAD_BYTES + MAX_CHUNK_BYTES,
         "Bytes of a snapshot, or a question how much of it the receiver has."
     PieceReply 0x0c "piece_reply" 49, 57,
         "The answer to piece; also sent when more of the snapshot is stored."
@@ -88,9 +88,9 @@ kinds! {
     ReadIndex 0x0e "read_index" 24, 24,
         "A follower asks for the index at which it may answer reads."
     ReadIndexReply 0x0f "read_index_reply" 41, 41, "The answer to read_index."
-    Founding 0x10 "founding" 36, founding::MAX_FOUNDING_BYTES,
+    Founding 0x10 "founding" 36, bootstrap::MAX_BOOTSTRAP_BYTES,
         "The first entry of the cluster, to be stored."
-    FoundingReply 0x11 "founding_reply" 1, 1 + founding::MAX_FOUNDING_BYTES,
+    FoundingReply 0x11 "founding_reply" 1, 1 + bootstrap::MAX_BOOTSTRAP_BYTES,
         "The answer to founding."
     Request 0x20 "request" 13, CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "A request of a client."
     Reply 0x21 "reply" 9, CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "The answer to request."
@@ -286,8 +286,8 @@ impl Frame {
     pub fn decode(&self) -> Result<Incoming, WireError> {
         let mut reader = self.reader();
         Ok(match self.kind {
-            Kind::Founding => Incoming::Founding(founding::decode_founding(self)?),
-            Kind::FoundingReply => Incoming::FoundingReply(FoundingReply::decode(self)?),
+            Kind::Founding => Incoming::Founding(bootstrap::decode_bootstrap(self)?),
+            Kind::FoundingReply => Incoming::FoundingReply(BootstrapReply::decode(self)?),
             Kind::Request => Incoming::Request(self.body_error(request::decode(self))?),
             Kind::Reply => Incoming::Reply(self.body_error(reply::decode(self))?),
             Kind::PointReport => {
@@ -357,9 +357,9 @@ pub enum Incoming {
         /// The content of the message.
         body: Body,
     },
-    /// The hash of the sender's state at a point.
+    /// The hash of the sender's state at a checkpoint.
     PointReport {
-        /// The index of the point.
+        /// The index of the checkpoint.
         index: Index,
         /// The hash of the state after that entry.
         hash: u128,
@@ -372,9 +372,9 @@ pub enum Incoming {
         address: String,
     },
     /// The first entry of the cluster, to be stored.
-    Founding(FoundingEntry),
+    Founding(BootstrapEntry),
     /// The answer to an offered first entry.
-    FoundingReply(FoundingReply),
+    FoundingReply(BootstrapReply),
     /// A client's request.
     Request(Request),
     /// A node's reply to a request.
@@ -383,8 +383,8 @@ pub enum Incoming {
     Goodbye(String),
 }
 
-/// Appends a frame with the hash of the sender's state at a point.
-pub fn encode_point_report(index: Index, hash: u128, out: &mut BytesMut) {
+/// Appends a frame with the hash of the sender's state at a checkpoint.
+pub fn encode_checkpoint_report(index: Index, hash: u128, out: &mut BytesMut) {
     let frame = OpenFrame::begin(Kind::PointReport, out);
     out.put_u64_le(index.0);
     out.put_u128_le(hash);

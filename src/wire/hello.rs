@@ -4,8 +4,8 @@ use std::fmt;
 
 use bytes::{BufMut, BytesMut};
 
+use super::chunk::SNAPSHOT_BYTES;
 use super::handshake::{HEADER_BYTES, after_header, begin, seal};
-use super::piece::SNAPSHOT_BYTES;
 use super::{HelloRefusal, fields};
 use crate::model::{
     Boot, ByteReader, ClusterId, Epoch, Incarnation, Index, LogId, Malformed, Member, NodeId,

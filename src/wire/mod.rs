@@ -2,26 +2,26 @@
 //!
 //! A connection begins with a [`Hello`] and its [`HelloAnswer`], whose layout is the same in all
 //! versions. Then frames follow: messages between members ([`Kind::Append`] and others), the
-//! founding of a cluster ([`encode_founding`]), or a client's [`Request`]s and their [`Reply`]s.
-//! docs/wire-protocol.md describes every byte.
+//! bootstrap entry of a cluster ([`encode_bootstrap`]), or a client's [`Request`]s and their
+//! [`Reply`]s. docs/wire-protocol.md describes every byte.
 //!
 //! Encoders append to a buffer that the caller reuses. A [`FrameReader`] turns a stream of bytes
 //! into [`Frame`]s, whose decoded bodies share its buffer. Anything that violates the protocol is a
 //! [`WireError`], after which the caller must close that connection.
 
 mod append;
+mod bootstrap;
+mod chunk;
 mod codes;
 mod error;
 mod event_page;
 mod fields;
-mod founding;
 mod frame;
 mod handshake;
 mod hello;
 mod log_part;
 mod node_question;
 mod peer;
-mod piece;
 mod polled;
 mod reader;
 mod reply;
@@ -31,15 +31,15 @@ mod status;
 mod tests;
 
 pub use append::{SplitAppend, encode_append_head, split_append};
+pub use bootstrap::{BootstrapReply, encode_bootstrap};
 pub use codes::{
     FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, PERMISSION_DENIED, RefusalCode,
 };
 pub use error::{FirstBytes, Foreign, WireError};
 pub use event_page::EventPage;
-pub use founding::{FoundingReply, encode_founding};
 pub use frame::{
-    FRAME_HEADER_BYTES, Frame, Incoming, Kind, OpenFrame, Traffic, encode_follows, encode_goodbye,
-    encode_point_report,
+    FRAME_HEADER_BYTES, Frame, Incoming, Kind, OpenFrame, Traffic, encode_checkpoint_report,
+    encode_follows, encode_goodbye,
 };
 /// The earlier name of [`HelloVerdict`].
 #[doc(hidden)]

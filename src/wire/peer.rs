@@ -3,15 +3,15 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::append::encode_append_head;
-use super::piece::{put_piece, put_piece_reply, read_piece, read_piece_reply};
+use super::chunk::{put_chunk, put_chunk_reply, read_chunk, read_chunk_reply};
 use super::{Frame, Kind, OpenFrame, WireError, fields};
 use crate::model::{
     Append, AppendReply, Batch, BatchError, Body, Boot, ByteReader, ENTRY_HEADER_BYTES, Index,
-    LogTime, MAX_SEATS, Malformed, PeerLevel, PutBytes, ReadQuestion, Round, Term,
+    LogTime, MAX_MEMBERS, Malformed, PeerMatch, PutBytes, ReadQuestion, Round, Term,
 };
 
-/// The length of one level in a heartbeat: node, incarnation, match, boot.
-pub(super) const LEVEL_BYTES: usize = 2 + 16 + 8 + 8;
+/// The length of one `PeerMatch` in a heartbeat: node, incarnation, match, boot.
+pub(super) const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
 
 /// The offset of the term in an encoded entry.
 const ENTRY_TERM_AT: usize = 20;
@@ -53,7 +53,7 @@ pub fn encode_message(term: Term, body: &Body, out: &mut BytesMut) {
             out.put_u64_le(round.0);
             out.put_u64_le(commit.0);
             out.put_u64_le(log_time.0);
-            put_peer_levels(levels, out);
+            put_peer_matches(levels, out);
         }
         Body::HeartbeatReply { round, matched, durable, pledge } => {
             out.put_u64_le(round.0);
@@ -61,8 +61,8 @@ pub fn encode_message(term: Term, body: &Body, out: &mut BytesMut) {
             out.put_u64_le(durable.0);
             fields::put_duration(*pledge, out);
         }
-        Body::Piece(piece) => put_piece(piece, out),
-        Body::PieceReply(reply) => put_piece_reply(reply, out),
+        Body::Piece(chunk) => put_chunk(chunk, out),
+        Body::PieceReply(reply) => put_chunk_reply(reply, out),
         Body::ReadIndex(question) => put_question(*question, out),
         Body::ReadIndexReply { question, confirmed } => {
             put_question(*question, out);
@@ -101,8 +101,10 @@ fn put_question(question: ReadQuestion, out: &mut BytesMut) {
 
 fn put_append_reply(reply: &AppendReply, out: &mut BytesMut) {
     match reply {
-        AppendReply::Accepted { matched, durable } => put_levels(ACCEPTED, *matched, *durable, out),
-        AppendReply::Busy { matched, durable } => put_levels(BUSY, *matched, *durable, out),
+        AppendReply::Accepted { matched, durable } => {
+            put_indexes(ACCEPTED, *matched, *durable, out)
+        }
+        AppendReply::Busy { matched, durable } => put_indexes(BUSY, *matched, *durable, out),
         AppendReply::Conflict { rejected, hint } => {
             out.put_u8(CONFLICT);
             out.put_u64_le(rejected.0);
@@ -111,18 +113,18 @@ fn put_append_reply(reply: &AppendReply, out: &mut BytesMut) {
     }
 }
 
-fn put_levels(result: u8, matched: Index, durable: Index, out: &mut BytesMut) {
+fn put_indexes(result: u8, matched: Index, durable: Index, out: &mut BytesMut) {
     out.put_u8(result);
     out.put_u64_le(matched.0);
     out.put_u64_le(durable.0);
 }
 
-fn put_peer_levels(levels: &[PeerLevel], out: &mut BytesMut) {
-    out.put_u32_le(levels.len() as u32);
-    for level in levels {
-        fields::put_member(level.member, out);
-        out.put_u64_le(level.matched.0);
-        out.put_u64_le(level.boot.0);
+fn put_peer_matches(matches: &[PeerMatch], out: &mut BytesMut) {
+    out.put_u32_le(matches.len() as u32);
+    for peer in matches {
+        fields::put_member(peer.member, out);
+        out.put_u64_le(peer.matched.0);
+        out.put_u64_le(peer.boot.0);
     }
 }
 
@@ -132,7 +134,7 @@ pub(super) fn decode(frame: &Frame) -> Result<(Term, Body), WireError> {
     let term = frame.body_error(fields::term(&mut reader, "term"))?;
     let body = match frame.kind() {
         Kind::Append => Body::Append(read_append(frame, term, &mut reader)?),
-        Kind::Piece => Body::Piece(read_piece(frame, term, &mut reader)?),
+        Kind::Piece => Body::Piece(read_chunk(frame, term, &mut reader)?),
         kind => frame.body_error(read_body(kind, term, &mut reader))?,
     };
     frame.body_error(reader.finish())?;
@@ -159,16 +161,16 @@ fn read_body(kind: Kind, term: Term, reader: &mut ByteReader<'_>) -> Result<Body
             round: Round(fields::counter(reader, "round")?),
             commit: fields::index(reader, "commit index")?,
             log_time: fields::log_time(reader, "log time")?,
-            levels: read_peer_levels(reader)?,
+            levels: read_peer_matches(reader)?,
         },
         Kind::HeartbeatReply => {
             let round = Round(fields::counter(reader, "round")?);
-            let (matched, durable) = read_levels(reader)?;
+            let (matched, durable) = read_indexes(reader)?;
             let pledge = fields::duration(reader, "pledge")?;
             Body::HeartbeatReply { round, matched, durable, pledge }
         }
         Kind::TimeoutNow => Body::TimeoutNow,
-        Kind::PieceReply => Body::PieceReply(read_piece_reply(term, reader)?),
+        Kind::PieceReply => Body::PieceReply(read_chunk_reply(term, reader)?),
         Kind::ReadIndex => Body::ReadIndex(read_question(reader)?),
         Kind::ReadIndexReply => Body::ReadIndexReply {
             question: read_question(reader)?,
@@ -198,7 +200,7 @@ fn read_confirmed(reader: &mut ByteReader<'_>) -> Result<Option<(Index, LogTime)
 fn read_append_reply(term: Term, reader: &mut ByteReader<'_>) -> Result<AppendReply, Malformed> {
     match reader.u8("result")? {
         ACCEPTED => {
-            let (matched, durable) = read_levels(reader)?;
+            let (matched, durable) = read_indexes(reader)?;
             Ok(AppendReply::Accepted { matched, durable })
         }
         CONFLICT => {
@@ -207,7 +209,7 @@ fn read_append_reply(term: Term, reader: &mut ByteReader<'_>) -> Result<AppendRe
             Ok(AppendReply::Conflict { rejected, hint })
         }
         BUSY => {
-            let (matched, durable) = read_levels(reader)?;
+            let (matched, durable) = read_indexes(reader)?;
             Ok(AppendReply::Busy { matched, durable })
         }
         other => Err(reader.invalid("result", 1, u64::from(other))),
@@ -215,7 +217,7 @@ fn read_append_reply(term: Term, reader: &mut ByteReader<'_>) -> Result<AppendRe
 }
 
 /// Reads a matched index, and the index up to which that part is durable.
-fn read_levels(reader: &mut ByteReader<'_>) -> Result<(Index, Index), Malformed> {
+fn read_indexes(reader: &mut ByteReader<'_>) -> Result<(Index, Index), Malformed> {
     let matched = fields::index(reader, "matched index")?;
     let offset = reader.offset();
     let durable = fields::index(reader, "durable index")?;
@@ -226,17 +228,17 @@ fn read_levels(reader: &mut ByteReader<'_>) -> Result<(Index, Index), Malformed>
     Ok((matched, durable))
 }
 
-fn read_peer_levels(reader: &mut ByteReader<'_>) -> Result<Vec<PeerLevel>, Malformed> {
-    let count = reader.count("levels", MAX_SEATS, LEVEL_BYTES)?;
-    let mut levels = Vec::with_capacity(count);
+fn read_peer_matches(reader: &mut ByteReader<'_>) -> Result<Vec<PeerMatch>, Malformed> {
+    let count = reader.count("levels", MAX_MEMBERS, PEER_MATCH_BYTES)?;
+    let mut matches = Vec::with_capacity(count);
     for _ in 0..count {
-        levels.push(PeerLevel {
+        matches.push(PeerMatch {
             member: fields::member(reader, ["level node", "level incarnation"])?,
             matched: fields::index(reader, "level match")?,
             boot: Boot(fields::counter(reader, "level boot")?),
         });
     }
-    Ok(levels)
+    Ok(matches)
 }
 
 /// Entries with fewer bytes than this are copied. Entries are kept for long, and without the copy a

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::log_part::{self, LogPart};
-use super::{Frame, Kind, OpenFrame, RefusalCode, StatusReply, fields, piece, status};
+use super::{Frame, Kind, OpenFrame, RefusalCode, StatusReply, chunk, fields, status};
 use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, NodeId, SnapshotId, Term};
 
 const DONE: u8 = 1;
@@ -16,7 +16,7 @@ const STATUS: u8 = 5;
 const TRANSFERRED: u8 = 6;
 const PONG: u8 = 7;
 const SNAPSHOTS: u8 = 8;
-const PIECE: u8 = 9;
+const CHUNK: u8 = 9;
 const MEMBERS: u8 = 10;
 const LOG: u8 = 11;
 const PART: u8 = 12;
@@ -185,7 +185,7 @@ impl Reply {
                 frame.seal(out);
             }
             ReplyBody::Piece(bytes) => {
-                let frame = begin(id, PIECE, out);
+                let frame = begin(id, CHUNK, out);
                 out.put_slice(bytes);
                 frame.seal(out);
             }
@@ -409,7 +409,7 @@ pub(super) fn decode(frame: &Frame) -> Result<Reply, Malformed> {
         },
         PONG => ReplyBody::Pong,
         SNAPSHOTS => ReplyBody::Snapshots(read_snapshots(&mut reader)?),
-        PIECE => ReplyBody::Piece(frame.rest(&mut reader)),
+        CHUNK => ReplyBody::Piece(frame.rest(&mut reader)),
         MEMBERS => ReplyBody::Members { index: fields::index(&mut reader, "configuration index")? },
         LOG => ReplyBody::Log(log_part::read_part(frame, &mut reader)?),
         PART => ReplyBody::Part {
@@ -430,7 +430,7 @@ pub(super) fn decode(frame: &Frame) -> Result<Reply, Malformed> {
 }
 
 fn read_snapshots(reader: &mut ByteReader<'_>) -> Result<Vec<KeptSnapshot>, Malformed> {
-    let count = reader.count("snapshots", MAX_SNAPSHOTS, piece::SNAPSHOT_BYTES + 8)?;
+    let count = reader.count("snapshots", MAX_SNAPSHOTS, chunk::SNAPSHOT_BYTES + 8)?;
     let mut snapshots = Vec::with_capacity(count);
     for _ in 0..count {
         let id = SnapshotId::decode(reader)?;

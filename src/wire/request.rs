@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::log_part::{self, LogQuestion};
-use super::{Frame, Kind, OpenFrame, fields, piece};
+use super::{Frame, Kind, OpenFrame, chunk, fields};
 use crate::model::{ByteReader, Configuration, Index, Malformed, NodeId, SnapshotId};
 
 const WRITE: u8 = 1;
@@ -13,7 +13,7 @@ const TRANSFER: u8 = 4;
 const PING: u8 = 5;
 const TAKE_SNAPSHOT: u8 = 6;
 const SNAPSHOTS: u8 = 7;
-const SNAPSHOT_PIECE: u8 = 8;
+const SNAPSHOT_CHUNK: u8 = 8;
 const CHANGE_MEMBERS: u8 = 9;
 const LOG: u8 = 10;
 const SCAN: u8 = 11;
@@ -54,7 +54,7 @@ pub enum RequestBody {
     /// List the snapshots that this node keeps.
     Snapshots,
     /// Read a snapshot file from an offset on, at most
-    /// [`MAX_PIECE_BYTES`](crate::model::MAX_PIECE_BYTES).
+    /// [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES).
     SnapshotPiece {
         /// The snapshot to read.
         snapshot: SnapshotId,
@@ -67,7 +67,7 @@ pub enum RequestBody {
         /// the node refuses the request, unless the members are already the wanted ones or are
         /// changing to them.
         expected: Index,
-        /// The wanted members. Each seat is a voter's or a learner's.
+        /// The wanted members. Each is a voter or a learner.
         members: Configuration,
     },
     /// Read entries of this node's log, for a node that has lost them.
@@ -137,7 +137,7 @@ impl Request {
             RequestBody::TakeSnapshot => begin(id, timeout_ms, TAKE_SNAPSHOT, out).seal(out),
             RequestBody::Snapshots => begin(id, timeout_ms, SNAPSHOTS, out).seal(out),
             RequestBody::SnapshotPiece { snapshot, offset } => {
-                let frame = begin(id, timeout_ms, SNAPSHOT_PIECE, out);
+                let frame = begin(id, timeout_ms, SNAPSHOT_CHUNK, out);
                 snapshot.encode(out);
                 out.put_u64_le(*offset);
                 frame.seal(out);
@@ -222,9 +222,9 @@ pub(super) fn decode(frame: &Frame) -> Result<Request, Malformed> {
         PING => RequestBody::Ping,
         TAKE_SNAPSHOT => RequestBody::TakeSnapshot,
         SNAPSHOTS => RequestBody::Snapshots,
-        SNAPSHOT_PIECE => {
+        SNAPSHOT_CHUNK => {
             let snapshot = SnapshotId::decode(&mut reader)?;
-            let offset = piece::read_offset(snapshot.bytes, 1, &mut reader)?;
+            let offset = chunk::read_offset(snapshot.bytes, 1, &mut reader)?;
             RequestBody::SnapshotPiece { snapshot, offset }
         }
         CHANGE_MEMBERS => RequestBody::ChangeMembers {

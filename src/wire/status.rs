@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::fields;
 use crate::model::{
-    Boot, ByteReader, ClusterId, Configuration, Epoch, Index, LogTime, MAX_SEATS, Malformed,
+    Boot, ByteReader, ClusterId, Configuration, Epoch, Index, LogTime, MAX_MEMBERS, Malformed,
     Member, NodeId, PutBytes, Term,
 };
 
@@ -80,9 +80,9 @@ pub struct StatusReply {
     pub sync_p99: Option<Duration>,
     /// The feature level of the cluster.
     pub feature_level: u32,
-    /// The hash of its state at the latest point.
+    /// The hash of its state at the latest checkpoint.
     pub state_hash: u128,
-    /// The index of that point. 0 before the first.
+    /// The index of that checkpoint. 0 before the first.
     pub state_hash_index: Index,
     /// The number of keys.
     pub keys: u64,
@@ -92,7 +92,7 @@ pub struct StatusReply {
     pub clients: u32,
     /// The log index of the configuration in force.
     pub configuration_index: Index,
-    /// The configuration in force: members, their standing and their addresses.
+    /// The configuration in force: members, their roles and their addresses.
     pub configuration: Configuration,
     /// The state of each other member. Only on a leader.
     pub peers: Vec<PeerReport>,
@@ -205,10 +205,10 @@ pub(super) fn put(status: &StatusReply, out: &mut BytesMut) {
     put_storage_and_state(status, out);
     out.put_u64_le(status.configuration_index.0);
     status.configuration.encode(out);
-    for peer in put_count(&status.peers, MAX_SEATS, out) {
+    for peer in put_count(&status.peers, MAX_MEMBERS, out) {
         put_peer(peer, out);
     }
-    for awaited in put_count(&status.waits_for, MAX_SEATS, out) {
+    for awaited in put_count(&status.waits_for, MAX_MEMBERS, out) {
         out.put_u16_le(awaited.id.number());
         fields::put_short_text(&awaited.address, out);
         fields::put_text(&awaited.why, out);
@@ -325,8 +325,8 @@ pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<StatusReply, Malformed
         clients: reader.u32("clients")?,
         configuration_index: fields::index(reader, "configuration index")?,
         configuration: Configuration::decode(reader)?,
-        peers: read_list(reader, "peers", MAX_SEATS, PEER_BYTES, read_peer)?,
-        waits_for: read_list(reader, "awaited nodes", MAX_SEATS, 2 + 1 + 2, read_awaited)?,
+        peers: read_list(reader, "peers", MAX_MEMBERS, PEER_BYTES, read_peer)?,
+        waits_for: read_list(reader, "awaited nodes", MAX_MEMBERS, 2 + 1 + 2, read_awaited)?,
         reasons: read_list(reader, "reasons", MAX_REASONS, 1 + 2 + 2, read_reason)?,
     };
     fields::tagged(reader, |_, _| Ok(()))?;

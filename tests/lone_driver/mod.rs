@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raft_node::kv::Settings;
 use raft_node::model::{
-    ClusterId, Configuration, Epoch, Founding, FoundingEntry, Incarnation, LogTime, Member, NodeId,
-    Seat, Standing,
+    Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, LogTime, Member,
+    MemberInfo, MemberRole, NodeId,
 };
 use raft_node::node::driver::SnapshotRules;
 
@@ -28,21 +28,21 @@ pub(crate) fn member() -> Member {
 }
 
 /// The first entry of its log.
-pub(crate) fn founding() -> FoundingEntry {
-    let seat = Seat {
+pub(crate) fn bootstrap() -> BootstrapEntry {
+    let info = MemberInfo {
         id: member().id,
         incarnation: Some(member().incarnation),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: ADDRESS.to_owned(),
     };
-    let founding = Founding {
+    let bootstrap = Bootstrap {
         cluster: ClusterId(7),
         epoch: Epoch(1),
         founder: member().id,
         name: "raft".to_owned(),
-        configuration: Configuration::new(vec![seat]),
+        configuration: Configuration::new(vec![info]),
         settings: Settings::default().encode(),
         restored: None,
     };
-    FoundingEntry::make(founding, LogTime(1))
+    BootstrapEntry::make(bootstrap, LogTime(1))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::Stdio;
 
-use raft_node::model::{Seat, Standing};
+use raft_node::model::{MemberInfo, MemberRole};
 use raft_node::wire::{StatusReply, StatusRole};
 
 use crate::bench::{Cluster, Load, Shape, Tap, Taps, Withheld, raft_ctl, wait_for};
@@ -74,23 +74,23 @@ impl Tapped {
     }
 
     /// The configuration, once a leader reports it as committed.
-    fn committed_seats(&self) -> Vec<Seat> {
+    fn committed_members(&self) -> Vec<MemberInfo> {
         wait_for("a leader to be sure of the members", || {
             let leader = self.leader()?;
             let is_sure = leader.commit == leader.last && leader.applied == leader.commit;
             (is_sure || leader.commit > leader.configuration_index).then_some(leader)
         })
         .configuration
-        .seats()
+        .members()
         .to_vec()
     }
 
     fn wait_for_voters(&self, voters: &[u16]) {
         wait_for("the change to be over", || {
             let leader = self.leader()?;
-            let seats = leader.configuration.seats();
-            let is_over = seats.iter().all(|seat| seat.standing == Standing::Voter)
-                && seats.iter().map(|seat| seat.id.number()).eq(voters.iter().copied());
+            let members = leader.configuration.members();
+            let is_over = members.iter().all(|member| member.standing == MemberRole::Voter)
+                && members.iter().map(|member| member.id.number()).eq(voters.iter().copied());
             (is_over && leader.commit >= leader.configuration_index).then_some(())
         });
     }
@@ -141,7 +141,7 @@ fn the_leader_dies_of(nodes: u16, procedure: Procedure, withheld: Withheld, end:
     let load = Load::start(&tapped.cluster, 2);
     load.wait_for_writes(30);
     let (words, voters) = procedure.prepare(&mut tapped);
-    let before = tapped.committed_seats();
+    let before = tapped.committed_members();
     tapped.taps.withhold(Some(withheld));
     let mut asked = raft_ctl(&tapped.cluster);
     asked.arg("members").args(&words).arg("--no-wait");
@@ -165,7 +165,7 @@ fn the_leader_dies_of(nodes: u16, procedure: Procedure, withheld: Withheld, end:
     tapped.taps.withhold(None);
     match end {
         End::NeverBegun => {
-            assert_eq!(tapped.committed_seats(), before, "{procedure:?} {withheld:?}");
+            assert_eq!(tapped.committed_members(), before, "{procedure:?} {withheld:?}");
             tapped.start_node(leader, &[]);
             ask_again(&tapped, &words);
         }

@@ -124,9 +124,9 @@ pub(crate) fn wait_for_level(cluster: &Cluster, level: u32) {
     wait_for("the feature level", || cluster.status(2).filter(|it| it.feature_level == level));
 }
 
-/// Starts nodes 1 and 2 with these flags. They found a cluster with node 3, which is lost at that
-/// moment, and are both restarted.
-pub(crate) fn found_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
+/// Starts nodes 1 and 2 with these flags. They bootstrap a cluster with node 3, which is lost at
+/// that moment, and are both restarted.
+pub(crate) fn bootstrap_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
     let third = Pretender::new(cluster.address(3), empty_third(cluster));
     let offered = thread::spawn(|| third.wait_for_offer());
     cluster.start_node_with(1, flags);
@@ -135,7 +135,7 @@ pub(crate) fn found_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
         cluster.status(1).filter(|it| it.waits_for.iter().all(|node| node.id.number() != 3))
     });
     cluster.start_node_with(2, flags);
-    offered.join().expect("node 1 founds the cluster");
+    offered.join().expect("node 1 bootstraps the cluster");
     for id in [1, 2] {
         cluster.node(id).kill();
         cluster.start_node_with(id, flags);
@@ -145,7 +145,7 @@ pub(crate) fn found_and_lose_third(cluster: &mut Cluster, flags: &[&str]) {
 #[test]
 fn a_cluster_that_loses_a_node_as_it_forms_gets_its_feature_level() {
     let mut cluster = Cluster::new(&Shape::default());
-    found_and_lose_third(&mut cluster, &[]);
+    bootstrap_and_lose_third(&mut cluster, &[]);
     wait_for_level(&cluster, FEATURE_LEVEL);
 }
 
@@ -158,20 +158,20 @@ fn empty_third(cluster: &mut Cluster) -> Member {
 }
 
 /// Makes node `id` found a cluster and offer it to node 3, which never answers.
-fn found_alone(cluster: &mut Cluster, id: u16, third: Member) {
+fn bootstrap_alone(cluster: &mut Cluster, id: u16, third: Member) {
     let pretender = Pretender::new(cluster.address(3), third);
     cluster.start_node_with(id, &["--form"]);
     let offer = pretender.wait_for_offer();
-    assert_eq!(offer.founding().founder.number(), id);
+    assert_eq!(offer.bootstrap().founder.number(), id);
     cluster.node(id).kill();
 }
 
 #[test]
-fn of_two_that_founded_at_the_same_time_one_gives_way_even_if_it_crashes_meanwhile() {
+fn of_two_that_bootstrapped_at_the_same_time_one_gives_way_even_if_it_crashes_meanwhile() {
     let mut cluster = Cluster::new(&Shape::default());
     let third = empty_third(&mut cluster);
-    found_alone(&mut cluster, 1, third);
-    found_alone(&mut cluster, 2, third);
+    bootstrap_alone(&mut cluster, 1, third);
+    bootstrap_alone(&mut cluster, 2, third);
     cluster.start_node(1);
     cluster.start_node(2);
     cluster.node(2).wait_for_output("founding_given_up_for");
@@ -187,10 +187,10 @@ fn of_two_that_founded_at_the_same_time_one_gives_way_even_if_it_crashes_meanwhi
 }
 
 #[test]
-fn a_leader_whose_voter_went_over_to_another_founding_follows_it() {
+fn a_leader_whose_voter_went_over_to_another_bootstrap_follows_it() {
     let mut cluster = Cluster::new(&Shape::default());
     let third = empty_third(&mut cluster);
-    found_alone(&mut cluster, 1, third);
+    bootstrap_alone(&mut cluster, 1, third);
     let pretender = Pretender::new(cluster.address(3), third);
     cluster.start_node_with(2, &["--form"]);
     let call = pretender.joins_and_votes();
@@ -208,7 +208,7 @@ fn a_leader_whose_voter_went_over_to_another_founding_follows_it() {
 }
 
 #[test]
-fn nodes_that_can_not_elect_a_leader_without_a_founder_say_whom_they_lack() {
+fn nodes_that_can_not_elect_a_leader_without_an_initial_member_say_whom_they_lack() {
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node_with(1, &["--form"]);
     cluster.start_node_with(2, &["--form"]);

@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Output;
 
-use raft_node::model::{Member, Seat, Standing};
+use raft_node::model::{Member, MemberInfo, MemberRole};
 
 use crate::bench::{Cluster, Load, Shape, assert_healthy, raft_ctl, wait_for};
 
@@ -35,14 +35,15 @@ pub(crate) fn place(cluster: &Cluster, id: u16) -> String {
     format!("{host}:{port}")
 }
 
-/// The seats of the leader's configuration.
-pub(crate) fn seats(cluster: &Cluster) -> Vec<Seat> {
-    cluster.wait_for_leading().configuration.seats().to_vec()
+/// The members of the leader's configuration.
+pub(crate) fn member_infos(cluster: &Cluster) -> Vec<MemberInfo> {
+    cluster.wait_for_leading().configuration.members().to_vec()
 }
 
 pub(crate) fn voters(cluster: &Cluster) -> Vec<u16> {
-    let voters = seats(cluster).into_iter().filter(|seat| seat.standing == Standing::Voter);
-    voters.map(|seat| seat.id.number()).collect()
+    let voters =
+        member_infos(cluster).into_iter().filter(|member| member.standing == MemberRole::Voter);
+    voters.map(|member| member.id.number()).collect()
 }
 
 /// The identity of a node, once it answers.
@@ -55,7 +56,7 @@ fn wait_until_it_is_written_down(cluster: &Cluster, id: u16, port: u16) {
     let (host, _) = cluster.address(id);
     let moved = format!("{host}:{port}");
     wait_for("the new address to be written down", || {
-        seats(cluster).iter().any(|seat| seat.address == moved).then_some(())
+        member_infos(cluster).iter().any(|member| member.address == moved).then_some(())
     });
 }
 
@@ -95,14 +96,14 @@ fn a_node_finds_the_cluster_through_one_address_alone() {
     change(&cluster, &["add", &place(&cluster, 4), "--learner-only"]);
     wait_for("node 4 to have the members", || {
         let status = cluster.status(4)?;
-        (status.configuration.seats().len() == 4).then_some(())
+        (status.configuration.members().len() == 4).then_some(())
     });
     change(&cluster, &["promote", "4"]);
     assert_eq!(voters(&cluster), [1, 2, 3, 4]);
     change(&cluster, &["demote", "4"]);
     assert_eq!(voters(&cluster), [1, 2, 3]);
     change(&cluster, &["rm", "4"]);
-    assert_eq!(seats(&cluster).len(), 3);
+    assert_eq!(member_infos(&cluster).len(), 3);
 }
 
 #[test]
@@ -120,7 +121,7 @@ fn a_node_that_joins_waits_and_says_what_to_run_and_one_that_does_not_is_refused
     assert!(cluster.runs(4));
     // It was started with `--join`, so it doesn't advise that.
     assert!(!cluster.node(4).output().contains("start it with --join"));
-    assert_eq!(seats(&cluster).len(), 3);
+    assert_eq!(member_infos(&cluster).len(), 3);
 }
 
 #[test]
@@ -162,7 +163,8 @@ fn a_machine_that_was_lost_is_replaced_while_clients_write() {
     assert!(health.status.code() == Some(1) && told.contains("data_lost"), "{told}");
     change(&cluster, &["replace", "3"]);
     load.wait_for_writes(50);
-    let now: Vec<Option<Member>> = seats(&cluster).iter().map(Seat::member).collect();
+    let now: Vec<Option<Member>> =
+        member_infos(&cluster).iter().map(MemberInfo::identity).collect();
     assert!(now.contains(&Some(new)) && !now.contains(&Some(lost)), "{now:?}");
     load.stop_and_check(&cluster);
     cluster.wait_until_all_have_caught_up();
@@ -366,9 +368,9 @@ fn a_node_without_a_disk_that_was_stopped_comes_back_as_a_new_member_by_itself()
         let after = identity(&cluster, id);
         assert_ne!(before, after);
         wait_for("it to vote again", || {
-            let seats = seats(&cluster);
-            let seat = seats.iter().find(|seat| seat.member() == Some(after))?;
-            (seats.len() == 3 && seat.standing == Standing::Voter).then_some(())
+            let members = member_infos(&cluster);
+            let member = members.iter().find(|member| member.identity() == Some(after))?;
+            (members.len() == 3 && member.standing == MemberRole::Voter).then_some(())
         });
         load.wait_for_writes(50);
     }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raft_node::model::{Epoch, Index, Standing};
+use raft_node::model::{Epoch, Index, MemberRole};
 use raft_node::wire::StatusReply;
 use rustix::process::Signal;
 
@@ -131,8 +131,8 @@ fn two_of_five_go_on_without_the_others_and_what_they_held_is_there() {
     }
     client.put_until_done("greeting", "hello again");
     let statuses = settled(&cluster, &[1, 2]);
-    let voters = statuses[0].configuration.seats();
-    assert!(voters.len() == 2 && voters.iter().all(|seat| seat.standing == Standing::Voter));
+    let voters = statuses[0].configuration.members();
+    assert!(voters.len() == 2 && voters.iter().all(|member| member.standing == MemberRole::Voter));
 
     // The new epoch outlives restarts and snapshots.
     ctl(&cluster, &["snapshot", "trigger"], 0);

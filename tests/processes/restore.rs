@@ -9,7 +9,7 @@ use raft_node::kv::FEATURE_LEVEL;
 use rustix::process::Signal;
 
 use crate::bench::{Cluster, Load, Process, Shape, assert_healthy, raft, raft_ctl, wait_for};
-use crate::forming::{found_and_lose_third, wait_for_level};
+use crate::forming::{bootstrap_and_lose_third, wait_for_level};
 
 /// Runs `raft-ctl`, which must succeed. Returns its standard output.
 #[track_caller]
@@ -237,7 +237,7 @@ fn all_nodes_of_a_host_are_restored_together() {
 }
 
 #[test]
-fn a_founder_that_comes_when_the_log_has_let_the_beginning_go_gets_all_of_it() {
+fn an_initial_member_that_comes_when_the_log_has_let_the_beginning_go_gets_all_of_it() {
     let mut cluster = Cluster::new(&Shape::default());
     cluster.configure("[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B");
     cluster.start_node_with(1, &["--form"]);
@@ -262,9 +262,9 @@ fn a_founder_that_comes_when_the_log_has_let_the_beginning_go_gets_all_of_it() {
 }
 
 #[test]
-fn an_old_backup_gets_the_present_feature_level_although_a_founder_is_lost() {
+fn an_old_backup_gets_the_present_feature_level_although_an_initial_member_is_lost() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/versions/0.1/backup.snap");
     let mut cluster = Cluster::new(&Shape::default());
-    found_and_lose_third(&mut cluster, &["--restore", file]);
+    bootstrap_and_lose_third(&mut cluster, &["--restore", file]);
     wait_for_level(&cluster, FEATURE_LEVEL);
 }

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use raft_node::model::{Seat, Standing};
+use raft_node::model::{MemberInfo, MemberRole};
 use rustix::process::Signal;
 
 use crate::bench::{Cluster, Load, Shape, wait_for};
-use crate::members::{GROWING, change, identity, place, seats, voters};
+use crate::members::{GROWING, change, identity, member_infos, place, voters};
 
 /// The followers, the one with the lowest number first.
 fn followers(cluster: &Cluster) -> [u16; 2] {
@@ -112,8 +112,9 @@ fn a_leader_that_stands_still_in_a_change_finds_it_done_when_it_goes_on() {
         let others = [1, 2, 3].into_iter().filter(|id| *id != leader);
         let mut leaders = others.filter_map(|id| cluster.status(id));
         let leads = leaders.find(|status| status.leader == Some(status.node.id))?;
-        let seats = leads.configuration.seats();
-        let is_over = seats.len() == 4 && seats.iter().all(|it| it.standing == Standing::Voter);
+        let members = leads.configuration.members();
+        let is_over =
+            members.len() == 4 && members.iter().all(|it| it.standing == MemberRole::Voter);
         (is_over && leads.commit >= leads.configuration_index).then_some(())
     });
     load.wait_for_writes(50);
@@ -131,7 +132,8 @@ fn a_node_that_is_taken_out_while_it_comes_in_is_told_so_and_comes_in_with_an_em
     load.wait_for_writes(50);
     start_empty(&mut cluster, 4);
     let first = identity(&cluster, 4);
-    let is_there = |cluster: &Cluster| seats(cluster).iter().any(|it| it.member() == Some(first));
+    let is_there =
+        |cluster: &Cluster| member_infos(cluster).iter().any(|it| it.identity() == Some(first));
     change(&cluster, &["add", &place(&cluster, 4), "--no-wait"]);
     cluster.node(4).signal(Signal::STOP);
     assert!(is_there(&cluster));
@@ -165,7 +167,7 @@ fn a_node_that_is_lost_again_while_it_comes_in_is_replaced_again() {
         change(&cluster, &[&["replace", &number], flags].concat());
     }
     let last = lives.pop();
-    let now: Vec<_> = seats(&cluster).iter().map(Seat::member).collect();
+    let now: Vec<_> = member_infos(&cluster).iter().map(MemberInfo::identity).collect();
     assert!(now.len() == 3 && now.contains(&last), "{now:?}");
     load.wait_for_writes(50);
     load.stop_and_check(&cluster);

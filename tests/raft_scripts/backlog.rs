@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use raft_node::model::{
-    Append, Body, Boot, Configuration, HardState, Index, LogId, LogTime, Message, Standing, Term,
+    Append, Body, Boot, Configuration, HardState, Index, LogId, LogTime, MemberRole, Message, Term,
     TermRun, Time,
 };
 use raft_node::raft::{Input, Raft, Restored, RoleKind};
-use raft_sim::script::{config, member, seat};
+use raft_sim::script::{config, member, member_info};
 
 /// How many committed entries the node has.
 const COMMITTED: Index = Index(200_000);
@@ -20,7 +20,7 @@ struct Follower {
 
 impl Follower {
     fn new() -> Follower {
-        let voters = (1..=3).map(|id| seat(id, Standing::Voter)).collect();
+        let voters = (1..=3).map(|id| member_info(id, MemberRole::Voter)).collect();
         let restored = Restored {
             hard_state: HardState { term: Term(1), vote: None, ..HardState::default() },
             base: LogId::ORIGIN,

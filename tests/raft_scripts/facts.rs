@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use raft_node::model::{
-    AppendReply, Body, Index, LogId, Member, Message, Round, Seat, SnapshotId, Standing, Term,
+    AppendReply, Body, Index, LogId, Member, MemberInfo, MemberRole, Message, Round, SnapshotId,
+    Term,
 };
 use raft_node::raft::{Event, Output, Refusal, Token};
 use raft_sim::script::{Disk, Host, broken_promise};
@@ -35,7 +36,7 @@ pub(super) struct Facts {
     pub(super) read_from_disk: usize,
     pub(super) busy: usize,
     pub(super) replaced: usize,
-    pub(super) seated: usize,
+    pub(super) configured: usize,
     /// Joint configurations that leaders made, and those that followed a prepared change.
     pub(super) joint: usize,
     pub(super) promoted: usize,
@@ -109,12 +110,12 @@ impl Facts {
                 let of_its_own = usize::from(token.is_none());
                 self.joint += usize::from(next.is_joint());
                 self.promoted += of_its_own * usize::from(next.is_joint());
-                let leaves = next.seat(me).is_none_or(|seat| !seat.standing.votes());
+                let leaves = next.member(me).is_none_or(|member| !member.standing.votes());
                 self.removed_leaders += of_its_own * usize::from(leaves);
             }
             Output::ReadLog { .. } => self.read_from_disk += 1,
             Output::Event(Event::Replaced { .. }) => self.replaced += 1,
-            Output::Event(Event::Configuration { .. }) => self.seated += 1,
+            Output::Event(Event::Configuration { .. }) => self.configured += 1,
             Output::Install { begins_anew, .. } => self.look_at_install(host, *begins_anew),
             Output::Compact { .. } => self.compacted += 1,
             Output::Event(Event::Sending { what, .. }) => {
@@ -216,13 +217,13 @@ impl Facts {
 /// Whether the entry `id` is on the disks of a majority of each set of voters.
 fn on_quorum(host: &Host, disks: &BTreeMap<Member, Disk>, id: LogId) -> bool {
     let configuration = &host.in_force;
-    let majority = |counts: &dyn Fn(Standing) -> bool| {
-        let set = configuration.seats().iter().filter(|seat| counts(seat.standing));
-        let holds = |seat: &&Seat| {
-            seat.member()
+    let majority = |counts: &dyn Fn(MemberRole) -> bool| {
+        let set = configuration.members().iter().filter(|info| counts(info.standing));
+        let holds = |info: &&MemberInfo| {
+            info.identity()
                 .is_some_and(|member| disks.get(&member).is_some_and(|disk| disk.holds(id)))
         };
         set.clone().filter(holds).count() * 2 > set.count()
     };
-    majority(&Standing::votes_in_outgoing) && majority(&Standing::votes_in_incoming)
+    majority(&MemberRole::votes_in_outgoing) && majority(&MemberRole::votes_in_incoming)
 }

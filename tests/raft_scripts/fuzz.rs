@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_node::model::{
-    Boot, Configuration, Incarnation, Index, LogId, Member, Message, Seat, Standing, Term,
+    Boot, Configuration, Incarnation, Index, LogId, Member, MemberInfo, MemberRole, Message, Term,
 };
 use raft_node::raft::{Config, Input, RoleKind, Token};
 
-use raft_sim::script::{Disk, Host, config, empty, founded, member, seat, show};
+use raft_sim::script::{Disk, Host, bootstrapped, config, empty, member, member_info, show};
 
 use super::facts::Facts;
 
@@ -93,17 +93,17 @@ impl Cluster {
         let count = random.pick(&[1, 2, 3, 3, 3, 4, 5, 5]);
         let joint = count == 5 && random.one_in(2);
         let vacant = if count == 3 && random.one_in(3) { 3 } else { 0 };
-        let standing = |id| match (joint, id) {
-            (true, 1) => Standing::Outgoing,
-            (true, 2) => Standing::Demoted,
-            (true, 5) => Standing::Incoming,
-            _ => Standing::Voter,
+        let role = |id| match (joint, id) {
+            (true, 1) => MemberRole::Outgoing,
+            (true, 2) => MemberRole::Demoted,
+            (true, 5) => MemberRole::Incoming,
+            _ => MemberRole::Voter,
         };
-        let seats = (1..=count).map(|id| {
-            let seat = seat(id, standing(id));
-            if id == vacant { Seat { incarnation: None, ..seat } } else { seat }
+        let members = (1..=count).map(|id| {
+            let info = member_info(id, role(id));
+            if id == vacant { MemberInfo { incarnation: None, ..info } } else { info }
         });
-        let configuration = Configuration::new(seats.collect());
+        let configuration = Configuration::new(members.collect());
         let base = if random.one_in(4) { LogId::new(Term(2), Index(7)) } else { LogId::ORIGIN };
         let (pre_vote, check_quorum) = (random.one_in(2), !random.one_in(4));
         let leases = random.one_in(2);
@@ -122,7 +122,7 @@ impl Cluster {
             if id > count {
                 return Host::new(config, empty());
             }
-            let mut disk = founded(&configuration);
+            let mut disk = bootstrapped(&configuration);
             if base != LogId::ORIGIN {
                 disk.hard_state.term = base.term;
                 disk.begin_behind(base, configuration.clone());
@@ -251,8 +251,8 @@ impl Cluster {
         let host = &mut self.hosts[at];
         let is_not_the_only_one = host.raft().status().snapshots.len() > 1;
         match self.random.below(8) {
-            0..=2 => host.read_piece(is_not_the_only_one && self.random.one_in(100)),
-            3..=5 => host.store_piece(),
+            0..=2 => host.read_chunk(is_not_the_only_one && self.random.one_in(100)),
+            3..=5 => host.store_chunk(),
             6 => {
                 let bad = self.random.one_in(8).then(|| self.random.below(100));
                 host.load(bad);
@@ -342,22 +342,27 @@ impl Cluster {
             return;
         }
         let (found, configuration) = self.hosts[at].raft().status().configuration;
-        let mut seats = Vec::new();
+        let mut members = Vec::new();
         for host in &self.hosts {
             let me = host.me();
-            let now = configuration.seat(me).and_then(Seat::at_its_goal).map(|seat| seat.standing);
-            let standing = match self.random.below(6) {
-                0 => Some(Standing::Voter),
-                1 => Some(Standing::Learner),
+            let now = configuration
+                .member(me)
+                .and_then(MemberInfo::at_its_goal)
+                .map(|member| member.standing);
+            let role = match self.random.below(6) {
+                0 => Some(MemberRole::Voter),
+                1 => Some(MemberRole::Learner),
                 2 => None,
                 _ => now,
             };
             let incarnation = Some(me.incarnation);
-            seats.extend(standing.map(|it| Seat { incarnation, ..seat(me.id.number(), it) }));
+            members.extend(
+                role.map(|it| MemberInfo { incarnation, ..member_info(me.id.number(), it) }),
+            );
         }
         let expected = if self.random.one_in(20) { Index(found.0 / 2) } else { found };
         let token = self.token();
-        self.hosts[at].handle(Input::ChangeMembers { token, expected, seats });
+        self.hosts[at].handle(Input::ChangeMembers { token, expected, members });
     }
 
     /// A node that was removed returns with an empty disk, as another member.
@@ -418,7 +423,7 @@ impl Cluster {
             }
             5 => {
                 let member = member(3);
-                Input::Seat { token, member, address: "host3:3111".to_owned() }
+                Input::FillVacancy { token, member, address: "host3:3111".to_owned() }
             }
             _ => Input::Tick,
         };
@@ -475,9 +480,9 @@ impl Cluster {
             if let Some(leader) = self.hosts.iter().position(leads) {
                 let token = self.token();
                 let (member, address) = (member(3), "host3:3111".to_owned());
-                self.input(leader, Input::Seat { token, member, address });
+                self.input(leader, Input::FillVacancy { token, member, address });
                 let status = self.hosts[leader].raft().status();
-                let is_member = |host: &&Host| status.configuration.1.seat(host.me()).is_some();
+                let is_member = |host: &&Host| status.configuration.1.member(host.me()).is_some();
                 let settled = self.hosts.iter().filter(is_member).all(|host| {
                     let commit = host.raft().status().commit;
                     commit.0 >= goal && commit == host.last_index()
@@ -544,7 +549,7 @@ fn clusters_stay_correct_whatever_goes_wrong_and_recover() {
         ("reads from disk", total(|facts| facts.read_from_disk)),
         ("busy", total(|facts| facts.busy)),
         ("replaced suffixes", total(|facts| facts.replaced)),
-        ("seats filled", total(|facts| facts.seated)),
+        ("seats filled", total(|facts| facts.configured)),
         ("snapshots taken", total(|facts| facts.snapshots.len())),
         ("snapshots sent", total(|facts| facts.sent)),
         ("transfers resumed", total(|facts| facts.resumed)),

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use raft_node::model::{
-    Append, AppendReply, Body, Boot, Configuration, EntryHeader, EntryKind, Incarnation, Index,
-    LogId, LogTime, Member, Message, PeerLevel, Piece, PieceReply, ReadQuestion, Receipt, Round,
-    SnapshotId, Standing, Term,
+    Append, AppendReply, Body, Boot, Chunk, ChunkReply, Configuration, EntryHeader, EntryKind,
+    Incarnation, Index, LogId, LogTime, Member, MemberRole, Message, PeerMatch, ReadQuestion,
+    Receipt, Round, SnapshotId, Term,
 };
 use raft_node::raft::{Config, Event, Input, Output, RoleKind, Token};
 
-use raft_sim::script::{Host, Stored, batch_of, config, encode, founded, member, seat};
+use raft_sim::script::{Host, Stored, batch_of, bootstrapped, config, encode, member, member_info};
 
 use super::fuzz::Random;
 
@@ -68,7 +68,7 @@ impl Stranger<'_> {
     fn entry(&mut self, id: LogId) -> Stored {
         let kind = self.random.pick(&[
             EntryKind::NOOP,
-            EntryKind::FOUNDING,
+            EntryKind::BOOTSTRAP,
             EntryKind::CONFIGURATION,
             EntryKind::CONFIGURATION,
             EntryKind::COMMAND,
@@ -91,10 +91,10 @@ impl Stranger<'_> {
     }
 
     fn configuration(&mut self) -> Configuration {
-        let seats = (1..=self.random.below(5) as u16)
-            .map(|id| seat(id, self.random.pick(&Standing::ALL)))
+        let members = (1..=self.random.below(5) as u16)
+            .map(|id| member_info(id, self.random.pick(&MemberRole::ALL)))
             .collect();
-        Configuration::new(seats)
+        Configuration::new(members)
     }
 
     /// Mostly a snapshot that the node knows, so that several messages are about the same one.
@@ -111,7 +111,7 @@ impl Stranger<'_> {
         SnapshotId { last: self.id(), bytes, hash: self.random.below(2).into() }
     }
 
-    fn piece(&mut self) -> Piece {
+    fn chunk(&mut self) -> Chunk {
         let snapshot = self.snapshot();
         let receiving = self.host.raft().status().receiving;
         let has = receiving.filter(|(known, _)| *known == snapshot).map_or(0, |(_, has)| has);
@@ -122,15 +122,15 @@ impl Stranger<'_> {
             1 => self.random.below(60),
             _ => rest,
         };
-        Piece { snapshot, offset, bytes: vec![7; bytes as usize].into() }
+        Chunk { snapshot, offset, bytes: vec![7; bytes as usize].into() }
     }
 
-    fn piece_reply(&mut self) -> PieceReply {
+    fn chunk_reply(&mut self) -> ChunkReply {
         let receipt = match self.random.below(8) {
             0 => Receipt::Done,
             _ => Receipt::Has(self.number(50)),
         };
-        PieceReply { snapshot: self.snapshot(), receipt }
+        ChunkReply { snapshot: self.snapshot(), receipt }
     }
 
     fn question(&mut self) -> ReadQuestion {
@@ -155,17 +155,17 @@ impl Stranger<'_> {
             5 => Body::AppendReply(self.reply()),
             6 => {
                 let boot = Boot(self.number(1));
-                let level = PeerLevel { member: self.member(), matched: self.index(), boot };
+                let peer = PeerMatch { member: self.member(), matched: self.index(), boot };
                 let log_time = LogTime(self.number(5));
-                Body::Heartbeat { round, commit: self.index(), log_time, levels: vec![level] }
+                Body::Heartbeat { round, commit: self.index(), log_time, levels: vec![peer] }
             }
             7 => {
                 let (matched, durable) = (self.index(), self.index());
                 let pledge = Duration::from_nanos(self.number(1000));
                 Body::HeartbeatReply { round, matched, durable, pledge }
             }
-            8..=9 => Body::Piece(self.piece()),
-            10..=11 => Body::PieceReply(self.piece_reply()),
+            8..=9 => Body::Piece(self.chunk()),
+            10..=11 => Body::PieceReply(self.chunk_reply()),
             12 => Body::ReadIndex(self.question()),
             13 => {
                 let confirmed = (self.index(), LogTime(self.number(5)));
@@ -202,15 +202,15 @@ fn one_step(random: &mut Random, host: &mut Host, token: Token) {
                 2 => Input::Transfer { token, to: None, reason: "asked for" },
                 3 if random.one_in(2) => {
                     let expected = host.raft().status().configuration.0;
-                    let seats = Stranger { random, host }.configuration().seats().to_vec();
-                    Input::ChangeMembers { token, expected, seats }
+                    let members = Stranger { random, host }.configuration().members().to_vec();
+                    Input::ChangeMembers { token, expected, members }
                 }
-                _ => Input::Seat { token, member: peer, address: "there:1".to_owned() },
+                _ => Input::FillVacancy { token, member: peer, address: "there:1".to_owned() },
             });
         }
         15 => host.read_log(),
-        16 => host.read_piece(random.one_in(8)),
-        17 => host.store_piece(),
+        16 => host.read_chunk(random.one_in(8)),
+        17 => host.store_chunk(),
         18 if random.one_in(4) => host.load(Some(random.below(100))),
         18..=19 => {
             let mut stranger = Stranger { random, host };
@@ -233,9 +233,9 @@ fn no_message_ends_the_process() {
     let mut installed = 0;
     for seed in 0..150 {
         let mut random = Random(seed);
-        let seats = (1..=3).map(|id| seat(id, Standing::Voter));
-        let configuration = Configuration::new(seats.collect());
-        let mut disk = founded(&configuration);
+        let members = (1..=3).map(|id| member_info(id, MemberRole::Voter));
+        let configuration = Configuration::new(members.collect());
+        let mut disk = bootstrapped(&configuration);
         if random.one_in(2) {
             disk.begin_behind(LogId::new(Term(2), Index(7)), configuration);
             disk.hard_state.term = disk.base.term;
@@ -268,8 +268,9 @@ fn no_message_ends_the_process() {
 
 /// A leader whose log begins after a snapshot.
 fn leader(seed: u64) -> Host {
-    let configuration = Configuration::new((1..=3).map(|id| seat(id, Standing::Voter)).collect());
-    let mut disk = founded(&configuration);
+    let configuration =
+        Configuration::new((1..=3).map(|id| member_info(id, MemberRole::Voter)).collect());
+    let mut disk = bootstrapped(&configuration);
     disk.begin_behind(LogId::new(Term(2), Index(7)), configuration);
     disk.hard_state.term = disk.base.term;
     let mut host = Host::new(Config { max_inflight_bytes: 160, ..config(member(1)) }, disk);
@@ -298,7 +299,7 @@ fn no_answer_about_a_snapshot_ends_the_process_or_the_transfers() {
             let mut stranger = Stranger { random: &mut random, host: &host };
             let body = match stranger.random.below(8) {
                 0..=1 => Body::AppendReply(stranger.reply()),
-                _ => Body::PieceReply(stranger.piece_reply()),
+                _ => Body::PieceReply(stranger.chunk_reply()),
             };
             let from = member(stranger.random.pick(&[2, 3]));
             host.handle(Input::Message(Message { from, to: member(1), term: Term(3), body }));
@@ -311,22 +312,23 @@ fn no_answer_about_a_snapshot_ends_the_process_or_the_transfers() {
                     host.take_snapshot();
                     host.compact(Some(Index(u64::MAX)));
                 }
-                _ => host.read_piece(random.one_in(15)),
+                _ => host.read_chunk(random.one_in(15)),
             }
             host.drain(|_, output| {
-                sent += usize::from(matches!(output, Output::SendPiece { .. }));
+                sent += usize::from(matches!(output, Output::SendChunk { .. }));
                 lost += usize::from(matches!(output, Output::Event(Event::SnapshotLost(_))));
             });
             host.outbox.clear();
         }
     }
-    assert!(sent > 100 && lost > 5, "{sent} pieces were sent, {lost} snapshots lost");
+    assert!(sent > 100 && lost > 5, "{sent} chunks were sent, {lost} snapshots lost");
 }
 
 #[test]
 fn messages_that_wait_for_a_durable_term_are_bounded() {
-    let seats = (1..=3).map(|id| seat(id, Standing::Voter));
-    let mut host = Host::new(config(member(1)), founded(&Configuration::new(seats.collect())));
+    let members = (1..=3).map(|id| member_info(id, MemberRole::Voter));
+    let mut host =
+        Host::new(config(member(1)), bootstrapped(&Configuration::new(members.collect())));
     host.start(1);
     let question = |term, candidate_term| Message {
         from: member(2),

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_node::model::{Configuration, Member, Standing};
+use raft_node::model::{Configuration, Member, MemberRole};
 use raft_node::raft::{Input, RoleKind, Token};
-use raft_sim::script::{Host, config, founded, member, seat};
+use raft_sim::script::{Host, bootstrapped, config, member, member_info};
 
 const STEP: Duration = Duration::from_millis(10);
 
@@ -18,10 +18,10 @@ struct Nodes {
 
 impl Nodes {
     fn new(seed: u64) -> Nodes {
-        let seats = (1..=3).map(|id| seat(id, Standing::Voter));
-        let configuration = Configuration::new(seats.collect());
+        let members = (1..=3).map(|id| member_info(id, MemberRole::Voter));
+        let configuration = Configuration::new(members.collect());
         let mut hosts: Vec<Host> =
-            (1..=3).map(|id| Host::new(config(member(id)), founded(&configuration))).collect();
+            (1..=3).map(|id| Host::new(config(member(id)), bootstrapped(&configuration))).collect();
         for (host, number) in hosts.iter_mut().zip(1..) {
             host.start(seed * 10 + number);
         }
@@ -88,8 +88,8 @@ fn two_nodes_that_reach_each_other_keep_committing_and_terms_stay() {
         assert!(risen <= 1, "links {mask:06b}: the term rose by {risen}");
         nodes.cut.clear();
         nodes.run(Duration::from_millis(800));
-        let levels: BTreeSet<u64> =
+        let terms: BTreeSet<u64> =
             nodes.hosts.iter().map(|host| host.raft().status().term.0).collect();
-        assert_eq!(levels.len(), 1, "links {mask:06b}: no one term after healing");
+        assert_eq!(terms.len(), 1, "links {mask:06b}: no one term after healing");
     }
 }

@@ -38,7 +38,7 @@ quietly deliver 3
 deliver 1
 ";
 
-/// One piece of 40 bytes arrives, and two more are lost with the connection.
+/// One chunk of 40 bytes arrives, and two more are lost with the connection.
 const CUT: &str = "
 read-piece 1
 

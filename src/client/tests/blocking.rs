@@ -429,7 +429,7 @@ fn answers_of_every_kind_are_read() {
     assert_eq!(reason(failure), Reason::Store(Refusal::NotANumber));
     client.ping().unwrap();
     assert_eq!((client.take_snapshot().unwrap(), client.snapshots().unwrap()), (kept, vec![kept]));
-    assert_eq!(client.snapshot_piece(id, 258).unwrap()[..], 258_u64.to_le_bytes());
+    assert_eq!(client.snapshot_chunk(id, 258).unwrap()[..], 258_u64.to_le_bytes());
 }
 
 #[test]
@@ -481,10 +481,10 @@ fn far_away(node: &FakeNode) -> u16 {
             for (from, to) in [(&caller, &node), (&node, &caller)] {
                 let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
                 thread::spawn(move || {
-                    let mut piece = [0; 4096];
-                    while let Ok(length @ 1..) = from.read(&mut piece) {
+                    let mut chunk = [0; 4096];
+                    while let Ok(length @ 1..) = from.read(&mut chunk) {
                         thread::sleep(Duration::from_millis(50));
-                        if to.write_all(&piece[..length]).is_err() {
+                        if to.write_all(&chunk[..length]).is_err() {
                             break;
                         }
                     }

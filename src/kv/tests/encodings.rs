@@ -398,11 +398,11 @@ fn answers_are_these_bytes() {
 }
 
 #[test]
-fn settings_points_and_levels_are_these_bytes() {
+fn settings_checkpoints_and_levels_are_these_bytes() {
     let settings = hex(&Settings::default().encode());
     assert_eq!(settings, "01 00a0b83046030000 00400000 0000000400000000".replace(' ', ""));
     let mut bytes = Vec::new();
-    Point { snapshot: true }.encode(&mut bytes);
+    Checkpoint { snapshot: true }.encode(&mut bytes);
     FeatureLevel { level: 1, version: "0.1.0" }.encode(&mut bytes);
     assert_eq!(hex(&bytes), "010100000005302e312e30");
 }
@@ -443,7 +443,7 @@ fn everything_reads_back_and_no_cut_or_longer_form_of_it_does() {
     assert_no_other(&inspection, |bytes| Inspection::decode(bytes).is_ok());
     let settings = Settings::default().encode();
     assert_no_other(&settings, |bytes| Settings::decode(bytes).is_ok());
-    assert_no_other(&[1], |bytes| Point::decode(bytes).is_ok());
+    assert_no_other(&[1], |bytes| Checkpoint::decode(bytes).is_ok());
 }
 
 fn assert_no_other(bytes: &[u8], reads: impl Fn(&[u8]) -> bool) {
@@ -511,7 +511,7 @@ proptest! {
                 prop_assert_eq!(&again, &bytes);
             }
         }
-        let _ = (Settings::decode(&bytes), Point::decode(&bytes), FeatureLevel::decode(&bytes));
+        let _ = (Settings::decode(&bytes), Checkpoint::decode(&bytes), FeatureLevel::decode(&bytes));
     }
 
     #[test]

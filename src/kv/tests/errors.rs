@@ -55,10 +55,10 @@ fn the_feature_level_is_raised_and_never_lowered() {
 fn a_payload_that_cannot_be_read_stops_the_machine_and_changes_nothing() {
     let mut fed = Fed::default();
     for kind in [
-        EntryKind::FOUNDING,
+        EntryKind::BOOTSTRAP,
         EntryKind::COMMAND,
         EntryKind::SETTINGS,
-        EntryKind::POINT,
+        EntryKind::CHECKPOINT,
         EntryKind::FEATURE_LEVEL,
     ] {
         for payload in [&b""[..], b"\xfe\xfe\xfe\xfe\xfe\xfe\xfe\xfe\xfe"] {
@@ -100,10 +100,10 @@ fn an_entry_out_of_order_is_a_bug_of_ours() {
 }
 
 #[test]
-fn the_founding_brings_the_first_settings() {
-    use crate::model::{ClusterId, Configuration, Epoch, Founding, NodeId};
+fn the_bootstrap_brings_the_first_settings() {
+    use crate::model::{Bootstrap, ClusterId, Configuration, Epoch, NodeId};
     let settings = Settings { max_sessions: 99, ..Settings::default() };
-    let founding = Founding {
+    let bootstrap = Bootstrap {
         cluster: ClusterId(1),
         epoch: Epoch(0),
         founder: NodeId::new(1).unwrap(),
@@ -113,9 +113,9 @@ fn the_founding_brings_the_first_settings() {
         restored: None,
     };
     let mut payload = Vec::new();
-    founding.encode(&mut payload);
+    bootstrap.encode(&mut payload);
     let mut fed = Fed::default();
-    assert_eq!(fed.entry(EntryKind::FOUNDING, &payload).unwrap().0, Applied::Nothing);
+    assert_eq!(fed.entry(EntryKind::BOOTSTRAP, &payload).unwrap().0, Applied::Nothing);
     assert_eq!(fed.machine.settings(), settings);
     let other = Settings { max_sessions: 100, ..settings };
     assert_eq!(fed.entry(EntryKind::SETTINGS, &other.encode()).unwrap().0, Applied::Settings);

@@ -1,6 +1,7 @@
 //! Tests of the state machine through its public interface.
 
 mod actions;
+mod checkpoints;
 mod creation;
 mod encodings;
 mod errors;
@@ -14,7 +15,6 @@ mod operations;
 mod others_sessions;
 mod owners;
 mod permissions;
-mod points;
 mod properties;
 mod queries;
 mod ranges;

@@ -5,15 +5,15 @@
 //! cluster, the wrong addressee, an earlier start, a copied directory that runs twice, a directory
 //! that was lost or restored from a copy.
 
-mod level;
+mod known_match;
 mod plan;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use self::level::KnownLevel;
+use self::known_match::KnownMatch;
 use crate::model::{
-    Boot, ClusterId, Configuration, Epoch, Index, LogId, Member, NodeId, PeerLevel, SnapshotId,
+    Boot, ClusterId, Configuration, Epoch, Index, LogId, Member, NodeId, PeerMatch, SnapshotId,
     StartNumber, Term, Time,
 };
 use crate::node::bootstrap::may_be_undecided;
@@ -22,8 +22,8 @@ use crate::wire::{
     Verdict, VersionRange,
 };
 
-/// The founding entry. It binds no node until an entry after it is committed.
-const FOUNDING: Index = Index(1);
+/// The bootstrap entry. It binds no node until an entry after it is committed.
+const BOOTSTRAP: Index = Index(1);
 
 /// How long after a refusal as `outdated` an older hello of the same start may still arrive: as
 /// long as a connection attempt lasts.
@@ -45,7 +45,7 @@ pub(crate) struct LocalNode {
     /// The address at which others reach it, as `host:port`.
     pub(crate) address: String,
     /// Whether the cluster keeps nothing across a restart. Then a member that returns with another
-    /// incarnation is admitted: its earlier votes no longer count, and the leader gives its seat to
+    /// incarnation is admitted: its earlier votes no longer count, and the leader replaces it by
     /// the new incarnation.
     pub(crate) keeps_nothing: bool,
     /// Whether it was started with `--join`: it forms no cluster and waits until one adds it.
@@ -88,8 +88,8 @@ pub(crate) enum Relation {
     /// Both belong to the same cluster.
     Members,
     /// At least one is in no cluster, or in another one to which nothing binds it yet. They
-    /// exchange only founding entries.
-    Founders,
+    /// exchange only bootstrap entries.
+    Bootstrapping,
 }
 
 /// The latest known start of a node.
@@ -108,10 +108,10 @@ pub(crate) struct Handshake {
     /// The latest starts of the members, and of the other nodes that were heard last.
     starts: BTreeMap<Member, KnownStart>,
     /// What the members, and the other nodes that the leader reported last, have acknowledged.
-    levels: BTreeMap<Member, KnownLevel>,
+    matches: BTreeMap<Member, KnownMatch>,
     /// Starts that were refused as `outdated`, with what was known of the member at the first
     /// refusal, and the time of that refusal.
-    outdated: BTreeMap<Member, (StartNumber, KnownLevel, Time)>,
+    outdated: BTreeMap<Member, (StartNumber, KnownMatch, Time)>,
     now: Time,
     /// How many hellos were accepted.
     hellos: u64,
@@ -119,8 +119,8 @@ pub(crate) struct Handshake {
 
 impl Handshake {
     pub(crate) fn new(me: LocalNode) -> Handshake {
-        let (starts, levels, outdated) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Handshake { me, starts, levels, outdated, now: Time::ZERO, hellos: 0 }
+        let (starts, matches, outdated) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        Handshake { me, starts, matches, outdated, now: Time::ZERO, hellos: 0 }
     }
 
     /// Sets the present time.
@@ -228,13 +228,14 @@ impl Handshake {
     /// Whether `party` is a member that this node knows and already in a later epoch of the same
     /// cluster. Then that epoch was begun without this node.
     pub(crate) fn is_superseded_by(&self, party: &Party, local: &LocalState<'_>) -> bool {
-        let (Some((cluster, epoch)), Some((_, members))) = (local.cluster, local.members) else {
+        let (Some((cluster, epoch)), Some((_, configuration))) = (local.cluster, local.members)
+        else {
             return false;
         };
         party.cluster == Some(cluster)
             && party.epoch > epoch
             && party.cluster_name == self.me.cluster_name
-            && party.member.is_some_and(|member| members.seat(member).is_some())
+            && party.member.is_some_and(|member| configuration.member(member).is_some())
     }
 
     /// Records what a leader reports in a heartbeat: what each member has acknowledged in its term,
@@ -242,22 +243,23 @@ impl Handshake {
     pub(crate) fn learn(
         &mut self,
         (term, commit): (Term, Index),
-        levels: &[PeerLevel],
-        members: &Configuration,
+        matches: &[PeerMatch],
+        configuration: &Configuration,
     ) {
-        if commit <= FOUNDING {
-            // The founding binds no node yet: one that gives it up drops what it has acknowledged.
+        if commit <= BOOTSTRAP {
+            // The bootstrap entry binds no node yet: one that gives it up drops what it has
+            // acknowledged.
             return;
         }
-        if levels.is_empty() {
+        if matches.is_empty() {
             // Not every heartbeat contains a report.
             return;
         }
-        let is_told = |one: &Member| levels.iter().any(|level| level.member == *one);
-        self.levels.retain(|one, _| is_told(one) || members.seat(*one).is_some());
-        self.outdated.retain(|one, _| self.levels.contains_key(one));
-        for PeerLevel { member, matched, boot } in levels.iter().copied() {
-            let known = self.levels.entry(member).or_default();
+        let is_told = |one: &Member| matches.iter().any(|peer| peer.member == *one);
+        self.matches.retain(|one, _| is_told(one) || configuration.member(*one).is_some());
+        self.outdated.retain(|one, _| self.matches.contains_key(one));
+        for PeerMatch { member, matched, boot } in matches.iter().copied() {
+            let known = self.matches.entry(member).or_default();
             known.boot = known.boot.max(boot);
             known.floor = known.floor.max(matched.min(commit));
             if matched == Index::ZERO {
@@ -273,8 +275,8 @@ impl Handshake {
     }
 
     /// Forgets what was reported in another cluster.
-    pub(crate) fn forget_levels(&mut self) {
-        self.levels.clear();
+    pub(crate) fn forget_matches(&mut self) {
+        self.matches.clear();
         self.outdated.clear();
     }
 
@@ -396,11 +398,11 @@ impl Handshake {
             if local.cluster.is_none() && party.cluster.is_none() {
                 self.check_plan(party)?;
             }
-            return Ok(Relation::Founders);
+            return Ok(Relation::Bootstrapping);
         };
         if cluster != theirs {
             if may_be_undecided(local.last) || may_be_undecided(party.last) {
-                return Ok(Relation::Founders);
+                return Ok(Relation::Bootstrapping);
             }
             let text = format!("this is cluster {cluster}, not {theirs}");
             return Err(reject(HelloRefusal::WRONG_CLUSTER, text));
@@ -411,15 +413,15 @@ impl Handshake {
         Ok(Relation::Members)
     }
 
-    /// Checks whether the configuration has a seat for `member`.
+    /// Checks whether the configuration lists `member`, or has a vacancy for it.
     fn check_membership(
         &self,
         member: Member,
         party: &Party,
         local: &LocalState<'_>,
     ) -> Result<(), Rejection> {
-        let Some((index, members)) = local.members else { return Ok(()) };
-        // A founding binds no node until an entry after it is committed.
+        let Some((index, configuration)) = local.members else { return Ok(()) };
+        // A bootstrap entry binds no node until an entry after it is committed.
         if party.cluster.is_some() && Some(party.cluster) != local.cluster.map(|(id, _)| Some(id)) {
             return Ok(());
         }
@@ -433,19 +435,19 @@ impl Handshake {
             );
             return Err(Rejection { code: HelloRefusal::REMOVED, index, text });
         }
-        let has_seat = members.seats().iter().any(|seat| seat.id == member.id);
+        let is_listed = configuration.members().iter().any(|info| info.id == member.id);
         // An uncommitted configuration may be replaced. Until then a leaving node is a member.
-        let is_settled = local.settled.is_some_and(|(_, settled)| match has_seat {
-            true => settled.seat(member).is_some(),
-            false => settled.has_seat_for(member),
+        let is_settled = local.settled.is_some_and(|(_, settled)| match is_listed {
+            true => settled.member(member).is_some(),
+            false => settled.has_place_for(member),
         });
         // A node with more of the log than this one may be a member by a later configuration.
         let is_ahead = party.cluster.is_some() && party.last > local.last;
-        let is_renewed = has_seat && self.me.keeps_nothing;
-        if members.has_seat_for(member) || is_settled || is_ahead || is_renewed {
+        let is_renewed = is_listed && self.me.keeps_nothing;
+        if configuration.has_place_for(member) || is_settled || is_ahead || is_renewed {
             return Ok(());
         }
-        if has_seat {
+        if is_listed {
             let text = format!(
                 "node {} is already a member, with a different data directory: the old one was \
                  lost or replaced, and a node that has forgotten its votes must not vote again. \
@@ -468,7 +470,7 @@ impl Handshake {
 
     /// Checks that the member still has what it has acknowledged.
     fn check_durable_state(&mut self, member: Member, party: &Party) -> Result<(), Rejection> {
-        let Some(known) = self.levels.get(&member).copied() else { return Ok(()) };
+        let Some(known) = self.matches.get(&member).copied() else { return Ok(()) };
         if party.boot != known.boot {
             return known.check(member, party);
         }
@@ -532,8 +534,9 @@ impl Handshake {
     /// Keeps the latest starts of only a few nodes that aren't members. They are kept because such
     /// a node may be a member that this one doesn't know yet.
     fn forget_non_members(&mut self, local: &LocalState<'_>) {
-        let is_non_member =
-            |one: &Member| local.members.is_none_or(|(_, members)| members.seat(*one).is_none());
+        let is_non_member = |one: &Member| {
+            local.members.is_none_or(|(_, configuration)| configuration.member(*one).is_none())
+        };
         while self.starts.keys().filter(|one| is_non_member(one)).count() > MAX_NON_MEMBERS {
             let non_members = self.starts.iter().filter(|(one, _)| is_non_member(one));
             let oldest = non_members.min_by_key(|(_, start)| start.at).map(|(one, _)| *one);

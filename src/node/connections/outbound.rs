@@ -11,7 +11,7 @@ pub(crate) const SLICES: usize = 128;
 /// The bytes that wait for one socket.
 ///
 /// Urgent frames (heartbeats, votes, answers, replies to clients) are sent before the bulk: frames
-/// with entries or with pieces of snapshots. A frame that is partly written is finished first,
+/// with entries or with chunks of snapshots. A frame that is partly written is finished first,
 /// since frames can't be mixed. So an urgent frame waits for one other frame at most.
 #[derive(Debug, Default)]
 pub(crate) struct Outbound {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     fn bulk(outbound: &mut Outbound, head: &'static str, body: &[&'static str]) {
-        let body = body.iter().map(|piece| Bytes::from_static(piece.as_bytes()));
+        let body = body.iter().map(|chunk| Bytes::from_static(chunk.as_bytes()));
         outbound.push_bulk(Bytes::from_static(head.as_bytes()), body);
     }
 

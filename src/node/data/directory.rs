@@ -12,7 +12,7 @@ use super::restore::{Backup, Restores};
 use crate::config::{Config, Node, StorageClass, SyncPolicy};
 use crate::kv::Machine;
 use crate::model::{
-    Boot, ClusterId, Epoch, FoundingEntry, Incarnation, LogTime, Member, PermissionEntries,
+    Boot, BootstrapEntry, ClusterId, Epoch, Incarnation, LogTime, Member, PermissionEntries,
     SnapshotId,
 };
 use crate::node::advice::with_advice;
@@ -29,7 +29,7 @@ use crate::wire::KeptSnapshot;
 /// An open data directory.
 pub enum Store {
     /// It has no log: the node is in no cluster yet.
-    Unformed(Unfounded),
+    Unformed(BlankStore),
     /// It has a log.
     Formed(Box<Formed>),
 }
@@ -39,33 +39,33 @@ impl Store {
     #[must_use]
     pub fn member(&self) -> Member {
         match self {
-            Store::Unformed(unfounded) => unfounded.member,
+            Store::Unformed(blank) => blank.member,
             Store::Formed(formed) => formed.member,
         }
     }
 }
 
 /// Stores the first entry of a log.
-type Found = dyn FnOnce(&FoundingEntry, Epoch) -> Result<Formed, StorageError>;
+type StoreBootstrap = dyn FnOnce(&BootstrapEntry, Epoch) -> Result<Formed, StorageError>;
 
 /// A data directory without a log.
-pub struct Unfounded {
+pub struct BlankStore {
     pub(crate) member: Member,
     pub(crate) boot: Boot,
     /// The snapshot that the new cluster is to restore.
     pub(crate) restores: Option<Restores>,
-    found: Box<Found>,
+    store_bootstrap: Box<StoreBootstrap>,
 }
 
-impl Unfounded {
-    /// Makes `founding` the durable first entry of the log, with the restored state if there is
+impl BlankStore {
+    /// Makes `bootstrap` the durable first entry of the log, with the restored state if there is
     /// one. `epoch` is the cluster's present epoch.
-    pub(crate) fn found(
+    pub(crate) fn bootstrap(
         self,
-        founding: &FoundingEntry,
+        bootstrap: &BootstrapEntry,
         epoch: Epoch,
     ) -> Result<Formed, StorageError> {
-        (self.found)(founding, epoch)
+        (self.store_bootstrap)(bootstrap, epoch)
     }
 }
 
@@ -84,7 +84,7 @@ pub struct Formed {
     pub(crate) log_bytes: u64,
     pub(crate) segments: usize,
     /// The cluster's first entry, for nodes that haven't got it yet.
-    pub(crate) founding: FoundingEntry,
+    pub(crate) bootstrap: BootstrapEntry,
     pub(crate) workers: Workers,
 }
 
@@ -170,12 +170,12 @@ fn open_into<D: Disk>(
                 }
                 None => (None, None),
             };
-            (Store::Unformed(unfounded(unformed, restores, beginning)), report)
+            (Store::Unformed(blank(unformed, restores, beginning)), report)
         }
         Opened::Formed(recovered) => {
             let mut report = recovered.report.clone();
             if let Some(backup) = backup {
-                backup.check_done(directory, &recovered.founding)?;
+                backup.check_done(directory, &recovered.bootstrap)?;
                 report.notes.push(DONE.to_owned());
             }
             (Store::Formed(Box::new(formed(*recovered))), report)
@@ -217,20 +217,20 @@ pub(crate) fn options(config: &Config, node: &Node, random: (u128, u64)) -> Open
 const DONE: &str = "this cluster was already restored from the file of --restore: the flag has no \
                     effect any more and can be removed";
 
-fn unfounded<D: Disk>(
+fn blank<D: Disk>(
     unformed: Box<Unformed<D>>,
     restores: Option<Restores>,
     beginning: Option<Beginning>,
-) -> Unfounded {
+) -> BlankStore {
     let identity = unformed.identity();
-    Unfounded {
+    BlankStore {
         member: Member { id: identity.node, incarnation: identity.incarnation },
         boot: unformed.boot(),
         restores,
-        found: Box::new(move |founding, epoch| {
+        store_bootstrap: Box::new(move |bootstrap, epoch| {
             let recovered = match beginning {
-                Some(beginning) => unformed.restore(beginning, founding),
-                None => unformed.found_in(founding, epoch),
+                Some(beginning) => unformed.restore(beginning, bootstrap),
+                None => unformed.bootstrap_in(bootstrap, epoch),
             };
             recovered.map(formed)
         }),
@@ -238,10 +238,11 @@ fn unfounded<D: Disk>(
 }
 
 fn formed<D: Disk>(recovered: Recovered<D>) -> Formed {
-    let Recovered { identity, founding, restored, mut writer, mut files, snapshot, .. } = recovered;
+    let Recovered { identity, bootstrap, restored, mut writer, mut files, snapshot, .. } =
+        recovered;
     let (machine, snapshots) = loaded(snapshot, &restored.snapshots, recovered.older_time);
     Formed {
-        founding,
+        bootstrap,
         member: Member { id: identity.node, incarnation: identity.incarnation },
         cluster: recovered.cluster,
         epoch: recovered.epoch,

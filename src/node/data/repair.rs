@@ -110,9 +110,10 @@ impl Repairing<'_> {
     fn others(&self, repair: &Repair<RealDisk>) -> BTreeSet<String> {
         let of_file = self.config.nodes.iter().filter(|node| node.id != self.node.id);
         let mut others: BTreeSet<String> = of_file.map(|node| node.address().to_string()).collect();
-        let seats = repair.configuration().map(|members| members.seats()).unwrap_or_default();
-        let seats = seats.iter().filter(|seat| seat.id != self.node.id);
-        others.extend(seats.map(|seat| seat.address.clone()));
+        let members =
+            repair.configuration().map(|configuration| configuration.members()).unwrap_or_default();
+        let members = members.iter().filter(|member| member.id != self.node.id);
+        others.extend(members.map(|member| member.address.clone()));
         others
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::model::{ClusterId, FoundingEntry, SnapshotId};
+use crate::model::{BootstrapEntry, ClusterId, SnapshotId};
 use crate::node::advice::{is_wrong_name, with_advice};
 use crate::node::content::{Loading, check_end};
 use crate::node::exit::Exit;
@@ -70,15 +70,15 @@ impl<D: Disk> Backup<D> {
         Ok((restores, Beginning { last: head.last, time: head.time, source, sink }, about))
     }
 
-    /// Checks that a cluster that already exists was restored from this file. `founding` is its
+    /// Checks that a cluster that already exists was restored from this file. `bootstrap` is its
     /// first entry.
     pub(crate) fn check_done(
         &self,
         directory: &Path,
-        founding: &FoundingEntry,
+        bootstrap: &BootstrapEntry,
     ) -> Result<(), Exit> {
-        let founding = founding.founding();
-        if founding.restored == Some(self.file.id()) {
+        let bootstrap = bootstrap.bootstrap();
+        if bootstrap.restored == Some(self.file.id()) {
             return Ok(());
         }
         Err(Exit::Refused(format!(
@@ -86,7 +86,7 @@ impl<D: Disk> Backup<D> {
              changed. --restore creates a new cluster in empty directories: give every node an \
              empty one, or start this node without --restore",
             directory.display(),
-            founding.cluster,
+            bootstrap.cluster,
             self.path.display()
         )))
     }

@@ -34,7 +34,7 @@ impl Driver {
 
     fn heard_at(&self) -> Option<Time> {
         let heard = match self.raft.leads() {
-            Some(_) if self.raft.configuration().1.seats().len() == 1 => return Some(self.now),
+            Some(_) if self.raft.configuration().1.members().len() == 1 => return Some(self.now),
             Some(_) => self.now,
             None => self.raft.leader_heard_at()?,
         };

@@ -18,7 +18,7 @@ pub(crate) struct DiskRead {
 pub(crate) enum Reader {
     /// This node's state machine, for committed entries.
     Machine,
-    /// A member, for entries or a piece of a snapshot. The core gave the ticket.
+    /// A member, for entries or a chunk of a snapshot. The core gave the ticket.
     Peer { peer: Member, ticket: u64 },
     /// A client that downloads a snapshot.
     Client { client: ClientId, request: u64 },
@@ -42,7 +42,7 @@ pub(crate) struct Borrower {
 pub(crate) enum Source {
     /// Entries of the log.
     Entries { first: Index, last: Index },
-    /// A piece of a snapshot's file.
+    /// A chunk of a snapshot's file.
     Snapshot { id: SnapshotId, offset: u64 },
 }
 

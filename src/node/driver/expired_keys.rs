@@ -13,7 +13,7 @@ use crate::raft::{Raft, Refusal};
 impl Driver {
     /// Holds a read whose answer would show an expired key, until an entry has deleted the key.
     pub(super) fn hold_read(&mut self, read: ClientRead) {
-        self.replica.points.read(self.now);
+        self.replica.checkpoints.read(self.now);
         if let Err(read) = self.requests.reads.hold(read) {
             self.refuse(read.client, read.request, Refusal::Busy);
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::disk_reads::{DiskRead, ReadQueue, Source};
-use crate::model::{Index, MAX_PIECE_BYTES, SnapshotId, Time};
+use crate::model::{Index, MAX_CHUNK_BYTES, SnapshotId, Time};
 use crate::storage::{FileWork, SnapshotHead, SnapshotSink, SnapshotSource};
 
 /// How much of a snapshot is written or loaded in one step.
@@ -130,9 +130,9 @@ impl Files {
         self.spares_wanted = count;
     }
 
-    /// Stores a piece of the snapshot that is being received.
+    /// Stores a chunk of the snapshot that is being received.
     pub(crate) fn store(&mut self, snapshot: SnapshotId, offset: u64, bytes: Bytes) {
-        self.receiving.push_back(FileWork::StorePiece { snapshot, offset, bytes });
+        self.receiving.push_back(FileWork::StoreChunk { snapshot, offset, bytes });
     }
 
     /// Deletes what was received of a snapshot.
@@ -248,8 +248,8 @@ impl Files {
         let work = match read.source {
             Source::Entries { first, last } => FileWork::Read { ticket, first, last, max_bytes },
             Source::Snapshot { id: snapshot, offset } => {
-                let max_bytes = max_bytes.min(MAX_PIECE_BYTES as u64) as usize;
-                FileWork::ReadPiece { ticket, snapshot, offset, max_bytes }
+                let max_bytes = max_bytes.min(MAX_CHUNK_BYTES as u64) as usize;
+                FileWork::ReadChunk { ticket, snapshot, offset, max_bytes }
             }
         };
         (Task::Read(ticket, read), work)
@@ -386,7 +386,7 @@ mod tests {
         DiskRead { reader, source, max_bytes: 1000 }
     }
 
-    fn piece(reader: Reader) -> DiskRead {
+    fn chunk(reader: Reader) -> DiskRead {
         let source = Source::Snapshot { id: snapshot(50), offset: 0 };
         DiskRead { reader, source, max_bytes: 10 }
     }
@@ -511,14 +511,14 @@ mod tests {
     fn clients_that_ask_without_end_hold_up_nothing_else() {
         let client = ClientId(1);
         let borrower = Borrower { client, request: 1, prev: LogId::ORIGIN, until: None };
-        let piece = piece(Reader::Client { client, request: 2 });
+        let chunk = chunk(Reader::Client { client, request: 2 });
         let mut files = Files::default();
         files.free(Box::new(vec![0_u8; 10]));
         files.remove(removal(20));
         let mut done = Vec::new();
         while done.len() < 2 {
             files.reads.push(entries(Reader::Borrower(borrower), 10));
-            files.reads.push(piece);
+            files.reads.push(chunk);
             match files.next_work(Time::ZERO).expect("there is always something") {
                 FileWork::RemoveThrough { .. } => done.push("the log"),
                 FileWork::Free(_) => done.push("memory"),
@@ -533,14 +533,14 @@ mod tests {
     #[test]
     fn a_peer_that_asks_without_end_holds_up_neither_other_peers_nor_the_node() {
         let mut files = Files::default();
-        files.reads.push(piece(Reader::Peer { peer: peer(3), ticket: 1 }));
+        files.reads.push(chunk(Reader::Peer { peer: peer(3), ticket: 1 }));
         files.remove(removal(20));
         files.keep_only(vec![snapshot(50)]);
         let mut done = Vec::new();
         while done.len() < 3 {
             files.reads.push(entries(Reader::Peer { peer: peer(2), ticket: 2 }, 10));
             match files.next_work(Time::ZERO).expect("there is always something") {
-                FileWork::ReadPiece { .. } => done.push("a piece"),
+                FileWork::ReadChunk { .. } => done.push("a piece"),
                 FileWork::RemoveThrough { .. } => done.push("the log"),
                 FileWork::DropSnapshots { .. } => done.push("snapshots"),
                 _ => {}

@@ -18,8 +18,8 @@ pub(super) struct Leadership {
     pub(super) leads: Option<Term>,
     /// The leader that this node follows. Its peers were told.
     pub(super) follows: Option<Member>,
-    /// The last heartbeat round whose levels were passed on to the server.
-    pub(super) levels_of: Option<(Term, Round)>,
+    /// The last heartbeat round whose match indexes were passed on to the server.
+    pub(super) matches_of: Option<(Term, Round)>,
     /// The clients whose transfers the core works on, with their request numbers, by the number of
     /// the transfer.
     transfers: BTreeMap<u64, (ClientId, u64)>,
@@ -59,7 +59,7 @@ impl Driver {
             return;
         }
         self.leadership.leads = leads;
-        self.replica.points.give_up(self.now);
+        self.replica.checkpoints.give_up(self.now);
         self.refuse_held_reads();
         let waiters = self.snapshots.schedule.take_unserved(Index(u64::MAX));
         self.refuse_snapshot(waiters);

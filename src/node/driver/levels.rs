@@ -4,19 +4,19 @@ use bytes::BytesMut;
 
 use super::Driver;
 use crate::kv::{FeatureLevel, version_of_level};
-use crate::model::{EntryKind, Seat};
+use crate::model::{EntryKind, MemberInfo};
 
 impl Driver {
-    /// This node has met all founders, and they support this level. If some are of a version before
-    /// 0.5, the founding entry doesn't record that.
-    pub(crate) fn founders_support(&mut self, level: u32) {
-        self.founders_level = self.founders_level.max(level);
+    /// This node has met all initial members, and they support this level. If some are of a version
+    /// before 0.5, the bootstrap entry doesn't record that.
+    pub(crate) fn initial_members_support(&mut self, level: u32) {
+        self.initial_level = self.initial_level.max(level);
     }
 
     /// The level that another node must support: the cluster's, or the one that it is about to begin
     /// with.
     pub(crate) fn required_level(&self) -> u32 {
-        self.replica.machine.feature_level().max(self.founders_level)
+        self.replica.machine.feature_level().max(self.initial_level)
     }
 
     /// Raises the feature level to the highest that all members support.
@@ -42,19 +42,19 @@ impl Driver {
     /// node that doesn't know the level stops at the entry that raises it.
     pub(super) fn common_level(&self) -> u32 {
         let (_, configuration) = self.raft.configuration();
-        let levels = configuration.seats().iter().map(|seat| self.level_of(seat));
+        let levels = configuration.members().iter().map(|member| self.level_of(member));
         levels.min().unwrap_or(0).min(self.about.feature_level)
     }
 
-    fn level_of(&self, seat: &Seat) -> u32 {
-        if seat.member() == Some(self.about.me) {
+    fn level_of(&self, info: &MemberInfo) -> u32 {
+        if info.identity() == Some(self.about.me) {
             return self.about.feature_level;
         }
-        let connected = seat.member().and_then(|member| self.peers.supports(member));
-        // That includes the seats that were vacant at the founding: the handshake lets no node take
-        // one that doesn't support the founders' level.
-        let mut first = self.founding.founding().configuration.seats().iter();
-        let is_founder = first.any(|it| (it.id, it.incarnation) == (seat.id, seat.incarnation));
-        connected.unwrap_or(if is_founder { self.founders_level } else { 0 })
+        let connected = info.identity().and_then(|member| self.peers.supports(member));
+        // That includes the members that were absent at the bootstrap: the handshake lets no node
+        // fill a vacancy if it doesn't support the level of the initial members.
+        let mut first = self.bootstrap.bootstrap().configuration.members().iter();
+        let is_initial = first.any(|it| (it.id, it.incarnation) == (info.id, info.incarnation));
+        connected.unwrap_or(if is_initial { self.initial_level } else { 0 })
     }
 }

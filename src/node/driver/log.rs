@@ -132,7 +132,7 @@ impl Log {
                 self.stop = Stop::Done;
                 Finished::Other
             }
-            LogDone::Marked | LogDone::Refounded => Finished::Other,
+            LogDone::Marked | LogDone::Rebootstrapped => Finished::Other,
         }
     }
 

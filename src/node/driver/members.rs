@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::proposals::Waiter;
 use super::{Asked, Driver};
-use crate::model::{Index, Member, Seat};
+use crate::model::{Index, Member, MemberInfo};
 use crate::raft::{Input, Refusal};
 use crate::wire::{Reply, ReplyBody, StorageKind};
 
@@ -37,12 +37,17 @@ impl Driver {
     /// An operator wants these members, and has seen the configuration at `expected`. The answer
     /// comes when the first configuration of the change is committed. From then on the cluster
     /// completes the change under any leader, and the status shows its progress.
-    pub(super) fn change_members(&mut self, waiter: Waiter, expected: Index, seats: Vec<Seat>) {
+    pub(super) fn change_members(
+        &mut self,
+        waiter: Waiter,
+        expected: Index,
+        members: Vec<MemberInfo>,
+    ) {
         if self.stopping.is_stopping() {
             return self.refuse_stopping(waiter.client, waiter.request);
         }
         let token = Asked::Change(self.requests.member_changes.ask(waiter)).token();
-        self.core(Input::ChangeMembers { token, expected, seats });
+        self.core(Input::ChangeMembers { token, expected, members });
     }
 
     /// The configuration at `index` is committed. It is the first one of the operator's change, or
@@ -65,11 +70,11 @@ impl Driver {
         }
     }
 
-    /// Changes the configuration for one member that has arrived: it gets the vacant seat that is
+    /// Changes the configuration for one member that has arrived: it fills the vacancy that is
     /// meant for it, or its new address is recorded. A node that keeps its data in memory returns
     /// with a new incarnation, which replaces the old one.
     fn receive_arrivals(&mut self) {
-        let found = self.seat_for_arrival().or_else(|| self.change_for_arrivals());
+        let found = self.configure_arrival().or_else(|| self.change_for_arrivals());
         if let Some(input) = found {
             self.core(input);
             // There may be others.
@@ -77,46 +82,46 @@ impl Driver {
         }
     }
 
-    fn seat_for_arrival(&self) -> Option<Input> {
+    fn configure_arrival(&self) -> Option<Input> {
         let (_, configuration) = self.raft.configuration();
         let vacant = |member: Member| {
-            let mut seats = configuration.seats().iter().filter(|seat| seat.id == member.id);
-            seats.any(|seat| seat.incarnation.is_none())
+            let mut members = configuration.members().iter().filter(|info| info.id == member.id);
+            members.any(|info| info.incarnation.is_none())
         };
         let (member, address) = self.peers.connected().find(|(member, _)| vacant(*member))?;
         let (token, address) = (Asked::Change(OWN_CHANGE).token(), address.to_owned());
-        Some(Input::Seat { token, member, address })
+        Some(Input::FillVacancy { token, member, address })
     }
 
     fn change_for_arrivals(&self) -> Option<Input> {
         let (expected, configuration) = self.raft.configuration();
         // If a change is under way, this one keeps its goal.
         let before = configuration.goal();
-        let mut seats = before.clone();
+        let mut members = before.clone();
         let me = (self.about.me, self.about.address.as_str());
         for (member, address) in self.peers.connected().chain([me]) {
-            if let Some(seat) = seats.iter_mut().find(|seat| seat.member() == Some(member)) {
-                address.clone_into(&mut seat.address);
+            if let Some(info) = members.iter_mut().find(|info| info.identity() == Some(member)) {
+                address.clone_into(&mut info.address);
             } else if self.about.storage == StorageKind::Memory {
-                self.replace_incarnation(&mut seats, member, address);
+                self.replace_incarnation(&mut members, member, address);
             }
         }
         let token = Asked::Change(OWN_CHANGE).token();
-        (seats != before).then_some(Input::ChangeMembers { token, expected, seats })
+        (members != before).then_some(Input::ChangeMembers { token, expected, members })
     }
 
     /// A node that keeps its data in memory has restarted. The votes and entries of its old
-    /// incarnation are lost for good, so the seat passes to the new one.
-    fn replace_incarnation(&self, seats: &mut [Seat], member: Member, address: &str) {
-        let is_gone = |seat: &Seat| {
-            seat.member().is_some_and(|it| it != self.about.me && !self.peers.is_connected(it))
+    /// incarnation are lost for good, so the new one replaces it.
+    fn replace_incarnation(&self, members: &mut [MemberInfo], member: Member, address: &str) {
+        let is_gone = |info: &MemberInfo| {
+            info.identity().is_some_and(|it| it != self.about.me && !self.peers.is_connected(it))
         };
-        let mut old = seats.iter_mut().filter(|seat| seat.id == member.id);
-        if let (Some(seat), None) = (old.next(), old.next())
-            && is_gone(seat)
+        let mut old = members.iter_mut().filter(|info| info.id == member.id);
+        if let (Some(info), None) = (old.next(), old.next())
+            && is_gone(info)
         {
-            seat.incarnation = Some(member.incarnation);
-            address.clone_into(&mut seat.address);
+            info.incarnation = Some(member.incarnation);
+            address.clone_into(&mut info.address);
         }
     }
 

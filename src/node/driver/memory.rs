@@ -74,9 +74,10 @@ struct OtherMemory {
 impl Driver {
     /// Notes how much memory another member may take; 0 if its process takes more than it may.
     pub(super) fn note_limit(&mut self, member: Member, max_memory: Option<u64>) {
-        let (_, members) = self.raft.configuration();
-        // A connected node may be about to get a seat.
-        let is_needed = |other| members.seat(other).is_some() || self.peers.is_connected(other);
+        let (_, configuration) = self.raft.configuration();
+        // A connected node may be about to become a member.
+        let is_needed =
+            |other| configuration.member(other).is_some() || self.peers.is_connected(other);
         self.memory.others.retain(|other, _| is_needed(*other));
         let told = self.memory.others.entry(member).or_default();
         told.has_excess = max_memory == Some(0);
@@ -222,14 +223,14 @@ impl Driver {
 
     /// The lowest limit of all members, and whose it is.
     fn least_memory(&self) -> Option<(NodeId, u64)> {
-        let (_, members) = self.raft.configuration();
+        let (_, configuration) = self.raft.configuration();
         let has_excess = self.requests.limits.excess_memory.is_some();
         let own = self.max_memory().map(|limit| if has_excess { 0 } else { limit });
         let own = own.map(|limit| (self.about.me, limit));
         let others = self.memory.others.iter().filter_map(|(member, told)| {
             Some((*member, if told.has_excess { 0 } else { told.limit? }))
         });
-        let others = others.filter(|(member, _)| members.seat(*member).is_some());
+        let others = others.filter(|(member, _)| configuration.member(*member).is_some());
         let least = own.into_iter().chain(others).min_by_key(|(_, limit)| *limit);
         least.map(|(member, limit)| (member.id, limit))
     }

@@ -14,6 +14,7 @@ mod access;
 mod age;
 mod asked;
 mod authorize;
+mod checkpoints;
 mod clients;
 mod disk;
 mod disk_reads;
@@ -30,7 +31,6 @@ mod members;
 mod memory;
 mod outputs;
 mod peers;
-mod points;
 mod proposals;
 mod questions;
 mod reads;
@@ -58,6 +58,7 @@ use bytes::Bytes;
 use self::access::Access;
 use self::age::Pause;
 use self::asked::Asked;
+use self::checkpoints::Checkpoints;
 use self::clients::Clients;
 use self::disk::DiskMonitor;
 use self::expired_keys::due_at;
@@ -67,7 +68,6 @@ use self::leadership::Leadership;
 use self::log::Log;
 use self::memory::Memory;
 use self::peers::Peers;
-use self::points::Points;
 use self::recent::Recent;
 use self::replica::{Applying, Replica};
 use self::requests::Requests;
@@ -75,9 +75,9 @@ use self::shutdown::Stopping;
 use self::snapshots::SnapshotState;
 use self::status::Facts;
 use self::turn::Budget;
-use crate::kv::{Machine, PointReport, Settings};
+use crate::kv::{CheckpointReport, Machine, Settings};
 use crate::model::{
-    Boot, FoundingEntry, Index, LogId, Member, Message, PeerLevel, SnapshotId, Term, Time,
+    Boot, BootstrapEntry, Index, LogId, Member, Message, PeerMatch, SnapshotId, Term, Time,
 };
 use crate::raft::{Event, Input, Raft};
 use crate::storage::{FileReport, FileWork, LogReport, LogWork};
@@ -101,12 +101,12 @@ pub enum DriverInput {
     Clock,
     /// A message from a member that has passed the handshake.
     Message(Message),
-    /// A member reports its state hash at a point.
-    PointReport {
+    /// A member reports its state hash at a checkpoint.
+    CheckpointReport {
         /// The member that reports.
         from: Member,
-        /// The point and the hash.
-        report: PointReport,
+        /// The checkpoint and the hash.
+        report: CheckpointReport,
     },
     /// There is a new connection to a member.
     PeerConnected {
@@ -188,7 +188,7 @@ pub enum DriverInput {
     },
     /// The file thread has finished its work.
     FileDone(FileReport),
-    /// Stand for election if there is no leader. For a node that has just founded the cluster.
+    /// Stand for election if there is no leader. For a node that has just bootstrapped the cluster.
     Campaign,
     /// Shut down in good order.
     Stop {
@@ -229,13 +229,13 @@ pub enum DriverOutput {
     File(FileWork),
     /// What this leader tells all members about each other. The module that checks peers needs it
     /// too.
-    Levels {
+    Matches {
         /// The leader's term.
         term: Term,
         /// The leader's commit index.
         commit: Index,
         /// What the leader knows about each member.
-        levels: Vec<PeerLevel>,
+        matches: Vec<PeerMatch>,
     },
     /// Write the frames for other members now. What follows may take a while.
     SendToPeers,
@@ -289,13 +289,13 @@ pub enum Notice {
         /// How many entries it has applied for that.
         entries: u64,
     },
-    /// The members have different states at a point, and none has a majority.
-    Disputed(PointReport),
+    /// The members have different states at a checkpoint, and none has a majority.
+    Disputed(CheckpointReport),
     /// This node has taken a snapshot, which is durable.
     SnapshotSaved {
         /// The snapshot.
         id: SnapshotId,
-        /// The time from its point until the file was durable.
+        /// The time from its checkpoint until the file was durable.
         took: Duration,
     },
     /// The disk has no space for a snapshot.
@@ -306,7 +306,7 @@ pub enum Notice {
         text: String,
     },
     /// The disk has no space for the snapshot that the leader sends.
-    NoRoomForPiece(String),
+    NoRoomForChunk(String),
     /// A received snapshot is damaged.
     SnapshotBad {
         /// The snapshot.
@@ -330,9 +330,9 @@ pub enum Notice {
 pub struct Driver {
     about: About,
     /// The cluster's first entry. Snapshots contain it, and nodes that missed it ask for it.
-    founding: FoundingEntry,
-    /// The feature level that all founders support; 0 if it isn't known.
-    founders_level: u32,
+    bootstrap: BootstrapEntry,
+    /// The feature level that all initial members support; 0 if it isn't known.
+    initial_level: u32,
     now: Time,
     pause: Option<Pause>,
     raft: Raft,
@@ -364,7 +364,7 @@ pub struct Parts {
     /// What clients may ask.
     pub limits: Limits,
     /// The cluster's first entry.
-    pub founding: FoundingEntry,
+    pub bootstrap: BootstrapEntry,
     /// The core, as restored from disk.
     pub raft: Raft,
     /// The state machine, with everything applied that the core regards as applied.
@@ -386,13 +386,13 @@ impl Driver {
         let replica = Replica {
             applying: Applying::new(applied, last),
             history: History::after(applied),
-            points: Points::new(parts.about.me, &parts.machine),
+            checkpoints: Checkpoints::new(parts.about.me, &parts.machine),
             machine: parts.machine,
         };
-        let first = Settings::decode_first(&parts.founding.founding().settings);
+        let first = Settings::decode_first(&parts.bootstrap.bootstrap().settings);
         Driver {
-            founders_level: first.ok().and_then(|(_, level)| level).unwrap_or(0),
-            founding: parts.founding,
+            initial_level: first.ok().and_then(|(_, level)| level).unwrap_or(0),
+            bootstrap: parts.bootstrap,
             now,
             pause: None,
             raft: parts.raft,
@@ -424,7 +424,7 @@ impl Driver {
             DriverInput::Tick => self.tick(),
             DriverInput::Clock => self.core(Input::Clock),
             DriverInput::Message(message) => self.hear(message),
-            DriverInput::PointReport { from, report } => self.hear_report(from, report),
+            DriverInput::CheckpointReport { from, report } => self.hear_report(from, report),
             DriverInput::PeerConnected { peer, boot, address, supports, max_memory } => {
                 self.note_limit(peer, max_memory);
                 self.peers.connect(peer, address, supports);
@@ -506,7 +506,7 @@ impl Driver {
         }
         let leader_only = self.leadership.leads.and_then(|_| {
             let due_at = || due_at(&self.replica.machine, &self.raft, self.now);
-            self.replica.points.deadline(due_at)
+            self.replica.checkpoints.deadline(due_at)
         });
         [
             self.raft.deadline(),
@@ -539,8 +539,8 @@ impl Driver {
 
     /// The cluster's first entry.
     #[must_use]
-    pub const fn founding(&self) -> &FoundingEntry {
-        &self.founding
+    pub const fn bootstrap(&self) -> &BootstrapEntry {
+        &self.bootstrap
     }
 
     /// The state machine, read-only.

@@ -57,15 +57,15 @@ impl Driver {
                 other => unreachable!("{other:?} isn't a membership change"),
             },
             Output::Release(index) => self.recent.release(index),
-            Output::ReadPiece { peer, ticket, snapshot, offset, max_bytes } => {
+            Output::ReadChunk { peer, ticket, snapshot, offset, max_bytes } => {
                 let reader = Reader::Peer { peer, ticket };
                 let source = Source::Snapshot { id: snapshot, offset };
-                self.read_piece_for_peer(peer, snapshot, DiskRead { reader, source, max_bytes });
+                self.read_chunk_for_peer(peer, snapshot, DiskRead { reader, source, max_bytes });
             }
-            Output::SendPiece { to, term, snapshot, offset, bytes } => {
-                self.send_piece(to, term, (snapshot, offset, bytes));
+            Output::SendChunk { to, term, snapshot, offset, bytes } => {
+                self.send_chunk(to, term, (snapshot, offset, bytes));
             }
-            Output::StorePiece { snapshot, offset, bytes } => {
+            Output::StoreChunk { snapshot, offset, bytes } => {
                 self.files.store(snapshot, offset, bytes);
             }
             Output::LoadReceived(snapshot) => self.load_received(snapshot),
@@ -78,14 +78,14 @@ impl Driver {
     }
 
     fn send(&mut self, message: &Message) {
-        if let Body::Heartbeat { round, commit, levels, .. } = &message.body
-            && !levels.is_empty()
-            && self.leadership.levels_of != Some((message.term, *round))
+        if let Body::Heartbeat { round, commit, levels: matches, .. } = &message.body
+            && !matches.is_empty()
+            && self.leadership.matches_of != Some((message.term, *round))
         {
-            // All members get the same levels in a round, so the caller gets them once.
-            self.leadership.levels_of = Some((message.term, *round));
-            let (term, commit, levels) = (message.term, *commit, levels.clone());
-            self.outputs.push_back(DriverOutput::Levels { term, commit, levels });
+            // All members get the same match indexes in a round, so the caller gets them once.
+            self.leadership.matches_of = Some((message.term, *round));
+            let (term, commit, matches) = (message.term, *commit, matches.clone());
+            self.outputs.push_back(DriverOutput::Matches { term, commit, matches });
         }
         if !self.peers.send(message) {
             self.figures.peers.entry(message.to.id).or_default().unsent += 1;
@@ -141,7 +141,7 @@ impl Driver {
                         self.refuse(waiter.client, waiter.request, reason);
                     }
                     None => {
-                        self.replica.points.give_up(self.now);
+                        self.replica.checkpoints.give_up(self.now);
                         self.peers.check_arrivals_later(self.now);
                     }
                 }

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::recent::Recent;
 use crate::model::{
-    Batch, Index, LogId, Member, Message, NodeId, Piece, SnapshotId, Span, Term, Time,
+    Batch, Chunk, Index, LogId, Member, Message, NodeId, SnapshotId, Span, Term, Time,
 };
 use crate::wire::{encode_append_head, encode_follows, encode_message, split_append};
 
@@ -37,8 +37,8 @@ struct Peer {
     urgent: BytesMut,
     /// The entries that were last read from disk for it.
     read: Option<Batch>,
-    /// The piece of a snapshot that was last read for it.
-    piece: Option<Piece>,
+    /// The chunk of a snapshot that was last read for it.
+    chunk: Option<Chunk>,
 }
 
 /// A frame with entries. All receivers share the bytes of the entries; only the heads differ.
@@ -62,7 +62,7 @@ pub(crate) struct EntriesFor {
 impl Peers {
     /// There is a new connection to a member. Frames for an earlier one are dropped.
     pub(crate) fn connect(&mut self, peer: Member, address: String, supports: u32) {
-        let state = Peer { address, supports, urgent: BytesMut::new(), read: None, piece: None };
+        let state = Peer { address, supports, urgent: BytesMut::new(), read: None, chunk: None };
         self.connected.insert(peer, state);
     }
 
@@ -164,26 +164,26 @@ impl Peers {
         lengths
     }
 
-    /// Keeps the piece of a snapshot that was read for a member.
-    pub(crate) fn keep_piece(&mut self, peer: Member, piece: Piece) {
+    /// Keeps the chunk of a snapshot that was read for a member.
+    pub(crate) fn keep_chunk(&mut self, peer: Member, chunk: Chunk) {
         if let Some(state) = self.connected.get_mut(&peer) {
-            state.piece = Some(piece);
+            state.chunk = Some(chunk);
         }
     }
 
-    /// Takes the piece that was kept for a member, cut to `length` bytes. `None` if another one was
+    /// Takes the chunk that was kept for a member, cut to `length` bytes. `None` if another one was
     /// kept, or none.
-    pub(crate) fn take_piece(
+    pub(crate) fn take_chunk(
         &mut self,
         peer: Member,
         snapshot: SnapshotId,
         offset: u64,
         length: u64,
-    ) -> Option<Piece> {
-        let piece = self.connected.get_mut(&peer)?.piece.take()?;
-        let length = usize::try_from(length).ok().filter(|length| *length <= piece.bytes.len())?;
-        let is_it = piece.snapshot == snapshot && piece.offset == offset;
-        is_it.then(|| Piece { bytes: piece.bytes.slice(..length), ..piece })
+    ) -> Option<Chunk> {
+        let chunk = self.connected.get_mut(&peer)?.chunk.take()?;
+        let length = usize::try_from(length).ok().filter(|length| *length <= chunk.bytes.len())?;
+        let is_it = chunk.snapshot == snapshot && chunk.offset == offset;
+        is_it.then(|| Chunk { bytes: chunk.bytes.slice(..length), ..chunk })
     }
 
     /// Makes the frames that bring entries to a member.
@@ -208,14 +208,14 @@ impl Peers {
         }
         self.has_unsent = true;
         let mut at = prev;
-        for piece in read.into_iter().chain(recent.slices(span)) {
-            let Some(piece) = piece.slice(at.index.next(), span.last) else { continue };
+        for chunk in read.into_iter().chain(recent.slices(span)) {
+            let Some(chunk) = chunk.slice(at.index.next(), span.last) else { continue };
             assert!(
-                piece.first().index == at.index.next(),
+                chunk.first().index == at.index.next(),
                 "the entries of {span:?} are in memory"
             );
-            let last = piece.last();
-            for append in split_append(at, commit, piece) {
+            let last = chunk.last();
+            for append in split_append(at, commit, chunk) {
                 encode_append_head(term, &append, &mut self.heads);
                 let head = self.heads.split().freeze();
                 let entries = append.batch.expect("a piece of a batch has entries").bytes();

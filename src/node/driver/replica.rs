@@ -1,9 +1,9 @@
 //! The state machine of this node, and the committed entries on their way to it from memory or
 //! disk.
 
+use super::checkpoints::{Checkpoints, is_change};
 use super::disk_reads::{DiskRead, Reader, Source};
 use super::history::History;
-use super::points::{Points, is_change};
 use super::proposals::Outcome;
 use super::recent::Recent;
 use super::{Driver, Halt, Notice};
@@ -23,8 +23,8 @@ pub(super) struct Replica {
     pub(super) applying: Applying,
     /// The latest entries that it applied, for watches.
     pub(super) history: History,
-    /// The points at which the members compare their states.
-    pub(super) points: Points,
+    /// The checkpoints at which the members compare their states.
+    pub(super) checkpoints: Checkpoints,
 }
 
 /// The committed entries that the state machine hasn't applied yet.
@@ -213,7 +213,7 @@ impl Driver {
         let applied = self.replica.history.apply(&mut self.replica.machine, entry);
         let applied = applied.map_err(|error| Halt::Newer(error.to_string()))?;
         self.replica.applying.applied_to(id.index);
-        self.replica.points.applied(entry.kind(), self.now);
+        self.replica.checkpoints.applied(entry.kind(), self.now);
         let time = self.replica.machine.log_time();
         self.snapshots.schedule.applied(entry.bytes().len(), is_change(entry.kind()), time);
         match self.requests.proposals.applied(id) {
@@ -233,9 +233,9 @@ impl Driver {
         }
         match applied {
             Applied::Point { report, snapshot } => {
-                self.reached_point(report);
-                // If the disk had no space for a snapshot, this node tries again at the next point,
-                // even if the leader doesn't want a snapshot there.
+                self.reached_checkpoint(report);
+                // If the disk had no space for a snapshot, this node tries again at the next
+                // checkpoint, even if the leader doesn't want a snapshot there.
                 if snapshot || self.snapshots.schedule.is_tried_again(self.now) {
                     self.begin_snapshot(id, time);
                 }

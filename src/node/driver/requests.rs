@@ -12,7 +12,7 @@ use super::scans::Scans;
 use super::watches::Watches;
 use super::{Asked, ClientId, Driver};
 use crate::kv::{
-    FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, Point, Rejected, UserQuery,
+    Checkpoint, FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, Rejected, UserQuery,
     is_newer_answer, level_of_command,
 };
 use crate::model::{BatchBuilder, EntryKind, LogId, Time};
@@ -127,13 +127,13 @@ impl Driver {
                 self.take_snapshot(Waiter { client, request: id, since: self.now, deadline });
             }
             RequestBody::Snapshots => self.tell_snapshots(client, id),
-            RequestBody::ChangeMembers { expected, members } => {
+            RequestBody::ChangeMembers { expected, members: configuration } => {
                 let waiter = Waiter { client, request: id, since: self.now, deadline };
-                self.change_members(waiter, expected, members.seats().to_vec());
+                self.change_members(waiter, expected, configuration.members().to_vec());
             }
             RequestBody::Log(question) => self.read_log_for(client, id, &question),
             RequestBody::SnapshotPiece { snapshot, offset } => {
-                self.read_piece_for_client(client, id, snapshot, offset);
+                self.read_chunk_for_client(client, id, snapshot, offset);
             }
         }
     }
@@ -215,10 +215,10 @@ impl Driver {
     }
 
     /// Proposes an entry at which all members compare their states.
-    pub(super) fn propose_point(&mut self, point: Point) {
+    pub(super) fn propose_checkpoint(&mut self, checkpoint: Checkpoint) {
         let mut payload = BytesMut::new();
-        point.encode(&mut payload);
-        self.propose_own(EntryKind::POINT, payload);
+        checkpoint.encode(&mut payload);
+        self.propose_own(EntryKind::CHECKPOINT, payload);
     }
 
     /// Proposes an entry for the node itself.
@@ -237,7 +237,7 @@ impl Driver {
                 self.refuse_stopping(read.client, read.request);
             }
             Consistency::Linearizable | Consistency::Lease => {
-                self.replica.points.read(self.now);
+                self.replica.checkpoints.read(self.now);
                 if let Err(read) = self.requests.reads.add(read) {
                     self.refuse(read.client, read.request, Refusal::Busy);
                 }
@@ -367,7 +367,8 @@ impl Driver {
         let leader = leader.filter(|leader| *leader != self.about.me)?;
         let (_, configuration) = self.raft.configuration();
         let told = self.peers.address(leader.id);
-        let address = told.or_else(|| configuration.seat(leader).map(|seat| seat.address.as_str()));
+        let address =
+            told.or_else(|| configuration.member(leader).map(|member| member.address.as_str()));
         let address = address.unwrap_or_default().to_owned();
         Some(LeaderHint { id: leader.id, term, address })
     }
@@ -425,7 +426,7 @@ fn explain(reason: Refusal) -> (RefusalCode, &'static str) {
             "another membership change, or the first entry of this term, isn't committed yet; try \
              again in a moment",
         ),
-        Refusal::NoSeat => (RefusalCode::BadRequest, "there is no vacant seat for this node"),
+        Refusal::NoVacancy => (RefusalCode::BadRequest, "there is no vacant seat for this node"),
         Refusal::Change(reason) => (change_code(reason), "this membership change isn't possible"),
     }
 }
@@ -438,11 +439,11 @@ const fn change_code(reason: ChangeRefusal) -> RefusalCode {
         ChangeRefusal::NoLiveQuorum { .. } => RefusalCode::NoLiveQuorum,
         ChangeRefusal::UsedBefore(_) => RefusalCode::UsedBefore,
         ChangeRefusal::NoVoters
-        | ChangeRefusal::TwoSeats(_)
+        | ChangeRefusal::ListedTwice(_)
         | ChangeRefusal::SameAddress(..)
         | ChangeRefusal::BadAddress(_)
         | ChangeRefusal::NoIncarnation(_)
         | ChangeRefusal::NoGoal(_)
-        | ChangeRefusal::TooManySeats { .. } => RefusalCode::BadMembers,
+        | ChangeRefusal::TooManyMembers { .. } => RefusalCode::BadMembers,
     }
 }

@@ -83,7 +83,7 @@ impl Driver {
             return;
         }
         if matches!(message.body, Body::ReadIndex(_)) {
-            self.replica.points.read(self.now);
+            self.replica.checkpoints.read(self.now);
         }
         self.note_message(&message);
         self.core(Input::Message(message));

@@ -8,8 +8,8 @@ use super::disk_reads::{DiskRead, Reader, Source};
 use super::files::Removal;
 use super::history::History;
 use super::{Driver, DriverOutput, Halt, Notice};
-use crate::kv::{Machine, PointReport};
-use crate::model::{Body, Index, LogId, LogTime, Member, Piece, SnapshotId, Term};
+use crate::kv::{CheckpointReport, Machine};
+use crate::model::{Body, Chunk, Index, LogId, LogTime, Member, SnapshotId, Term};
 use crate::node::content::{Loading, check_end};
 use crate::raft::Input;
 use crate::storage::{FileReport, SnapshotHead, SnapshotSink};
@@ -24,14 +24,14 @@ pub(super) struct ReceivedSnapshot {
 }
 
 impl Driver {
-    /// Reads a piece of a snapshot for a member. While the snapshot is disputed, the read waits.
-    pub(super) fn read_piece_for_peer(
+    /// Reads a chunk of a snapshot for a member. While the snapshot is disputed, the read waits.
+    pub(super) fn read_chunk_for_peer(
         &mut self,
         peer: Member,
         snapshot: SnapshotId,
         read: DiskRead,
     ) {
-        // A member that needs another piece no longer needs the one before.
+        // A member that needs another chunk no longer needs the one before.
         self.snapshots.held_back.remove(&peer);
         if self.is_disputed(snapshot) {
             self.snapshots.held_back.insert(peer, (snapshot, read));
@@ -40,20 +40,20 @@ impl Driver {
         }
     }
 
-    /// Whether the snapshot may contain the wrong state: at its last entry or an earlier point, the
-    /// members report different states, and none has a majority.
+    /// Whether the snapshot may contain the wrong state: at its last entry or an earlier
+    /// checkpoint, the members report different states, and none has a majority.
     pub(super) fn is_disputed(&self, snapshot: SnapshotId) -> bool {
-        self.replica.points.disputed().is_some_and(|since| since <= snapshot.last.index)
+        self.replica.checkpoints.disputed().is_some_and(|since| since <= snapshot.last.index)
     }
 
     /// Begins the reads that were held back if the dispute has ended.
     pub(super) fn retry_held_back(&mut self) {
         for (peer, (snapshot, read)) in mem::take(&mut self.snapshots.held_back) {
-            self.read_piece_for_peer(peer, snapshot, read);
+            self.read_chunk_for_peer(peer, snapshot, read);
         }
     }
 
-    fn piece_read(&mut self, ticket: u64, bytes: Bytes) {
+    fn chunk_read(&mut self, ticket: u64, bytes: Bytes) {
         let read = self.files.read_done(ticket);
         match (read.reader, read.source) {
             (Reader::Client { client, request }, _) => {
@@ -61,30 +61,30 @@ impl Driver {
             }
             (Reader::Peer { peer, ticket }, Source::Snapshot { id: snapshot, offset }) => {
                 let length = bytes.len() as u64;
-                self.peers.keep_piece(peer, Piece { snapshot, offset, bytes });
-                self.core(Input::PieceRead { peer, ticket, bytes: length });
+                self.peers.keep_chunk(peer, Chunk { snapshot, offset, bytes });
+                self.core(Input::ChunkRead { peer, ticket, bytes: length });
             }
-            _ => unreachable!("{read:?} isn't for a piece of a snapshot"),
+            _ => unreachable!("{read:?} isn't for a chunk of a snapshot"),
         }
     }
 
-    fn piece_lost(&mut self, ticket: u64) {
+    fn chunk_lost(&mut self, ticket: u64) {
         match self.files.read_done(ticket).reader {
             Reader::Client { client, request } => self.tell_snapshot_gone(client, request),
-            Reader::Peer { peer, ticket } => self.core(Input::PieceLost { peer, ticket }),
+            Reader::Peer { peer, ticket } => self.core(Input::ChunkLost { peer, ticket }),
             reader => unreachable!("{reader:?} reads no snapshots"),
         }
     }
 
-    /// Sends the piece that was read for a member.
-    pub(super) fn send_piece(&mut self, to: Member, term: Term, piece: (SnapshotId, u64, u64)) {
-        let (snapshot, offset, length) = piece;
-        let Some(piece) = self.peers.take_piece(to, snapshot, offset, length) else {
+    /// Sends the chunk that was read for a member.
+    pub(super) fn send_chunk(&mut self, to: Member, term: Term, chunk: (SnapshotId, u64, u64)) {
+        let (snapshot, offset, length) = chunk;
+        let Some(chunk) = self.peers.take_chunk(to, snapshot, offset, length) else {
             // It was read for an earlier connection.
             return;
         };
         let mut frame = BytesMut::new();
-        encode_message(term, &Body::Piece(piece), &mut frame);
+        encode_message(term, &Body::Piece(chunk), &mut frame);
         let (head, entries) = (frame.freeze(), Bytes::new());
         self.outputs.push_back(DriverOutput::EntriesToPeer { peer: to, head, entries });
     }
@@ -136,10 +136,10 @@ impl Driver {
         self.requests.watches.fall_behind(self.replica.applying.applied());
         self.replica.applying.jump_to(index);
         self.snapshots.schedule.count_from(received.log_time);
-        self.replica.points.installed(self.about.me);
-        // The last entry of a snapshot is a point.
+        self.replica.checkpoints.installed(self.about.me);
+        // The last entry of a snapshot is a checkpoint.
         let hash = self.replica.machine.state_hash();
-        self.reached_point(PointReport { index, hash });
+        self.reached_checkpoint(CheckpointReport { index, hash });
         for waiter in self.requests.proposals.passed_over(index) {
             self.unknown(
                 waiter,
@@ -179,17 +179,17 @@ impl Driver {
             }
             FileReport::SnapshotSaved { snapshot } => self.snapshot_saved(snapshot),
             FileReport::NoRoomForSnapshot(error) => self.no_space_for_snapshot(&error),
-            FileReport::Piece { ticket, bytes } => self.piece_read(ticket, bytes),
-            FileReport::PieceLost { ticket } => self.piece_lost(ticket),
-            FileReport::PieceStored { snapshot, has } => {
+            FileReport::Chunk { ticket, bytes } => self.chunk_read(ticket, bytes),
+            FileReport::ChunkLost { ticket } => self.chunk_lost(ticket),
+            FileReport::ChunkStored { snapshot, has } => {
                 self.files.other_done();
-                self.core(Input::PieceStored { snapshot, has });
+                self.core(Input::ChunkStored { snapshot, has });
             }
-            FileReport::NoRoomForPiece { snapshot, has, error } => {
-                // The leader sends the piece again after a while.
+            FileReport::NoRoomForChunk { snapshot, has, error } => {
+                // The leader sends the chunk again after a while.
                 self.files.other_done();
-                self.notice(Notice::NoRoomForPiece(error.to_string()));
-                self.core(Input::PieceStored { snapshot, has });
+                self.notice(Notice::NoRoomForChunk(error.to_string()));
+                self.core(Input::ChunkStored { snapshot, has });
             }
             FileReport::Loading { .. } => self.files.continue_loading(),
             FileReport::Received { snapshot, head, sink } => self.received(snapshot, head, sink),

@@ -5,7 +5,7 @@ use super::proposals::Waiter;
 use super::snapshots::Taking;
 use super::{ClientId, Driver, Notice};
 use crate::kv::Image;
-use crate::model::{Index, LogId, LogTime, MAX_PIECE_BYTES, SnapshotId, Time};
+use crate::model::{Index, LogId, LogTime, MAX_CHUNK_BYTES, SnapshotId, Time};
 use crate::raft::{Input, Refusal};
 use crate::storage::{SnapshotHead, StorageError};
 use crate::wire::{RefusalCode, Reply, ReplyBody};
@@ -53,7 +53,7 @@ impl Driver {
         self.refuse_for_space(waiters, LOG_FULL);
     }
 
-    /// Begins a snapshot at a point that was just applied.
+    /// Begins a snapshot at a checkpoint that was just applied.
     pub(super) fn begin_snapshot(&mut self, last: LogId, time: LogTime) {
         // A node that applies its log after a start can't refuse what changes meanwhile. It takes a
         // later snapshot.
@@ -73,7 +73,7 @@ impl Driver {
             last,
             time,
             configuration: (index, configuration.clone()),
-            founding: self.founding.clone(),
+            bootstrap: self.bootstrap.clone(),
         };
         self.snapshots.pending =
             Some(PendingSnapshot { head, image: self.replica.machine.image() });
@@ -142,8 +142,8 @@ impl Driver {
         self.reply(client, Reply { id: request, body });
     }
 
-    /// Reads a piece of a snapshot for a client.
-    pub(super) fn read_piece_for_client(
+    /// Reads a chunk of a snapshot for a client.
+    pub(super) fn read_chunk_for_client(
         &mut self,
         client: ClientId,
         request: u64,
@@ -161,7 +161,7 @@ impl Driver {
         }
         let (reader, source) =
             (Reader::Client { client, request }, Source::Snapshot { id: snapshot, offset });
-        self.files.reads.push(DiskRead { reader, source, max_bytes: MAX_PIECE_BYTES as u64 });
+        self.files.reads.push(DiskRead { reader, source, max_bytes: MAX_CHUNK_BYTES as u64 });
     }
 
     pub(super) fn tell_snapshot_gone(&mut self, client: ClientId, request: u64) {

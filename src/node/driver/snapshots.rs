@@ -61,10 +61,10 @@ pub(crate) struct SnapshotSchedule {
     rules: SnapshotRules,
     /// The durable and verified snapshots, the newest first.
     kept: Vec<KeptSnapshot>,
-    /// What the log has grown by since the last point at which a snapshot was due: the entries and
-    /// the log's overhead.
+    /// What the log has grown by since the last checkpoint at which a snapshot was due: the entries
+    /// and the log's overhead.
     bytes: u64,
-    /// The log time of that point, or of the first entry.
+    /// The log time of that checkpoint, or of the first entry.
     since: Option<LogTime>,
     /// Whether one of those entries has changed the state.
     has_changed: bool,
@@ -125,8 +125,8 @@ impl SnapshotSchedule {
     }
 
     /// A client waits for a snapshot that contains every write acknowledged before this request.
-    /// `last` is the last index of the leader's log. A later point that this leader proposes is
-    /// committed only after all those writes.
+    /// `last` is the last index of the leader's log. A later checkpoint that this leader proposes
+    /// is committed only after all those writes.
     pub(crate) fn wait(&mut self, waiter: Waiter, last: Index) {
         self.waiting.push((last, waiter));
     }
@@ -174,14 +174,15 @@ impl SnapshotSchedule {
         (taking, kept, served.map(|(_, waiter)| waiter).collect())
     }
 
-    /// The disk has no space for the snapshot. Another one is tried later, at any point. Returns
-    /// the clients that wait.
+    /// The disk has no space for the snapshot. Another one is tried later, at any checkpoint.
+    /// Returns the clients that wait.
     pub(crate) fn found_no_space(&mut self, now: Time) -> (Taking, Vec<Waiter>) {
         self.retry_at = Some(now + SPACE_RETRY);
         (self.stop_taking(), self.take_unserved(Index::ZERO))
     }
 
-    /// Whether to take a snapshot at the next point because the disk had no space for the last one.
+    /// Whether to take a snapshot at the next checkpoint because the disk had no space for the last
+    /// one.
     pub(crate) fn is_tried_again(&self, now: Time) -> bool {
         self.retry_at.is_some_and(|at| at <= now)
     }
@@ -310,7 +311,7 @@ mod tests {
         let mut snapshots = SnapshotSchedule::new(rules(), Vec::new());
         snapshots.wait(waiter(1), Index(6));
         assert!(snapshots.is_due(LogTime(0)));
-        // The point was already in the log when the second client asked.
+        // The checkpoint was already in the log when the second client asked.
         snapshots.wait(waiter(2), Index(8));
         assert!(snapshots.begin(Index(7), LogTime(3), Time::ZERO));
         snapshots.wait(waiter(3), Index(8));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Driver;
-use crate::kv::PointReport;
+use crate::kv::CheckpointReport;
 use crate::model::{Boot, ClusterId, Epoch, Index, Member, Time};
 use crate::node::bootstrap::missing_votes;
 use crate::raft::RoleKind;
@@ -135,8 +135,11 @@ impl Driver {
     pub fn status(&self) -> StatusReply {
         let core = self.raft.status();
         let (snapshot, snapshot_time) = self.newest_snapshot();
-        let point =
-            self.replica.points.latest().unwrap_or(PointReport { index: Index::ZERO, hash: 0 });
+        let checkpoint = self
+            .replica
+            .checkpoints
+            .latest()
+            .unwrap_or(CheckpointReport { index: Index::ZERO, hash: 0 });
         let role = match core.role {
             RoleKind::Leader => StatusRole::Leader,
             RoleKind::Candidate => StatusRole::Candidate,
@@ -185,8 +188,8 @@ impl Driver {
             disk_ok: self.disk_is_ok(),
             sync_p99: self.log.sync_p99(),
             feature_level: self.replica.machine.feature_level(),
-            state_hash: point.hash,
-            state_hash_index: point.index,
+            state_hash: checkpoint.hash,
+            state_hash_index: checkpoint.index,
             keys: self.replica.machine.keys(),
             state_bytes: self.replica.machine.bytes(),
             clients: self.clients.count(),
@@ -247,7 +250,7 @@ impl Driver {
         if let Some(text) = &self.facts.certificates_not_loaded {
             tell("certificates_not_loaded", text.clone());
         }
-        if let Some(index) = self.replica.points.disputed() {
+        if let Some(index) = self.replica.checkpoints.disputed() {
             tell("state_disputed", format!("the nodes have different states at entry {index}"));
         }
         if self.disk.has_damage {
@@ -265,7 +268,7 @@ impl Driver {
         reasons
     }
 
-    /// Why no leader can be elected, if that is because founders were absent.
+    /// Why no leader can be elected, if that is because initial members were absent.
     pub(crate) fn missing_votes(&self) -> Option<String> {
         let (_, leader) = self.raft.term_and_leader();
         let (_, members) = self.raft.configuration();

@@ -73,9 +73,9 @@ impl Driver {
             let (machine, raft) = (&self.replica.machine, &self.raft);
             let snapshot = self.snapshots.schedule.is_due(raft.log_time());
             let due_at = || due_at(machine, raft, self.now);
-            let point = self.replica.points.propose(self.now, snapshot, due_at);
-            if let Some(point) = point {
-                self.propose_point(point);
+            let checkpoint = self.replica.checkpoints.propose(self.now, snapshot, due_at);
+            if let Some(checkpoint) = checkpoint {
+                self.propose_checkpoint(checkpoint);
             }
         }
     }

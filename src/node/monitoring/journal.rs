@@ -79,7 +79,7 @@ impl Journal {
     }
 
     /// The role that the events show, and the term.
-    pub(crate) const fn standing(&self) -> (&'static str, Term) {
+    pub(crate) const fn role_and_term(&self) -> (&'static str, Term) {
         (self.role, self.term)
     }
 
@@ -163,7 +163,7 @@ impl Journal {
             }
             Notice::SnapshotSaved { .. }
             | Notice::NoRoomForSnapshot { .. }
-            | Notice::NoRoomForPiece(_)
+            | Notice::NoRoomForChunk(_)
             | Notice::SnapshotBad { .. }
             | Notice::Compacted { .. } => self.snapshot_notice(now, notice),
         }
@@ -422,12 +422,12 @@ const fn role_name(role: RoleKind) -> &'static str {
 
 /// Formats the members: `1 voter host:port, 2 vacant voter host:port`.
 pub(crate) fn describe(configuration: &Configuration) -> String {
-    let seats = configuration.seats().iter().map(|seat| {
-        let vacant = if seat.incarnation.is_none() { "vacant " } else { "" };
-        let standing = format!("{:?}", seat.standing).to_lowercase();
-        format!("{} {vacant}{standing} {}", seat.id, seat.address)
+    let members = configuration.members().iter().map(|member| {
+        let vacant = if member.incarnation.is_none() { "vacant " } else { "" };
+        let role = format!("{:?}", member.standing).to_lowercase();
+        format!("{} {vacant}{role} {}", member.id, member.address)
     });
-    seats.collect::<Vec<_>>().join(", ")
+    members.collect::<Vec<_>>().join(", ")
 }
 
 /// The number of binary digits of a time in milliseconds. Times that differ by more than a factor

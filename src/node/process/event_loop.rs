@@ -186,7 +186,7 @@ impl EventLoop {
     /// Tells the service manager that the event loop runs, and the node's role when it changes.
     fn tell_manager(&mut self) {
         let manager = &mut self.parts.manager;
-        let (role, term) = self.server.journal.standing();
+        let (role, term) = self.server.journal.role_and_term();
         if self.parts.told.replace((role, term)) != Some((role, term)) {
             // A node that restores a backup stores all of it on the event loop when its cluster
             // forms. The watchdog must not interrupt that.

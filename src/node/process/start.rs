@@ -183,7 +183,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     let (listeners, addresses) = listen(&own, bound)?;
     let listening = *addresses.first().expect("at least one address is bound");
     let (boot, cluster) = match &opening.store {
-        Store::Unformed(unfounded) => (unfounded.boot, None),
+        Store::Unformed(blank) => (blank.boot, None),
         Store::Formed(formed) => (formed.restored.boot, Some(formed.cluster)),
     };
     let reload = Reload {

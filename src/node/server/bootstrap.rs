@@ -1,14 +1,14 @@
-//! Founding a cluster, offering its founding entry, and giving it up for another one.
+//! Bootstrapping a cluster, offering its bootstrap entry, and giving it up for another one.
 
 use std::mem;
 
 use log::Level;
 
 use super::Server;
-use super::phase::{Phase, Refounding, Rival, Serving};
+use super::phase::{Phase, Rebootstrap, Rival, Serving};
 use crate::kv::Machine;
-use crate::model::{Epoch, FoundingEntry, Index, LogId, Member, Term, TermRun};
-use crate::node::bootstrap::{absent_founders, may_be_undecided, may_change_to};
+use crate::model::{BootstrapEntry, Epoch, Index, LogId, Member, Term, TermRun};
+use crate::node::bootstrap::{absent_initial_members, may_be_undecided, may_change_to};
 use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::connections::handshake::Relation;
 use crate::node::data::directory::exit_of;
@@ -16,11 +16,11 @@ use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 use crate::raft::Restored;
 use crate::storage::LogWork;
-use crate::wire::{FoundingReply, Incoming, encode_founding};
+use crate::wire::{BootstrapReply, Incoming, encode_bootstrap};
 
 impl<O: Outside> Server<O> {
-    /// Founds the cluster if it is this node's turn to do so. Otherwise logs which nodes it waits
-    /// for.
+    /// Bootstraps the cluster if it is this node's turn to do so. Otherwise logs which nodes it
+    /// waits for.
     pub(super) fn form(&mut self) -> Result<(), Exit> {
         let Phase::Forming(node) = &self.phase else { return Ok(()) };
         let (wall, random) = (self.outside.wall_time(), self.outside.random());
@@ -30,55 +30,55 @@ impl<O: Outside> Server<O> {
             self.journal.waits(self.now, waits, joins);
             return Ok(());
         };
-        let text = format!("cluster {}", offer.founding().cluster);
+        let text = format!("cluster {}", offer.bootstrap().cluster);
         self.journal.info("founding", &text);
-        if let Some(warning) = absent_founders(&offer.founding().configuration) {
+        if let Some(warning) = absent_initial_members(&offer.bootstrap().configuration) {
             self.journal.warn("founders_absent", &warning);
         }
-        self.store_founding(&offer, offer.founding().epoch, true)?;
-        let founders: Vec<ConnectionId> = self.nodes().collect();
-        for id in founders {
-            self.offer_founding(id);
+        self.store_bootstrap(&offer, offer.bootstrap().epoch, true)?;
+        let initial_members: Vec<ConnectionId> = self.nodes().collect();
+        for id in initial_members {
+            self.offer_bootstrap(id);
         }
         Ok(())
     }
 
-    /// Logs why no leader can be elected, if the reason is that founders were absent.
+    /// Logs why no leader can be elected, if the reason is that initial members were absent.
     pub(super) fn log_missing_votes(&mut self) {
         let Phase::Serving(serving) = &self.phase else { return };
         let why = serving.driver.missing_votes();
         self.journal.votes_missing(self.now, why.as_deref());
     }
 
-    /// Stores the founding entry and begins to serve. `epoch` is the cluster's present epoch.
-    fn store_founding(
+    /// Stores the bootstrap entry and begins to serve. `epoch` is the cluster's present epoch.
+    fn store_bootstrap(
         &mut self,
-        offer: &FoundingEntry,
+        offer: &BootstrapEntry,
         epoch: Epoch,
         is_founder: bool,
     ) -> Result<(), Exit> {
         let Phase::Forming(node) = mem::replace(&mut self.phase, Phase::Between) else {
-            unreachable!("only a node without a log stores a founding")
+            unreachable!("only a node without a log stores a bootstrap")
         };
-        let level = node.forming.level_of(&offer.founding().configuration);
-        let formed = node.unfounded.found(offer, epoch).map_err(exit_of)?;
+        let level = node.forming.level_of(&offer.bootstrap().configuration);
+        let formed = node.blank.bootstrap(offer, epoch).map_err(exit_of)?;
         self.serve(formed, is_founder)?;
         if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.founders_support(level);
+            serving.driver.initial_members_support(level);
         }
         Ok(())
     }
 
-    /// Offers the founding entry to a node that is in no cluster or in another one.
-    pub(super) fn offer_founding(&mut self, id: ConnectionId) {
+    /// Offers the bootstrap entry to a node that is in no cluster or in another one.
+    pub(super) fn offer_bootstrap(&mut self, id: ConnectionId) {
         let Phase::Serving(serving) = &self.phase else { return };
-        encode_founding(serving.driver.founding(), &mut self.state.scratch);
+        encode_bootstrap(serving.driver.bootstrap(), &mut self.state.scratch);
         let frames = self.state.scratch.split().freeze();
         self.send(id, frames);
     }
 
-    /// Handles an offered founding entry, or the answer to this node's offer.
-    pub(super) fn take_founding(
+    /// Handles an offered bootstrap entry, or the answer to this node's offer.
+    pub(super) fn take_bootstrap(
         &mut self,
         id: ConnectionId,
         from: Member,
@@ -90,20 +90,20 @@ impl<O: Outside> Server<O> {
                 reply.encode(&mut self.state.scratch);
                 let frames = self.state.scratch.split().freeze();
                 self.send(id, frames);
-                if let FoundingReply::Stored { .. } = reply {
+                if let BootstrapReply::Stored { .. } = reply {
                     // Both sides connect again, now as members.
                     self.close_after_sending(id);
                 }
                 Ok(())
             }
-            Incoming::FoundingReply(FoundingReply::Prefers(offer)) => {
+            Incoming::FoundingReply(BootstrapReply::Prefers(offer)) => {
                 self.answer_offer(id, offer).map(|_| ())
             }
-            Incoming::FoundingReply(FoundingReply::Stored { .. }) => {
+            Incoming::FoundingReply(BootstrapReply::Stored { .. }) => {
                 self.journal.info("founding_stored", &format!("by node {}", from.id));
                 Ok(())
             }
-            Incoming::FoundingReply(FoundingReply::Refused { text }) => {
+            Incoming::FoundingReply(BootstrapReply::Refused { text }) => {
                 let reason = format!("the other node doesn't store the founding entry: {text}");
                 let remote = self.state.connections.get(&id).map(|one| one.remote);
                 self.journal.dropped(Level::Warn, self.now, remote, Some(from.id), &reason);
@@ -116,65 +116,65 @@ impl<O: Outside> Server<O> {
     fn answer_offer(
         &mut self,
         id: ConnectionId,
-        offer: FoundingEntry,
-    ) -> Result<FoundingReply, Exit> {
+        offer: BootstrapEntry,
+    ) -> Result<BootstrapReply, Exit> {
         let stage = self.state.connections.get(&id).map(|connection| connection.stage);
         let Some(Stage::Node { member, epoch, last, .. }) = stage else {
-            unreachable!("only a node with a complete handshake offers a founding")
+            unreachable!("only a node with a complete handshake offers a bootstrap")
         };
-        let cluster = offer.founding().cluster;
+        let cluster = offer.bootstrap().cluster;
         match &mut self.phase {
             Phase::Forming(node) => {
                 node.forming.was_offered(member.id);
-                if let Err(text) = node.forming.accepts(offer.founding()) {
+                if let Err(text) = node.forming.accepts(offer.bootstrap()) {
                     node.forming.is_missing(member.id, text.clone(), self.now);
-                    return Ok(FoundingReply::Refused { text });
+                    return Ok(BootstrapReply::Refused { text });
                 }
                 self.journal.info("founding_accepted", &format!("cluster {cluster}"));
                 // The other node may have been in no cluster when it sent its hello.
-                let epoch = epoch.max(offer.founding().epoch);
-                self.store_founding(&offer, epoch, false)?;
+                let epoch = epoch.max(offer.bootstrap().epoch);
+                self.store_bootstrap(&offer, epoch, false)?;
                 self.reconnect_as_member(id);
-                Ok(FoundingReply::Stored { cluster })
+                Ok(BootstrapReply::Stored { cluster })
             }
             Phase::Serving(serving) if serving.cluster == cluster => {
-                Ok(FoundingReply::Stored { cluster })
+                Ok(BootstrapReply::Stored { cluster })
             }
             Phase::Serving(serving) => {
                 let (me, is_decided) = (self.handshake.me().member, !may_be_undecided(last));
-                let may = may_change_to(me, &self.plan, offer.founding(), is_decided);
+                let may = may_change_to(me, &self.plan, offer.bootstrap(), is_decided);
                 let rival = Rival { offer, last_term: last.term };
                 match (serving.gives_way_to(&rival), may) {
                     (true, Ok(())) => {
                         serving.gives_way_to = Some(rival);
                         let text = "this node gives up its own founding for another one; try again";
-                        Ok(FoundingReply::Refused { text: text.to_owned() })
+                        Ok(BootstrapReply::Refused { text: text.to_owned() })
                     }
-                    (true, Err(text)) => Ok(FoundingReply::Refused { text }),
-                    (false, _) => Ok(FoundingReply::Prefers(serving.driver.founding().clone())),
+                    (true, Err(text)) => Ok(BootstrapReply::Refused { text }),
+                    (false, _) => Ok(BootstrapReply::Prefers(serving.driver.bootstrap().clone())),
                 }
             }
-            Phase::Refounding(_) | Phase::Between => Ok(FoundingReply::Refused {
+            Phase::Rebootstrap(_) | Phase::Between => Ok(BootstrapReply::Refused {
                 text: "the node is changing its cluster; try again".to_owned(),
             }),
         }
     }
 
-    /// After an election, closes the connections to nodes of other foundings. The new hello shows
-    /// them the later term, for which they may give up their own founding.
+    /// After an election, closes the connections to nodes of other bootstrap entries. The new hello
+    /// shows them the later term, for which they may give up their own.
     pub(super) fn announce_election(&mut self) {
         let Phase::Serving(serving) = &mut self.phase else { return };
         let (_, last) = serving.driver.raft().written();
         if mem::replace(&mut serving.announced_term, last.term) == last.term {
             return;
         }
-        let founders: Vec<ConnectionId> = self.nodes_on(Relation::Founders).collect();
-        for id in founders {
+        let initial_members: Vec<ConnectionId> = self.nodes_on(Relation::Bootstrapping).collect();
+        for id in initial_members {
             self.close(id, "this node's log has a later term; it reconnects to say so");
         }
     }
 
-    /// Gives up this node's founding for another one, once the disk threads are idle.
+    /// Gives up this node's bootstrap entry for another one, once the disk threads are idle.
     pub(super) fn refound(&mut self) {
         let Phase::Serving(serving) = &mut self.phase else { return };
         let Some(rival) = serving.gives_way_to.take() else { return };
@@ -190,35 +190,35 @@ impl<O: Outside> Server<O> {
         };
         let Serving { driver, .. } = *serving;
         let hard_state = driver.raft().hard_state();
-        let text = format!("cluster {}", rival.offer.founding().cluster);
+        let text = format!("cluster {}", rival.offer.bootstrap().cluster);
         self.journal.info("founding_given_up_for", &text);
-        self.outside.log(LogWork::Refound { founding: rival.offer.clone() });
-        self.phase = Phase::Refounding(Box::new(Refounding { hard_state, rival }));
+        self.outside.log(LogWork::Refound { bootstrap: rival.offer.clone() });
+        self.phase = Phase::Rebootstrap(Box::new(Rebootstrap { hard_state, rival }));
         let all: Vec<ConnectionId> = self.state.connections.keys().copied().collect();
         for id in all {
             self.close_at(Level::Debug, id, "this node changes to another cluster");
         }
     }
 
-    pub(super) fn refounded(&mut self) {
-        let Phase::Refounding(refounding) = mem::replace(&mut self.phase, Phase::Between) else {
+    pub(super) fn rebootstrapped(&mut self) {
+        let Phase::Rebootstrap(rebootstrap) = mem::replace(&mut self.phase, Phase::Between) else {
             unreachable!("only a node that changes its cluster gets this report")
         };
-        let Refounding { hard_state, rival: Rival { offer, last_term } } = *refounding;
+        let Rebootstrap { hard_state, rival: Rival { offer, last_term } } = *rebootstrap;
         let restored = Restored {
             hard_state,
             base: LogId::ORIGIN,
             runs: vec![TermRun { term: Term::ZERO, first: Index(1) }],
             last: Index(1),
             last_time: offer.time(),
-            configurations: vec![(Index(1), offer.founding().configuration.clone())],
+            configurations: vec![(Index(1), offer.bootstrap().configuration.clone())],
             applied: Index::ZERO,
             snapshots: Vec::new(),
             receiving: None,
             boot: self.handshake.me().boot,
         };
-        self.handshake.forget_levels();
-        let (cluster, epoch) = (offer.founding().cluster, offer.founding().epoch);
+        self.handshake.forget_matches();
+        let (cluster, epoch) = (offer.bootstrap().cluster, offer.bootstrap().epoch);
         let about = self.about(cluster, epoch, restored.boot, (0, 1));
         self.begin(restored, (Machine::new(), Vec::new()), about, offer, false);
         if let Phase::Serving(serving) = &mut self.phase {

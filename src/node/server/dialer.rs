@@ -33,22 +33,22 @@ impl<O: Outside> Server<O> {
     /// been replaced while it was away.
     pub(super) fn call_members(&mut self) {
         let Phase::Serving(serving) = &self.phase else { return };
-        let (index, members) = serving.driver.raft().configuration();
+        let (index, configuration) = serving.driver.raft().configuration();
         if self.state.called_as_of.replace(index) == Some(index) {
             return;
         }
-        let is_member = members.seat(self.handshake.me().member).is_some();
-        let mut seats = members.seats().to_vec();
-        // A replaced member has two seats during the change. The address of the new one is used.
-        seats.sort_by_key(|seat| seat.standing.goal().is_some());
+        let is_member = configuration.member(self.handshake.me().member).is_some();
+        let mut members = configuration.members().to_vec();
+        // A replaced member is listed twice during the change. The address of the new one is used.
+        members.sort_by_key(|member| member.standing.goal().is_some());
         self.call_configured_nodes();
-        for seat in seats.iter().filter(|seat| seat.id != self.me) {
-            if let Ok(address) = seat.address.parse::<Address>() {
-                self.calls.set(Callee::Node(seat.id), Source::Log, &address, self.now);
+        for member in members.iter().filter(|member| member.id != self.me) {
+            if let Ok(address) = member.address.parse::<Address>() {
+                self.calls.set(Callee::Node(member.id), Source::Log, &address, self.now);
             }
         }
-        let has_seat = |id: NodeId| seats.iter().any(|seat| seat.id == id);
-        self.calls.retain(|callee| callee.node().is_some_and(|id| has_seat(id) || !is_member));
+        let is_listed = |id: NodeId| members.iter().any(|member| member.id == id);
+        self.calls.retain(|callee| callee.node().is_some_and(|id| is_listed(id) || !is_member));
     }
 
     /// Notes the address that member `id` gives in its hello.

@@ -4,7 +4,7 @@ use log::Level;
 
 use super::phase::Phase;
 use super::{Due, STALLED, Server};
-use crate::model::{Epoch, Index, LogId, MAX_SEATS, Member, NodeId};
+use crate::model::{Epoch, Index, LogId, MAX_MEMBERS, Member, NodeId};
 use crate::node::connections::connection::{Callee, ConnectionId, Stage};
 use crate::node::connections::handshake::{Rejection, Relation, reject};
 use crate::node::connections::links::Link;
@@ -14,9 +14,9 @@ use crate::node::outside::Outside;
 use crate::node::server::inbound::client_id;
 use crate::wire::{Hello, HelloAnswer, HelloRefusal, Party, Purpose, Verdict};
 
-/// The most connections to other nodes: two for each seat that a cluster may have, and as many
+/// The most connections to other nodes: two for each member that a cluster may have, and as many
 /// again for nodes that are joining or leaving.
-pub(super) const MAX_NODES: usize = 4 * MAX_SEATS as usize;
+pub(super) const MAX_NODES: usize = 4 * MAX_MEMBERS as usize;
 
 /// Why an earlier connection is closed.
 const REPLACED: &str = "a newer connection to the same node replaces it";
@@ -156,7 +156,7 @@ impl<O: Outside> Server<O> {
                 self.state.deadlines.clear(Due::Hello(id));
                 self.calls.accepted(to);
                 self.state.refusals.accepted(member.id);
-                let earlier = self.earlier_call(id).filter(|_| relation == Relation::Founders);
+                let earlier = self.earlier_call(id).filter(|_| relation == Relation::Bootstrapping);
                 self.node_connected(id, member, true, relation, &answer.party);
                 // Between members, the links replace it.
                 if let Some((_, earlier)) = earlier {
@@ -206,8 +206,8 @@ impl<O: Outside> Server<O> {
         (code, index): (HelloRefusal, Index),
         text: &str,
     ) -> Result<(), Exit> {
-        if code != HelloRefusal::REMOVED && self.has_no_seat_yet()
-            || code == HelloRefusal::WIPED && self.has_newer_seat(index)
+        if code != HelloRefusal::REMOVED && self.is_not_listed_yet()
+            || code == HelloRefusal::WIPED && self.is_in_newer_configuration(index)
         {
             return Ok(());
         }
@@ -221,7 +221,7 @@ impl<O: Outside> Server<O> {
             Phase::Forming(_) => true,
             Phase::Serving(_) if code == HelloRefusal::REMOVED => true,
             Phase::Serving(_) => return self.stop_if_most_refuse(),
-            Phase::Refounding { .. } | Phase::Between => false,
+            Phase::Rebootstrap { .. } | Phase::Between => false,
         };
         match is_enough {
             true => Err(refused(by, text)),
@@ -233,38 +233,38 @@ impl<O: Outside> Server<O> {
     /// leader.
     pub(super) fn stop_if_most_refuse(&self) -> Result<(), Exit> {
         let Phase::Serving(serving) = &self.phase else { return Ok(()) };
-        if self.has_no_seat_yet() {
+        if self.is_not_listed_yet() {
             return Ok(());
         }
         let raft = serving.driver.raft();
-        let (_, members) = raft.configuration();
+        let (_, configuration) = raft.configuration();
         let (_, leader) = raft.term_and_leader();
-        let voters = members.seats().iter().filter(|seat| seat.standing.votes());
-        let voters: Vec<NodeId> = voters.map(|seat| seat.id).collect();
+        let voters = configuration.members().iter().filter(|member| member.standing.votes());
+        let voters: Vec<NodeId> = voters.map(|member| member.id).collect();
         match self.state.refusals.by_most(&voters, leader.is_some()) {
             Some((by, text)) => Err(refused(by, text)),
             None => Ok(()),
         }
     }
 
-    /// Whether this node follows a leader but knows of no seat of its own. Then a newer
-    /// configuration has one, and the nodes that refuse this one may not know it yet: they may know
-    /// its number with an earlier incarnation, or may have left long ago. A node that still refuses
-    /// it later will say so again.
-    fn has_no_seat_yet(&self) -> bool {
+    /// Whether this node follows a leader but isn't in the configuration that it knows. Then a
+    /// newer configuration lists it, and the nodes that refuse this one may not know it yet: they
+    /// may know its number with an earlier incarnation, or may have left long ago. A node that
+    /// still refuses it later will say so again.
+    fn is_not_listed_yet(&self) -> bool {
         let Phase::Serving(serving) = &self.phase else { return false };
-        let (_, members) = serving.driver.raft().configuration();
+        let (_, configuration) = serving.driver.raft().configuration();
         let me = self.handshake.me().member;
-        members.seat(me).is_none() && !members.was_removed(me)
+        configuration.member(me).is_none() && !configuration.was_removed(me)
     }
 
-    /// Whether this node has a seat in a configuration that is newer than the one at `index`. Who
-    /// judges by the older one may know an earlier incarnation of this node, and is about to learn
-    /// of the newer one.
-    fn has_newer_seat(&self, index: Index) -> bool {
+    /// Whether this node is in a configuration that is newer than the one at `index`. Who judges by
+    /// the older one may know an earlier incarnation of this node, and is about to learn of the
+    /// newer one.
+    fn is_in_newer_configuration(&self, index: Index) -> bool {
         let Phase::Serving(serving) = &self.phase else { return false };
-        let (own_index, members) = serving.driver.raft().configuration();
-        own_index > index && members.seat(self.handshake.me().member).is_some()
+        let (own_index, configuration) = serving.driver.raft().configuration();
+        own_index > index && configuration.member(self.handshake.me().member).is_some()
     }
 
     /// A handshake with another node is complete.
@@ -283,9 +283,9 @@ impl<O: Outside> Server<O> {
         let max_memory = connection.reader.max_memory();
         self.journal.connected(member, connection.remote, is_called);
         self.encrypt_later(id);
-        if relation == Relation::Founders {
+        if relation == Relation::Bootstrapping {
             self.phase.connected(member, party, self.now);
-            return self.offer_founding(id);
+            return self.offer_bootstrap(id);
         }
         self.heard_address(member.id, &party.address);
         let (boot, address, supports) = (party.boot, party.address.clone(), party.features.highest);

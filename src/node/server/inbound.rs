@@ -8,7 +8,7 @@ use log::Level;
 use super::Server;
 use super::over_limit::is_about_data;
 use super::phase::Phase;
-use crate::kv::PointReport;
+use crate::kv::CheckpointReport;
 use crate::model::{Body, Member, Message};
 use crate::node::connections::connection::{Connection, ConnectionId, Stage};
 use crate::node::connections::handshake::Relation;
@@ -220,7 +220,7 @@ impl<O: Outside> Server<O> {
                             continue;
                         }
                         Ok(Some(incoming)) => {
-                            self.take_founding(id, member, incoming)?;
+                            self.take_bootstrap(id, member, incoming)?;
                             continue;
                         }
                         Err(error) => Err(error),
@@ -250,8 +250,8 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    /// Handles a node's frames, up to one about a founding or another node's leader, which it
-    /// returns.
+    /// Handles a node's frames, up to one about a bootstrap entry or another node's leader, which
+    /// it returns.
     fn take_from_node(
         &mut self,
         id: ConnectionId,
@@ -276,8 +276,8 @@ impl<O: Outside> Server<O> {
                     serving.driver.handle(self.now, DriverInput::Message(message));
                 }
                 (Incoming::PointReport { index, hash }, Some(serving)) => {
-                    let report = PointReport { index, hash };
-                    serving.driver.handle(self.now, DriverInput::PointReport { from, report });
+                    let report = CheckpointReport { index, hash };
+                    serving.driver.handle(self.now, DriverInput::CheckpointReport { from, report });
                 }
                 (Incoming::Goodbye(text), _) => return Err(Closed::Goodbye(text)),
                 (incoming @ Incoming::Follows { .. }, Some(_)) => return Ok(Some(incoming)),

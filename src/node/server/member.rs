@@ -9,7 +9,7 @@ use super::Server;
 use super::phase::{Phase, Serving};
 use crate::config::{self, Config, StorageClass, SyncPolicy};
 use crate::kv::Machine;
-use crate::model::{Boot, ClusterId, Epoch, FoundingEntry, Index, Term};
+use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Term};
 use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::data::directory::{Formed, exit_of};
 use crate::node::driver::{
@@ -40,14 +40,14 @@ const URGENT_BYTES: usize = 1 << 20;
 impl<O: Outside> Server<O> {
     /// Begins to serve with the log and state of the data directory.
     pub(in crate::node) fn serve(&mut self, formed: Formed, is_founder: bool) -> Result<(), Exit> {
-        let (cluster, epoch, founding) = (formed.cluster, formed.epoch, formed.founding.clone());
+        let (cluster, epoch, bootstrap) = (formed.cluster, formed.epoch, formed.bootstrap.clone());
         let (log_bytes, segments) = (formed.log_bytes, formed.segments);
         let Formed { restored, workers, machine, snapshots, permissions, .. } = formed;
         self.outside
             .start_disk(workers)
             .map_err(|error| Exit::System { what: "to start a thread", error })?;
         let about = self.about(cluster, epoch, restored.boot, (log_bytes, segments));
-        self.begin(restored, (machine, snapshots), about, founding, is_founder);
+        self.begin(restored, (machine, snapshots), about, bootstrap, is_founder);
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.permissions_are_in(permissions);
         }
@@ -59,7 +59,7 @@ impl<O: Outside> Server<O> {
         restored: Restored,
         (machine, snapshots): (Machine, Vec<KeptSnapshot>),
         about: About,
-        founding: FoundingEntry,
+        bootstrap: BootstrapEntry,
         is_founder: bool,
     ) {
         let (cluster, epoch) = (about.cluster, about.epoch);
@@ -76,7 +76,7 @@ impl<O: Outside> Server<O> {
         let parts = Parts {
             about,
             limits,
-            founding,
+            bootstrap,
             raft,
             machine,
             max_batch_bytes,
@@ -184,11 +184,11 @@ impl<O: Outside> Server<O> {
         if !serving.is_founder {
             return;
         }
-        let (_, members) = serving.driver.raft().configuration();
+        let (_, configuration) = serving.driver.raft().configuration();
         let me = self.handshake.me().member;
         let is_there = |member| member == me || self.state.links.to(member).is_some();
-        let voters = || members.seats().iter().filter(|seat| seat.standing.votes());
-        let there = voters().filter(|seat| seat.member().is_some_and(is_there)).count();
+        let voters = || configuration.members().iter().filter(|info| info.standing.votes());
+        let there = voters().filter(|info| info.identity().is_some_and(is_there)).count();
         if there > voters().count() / 2 {
             serving.is_founder = false;
             serving.driver.handle(self.now, DriverInput::Campaign);
@@ -210,8 +210,8 @@ impl<O: Outside> Server<O> {
             }
             Err(error) => return Err(exit_of(error)),
         };
-        if report.done == LogDone::Refounded {
-            self.refounded();
+        if report.done == LogDone::Rebootstrapped {
+            self.rebootstrapped();
         } else if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.handle(self.now, DriverInput::LogDone { report, took });
         }
@@ -259,9 +259,9 @@ impl<O: Outside> Server<O> {
                     self.outside.file(work);
                     continue;
                 }
-                DriverOutput::Levels { term, commit, levels } => {
+                DriverOutput::Matches { term, commit, matches } => {
                     let (_, members) = serving.driver.raft().configuration();
-                    self.handshake.learn((term, commit), &levels, members);
+                    self.handshake.learn((term, commit), &matches, members);
                     continue;
                 }
                 DriverOutput::Question { client, request, question } => {

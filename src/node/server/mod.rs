@@ -39,7 +39,7 @@ use self::clocks::Clocks;
 use self::phase::{FormingNode, Phase};
 use self::refusals::Refusals;
 use self::tls::Tls;
-use super::bootstrap::{Begin, Forming, Founder, Plan};
+use super::bootstrap::{Begin, Forming, InitialMember, Plan};
 use super::connections::calls::Calls;
 use super::connections::connection::{Connection, ConnectionId, Stage};
 use super::connections::deadlines::Deadlines;
@@ -193,7 +193,7 @@ impl<O: Outside> Server<O> {
     ) -> Server<O> {
         let member = store.member();
         let (boot, restores) = match store {
-            Store::Unformed(unfounded) => (unfounded.boot, unfounded.restores.as_ref()),
+            Store::Unformed(blank) => (blank.boot, blank.restores.as_ref()),
             Store::Formed(formed) => (formed.restored.boot, None),
         };
         let own = config.node_by_id(me);
@@ -249,11 +249,11 @@ impl<O: Outside> Server<O> {
         self.call_configured_nodes();
         match store {
             Store::Formed(formed) => self.serve(*formed, false),
-            Store::Unformed(unfounded) => {
+            Store::Unformed(blank) => {
                 let member = self.handshake.me().member;
                 let mut forming = Forming::new(member, self.plan.clone(), self.now);
                 forming.supports(member, self.handshake.me().feature_level);
-                self.phase = Phase::Forming(Box::new(FormingNode { forming, unfounded }));
+                self.phase = Phase::Forming(Box::new(FormingNode { forming, blank }));
                 Ok(())
             }
         }
@@ -394,17 +394,17 @@ impl<O: Outside> Server<O> {
 }
 
 fn plan(config: &Config, begin: &Begin, restores: Option<&Restores>) -> Plan {
-    let founder = |node: &Node| Founder {
+    let initial = |node: &Node| InitialMember {
         id: node.id,
         address: node.address().to_string(),
         votes: node.role == Role::Voter,
     };
-    let mut founders: Vec<Founder> = config.nodes.iter().map(founder).collect();
-    founders.sort_by_key(|founder| founder.id);
+    let mut initial_members: Vec<InitialMember> = config.nodes.iter().map(initial).collect();
+    initial_members.sort_by_key(|initial| initial.id);
     Plan {
         cluster_name: config.cluster.name.clone(),
         cluster: config.cluster.cluster_id,
-        founders,
+        initial_members,
         // A quorum must not found a cluster with a fixed id or with a restored state. Two quorums
         // may each found a cluster at the same time, and then one of the clusters is given up. If
         // both had the same id, the nodes couldn't tell them apart, and giving up a cluster would

@@ -1,11 +1,12 @@
-//! The phases of a node: without a cluster, a member, or changing from one founding to another.
+//! The phases of a node: without a cluster, a member, or changing from one bootstrap entry to
+//! another.
 
 use crate::model::{
-    ClusterId, Epoch, FoundingEntry, HardState, Index, LogId, Member, NodeId, Term, Time,
+    BootstrapEntry, ClusterId, Epoch, HardState, Index, LogId, Member, NodeId, Term, Time,
 };
 use crate::node::bootstrap::{Claim, Forming};
 use crate::node::connections::handshake::LocalState;
-use crate::node::data::directory::Unfounded;
+use crate::node::data::directory::BlankStore;
 use crate::node::driver::Driver;
 use crate::wire::Party;
 
@@ -15,8 +16,8 @@ pub(in crate::node) enum Phase {
     Forming(Box<FormingNode>),
     /// It is a member of a cluster.
     Serving(Box<Serving>),
-    /// It replaces its founding entry with another one.
-    Refounding(Box<Refounding>),
+    /// It replaces its bootstrap entry with another one.
+    Rebootstrap(Box<Rebootstrap>),
     /// It is changing from one phase to another, within one call.
     Between,
 }
@@ -24,7 +25,7 @@ pub(in crate::node) enum Phase {
 /// A node that is in no cluster.
 pub(in crate::node) struct FormingNode {
     pub(in crate::node) forming: Forming,
-    pub(in crate::node) unfounded: Unfounded,
+    pub(in crate::node) blank: BlankStore,
 }
 
 /// A member of a cluster.
@@ -32,28 +33,31 @@ pub(in crate::node) struct Serving {
     pub(super) driver: Driver,
     pub(super) cluster: ClusterId,
     pub(super) epoch: Epoch,
-    /// The term of the last entry, as this node's latest hellos to nodes of other foundings said.
+    /// The term of the last entry, as this node's latest hellos to nodes of other bootstrap entries
+    /// said.
     pub(super) announced_term: Term,
-    /// The last term of the node from which this one took over the founding, if it gave up its own.
+    /// The last term of the node from which this one took over the bootstrap entry, if it gave up
+    /// its own.
     pub(super) adopted_term: Term,
-    /// The founding for which this node gives up its own as soon as its disk threads are idle.
+    /// The bootstrap entry for which this node gives up its own as soon as its disk threads are
+    /// idle.
     pub(super) gives_way_to: Option<Rival>,
     /// The index of the configuration by which removed members were last disconnected.
     pub(super) removals_checked: Index,
-    /// Whether this node has just founded the cluster, and stands for election as soon as a quorum
-    /// is connected.
+    /// Whether this node has just bootstrapped the cluster, and stands for election as soon as a
+    /// quorum is connected.
     pub(super) is_founder: bool,
 }
 
-/// Another node's founding, for which this node may give up its own.
+/// Another node's bootstrap entry, for which this node may give up its own.
 pub(in crate::node) struct Rival {
-    pub(super) offer: FoundingEntry,
+    pub(super) offer: BootstrapEntry,
     /// The term of the other node's last entry.
     pub(super) last_term: Term,
 }
 
-/// What must be kept while the founding entry is replaced.
-pub(in crate::node) struct Refounding {
+/// What must be kept while the bootstrap entry is replaced.
+pub(in crate::node) struct Rebootstrap {
     pub(super) hard_state: HardState,
     pub(super) rival: Rival,
 }
@@ -67,16 +71,16 @@ impl Phase {
         matches!(self, Phase::Serving(_))
     }
 
-    /// Whether the node is changing from one founding to another.
+    /// Whether the node is changing from one bootstrap entry to another.
     pub(super) const fn is_changing(&self) -> bool {
-        matches!(self, Phase::Refounding(_) | Phase::Between)
+        matches!(self, Phase::Rebootstrap(_) | Phase::Between)
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
         match self {
             Phase::Forming(node) => node.forming.deadline(),
             Phase::Serving(serving) => serving.driver.deadline(),
-            Phase::Refounding(_) | Phase::Between => None,
+            Phase::Rebootstrap(_) | Phase::Between => None,
         }
     }
 
@@ -123,14 +127,15 @@ impl Phase {
 }
 
 impl Serving {
-    /// Whether this node gives up its founding for another node's.
+    /// Whether this node gives up its bootstrap entry for another node's.
     pub(super) fn gives_way_to(&self, rival: &Rival) -> bool {
         let raft = self.driver.raft();
-        let other = Claim { founding: rival.offer.founding(), last_term: rival.last_term };
-        let founding = self.driver.founding().founding();
-        let own = Claim { founding, last_term: raft.last().term.max(self.adopted_term) };
-        // An epoch that was begun by `raft-ctl recover` has no founding that could be given up.
-        let is_of_now = founding.epoch == self.epoch;
+        let other = Claim { bootstrap: rival.offer.bootstrap(), last_term: rival.last_term };
+        let bootstrap = self.driver.bootstrap().bootstrap();
+        let own = Claim { bootstrap, last_term: raft.last().term.max(self.adopted_term) };
+        // An epoch that was begun by `raft-ctl recover` has no bootstrap entry that could be given
+        // up.
+        let is_of_now = bootstrap.epoch == self.epoch;
         is_of_now && raft.is_undecided() && own.gives_way_to(&other)
     }
 }

@@ -42,7 +42,7 @@ impl<O: Outside> Server<O> {
             // No other event says whether the address given with `--join` leads to the cluster.
             Stage::Connecting(Callee::Contact) | Stage::Calling(Callee::Contact) => false,
             Stage::Connecting(_) | Stage::Calling(_) => self.is_starting(),
-            Stage::Node { relation, .. } => relation == Relation::Founders,
+            Stage::Node { relation, .. } => relation == Relation::Bootstrapping,
             Stage::Accepted | Stage::Client(_) | Stage::Closing => false,
         };
         is_about_forming || self.state.is_stopping()

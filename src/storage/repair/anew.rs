@@ -51,17 +51,17 @@ impl<D: Disk> Repair<D> {
         Ok(good)
     }
 
-    /// Stores and verifies a snapshot of the leader. `piece` returns its bytes from an offset on.
+    /// Stores and verifies a snapshot of the leader. `chunk` returns its bytes from an offset on.
     /// The snapshot stays even if the repair doesn't finish. Whether it can be loaded is decided by
     /// the next start.
     ///
     /// # Errors
     ///
-    /// The inner one if no more pieces come, or if the snapshot isn't good.
+    /// The inner one if no more chunks come, or if the snapshot isn't good.
     pub fn store_snapshot(
         &self,
         id: SnapshotId,
-        piece: &mut dyn FnMut(u64) -> Result<Bytes, String>,
+        chunk: &mut dyn FnMut(u64) -> Result<Bytes, String>,
     ) -> Result<Result<(), String>, StorageError> {
         let path = self.layout.snapshot(id.last);
         let unfinished = Layout::unfinished(&path);
@@ -69,7 +69,7 @@ impl<D: Disk> Repair<D> {
         let file = self.disk.open(&unfinished, Access::Create).map_err(full())?;
         let mut at = 0;
         while at < id.bytes {
-            let bytes = match piece(at) {
+            let bytes = match chunk(at) {
                 Ok(bytes) if !bytes.is_empty() => bytes,
                 Ok(_) => return Ok(Err("an empty piece arrived".to_owned())),
                 Err(why) => return Ok(Err(why)),

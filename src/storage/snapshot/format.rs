@@ -6,8 +6,8 @@ use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, Bytes};
 
 use crate::model::{
-    Batch, ByteReader, ClusterId, Configuration, Epoch, FoundingEntry, Index, LogId, LogTime,
-    MAX_PIECE_BYTES, Term,
+    Batch, BootstrapEntry, ByteReader, ClusterId, Configuration, Epoch, Index, LogId, LogTime,
+    MAX_CHUNK_BYTES, Term,
 };
 use crate::storage::page::{PAGE_BODY, PAGE_BYTES, PageFault, PageKind, counter};
 
@@ -18,9 +18,9 @@ pub(in crate::storage) const PAGE: PageKind = PageKind { magic: "RAFTSNAP", form
 /// formats.
 const MAX_HEAD_BYTES: usize = 65_536;
 
-/// The length of a chunk in the file. Only the last one may be shorter. It equals the length of a
-/// piece in a snapshot transfer, so each piece can be verified by itself.
-pub(in crate::storage) const CHUNK_BYTES: usize = MAX_PIECE_BYTES;
+/// The length of a chunk in the file. Only the last one may be shorter. A snapshot transfer sends
+/// one chunk at a time, so each can be verified by itself.
+pub(in crate::storage) const CHUNK_BYTES: usize = MAX_CHUNK_BYTES;
 
 /// The length and the checksum before the payload of each chunk.
 pub(in crate::storage) const CHUNK_HEAD_BYTES: usize = 8;
@@ -47,8 +47,9 @@ pub struct SnapshotHead {
     /// The configuration as of that entry, and the index of the entry that holds it, which is at
     /// most that of `last`.
     pub configuration: (Index, Configuration),
-    /// The founding entry. The log may have dropped it, but a founder that comes late needs it.
-    pub founding: FoundingEntry,
+    /// The bootstrap entry. The log may have dropped it, but an initial member that comes late
+    /// needs it.
+    pub bootstrap: BootstrapEntry,
 }
 
 impl SnapshotHead {
@@ -69,7 +70,7 @@ impl SnapshotHead {
         body.put_u64_le(self.time.0);
         body.put_u64_le(self.configuration.0.0);
         self.configuration.1.encode(&mut body);
-        body.put_slice(&self.founding.batch().bytes());
+        body.put_slice(&self.bootstrap.batch().bytes());
         let length = (PAGE_BODY + body.len()).next_multiple_of(PAGE_BYTES);
         LittleEndian::write_u32(&mut body[..4], length as u32);
         PAGE.seal(0, &body)
@@ -94,24 +95,24 @@ impl SnapshotHead {
             return Err(reader.invalid("index of the configuration", 8, since.0).into());
         }
         let configuration = Configuration::decode(&mut reader)?;
-        let founding = read_founding(&mut reader)?;
-        if founding.founding().cluster != cluster {
-            let found = founding.founding().cluster.0 as u64;
+        let bootstrap = read_bootstrap(&mut reader)?;
+        if bootstrap.bootstrap().cluster != cluster {
+            let found = bootstrap.bootstrap().cluster.0 as u64;
             return Err(reader.invalid("cluster id of the founding entry", 0, found).into());
         }
         let last = LogId { term, index };
         let configuration = (since, configuration);
-        Ok(SnapshotHead { cluster, epoch, last, time, configuration, founding })
+        Ok(SnapshotHead { cluster, epoch, last, time, configuration, bootstrap })
     }
 }
 
-fn read_founding(reader: &mut ByteReader<'_>) -> Result<FoundingEntry, PageFault> {
+fn read_bootstrap(reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, PageFault> {
     const FIELD: &str = "founding entry";
     // An entry begins with its own length.
     let length = reader.u32(FIELD)?;
     let rest = reader.take(FIELD, (length as usize).saturating_sub(4))?;
     let bytes = Bytes::from([&length.to_le_bytes(), rest].concat());
-    let entry = Batch::parse(bytes).and_then(FoundingEntry::new);
+    let entry = Batch::parse(bytes).and_then(BootstrapEntry::new);
     entry.map_err(|_| reader.invalid(FIELD, rest.len() + 4, u64::from(length)).into())
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::model::{Index, LogId, MAX_PIECE_BYTES, SnapshotId};
+use crate::model::{Index, LogId, MAX_CHUNK_BYTES, SnapshotId};
 use crate::storage::shared::Shared;
 use crate::storage::{Access, Disk, DiskFile, ErrorClass, FileReport, StorageError};
 
@@ -115,8 +115,8 @@ impl<D: Disk> SnapshotWorker<D> {
         self.kept.sort_by_key(|kept| std::cmp::Reverse((kept.last.index, kept.last.term)));
     }
 
-    /// Reads a piece for a peer; `None` if the snapshot was removed or is damaged.
-    pub(in crate::storage) fn piece(
+    /// Reads a chunk for a peer; `None` if the snapshot was removed or is damaged.
+    pub(in crate::storage) fn chunk(
         &mut self,
         id: SnapshotId,
         offset: u64,
@@ -126,8 +126,8 @@ impl<D: Disk> SnapshotWorker<D> {
             return Ok(None);
         }
         let open = self.open.last_mut().expect("it was just put there");
-        let max_bytes = max_bytes.clamp(1, MAX_PIECE_BYTES);
-        match open.file.piece(&mut self.part, offset, max_bytes)? {
+        let max_bytes = max_bytes.clamp(1, MAX_CHUNK_BYTES);
+        match open.file.chunk(&mut self.part, offset, max_bytes)? {
             Ok(range) => Ok(Some(Bytes::copy_from_slice(&self.part[range]))),
             Err(_) => {
                 self.open.pop();
@@ -164,7 +164,7 @@ impl<D: Disk> SnapshotWorker<D> {
         Ok(true)
     }
 
-    /// Stores a piece from a peer, and reports how much of the snapshot has been received. A piece
+    /// Stores a chunk from a peer, and reports how much of the snapshot has been received. A chunk
     /// of another snapshot discards the current one, unless that is being loaded.
     pub(in crate::storage) fn store(
         &mut self,
@@ -175,7 +175,7 @@ impl<D: Disk> SnapshotWorker<D> {
         let receives = self.receipt.as_ref().is_some_and(|receipt| receipt.id() == id);
         if !receives {
             if self.load.is_some() {
-                return Ok(FileReport::PieceStored { snapshot: id, has: 0 });
+                return Ok(FileReport::ChunkStored { snapshot: id, has: 0 });
             }
             if let Some(old) = self.receipt.take() {
                 old.discard(&self.shared)?;
@@ -192,9 +192,9 @@ impl<D: Disk> SnapshotWorker<D> {
         });
         let has = self.receipt.as_ref().map_or(0, Receipt::has);
         match stored {
-            Ok(()) => Ok(FileReport::PieceStored { snapshot: id, has }),
+            Ok(()) => Ok(FileReport::ChunkStored { snapshot: id, has }),
             Err(error) if error.class() == ErrorClass::NoSpace => {
-                Ok(FileReport::NoRoomForPiece { snapshot: id, has, error })
+                Ok(FileReport::NoRoomForChunk { snapshot: id, has, error })
             }
             Err(error) => Err(error),
         }

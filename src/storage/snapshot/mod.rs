@@ -2,7 +2,7 @@
 //!
 //! - `format`: the head, the chunks and the foot of the file;
 //! - `build`: writes a snapshot from a [`SnapshotSource`] in short steps and reads it back;
-//! - `receipt`: receives a snapshot from a peer, piece by piece;
+//! - `receipt`: receives a snapshot from a peer, chunk by chunk;
 //! - `read`: reads a file forward into a [`SnapshotSink`];
 //! - `examine`: finds everything that is wrong with a file;
 //! - `kept`: the work of the file thread on snapshots;

@@ -111,7 +111,7 @@ impl<D: Disk> SnapshotFile<D> {
     /// Reads the part that contains `offset` into `part_bytes` and verifies it. Returns the range
     /// of the wanted bytes there: from `offset` on, at most `max_bytes`, and at most up to the end
     /// of the part.
-    pub(super) fn piece(
+    pub(super) fn chunk(
         &self,
         part_bytes: &mut Vec<u8>,
         offset: u64,

@@ -1,4 +1,4 @@
-//! Receives a snapshot from a peer, piece by piece. It verifies each part, syncs in steps, and
+//! Receives a snapshot from a peer, chunk by chunk. It verifies each part, syncs in steps, and
 //! continues after a restart.
 
 use std::io;

@@ -80,7 +80,7 @@ pub(super) fn outcomes(disk: &LosableDisk, seeds: std::ops::Range<u64>) -> Vec<L
 /// Checks that the directory still works after a crash.
 fn go_on(run: &mut Run) {
     if run.acknowledged.cluster.is_none() {
-        run.go(&[Step::Found(9)]).unwrap();
+        run.go(&[Step::Bootstrap(9)]).unwrap();
     }
     let last = run.acknowledged.log.len() as u64;
     let term = run.acknowledged.hard_state.term.0.max(8);
@@ -186,7 +186,7 @@ fn with_an_unsynced_block() -> (LosableDisk, Reported) {
     let mut run = Run::new(disk.clone());
     run.go(&[
         Step::Start,
-        Step::Found(5),
+        Step::Bootstrap(5),
         Step::Write { term: 1, keep: 1, count: 3, bytes: 200 },
         Step::Vote(2, 1),
     ])
@@ -289,7 +289,7 @@ fn random_work_with_random_crashes_loses_nothing_that_was_reported() {
 
 fn random_step(bits: &mut Bits, known: &Known) -> Step {
     if known.cluster.is_none() {
-        return Step::Found(u128::from(1 + bits.next() % 9));
+        return Step::Bootstrap(u128::from(1 + bits.next() % 9));
     }
     let last = known.log.len() as u64;
     let term = known.hard_state.term.0.max(1);
@@ -300,7 +300,7 @@ fn random_step(bits: &mut Bits, known: &Known) -> Step {
         1 => Step::Mark,
         2 | 3 => Step::Spare,
         4 => Step::Start,
-        5 if only_elections => Step::Found(u128::from(10 + bits.next() % 9)),
+        5 if only_elections => Step::Bootstrap(u128::from(10 + bits.next() % 9)),
         6 if last > 1 => {
             let keep = 1 + bits.next() % (last - 1);
             Step::Write { term: term + 1, keep, count: 1 + bits.next() % 4, bytes: 200 }

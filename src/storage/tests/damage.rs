@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::harness::{
-    all_entries, append, append_in_term, commands, founded, id, options, start_with, vote,
+    all_entries, append, append_in_term, bootstrapped, commands, id, options, start_with, vote,
 };
 use super::losable::LosableDisk;
 use crate::model::{HardState, Index, WriteSeq};
@@ -20,7 +20,7 @@ fn small() -> OpenOptions {
 /// log.
 fn small_directory(clean: bool) -> (LosableDisk, HardState, Vec<Vec<u8>>) {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, small());
+    let mut node = bootstrapped(&disk, small());
     let writer = &mut node.writer;
     append(writer, id(0, 1), commands(1, 2, 3, 500));
     append(writer, id(1, 4), commands(1, 5, 2, 800));
@@ -158,7 +158,7 @@ fn a_file_that_is_taken_away_is_missed() {
 #[test]
 fn stale_bytes_of_another_segment_after_the_end_are_no_blocks() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, small());
+    let mut node = bootstrapped(&disk, small());
     for index in 2..8 {
         let before = id(u64::from(index > 2), index - 1);
         append(&mut node.writer, before, commands(1, index, 1, 100));
@@ -242,7 +242,7 @@ fn absurd_numbers_with_right_checksums_end_in_an_answer() {
 }
 
 #[test]
-fn a_block_that_replaces_the_founding_entry_by_nothing_is_damage() {
+fn a_block_that_replaces_the_bootstrap_entry_by_nothing_is_damage() {
     let (disk, _, _) = small_directory(true);
     let last = disk.files().into_iter().rfind(|path| path.to_str().unwrap().ends_with(".seg"));
     // The last block is a mark. It now follows the origin.

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use super::crash::{Bits, outcomes};
 use super::harness::{
-    ROOT, all_entries, append, append_in_term, commands, configuration, entry_id, founded,
-    founding, id, node, options, root, start, vote,
+    ROOT, all_entries, append, append_in_term, bootstrap, bootstrapped, commands, configuration,
+    entry_id, id, node, options, root, start, vote,
 };
 use super::images::{file, head, id_of, path, payload, put, put_file, sink};
 use super::losable::{LosableDisk, Trouble};
@@ -57,7 +57,7 @@ fn order(first: bool) -> NewEpoch {
 /// A directory whose log ends with `9@2`, and whose node has voted in term 3.
 fn before() -> LosableDisk {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 5, 900));
     append(&mut node.writer, id(1, 6), commands(2, 7, 3, 900));
     let seq = WriteSeq(9);
@@ -372,9 +372,9 @@ fn snapshots_of_the_epoch_before_go_on_counting_and_those_of_a_later_one_do_not(
     // A member that lags far behind may receive a snapshot of the old epoch, too.
     let file = file(&head(id(3, 500)), &payload(id(3, 500), 100));
     let snapshot = id_of(&head(id(3, 500)), &file);
-    let store = FileWork::StorePiece { snapshot, offset: 0, bytes: file.into() };
+    let store = FileWork::StoreChunk { snapshot, offset: 0, bytes: file.into() };
     let stored = node.files.perform(store).unwrap();
-    assert!(matches!(stored, FileReport::PieceStored { has, .. } if has == snapshot.bytes));
+    assert!(matches!(stored, FileReport::ChunkStored { has, .. } if has == snapshot.bytes));
     drop(node);
 
     let old = before();
@@ -390,7 +390,7 @@ fn who_comes_in_later_begins_in_the_epoch_of_that_time_whatever_interrupts_it() 
     let open = |disk: &LosableDisk| Directory::open(disk.clone(), &root(), options(), &mut sink);
     let found = |disk: &LosableDisk| -> Result<(), StorageError> {
         let Opened::Unformed(unformed) = open(disk)? else { panic!("the directory has a log") };
-        unformed.found_in(&founding(5), later).map(drop)
+        unformed.bootstrap_in(&bootstrap(5), later).map(drop)
     };
     let disk = LosableDisk::new();
     found(&disk).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::harness::{append, commands, founded, id, options, root, vote};
+use super::harness::{append, bootstrapped, commands, id, options, root, vote};
 use super::images::{build, path};
 use super::losable::LosableDisk;
 use crate::model::{HardState, SnapshotId, WriteSeq};
@@ -54,16 +54,16 @@ fn print(lines: &[(usize, Vec<u8>)]) -> String {
 /// The record of another node that has received this snapshot but hasn't loaded it yet.
 fn record_of_receipt(file: &[u8], snapshot: SnapshotId) -> Vec<u8> {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let bytes = Bytes::copy_from_slice(file);
-    node.files.perform(FileWork::StorePiece { snapshot, offset: 0, bytes }).unwrap();
+    node.files.perform(FileWork::StoreChunk { snapshot, offset: 0, bytes }).unwrap();
     disk.bytes(&root().join("snapshots/receipt"))
 }
 
 #[test]
 fn the_bytes_on_disk_are_those_that_the_page_shows() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 5));
     let (seq, keep) = (WriteSeq(2), id(1, 3));
     let hard_state = HardState { pledge: Duration::from_millis(500), ..vote(7, 2) };

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use super::images::sink;
 use super::losable::LosableDisk;
 use crate::model::{
-    Batch, BatchBuilder, Boot, ClusterId, Configuration, EntryHeader, EntryKind, Epoch, Founding,
-    FoundingEntry, HardState, Incarnation, Index, LogId, LogTime, Member, NodeId, Seat, SnapshotId,
-    Standing, Term, WriteSeq,
+    Batch, BatchBuilder, Boot, Bootstrap, BootstrapEntry, ClusterId, Configuration, EntryHeader,
+    EntryKind, Epoch, HardState, Incarnation, Index, LogId, LogTime, Member, MemberInfo,
+    MemberRole, NodeId, SnapshotId, Term, WriteSeq,
 };
 use crate::storage::{
     Directory, Disk, FileReport, FileWork, FileWorker, LogDone, LogWork, LogWriter, OpenOptions,
@@ -40,22 +40,22 @@ pub(super) fn id(term: u64, index: u64) -> LogId {
 }
 
 pub(super) fn configuration(address: &str) -> Configuration {
-    Configuration::new(vec![Seat {
+    Configuration::new(vec![MemberInfo {
         id: node(1),
         incarnation: Some(Incarnation(0xabcd)),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: address.to_owned(),
     }])
 }
 
-/// The founding entry of a cluster.
-pub(super) fn founding(cluster: u128) -> FoundingEntry {
-    founding_that(cluster, None)
+/// The bootstrap entry of a cluster.
+pub(super) fn bootstrap(cluster: u128) -> BootstrapEntry {
+    bootstrap_that(cluster, None)
 }
 
-/// The founding entry of a cluster that begins with the state of this snapshot.
-pub(super) fn founding_that(cluster: u128, restored: Option<SnapshotId>) -> FoundingEntry {
-    let founding = Founding {
+/// The bootstrap entry of a cluster that begins with the state of this snapshot.
+pub(super) fn bootstrap_that(cluster: u128, restored: Option<SnapshotId>) -> BootstrapEntry {
+    let bootstrap = Bootstrap {
         cluster: ClusterId(cluster),
         epoch: Epoch(0),
         founder: node(1),
@@ -64,7 +64,7 @@ pub(super) fn founding_that(cluster: u128, restored: Option<SnapshotId>) -> Foun
         settings: vec![9; 20],
         restored,
     };
-    FoundingEntry::make(founding, LogTime(1000))
+    BootstrapEntry::make(bootstrap, LogTime(1000))
 }
 
 /// Commands of one term. Their payloads have `bytes` bytes and differ from each other.
@@ -99,10 +99,10 @@ pub(super) fn start_with<D: Disk>(
     }
 }
 
-/// A new directory with a founded log.
-pub(super) fn founded<D: Disk>(disk: &D, options: OpenOptions) -> Recovered<D> {
+/// A new directory whose log has the bootstrap entry.
+pub(super) fn bootstrapped<D: Disk>(disk: &D, options: OpenOptions) -> Recovered<D> {
     match Directory::open(disk.clone(), Path::new(ROOT), options, &mut sink).unwrap() {
-        Opened::Unformed(unformed) => unformed.found(&founding(5)).unwrap(),
+        Opened::Unformed(unformed) => unformed.bootstrap(&bootstrap(5)).unwrap(),
         Opened::Formed(_) => panic!("the directory has a log"),
     }
 }
@@ -158,8 +158,8 @@ pub(super) struct Known {
 pub(super) enum Step {
     /// The process starts, for the first time or again.
     Start,
-    /// The log is founded, for the first time or again.
-    Found(u128),
+    /// The log is bootstrapped, for the first time or again.
+    Bootstrap(u128),
     /// This many entries of a term, with payloads of this length, after a kept index.
     Write {
         term: u64,
@@ -222,7 +222,7 @@ impl Run {
     fn step(&mut self, step: &Step) -> Result<(), StorageError> {
         match *step {
             Step::Start => return self.start(),
-            Step::Found(cluster) => return self.found(cluster),
+            Step::Bootstrap(cluster) => return self.found(cluster),
             _ => {}
         }
         let work = match *step {
@@ -242,7 +242,7 @@ impl Run {
                 let Workers::Formed(workers) = &mut self.workers else { panic!("no workers") };
                 return workers.1.perform(FileWork::MakeSpare).map(|_| ());
             }
-            Step::Start | Step::Found(_) => unreachable!("done above"),
+            Step::Start | Step::Bootstrap(_) => unreachable!("done above"),
         };
         let Workers::Formed(workers) = &mut self.workers else { panic!("no workers") };
         let done = workers.0.perform(work);
@@ -279,18 +279,18 @@ impl Run {
     }
 
     fn found(&mut self, cluster: u128) -> Result<(), StorageError> {
-        let founding = founding(cluster);
+        let bootstrap = bootstrap(cluster);
         let mut next = self.acknowledged.clone();
         next.cluster = Some(ClusterId(cluster));
-        next.log = vec![founding.batch().bytes().to_vec()];
+        next.log = vec![bootstrap.batch().bytes().to_vec()];
         self.under_way = Some(next);
         match std::mem::replace(&mut self.workers, Workers::None) {
             Workers::Unformed(unformed) => {
-                let recovered = unformed.found(&founding)?;
+                let recovered = unformed.bootstrap(&bootstrap)?;
                 self.workers = Workers::Formed(Box::new((recovered.writer, recovered.files)));
             }
             Workers::Formed(mut workers) => {
-                workers.0.perform(LogWork::Refound { founding })?;
+                workers.0.perform(LogWork::Refound { bootstrap })?;
                 self.workers = Workers::Formed(workers);
             }
             Workers::None => panic!("no workers"),
@@ -379,18 +379,18 @@ pub(super) fn entry_id(bytes: &[u8]) -> LogId {
     crate::model::EntryRef::read(bytes).unwrap().id()
 }
 
-/// Covers everything that changes a directory: formatting, founding and founding again, small and
-/// large blocks, votes, marks, rotation with and without a spare, suffixes replaced within a
+/// Covers everything that changes a directory: formatting, a first and a second bootstrap, small
+/// and large blocks, votes, marks, rotation with and without a spare, suffixes replaced within a
 /// segment and across segments, clean stops, starts.
 pub(super) fn whole_script() -> Vec<Step> {
     let write = |term, keep, count, bytes| Step::Write { term, keep, count, bytes };
     vec![
         Step::Start,
-        Step::Found(5),
-        Step::Found(3),
+        Step::Bootstrap(5),
+        Step::Bootstrap(3),
         Step::Vote(1, 2),
         write(1, 1, 1, 10),
-        Step::Found(4),
+        Step::Bootstrap(4),
         write(1, 1, 1, 10),
         write(1, 2, 3, 700),
         Step::Mark,

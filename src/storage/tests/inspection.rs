@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::harness::{ROOT, all_entries, append, commands, founded, id, options, start, vote};
+use super::harness::{ROOT, all_entries, append, bootstrapped, commands, id, options, start, vote};
 use super::losable::{LosableDisk, Trouble};
 use crate::model::{EntryKind, Index, WriteSeq};
 use crate::storage::{
@@ -27,7 +27,7 @@ fn dump(inspection: &Inspection<LosableDisk>, first: u64, last: u64) -> Vec<Stor
 #[test]
 fn entries_are_shown_where_they_lie() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
     append(&mut node.writer, id(1, 3), commands(2, 4, 2, 4000));
     append(&mut node.writer, id(2, 5), commands(2, 6, 2, 4000));
@@ -46,7 +46,7 @@ fn entries_are_shown_where_they_lie() {
         assert_eq!(stored, bytes);
         assert_eq!(entry.payload, bytes[36..]);
     }
-    assert_eq!(entries[0].header.kind, EntryKind::FOUNDING);
+    assert_eq!(entries[0].header.kind, EntryKind::BOOTSTRAP);
     let ends: Vec<bool> = entries.iter().map(|entry| entry.ends_block).collect();
     assert_eq!(ends, [true, false, false, false, true, false, true]);
     let middle = dump(&inspection, 3, 4);
@@ -60,7 +60,7 @@ fn entries_are_shown_where_they_lie() {
 #[test]
 fn a_live_directory_is_read_to_its_last_whole_block_and_says_that_it_is_live() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
     let inspection = look(&disk);
     assert!(inspection.is_live());
@@ -74,7 +74,7 @@ fn a_live_directory_is_read_to_its_last_whole_block_and_says_that_it_is_live() {
 #[test]
 fn looking_changes_nothing() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
     drop(node);
     let disk = disk.after_process_end();
@@ -89,15 +89,15 @@ fn looking_changes_nothing() {
 #[test]
 fn meta_tells_identity_hard_state_and_floor() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let (seq, keep) = (WriteSeq(1), id(0, 1));
     let work = LogWork::Write { seq, hard_state: Some(vote(3, 2)), keep, batches: Vec::new() };
     node.writer.perform(work).unwrap();
     let meta = look(&disk).meta().unwrap();
     assert_eq!((meta.hard_state, meta.boot, meta.clean), (vote(3, 2), node.restored.boot, false));
     assert_eq!(meta.identity, node.identity);
-    let founding_block = 64 + dump(&look(&disk), 1, 1)[0].encoded_bytes as u64;
-    assert_eq!(meta.floor, Floor { ordinal: 1, offset: 4096 + founding_block });
+    let bootstrap_block = 64 + dump(&look(&disk), 1, 1)[0].encoded_bytes as u64;
+    assert_eq!(meta.floor, Floor { ordinal: 1, offset: 4096 + bootstrap_block });
     assert_eq!((meta.hard_state_copies, meta.identity_copies), ([true, true], [true, true]));
     disk.damage(&Path::new(ROOT).join("hardstate"), |bytes| bytes[50] ^= 1);
     let meta = look(&disk).meta().unwrap();
@@ -107,7 +107,7 @@ fn meta_tells_identity_hard_state_and_floor() {
 #[test]
 fn a_torn_end_is_told_from_damage() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
     disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + 3)));
     let batches = vec![commands(1, 5, 3, 1000)];
@@ -138,7 +138,7 @@ fn a_torn_end_is_told_from_damage() {
 #[test]
 fn entries_before_the_damage_are_shown_and_then_the_damage() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
     append(&mut node.writer, id(1, 4), commands(1, 5, 3, 100));
     append(&mut node.writer, id(1, 7), commands(1, 8, 3, 100));
@@ -163,7 +163,7 @@ fn entries_before_the_damage_are_shown_and_then_the_damage() {
 #[test]
 fn a_log_can_be_looked_at_without_its_hard_state() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
     drop(node);
     let disk = disk.after_process_end();
@@ -183,7 +183,7 @@ fn a_directory_that_is_none_is_said_to_be_none() {
 #[test]
 fn a_gap_is_one_finding_however_many_numbers_it_spans() {
     let mut disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     for term in 1..=3 {
         append(&mut node.writer, id(term - 1, term), commands(term, term + 1, 1, 100));
         drop(node);

@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::harness::{append, commands, founding, id, options};
+use super::harness::{append, bootstrap, commands, id, options};
 use super::images::sink;
 use crate::model::Index;
 use crate::storage::{
@@ -15,7 +15,7 @@ use crate::storage::{
 fn open(path: &std::path::Path) -> Recovered<RealDisk> {
     match Directory::open(RealDisk, path, options(), &mut sink).unwrap() {
         Opened::Formed(recovered) => *recovered,
-        Opened::Unformed(unformed) => unformed.found(&founding(5)).unwrap(),
+        Opened::Unformed(unformed) => unformed.bootstrap(&bootstrap(5)).unwrap(),
     }
 }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::crash::outcomes;
 use super::harness::{
-    ROOT, all_entries, append, append_in_term, commands, entry_id, founded, id, options, start,
-    start_with, vote,
+    ROOT, all_entries, append, append_in_term, bootstrapped, commands, entry_id, id, options,
+    start, start_with, vote,
 };
 use super::images;
 use super::losable::{LosableDisk, Trouble};
@@ -28,7 +28,7 @@ type Held = (HardState, Vec<Vec<u8>>);
 /// Segments of three starts. A suffix of the log was replaced, and the last block is a mark.
 fn directory() -> (LosableDisk, Held) {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, small());
+    let mut node = bootstrapped(&disk, small());
     append(&mut node.writer, id(0, 1), commands(1, 2, 3, 500));
     append(&mut node.writer, id(1, 4), commands(1, 5, 2, 800));
     append(&mut node.writer, id(1, 3), commands(2, 4, 2, 600));
@@ -117,7 +117,7 @@ impl Holder for Peer<'_> {
         Ok(self.snapshot.as_ref().map(|(id, _)| *id))
     }
 
-    fn piece(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
+    fn chunk(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
         let (known, bytes) = self.snapshot.as_ref().ok_or("there is none")?;
         assert_eq!(*known, id);
         let from = offset as usize;
@@ -381,8 +381,8 @@ impl Holder for Fading<'_> {
         self.0.newest_snapshot()
     }
 
-    fn piece(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
-        self.0.piece(id, offset)
+    fn chunk(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
+        self.0.chunk(id, offset)
     }
 
     fn wait(&mut self) {
@@ -416,7 +416,7 @@ fn a_log_that_says_more_than_its_hard_state_is_not_repaired() {
     // The hard state is older than the log. So the node has forgotten a term, and perhaps a vote.
     let (disk, _) = directory();
     let older = LosableDisk::new();
-    drop(founded(&older, small()));
+    drop(bootstrapped(&older, small()));
     let forgotten = older.after_process_end();
     let path = PathBuf::from(ROOT).join("hardstate");
     let bytes = forgotten.bytes(&path);
@@ -478,7 +478,7 @@ fn where_the_log_of_the_leader_begins_later_its_snapshot_is_taken_and_its_term()
 /// A directory whose log begins after a snapshot, and all entries up to its last one.
 fn after_a_snapshot() -> (LosableDisk, Vec<Vec<u8>>) {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 10, 1000));
     append(&mut node.writer, id(1, 11), commands(1, 12, 9, 1000));
     append(&mut node.writer, id(1, 20), commands(1, 21, 10, 1000));

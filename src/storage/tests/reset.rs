@@ -1,6 +1,6 @@
 //! Logs that don't begin at the first entry.
 
-use super::harness::{all_entries, append, commands, founded, founding, id, options, start};
+use super::harness::{all_entries, append, bootstrap, bootstrapped, commands, id, options, start};
 use super::images::{build, head, path, put};
 use super::losable::{LosableDisk, Trouble};
 use crate::model::{HardState, Index, LogId, LogTime, Term, WriteSeq};
@@ -31,7 +31,7 @@ fn reset(node: &mut Recovered<LosableDisk>, base: LogId) -> Result<(), StorageEr
 #[test]
 fn a_reset_voids_what_was_before_and_the_log_goes_on_after_its_base() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     reset(&mut node, id(4, 500)).unwrap();
     let gone = FileWork::Read { ticket: 1, first: Index(1), last: Index(1), max_bytes: 10 };
     assert!(matches!(node.files.perform(gone).unwrap(), FileReport::NotHeld { ticket: 1 }));
@@ -55,7 +55,7 @@ fn a_reset_voids_what_was_before_and_the_log_goes_on_after_its_base() {
 #[test]
 fn a_reset_without_entries_is_kept_by_later_starts() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     reset(&mut node, id(4, 500)).unwrap();
     drop(node);
     for _ in 0..3 {
@@ -72,7 +72,7 @@ fn a_reset_without_entries_is_kept_by_later_starts() {
 #[test]
 fn a_crash_at_every_operation_of_the_start_after_a_reset_keeps_the_reset() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     reset(&mut node, id(4, 500)).unwrap();
     drop(node);
     put(&disk, id(4, 500), 100);
@@ -95,7 +95,7 @@ fn a_crash_at_every_operation_of_the_start_after_a_reset_keeps_the_reset() {
 fn a_snapshot_that_the_log_does_not_hold_makes_a_start_reset_the_log() {
     for snapshot in [id(1, 40), id(3, 5), id(2, 9)] {
         let disk = LosableDisk::new();
-        let mut node = founded(&disk, options());
+        let mut node = bootstrapped(&disk, options());
         append(&mut node.writer, id(0, 1), commands(1, 2, 8, 100));
         let hard_state = Some(HardState { term: Term(3), vote: None, ..HardState::default() });
         let (seq, keep) = (WriteSeq(1), id(1, 9));
@@ -111,7 +111,7 @@ fn a_snapshot_that_the_log_does_not_hold_makes_a_start_reset_the_log() {
 #[test]
 fn a_snapshot_that_the_log_holds_changes_nothing() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 8, 100));
     drop(node);
     let node = start_after(&disk.after_process_end(), id(1, 5)).unwrap();
@@ -121,7 +121,7 @@ fn a_snapshot_that_the_log_holds_changes_nothing() {
 /// A log of several segments. One of its blocks replaces entries of an earlier segment.
 fn reaching_back() -> (LosableDisk, Recovered<LosableDisk>) {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 10, 1000));
     append(&mut node.writer, id(1, 11), commands(1, 12, 5, 1000));
     append(&mut node.writer, id(1, 12), commands(2, 13, 2, 1000));
@@ -168,7 +168,7 @@ fn segments_are_removed_in_order_and_only_when_nothing_builds_on_them() {
 /// block between them has removed entries.
 fn shrinking() -> (LosableDisk, Recovered<LosableDisk>) {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 10, 1000));
     append(&mut node.writer, id(1, 11), commands(1, 12, 10, 1000));
     append(&mut node.writer, id(1, 5), commands(2, 6, 10, 1000));
@@ -218,7 +218,7 @@ fn what_is_wanted_stays_while_the_log_is_short_enough() {
 #[test]
 fn many_segments_are_removed_in_several_steps() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let mut keep = id(0, 1);
     for block in 0..9 {
         append(&mut node.writer, keep, commands(1, 2 + block * 10, 10, 1000));
@@ -242,7 +242,7 @@ fn many_segments_are_removed_in_several_steps() {
 #[test]
 fn a_log_that_was_voided_is_removed_in_several_steps() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let mut keep = id(0, 1);
     for block in 0..8 {
         append(&mut node.writer, keep, commands(1, 2 + block * 10, 10, 1000));
@@ -312,7 +312,7 @@ fn a_crash_at_every_operation_of_a_reset_gives_the_old_log_or_the_new_one() {
     let base = id(4, 500);
     for number in 1.. {
         let disk = LosableDisk::new();
-        let mut node = founded(&disk, options());
+        let mut node = bootstrapped(&disk, options());
         let first = disk.operations();
         disk.set_trouble(Some(Trouble::PowerGoes(first + number)));
         let done = reset(&mut node, base).is_ok();
@@ -323,7 +323,7 @@ fn a_crash_at_every_operation_of_a_reset_gives_the_old_log_or_the_new_one() {
             if let Ok(mut old) = start(&after.copy()) {
                 assert!(!done);
                 let log = all_entries(&mut old.files, 1, old.restored.last);
-                assert_eq!(log, [founding(5).batch().bytes().to_vec()]);
+                assert_eq!(log, [bootstrap(5).batch().bytes().to_vec()]);
             }
             let after = start_after(&after, base);
             match after {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::crash::{Bits, outcomes};
-use super::harness::{ROOT, all_entries, append, commands, founding_that, node, options, start};
+use super::harness::{ROOT, all_entries, append, bootstrap_that, commands, node, options, start};
 use super::images::{Image, contents, file, path, payload, sink};
 use super::losable::{LosableDisk, Trouble};
 use crate::model::{ClusterId, HardState, Incarnation, Index, LogId, LogTime, SnapshotId, Term};
@@ -17,7 +17,7 @@ const BYTES: usize = 150_000;
 /// The last entry of the old cluster.
 const LAST: LogId = LogId::new(Term(3), Index(500));
 
-/// The snapshot of the old cluster, as the founding entry names it.
+/// The snapshot of the old cluster, as the bootstrap entry names it.
 fn saved() -> SnapshotId {
     SnapshotId { last: LAST, bytes: 999, hash: 0x1234 }
 }
@@ -42,15 +42,15 @@ fn unformed(disk: &LosableDisk) -> Result<Box<Unformed<LosableDisk>>, StorageErr
 
 /// Opens an empty directory and restores it as a part of the cluster with this id.
 fn restore(disk: &LosableDisk, cluster: u128) -> Result<Recovered<LosableDisk>, StorageError> {
-    unformed(disk)?.restore(beginning(), &founding_that(cluster, Some(saved())))
+    unformed(disk)?.restore(beginning(), &bootstrap_that(cluster, Some(saved())))
 }
 
 /// The head of the snapshot that the cluster with this id begins with.
 fn head(cluster: u128) -> SnapshotHead {
-    let founding = founding_that(cluster, Some(saved()));
-    let configuration = (Index(1), founding.founding().configuration.clone());
-    let (last, time, epoch) = (LAST, LogTime(1500), founding.founding().epoch);
-    SnapshotHead { cluster: ClusterId(cluster), epoch, last, time, configuration, founding }
+    let bootstrap = bootstrap_that(cluster, Some(saved()));
+    let configuration = (Index(1), bootstrap.bootstrap().configuration.clone());
+    let (last, time, epoch) = (LAST, LogTime(1500), bootstrap.bootstrap().epoch);
+    SnapshotHead { cluster: ClusterId(cluster), epoch, last, time, configuration, bootstrap }
 }
 
 /// Checks that a restored directory is complete and that the node can write.
@@ -59,7 +59,7 @@ fn check(mut found: Recovered<LosableDisk>, cluster: u128) {
         let id = ClusterId(cluster);
         (id, Some((id, found.epoch)))
     });
-    assert_eq!(found.founding, founding_that(cluster, Some(saved())));
+    assert_eq!(found.bootstrap, bootstrap_that(cluster, Some(saved())));
     assert_eq!(
         (found.restored.base, found.restored.last, found.restored.runs.len()),
         (LAST, LAST.index, 0)
@@ -97,7 +97,7 @@ fn all_nodes_of_a_restored_cluster_have_the_same_bytes_of_its_snapshot() {
         let (id, incarnation) = (node(number), Incarnation(number.into()));
         let options = OpenOptions { node: id, incarnation, seed: number.into(), ..options() };
         let Opened::Unformed(unformed) = open(&disk, options).unwrap() else { panic!("a log") };
-        unformed.restore(beginning(), &founding_that(5, Some(saved()))).unwrap();
+        unformed.restore(beginning(), &bootstrap_that(5, Some(saved()))).unwrap();
         disk.bytes(&path(LAST))
     };
     assert!(of_node(1) == of_node(2));
@@ -126,8 +126,8 @@ fn go_on(after: &LosableDisk, what: &str) -> bool {
             true
         }
         Opened::Unformed(unformed) => {
-            let founding = founding_that(6, Some(saved()));
-            check(unformed.restore(beginning(), &founding).unwrap(), 6);
+            let bootstrap = bootstrap_that(6, Some(saved()));
+            check(unformed.restore(beginning(), &bootstrap).unwrap(), 6);
             false
         }
     };

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::harness::{
-    ROOT, all_entries, append, commands, founded, founding, id, node, options, start, start_with,
-    vote,
+    ROOT, all_entries, append, bootstrap, bootstrapped, commands, id, node, options, start,
+    start_with, vote,
 };
 use super::images::sink;
 use super::losable::{LosableDisk, Trouble};
@@ -26,7 +26,7 @@ fn path(name: &str) -> PathBuf {
 /// A log of 9 entries in blocks of 2. The last block is acknowledged, but no mark follows it.
 fn crashed() -> LosableDisk {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     for block in 0..4 {
         let keep = if block == 0 { id(0, 1) } else { id(1, 1 + 2 * block) };
         append(&mut node.writer, keep, commands(1, 2 + 2 * block, 2, 100));
@@ -77,7 +77,7 @@ fn a_bad_last_block_with_nothing_after_it_is_a_torn_end_and_is_cut() {
 #[test]
 fn a_bad_last_block_with_a_mark_after_it_is_damage() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
     append(&mut node.writer, id(1, 3), commands(1, 4, 2, 100));
     node.writer.perform(LogWork::Mark).unwrap();
@@ -109,7 +109,7 @@ fn a_bad_block_between_good_ones_is_damage_whichever_of_its_bytes_is_bad() {
 #[test]
 fn damage_below_the_floor_is_never_cut() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
     node.writer.perform(LogWork::Stop).unwrap();
     drop(node);
@@ -123,7 +123,7 @@ fn damage_below_the_floor_is_never_cut() {
 #[test]
 fn after_a_clean_stop_a_start_says_so() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
     node.writer.perform(LogWork::Stop).unwrap();
     drop(node);
@@ -135,7 +135,7 @@ fn after_a_clean_stop_a_start_says_so() {
 /// A log with several segments. The last one contains entries.
 fn several_segments() -> (LosableDisk, Vec<PathBuf>) {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let mut keep = id(0, 1);
     for block in 0..8 {
         append(&mut node.writer, keep, commands(1, 2 + 2 * block, 2, 2500));
@@ -210,11 +210,11 @@ fn a_segment_under_another_name_is_damage() {
     assert!(damage.what.contains("it is the head of the segment"), "{damage}");
 }
 
-/// A log with a second founding. The voided segment still exists.
-fn founded_anew() -> (LosableDisk, Vec<PathBuf>) {
+/// A log with a second bootstrap entry. The voided segment still exists.
+fn bootstrapped_anew() -> (LosableDisk, Vec<PathBuf>) {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
-    node.writer.perform(LogWork::Refound { founding: founding(6) }).unwrap();
+    let mut node = bootstrapped(&disk, options());
+    node.writer.perform(LogWork::Refound { bootstrap: bootstrap(6) }).unwrap();
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
     drop(node);
     let disk = disk.after_process_end();
@@ -225,7 +225,7 @@ fn founded_anew() -> (LosableDisk, Vec<PathBuf>) {
 
 #[test]
 fn what_lies_below_a_reset_does_not_count_whatever_it_is() {
-    let (disk, segments) = founded_anew();
+    let (disk, segments) = bootstrapped_anew();
     flip(&disk, &segments[0], 70);
     assert_eq!(last_of(&mut start(&disk).unwrap()), Index(3));
     assert!(!disk.files().contains(&segments[0]), "it is removed");
@@ -233,15 +233,15 @@ fn what_lies_below_a_reset_does_not_count_whatever_it_is() {
 
 #[test]
 fn a_log_of_another_cluster_than_the_identitys_is_damage() {
-    let (disk, segments) = founded_anew();
+    let (disk, segments) = bootstrapped_anew();
     disk.take_away(&segments[1]);
     // The floor is in the missing segment. With an older hard state, the cluster id shows the loss.
     assert!(refusal(&disk).what.contains("missing"));
     let older = LosableDisk::new();
-    let mut node = founded(&older, options());
+    let mut node = bootstrapped(&older, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
     drop(node);
-    let (newer, segments) = founded_anew();
+    let (newer, segments) = bootstrapped_anew();
     for name in [path("hardstate"), segments[0].clone()] {
         let bytes = older.bytes(&name);
         newer.damage(&name, |old| *old = bytes);
@@ -264,7 +264,7 @@ fn a_last_segment_that_was_cut_is_damage() {
 fn a_block_of_a_term_above_the_hard_states_is_damage() {
     let disk = crashed();
     let fresh = LosableDisk::new();
-    let mut node = founded(&fresh, options());
+    let mut node = bootstrapped(&fresh, options());
     let (seq, keep) = (WriteSeq(1), id(0, 1));
     let hard_state = Some(HardState { term: Term(1), vote: None, ..HardState::default() });
     let work = LogWork::Write { seq, hard_state, keep, batches: Vec::new() };
@@ -272,7 +272,7 @@ fn a_block_of_a_term_above_the_hard_states_is_damage() {
     drop(node);
     // The hard state of a node that has never reached term 1.
     let older = LosableDisk::new();
-    drop(founded(&older, options()));
+    drop(bootstrapped(&older, options()));
     let (from, to) = (path("hardstate"), path("hardstate"));
     let bytes = older.bytes(&from);
     disk.damage(&to, |old| *old = bytes);
@@ -284,7 +284,7 @@ fn a_block_of_a_term_above_the_hard_states_is_damage() {
 fn one_bad_copy_of_the_hard_state_is_written_anew_and_loses_nothing() {
     for copy in [0, 32_768] {
         let disk = LosableDisk::new();
-        let mut node = founded(&disk, options());
+        let mut node = bootstrapped(&disk, options());
         let (seq, keep) = (WriteSeq(1), id(0, 1));
         let hard_state = Some(vote(7, 3));
         let work = LogWork::Write { seq, hard_state, keep, batches: Vec::new() };
@@ -391,7 +391,7 @@ fn files_of_two_lives_are_never_mixed() {
     let disk = crashed();
     let other = LosableDisk::new();
     let incarnation = Incarnation(0x1234);
-    drop(founded(&other, OpenOptions { incarnation, ..options() }));
+    drop(bootstrapped(&other, OpenOptions { incarnation, ..options() }));
     for name in ["hardstate", "identity"] {
         let mixed = disk.copy();
         let bytes = other.bytes(&path(name));
@@ -418,7 +418,7 @@ fn a_directory_that_holds_something_else_is_not_formatted() {
 #[test]
 fn a_second_opener_is_refused_until_the_first_is_gone() {
     let disk = LosableDisk::new();
-    let node = founded(&disk, options());
+    let node = bootstrapped(&disk, options());
     let error = start(&disk).unwrap_err();
     assert_eq!(error.class(), ErrorClass::InUse);
     let Recovered { writer, files, .. } = node;

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::crash::{Bits, outcomes};
-use super::harness::{all_entries, append, append_in_term, commands, founded, id, options, start};
+use super::harness::{
+    all_entries, append, append_in_term, bootstrapped, commands, id, options, start,
+};
 use super::images::{build, contents, file, head, id_of, path, payload, put, sink};
 use super::losable::{LosableDisk, Trouble};
 use crate::model::{HardState, Index, LogId, Restored, SnapshotId, Term, WriteSeq};
@@ -22,7 +24,7 @@ fn stages() -> [LogId; 4] {
 /// A directory with the first snapshot and a log of several segments up to 2@30.
 fn before() -> LosableDisk {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 12, 1000));
     append(&mut node.writer, id(1, 13), commands(1, 14, 8, 1000));
     append(&mut node.writer, id(1, 18), commands(2, 19, 3, 1000));
@@ -95,8 +97,8 @@ fn receive(
     while has < snapshot.bytes {
         let end = (has as usize + 40_000).min(file.len());
         let bytes = Bytes::copy_from_slice(&file[has as usize..end]);
-        match files.perform(FileWork::StorePiece { snapshot, offset: has, bytes })? {
-            FileReport::PieceStored { has: now, .. } => assert_eq!(now, end as u64),
+        match files.perform(FileWork::StoreChunk { snapshot, offset: has, bytes })? {
+            FileReport::ChunkStored { has: now, .. } => assert_eq!(now, end as u64),
             other => panic!("{other:?}"),
         }
         has = end as u64;
@@ -292,8 +294,8 @@ fn a_long_receipt_never_comes_back_with_bytes_that_it_did_not_get() {
         while has < snapshot.bytes {
             let end = (has as usize + 61_440).min(file.len());
             let bytes = Bytes::copy_from_slice(&file[has as usize..end]);
-            match node.files.perform(FileWork::StorePiece { snapshot, offset: has, bytes }) {
-                Ok(FileReport::PieceStored { has: now, .. }) => has = now,
+            match node.files.perform(FileWork::StoreChunk { snapshot, offset: has, bytes }) {
+                Ok(FileReport::ChunkStored { has: now, .. }) => has = now,
                 _ => break,
             }
         }

@@ -1,6 +1,6 @@
 //! Snapshots whose bytes change on the device.
 
-use super::harness::{append, commands, founded, id, options, start};
+use super::harness::{append, bootstrapped, commands, id, options, start};
 use super::images::{build, contents, path, payload};
 use super::losable::LosableDisk;
 use crate::model::{Index, LogId};
@@ -12,7 +12,7 @@ const NEWEST: LogId = LogId::new(crate::model::Term(1), Index(25));
 /// Two snapshots, and a log that begins before the older one and ends after the newest one.
 fn directory(bytes: usize) -> LosableDisk {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 11, 1000));
     append(&mut node.writer, id(1, 12), commands(1, 13, 11, 1000));
     append(&mut node.writer, id(1, 23), commands(1, 24, 5, 1000));

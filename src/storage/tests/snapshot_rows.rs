@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::harness::{
-    ROOT, all_entries, append, commands, configuration, founded, founding, id, options, start,
-    start_with,
+    ROOT, all_entries, append, bootstrap, bootstrapped, commands, configuration, id, options,
+    start, start_with,
 };
 use super::images::{
     Loaded, contents, file, head, id_of, path, payload, put, put_file, seal_head, sink,
@@ -24,7 +24,7 @@ use crate::storage::{
 /// A log with the entries up to 1@9 that begins at the origin.
 fn crashed() -> LosableDisk {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 8, 100));
     drop(node);
     disk.after_process_end()
@@ -33,7 +33,7 @@ fn crashed() -> LosableDisk {
 /// A log that begins after 1@11 and ends with 1@40.
 fn compacted() -> LosableDisk {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 10, 1000));
     append(&mut node.writer, id(1, 11), commands(1, 12, 9, 1000));
     append(&mut node.writer, id(1, 20), commands(1, 21, 10, 1000));
@@ -217,7 +217,7 @@ fn a_snapshot_of_another_cluster_is_refused() {
     put(&disk, id(1, 4), 100);
     let other = super::images::head(id(1, 7));
     let other =
-        crate::storage::SnapshotHead { cluster: ClusterId(6), founding: founding(6), ..other };
+        crate::storage::SnapshotHead { cluster: ClusterId(6), bootstrap: bootstrap(6), ..other };
     put_file(&disk, &path(id(1, 7)), &file(&other, &payload(id(1, 7), 100)));
     let damage = refusal(&disk);
     assert!(damage.what.contains("another cluster"), "{damage}");
@@ -290,7 +290,7 @@ fn a_newest_one_that_is_gone_is_missed_where_the_log_begins_after_the_older_one(
 #[test]
 fn configurations_are_those_of_the_snapshot_and_of_what_follows_it() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let configured = |index: u64, address: &str| {
         let mut payload = Vec::new();
         configuration(address).encode(&mut payload);
@@ -352,7 +352,7 @@ fn receiving(disk: &LosableDisk, last: LogId, bytes: usize) -> SnapshotId {
     while has < bytes {
         let end = (has + 60_000).min(bytes);
         let bytes = Bytes::copy_from_slice(&file[has..end]);
-        node.files.perform(FileWork::StorePiece { snapshot, offset: has as u64, bytes }).unwrap();
+        node.files.perform(FileWork::StoreChunk { snapshot, offset: has as u64, bytes }).unwrap();
         has = end;
     }
     snapshot

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 
-use super::harness::{ROOT, append, commands, founded, id, options, start, start_with};
+use super::harness::{ROOT, append, bootstrapped, commands, id, options, start, start_with};
 use super::images::{
     Image, Loaded, build, build_from, contents, file, head, id_of, path, payload, put, sink,
 };
@@ -17,13 +17,13 @@ use crate::storage::{
 
 /// A node with entries 1 to 9 of term 1.
 fn node(disk: &LosableDisk) -> Recovered<LosableDisk> {
-    let mut node = founded(disk, options());
+    let mut node = bootstrapped(disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 8, 100));
     node
 }
 
-/// The whole file of a snapshot, read in pieces as for a peer.
-fn pieces<D: Disk>(
+/// The whole file of a snapshot, read in chunks as for a peer.
+fn chunks<D: Disk>(
     files: &mut FileWorker<D>,
     snapshot: SnapshotId,
     max_bytes: usize,
@@ -31,9 +31,9 @@ fn pieces<D: Disk>(
     let mut found = Vec::new();
     let mut offset = 0;
     while offset < snapshot.bytes {
-        let work = FileWork::ReadPiece { ticket: 3, snapshot, offset, max_bytes };
-        let FileReport::Piece { ticket: 3, bytes } = files.perform(work).unwrap() else {
-            panic!("a piece at {offset}");
+        let work = FileWork::ReadChunk { ticket: 3, snapshot, offset, max_bytes };
+        let FileReport::Chunk { ticket: 3, bytes } = files.perform(work).unwrap() else {
+            panic!("a chunk at {offset}");
         };
         assert!(!bytes.is_empty() && bytes.len() <= max_bytes);
         found.push((offset, bytes.clone()));
@@ -48,9 +48,9 @@ fn store<D: Disk>(
     offset: u64,
     bytes: Bytes,
 ) -> u64 {
-    let work = FileWork::StorePiece { snapshot, offset, bytes };
+    let work = FileWork::StoreChunk { snapshot, offset, bytes };
     match files.perform(work).unwrap() {
-        FileReport::PieceStored { snapshot: found, has } => {
+        FileReport::ChunkStored { snapshot: found, has } => {
             assert_eq!(found, snapshot);
             has
         }
@@ -72,7 +72,7 @@ fn from_peer(last: LogId, bytes: usize) -> (SnapshotId, Vec<u8>) {
     (id_of(&head(last), &file), file)
 }
 
-/// Stores a whole file in pieces of this length.
+/// Stores a whole file in chunks of this length.
 fn receive<D: Disk>(files: &mut FileWorker<D>, (snapshot, file): &(SnapshotId, Vec<u8>)) {
     let mut has = 0;
     while has < snapshot.bytes {
@@ -150,28 +150,28 @@ fn a_snapshot_of_a_state_that_memory_has_changed_does_not_count() {
 }
 
 #[test]
-fn the_pieces_of_a_snapshot_are_the_file_whatever_their_length() {
+fn the_chunks_of_a_snapshot_are_the_file_whatever_their_length() {
     let disk = LosableDisk::new();
     let mut node = node(&disk);
     let snapshot = build(&mut node.files, id(1, 7), 150_000).unwrap();
     for max_bytes in [61_440, 1_000_000, 10_000, 7777] {
-        let found: Vec<u8> = pieces(&mut node.files, snapshot, max_bytes.min(61_440))
+        let found: Vec<u8> = chunks(&mut node.files, snapshot, max_bytes.min(61_440))
             .into_iter()
             .flat_map(|(_, bytes)| bytes)
             .collect();
-        assert!(found == disk.bytes(&path(id(1, 7))), "pieces of {max_bytes}");
+        assert!(found == disk.bytes(&path(id(1, 7))), "chunks of {max_bytes}");
     }
 }
 
 #[test]
-fn a_piece_that_is_damaged_or_gone_is_lost_and_those_before_it_are_not() {
+fn a_chunk_that_is_damaged_or_gone_is_lost_and_those_before_it_are_not() {
     let disk = LosableDisk::new();
     let mut node = node(&disk);
     let snapshot = build(&mut node.files, id(1, 7), 150_000).unwrap();
     disk.damage(&path(id(1, 7)), |bytes| bytes[4096 + 61_440 + 500] ^= 1);
     let mut read = |snapshot, offset| {
-        let work = FileWork::ReadPiece { ticket: 8, snapshot, offset, max_bytes: 61_440 };
-        matches!(node.files.perform(work).unwrap(), FileReport::Piece { .. })
+        let work = FileWork::ReadChunk { ticket: 8, snapshot, offset, max_bytes: 61_440 };
+        matches!(node.files.perform(work).unwrap(), FileReport::Chunk { .. })
     };
     assert!(read(snapshot, 0));
     assert!(read(snapshot, 4096));
@@ -189,16 +189,16 @@ fn a_snapshot_that_was_read_gives_back_its_room_when_it_is_dropped() {
     let second = build(&mut node.files, id(1, 4), 70_000).unwrap();
     let third = build(&mut node.files, id(1, 5), 70_000).unwrap();
     for snapshot in [first, second] {
-        assert_eq!(pieces(&mut node.files, snapshot, 61_440).len(), 4);
+        assert_eq!(chunks(&mut node.files, snapshot, 61_440).len(), 4);
     }
     let work = FileWork::DropSnapshots { keep: vec![third, second] };
     let report = node.files.perform(work).unwrap();
     assert!(matches!(report, FileReport::SnapshotsDropped { snapshots: 1 }));
     assert!(!disk.files().contains(&path(id(1, 3))));
     // The worker has closed the removed file, so the system can free its space.
-    let work = FileWork::ReadPiece { ticket: 1, snapshot: first, offset: 0, max_bytes: 10 };
-    assert!(matches!(node.files.perform(work).unwrap(), FileReport::PieceLost { ticket: 1 }));
-    assert_eq!(pieces(&mut node.files, second, 61_440).len(), 4);
+    let work = FileWork::ReadChunk { ticket: 1, snapshot: first, offset: 0, max_bytes: 10 };
+    assert!(matches!(node.files.perform(work).unwrap(), FileReport::ChunkLost { ticket: 1 }));
+    assert_eq!(chunks(&mut node.files, second, 61_440).len(), 4);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn what_is_received_is_loaded_named_and_goes_on_from_there() {
         let names: Vec<_> =
             disk.files().into_iter().filter(|p| p.parent() == path(id(1, 1)).parent()).collect();
         assert_eq!(names, [path(id(1, 500))]);
-        assert_eq!(pieces(&mut node.files, snapshot, 61_440).len(), 6);
+        assert_eq!(chunks(&mut node.files, snapshot, 61_440).len(), 6);
     }
 }
 
@@ -246,18 +246,18 @@ fn a_file_that_ends_within_a_part_is_wanted_again_and_never_taken_for_whole() {
 }
 
 #[test]
-fn a_piece_that_is_not_the_next_one_is_answered_with_what_is_there() {
+fn a_chunk_that_is_not_the_next_one_is_answered_with_what_is_there() {
     let disk = LosableDisk::new();
     let mut node = node(&disk);
     let (snapshot, file) = from_peer(id(1, 500), 200_000);
-    let piece = |from: usize, to: usize| Bytes::copy_from_slice(&file[from..to]);
+    let chunk = |from: usize, to: usize| Bytes::copy_from_slice(&file[from..to]);
     let files = &mut node.files;
     assert_eq!(store(files, snapshot, 0, Bytes::new()), 0);
-    assert_eq!(store(files, snapshot, 4096, piece(4096, 8192)), 0);
-    assert_eq!(store(files, snapshot, 0, piece(0, 4096)), 4096);
-    assert_eq!(store(files, snapshot, 4096, piece(4096, 10_000)), 10_000);
-    assert_eq!(store(files, snapshot, 4096, piece(4096, 10_000)), 10_000);
-    assert_eq!(store(files, snapshot, u64::MAX, piece(0, 10)), 10_000);
+    assert_eq!(store(files, snapshot, 4096, chunk(4096, 8192)), 0);
+    assert_eq!(store(files, snapshot, 0, chunk(0, 4096)), 4096);
+    assert_eq!(store(files, snapshot, 4096, chunk(4096, 10_000)), 10_000);
+    assert_eq!(store(files, snapshot, 4096, chunk(4096, 10_000)), 10_000);
+    assert_eq!(store(files, snapshot, u64::MAX, chunk(0, 10)), 10_000);
     // If a chunk arrives damaged, it has to be sent again from its beginning.
     let mut bad = file[10_000..4096 + 61_440].to_vec();
     bad[77] ^= 1;
@@ -377,9 +377,9 @@ fn a_full_disk_ends_a_snapshot_and_nothing_else() {
         assert!(error.to_string().contains("nothing is lost"), "{error}");
         assert_eq!(disk.files(), before);
         let snapshot = from_peer(id(1, 500), 500_000).0;
-        let work = FileWork::StorePiece { snapshot, offset: 0, bytes: Bytes::new() };
+        let work = FileWork::StoreChunk { snapshot, offset: 0, bytes: Bytes::new() };
         let report = node.files.perform(work).unwrap();
-        assert!(matches!(report, FileReport::NoRoomForPiece { has: 0, .. }), "{report:?}");
+        assert!(matches!(report, FileReport::NoRoomForChunk { has: 0, .. }), "{report:?}");
         assert_eq!(disk.files(), before);
     }
     disk.make_room();
@@ -389,7 +389,7 @@ fn a_full_disk_ends_a_snapshot_and_nothing_else() {
 #[test]
 fn no_snapshot_is_made_when_too_little_would_be_left() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, OpenOptions { min_free_bytes: 50_000, ..options() });
+    let mut node = bootstrapped(&disk, OpenOptions { min_free_bytes: 50_000, ..options() });
     disk.leave_free(150_000);
     build(&mut node.files, id(0, 1), 120_000).unwrap_err();
     disk.leave_free(300_000);
@@ -493,11 +493,11 @@ fn no_more_of_the_log_goes_than_the_older_of_two_snapshots_covers() {
 #[test]
 fn the_memory_disk_keeps_and_receives_snapshots_too() {
     let disk = MemoryDisk::default();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let snapshot = build(&mut node.files, id(0, 1), 300_000).unwrap();
-    let read = pieces(&mut node.files, snapshot, 61_440);
+    let read = chunks(&mut node.files, snapshot, 61_440);
     let other = MemoryDisk::default();
-    let mut receiver = founded(&other, options());
+    let mut receiver = bootstrapped(&other, options());
     for (offset, bytes) in read {
         store(&mut receiver.files, snapshot, offset, bytes);
     }

@@ -1,6 +1,6 @@
 //! A full disk.
 
-use super::harness::{all_entries, append, commands, founded, id, options, start, vote};
+use super::harness::{all_entries, append, bootstrapped, commands, id, options, start, vote};
 use super::images::sink;
 use super::losable::LosableDisk;
 use crate::model::{HardState, Index, LogId, Term, WriteSeq};
@@ -16,7 +16,7 @@ fn write(hard_state: HardState, keep: LogId, first: u64, bytes: usize) -> LogWor
 #[test]
 fn a_full_disk_refuses_entries_but_no_vote_and_takes_them_when_there_is_room() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 1, 9000));
     disk.leave_free(10_000);
     let before = disk.files();
@@ -42,7 +42,7 @@ fn a_full_disk_refuses_entries_but_no_vote_and_takes_them_when_there_is_room() {
 #[test]
 fn the_log_grows_only_while_enough_stays_free() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, OpenOptions { min_free_bytes: 50_000, ..options() });
+    let mut node = bootstrapped(&disk, OpenOptions { min_free_bytes: 50_000, ..options() });
     append(&mut node.writer, id(0, 1), commands(1, 2, 1, 9000));
     let hard_state = HardState { term: Term(1), vote: None, ..HardState::default() };
     disk.leave_free(60_000);
@@ -60,7 +60,7 @@ fn the_log_grows_only_while_enough_stays_free() {
 #[test]
 fn a_node_starts_on_a_full_disk_as_often_as_it_must_votes_and_takes_entries_when_there_is_room() {
     let mut disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 1, 10));
     drop(node);
     disk = disk.after_process_end();
@@ -95,5 +95,5 @@ fn a_fresh_directory_on_a_full_disk_is_formatted_when_there_is_room() {
     let error = Directory::open(disk.clone(), &root, options(), &mut sink).unwrap_err();
     assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");
     disk.make_room();
-    drop(founded(&disk, options()));
+    drop(bootstrapped(&disk, options()));
 }

@@ -1,8 +1,8 @@
 //! The workers with a healthy disk.
 
 use super::harness::{
-    all_entries, append, append_in_term, commands, founded, founding, id, options, root, start,
-    start_with, vote,
+    all_entries, append, append_in_term, bootstrap, bootstrapped, commands, id, options, root,
+    start, start_with, vote,
 };
 use super::losable::LosableDisk;
 use crate::model::{
@@ -23,7 +23,7 @@ fn entries_of(batch: &Batch) -> Vec<Vec<u8>> {
 #[test]
 fn a_write_is_one_block_and_one_sync() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 1, 100));
     let before = disk.operations();
     append(&mut node.writer, id(1, 2), commands(1, 3, 5, 100));
@@ -34,7 +34,7 @@ fn a_write_is_one_block_and_one_sync() {
 #[test]
 fn a_vote_is_durable_when_it_is_reported() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let (seq, keep) = (WriteSeq(12), id(0, 1));
     let work = LogWork::Write { seq, hard_state: Some(vote(9, 2)), keep, batches: Vec::new() };
     let report = node.writer.perform(work).unwrap();
@@ -46,7 +46,7 @@ fn a_vote_is_durable_when_it_is_reported() {
 #[test]
 fn reads_give_what_was_asked_for_within_the_bounds() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, OpenOptions { segment_bytes: 1 << 20, ..options() });
+    let mut node = bootstrapped(&disk, OpenOptions { segment_bytes: 1 << 20, ..options() });
     let small = commands(1, 2, 30, 50);
     append(&mut node.writer, id(0, 1), small.clone());
     let large = commands(1, 32, 200, 2000);
@@ -78,12 +78,12 @@ fn reads_give_what_was_asked_for_within_the_bounds() {
 #[test]
 fn a_replaced_suffix_is_gone_also_where_the_block_begins_a_segment() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 10, 300));
     append(&mut node.writer, id(1, 11), commands(1, 12, 10, 300));
     let new = commands(2, 6, 15, 600);
     append(&mut node.writer, id(1, 5), new.clone());
-    let mut expected = entries_of(founding(5).batch());
+    let mut expected = entries_of(bootstrap(5).batch());
     expected.extend(entries_of(&commands(1, 2, 4, 300)));
     expected.extend(entries_of(&new));
     assert_eq!(all_entries(&mut node.files, 1, Index(20)), expected);
@@ -99,7 +99,7 @@ fn a_replaced_suffix_is_gone_also_where_the_block_begins_a_segment() {
 #[test]
 fn a_suffix_can_be_removed_without_anything_in_its_place() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 10, 30));
     let (seq, keep) = (WriteSeq(2), id(1, 4));
     let work = LogWork::Write { seq, hard_state: None, keep, batches: Vec::new() };
@@ -112,7 +112,7 @@ fn a_suffix_can_be_removed_without_anything_in_its_place() {
 #[test]
 fn configurations_come_back_and_those_of_a_replaced_suffix_do_not() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let configured = |term: u64, index: u64, address: &str| {
         let mut payload = Vec::new();
         configuration(address).encode(&mut payload);
@@ -130,7 +130,7 @@ fn configurations_come_back_and_those_of_a_replaced_suffix_do_not() {
         .restored
         .configurations
         .iter()
-        .map(|(index, found)| (index.0, found.seats()[0].address.clone()))
+        .map(|(index, found)| (index.0, found.members()[0].address.clone()))
         .collect();
     let expected = [(1, "127.0.0.1:3111"), (2, "one:1"), (3, "three:3")];
     assert_eq!(found, expected.map(|(index, address)| (index, address.to_owned())));
@@ -139,7 +139,7 @@ fn configurations_come_back_and_those_of_a_replaced_suffix_do_not() {
 #[test]
 fn a_mark_is_written_once_and_an_idle_log_does_not_grow() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 1, 100));
     node.writer.perform(LogWork::Mark).unwrap();
     let before = disk.operations();
@@ -152,7 +152,7 @@ fn a_mark_is_written_once_and_an_idle_log_does_not_grow() {
 #[test]
 fn what_is_reported_of_each_work_adds_up_to_what_the_log_takes() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let nothing = || FileWork::RemoveThrough {
         through: Index::ZERO,
         wanted: Index::ZERO,
@@ -182,7 +182,7 @@ fn what_is_reported_of_each_work_adds_up_to_what_the_log_takes() {
 #[test]
 fn a_write_longer_than_a_segment_gets_one_of_its_own_length() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let long = commands(1, 2, 3, 100_000);
     append(&mut node.writer, id(0, 1), long.clone());
     append(&mut node.writer, id(1, 4), commands(1, 5, 1, 10));
@@ -195,7 +195,7 @@ fn a_write_longer_than_a_segment_gets_one_of_its_own_length() {
 #[test]
 fn a_rotation_takes_a_spare_and_asks_for_another() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let write = |keep, batch| {
         let hard_state =
             Some(crate::model::HardState { term: Term(1), vote: None, ..Default::default() });
@@ -232,7 +232,7 @@ fn make_spare<D: Disk>(files: &mut FileWorker<D>) -> usize {
 fn a_long_spare_is_filled_in_steps_unless_blocks_are_long() {
     const MIB: usize = 1 << 20;
     let disk = MemoryDisk::default();
-    let mut node = founded(&disk, OpenOptions { segment_bytes: 4 * MIB as u64, ..options() });
+    let mut node = bootstrapped(&disk, OpenOptions { segment_bytes: 4 * MIB as u64, ..options() });
     assert_eq!(make_spare(&mut node.files), 1, "the log may need the only one at once");
     assert_eq!(make_spare(&mut node.files), 32);
     assert_eq!(make_spare(&mut node.files), 1, "there are enough");
@@ -259,7 +259,7 @@ fn lengths<D: Disk>(disk: &D) -> Vec<u64> {
 fn a_new_log_takes_little_room_and_its_segments_grow_with_it() {
     const MIB: u64 = 1 << 20;
     let disk = MemoryDisk::default();
-    let mut node = founded(&disk, OpenOptions { segment_bytes: 16 * MIB, ..options() });
+    let mut node = bootstrapped(&disk, OpenOptions { segment_bytes: 16 * MIB, ..options() });
     let stock = |files: &mut FileWorker<MemoryDisk>| {
         for _ in 0..2 {
             make_spare(files);
@@ -281,7 +281,7 @@ fn a_new_log_takes_little_room_and_its_segments_grow_with_it() {
 fn spares_that_are_too_short_for_a_block_give_way_to_longer_ones() {
     const MIB: u64 = 1 << 20;
     let disk = MemoryDisk::default();
-    let mut node = founded(&disk, OpenOptions { segment_bytes: 16 * MIB, ..options() });
+    let mut node = bootstrapped(&disk, OpenOptions { segment_bytes: 16 * MIB, ..options() });
     for index in 2..7 {
         for _ in 0..2 {
             make_spare(&mut node.files);
@@ -302,7 +302,7 @@ fn spares_that_are_too_short_for_a_block_give_way_to_longer_ones() {
 fn without_syncs_the_log_is_still_whole_up_to_its_last_rotation_mark_or_stop() {
     let rarely = OpenOptions { sync: SyncMode::Rarely, ..options() };
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, rarely.clone());
+    let mut node = bootstrapped(&disk, rarely.clone());
     append(&mut node.writer, id(0, 1), commands(1, 2, 5, 100));
     append(&mut node.writer, id(1, 6), commands(1, 7, 5, 100));
     assert!(disk.losable() > 0);
@@ -325,7 +325,7 @@ fn without_syncs_the_log_is_still_whole_up_to_its_last_rotation_mark_or_stop() {
 fn without_syncs_a_new_segment_still_stands_on_a_durable_one() {
     let rarely = OpenOptions { sync: SyncMode::Rarely, ..options() };
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, rarely.clone());
+    let mut node = bootstrapped(&disk, rarely.clone());
     append(&mut node.writer, id(0, 1), commands(1, 2, 5, 1000));
     append(&mut node.writer, id(1, 6), commands(1, 7, 5, 1000));
     append(&mut node.writer, id(1, 11), commands(1, 12, 5, 1000));
@@ -335,17 +335,17 @@ fn without_syncs_a_new_segment_still_stands_on_a_durable_one() {
 }
 
 #[test]
-fn a_founding_can_be_given_up_for_another_while_only_elections_follow_it() {
+fn a_bootstrap_can_be_given_up_for_another_while_only_elections_follow_it() {
     let disk = LosableDisk::new();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 1, 10));
     append(&mut node.writer, id(1, 2), commands(3, 3, 1, 10));
     let (seq, keep) = (WriteSeq(12), id(3, 3));
     let work = LogWork::Write { seq, hard_state: Some(vote(9, 2)), keep, batches: Vec::new() };
     node.writer.perform(work).unwrap();
-    let work = LogWork::Refound { founding: founding(3) };
-    assert_eq!(node.writer.perform(work).unwrap().done, LogDone::Refounded);
-    assert_eq!(all_entries(&mut node.files, 1, Index(1)), entries_of(founding(3).batch()));
+    let work = LogWork::Refound { bootstrap: bootstrap(3) };
+    assert_eq!(node.writer.perform(work).unwrap().done, LogDone::Rebootstrapped);
+    assert_eq!(all_entries(&mut node.files, 1, Index(1)), entries_of(bootstrap(3).batch()));
     append_in_term(&mut node.writer, id(0, 1), commands(9, 2, 1, 10));
     drop(node);
     let recovered = start(&disk.after_power_cut(&mut || false)).unwrap();
@@ -355,16 +355,16 @@ fn a_founding_can_be_given_up_for_another_while_only_elections_follow_it() {
 
 #[test]
 #[should_panic(expected = "can't be given up")]
-fn a_founding_that_something_follows_is_not_given_up() {
-    let mut node = founded(&LosableDisk::new(), options());
+fn a_bootstrap_that_something_follows_is_not_given_up() {
+    let mut node = bootstrapped(&LosableDisk::new(), options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 10));
-    let _ = node.writer.perform(LogWork::Refound { founding: founding(3) });
+    let _ = node.writer.perform(LogWork::Refound { bootstrap: bootstrap(3) });
 }
 
 #[test]
 #[should_panic(expected = "isn't in the log")]
 fn a_kept_entry_must_be_one_of_the_log() {
-    let mut node = founded(&LosableDisk::new(), options());
+    let mut node = bootstrapped(&LosableDisk::new(), options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 3, 10));
     append(&mut node.writer, id(2, 3), commands(2, 4, 1, 10));
 }
@@ -372,7 +372,7 @@ fn a_kept_entry_must_be_one_of_the_log() {
 #[test]
 fn the_memory_disk_runs_the_same_code() {
     let disk = MemoryDisk::default();
-    let mut node = founded(&disk, options());
+    let mut node = bootstrapped(&disk, options());
     let batch = commands(1, 2, 40, 900);
     append(&mut node.writer, id(0, 1), batch.clone());
     assert!(matches!(node.files.perform(FileWork::MakeSpare).unwrap(), FileReport::SpareReady));

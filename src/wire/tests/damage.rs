@@ -129,12 +129,12 @@ fn decode_and_compare(traffic: Traffic, kind: u8, body: &[u8]) {
 
 /// Texts from outside end up in logs and on terminals.
 #[test]
-fn members_and_foundings_whose_texts_hold_control_characters_are_refused() {
+fn members_and_bootstraps_whose_texts_hold_control_characters_are_refused() {
     for (name, traffic, bytes, incoming) in frames() {
         let mut body = bytes[FRAME_HEADER_BYTES..].to_vec();
         let (text, entry_at) = match incoming {
             Incoming::Founding(_) => (&b"raft"[..], Some(0)),
-            Incoming::FoundingReply(FoundingReply::Prefers(_)) => (&b"raft"[..], Some(1)),
+            Incoming::FoundingReply(BootstrapReply::Prefers(_)) => (&b"raft"[..], Some(1)),
             Incoming::Request(Request { body: RequestBody::ChangeMembers { .. }, .. }) => {
                 (&b"10.0.0.1:3111"[..], None)
             }

@@ -6,10 +6,10 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
 use super::samples::{
-    batch, encoded, founding_entry, frame_by_hand, log_id, message_bytes, read_one, status,
+    batch, bootstrap_entry, encoded, frame_by_hand, log_id, message_bytes, read_one, status,
 };
 use crate::model::{
-    Append, AppendReply, BatchBuilder, Body, EntryHeader, EntryKind, FoundingEntry, Index, LogId,
+    Append, AppendReply, BatchBuilder, Body, BootstrapEntry, EntryHeader, EntryKind, Index, LogId,
     LogTime, MAX_ENTRY_BYTES, Round, Term,
 };
 use crate::wire::*;
@@ -92,22 +92,22 @@ fn a_few_entries_do_not_keep_their_receive_buffer_in_memory() {
 }
 
 #[test]
-fn only_the_first_entry_of_a_cluster_is_a_founding() {
+fn only_the_first_entry_of_a_cluster_is_a_bootstrap() {
     let refused = |bytes: &[u8]| {
         let error = read_one(Traffic::Peers, &frame_by_hand(0x10, bytes)).unwrap_err();
         assert!(error.to_string().starts_with("frame at offset 0: founding: entries from 10"));
         error.to_string()
     };
-    let founding = founding_entry().batch().clone();
-    assert!(FoundingEntry::new(founding.clone()).is_ok());
+    let bootstrap = bootstrap_entry().batch().clone();
+    assert!(BootstrapEntry::new(bootstrap.clone()).is_ok());
     assert!(refused(&batch(&[(0, 1)]).bytes()).contains("kind at offset 10: 3"));
     assert!(refused(&batch(&[(0, 2)]).bytes()).contains("2@0 doesn't follow"));
     assert!(refused(&batch(&[(1, 1)]).bytes()).contains("1@1 doesn't follow"));
-    let two = [founding.bytes(), batch(&[(0, 2)]).bytes()].concat();
+    let two = [bootstrap.bytes(), batch(&[(0, 2)]).bytes()].concat();
     assert!(refused(&two).contains("2@0"));
 
     let mut builder = BatchBuilder::default();
-    let header = EntryHeader { kind: EntryKind::FOUNDING, id: log_id(0, 1), time: LogTime(0) };
+    let header = EntryHeader { kind: EntryKind::BOOTSTRAP, id: log_id(0, 1), time: LogTime(0) };
     builder.push(header, &[0; 20]);
     let short = builder.take().unwrap();
     assert!(refused(&short.bytes()).contains("epoch at offset 52: needs 8 bytes, 4 are left"));

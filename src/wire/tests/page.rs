@@ -130,5 +130,5 @@ fn the_figures_of_the_page_are_those_of_the_code() {
     assert_eq!(MAX_COUNTER, 1 << 62);
     assert_eq!((PROTOCOL.lowest, PROTOCOL.highest), (1, 1));
     assert_eq!(crate::model::MAX_ENTRY_BYTES, 8_388_608);
-    assert_eq!(crate::model::MAX_SEATS, 64);
+    assert_eq!(crate::model::MAX_MEMBERS, 64);
 }

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::samples::{
-    answers, batch, encode_again, encoded, founding_entry, founding_replies, frames, hellos,
+    answers, batch, bootstrap_entry, bootstrap_replies, encode_again, encoded, frames, hellos,
     log_id, read_one, status,
 };
 use crate::model::{
-    Append, AppendReply, Body, Boot, ClusterId, Epoch, Incarnation, Index, LogId, LogTime, Member,
-    NodeId, PeerLevel, Piece, PieceReply, ReadQuestion, Receipt, Round, SnapshotId, StartNumber,
-    Term,
+    Append, AppendReply, Body, Boot, Chunk, ChunkReply, ClusterId, Epoch, Incarnation, Index,
+    LogId, LogTime, Member, NodeId, PeerMatch, ReadQuestion, Receipt, Round, SnapshotId,
+    StartNumber, Term,
 };
 use crate::wire::*;
 
@@ -58,7 +58,7 @@ fn term_and_id() -> impl Strategy<Value = (Term, LogId)> {
 }
 
 /// A matched index, and a durable index that isn't above it.
-fn levels() -> impl Strategy<Value = (Index, Index)> {
+fn indexes() -> impl Strategy<Value = (Index, Index)> {
     (counter(), counter()).prop_map(|(one, other)| (Index(one.max(other)), Index(one.min(other))))
 }
 
@@ -74,8 +74,8 @@ fn opaque() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..200).prop_map(Bytes::from)
 }
 
-fn peer_level() -> impl Strategy<Value = PeerLevel> {
-    (member(), index(), counter()).prop_map(|(member, matched, boot)| PeerLevel {
+fn peer_match() -> impl Strategy<Value = PeerMatch> {
+    (member(), index(), counter()).prop_map(|(member, matched, boot)| PeerMatch {
         member,
         matched,
         boot: Boot(boot),
@@ -84,8 +84,8 @@ fn peer_level() -> impl Strategy<Value = PeerLevel> {
 
 fn append_reply(last: LogId) -> impl Strategy<Value = AppendReply> {
     prop_oneof![
-        levels().prop_map(|(matched, durable)| AppendReply::Accepted { matched, durable }),
-        levels().prop_map(|(matched, durable)| AppendReply::Busy { matched, durable }),
+        indexes().prop_map(|(matched, durable)| AppendReply::Accepted { matched, durable }),
+        indexes().prop_map(|(matched, durable)| AppendReply::Busy { matched, durable }),
         index().prop_map(move |rejected| AppendReply::Conflict { rejected, hint: last }),
     ]
 }
@@ -112,10 +112,10 @@ fn kept_snapshot() -> impl Strategy<Value = KeptSnapshot> {
     })
 }
 
-fn piece(last: LogId) -> impl Strategy<Value = Piece> {
+fn chunk(last: LogId) -> impl Strategy<Value = Chunk> {
     (opaque(), any::<u32>()).prop_flat_map(move |(bytes, offset)| {
         let offset = u64::from(offset);
-        snapshot(last, offset + bytes.len() as u64).prop_map(move |snapshot| Piece {
+        snapshot(last, offset + bytes.len() as u64).prop_map(move |snapshot| Chunk {
             snapshot,
             offset,
             bytes: bytes.clone(),
@@ -123,14 +123,14 @@ fn piece(last: LogId) -> impl Strategy<Value = Piece> {
     })
 }
 
-fn piece_reply(last: LogId) -> impl Strategy<Value = PieceReply> {
+fn chunk_reply(last: LogId) -> impl Strategy<Value = ChunkReply> {
     prop_oneof![
         any::<u32>().prop_flat_map(move |has| {
             let has = u64::from(has);
             snapshot(last, has)
-                .prop_map(move |snapshot| PieceReply { snapshot, receipt: Receipt::Has(has) })
+                .prop_map(move |snapshot| ChunkReply { snapshot, receipt: Receipt::Has(has) })
         }),
-        snapshot(last, 0).prop_map(|snapshot| PieceReply { snapshot, receipt: Receipt::Done }),
+        snapshot(last, 0).prop_map(|snapshot| ChunkReply { snapshot, receipt: Receipt::Done }),
     ]
 }
 
@@ -140,8 +140,8 @@ fn question() -> impl Strategy<Value = ReadQuestion> {
 
 fn message() -> impl Strategy<Value = (Term, Body)> {
     term_and_id().prop_flat_map(|(term, last)| {
-        let levels_of_all = prop::collection::vec(peer_level(), 0..=64);
-        let heartbeat = (counter(), index(), any::<u64>(), levels_of_all);
+        let matches_of_all = prop::collection::vec(peer_match(), 0..=64);
+        let heartbeat = (counter(), index(), any::<u64>(), matches_of_all);
         let body = prop_oneof![
             counter().prop_map(move |t| Body::PreVote { candidate_term: Term(t), last }),
             (counter(), any::<bool>())
@@ -156,13 +156,13 @@ fn message() -> impl Strategy<Value = (Term, Body)> {
                 log_time: LogTime(log_time),
                 levels
             }),
-            (counter(), levels(), any::<u64>()).prop_map(|(round, (matched, durable), pledge)| {
+            (counter(), indexes(), any::<u64>()).prop_map(|(round, (matched, durable), pledge)| {
                 let pledge = Duration::from_nanos(pledge);
                 Body::HeartbeatReply { round: Round(round), matched, durable, pledge }
             }),
             Just(Body::TimeoutNow),
-            piece(last).prop_map(Body::Piece),
-            piece_reply(last).prop_map(Body::PieceReply),
+            chunk(last).prop_map(Body::Piece),
+            chunk_reply(last).prop_map(Body::PieceReply),
             question().prop_map(Body::ReadIndex),
             (question(), prop::option::of((index(), any::<u64>()))).prop_map(
                 |(question, confirmed)| Body::ReadIndexReply {
@@ -274,7 +274,7 @@ fn reply() -> impl Strategy<Value = Reply> {
 
 fn peer_report() -> impl Strategy<Value = PeerReport> {
     let durations = (maybe_duration(), maybe_duration());
-    (member(), any::<bool>(), levels(), any::<u64>(), durations).prop_map(
+    (member(), any::<bool>(), indexes(), any::<u64>(), durations).prop_map(
         |(member, connected, (next, matched), inflight_bytes, (round_trip, heard_ago))| {
             PeerReport { member, connected, matched, next, inflight_bytes, round_trip, heard_ago }
         },
@@ -305,7 +305,7 @@ fn status_reply() -> impl Strategy<Value = StatusReply> {
         prop::collection::vec(awaited, 0..5),
         prop::collection::vec(reason, 0..5),
     );
-    let numbers = (levels(), any::<u64>(), any::<u128>(), maybe_duration(), maybe_duration());
+    let numbers = (indexes(), any::<u64>(), any::<u128>(), maybe_duration(), maybe_duration());
     let flags = (any::<bool>(), any::<bool>(), prop::option::of(node()));
     (identity, role, storage, lists, numbers, flags).prop_map(
         |(identity, role, storage, lists, numbers, (voter, disk_ok, leader))| {
@@ -448,9 +448,9 @@ proptest! {
 }
 
 #[test]
-fn foundings_and_their_answers_read_back() {
-    check(Traffic::Peers, Incoming::Founding(founding_entry()));
-    for (_, reply) in founding_replies() {
+fn bootstraps_and_their_answers_read_back() {
+    check(Traffic::Peers, Incoming::Founding(bootstrap_entry()));
+    for (_, reply) in bootstrap_replies() {
         check(Traffic::Peers, Incoming::FoundingReply(reply));
     }
 }

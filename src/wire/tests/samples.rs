@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use crate::model::{
-    Append, AppendReply, Batch, BatchBuilder, Body, Boot, ClusterId, Configuration, EntryHeader,
-    EntryKind, Epoch, Founding, FoundingEntry, Incarnation, Index, LogId, LogTime, Member, NodeId,
-    PeerLevel, Piece, PieceReply, ReadQuestion, Receipt, Round, Seat, SnapshotId, Standing,
-    StartNumber, Term,
+    Append, AppendReply, Batch, BatchBuilder, Body, Boot, Bootstrap, BootstrapEntry, Chunk,
+    ChunkReply, ClusterId, Configuration, EntryHeader, EntryKind, Epoch, Incarnation, Index, LogId,
+    LogTime, Member, MemberInfo, MemberRole, NodeId, PeerMatch, ReadQuestion, Receipt, Round,
+    SnapshotId, StartNumber, Term,
 };
 use crate::wire::*;
 
@@ -36,23 +36,23 @@ pub(super) fn batch(ids: &[(u64, u64)]) -> Batch {
     builder.take().unwrap()
 }
 
-pub(super) fn founding_entry() -> FoundingEntry {
-    let seat = Seat {
+pub(super) fn bootstrap_entry() -> BootstrapEntry {
+    let info = MemberInfo {
         id: node(1),
         incarnation: Some(member(1).incarnation),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: "10.0.0.1:3111".to_owned(),
     };
-    let founding = Founding {
+    let bootstrap = Bootstrap {
         cluster: CLUSTER,
         epoch: Epoch(0),
         founder: node(1),
         name: "raft".to_owned(),
-        configuration: Configuration::new(vec![seat]),
+        configuration: Configuration::new(vec![info]),
         settings: vec![1, 2, 3],
         restored: None,
     };
-    FoundingEntry::make(founding, LogTime(1_000))
+    BootstrapEntry::make(bootstrap, LogTime(1_000))
 }
 
 pub(super) fn party() -> Party {
@@ -132,8 +132,8 @@ pub(super) fn bodies() -> Vec<(&'static str, Body)> {
     let reply = Body::AppendReply;
     let append = |prev, batch| Body::Append(Append { prev, commit: Index(811), batch });
     let levels = vec![
-        PeerLevel { member: member(1), matched: Index(812), boot: Boot(4) },
-        PeerLevel { member: member(2), matched: Index(811), boot: Boot(2) },
+        PeerMatch { member: member(1), matched: Index(812), boot: Boot(4) },
+        PeerMatch { member: member(2), matched: Index(811), boot: Boot(2) },
     ];
     let log_time = LogTime(1_700_000_000_000_000_000);
     let heartbeat = Body::Heartbeat { round: Round(31), commit: Index(811), log_time, levels };
@@ -157,22 +157,22 @@ pub(super) fn bodies() -> Vec<(&'static str, Body)> {
         ("heartbeat", heartbeat),
         ("heartbeat_reply", Body::HeartbeatReply { round: Round(31), matched, durable, pledge }),
         ("timeout_now", Body::TimeoutNow),
-        ("piece", Body::Piece(Piece { snapshot, offset: 90, bytes: Bytes::from_static(b"state") })),
-        ("piece_reply has", Body::PieceReply(PieceReply { snapshot, receipt: Receipt::Has(95) })),
-        ("piece_reply done", Body::PieceReply(PieceReply { snapshot, receipt: Receipt::Done })),
+        ("piece", Body::Piece(Chunk { snapshot, offset: 90, bytes: Bytes::from_static(b"state") })),
+        ("piece_reply has", Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Has(95) })),
+        ("piece_reply done", Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Done })),
         ("read_index", Body::ReadIndex(question)),
         ("read_index_reply", Body::ReadIndexReply { question, confirmed }),
         ("read_index_reply refused", Body::ReadIndexReply { question, confirmed: None }),
     ]
 }
 
-pub(super) fn founding_replies() -> Vec<(&'static str, FoundingReply)> {
-    let offer = founding_entry();
+pub(super) fn bootstrap_replies() -> Vec<(&'static str, BootstrapReply)> {
+    let offer = bootstrap_entry();
     let text = "the log holds more than a founding entry".to_owned();
     vec![
-        ("founding_reply stored", FoundingReply::Stored { cluster: CLUSTER }),
-        ("founding_reply prefers", FoundingReply::Prefers(offer)),
-        ("founding_reply refused", FoundingReply::Refused { text }),
+        ("founding_reply stored", BootstrapReply::Stored { cluster: CLUSTER }),
+        ("founding_reply prefers", BootstrapReply::Prefers(offer)),
+        ("founding_reply refused", BootstrapReply::Refused { text }),
     ]
 }
 
@@ -221,13 +221,13 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
 
 /// A configuration with a voter and a learner.
 pub(super) fn members() -> Configuration {
-    let seat = |id, standing| Seat {
+    let info = |id, standing| MemberInfo {
         id: node(id),
         incarnation: Some(member(id).incarnation),
         standing,
         address: format!("10.0.0.{id}:3111"),
     };
-    Configuration::new(vec![seat(1, Standing::Voter), seat(4, Standing::Learner)])
+    Configuration::new(vec![info(1, MemberRole::Voter), info(4, MemberRole::Learner)])
 }
 
 pub(super) fn replies() -> Vec<(&'static str, Reply)> {
@@ -298,7 +298,7 @@ pub(super) fn replies() -> Vec<(&'static str, Reply)> {
 }
 
 pub(super) fn status() -> StatusReply {
-    let offer = founding_entry();
+    let offer = bootstrap_entry();
     let peer = PeerReport {
         member: member(2),
         connected: true,
@@ -353,7 +353,7 @@ pub(super) fn status() -> StatusReply {
         state_bytes: 71_000_000,
         clients: 12,
         configuration_index: Index(1),
-        configuration: offer.founding().configuration.clone(),
+        configuration: offer.bootstrap().configuration.clone(),
         peers: vec![peer],
         waits_for: vec![awaited],
         reasons: vec![reason],
@@ -368,16 +368,16 @@ pub(super) fn frames() -> Vec<(&'static str, Traffic, Bytes, Incoming)> {
         frames.push((name, Traffic::Peers, bytes, Incoming::Message { term: Term(7), body }));
     }
     let (index, hash) = (Index(800), 0x0123_4567_89ab_cdef);
-    let bytes = encoded(|out| encode_point_report(index, hash, out));
+    let bytes = encoded(|out| encode_checkpoint_report(index, hash, out));
     frames.push(("point_report", Traffic::Peers, bytes, Incoming::PointReport { index, hash }));
     let leader = Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(0x0f0e_0d0c) };
     let address = "10.0.0.2:3111".to_owned();
     let bytes = encoded(|out| encode_follows(leader, &address, out));
     frames.push(("follows", Traffic::Peers, bytes, Incoming::Follows { leader, address }));
-    let offer = founding_entry();
-    let bytes = encoded(|out| encode_founding(&offer, out));
+    let offer = bootstrap_entry();
+    let bytes = encoded(|out| encode_bootstrap(&offer, out));
     frames.push(("founding", Traffic::Peers, bytes, Incoming::Founding(offer)));
-    for (name, reply) in founding_replies() {
+    for (name, reply) in bootstrap_replies() {
         let bytes = encoded(|out| reply.encode(out));
         frames.push((name, Traffic::Peers, bytes, Incoming::FoundingReply(reply)));
     }
@@ -416,12 +416,12 @@ pub(super) fn encode_again(incoming: &Incoming) -> Bytes {
     match incoming {
         Incoming::Message { term, body } => message_bytes(*term, body),
         Incoming::PointReport { index, hash } => {
-            encoded(|out| encode_point_report(*index, *hash, out))
+            encoded(|out| encode_checkpoint_report(*index, *hash, out))
         }
         Incoming::Follows { leader, address } => {
             encoded(|out| encode_follows(*leader, address, out))
         }
-        Incoming::Founding(offer) => encoded(|out| encode_founding(offer, out)),
+        Incoming::Founding(offer) => encoded(|out| encode_bootstrap(offer, out)),
         Incoming::FoundingReply(reply) => encoded(|out| reply.encode(out)),
         Incoming::Request(request) => encoded(|out| request.encode(out)),
         Incoming::Reply(reply) => encoded(|out| reply.encode(out)),

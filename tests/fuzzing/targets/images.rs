@@ -6,9 +6,9 @@ use std::sync::OnceLock;
 use bytes::{Bytes, BytesMut};
 use raft_node::kv::{Command, Machine, Operation, SessionId, SessionPart, Settings};
 use raft_node::model::{
-    Batch, BatchBuilder, ClusterId, Configuration, EntryHeader, EntryKind, Epoch, Founding,
-    FoundingEntry, HardState, Incarnation, Index, LogId, LogTime, MAX_PIECE_BYTES, Member,
-    SnapshotId, Standing, Term, WriteSeq,
+    Batch, BatchBuilder, Bootstrap, BootstrapEntry, ClusterId, Configuration, EntryHeader,
+    EntryKind, Epoch, HardState, Incarnation, Index, LogId, LogTime, MAX_CHUNK_BYTES, Member,
+    MemberRole, SnapshotId, Term, WriteSeq,
 };
 use raft_node::storage::{
     FileReport, FileWork, LogWork, MemoryDisk, Opened, Recovered, SnapshotHead,
@@ -52,17 +52,17 @@ pub(crate) fn member(number: u16) -> Member {
 }
 
 pub(crate) fn configuration() -> Configuration {
-    let seat = |number: u16, standing| raft_node::model::Seat {
+    let info = |number: u16, standing| raft_node::model::MemberInfo {
         id: node(number),
         incarnation: Some(member(number).incarnation),
         standing,
         address: format!("10.0.0.{number}:3111"),
     };
-    Configuration::new(vec![seat(1, Standing::Voter), seat(2, Standing::Learner)])
+    Configuration::new(vec![info(1, MemberRole::Voter), info(2, MemberRole::Learner)])
 }
 
-pub(crate) fn founding() -> FoundingEntry {
-    let founding = Founding {
+pub(crate) fn bootstrap() -> BootstrapEntry {
+    let bootstrap = Bootstrap {
         cluster: ClusterId(5),
         epoch: Epoch(0),
         founder: node(1),
@@ -71,7 +71,7 @@ pub(crate) fn founding() -> FoundingEntry {
         settings: Settings::default().encode(),
         restored: None,
     };
-    FoundingEntry::make(founding, LogTime(1000))
+    BootstrapEntry::make(bootstrap, LogTime(1000))
 }
 
 /// A running node.
@@ -87,10 +87,10 @@ impl RunningNode {
     fn begin() -> RunningNode {
         let disk = MemoryDisk::default();
         let Ok(Opened::Unformed(unformed)) = open(&disk) else { panic!("there is no log") };
-        let node = unformed.found(&founding()).expect("memory takes a log");
+        let node = unformed.bootstrap(&bootstrap()).expect("memory takes a log");
         let (log, written) = (Vec::new(), BTreeSet::new());
         let mut running = RunningNode { disk, node, log, written, term: Term(0) };
-        running.note(founding().batch().clone());
+        running.note(bootstrap().batch().clone());
         running.vote(1);
         running
     }
@@ -157,7 +157,7 @@ impl RunningNode {
             last: machine.applied(),
             time: machine.log_time(),
             configuration: (Index(1), configuration()),
-            founding: founding(),
+            bootstrap: bootstrap(),
         };
         (head, machine)
     }
@@ -176,27 +176,27 @@ impl RunningNode {
     }
 
     /// Reads a snapshot as a peer does.
-    fn pieces(&mut self, snapshot: SnapshotId) -> Vec<Bytes> {
-        let mut pieces = Vec::new();
+    fn chunks(&mut self, snapshot: SnapshotId) -> Vec<Bytes> {
+        let mut chunks = Vec::new();
         let mut offset = 0;
         while offset < snapshot.bytes {
-            let max_bytes = MAX_PIECE_BYTES;
-            let work = FileWork::ReadPiece { ticket: 0, snapshot, offset, max_bytes };
+            let max_bytes = MAX_CHUNK_BYTES;
+            let work = FileWork::ReadChunk { ticket: 0, snapshot, offset, max_bytes };
             let report = self.node.files.perform(work);
-            let Ok(FileReport::Piece { bytes, .. }) = report else { panic!("{report:?}") };
+            let Ok(FileReport::Chunk { bytes, .. }) = report else { panic!("{report:?}") };
             offset += bytes.len() as u64;
-            pieces.push(bytes);
+            chunks.push(bytes);
         }
-        pieces
+        chunks
     }
 
-    /// Receives the first pieces of a snapshot, and loads it if they are complete.
-    fn receive(&mut self, snapshot: SnapshotId, pieces: &[Bytes]) {
+    /// Receives the first chunks of a snapshot, and loads it if they are complete.
+    fn receive(&mut self, snapshot: SnapshotId, chunks: &[Bytes]) {
         let mut offset = 0;
-        for piece in pieces {
-            let work = FileWork::StorePiece { snapshot, offset, bytes: piece.clone() };
+        for chunk in chunks {
+            let work = FileWork::StoreChunk { snapshot, offset, bytes: chunk.clone() };
             self.node.files.perform(work).expect("nothing in memory fails");
-            offset += piece.len() as u64;
+            offset += chunk.len() as u64;
         }
         if offset < snapshot.bytes {
             return;
@@ -307,17 +307,17 @@ fn installed() -> Image {
     ahead.put(3, 50);
     ahead.put(2, 60);
     let (first, log) = (ahead.snapshot(), ahead.log.clone());
-    let first_pieces = ahead.pieces(first);
+    let first_chunks = ahead.chunks(first);
     ahead.put(2, 33_000);
     let second = ahead.snapshot();
-    let second_pieces = ahead.pieces(second);
+    let second_chunks = ahead.chunks(second);
     let mut running = RunningNode::begin();
     running.put(1, 30);
-    running.receive(first, &first_pieces);
+    running.receive(first, &first_chunks);
     running.perform(LogWork::Reset { seq: WriteSeq(2), hard_state: None, base: first.last });
     running.log = log;
     running.put(2, 70);
-    running.receive(second, &second_pieces[..second_pieces.len() - 1]);
+    running.receive(second, &second_chunks[..second_chunks.len() - 1]);
     running.perform(LogWork::Stop);
     running.image("installed", 0)
 }

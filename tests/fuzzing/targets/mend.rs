@@ -146,8 +146,8 @@ fn snapshot(snapshot: &mut [u8]) {
     let parts = parts(snapshot);
     let (Some(head), Some(foot)) = (parts.first(), parts.last()) else { return };
     if let Some(head) = snapshot.get_mut(..*head).filter(|_| parts.len() > 1) {
-        let founding = founding_at(head);
-        entries(&mut head[founding..]);
+        let bootstrap = bootstrap_at(head);
+        entries(&mut head[bootstrap..]);
         page(head);
     }
     for (number, ends) in parts.windows(2).enumerate() {
@@ -173,12 +173,12 @@ fn snapshot(snapshot: &mut [u8]) {
     seal(foot, 8);
 }
 
-/// The offset of the founding entry in the head of a snapshot: after the configuration.
-fn founding_at(head: &[u8]) -> usize {
-    let [seats, removed] =
+/// The offset of the bootstrap entry in the head of a snapshot: after the configuration.
+fn bootstrap_at(head: &[u8]) -> usize {
+    let [members, removed] =
         [80, 82].map(|at| usize::from(head[at]) | usize::from(head[at + 1]) << 8);
     let mut at = 84;
-    for _ in 0..seats {
+    for _ in 0..members {
         let address = head.get(at + 20).copied().unwrap_or_default();
         at = (at + 21 + usize::from(address)).min(head.len());
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use raft_node::kv::{LoadError, Loader, Machine};
-use raft_node::model::{MAX_PIECE_BYTES, SnapshotId};
+use raft_node::model::{MAX_CHUNK_BYTES, SnapshotId};
 use raft_node::storage::{
     FileReport, FileWork, FileWorker, MemoryDisk, Opened, SnapshotFault, SnapshotFile,
     SnapshotHead, StorageError,
@@ -62,8 +62,8 @@ fn content(content: &[u8], cut: u8, is_mended: bool) {
 
 fn load(content: &[u8], step: usize) -> Result<Machine, LoadError> {
     let mut loader = Loader::new();
-    for piece in content.chunks(step.max(1)) {
-        if let Err(error) = loader.take(piece) {
+    for chunk in content.chunks(step.max(1)) {
+        if let Err(error) = loader.take(chunk) {
             assert_eq!(loader.take(b"x"), Err(error), "an error is forgotten");
             return Err(error);
         }
@@ -115,7 +115,7 @@ fn file(contents: &[u8], may_be_good: bool) {
     match read(&disk, &path) {
         Ok(Ok((head, machine))) => {
             assert!(may_be_good, "damage was passed over");
-            assert_eq!(head.founding.founding().cluster, head.cluster);
+            assert_eq!(head.bootstrap.bootstrap().cluster, head.cluster);
             assert!(head.configuration.0 <= head.last.index);
             let Some(machine) = machine else { return };
             let again = written(&machine, head.clone());
@@ -189,13 +189,13 @@ fn receive(contents: Vec<u8>, cut: u8, is_mended: bool) {
     let Some(snapshot) = id_of(&contents, is_mended) else { return };
     let disk = disk_of(&images()[1].files);
     let mut files = worker(&disk);
-    let step = if cut == 0 { MAX_PIECE_BYTES } else { usize::from(cut) * 257 };
+    let step = if cut == 0 { MAX_CHUNK_BYTES } else { usize::from(cut) * 257 };
     let bytes = Bytes::from(contents);
     let mut has = 0;
     for _ in 0..2 + bytes.len() / step {
         let from = (has as usize).min(bytes.len());
-        let piece = bytes.slice(from..(from + step).min(bytes.len()));
-        has = store(&mut files, snapshot, has, piece);
+        let chunk = bytes.slice(from..(from + step).min(bytes.len()));
+        has = store(&mut files, snapshot, has, chunk);
     }
     assert!(has <= snapshot.bytes, "there is more than was named");
     let mut work = FileWork::LoadReceived { snapshot, sink: Store::sink() };
@@ -226,9 +226,9 @@ fn store(
     offset: u64,
     bytes: Bytes,
 ) -> u64 {
-    let work = FileWork::StorePiece { snapshot, offset, bytes };
+    let work = FileWork::StoreChunk { snapshot, offset, bytes };
     match files.perform(work).expect("a peer's bytes end nothing") {
-        FileReport::PieceStored { has, .. } => has,
+        FileReport::ChunkStored { has, .. } => has,
         other => panic!("{other:?}"),
     }
 }

@@ -10,8 +10,8 @@ use raft_node::kv::{
 use raft_node::model::{Append, Body, Malformed};
 use raft_node::wire::{
     FRAME_HEADER_BYTES, FillEnd, Frame, FrameReader, Hello, HelloAnswer, Incoming, Kind, Purpose,
-    ReplyBody, RequestBody, Traffic, WireError, encode_follows, encode_founding, encode_goodbye,
-    encode_message, encode_point_report,
+    ReplyBody, RequestBody, Traffic, WireError, encode_bootstrap, encode_checkpoint_report,
+    encode_follows, encode_goodbye, encode_message,
 };
 
 use super::{assert_printable, mend};
@@ -229,9 +229,9 @@ fn encode(incoming: &Incoming) -> Bytes {
                 out.extend_from_slice(&batch.bytes());
             }
         }
-        Incoming::PointReport { index, hash } => encode_point_report(*index, *hash, &mut out),
+        Incoming::PointReport { index, hash } => encode_checkpoint_report(*index, *hash, &mut out),
         Incoming::Follows { leader, address } => encode_follows(*leader, address, &mut out),
-        Incoming::Founding(founding) => encode_founding(founding, &mut out),
+        Incoming::Founding(bootstrap) => encode_bootstrap(bootstrap, &mut out),
         Incoming::FoundingReply(reply) => reply.encode(&mut out),
         Incoming::Request(request) => request.encode(&mut out),
         Incoming::Reply(reply) => reply.encode(&mut out),
@@ -255,20 +255,20 @@ fn check_texts(incoming: &Incoming) {
             ReplyBody::Unknown { text } => texts.push(text),
             ReplyBody::Status(status) => {
                 texts.extend([&*status.label, &status.address, &status.version]);
-                let seats = status.configuration.seats().iter();
-                texts.extend(seats.map(|seat| &*seat.address));
+                let members = status.configuration.members().iter();
+                texts.extend(members.map(|member| &*member.address));
             }
             _ => {}
         },
         Incoming::Request(request) => {
-            if let RequestBody::ChangeMembers { members, .. } = &request.body {
-                texts.extend(members.seats().iter().map(|seat| &*seat.address));
+            if let RequestBody::ChangeMembers { members: configuration, .. } = &request.body {
+                texts.extend(configuration.members().iter().map(|member| &*member.address));
             }
         }
         Incoming::Founding(entry) => {
-            let founding = entry.founding();
-            texts.push(&founding.name);
-            texts.extend(founding.configuration.seats().iter().map(|seat| &*seat.address));
+            let bootstrap = entry.bootstrap();
+            texts.push(&bootstrap.name);
+            texts.extend(bootstrap.configuration.members().iter().map(|member| &*member.address));
         }
         _ => {}
     }

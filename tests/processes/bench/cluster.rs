@@ -49,7 +49,7 @@ impl Default for Shape {
 pub(crate) struct Cluster {
     /// Dropped before the directory in which they run.
     nodes: Vec<Option<Process>>,
-    founders: u16,
+    initial_members: u16,
     directory: TempDir,
     ports: Vec<u16>,
     /// The search for free ports goes on here.
@@ -71,14 +71,14 @@ impl Cluster {
         let ports = (0..shape.nodes + shape.spares).map(|_| free_port(host, &next_port));
         let ports: Vec<u16> = ports.collect();
         let data = directory.path().join("data");
-        let founders = &ports[..usize::from(shape.nodes)];
-        for (file, ports) in [(USUAL, founders), (GROWN, &ports)] {
+        let initial_members = &ports[..usize::from(shape.nodes)];
+        for (file, ports) in [(USUAL, initial_members), (GROWN, &ports)] {
             let text = configuration(shape, host, ports, &data);
             fs::write(directory.path().join(file), text).expect("a file can be written");
         }
         let nodes = ports.iter().map(|_| None).collect();
-        let founders = shape.nodes;
-        Cluster { nodes, founders, directory, ports, next_port, host, starts: 0 }
+        let initial_members = shape.nodes;
+        Cluster { nodes, initial_members, directory, ports, next_port, host, starts: 0 }
     }
 
     /// Adds lines to the configuration. A running node reads them only when it is told to.
@@ -96,7 +96,7 @@ impl Cluster {
 
     /// Starts all nodes that aren't running, except the spare ones.
     pub(crate) fn start_all(&mut self) {
-        for id in 1..=self.founders {
+        for id in 1..=self.initial_members {
             if !self.runs(id) {
                 self.start_node(id);
             }
@@ -109,7 +109,7 @@ impl Cluster {
 
     /// Starts a node with further flags.
     pub(crate) fn start_node_with(&mut self, id: u16, flags: &[&str]) {
-        let file = if id > self.founders { GROWN } else { USUAL };
+        let file = if id > self.initial_members { GROWN } else { USUAL };
         self.start_node_from(id, file, flags);
     }
 

@@ -5,10 +5,10 @@ use std::net::{IpAddr, TcpListener, TcpStream};
 
 use bytes::BytesMut;
 use raft_node::model::{
-    Body, Boot, ClusterId, Epoch, FoundingEntry, Index, LogId, Member, StartNumber, Term,
+    Body, Boot, BootstrapEntry, ClusterId, Epoch, Index, LogId, Member, StartNumber, Term,
 };
 use raft_node::wire::{
-    Addressed, FoundingReply, Frame, FrameReader, Hello, HelloAnswer, Incoming, Party, Purpose,
+    Addressed, BootstrapReply, Frame, FrameReader, Hello, HelloAnswer, Incoming, Party, Purpose,
     Verdict, encode_message,
 };
 
@@ -28,9 +28,9 @@ impl Pretender {
         Pretender { listener, member, cluster: None }
     }
 
-    /// Plays an empty node until another node offers it a founding entry. The other node never gets
-    /// an answer.
-    pub(crate) fn wait_for_offer(self) -> FoundingEntry {
+    /// Plays an empty node until another node offers it a bootstrap entry. The other node never
+    /// gets an answer.
+    pub(crate) fn wait_for_offer(self) -> BootstrapEntry {
         loop {
             let mut call = self.answer();
             while let Some(incoming) = call.next() {
@@ -41,7 +41,7 @@ impl Pretender {
         }
     }
 
-    /// Accepts the founding entry that it is offered, and votes for the founder. Returns the
+    /// Accepts the bootstrap entry that it is offered, and votes for the founder. Returns the
     /// connection.
     pub(crate) fn joins_and_votes(mut self) -> impl Drop {
         loop {
@@ -49,10 +49,10 @@ impl Pretender {
             while let Some(incoming) = call.next() {
                 match incoming {
                     Incoming::Founding(offer) => {
-                        let cluster = offer.founding().cluster;
+                        let cluster = offer.bootstrap().cluster;
                         self.cluster = Some(cluster);
                         let mut bytes = BytesMut::new();
-                        FoundingReply::Stored { cluster }.encode(&mut bytes);
+                        BootstrapReply::Stored { cluster }.encode(&mut bytes);
                         call.say(&bytes);
                         // Both sides repeat the handshake, now as members.
                         break;

@@ -132,9 +132,9 @@ fn a_sender_without_a_certificate_can_stop_no_node() {
     let status = wait_for("a leader", || client.status().ok());
     let two = status
         .configuration
-        .seats()
+        .members()
         .iter()
-        .find_map(|seat| seat.member().filter(|member| member.id.number() == 2));
+        .find_map(|info| info.identity().filter(|member| member.id.number() == 2));
     // Without a leader, a node stops if a member is in a later epoch.
     cluster.node(2).kill();
     cluster.node(3).kill();

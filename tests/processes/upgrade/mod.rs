@@ -82,16 +82,18 @@ fn assert_refused(cluster: &Cluster) {
     assert!(is_unsupported, "{reason:?}");
 }
 
-/// Checks that all nodes have the same state hash at a point that covers all entries committed so far.
+/// Checks that all nodes have the same state hash at a checkpoint that covers all entries committed
+/// so far.
 #[track_caller]
 pub(crate) fn assert_same_state(cluster: &Cluster) {
     let commit = cluster.wait_for_leading().commit;
-    let hashes = wait_for("all nodes to reach the same point", || {
-        // A snapshot begins with a point.
+    let hashes = wait_for("all nodes to reach the same checkpoint", || {
+        // A snapshot begins with a checkpoint.
         raft_ctl(cluster).args(["snapshot", "trigger"]).output().expect("raft-ctl starts");
         let all: Vec<_> = cluster.ids().map(|id| cluster.wait_for_status(id)).collect();
-        let point = all[0].state_hash_index;
-        let is_reached = point >= commit && all.iter().all(|it| it.state_hash_index == point);
+        let checkpoint = all[0].state_hash_index;
+        let is_reached =
+            checkpoint >= commit && all.iter().all(|it| it.state_hash_index == checkpoint);
         is_reached.then(|| all.iter().map(|it| it.state_hash).collect::<Vec<_>>())
     });
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "the states differ: {hashes:x?}");
@@ -192,7 +194,7 @@ fn upgrade(programs: &Earlier) {
 
 #[test]
 #[ignore = "needs the git history"]
-fn founders_of_two_versions_begin_with_the_level_of_the_older_one() {
+fn initial_members_of_two_versions_begin_with_the_level_of_the_older_one() {
     for programs in Earlier::find_since(Release::V0_1) {
         programs.build();
         let mut cluster = Cluster::new(&Shape::default());
@@ -237,7 +239,7 @@ fn a_node_that_does_not_know_the_feature_level_is_not_added() {
             told.contains(r#""code":"unsupported""#) && told.contains("node 3 supports"),
             "{told}"
         );
-        assert_eq!(cluster.wait_for_leading().configuration.seats().len(), 2);
+        assert_eq!(cluster.wait_for_leading().configuration.members().len(), 2);
     }
 }
 

@@ -92,7 +92,7 @@ pub(crate) fn no_leader(context: &Context) -> CliError {
     // A node that is in no cluster has no vote.
     let is_outside = |status: &StatusReply| status.role == StatusRole::Forming;
     let up: Vec<&StatusReply> = up.into_iter().filter(|status| !is_outside(status)).collect();
-    let voters = up.iter().map(|status| status.configuration.seats().len()).max();
+    let voters = up.iter().map(|status| status.configuration.members().len()).max();
     let voters = voters.unwrap_or(answers.len()).max(up.len());
     let needed = voters / 2 + 1;
     let seen: Vec<String> = up

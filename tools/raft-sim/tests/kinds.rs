@@ -84,8 +84,8 @@ fn nodes_that_move_are_found_again() {
 }
 
 #[test]
-fn of_two_foundings_one_is_given_up() {
-    reaches(&[Fault::Foundings, Fault::Cuts], &[], &["gives its founding up for another"]);
+fn of_two_bootstraps_one_is_given_up() {
+    reaches(&[Fault::Bootstraps, Fault::Cuts], &[], &["gives its founding up for another"]);
 }
 
 #[test]

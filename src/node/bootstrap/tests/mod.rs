@@ -1,4 +1,5 @@
-//! Which node founds, which one waits to be added, and which of two foundings gives way.
+//! Which node bootstraps, which one waits to be added, and which of two bootstrap entries gives
+//! way.
 
 mod orders;
 
@@ -14,12 +15,15 @@ fn member(number: u16) -> Member {
 }
 
 fn plan(nodes: u16, quorum_is_enough: bool) -> Plan {
-    let founder =
-        |number| Founder { id: id(number), address: format!("host{number}:3111"), votes: true };
+    let initial = |number| InitialMember {
+        id: id(number),
+        address: format!("host{number}:3111"),
+        votes: true,
+    };
     Plan {
         cluster_name: "raft".to_owned(),
         cluster: None,
-        founders: (1..=nodes).map(founder).collect(),
+        initial_members: (1..=nodes).map(initial).collect(),
         quorum_is_enough,
         joins: false,
         settings: vec![7],
@@ -31,56 +35,57 @@ fn forming(me: u16, nodes: u16, quorum_is_enough: bool) -> Forming {
     Forming::new(member(me), plan(nodes, quorum_is_enough), Time::ZERO)
 }
 
-fn founds(forming: &Forming, milliseconds: u64) -> Option<Founding> {
+fn bootstraps(forming: &Forming, milliseconds: u64) -> Option<Bootstrap> {
     let now = Time::ZERO + Duration::from_millis(milliseconds);
-    forming.found(now, LogTime(5), 77).map(|offer| offer.founding().clone())
+    forming.found(now, LogTime(5), 77).map(|offer| offer.bootstrap().clone())
 }
 
 #[test]
-fn the_lowest_founds_when_all_are_there() {
+fn the_lowest_bootstraps_when_all_are_there() {
     let mut forming = forming(1, 3, false);
     forming.connected(member(2), false, Time::ZERO);
-    assert!(founds(&forming, 60_000).is_none(), "node 3 isn't there");
+    assert!(bootstraps(&forming, 60_000).is_none(), "node 3 isn't there");
     forming.connected(member(3), false, Time::ZERO);
-    let founding = founds(&forming, 0).expect("all are there");
-    assert_eq!((founding.cluster, founding.founder), (ClusterId(77), id(1)));
-    let seats = founding.configuration.seats();
-    assert!(seats.iter().all(|seat| seat.member() == Some(member(seat.id.number()))));
+    let bootstrap = bootstraps(&forming, 0).expect("all are there");
+    assert_eq!((bootstrap.cluster, bootstrap.founder), (ClusterId(77), id(1)));
+    let members = bootstrap.configuration.members();
+    assert!(members.iter().all(|info| info.identity() == Some(member(info.id.number()))));
 }
 
 #[test]
-fn no_other_founds() {
+fn no_other_bootstraps() {
     let mut forming = forming(2, 3, false);
     forming.connected(member(1), false, Time::ZERO);
     forming.connected(member(3), false, Time::ZERO);
-    assert!(founds(&forming, 60_000).is_none());
+    assert!(bootstraps(&forming, 60_000).is_none());
 }
 
 #[test]
-fn no_node_founds_while_a_member_of_a_cluster_is_connected() {
+fn no_node_bootstraps_while_a_member_of_a_cluster_is_connected() {
     for quorum_is_enough in [false, true] {
         let mut forming = forming(1, 3, quorum_is_enough);
         forming.connected(member(2), true, Time::ZERO);
         forming.connected(member(3), false, Time::ZERO);
-        assert!(founds(&forming, 60_000).is_none());
+        assert!(bootstraps(&forming, 60_000).is_none());
     }
 }
 
 #[test]
-fn a_quorum_is_enough_when_it_was_asked_for_and_leaves_seats_for_the_absent() {
+fn a_quorum_is_enough_when_it_was_asked_for_and_leaves_vacancies_for_the_absent() {
     let mut forming = forming(2, 3, true);
-    assert!(founds(&forming, 60_000).is_none(), "one of three is no quorum");
+    assert!(bootstraps(&forming, 60_000).is_none(), "one of three is no quorum");
     forming.connected(member(3), false, Time::ZERO);
-    assert!(founds(&forming, 999).is_none(), "others may be about to come");
+    assert!(bootstraps(&forming, 999).is_none(), "others may be about to come");
     assert_eq!(forming.deadline(), Some(Time::ZERO + SETTLING));
-    let founding = founds(&forming, 1000).expect("a quorum is there");
-    let lives: Vec<_> = founding.configuration.seats().iter().map(Seat::member).collect();
+    let bootstrap = bootstraps(&forming, 1000).expect("a quorum is there");
+    let lives: Vec<_> =
+        bootstrap.configuration.members().iter().map(MemberInfo::identity).collect();
     assert_eq!(lives, [None, Some(member(2)), Some(member(3))]);
 }
 
 #[test]
 fn one_node_alone_forms_its_cluster_at_once() {
-    assert!(founds(&forming(1, 1, false), 0).is_some());
+    assert!(bootstraps(&forming(1, 1, false), 0).is_some());
 }
 
 #[test]
@@ -109,11 +114,11 @@ fn with_a_quorum_both_sides_say_which_node_needs_the_flag_to_found() {
 fn an_offer_is_accepted_if_raft_ini_allows_that_cluster() {
     let mut founder = forming(1, 3, true);
     founder.connected(member(2), false, Time::ZERO);
-    let offer = founds(&founder, 1000).unwrap();
+    let offer = bootstraps(&founder, 1000).unwrap();
     assert_eq!(forming(2, 3, false).accepts(&offer), Ok(()));
-    assert_eq!(forming(3, 3, false).accepts(&offer), Ok(()), "the seat is vacant");
+    assert_eq!(forming(3, 3, false).accepts(&offer), Ok(()), "the member is vacant");
     let added = Forming::new(member(4), plan(4, false), Time::ZERO);
-    assert_eq!(added.accepts(&offer), Ok(()), "a member that came after the founding");
+    assert_eq!(added.accepts(&offer), Ok(()), "a member that came after the bootstrap");
     let renamed = Plan { cluster_name: "other".to_owned(), ..plan(3, false) };
     let renamed = Forming::new(member(2), renamed, Time::ZERO);
     assert!(renamed.accepts(&offer).unwrap_err().contains("other"));
@@ -123,8 +128,8 @@ fn an_offer_is_accepted_if_raft_ini_allows_that_cluster() {
 }
 
 #[test]
-fn a_founding_is_given_up_only_by_its_founders_or_for_one_with_commits() {
-    let own = founding(1, 50);
+fn a_bootstrap_is_given_up_only_by_its_initial_members_or_for_one_with_commits() {
+    let own = bootstrap(1, 50);
     let wiped = Member { incarnation: Incarnation(9), ..member(2) };
     let change = |me, nodes, is_decided| may_change_to(me, &plan(nodes, false), &own, is_decided);
     assert_eq!(change(member(2), 3, false), Ok(()));
@@ -137,15 +142,15 @@ fn a_founding_is_given_up_only_by_its_founders_or_for_one_with_commits() {
 }
 
 #[test]
-fn a_node_that_joins_never_founds_and_says_which_nodes_refuse_it() {
+fn a_node_that_joins_never_bootstraps_and_says_which_nodes_refuse_it() {
     for quorum_is_enough in [false, true] {
         let plan = Plan { joins: true, ..plan(3, quorum_is_enough) };
         let mut joining = Forming::new(member(1), plan, Time::ZERO);
         joining.connected(member(2), false, Time::ZERO);
         joining.is_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
-        assert!(founds(&joining, 60_000).is_none());
+        assert!(bootstraps(&joining, 60_000).is_none());
         joining.connected(member(3), false, Time::ZERO);
-        assert!(founds(&joining, 60_000).is_none(), "not even when all are there and empty");
+        assert!(bootstraps(&joining, 60_000).is_none(), "not even when all are there and empty");
         assert_eq!(joining.deadline(), None);
         joining.is_missing(id(3), "node 1 is no member".to_owned(), Time::ZERO);
         let waits = joining.waits_for();
@@ -199,7 +204,7 @@ fn if_the_founder_was_started_to_join_it_says_so_and_the_others_suspect_it() {
 }
 
 #[test]
-fn a_founder_takes_part_only_with_the_restored_state() {
+fn an_initial_member_takes_part_only_with_the_restored_state() {
     let snapshot = |hash| SnapshotId { last: LogId::new(Term(3), Index(500)), bytes: 9, hash };
     let restoring = |me, restores| {
         let plan = Plan { restores, ..plan(2, false) };
@@ -207,7 +212,7 @@ fn a_founder_takes_part_only_with_the_restored_state() {
     };
     let mut founder = restoring(1, Some(snapshot(1)));
     founder.connected(member(2), false, Time::ZERO);
-    let restored = founds(&founder, 0).expect("all are there");
+    let restored = bootstraps(&founder, 0).expect("all are there");
     assert_eq!(restored.restored, Some(snapshot(1)));
     assert_eq!(restoring(2, Some(snapshot(1))).accepts(&restored), Ok(()));
     let without = restoring(2, None).accepts(&restored).unwrap_err();
@@ -216,61 +221,61 @@ fn a_founder_takes_part_only_with_the_restored_state() {
     assert!(other.contains("start all nodes with the same file"), "{other}");
     let mut founder = restoring(1, None);
     founder.connected(member(2), false, Time::ZERO);
-    let empty = founds(&founder, 0).expect("all are there");
+    let empty = bootstraps(&founder, 0).expect("all are there");
     let needless = restoring(2, Some(snapshot(1))).accepts(&empty).unwrap_err();
     assert!(needless.contains("wasn't restored"), "{needless}");
 }
 
 #[test]
-fn a_restored_founding_neither_gives_way_nor_replaces_another() {
+fn a_restored_bootstrap_neither_gives_way_nor_replaces_another() {
     let id = SnapshotId { last: LogId::new(Term(3), Index(500)), bytes: 9, hash: 1 };
     let with_state =
-        |founder, cluster| Founding { restored: Some(id), ..founding(founder, cluster) };
-    let gives_way = |own: &Founding, other: &Founding| {
-        let own = Claim { founding: own, last_term: Term(0) };
-        own.gives_way_to(&Claim { founding: other, last_term: Term(5) })
+        |founder, cluster| Bootstrap { restored: Some(id), ..bootstrap(founder, cluster) };
+    let gives_way = |own: &Bootstrap, other: &Bootstrap| {
+        let own = Claim { bootstrap: own, last_term: Term(0) };
+        own.gives_way_to(&Claim { bootstrap: other, last_term: Term(5) })
     };
-    assert!(gives_way(&founding(2, 50), &founding(1, 40)));
-    assert!(!gives_way(&with_state(2, 50), &founding(1, 40)));
-    assert!(!gives_way(&founding(2, 50), &with_state(1, 40)));
+    assert!(gives_way(&bootstrap(2, 50), &bootstrap(1, 40)));
+    assert!(!gives_way(&with_state(2, 50), &bootstrap(1, 40)));
+    assert!(!gives_way(&bootstrap(2, 50), &with_state(1, 40)));
     assert!(!gives_way(&with_state(2, 50), &with_state(1, 40)));
 }
 
-fn founding(founder: u16, cluster: u128) -> Founding {
-    let seat = |seat| Seat {
-        id: id(seat),
-        incarnation: Some(member(seat).incarnation),
-        standing: Standing::Voter,
+fn bootstrap(founder: u16, cluster: u128) -> Bootstrap {
+    let info = |info| MemberInfo {
+        id: id(info),
+        incarnation: Some(member(info).incarnation),
+        standing: MemberRole::Voter,
         address: String::new(),
     };
-    Founding {
+    Bootstrap {
         cluster: ClusterId(cluster),
         epoch: FIRST_EPOCH,
         founder: id(founder),
         name: "raft".to_owned(),
-        configuration: Configuration::new((1..=3).map(seat).collect()),
+        configuration: Configuration::new((1..=3).map(info).collect()),
         settings: Vec::new(),
         restored: None,
     }
 }
 
 #[test]
-fn a_founding_gives_way_to_a_later_leader_then_to_the_lower_founder_then_to_the_lower_id() {
-    let own = founding(2, 50);
-    let gives_way = |own_term, other: &Founding, other_term| {
-        let own = Claim { founding: &own, last_term: Term(own_term) };
-        own.gives_way_to(&Claim { founding: other, last_term: Term(other_term) })
+fn a_bootstrap_gives_way_to_a_later_leader_then_to_the_lower_founder_then_to_the_lower_id() {
+    let own = bootstrap(2, 50);
+    let gives_way = |own_term, other: &Bootstrap, other_term| {
+        let own = Claim { bootstrap: &own, last_term: Term(own_term) };
+        own.gives_way_to(&Claim { bootstrap: other, last_term: Term(other_term) })
     };
-    assert!(gives_way(0, &founding(3, 90), 1));
-    assert!(gives_way(1, &founding(3, 90), 2));
-    assert!(!gives_way(2, &founding(1, 10), 1));
-    assert!(!gives_way(0, &founding(3, 10), 0));
-    assert!(gives_way(0, &founding(1, 90), 0));
-    assert!(gives_way(0, &founding(2, 40), 0));
-    assert!(!gives_way(0, &founding(2, 60), 0));
-    assert!(!gives_way(0, &own, 1), "the same founding");
-    let mut of_two = founding(1, 10);
-    of_two.configuration = Configuration::new(of_two.configuration.seats()[..2].to_vec());
+    assert!(gives_way(0, &bootstrap(3, 90), 1));
+    assert!(gives_way(1, &bootstrap(3, 90), 2));
+    assert!(!gives_way(2, &bootstrap(1, 10), 1));
+    assert!(!gives_way(0, &bootstrap(3, 10), 0));
+    assert!(gives_way(0, &bootstrap(1, 90), 0));
+    assert!(gives_way(0, &bootstrap(2, 40), 0));
+    assert!(!gives_way(0, &bootstrap(2, 60), 0));
+    assert!(!gives_way(0, &own, 1), "the same bootstrap");
+    let mut of_two = bootstrap(1, 10);
+    of_two.configuration = Configuration::new(of_two.configuration.members()[..2].to_vec());
     assert!(!gives_way(0, &of_two, 9), "the voters differ");
 }
 
@@ -283,22 +288,22 @@ fn only_a_log_with_one_entry_of_each_term_may_be_undecided() {
 }
 
 #[test]
-fn a_learner_neither_founds_nor_keeps_the_lowest_voter_from_it() {
+fn a_learner_neither_bootstraps_nor_keeps_the_lowest_voter_from_it() {
     let with_learner = |me| {
         let mut plan = plan(4, true);
-        plan.founders[0].votes = false;
+        plan.initial_members[0].votes = false;
         Forming::new(member(me), plan, Time::ZERO)
     };
     let (mut learner, mut voter) = (with_learner(1), with_learner(2));
     for other in 2..=4 {
         learner.connected(member(other), false, Time::ZERO);
     }
-    assert!(founds(&learner, 60_000).is_none());
+    assert!(bootstraps(&learner, 60_000).is_none());
     voter.connected(member(1), false, Time::ZERO);
-    assert!(founds(&voter, 60_000).is_none(), "the learner doesn't count");
+    assert!(bootstraps(&voter, 60_000).is_none(), "the learner doesn't count");
     voter.connected(member(3), false, Time::ZERO);
-    let founding = founds(&voter, 1000).expect("two of three voters are there");
-    assert_eq!(founding.founder, id(2));
+    let bootstrap = bootstraps(&voter, 1000).expect("two of three voters are there");
+    assert_eq!(bootstrap.founder, id(2));
 }
 
 /// The members of a cluster that nodes 1 to `present` form without the others of five.
@@ -307,21 +312,21 @@ fn formed_by(present: u16) -> Configuration {
     for other in 2..=present {
         forming.connected(member(other), false, Time::ZERO);
     }
-    founds(&forming, 1000).expect("a quorum is there").configuration
+    bootstraps(&forming, 1000).expect("a quorum is there").configuration
 }
 
 #[test]
-fn a_founder_warns_how_many_failures_the_cluster_can_bear_without_the_absent() {
-    assert_eq!(absent_founders(&formed_by(5)), None);
+fn an_initial_member_warns_how_many_failures_the_cluster_can_bear_without_the_absent() {
+    assert_eq!(absent_initial_members(&formed_by(5)), None);
     assert_eq!(
-        absent_founders(&formed_by(4)).as_deref(),
+        absent_initial_members(&formed_by(4)).as_deref(),
         Some(
             "the cluster forms without node 5: until all have joined, if more than 1 of the other \
              voters go down, the cluster stops"
         )
     );
     assert_eq!(
-        absent_founders(&formed_by(3)).as_deref(),
+        absent_initial_members(&formed_by(3)).as_deref(),
         Some(
             "the cluster forms without nodes 4 and 5: until all have joined, if any other voter \
              goes down, the cluster stops"
@@ -330,7 +335,7 @@ fn a_founder_warns_how_many_failures_the_cluster_can_bear_without_the_absent() {
 }
 
 #[test]
-fn votes_are_missing_if_the_absent_are_up_and_too_few_founders_are() {
+fn votes_are_missing_if_the_absent_are_up_and_too_few_initial_members_are() {
     let missing = |present, up: &[u16]| {
         let is_up = |node: Member| up.contains(&node.id.number());
         missing_votes(&formed_by(present), is_up)
@@ -345,7 +350,7 @@ fn votes_are_missing_if_the_absent_are_up_and_too_few_founders_are() {
 }
 
 #[test]
-fn the_founding_records_the_level_of_the_founders_only_if_all_can_read_it() {
+fn the_bootstrap_records_the_level_of_the_initial_members_only_if_all_can_read_it() {
     for (third, recorded) in [(5, &[7][..]), (6, &[7, 6, 0, 0, 0])] {
         let mut forming = forming(1, 3, false);
         for (number, level) in [(1, 7), (2, 7), (3, third)] {
@@ -353,9 +358,9 @@ fn the_founding_records_the_level_of_the_founders_only_if_all_can_read_it() {
         }
         forming.connected(member(2), false, Time::ZERO);
         forming.connected(member(3), false, Time::ZERO);
-        let founding = founds(&forming, 0).expect("all are there");
-        assert_eq!(founding.settings, recorded);
+        let bootstrap = bootstraps(&forming, 0).expect("all are there");
+        assert_eq!(bootstrap.settings, recorded);
         forming.is_missing(id(3), "lost".to_owned(), Time::ZERO);
-        assert_eq!(forming.level_of(&founding.configuration), third);
+        assert_eq!(forming.level_of(&bootstrap.configuration), third);
     }
 }

@@ -1,17 +1,17 @@
-//! Explores every order of events, within bounds, for three nodes of which two have founded a
+//! Explores every order of events, within bounds, for three nodes of which two have bootstrapped a
 //! cluster.
 //!
-//! This is a small model of the protocol around the rule under test. Votes, entries and offers may be
-//! late, duplicated or lost, and nodes crash. A node that is offered a founding with a higher rank
-//! takes it over. Elections are held without PreVote, which only makes them rarer.
+//! This is a small model of the protocol around the rule under test. Votes, entries and offers may
+//! be late, duplicated or lost, and nodes crash. A node that is offered a bootstrap entry with a
+//! higher rank takes it over. Elections are held without PreVote, which only makes them rarer.
 
 use std::collections::{BTreeSet, HashSet};
 
-use super::founding;
-use crate::model::{Founding, Term};
+use super::bootstrap;
+use crate::model::{Bootstrap, Term};
 use crate::node::bootstrap::Claim;
 
-/// A founding: the number of its founder is also its cluster id.
+/// A bootstrap entry: the number of its founder is also its cluster id.
 type Cluster = u8;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -27,22 +27,22 @@ struct Node {
     cluster: Option<Cluster>,
     term: u8,
     vote: Option<usize>,
-    /// The terms of the entries after the founding entry. Each is the first entry of a leader, since
-    /// other entries follow only when one of these is committed.
+    /// The terms of the entries after the bootstrap entry. Each is the first entry of a leader,
+    /// since other entries follow only when one of these is committed.
     log: Vec<u8>,
     /// How many of them are durable. Only a leader sends entries before that.
     durable: usize,
     role: Role,
     /// How many of them it knows to be committed.
     commit: usize,
-    /// The last term of the node from which the founding was taken over.
+    /// The last term of the node from which the bootstrap entry was taken over.
     adopted_term: u8,
 }
 
 /// A message. It may arrive at any time, twice, or never.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Said {
-    /// An offer: the founding and the last term of the log.
+    /// An offer: the bootstrap entry and the last term of the log.
     Offer(Cluster, u8),
     /// A request for votes: cluster, term, candidate, and its log's last term and length.
     Ask(Cluster, u8, usize, (u8, usize)),
@@ -86,8 +86,8 @@ impl Node {
     fn gives_way_to(&self, cluster: Cluster, last_term: u8) -> bool {
         let Some(own) = self.cluster else { return true };
         let (own, other) = (known(own), known(cluster));
-        let own = Claim { founding: &own, last_term: Term(self.claim().into()) };
-        let other = Claim { founding: &other, last_term: Term(last_term.into()) };
+        let own = Claim { bootstrap: &own, last_term: Term(self.claim().into()) };
+        let other = Claim { bootstrap: &other, last_term: Term(last_term.into()) };
         self.commit == 0 && own.gives_way_to(&other)
     }
 
@@ -113,12 +113,12 @@ impl Node {
     }
 }
 
-fn known(cluster: Cluster) -> Founding {
-    founding(cluster.into(), cluster.into())
+fn known(cluster: Cluster) -> Bootstrap {
+    bootstrap(cluster.into(), cluster.into())
 }
 
 impl World {
-    /// Nodes 1 and 2 have founded, node 3 is empty. They are counted from 0 here.
+    /// Nodes 1 and 2 have bootstrapped, node 3 is empty. They are counted from 0 here.
     fn new(crashes: u8, elections: u8) -> World {
         let nodes = [Some(1), Some(2), None].map(Node::new);
         let mut world = World { nodes, said: BTreeSet::new(), committed: None, crashes, elections };
@@ -250,7 +250,7 @@ impl World {
     }
 }
 
-/// A node that gives up its founding for another one, now that all offers are known.
+/// A node that gives up its bootstrap entry for another one, now that all offers are known.
 fn moves(nodes: &[Node]) -> Option<(usize, Cluster, u8)> {
     let offers = nodes.iter().filter_map(|node| Some((node.cluster?, node.last_term())));
     let mut pairs = offers.flat_map(|offer| (0..nodes.len()).map(move |at| (at, offer)));

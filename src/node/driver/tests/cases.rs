@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, Shape, id, member};
-use crate::kv::PointReport;
+use crate::kv::CheckpointReport;
 use crate::model::{Index, Time};
 use crate::node::driver::{DriverInput, Halt, Notice};
 use crate::wire::{Consistency, ReplyBody, RequestBody, StatusRole};
@@ -333,7 +333,7 @@ fn malformed_commands_never_reach_the_log() {
 }
 
 #[test]
-fn all_replicas_report_the_same_state_at_points() {
+fn all_replicas_report_the_same_state_at_checkpoints() {
     let mut cluster = Cluster::new(Shape::default());
     let leader = cluster.elect();
     cluster.put(leader, "k", "v");
@@ -343,7 +343,7 @@ fn all_replicas_report_the_same_state_at_points() {
         let request = cluster.ask(number, 0, RequestBody::Status);
         cluster.wait_for(request);
     }
-    let points: Vec<(Index, u128)> = cluster
+    let checkpoints: Vec<(Index, u128)> = cluster
         .replies
         .values()
         .filter_map(|reply| match &reply.body {
@@ -351,8 +351,12 @@ fn all_replicas_report_the_same_state_at_points() {
             _ => None,
         })
         .collect();
-    assert_eq!(points.len(), 3);
-    assert!(points.iter().all(|point| *point == points[0] && point.0 > Index::ZERO));
+    assert_eq!(checkpoints.len(), 3);
+    assert!(
+        checkpoints
+            .iter()
+            .all(|checkpoint| *checkpoint == checkpoints[0] && checkpoint.0 > Index::ZERO)
+    );
     assert_eq!(cluster.halts, []);
 }
 
@@ -365,12 +369,12 @@ fn a_node_whose_state_differs_transfers_leadership_and_stops() {
     });
     cluster.put(leader, "k", "v");
     cluster.converge();
-    // The others report another state at the leader's next point.
+    // The others report another state at the leader's next checkpoint.
     let others: Vec<u16> = (1..=3).filter(|other| *other != leader).collect();
-    let point = cluster.node(leader).driver.raft().last().index.next();
+    let checkpoint = cluster.node(leader).driver.raft().last().index.next();
     for other in others {
-        let (now, report) = (cluster.now, PointReport { index: point, hash: 4711 });
-        let input = DriverInput::PointReport { from: member(other), report };
+        let (now, report) = (cluster.now, CheckpointReport { index: checkpoint, hash: 4711 });
+        let input = DriverInput::CheckpointReport { from: member(other), report };
         cluster.node(leader).driver.handle(now, input);
     }
     cluster.until("the node stops", |cluster| !cluster.halts.is_empty());
@@ -449,14 +453,14 @@ fn leadership_goes_to_the_requested_node() {
 }
 
 #[test]
-fn the_caller_gets_the_levels_that_a_leader_sends_to_its_members() {
+fn the_caller_gets_the_match_indexes_that_a_leader_sends_to_its_members() {
     let mut cluster = Cluster::new(Shape::default());
     let leader = cluster.elect();
     cluster.run(50);
     let last = cluster.nodes[&leader].driver.raft().last().index;
     let told = |other: u16| {
-        cluster.levels.iter().any(|(from, level)| {
-            *from == leader && level.member.id == id(other) && level.matched == last
+        cluster.matches.iter().any(|(from, peer)| {
+            *from == leader && peer.member.id == id(other) && peer.matched == last
         })
     };
     assert!((1..=3).all(told));
@@ -474,7 +478,7 @@ fn a_node_reports_its_status() {
     };
     assert_eq!(status.role, StatusRole::Leader);
     assert_eq!(status.leader, Some(id(leader)));
-    assert_eq!((status.peers.len(), status.configuration.seats().len()), (2, 3));
+    assert_eq!((status.peers.len(), status.configuration.members().len()), (2, 3));
     assert!(status.peers.iter().all(|peer| peer.connected && peer.matched == status.last));
     assert!(status.disk_ok && status.reasons.is_empty());
 }

@@ -13,8 +13,8 @@ use self::clients::next_frame;
 
 use crate::kv::{FEATURE_LEVEL, Settings};
 use crate::model::{
-    Batch, Boot, ClusterId, Configuration, Epoch, Founding, FoundingEntry, Incarnation, Index,
-    LogTime, Member, Message, NodeId, PeerLevel, Seat, SnapshotId, Standing, Time,
+    Batch, Boot, Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, Index,
+    LogTime, Member, MemberInfo, MemberRole, Message, NodeId, PeerMatch, SnapshotId, Time,
 };
 use crate::node::content::Loading;
 use crate::node::data::directory::loaded;
@@ -80,7 +80,7 @@ pub(super) struct Cluster {
     pub(super) now: Time,
     pub(super) nodes: BTreeMap<u16, Node>,
     pub(super) disks: BTreeMap<u16, MemoryDisk>,
-    founding: FoundingEntry,
+    bootstrap: BootstrapEntry,
     /// Pairs of nodes without a connection.
     cut: BTreeSet<(u16, u16)>,
     /// Nodes whose process is paused. What is sent to them waits.
@@ -92,7 +92,7 @@ pub(super) struct Cluster {
     /// Nodes whose disk has no space for entries.
     pub(super) full: BTreeSet<u16>,
     /// Nodes whose disk has no space for received snapshots.
-    pub(super) full_of_pieces: BTreeSet<u16>,
+    pub(super) full_of_chunks: BTreeSet<u16>,
     /// Nodes whose disk has no space for snapshots of their own state.
     pub(super) full_of_snapshots: BTreeSet<u16>,
     /// How many of a node's next reads find that the entries were removed.
@@ -112,8 +112,8 @@ pub(super) struct Cluster {
     /// The replies that wait for these clients.
     held: Vec<(u16, ClientId, Bytes)>,
     pub(super) notices: Vec<(u16, Notice)>,
-    /// The levels that each leader has reported.
-    pub(super) levels: Vec<(u16, PeerLevel)>,
+    /// The match indexes that each leader has reported.
+    pub(super) matches: Vec<(u16, PeerMatch)>,
     pub(super) halts: Vec<(u16, Halt)>,
     pub(super) stopped: BTreeSet<u16>,
 }
@@ -138,29 +138,29 @@ pub(super) fn member(number: u16) -> Member {
     Member { id: id(number), incarnation: Incarnation(1000 + u128::from(number)) }
 }
 
-fn found(nodes: u16) -> FoundingEntry {
-    let seat = |number| Seat {
+fn found(nodes: u16) -> BootstrapEntry {
+    let info = |number| MemberInfo {
         id: id(number),
         incarnation: Some(member(number).incarnation),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: format!("host{number}:3111"),
     };
-    let founding = Founding {
+    let bootstrap = Bootstrap {
         cluster: ClusterId(7),
         epoch: Epoch(1),
         founder: id(1),
         name: "raft".to_owned(),
-        configuration: Configuration::new((1..=nodes).map(seat).collect()),
+        configuration: Configuration::new((1..=nodes).map(info).collect()),
         settings: Settings::default().encode(),
         restored: None,
     };
-    FoundingEntry::make(founding, LogTime(1_000_000_000))
+    BootstrapEntry::make(bootstrap, LogTime(1_000_000_000))
 }
 
 fn open(
     disk: &MemoryDisk,
     number: u16,
-    founding: &FoundingEntry,
+    bootstrap: &BootstrapEntry,
     segment_bytes: u64,
 ) -> Recovered<MemoryDisk> {
     let options = OpenOptions {
@@ -173,7 +173,7 @@ fn open(
     };
     let opened = Directory::open(disk.clone(), Path::new("/data"), options, &mut Loading::sink);
     match opened.expect("the disk is good") {
-        Opened::Unformed(unformed) => unformed.found(founding).expect("the disk is good"),
+        Opened::Unformed(unformed) => unformed.bootstrap(bootstrap).expect("the disk is good"),
         Opened::Formed(recovered) => *recovered,
     }
 }
@@ -185,13 +185,13 @@ impl Cluster {
             now: Time::ZERO,
             nodes: BTreeMap::new(),
             disks: (1..=shape.nodes).map(|number| (number, MemoryDisk::default())).collect(),
-            founding: found(shape.nodes),
+            bootstrap: found(shape.nodes),
             cut: BTreeSet::new(),
             paused: BTreeSet::new(),
             still: BTreeSet::new(),
             files_still: BTreeSet::new(),
             full: BTreeSet::new(),
-            full_of_pieces: BTreeSet::new(),
+            full_of_chunks: BTreeSet::new(),
             full_of_snapshots: BTreeSet::new(),
             removed: BTreeMap::new(),
             memory_of: BTreeMap::new(),
@@ -202,7 +202,7 @@ impl Cluster {
             silent: BTreeSet::new(),
             held: Vec::new(),
             notices: Vec::new(),
-            levels: Vec::new(),
+            matches: Vec::new(),
             halts: Vec::new(),
             stopped: BTreeSet::new(),
         };
@@ -215,7 +215,7 @@ impl Cluster {
     /// Starts a node from its disk and connects it to the running ones.
     pub(super) fn start(&mut self, number: u16) {
         let recovered =
-            open(&self.disks[&number], number, &self.founding, self.shape.segment_bytes);
+            open(&self.disks[&number], number, &self.bootstrap, self.shape.segment_bytes);
         let boot = recovered.restored.boot;
         let node = self.make(number, recovered);
         self.nodes.insert(number, node);
@@ -273,7 +273,7 @@ impl Cluster {
         let parts = Parts {
             about,
             limits,
-            founding: recovered.founding.clone(),
+            bootstrap: recovered.bootstrap.clone(),
             raft,
             machine,
             max_batch_bytes: 256 << 10,
@@ -409,8 +409,8 @@ impl Cluster {
                         body,
                     }),
                     Incoming::PointReport { index, hash } => {
-                        let report = crate::kv::PointReport { index, hash };
-                        DriverInput::PointReport { from: member(*from), report }
+                        let report = crate::kv::CheckpointReport { index, hash };
+                        DriverInput::CheckpointReport { from: member(*from), report }
                     }
                     Incoming::Follows { .. } => continue,
                     other => panic!("members don't send {other:?}"),
@@ -426,7 +426,7 @@ impl Cluster {
         let (now, is_still) = (self.now, self.still.contains(&number));
         let are_files_still = self.files_still.contains(&number);
         let is_full = self.full.contains(&number);
-        let takes_no_pieces = self.full_of_pieces.contains(&number);
+        let takes_no_chunks = self.full_of_chunks.contains(&number);
         let takes_no_snapshots = self.full_of_snapshots.contains(&number);
         let mut removed = self.removed.remove(&number).unwrap_or(0);
         let Node { driver, writer, files, log_works, file_works, .. } = self.node(number);
@@ -440,8 +440,8 @@ impl Cluster {
         }
         while !are_files_still && let Some(work) = file_works.pop_front() {
             let report = match work {
-                FileWork::StorePiece { snapshot, offset, .. } if takes_no_pieces => {
-                    no_room_for_piece(files, snapshot, offset)
+                FileWork::StoreChunk { snapshot, offset, .. } if takes_no_chunks => {
+                    no_room_for_chunk(files, snapshot, offset)
                 }
                 FileWork::BeginSnapshot { .. } if takes_no_snapshots => {
                     FileReport::NoRoomForSnapshot(no_room())
@@ -478,9 +478,9 @@ impl Cluster {
                 DriverOutput::SendToPeers => {}
                 DriverOutput::Log(work) => self.node(number).log_works.push_back(work),
                 DriverOutput::File(work) => self.node(number).file_works.push_back(work),
-                DriverOutput::Levels { term, levels, .. } => {
+                DriverOutput::Matches { term, matches, .. } => {
                     assert_eq!(self.node(number).driver.raft().leads(), Some(term));
-                    self.levels.extend(levels.into_iter().map(|level| (number, level)));
+                    self.matches.extend(matches.into_iter().map(|peer_match| (number, peer_match)));
                 }
                 DriverOutput::Question { client, request, question } => {
                     let (now, answer) = (self.now, Ok(format!("{question:?}").into_bytes()));
@@ -496,21 +496,21 @@ impl Cluster {
         }
     }
 
-    fn carry<const N: usize>(&mut self, from: u16, to: Member, pieces: [Bytes; N]) {
+    fn carry<const N: usize>(&mut self, from: u16, to: Member, chunks: [Bytes; N]) {
         if self.cut.contains(&(from, to.id.number())) {
             return;
         }
         let Some(node) = self.nodes.get_mut(&to.id.number()) else { return };
         let Some((bytes, _)) = node.inbound.get_mut(&from) else { return };
-        for piece in pieces {
-            bytes.extend_from_slice(&piece);
+        for chunk in chunks {
+            bytes.extend_from_slice(&chunk);
         }
     }
 
     /// Delivers replies that were held back.
     pub(super) fn deliver_replies(&mut self, number: u16, replies: &[Bytes]) {
-        for piece in replies {
-            self.read_replies(number, CLIENT, piece);
+        for chunk in replies {
+            self.read_replies(number, CLIENT, chunk);
         }
     }
 
@@ -561,17 +561,17 @@ impl Cluster {
     }
 }
 
-/// The file thread's report on a piece for which the disk has no space.
-fn no_room_for_piece(
+/// The file thread's report on a chunk for which the disk has no space.
+fn no_room_for_chunk(
     files: &mut FileWorker<MemoryDisk>,
     snapshot: SnapshotId,
     offset: u64,
 ) -> FileReport {
-    let nothing = FileWork::StorePiece { snapshot, offset, bytes: Bytes::new() };
-    let Ok(FileReport::PieceStored { snapshot, has }) = files.perform(nothing) else {
+    let nothing = FileWork::StoreChunk { snapshot, offset, bytes: Bytes::new() };
+    let Ok(FileReport::ChunkStored { snapshot, has }) = files.perform(nothing) else {
         panic!("it tells what it has");
     };
-    FileReport::NoRoomForPiece { snapshot, has, error: no_room() }
+    FileReport::NoRoomForChunk { snapshot, has, error: no_room() }
 }
 
 fn no_room() -> StorageError {

@@ -4,15 +4,15 @@ use bytes::BytesMut;
 
 use super::cluster::{Cluster, Shape, id, member};
 use crate::kv::{Action, Command, FEATURE_LEVEL, TransactionBuilder};
-use crate::model::{Boot, Configuration, Incarnation, Index, Member, Seat, Standing};
+use crate::model::{Boot, Configuration, Incarnation, Index, Member, MemberInfo, MemberRole};
 use crate::node::driver::DriverInput;
 use crate::wire::{ReplyBody, RequestBody};
 
-fn voter(number: u16) -> Seat {
-    Seat {
+fn voter(number: u16) -> MemberInfo {
+    MemberInfo {
         id: id(number),
         incarnation: Some(member(number).incarnation),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: format!("host{number}:3111"),
     }
 }
@@ -26,7 +26,7 @@ fn ask(cluster: &mut Cluster, number: u16, expected: u64, voters: &[u16]) -> u64
 
 fn voters(cluster: &Cluster, number: u16) -> Vec<u16> {
     let (_, configuration) = cluster.nodes[&number].driver.raft().configuration();
-    configuration.seats().iter().map(|seat| seat.id.number()).collect()
+    configuration.members().iter().map(|member| member.id.number()).collect()
 }
 
 #[track_caller]
@@ -119,8 +119,8 @@ fn the_new_address_of_a_member_is_recorded() {
     cluster.until("all know where it is", |cluster| {
         cluster.nodes.values().all(|node| {
             let (_, configuration) = node.driver.raft().committed_configuration();
-            let seat = configuration.seat(member(moved)).expect("it is a member");
-            seat.address == "elsewhere:3111"
+            let info = configuration.member(member(moved)).expect("it is a member");
+            info.address == "elsewhere:3111"
         })
     });
     assert_eq!(voters(&cluster, leader), [1, 2, 3]);
@@ -139,15 +139,15 @@ fn a_node_without_a_disk_replaces_its_old_incarnation_when_it_returns() {
     };
     arrives(&mut cluster, leader, back, "host:3111");
     cluster.run(1500);
-    let (seats, _) = goal(&cluster);
-    assert!(seats.contains(&voter(gone)), "the old incarnation is still connected: {seats:?}");
+    let (members, _) = goal(&cluster);
+    assert!(members.contains(&voter(gone)), "the old incarnation is still connected: {members:?}");
     cluster.kill(gone);
     cluster.until("its place is prepared", |cluster| {
-        let (seats, is_prepared) = goal(cluster);
-        is_prepared && seats.iter().any(|seat| seat.member() == Some(back))
+        let (members, is_prepared) = goal(cluster);
+        is_prepared && members.iter().any(|info| info.identity() == Some(back))
     });
-    let (seats, _) = goal(&cluster);
-    assert!(!seats.contains(&voter(gone)));
+    let (members, _) = goal(&cluster);
+    assert!(!members.contains(&voter(gone)));
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn the_feature_level_is_raised_only_when_learners_support_it_too() {
     cluster.kill(3);
     let leader = cluster.elect();
     cluster.run(20);
-    let learner = Seat { standing: Standing::Learner, ..voter(3) };
+    let learner = MemberInfo { standing: MemberRole::Learner, ..voter(3) };
     let members = Configuration::new(vec![voter(1), voter(2), learner]);
     let body = RequestBody::ChangeMembers { expected: Index(1), members };
     let request = cluster.ask(leader, 0, body);
@@ -183,7 +183,7 @@ fn what_a_node_says_of_its_memory_counts_once_it_is_a_member() {
     arrives(&mut cluster, leader, member(other), &format!("host{other}:3111"));
     let put = cluster.put(leader, "k", "v");
     assert_eq!(cluster.wait_for(put), "done");
-    let learner = Seat { standing: Standing::Learner, ..voter(4) };
+    let learner = MemberInfo { standing: MemberRole::Learner, ..voter(4) };
     let members = Configuration::new(vec![voter(1), voter(2), voter(3), learner]);
     let body = RequestBody::ChangeMembers { expected: Index(1), members };
     let request = cluster.ask(leader, 0, body);
@@ -231,11 +231,11 @@ fn what_an_older_member_could_not_read_is_refused_until_it_has_the_new_version()
 }
 
 #[test]
-fn a_cluster_begins_with_the_level_of_its_founders_even_if_one_is_lost() {
+fn a_cluster_begins_with_the_level_of_its_initial_members_even_if_one_is_lost() {
     for level in [FEATURE_LEVEL - 1, FEATURE_LEVEL] {
         let mut cluster = Cluster::new(Shape::default());
         cluster.kill(3);
-        cluster.nodes.values_mut().for_each(|node| node.driver.founders_support(level));
+        cluster.nodes.values_mut().for_each(|node| node.driver.initial_members_support(level));
         let leader = cluster.elect();
         cluster.run(20);
         assert_eq!(cluster.node(leader).driver.machine().feature_level(), level);

@@ -83,7 +83,7 @@ fn a_leader_that_has_just_started_lets_nobody_into_the_session_of_another_user()
     // Permissions are turned on long before the upgrade, so the leader applies that first.
     let mut cluster = Cluster::new(Shape::default());
     cluster.kill(3);
-    cluster.nodes.values_mut().for_each(|node| node.driver.founders_support(5));
+    cluster.nodes.values_mut().for_each(|node| node.driver.initial_members_support(5));
     let leader = cluster.elect();
     cluster.run(20);
     introduce(&mut cluster);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::cluster::{Cluster, Shape, member};
-use crate::kv::PointReport;
+use crate::kv::CheckpointReport;
 use crate::model::{Hash128, Index, SnapshotId};
 use crate::node::driver::{DriverInput, Notice, SnapshotRules};
 use crate::raft::Event;
@@ -66,7 +66,7 @@ fn first(cluster: &mut Cluster, number: u16) -> Index {
     cluster.node(number).driver.raft().status().base.index.next()
 }
 
-/// The last point that a node has reached, and the hash of its state there.
+/// The last checkpoint that a node has reached, and the hash of its state there.
 fn state_hash(cluster: &mut Cluster, number: u16) -> (Index, u128) {
     let request = cluster.ask(number, 0, RequestBody::Status);
     cluster.until("its status", |cluster| cluster.replies.contains_key(&request));
@@ -108,7 +108,7 @@ fn a_snapshot_that_is_due_is_taken_once() {
 }
 
 #[test]
-fn a_requested_snapshot_contains_writes_that_an_earlier_leader_acknowledged_after_its_point() {
+fn a_requested_snapshot_contains_writes_that_an_earlier_leader_acknowledged_after_its_checkpoint() {
     let mut cluster = Cluster::new(Shape::default());
     let (first, old) = (cluster.elect(), 3);
     if first != old {
@@ -117,7 +117,7 @@ fn a_requested_snapshot_contains_writes_that_an_earlier_leader_acknowledged_afte
         assert_eq!(cluster.elect(), old);
     }
     cluster.converge();
-    // The point and the second write arrive while the followers store the first write. So they
+    // The checkpoint and the second write arrive while the followers store the first write. So they
     // store both at once, and the old leader can't tell them that these are committed.
     cluster.still.extend([1, 2]);
     cluster.put(old, "k", "u");
@@ -163,7 +163,7 @@ fn without_space_a_requested_snapshot_is_refused_and_taken_when_there_is_space()
     for _ in 0..2 {
         cluster.run(10_000);
         assert_eq!((kept(&mut cluster, leader), kept(&mut cluster, other)), (vec![], vec![]));
-        // This causes another point.
+        // This causes another checkpoint.
         put_many(&mut cluster, leader, 1, 10);
         cluster.run(2000);
         cluster.full_of_snapshots.clear();
@@ -193,7 +193,7 @@ fn a_follower_does_not_take_snapshots_on_request() {
 }
 
 #[test]
-fn the_file_can_be_read_piece_by_piece_and_has_the_hash_of_its_name() {
+fn the_file_can_be_read_chunk_by_chunk_and_has_the_hash_of_its_name() {
     let mut cluster = Cluster::new(Shape::default());
     let leader = cluster.elect();
     put_many(&mut cluster, leader, 30, 10_000);
@@ -202,8 +202,8 @@ fn the_file_can_be_read_piece_by_piece_and_has_the_hash_of_its_name() {
     while (file.len() as u64) < snapshot.bytes {
         let offset = file.len() as u64;
         let request = cluster.ask(leader, 0, RequestBody::SnapshotPiece { snapshot, offset });
-        cluster.until("a piece", |cluster| cluster.replies.contains_key(&request));
-        let ReplyBody::Piece(bytes) = &cluster.replies[&request].body else { panic!("no piece") };
+        cluster.until("a chunk", |cluster| cluster.replies.contains_key(&request));
+        let ReplyBody::Piece(bytes) = &cluster.replies[&request].body else { panic!("no chunk") };
         file.extend_from_slice(bytes);
     }
     // The footer contains the hash and isn't hashed itself.
@@ -253,7 +253,7 @@ fn a_member_that_needs_removed_entries_gets_a_snapshot() {
         names.iter().filter_map(first).all(|first| first >= begins)
     });
     let (index, hash) = state_hash(&mut cluster, away);
-    assert!(index > Index::ZERO && hash != 0, "a snapshot ends with a point");
+    assert!(index > Index::ZERO && hash != 0, "a snapshot ends with a checkpoint");
     // The node starts from the snapshot that it has installed.
     cluster.kill(away);
     cluster.start(away);
@@ -296,8 +296,8 @@ fn a_disputed_snapshot_is_not_sent_until_a_majority_has_its_state() {
     assert_eq!(reported, index);
     let report = |cluster: &mut Cluster, hash| {
         let (now, from) = (cluster.now, member(6 - leader - away));
-        let report = PointReport { index, hash };
-        cluster.node(leader).driver.handle(now, DriverInput::PointReport { from, report });
+        let report = CheckpointReport { index, hash };
+        cluster.node(leader).driver.handle(now, DriverInput::CheckpointReport { from, report });
     };
     report(&mut cluster, hash ^ 1);
     cluster.heal();
@@ -317,10 +317,10 @@ fn a_client_gets_no_disputed_snapshot_until_a_majority_has_its_state() {
     let (index, hash) = state_hash(&mut cluster, leader);
     let read = |cluster: &mut Cluster, hash| {
         let (now, from) = (cluster.now, member(6 - leader - away));
-        let report = PointReport { index, hash };
-        cluster.node(leader).driver.handle(now, DriverInput::PointReport { from, report });
+        let report = CheckpointReport { index, hash };
+        cluster.node(leader).driver.handle(now, DriverInput::CheckpointReport { from, report });
         let request = cluster.ask(leader, 0, RequestBody::SnapshotPiece { snapshot, offset: 0 });
-        cluster.until("a piece", |cluster| cluster.replies.contains_key(&request));
+        cluster.until("a chunk", |cluster| cluster.replies.contains_key(&request));
         cluster.replies[&request].body.clone()
     };
     let refused = read(&mut cluster, hash ^ 1);
@@ -405,15 +405,15 @@ fn a_snapshot_transfer_continues_when_the_disk_has_space_again() {
     let (leader, away) = cut_off(&mut cluster, 100, 10_000);
     cluster.run(50);
     assert!(first(&mut cluster, leader) > Index(2));
-    cluster.full_of_pieces.insert(away);
+    cluster.full_of_chunks.insert(away);
     cluster.heal();
     cluster.elect();
-    cluster.until("no space for a piece", |cluster| {
+    cluster.until("no space for a chunk", |cluster| {
         let mut notices = cluster.notices.iter();
-        notices.any(|notice| matches!(notice, (_, Notice::NoRoomForPiece(_))))
+        notices.any(|notice| matches!(notice, (_, Notice::NoRoomForChunk(_))))
     });
     cluster.run(300);
-    cluster.full_of_pieces.clear();
+    cluster.full_of_chunks.clear();
     cluster.converge();
     assert_eq!(installs(&cluster, away), 1);
 }

@@ -30,7 +30,7 @@ impl Journal {
                     );
                 }
             }
-            Notice::NoRoomForPiece(text) => {
+            Notice::NoRoomForChunk(text) => {
                 if let Some(more) = self.repeats.allow(now, "no_room_to_receive", "") {
                     warn!(
                         target: STORAGE,

@@ -68,8 +68,8 @@ impl Cluster {
                 && leader.as_ref().is_none_or(|(term, _)| *term < status.term)
             {
                 leader = Some((status.term, endpoint.clone()));
-                let seats = status.configuration.seats().iter();
-                voters = Some(seats.filter(|seat| seat.standing.votes()).count());
+                let members = status.configuration.members().iter();
+                voters = Some(members.filter(|member| member.standing.votes()).count());
                 storage = Some(status.storage.name());
             }
             endpoints.push(endpoint);

@@ -170,13 +170,14 @@ fn cluster(nodes: &Nodes, found: &mut Vec<Reason>) {
         ),
         Some(_) => {}
     }
-    let seats = nodes.best().map(|status| status.configuration.seats()).unwrap_or_default();
-    for seat in seats.iter().filter(|seat| seat.incarnation.is_none()) {
-        let (id, address) = (seat.id, &seat.address);
+    let members = nodes.best().map(|status| status.configuration.members()).unwrap_or_default();
+    for member in members.iter().filter(|member| member.incarnation.is_none()) {
+        let (id, address) = (member.id, &member.address);
         let advice = "start it while there is a leader, from which it gets its vote";
         add("never_seen", format!("node {id} {address} has never joined: {advice}"));
     }
-    let has_joined = |id| seats.iter().any(|seat| seat.id == id && seat.incarnation.is_some());
+    let has_joined =
+        |id| members.iter().any(|member| member.id == id && member.incarnation.is_some());
     let is_up = |id| nodes.up().any(|status| status.node.id == id);
     for id in voters.difference(&up).copied().filter(|id| has_joined(*id) && is_up(*id)) {
         let message = format!("node {id} replaces a lost member, and votes once it has caught up");

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_node::client::{Client, Endpoint, Failure, Options, ask_each};
-use raft_node::model::{Index, LogTime, NodeId, Seat};
+use raft_node::model::{Index, LogTime, MemberInfo, NodeId};
 use raft_node::tls::Certificate;
 use raft_node::wire::{PeerReport, StatusReply, StatusRole, StorageKind};
 
@@ -154,15 +154,17 @@ impl Nodes {
     /// Marks the nodes whose number belongs to a member with another data directory.
     fn find_lost_data(&mut self) {
         let Some(best) = self.best() else { return };
-        let seats = best.configuration.seats().to_vec();
+        let members = best.configuration.members().to_vec();
         for node in &mut self.nodes {
             let Ok(status) = &node.answer else { continue };
-            let mut own = seats.iter().filter(|seat| seat.id == status.node.id).peekable();
+            let mut own = members.iter().filter(|member| member.id == status.node.id).peekable();
             // A node that keeps its log in memory is a new one after each start. The leader knows
-            // that and gives it the seat.
+            // that and replaces the old incarnation.
             node.has_lost_data = status.storage != StorageKind::Memory
                 && own.peek().is_some()
-                && own.all(|seat| seat.incarnation.is_some_and(|it| it != status.node.incarnation));
+                && own.all(|member| {
+                    member.incarnation.is_some_and(|it| it != status.node.incarnation)
+                });
         }
     }
 
@@ -203,7 +205,7 @@ impl Nodes {
     /// Whether the node is a member, as far as the leader knows. Without a leader, any node may be.
     pub(super) fn may_be_member(&self, id: Option<NodeId>) -> bool {
         let (Some(id), Some(leader)) = (id, self.leader()) else { return true };
-        leader.configuration.seats().iter().any(|seat| seat.id == id)
+        leader.configuration.members().iter().any(|member| member.id == id)
     }
 
     /// What the leader knows about a node.
@@ -213,16 +215,20 @@ impl Nodes {
 
     /// The voters of the configuration, and those that are up.
     pub(super) fn voters(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
-        let seats = self.best().map(|status| status.configuration.seats()).unwrap_or_default();
-        let mut voters: BTreeSet<NodeId> =
-            seats.iter().filter(|seat| seat.standing.votes()).map(|seat| seat.id).collect();
+        let members = self.best().map(|status| status.configuration.members()).unwrap_or_default();
+        let mut voters: BTreeSet<NodeId> = members
+            .iter()
+            .filter(|member| member.standing.votes())
+            .map(|member| member.id)
+            .collect();
         if voters.is_empty() {
             voters = self.nodes.iter().filter_map(Node::id).collect();
         }
         // While a member is being replaced, its successor has the same number, but no vote yet.
-        let has_vote = |seat: &Seat, node| seat.standing.votes() && seat.member() == Some(node);
+        let has_vote =
+            |member: &MemberInfo, node| member.standing.votes() && member.identity() == Some(node);
         let votes = |status: &&StatusReply| {
-            seats.is_empty() || seats.iter().any(|seat| has_vote(seat, status.node))
+            members.is_empty() || members.iter().any(|member| has_vote(member, status.node))
         };
         let up = self.up().filter(votes).map(|status| status.node.id).collect();
         (voters, up)
@@ -305,14 +311,14 @@ fn unasked_members(nodes: &[Node]) -> Vec<Endpoint> {
         .max_by_key(|status| (status.role == StatusRole::Leader, status.configuration_index));
     let Some(best) = best else { return Vec::new() };
     let mut others: Vec<Endpoint> = Vec::new();
-    for seat in best.configuration.seats() {
-        let asked = nodes.iter().find(|node| node.id() == Some(seat.id));
+    for member in best.configuration.members() {
+        let asked = nodes.iter().find(|node| node.id() == Some(member.id));
         let answers = asked.is_some_and(|node| node.answer.is_ok());
-        if let (false, Ok(endpoint)) = (answers, Endpoint::parse(&seat.address)) {
+        if let (false, Ok(endpoint)) = (answers, Endpoint::parse(&member.address)) {
             let same = |other: &Endpoint| other.address == endpoint.address;
             if !others.iter().any(same) && !nodes.iter().any(|node| same(&node.endpoint)) {
                 let label = asked.and_then(|node| node.endpoint.label.clone());
-                others.push(Endpoint { node: Some(seat.id), label, ..endpoint });
+                others.push(Endpoint { node: Some(member.id), label, ..endpoint });
             }
         }
     }

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Instant;
 
 use raft_node::client::Failure;
-use raft_node::model::{NodeId, Standing, Term};
+use raft_node::model::{MemberRole, NodeId, Term};
 use raft_node::wire::StatusReply;
 use serde::Serialize;
 
@@ -75,11 +75,11 @@ pub(crate) fn run(
 
 /// An error if the node isn't a member of the cluster.
 fn not_a_member(to: NodeId, nodes: &Nodes) -> Option<CliError> {
-    let seats = nodes.best()?.configuration.seats();
-    if seats.is_empty() || seats.iter().any(|seat| seat.id == to) {
+    let infos = nodes.best()?.configuration.members();
+    if infos.is_empty() || infos.iter().any(|member| member.id == to) {
         return None;
     }
-    let members: Vec<String> = seats.iter().map(|seat| seat.id.to_string()).collect();
+    let members: Vec<String> = infos.iter().map(|member| member.id.to_string()).collect();
     let message = format!("node {to} isn't a member of the cluster");
     Some(
         CliError::usage(message)
@@ -111,8 +111,9 @@ fn target(name: &str, context: &Context) -> Result<NodeId, CliError> {
 
 /// Whether the node votes, and will still vote after the change in progress.
 fn may_lead(to: NodeId, leader: &StatusReply) -> bool {
-    let mut seats = leader.configuration.seats().iter().filter(|seat| seat.id == to);
-    seats.any(|seat| seat.standing.votes() && seat.standing.goal() == Some(Standing::Voter))
+    let mut members = leader.configuration.members().iter().filter(|member| member.id == to);
+    members
+        .any(|member| member.standing.votes() && member.standing.goal() == Some(MemberRole::Voter))
 }
 
 fn dry_run(to: Option<NodeId>, context: &Context, out: &mut Output) -> Result<Exit, CliError> {

@@ -7,14 +7,14 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use bytes::Bytes;
-use raft_node::model::MAX_PIECE_BYTES;
+use raft_node::model::MAX_CHUNK_BYTES;
 use raft_node::wire::{KeptSnapshot, RefusalCode};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::snapshot_files::stored;
 use crate::support::{FakeCluster, Giving, Mood, Ran, interruptible, raft_ctl};
 
-const PIECE: u64 = MAX_PIECE_BYTES as u64;
+const CHUNK: u64 = MAX_CHUNK_BYTES as u64;
 
 /// A directory for saved files.
 struct Place {
@@ -113,11 +113,11 @@ fn without_a_leader_any_node_will_do() {
 #[test]
 fn a_broken_connection_is_gone_on_from_at_the_same_node() {
     let (file, place) = (file(), Place::new());
-    let leader = leader(&file, Giving::CutAt(PIECE * 3 / 2));
+    let leader = leader(&file, Giving::CutAt(CHUNK * 3 / 2));
     let ran = place.save(&[&leader], &["--json"]);
     assert_eq!(ran.code, 0, "{ran:?}");
     assert_eq!(fs::read(&place.file).unwrap(), file.1);
-    assert_eq!(leader.offsets(), [0, PIECE, PIECE, 2 * PIECE, 3 * PIECE]);
+    assert_eq!(leader.offsets(), [0, CHUNK, CHUNK, 2 * CHUNK, 3 * CHUNK]);
 }
 
 #[test]
@@ -125,11 +125,11 @@ fn where_a_node_goes_away_another_one_with_the_same_snapshot_gives_the_rest() {
     let file = file();
     for trouble in [Giving::DeadFrom, Giving::GoneFrom, Giving::SilentFrom] {
         let place = Place::new();
-        let (leader, other) = (leader(&file, trouble(PIECE * 3 / 2)), follower(&file));
+        let (leader, other) = (leader(&file, trouble(CHUNK * 3 / 2)), follower(&file));
         let ran = place.save(&[&leader, &other], &["--json", "-t", "3s"]);
         assert_eq!(ran.code, 0, "{ran:?}");
         assert_eq!(fs::read(&place.file).unwrap(), file.1);
-        assert_eq!(other.offsets(), [PIECE, 2 * PIECE, 3 * PIECE]);
+        assert_eq!(other.offsets(), [CHUNK, 2 * CHUNK, 3 * CHUNK]);
         assert!(ran.out.contains("\"nodes\":[1,2],"), "{}", ran.out);
     }
 }
@@ -139,20 +139,20 @@ fn a_node_that_gets_the_snapshot_only_meanwhile_gives_the_rest() {
     let file = file();
     for trouble in [Giving::DeadFrom, Giving::GoneFrom] {
         let place = Place::new();
-        let leader = leader(&file, trouble(PIECE * 3 / 2));
+        let leader = leader(&file, trouble(CHUNK * 3 / 2));
         let late =
             FakeCluster::giving(2, Mood::Leaderless, std::slice::from_ref(&file), Giving::Late);
         let ran = place.save(&[&leader, &late], &["--trigger", "--json", "-t", "10s"]);
         assert_eq!(ran.code, 0, "{ran:?}");
         assert_eq!(fs::read(&place.file).unwrap(), file.1);
-        assert_eq!(late.offsets(), [PIECE, 2 * PIECE, 3 * PIECE]);
+        assert_eq!(late.offsets(), [CHUNK, 2 * CHUNK, 3 * CHUNK]);
     }
 }
 
 #[test]
 fn a_snapshot_that_goes_meanwhile_leaves_nothing() {
     let (file, place) = (file(), Place::new());
-    let leader = leader(&file, Giving::GoneFrom(PIECE * 3 / 2));
+    let leader = leader(&file, Giving::GoneFrom(CHUNK * 3 / 2));
     // The other node keeps only another snapshot.
     let older = stored(100, b"v");
     let files = [(older.kept, older.bytes())];
@@ -165,9 +165,9 @@ fn a_snapshot_that_goes_meanwhile_leaves_nothing() {
 #[test]
 fn nodes_that_stop_giving_leave_nothing() {
     let (file, place) = (file(), Place::new());
-    let silent = leader(&file, Giving::SilentFrom(PIECE));
+    let silent = leader(&file, Giving::SilentFrom(CHUNK));
     place.refuses(&[&silent], &[], 4, "timed_out");
-    let dead = leader(&file, Giving::DeadFrom(PIECE));
+    let dead = leader(&file, Giving::DeadFrom(CHUNK));
     let ran = place.refuses(&[&dead], &[], 4, "timed_out");
     assert!(ran.err.contains("60.0 KiB of 206.3 KiB had been read"), "{}", ran.err);
 }
@@ -175,7 +175,7 @@ fn nodes_that_stop_giving_leave_nothing() {
 #[test]
 fn a_save_that_is_interrupted_leaves_nothing() {
     let (file, place) = (file(), Place::new());
-    let leader = leader(&file, Giving::SilentFrom(PIECE));
+    let leader = leader(&file, Giving::SilentFrom(CHUNK));
     let endpoint = format!("127.0.0.1:{}", leader.port);
     for signal in [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM] {
         let mut save = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
@@ -195,7 +195,7 @@ fn a_save_that_is_interrupted_leaves_nothing() {
 #[test]
 fn a_save_goes_on_after_a_signal_that_its_parent_ignores() {
     let (file, place) = (file(), Place::new());
-    let leader = leader(&file, Giving::SilentFrom(PIECE));
+    let leader = leader(&file, Giving::SilentFrom(CHUNK));
     let endpoint = format!("127.0.0.1:{}", leader.port);
     let mut save = Process::new("sh")
         .args(["-c", "trap '' HUP; exec \"$0\" -e \"$2\" snapshot save \"$1\""])
@@ -235,7 +235,7 @@ fn what_a_killed_save_has_left_is_no_obstacle_to_one_with_its_number() {
 #[test]
 fn bytes_that_are_not_the_snapshots_are_refused() {
     let (file, place) = (file(), Place::new());
-    for at in [20, PIECE, file.1.len() as u64 - 1] {
+    for at in [20, CHUNK, file.1.len() as u64 - 1] {
         let ran = place.refuses(&[&leader(&file, Giving::WrongAt(at))], &[], 7, "corrupt");
         assert!(ran.err.contains("node 1 sent something else than snapshot 200@4"), "{}", ran.err);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use raft_node::model::{Seat, Standing};
+use raft_node::model::{MemberInfo, MemberRole};
 use raft_node::wire::RefusalCode;
 
 use crate::support::{FakeCluster, Mood, raft_ctl, voter};
@@ -105,7 +105,7 @@ fn a_voter_that_has_lost_its_data_counts_as_down() {
 fn who_replaces_a_lost_voter_counts_once_it_votes() {
     let second = FakeCluster::keeping(2, Mood::Following, Vec::new());
     let new = voter(2, 2, second.port);
-    let joining = Seat { standing: Standing::Joining, ..new.clone() };
+    let joining = MemberInfo { standing: MemberRole::Joining, ..new.clone() };
     let cluster = FakeCluster::among(Mood::Good, &[voter(2, 99, second.port), joining]);
     let ran = cluster.run(&["health"]);
     assert!(ran.out.contains("data_lost      node 2 replaces a lost member"), "{}", ran.out);

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use raft_node::kv::{Command, Expected, Operation, Settings};
 use raft_node::model::{
-    BatchBuilder, ClusterId, Configuration, EntryHeader, EntryKind, Epoch, Founding, FoundingEntry,
-    HardState, Incarnation, Index, LogId, LogTime, NodeId, Seat, Standing, Term, WriteSeq,
+    BatchBuilder, Bootstrap, BootstrapEntry, ClusterId, Configuration, EntryHeader, EntryKind,
+    Epoch, HardState, Incarnation, Index, LogId, LogTime, MemberInfo, MemberRole, NodeId, Term,
+    WriteSeq,
 };
 use raft_node::storage::{
     Directory, LogWork, OpenOptions, Opened, RealDisk, SnapshotSink, SyncMode,
@@ -18,15 +19,15 @@ fn time(index: u64) -> LogTime {
     LogTime((1_795_439_117 + index) * 1_000_000_000)
 }
 
-/// A directory with a founding entry and three commands in two blocks.
+/// A directory with a bootstrap entry and three commands in two blocks.
 pub(crate) fn directory() -> (tempfile::TempDir, PathBuf) {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("3");
     let Opened::Unformed(unformed) = open(&path) else { panic!("the directory is new") };
     let mut batch = BatchBuilder::default();
     let mut payload = Vec::new();
-    let founding = FoundingEntry::make(founding(), header(1, 0, EntryKind::FOUNDING).time);
-    let mut recovered = unformed.found(&founding).unwrap();
+    let bootstrap = BootstrapEntry::make(bootstrap(), header(1, 0, EntryKind::BOOTSTRAP).time);
+    let mut recovered = unformed.bootstrap(&bootstrap).unwrap();
     let put = Operation::Put { key: b"user:1", value: b"ann" };
     let cas =
         Operation::CompareAndSwap { key: b"cfg", expected: Expected::Value(b"v1"), value: b"v2" };
@@ -75,21 +76,21 @@ fn header(index: u64, term: u64, kind: EntryKind) -> EntryHeader {
     EntryHeader { kind, id: LogId::new(Term(term), Index(index)), time: time(index) }
 }
 
-pub(crate) fn founding() -> Founding {
-    let seats = (1..=3)
-        .map(|id| Seat {
+pub(crate) fn bootstrap() -> Bootstrap {
+    let members = (1..=3)
+        .map(|id| MemberInfo {
             id: NodeId::new(id).unwrap(),
             incarnation: Some(Incarnation(u128::from(id))),
-            standing: Standing::Voter,
+            standing: MemberRole::Voter,
             address: format!("10.0.0.{id}:3111"),
         })
         .collect();
-    Founding {
+    Bootstrap {
         cluster: ClusterId(0x6f1d_2c00 << 96),
         epoch: Epoch(1),
         founder: NodeId::new(1).unwrap(),
         name: "raft".to_owned(),
-        configuration: Configuration::new(seats),
+        configuration: Configuration::new(members),
         settings: Settings::default().encode(),
         restored: None,
     }

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use raft_node::model::{FoundingEntry, LogTime};
+use raft_node::model::{BootstrapEntry, LogTime};
 use raft_node::storage::Opened;
 
-use crate::offline::{directory, founding, open};
+use crate::offline::{bootstrap, directory, open};
 use crate::support::raft_ctl;
 
 #[test]
@@ -14,7 +14,7 @@ fn damage_that_cannot_be_repaired_is_told_and_not_taken_for_none() {
     // The node no longer knows its term, and perhaps not its vote.
     let older = parent.path().join("older");
     let Opened::Unformed(unformed) = open(&older) else { panic!("the directory is new") };
-    drop(unformed.found(&FoundingEntry::make(founding(), LogTime(1))).unwrap());
+    drop(unformed.bootstrap(&BootstrapEntry::make(bootstrap(), LogTime(1))).unwrap());
     fs::copy(older.join("hardstate"), path.join("hardstate")).unwrap();
 
     let path = path.display().to_string();

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use bytes::{Bytes, BytesMut};
 use raft_node::kv::{Command, Image, Machine, Operation};
 use raft_node::model::{
-    EntryHeader, EntryKind, EntryRef, FoundingEntry, Index, LogId, LogTime, Term,
+    BootstrapEntry, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term,
 };
 use raft_node::storage::{FileReport, FileWork, Opened, SnapshotHead, SnapshotSource};
 use raft_node::wire::KeptSnapshot;
 
-use crate::offline::{directory, founding, open};
+use crate::offline::{bootstrap, directory, open};
 use crate::support::{Ran, raft_ctl};
 
 /// A snapshot in a node's directory.
@@ -86,12 +86,12 @@ fn written(index: u64, source: Box<dyn SnapshotSource>) -> Stored {
     let (parent, path) = directory();
     let Opened::Formed(mut recovered) = open(&path) else { panic!("it has a log") };
     let head = SnapshotHead {
-        cluster: founding().cluster,
-        epoch: founding().epoch,
+        cluster: bootstrap().cluster,
+        epoch: bootstrap().epoch,
         last: LogId::new(Term(4), Index(index)),
         time: time(index),
-        configuration: (Index(1), founding().configuration),
-        founding: FoundingEntry::make(founding(), time(1)),
+        configuration: (Index(1), bootstrap().configuration),
+        bootstrap: BootstrapEntry::make(bootstrap(), time(1)),
     };
     let mut work = FileWork::BeginSnapshot { head, source };
     let id = loop {
@@ -143,8 +143,8 @@ fn a_file_says_what_it_is() {
         stored.kept.id.hash
     );
     assert!(ran.out.starts_with(&expected), "{}", ran.out);
-    let seat = "\"configuration_index\":1,\"seats\":[{\"address\":\"10.0.0.1:3111\",\"id\":1,";
-    assert!(ran.out.contains(seat), "{}", ran.out);
+    let member = "\"configuration_index\":1,\"seats\":[{\"address\":\"10.0.0.1:3111\",\"id\":1,";
+    assert!(ran.out.contains(member), "{}", ran.out);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use raft_node::kv::{
 };
 use raft_node::model::{
     Boot, ClusterId, Configuration, EntryHeader, EntryKind, EntryRef, Epoch, Incarnation, Index,
-    LogId, LogTime, MAX_PIECE_BYTES, Member, NodeId, Seat, SnapshotId, Standing, Term,
+    LogId, LogTime, MAX_CHUNK_BYTES, Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term,
 };
 use raft_node::tls::{Credentials, Stream};
 use raft_node::wire::{
@@ -92,8 +92,8 @@ pub(crate) struct FakeCluster {
 struct State {
     id: u16,
     mood: Mood,
-    /// The seats of the other members.
-    others: Vec<Seat>,
+    /// The other members.
+    others: Vec<MemberInfo>,
     /// The snapshots of the node, the newest first.
     kept: Vec<KeptSnapshot>,
     /// The bytes of each snapshot.
@@ -136,7 +136,7 @@ impl FakeCluster {
     }
 
     /// Node 1 of a cluster that has other members, too.
-    pub(crate) fn among(mood: Mood, others: &[Seat]) -> FakeCluster {
+    pub(crate) fn among(mood: Mood, others: &[MemberInfo]) -> FakeCluster {
         let state = State { others: others.to_vec(), ..State::new(1, mood) };
         FakeCluster::serve(state, |handler| FakeNode::start_at(0, None, handler))
     }
@@ -311,12 +311,12 @@ pub(crate) fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(u128::from(id)) }
 }
 
-/// The seat of a voter. [`member`] says which incarnation a node has.
-pub(crate) fn voter(id: u16, incarnation: u128, port: u16) -> Seat {
-    Seat {
+/// A voter. [`member`] says which incarnation a node has.
+pub(crate) fn voter(id: u16, incarnation: u128, port: u16) -> MemberInfo {
+    MemberInfo {
         id: NodeId::new(id).unwrap(),
         incarnation: Some(Incarnation(incarnation)),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: format!("127.0.0.1:{port}"),
     }
 }
@@ -453,24 +453,24 @@ impl State {
             return gone();
         };
         let file = &self.files[place];
-        let end = file.len().min(offset as usize + MAX_PIECE_BYTES);
-        let mut piece = file[offset as usize..end].to_vec();
+        let end = file.len().min(offset as usize + MAX_CHUNK_BYTES);
+        let mut chunk = file[offset as usize..end].to_vec();
         match self.giving {
             Giving::CutAt(at) if at < end as u64 => {
                 self.giving = Giving::Whole;
-                let body = ReplyBody::Piece(piece.into());
+                let body = ReplyBody::Piece(chunk.into());
                 return Reaction::CutIn(body);
             }
             Giving::DeadFrom(at) if at < end as u64 => return Reaction::Cut,
             Giving::SilentFrom(at) if at < end as u64 => return Reaction::Silence,
             Giving::GoneFrom(at) if at < end as u64 => return gone(),
             Giving::WrongAt(at) if (offset..end as u64).contains(&at) => {
-                piece[(at - offset) as usize] ^= 1;
+                chunk[(at - offset) as usize] ^= 1;
             }
-            Giving::TooMuch => piece.resize(MAX_PIECE_BYTES, 0),
+            Giving::TooMuch => chunk.resize(MAX_CHUNK_BYTES, 0),
             _ => {}
         }
-        Reaction::Reply(ReplyBody::Piece(piece.into()))
+        Reaction::Reply(ReplyBody::Piece(chunk.into()))
     }
 
     fn write(&mut self, command: &Bytes) -> ReplyBody {
@@ -515,14 +515,14 @@ impl State {
         );
         let index = Index(self.index);
         let node = member(self.id);
-        let seat = Seat {
+        let info = MemberInfo {
             id: node.id,
             incarnation: Some(node.incarnation),
-            standing: Standing::Voter,
+            standing: MemberRole::Voter,
             address: address.clone(),
         };
-        let members = [&[seat], self.others.as_slice()].concat();
-        let seats = if forming { Vec::new() } else { members };
+        let members = [&[info], self.others.as_slice()].concat();
+        let infos = if forming { Vec::new() } else { members };
         StatusReply {
             node,
             label: char::from(b'@' + self.id as u8).to_string(),
@@ -568,7 +568,7 @@ impl State {
             state_bytes: 0,
             clients: 1,
             configuration_index: Index(u64::from(!forming)),
-            configuration: Configuration::new(seats),
+            configuration: Configuration::new(infos),
             peers: Vec::<PeerReport>::new(),
             waits_for: Vec::new(),
             reasons: Vec::new(),

@@ -149,8 +149,8 @@ impl Api {
         let (id, status) = self.pool.with(&head.token, ask)?;
         let header = self.headers.of(self.members.own_id(head), id);
         let leader = status.leader.map(|node| {
-            let seat = status.configuration.seats().iter().find(|seat| seat.id == node);
-            self.members.leader_id(head, seat.map_or("", |seat| seat.address.as_str()))
+            let member = status.configuration.members().iter().find(|member| member.id == node);
+            self.members.leader_id(head, member.map_or("", |member| member.address.as_str()))
         });
         let bytes = Long::of(status.state_bytes);
         let response = StatusResponse {

@@ -19,8 +19,8 @@ use super::txn::{Change, Changes, Keys, within};
 /// The most bytes of keys and values that one answer has.
 const MAX_ANSWER_BYTES: u32 = 32 << 20;
 
-/// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle for
-/// its timeout, which is an hour unless the cluster was founded with another one.
+/// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle
+/// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
 
 /// The most keys that one answer has. Each takes some 400 bytes beside its own.

@@ -56,7 +56,7 @@ fn it_logs_events_as_json_objects() {
 }
 
 /// Answers the hello of node 1 as an empty node 2 of version 0.1 does. Returns the connection.
-fn answer_as_old_founder(listener: &TcpListener) -> TcpStream {
+fn answer_as_old_node(listener: &TcpListener) -> TcpStream {
     listener.set_nonblocking(true).unwrap();
     let (mut stream, _) = wait_for("node 1 to call", || listener.accept().ok());
     stream.set_nonblocking(true).unwrap();
@@ -85,7 +85,7 @@ fn a_cluster_of_a_lower_feature_level_must_be_upgraded() {
     let file = file
         .replace("Name = test\n", "Name = test\nClusterId = 00000000000000000000000000000007\n");
     start_from(&file, Begin::Together);
-    let _connection = answer_as_old_founder(&old);
+    let _connection = answer_as_old_node(&old);
     let mut gate = Gate::start(&file, &[]);
     gate.wait_for_output("cluster_outdated");
     let reply = gate.connect().ask("INCR counter");

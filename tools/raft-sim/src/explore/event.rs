@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use raft_node::model::{Body, Message, NodeId, Standing};
+use raft_node::model::{Body, MemberRole, Message, NodeId};
 use raft_node::raft::{Input, Token};
 
-use crate::script::{Host, seat};
+use crate::script::{Host, member_info};
 
 /// Messages from one node to another that arrive together, in one turn of the receiver.
 pub(super) type Letter = Rc<[Message]>;
@@ -53,10 +53,10 @@ pub(super) enum Event {
     TakeSnapshot,
     /// The log is removed as far as the snapshots allow.
     Compact,
-    /// A piece of a snapshot was read for a member.
-    ReadPiece,
-    /// A piece of a snapshot that has arrived is stored.
-    StorePiece,
+    /// A chunk of a snapshot was read for a member.
+    ReadChunk,
+    /// A chunk of a snapshot that has arrived is stored.
+    StoreChunk,
     /// A snapshot that has arrived is verified and loaded.
     Load,
 }
@@ -114,8 +114,8 @@ impl Event {
             | Event::Persist(_)
             | Event::ReadLog
             | Event::Compact
-            | Event::ReadPiece
-            | Event::StorePiece
+            | Event::ReadChunk
+            | Event::StoreChunk
             | Event::Load => return None,
         })
     }
@@ -165,16 +165,16 @@ impl Event {
             }
             Event::ChangeMembers(set) => {
                 let expected = host.raft().configuration().0;
-                let seats = voters(set).map(|id| seat(id, Standing::Voter)).collect();
-                host.handle(Input::ChangeMembers { token, expected, seats });
+                let members = voters(set).map(|id| member_info(id, MemberRole::Voter)).collect();
+                host.handle(Input::ChangeMembers { token, expected, members });
             }
             Event::DiskWaits => host.handle(Input::DiskWaiting(host.config.election_timeout)),
             Event::TakeSnapshot => {
                 host.take_snapshot();
             }
             Event::Compact => host.compact(None),
-            Event::ReadPiece => host.read_piece(false),
-            Event::StorePiece => host.store_piece(),
+            Event::ReadChunk => host.read_chunk(false),
+            Event::StoreChunk => host.store_chunk(),
             Event::Load => host.load(None),
         }
     }

@@ -31,7 +31,7 @@ const IGNORED: &[&str] = &[
 ];
 
 /// Fields that only matter with leases.
-const OF_LEASES: &[&str] = &["pledged_until", "rounds", "started"];
+const OF_LEASES: &[&str] = &["granted_until", "rounds", "started"];
 
 /// Fields of a leader that only matter if leadership is transferred or members change.
 const OF_CHANGES: &[&str] = &["lap", "was_heard"];

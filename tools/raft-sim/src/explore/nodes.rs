@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use hashbrown::HashMap;
-use raft_node::model::{Body, Configuration, EntryKind, Index, Message, Seat, Standing, Term};
+use raft_node::model::{
+    Body, Configuration, EntryKind, Index, MemberInfo, MemberRole, Message, Term,
+};
 use raft_node::raft::{Output, RoleKind};
 
 use super::entries::Entries;
@@ -244,15 +246,15 @@ impl Nodes {
         events.extend((1..=self.scope.limit(Limited::Read)).map(Event::Read));
         if host.raft().leads().is_some() {
             events.push(Event::Propose);
-            let seats = host.raft().configuration().1.seats().iter();
-            events.extend(seats.map(|seat| Event::Transfer(seat.id.number() as u8)));
+            let members = host.raft().configuration().1.members().iter();
+            events.extend(members.map(|member| Event::Transfer(member.id.number() as u8)));
             events.extend(self.scope.members.iter().copied().map(Event::ChangeMembers));
             events.extend((writes > 0).then_some(Event::DiskWaits));
         }
         events.push(Event::TakeSnapshot);
         events.extend((!host.files.compactions.is_empty()).then_some(Event::Compact));
-        events.extend((!host.files.reads.is_empty()).then_some(Event::ReadPiece));
-        events.extend((!host.files.stores.is_empty()).then_some(Event::StorePiece));
+        events.extend((!host.files.reads.is_empty()).then_some(Event::ReadChunk));
+        events.extend((!host.files.stores.is_empty()).then_some(Event::StoreChunk));
         events.extend(host.files.loading.map(|_| Event::Load));
         events.retain(|event| event.limited(host).is_none_or(|kind| self.scope.limit(kind) > 0));
         events
@@ -298,7 +300,7 @@ fn happen(before: &Host, event: Event, letters: &[Letter]) -> Result<Outcome, St
 /// The last configuration in the log is in force.
 fn check_configuration(host: &Host) {
     let has_members = |entry: &&Stored| {
-        matches!(entry.header.kind, EntryKind::FOUNDING | EntryKind::CONFIGURATION)
+        matches!(entry.header.kind, EntryKind::BOOTSTRAP | EntryKind::CONFIGURATION)
     };
     let last = host.entries.iter().rfind(has_members).map(|entry| entry.header.id.index);
     let in_force = host.raft().configuration().0;
@@ -324,7 +326,7 @@ fn check_heard_leader(before: &Host, now: &Host, letter: &Letter) {
 fn check_new_voters(leader: &Host, next: &Configuration) {
     let status = leader.raft().status();
     let joined = leader.raft().committed_configuration().0;
-    let is_new = |member| next.seat(member).is_some_and(|it| it.standing == Standing::Incoming);
+    let is_new = |member| next.member(member).is_some_and(|it| it.standing == MemberRole::Incoming);
     for peer in status.peers.iter().filter(|peer| is_new(peer.member)) {
         assert!(peer.matched >= joined, "node {} gets a vote without the log", peer.member);
     }
@@ -353,13 +355,15 @@ fn sight(host: &Host) -> Sight {
         disk: Entries::new(covered(host.disk.base.index).chain(disk)),
         commit: raft.commit(),
         voters: [
-            set(raft.configuration().1, Standing::votes_in_outgoing),
-            set(raft.configuration().1, Standing::votes_in_incoming),
+            set(raft.configuration().1, MemberRole::votes_in_outgoing),
+            set(raft.configuration().1, MemberRole::votes_in_incoming),
         ],
     }
 }
 
-fn set(configuration: &Configuration, votes: impl Fn(Standing) -> bool) -> u8 {
-    let seats = configuration.seats().iter().filter(|seat| votes(seat.standing));
-    seats.filter_map(Seat::member).fold(0, |set, member| set | 1 << (member.id.number() - 1))
+fn set(configuration: &Configuration, votes: impl Fn(MemberRole) -> bool) -> u8 {
+    let members = configuration.members().iter().filter(|info| votes(info.standing));
+    members
+        .filter_map(MemberInfo::identity)
+        .fold(0, |set, member| set | 1 << (member.id.number() - 1))
 }

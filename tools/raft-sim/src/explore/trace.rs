@@ -93,8 +93,8 @@ impl Writer {
             }
             Event::TakeSnapshot => format!("snapshot {node}"),
             Event::Compact => format!("compact {node}"),
-            Event::ReadPiece => format!("read-piece {node}"),
-            Event::StorePiece => format!("store {node}"),
+            Event::ReadChunk => format!("read-piece {node}"),
+            Event::StoreChunk => format!("store {node}"),
             Event::Load => format!("load {node}"),
         };
         self.carry_out(command);

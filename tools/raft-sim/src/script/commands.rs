@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use raft_node::model::{
     Boot, Configuration, EntryHeader, EntryKind, HardState, Incarnation, Index, LogId, LogTime,
-    Member, Message, NodeId, Seat, Standing, Term,
+    Member, MemberInfo, MemberRole, Message, NodeId, Term,
 };
 use raft_node::raft::{Input, Token};
 
-use super::host::{Disk, Host, Stored, config, empty, founded, member, seat};
+use super::host::{Disk, Host, Stored, bootstrapped, config, empty, member, member_info};
 use super::recovery::recovers;
 use super::show;
 
@@ -118,7 +118,7 @@ impl World {
             "propose" => self.propose(&arguments),
             "read" => self.read(&arguments),
             "transfer" => self.transfer(&arguments),
-            "seat" => self.seat(&arguments),
+            "seat" => self.fill_vacancy(&arguments),
             "members" => self.members(&arguments),
             "disk-waiting" => {
                 let age = duration(arguments.plain[1]);
@@ -151,9 +151,9 @@ impl World {
                 let to = arguments.named.get("to").map(|to| Index(number(to)));
                 self.on(arguments.node(), |host| host.compact(to));
             }
-            "read-piece" => self.on(arguments.node(), |host| host.read_piece(false)),
-            "lose-piece" => self.on(arguments.node(), |host| host.read_piece(true)),
-            "store" => self.on(arguments.node(), Host::store_piece),
+            "read-piece" => self.on(arguments.node(), |host| host.read_chunk(false)),
+            "lose-piece" => self.on(arguments.node(), |host| host.read_chunk(true)),
+            "store" => self.on(arguments.node(), Host::store_chunk),
             "load" => {
                 let bad = arguments.named.get("bad").map(|bad| number(bad));
                 self.on(arguments.node(), |host| host.load(bad));
@@ -169,19 +169,22 @@ impl World {
     }
 
     /// `cluster 3 [vacant=N] [learner=N] [spare=2] [option=value ...]`: begins a new cluster. Nodes
-    /// 1 to 3 are running and hold the founding entry, nodes 4 and 5 hold nothing.
+    /// 1 to 3 are running and hold the bootstrap entry, nodes 4 and 5 hold nothing.
     fn cluster(&mut self, arguments: &Arguments<'_>) {
         *self = World::default();
         let count: u16 = arguments.node();
         let vacant = arguments.number("vacant", 0);
         let learner = arguments.number("learner", 0);
-        let seats = (1..=count).map(|id| {
-            let seat = seat(id, if id == learner { Standing::Learner } else { Standing::Voter });
-            if id == vacant { Seat { incarnation: None, ..seat } } else { seat }
+        let members = (1..=count).map(|id| {
+            let member = member_info(
+                id,
+                if id == learner { MemberRole::Learner } else { MemberRole::Voter },
+            );
+            if id == vacant { MemberInfo { incarnation: None, ..member } } else { member }
         });
-        let configuration = Configuration::new(seats.collect());
+        let configuration = Configuration::new(members.collect());
         for id in 1..=count {
-            self.add(id, founded(&configuration), arguments);
+            self.add(id, bootstrapped(&configuration), arguments);
             self.start(id);
         }
         for id in count + 1..=count + arguments.number("spare", 0) {
@@ -191,12 +194,13 @@ impl World {
     }
 
     /// `node 2 terms=1,1,2 [term=3] [voters=5] [base=3@1] [option=value ...]`: adds a node. Its log
-    /// holds entries of these terms, after the founding entry or after the base.
+    /// holds entries of these terms, after the bootstrap entry or after the base.
     fn node(&mut self, arguments: &Arguments<'_>) {
         let id = arguments.node();
-        let voters = (1..=arguments.number("voters", 3)).map(|id| seat(id, Standing::Voter));
+        let voters =
+            (1..=arguments.number("voters", 3)).map(|id| member_info(id, MemberRole::Voter));
         let configuration = Configuration::new(voters.collect());
-        self.add(id, founded(&configuration), arguments);
+        self.add(id, bootstrapped(&configuration), arguments);
         let disk = &mut self.hosts.get_mut(&id).expect("just added").disk;
         if let Some(base) = arguments.named.get("base") {
             disk.begin_behind(log_id(base), configuration);
@@ -345,14 +349,14 @@ impl World {
         self.input(arguments.node(), Input::Transfer { token, to, reason: "asked for" });
     }
 
-    /// `seat 1 3`: node 1 fills the vacant seat of node 3.
-    fn seat(&mut self, arguments: &Arguments<'_>) {
+    /// `seat 1 3`: node 1 fills the vacancy of node 3.
+    fn fill_vacancy(&mut self, arguments: &Arguments<'_>) {
         let who = number(arguments.plain[1]);
         let incarnation = Incarnation(arguments.number("incarnation", u128::from(who)));
         let who = Member { incarnation, ..member(who) };
         let token = self.token();
         let address = format!("host{who}:3111");
-        self.input(arguments.node(), Input::Seat { token, member: who, address });
+        self.input(arguments.node(), Input::FillVacancy { token, member: who, address });
     }
 
     /// `members 1 voters=1,2,4 [learners=5] [expect=7] [life=3:13] [address=4:host4:9]`: asks node
@@ -362,19 +366,19 @@ impl World {
         let id = arguments.node();
         let named = |name| arguments.named.get(name).copied().unwrap_or_default();
         let ids = |name| named(name).split(',').filter(|word| !word.is_empty()).map(number);
-        let voters = ids("voters").map(|id| seat(id, Standing::Voter));
-        let learners = ids("learners").map(|id| seat(id, Standing::Learner));
-        let mut seats: Vec<Seat> = voters.chain(learners).collect();
-        for seat in &mut seats {
+        let voters = ids("voters").map(|id| member_info(id, MemberRole::Voter));
+        let learners = ids("learners").map(|id| member_info(id, MemberRole::Learner));
+        let mut members: Vec<MemberInfo> = voters.chain(learners).collect();
+        for member in &mut members {
             match named("life").split_once(':') {
-                Some((id, life)) if number::<u16>(id) == seat.id.number() => {
-                    seat.incarnation = Some(Incarnation(number(life)));
+                Some((id, life)) if number::<u16>(id) == member.id.number() => {
+                    member.incarnation = Some(Incarnation(number(life)));
                 }
                 _ => {}
             }
             match named("address").split_once(':') {
-                Some((id, address)) if number::<u16>(id) == seat.id.number() => {
-                    seat.address = address.to_owned();
+                Some((id, address)) if number::<u16>(id) == member.id.number() => {
+                    member.address = address.to_owned();
                 }
                 _ => {}
             }
@@ -382,7 +386,7 @@ impl World {
         let expected = self.hosts[&id].raft().status().configuration.0;
         let expected = Index(arguments.number("expect", expected.0));
         let token = self.token();
-        self.input(id, Input::ChangeMembers { token, expected, seats });
+        self.input(id, Input::ChangeMembers { token, expected, members });
     }
 
     /// `connect 1 2 [boot=7]`: node 1 has a new connection to node 2.

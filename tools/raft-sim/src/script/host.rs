@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use raft_node::model::{
-    Append, Batch, BatchBuilder, Body, Boot, ClusterId, Configuration, ENTRY_HEADER_BYTES,
-    EntryHeader, EntryKind, Epoch, Founding, HardState, Incarnation, Index, LogId, LogTime, Member,
-    Message, NodeId, Seat, Span, Standing, Term, TermRun, Time, WriteSeq,
+    Append, Batch, BatchBuilder, Body, Boot, Bootstrap, ClusterId, Configuration,
+    ENTRY_HEADER_BYTES, EntryHeader, EntryKind, Epoch, HardState, Incarnation, Index, LogId,
+    LogTime, Member, MemberInfo, MemberRole, Message, NodeId, Span, Term, TermRun, Time, WriteSeq,
 };
 use raft_node::raft::{Config, Input, Output, Raft, Restored, Token, Write};
 
@@ -34,7 +34,7 @@ impl Stored {
 /// The durable state, which survives a power cut.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    /// Term, vote and pledge.
+    /// Term, vote and lease grant.
     pub hard_state: HardState,
     /// The id of the entry before the first one of the log.
     pub base: LogId,
@@ -442,8 +442,8 @@ pub fn batch_of(entries: &[Stored]) -> Batch {
 
 fn configuration_in(entry: &Stored) -> Option<Configuration> {
     match entry.header.kind {
-        EntryKind::FOUNDING => {
-            Some(Founding::decode(&entry.payload).expect("a founding").configuration)
+        EntryKind::BOOTSTRAP => {
+            Some(Bootstrap::decode(&entry.payload).expect("a bootstrap").configuration)
         }
         EntryKind::CONFIGURATION => {
             let mut reader = raft_node::model::ByteReader::new(&entry.payload);
@@ -465,15 +465,15 @@ pub fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).expect("ids begin at 1"), incarnation: Incarnation(id.into()) }
 }
 
-/// The seat of member `id`.
-pub fn seat(id: u16, standing: Standing) -> Seat {
+/// Member `id` with this role.
+pub fn member_info(id: u16, standing: MemberRole) -> MemberInfo {
     let Member { id, incarnation } = member(id);
-    Seat { id, incarnation: Some(incarnation), standing, address: format!("host{id}:3111") }
+    MemberInfo { id, incarnation: Some(incarnation), standing, address: format!("host{id}:3111") }
 }
 
-/// The founding entry of a cluster with these members.
-pub(crate) fn founding(configuration: &Configuration) -> Stored {
-    let founding = Founding {
+/// The bootstrap entry of a cluster with these members.
+pub(crate) fn bootstrap(configuration: &Configuration) -> Stored {
+    let bootstrap = Bootstrap {
         cluster: ClusterId(1),
         epoch: Epoch(0),
         founder: NodeId::new(1).expect("not 0"),
@@ -483,22 +483,22 @@ pub(crate) fn founding(configuration: &Configuration) -> Stored {
         restored: None,
     };
     let mut payload = Vec::new();
-    founding.encode(&mut payload);
+    bootstrap.encode(&mut payload);
     let id = LogId::new(Term(0), Index(1));
-    Stored { header: EntryHeader { kind: EntryKind::FOUNDING, id, time: LogTime(0) }, payload }
+    Stored { header: EntryHeader { kind: EntryKind::BOOTSTRAP, id, time: LogTime(0) }, payload }
 }
 
 /// A disk without any entry.
 pub fn empty() -> Disk {
-    Disk { entries: Vec::new(), ..founded(&Configuration::default()) }
+    Disk { entries: Vec::new(), ..bootstrapped(&Configuration::default()) }
 }
 
-/// A disk that only holds the founding entry.
-pub fn founded(configuration: &Configuration) -> Disk {
+/// A disk that only holds the bootstrap entry.
+pub fn bootstrapped(configuration: &Configuration) -> Disk {
     Disk {
         hard_state: HardState::default(),
         base: LogId::ORIGIN,
-        entries: vec![founding(configuration)],
+        entries: vec![bootstrap(configuration)],
         snapshots: Vec::new(),
         part: None,
         boot: Boot(0),

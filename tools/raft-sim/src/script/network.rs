@@ -86,11 +86,11 @@ impl World {
                 let index = Index(arguments.number("index", 0));
                 Body::ReadIndexReply { question, confirmed: Some((index, LogTime(0))) }
             }
-            // A piece of the sender's newest snapshot.
+            // A chunk of the sender's newest snapshot.
             "piece" => {
                 let snapshot = &self.hosts[&from.id.number()].disk.snapshots[0];
                 let (at, bytes) = (arguments.number("at", 0), arguments.number("bytes", 0));
-                Body::Piece(snapshot.piece(at, bytes))
+                Body::Piece(snapshot.chunk(at, bytes))
             }
             "append" => {
                 let prev = id("prev");

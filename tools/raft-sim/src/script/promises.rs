@@ -1,6 +1,6 @@
 //! What a message says about its sender's disk.
 
-use raft_node::model::{AppendReply, Body, Index, Member, Message, PieceReply, Receipt};
+use raft_node::model::{AppendReply, Body, ChunkReply, Index, Member, Message, Receipt};
 
 use super::host::Host;
 
@@ -15,7 +15,7 @@ pub fn broken_promise(host: &Host, message: &Message) -> Option<&'static str> {
     let is_kept = match &message.body {
         Body::Vote { .. } => has_voted(host.me()),
         Body::VoteReply { granted: true } => has_voted(message.to),
-        Body::PieceReply(PieceReply { snapshot, receipt: Receipt::Done }) => {
+        Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Done }) => {
             host.disk.holds(snapshot.last)
         }
         Body::AppendReply(

@@ -1,6 +1,6 @@
 //! Whether a cluster works again once nothing goes wrong any more.
 
-use raft_node::model::{Index, Member, Message, Seat};
+use raft_node::model::{Index, Member, MemberInfo, Message};
 use raft_node::raft::{Input, Token};
 
 use super::host::Host;
@@ -68,9 +68,9 @@ fn is_done(hosts: &[Host], goal: Index) -> bool {
     };
     let status = leader.raft().status();
     let configuration = &status.configuration.1;
-    let is_member = |member: Member| configuration.seat(member).is_some();
+    let is_member = |member: Member| configuration.member(member).is_some();
     let runs = |member: Member| running().any(|host| host.me() == member);
-    let all_run = configuration.seats().iter().filter_map(Seat::member).all(runs);
+    let all_run = configuration.members().iter().filter_map(MemberInfo::identity).all(runs);
     let last = status.last;
     (!all_run || status.voter && status.change.is_none())
         && last.index >= goal

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use raft_node::model::{
-    AppendReply, Batch, Body, Configuration, EntryKind, Incarnation, LogId, Message, Piece,
-    PieceReply, ReadQuestion, Receipt, Span, Standing,
+    AppendReply, Batch, Body, Chunk, ChunkReply, Configuration, EntryKind, Incarnation, LogId,
+    MemberRole, Message, ReadQuestion, Receipt, Span,
 };
 use raft_node::raft::{Event, Output, Refusal, RoleKind, Status};
 
@@ -44,7 +44,7 @@ fn body(body: &Body) -> String {
         Body::Heartbeat { round, commit, log_time: _, levels } => {
             let levels: Vec<String> = levels
                 .iter()
-                .map(|level| format!("{}:{}/b{}", level.member, level.matched, level.boot))
+                .map(|peer| format!("{}:{}/b{}", peer.member, peer.matched, peer.boot))
                 .collect();
             format!("Heartbeat round={round} commit={commit} [{}]", levels.join(" "))
         }
@@ -54,13 +54,13 @@ fn body(body: &Body) -> String {
             format!("HeartbeatReply round={round} matched={matched} durable={durable}{pledge}")
         }
         Body::TimeoutNow => "TimeoutNow".to_owned(),
-        Body::Piece(Piece { snapshot, offset, bytes }) => {
+        Body::Piece(Chunk { snapshot, offset, bytes }) => {
             format!("Piece {} {offset}+{}", snapshot.last, bytes.len())
         }
-        Body::PieceReply(PieceReply { snapshot, receipt: Receipt::Has(offset) }) => {
+        Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Has(offset) }) => {
             format!("PieceReply {} has {offset}", snapshot.last)
         }
-        Body::PieceReply(PieceReply { snapshot, receipt: Receipt::Done }) => {
+        Body::PieceReply(ChunkReply { snapshot, receipt: Receipt::Done }) => {
             format!("PieceReply {} done", snapshot.last)
         }
         Body::ReadIndex(question) => format!("ReadIndex {}", self::question(*question)),
@@ -139,11 +139,11 @@ pub(crate) fn output(host: &Host, output: &Output) -> Option<String> {
         Output::Transferred(token) => format!("transferred #{}", token.0),
         Output::Unchanged { token, index } => format!("unchanged #{} since {index}", token.0),
         Output::Release(index) => format!("release {index}"),
-        Output::ReadPiece { peer, snapshot, offset, max_bytes, .. } => {
+        Output::ReadChunk { peer, snapshot, offset, max_bytes, .. } => {
             format!("read {offset}+{max_bytes} of snapshot {} for {peer}", snapshot.last)
         }
-        Output::SendPiece { .. } => return None,
-        Output::StorePiece { snapshot, offset, bytes } => {
+        Output::SendChunk { .. } => return None,
+        Output::StoreChunk { snapshot, offset, bytes } => {
             format!("store {offset}+{} of snapshot {}", bytes.len(), snapshot.last)
         }
         Output::LoadReceived(snapshot) => format!("load snapshot {}", snapshot.last),
@@ -177,7 +177,7 @@ fn refusal(reason: Refusal) -> String {
         Refusal::NoTarget => "no target".to_owned(),
         Refusal::TransferFailed => "transfer failed".to_owned(),
         Refusal::NotYet => "not yet".to_owned(),
-        Refusal::NoSeat => "no seat".to_owned(),
+        Refusal::NoVacancy => "no seat".to_owned(),
         Refusal::Change(reason) => reason.to_string(),
     }
 }
@@ -233,24 +233,24 @@ pub(crate) fn role(role: RoleKind) -> &'static str {
     }
 }
 
-/// The members and their standings.
+/// The members and their roles.
 pub(crate) fn configuration(configuration: &Configuration) -> String {
-    let seats = configuration.seats().iter().map(|seat| {
-        let vacant = if seat.incarnation.is_none() { "?" } else { "" };
-        let standing = match seat.standing {
-            Standing::Learner => " learner",
-            Standing::Voter => "",
-            Standing::Incoming => " incoming",
-            Standing::Outgoing => " outgoing",
-            Standing::Demoted => " demoted",
-            Standing::Joining => " joining",
-            Standing::Leaving => " leaving",
-            Standing::Retiring => " retiring",
+    let members = configuration.members().iter().map(|info| {
+        let vacant = if info.incarnation.is_none() { "?" } else { "" };
+        let role = match info.standing {
+            MemberRole::Learner => " learner",
+            MemberRole::Voter => "",
+            MemberRole::Incoming => " incoming",
+            MemberRole::Outgoing => " outgoing",
+            MemberRole::Demoted => " demoted",
+            MemberRole::Joining => " joining",
+            MemberRole::Leaving => " leaving",
+            MemberRole::Retiring => " retiring",
         };
-        let life = life(seat.id.number(), seat.incarnation);
-        let moved = (seat.address != format!("host{}:3111", seat.id)).then_some(&seat.address);
+        let life = life(info.id.number(), info.incarnation);
+        let moved = (info.address != format!("host{}:3111", info.id)).then_some(&info.address);
         let moved = moved.map_or(String::new(), |address| format!(" at {address}"));
-        format!("{}{life}{vacant}{standing}{moved}", seat.id)
+        format!("{}{life}{vacant}{role}{moved}", info.id)
     });
     let gone = configuration.removed().iter();
     let gone: Vec<String> = gone
@@ -258,7 +258,7 @@ pub(crate) fn configuration(configuration: &Configuration) -> String {
         .collect();
     let gone =
         if gone.is_empty() { String::new() } else { format!(" without {}", gone.join(", ")) };
-    format!("({}){gone}", seats.collect::<Vec<_>>().join(", "))
+    format!("({}){gone}", members.collect::<Vec<_>>().join(", "))
 }
 
 /// The node's incarnation, unless it is the first one.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes};
 use raft_node::model::{
-    Body, ByteReader, Configuration, Hash128, Index, LogId, LogTime, Member, Message, Piece,
+    Body, ByteReader, Chunk, Configuration, Hash128, Index, LogId, LogTime, Member, Message,
     SnapshotId, Span, Term,
 };
 use raft_node::raft::{Input, Output};
@@ -64,11 +64,11 @@ impl Snapshot {
         Snapshot { id, configuration, machine: machine.clone(), bytes: bytes.into() }
     }
 
-    /// A piece of the file, with at most `bytes` bytes.
-    pub(crate) fn piece(&self, offset: u64, bytes: u64) -> Piece {
+    /// A chunk of the file, with at most `bytes` bytes.
+    pub(crate) fn chunk(&self, offset: u64, bytes: u64) -> Chunk {
         let end = (offset + bytes).min(self.id.bytes);
         let bytes = self.bytes.slice(offset as usize..end as usize);
-        Piece { snapshot: self.id, offset, bytes }
+        Chunk { snapshot: self.id, offset, bytes }
     }
 
     /// Decodes a file, if it matches this id.
@@ -104,9 +104,9 @@ pub struct Part {
     pub bytes: Vec<u8>,
 }
 
-/// A pending read of a piece.
+/// A pending read of a chunk.
 #[derive(Clone, Debug)]
-pub(crate) struct PieceRead {
+pub(crate) struct ChunkRead {
     peer: Member,
     ticket: u64,
     snapshot: SnapshotId,
@@ -117,17 +117,17 @@ pub(crate) struct PieceRead {
 /// The pending work of the file thread, in order for each kind, and its last results.
 #[derive(Clone, Default, Debug)]
 pub struct Files {
-    /// Pieces to read for other members.
-    pub(crate) reads: VecDeque<PieceRead>,
-    /// Pieces to store.
-    pub(crate) stores: VecDeque<Piece>,
+    /// Chunks to read for other members.
+    pub(crate) reads: VecDeque<ChunkRead>,
+    /// Chunks to store.
+    pub(crate) stores: VecDeque<Chunk>,
     /// The received snapshot to verify and load.
     pub(crate) loading: Option<SnapshotId>,
     /// How far the log may be removed, and how far no other member needs it.
     pub(crate) compactions: VecDeque<(Index, Index)>,
     /// The last snapshot that was loaded, until it is installed.
     pub loaded: Option<Snapshot>,
-    at_hand: BTreeMap<Member, Piece>,
+    at_hand: BTreeMap<Member, Chunk>,
 }
 
 impl Files {
@@ -137,7 +137,7 @@ impl Files {
         snapshot: SnapshotId,
         (offset, max_bytes): (u64, u64),
     ) {
-        self.reads.push_back(PieceRead { peer, ticket, snapshot, offset, max_bytes });
+        self.reads.push_back(ChunkRead { peer, ticket, snapshot, offset, max_bytes });
     }
 
     /// Whether anything but compaction is to do.
@@ -150,20 +150,20 @@ impl Host {
     /// Carries out what the core asks for about snapshots. Other outputs need nothing.
     pub(super) fn carry_out_for_files(&mut self, output: Output) {
         match output {
-            Output::ReadPiece { peer, ticket, snapshot, offset, max_bytes } => {
+            Output::ReadChunk { peer, ticket, snapshot, offset, max_bytes } => {
                 self.files.read((peer, ticket), snapshot, (offset, max_bytes));
             }
-            Output::SendPiece { to, term, snapshot, offset, bytes } => {
-                self.send_piece((to, term), snapshot, (offset, bytes));
+            Output::SendChunk { to, term, snapshot, offset, bytes } => {
+                self.send_chunk((to, term), snapshot, (offset, bytes));
             }
-            Output::StorePiece { snapshot, offset, bytes } => {
-                self.files.stores.push_back(Piece { snapshot, offset, bytes });
+            Output::StoreChunk { snapshot, offset, bytes } => {
+                self.files.stores.push_back(Chunk { snapshot, offset, bytes });
             }
             Output::LoadReceived(snapshot) => {
                 assert_eq!(self.files.loading.replace(snapshot), None, "one at a time");
             }
             Output::DiscardReceived(snapshot) => {
-                self.files.stores.retain(|piece| piece.snapshot != snapshot);
+                self.files.stores.retain(|chunk| chunk.snapshot != snapshot);
                 self.disk.part.take_if(|part| part.snapshot == snapshot);
             }
             Output::Install { snapshot, begins_anew } => self.install(snapshot, begins_anew),
@@ -194,35 +194,35 @@ impl Host {
         Some(id)
     }
 
-    /// Answers the oldest read of a piece. `lost`: the file turns out to be damaged.
-    pub fn read_piece(&mut self, lost: bool) {
+    /// Answers the oldest read of a chunk. `lost`: the file turns out to be damaged.
+    pub fn read_chunk(&mut self, lost: bool) {
         let Some(read) = self.files.reads.pop_front() else { return };
-        let PieceRead { peer, ticket, snapshot, offset, max_bytes } = read;
+        let ChunkRead { peer, ticket, snapshot, offset, max_bytes } = read;
         let found = self.disk.snapshots.iter().find(|kept| kept.id == snapshot);
         let Some(file) = found.filter(|_| !lost) else {
-            return self.handle(Input::PieceLost { peer, ticket });
+            return self.handle(Input::ChunkLost { peer, ticket });
         };
-        let piece = file.piece(offset, max_bytes);
-        let length = piece.bytes.len() as u64;
-        self.files.at_hand.insert(peer, piece);
-        self.handle(Input::PieceRead { peer, ticket, bytes: length });
+        let chunk = file.chunk(offset, max_bytes);
+        let length = chunk.bytes.len() as u64;
+        self.files.at_hand.insert(peer, chunk);
+        self.handle(Input::ChunkRead { peer, ticket, bytes: length });
     }
 
-    pub(crate) fn send_piece(
+    pub(crate) fn send_chunk(
         &mut self,
         (to, term): (Member, Term),
         snapshot: SnapshotId,
         (offset, bytes): (u64, u64),
     ) {
-        let piece = self.files.at_hand.remove(&to).expect("it was read for this member");
-        assert_eq!((piece.snapshot, piece.offset), (snapshot, offset), "what was read last");
-        assert_eq!(piece.bytes.len() as u64, bytes);
-        self.outbox.push_back(Message { from: self.me(), to, term, body: Body::Piece(piece) });
+        let chunk = self.files.at_hand.remove(&to).expect("it was read for this member");
+        assert_eq!((chunk.snapshot, chunk.offset), (snapshot, offset), "what was read last");
+        assert_eq!(chunk.bytes.len() as u64, bytes);
+        self.outbox.push_back(Message { from: self.me(), to, term, body: Body::Piece(chunk) });
     }
 
-    /// Stores the oldest piece that has arrived.
-    pub fn store_piece(&mut self) {
-        let Some(Piece { snapshot, offset, bytes }) = self.files.stores.pop_front() else { return };
+    /// Stores the oldest chunk that has arrived.
+    pub fn store_chunk(&mut self) {
+        let Some(Chunk { snapshot, offset, bytes }) = self.files.stores.pop_front() else { return };
         let fresh = Part { snapshot, bytes: Vec::new() };
         let part = self.disk.part.take().filter(|part| part.snapshot == snapshot);
         let mut part = part.unwrap_or(fresh);
@@ -231,7 +231,7 @@ impl Host {
         part.bytes.extend_from_slice(&bytes);
         let has = part.bytes.len() as u64;
         self.disk.part = Some(part);
-        self.handle(Input::PieceStored { snapshot, has });
+        self.handle(Input::ChunkStored { snapshot, has });
     }
 
     /// Verifies a received file and gives it its final name. `bad`: the file turns out to be
@@ -270,8 +270,8 @@ impl Host {
 
     /// Does one piece of work of each kind.
     pub fn work_on_files(&mut self) {
-        self.read_piece(false);
-        self.store_piece();
+        self.read_chunk(false);
+        self.store_chunk();
         self.load(None);
     }
 

@@ -5,28 +5,28 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::model::{Boot, Configuration, Index, Member, PeerLevel, StartNumber, Term};
+use raft_node::model::{Boot, Configuration, Index, Member, PeerMatch, StartNumber, Term};
 use raft_node::wire::Party;
 
 /// What one process knows of the others.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    levels: BTreeMap<Member, Level>,
+    matches: BTreeMap<Member, KnownMatch>,
     /// The latest start of each member that it admitted.
     starts: BTreeMap<Member, (Boot, StartNumber)>,
 }
 
-/// The levels that a leader sends in its term, and its commit index.
+/// The match indexes that a leader sends in its term, and its commit index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Told<'a> {
     pub(crate) term: Term,
     pub(crate) commit: Index,
-    pub(crate) levels: &'a [PeerLevel],
+    pub(crate) matches: &'a [PeerMatch],
 }
 
 /// What a leader has sent about one member.
 #[derive(Clone, Copy, Debug, Default)]
-struct Level {
+struct KnownMatch {
     term: Term,
     matched: Index,
     /// How much of the committed log the member has acknowledged.
@@ -35,26 +35,27 @@ struct Level {
 }
 
 impl Admission {
-    /// Members that the leader doesn't mention and that have no seat, as far as the process knows,
-    /// may be forgotten.
-    pub(crate) fn forget_others(&mut self, told: &Told<'_>, members: Option<&Configuration>) {
-        if told.commit <= Index(1) || told.levels.is_empty() {
+    /// Members that the leader doesn't mention and that aren't in the configuration, as far as the
+    /// process knows, may be forgotten.
+    pub(crate) fn forget_others(&mut self, told: &Told<'_>, configuration: Option<&Configuration>) {
+        if told.commit <= Index(1) || told.matches.is_empty() {
             return;
         }
-        let is_told = |one: &Member| told.levels.iter().any(|level| level.member == *one);
-        let has_seat = |one| members.is_some_and(|members| members.seat(one).is_some());
-        self.levels.retain(|one, _| is_told(one) || has_seat(*one));
+        let is_told = |one: &Member| told.matches.iter().any(|peer| peer.member == *one);
+        let is_listed =
+            |one| configuration.is_some_and(|configuration| configuration.member(one).is_some());
+        self.matches.retain(|one, _| is_told(one) || is_listed(*one));
     }
 
-    /// A leader sends the levels of the members.
+    /// A leader sends the match indexes of the members.
     pub(crate) fn learn(&mut self, told: &Told<'_>, members: Option<&Configuration>) {
-        let Told { term, commit, levels } = *told;
+        let Told { term, commit, matches } = *told;
         if commit <= Index(1) {
             return;
         }
         self.forget_others(told, members);
-        for PeerLevel { member, matched, boot } in levels.iter().copied() {
-            let known = self.levels.entry(member).or_default();
+        for PeerMatch { member, matched, boot } in matches.iter().copied() {
+            let known = self.matches.entry(member).or_default();
             known.boot = known.boot.max(boot);
             known.floor = known.floor.max(matched.min(commit));
             if matched > Index::ZERO && term >= known.term {
@@ -66,8 +67,8 @@ impl Admission {
 
     /// The process admits a node. Returns why it shouldn't have.
     ///
-    /// Levels about the very same start may be newer than its handshake. That is no reason to
-    /// refuse it.
+    /// Match indexes about the very same start may be newer than its handshake. That is no reason
+    /// to refuse it.
     pub(crate) fn admits(&mut self, party: &Party) -> Option<String> {
         let member = party.member?;
         let said = format!(
@@ -79,7 +80,7 @@ impl Admission {
         {
             return Some(format!("{said}, is admitted after another start {boot}"));
         }
-        let known = self.levels.get(&member).filter(|_| party.cluster.is_some())?;
+        let known = self.matches.get(&member).filter(|_| party.cluster.is_some())?;
         let last = party.last.index;
         let lost = party.boot < known.boot
             || party.boot > known.boot
@@ -123,8 +124,8 @@ mod tests {
     /// The process was told that start 4 had entry 20 in term 5, with entry 10 committed.
     fn told() -> Admission {
         let mut admission = Admission::default();
-        let level = PeerLevel { member: member(), matched: Index(20), boot: Boot(4) };
-        admission.learn(&Told { term: Term(5), commit: Index(10), levels: &[level] }, None);
+        let peer = PeerMatch { member: member(), matched: Index(20), boot: Boot(4) };
+        admission.learn(&Told { term: Term(5), commit: Index(10), matches: &[peer] }, None);
         admission
     }
 
@@ -152,8 +153,8 @@ mod tests {
     #[test]
     fn nothing_is_taken_from_a_leader_that_has_committed_nothing() {
         let mut admission = Admission::default();
-        let level = PeerLevel { member: member(), matched: Index(20), boot: Boot(4) };
-        admission.learn(&Told { term: Term(5), commit: Index(1), levels: &[level] }, None);
+        let peer = PeerMatch { member: member(), matched: Index(20), boot: Boot(4) };
+        admission.learn(&Told { term: Term(5), commit: Index(1), matches: &[peer] }, None);
         assert_eq!(admission.admits(&party(1, 1, 1, 1)), None);
     }
 }

@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use raft_node::model::{Configuration, Index, LogId, Member, Term};
 
-/// The place of a founding entry. At first there may be several.
-const FOUNDING: LogId = LogId { term: Term::ZERO, index: Index(1) };
+/// The place of a bootstrap entry. At first there may be several.
+const BOOTSTRAP: LogId = LogId { term: Term::ZERO, index: Index(1) };
 
 /// The latest committed configuration, and all that were seen after it.
 #[derive(Debug, Default)]
@@ -16,17 +16,17 @@ pub(crate) struct Configurations {
     open: BTreeMap<LogId, Rc<Configuration>>,
     /// All that leaders have created.
     made: BTreeMap<LogId, Rc<Configuration>>,
-    /// All foundings, also those that have given way to another.
-    founded: Vec<Rc<Configuration>>,
+    /// All bootstrap entries, also those that have given way to another.
+    bootstrapped: Vec<Rc<Configuration>>,
 }
 
 impl Configurations {
-    /// A leader has created a configuration, or a node has stored a founding one.
+    /// A leader has created a configuration, or a node has stored a bootstrap entry.
     pub(crate) fn is_made(&mut self, id: LogId, members: &Rc<Configuration>) {
-        if id != FOUNDING {
+        if id != BOOTSTRAP {
             self.made.entry(id).or_insert_with(|| Rc::clone(members));
-        } else if !self.founded.contains(members) {
-            self.founded.push(Rc::clone(members));
+        } else if !self.bootstrapped.contains(members) {
+            self.bootstrapped.push(Rc::clone(members));
         }
     }
 
@@ -38,8 +38,8 @@ impl Configurations {
         members: &Configuration,
     ) -> bool {
         let is_it = |made: &Rc<Configuration>| made.as_ref() == members;
-        if index == FOUNDING.index {
-            return self.founded.iter().any(is_it);
+        if index == BOOTSTRAP.index {
+            return self.bootstrapped.iter().any(is_it);
         }
         match id {
             Some(id) => self.made.get(&id).is_some_and(is_it),
@@ -53,15 +53,15 @@ impl Configurations {
     /// A node enters a configuration that isn't known to be committed.
     pub(crate) fn entered(&mut self, id: LogId, members: &Rc<Configuration>) {
         let entered = self.open.entry(id).or_insert_with(|| Rc::clone(members));
-        if id == FOUNDING {
-            // A node that gives up its founding enters another one.
+        if id == BOOTSTRAP {
+            // A node that gives up its bootstrap entry enters another one.
             *entered = Rc::clone(members);
         }
     }
 
-    /// This founding is the final one, because something after it is committed.
-    pub(crate) fn stays(&mut self, founding: &Configuration) {
-        self.open.insert(FOUNDING, Rc::new(founding.clone()));
+    /// This bootstrap entry is the final one, because something after it is committed.
+    pub(crate) fn stays(&mut self, bootstrap: &Configuration) {
+        self.open.insert(BOOTSTRAP, Rc::new(bootstrap.clone()));
     }
 
     /// Everything up to `commit` is committed. `term` returns the term of an entry.
@@ -87,9 +87,9 @@ impl Configurations {
         self.committed().is_some_and(|(_, members)| members.was_removed(member))
     }
 
-    /// Whether this member's seat is final.
+    /// Whether it is final that this node is a member.
     pub(crate) fn is_member(&self, member: Member) -> bool {
-        self.committed().is_some_and(|(_, members)| members.seat(member).is_some())
+        self.committed().is_some_and(|(_, configuration)| configuration.member(member).is_some())
     }
 
     /// All configurations that may be in force.
@@ -98,8 +98,8 @@ impl Configurations {
         committed.chain(self.open.values().map(Rc::as_ref))
     }
 
-    /// Whether this member has a seat in any of them.
+    /// Whether this member is in any of them.
     pub(crate) fn may_be_member(&self, member: Member) -> bool {
-        self.all().any(|members| members.seat(member).is_some())
+        self.all().any(|configuration| configuration.member(member).is_some())
     }
 }

@@ -151,8 +151,8 @@ impl World {
         machine: usize,
         heard: &[Heard],
     ) -> Result<(), Broken> {
-        // A node may have heard the leader's levels before or after a handshake in the same turn.
-        // So removed members are forgotten before, and new levels are learned after.
+        // A node may have heard the leader's match indexes before or after a handshake in the same
+        // turn. So removed members are forgotten before, and new ones are learned after.
         self.learn(machine, heard, Admission::forget_others);
         let mut greeted = None;
         for one in heard {
@@ -178,7 +178,7 @@ impl World {
         learn: fn(&mut Admission, &Told<'_>, Option<&Configuration>),
     ) {
         for one in heard {
-            if let Heard::Levels { term, commit, levels } = one {
+            if let Heard::Matches { term, commit, matches } = one {
                 let Host { admission, server, .. } = &mut self.hosts[machine];
                 let driver = server.as_ref().and_then(|server| server.driver());
                 // A node that was paused for long reads more in a turn than it handles. What is of a
@@ -187,7 +187,7 @@ impl World {
                     continue;
                 }
                 let members = driver.map(|driver| driver.raft().configuration().1);
-                learn(admission, &Told { term: *term, commit: *commit, levels }, members);
+                learn(admission, &Told { term: *term, commit: *commit, matches }, members);
             }
         }
     }

@@ -96,9 +96,9 @@ impl World {
 
     /// A machine loses everything on its disk.
     pub(super) fn wipe(&mut self) {
-        // In a world with several foundings, a node that seems to belong to the cluster may not
+        // In a world with several bootstraps, a node that seems to belong to the cluster may not
         // have stored anything yet.
-        if self.scenario.has(Fault::Changes) && !self.scenario.has(Fault::Foundings) {
+        if self.scenario.has(Fault::Changes) && !self.scenario.has(Fault::Bootstraps) {
             return self.wipe_a_member();
         }
         let Some(machine) = self.victim() else { return };

@@ -2,7 +2,7 @@
 //! A decision inside a node isn't a promise yet: the node doesn't send it before it is durable, and
 //! may forget it until then.
 
-use raft_node::model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerLevel, Term};
+use raft_node::model::{Boot, Incarnation, Index, LogId, Member, NodeId, PeerMatch, Term};
 use raft_node::wire::{FRAME_HEADER_BYTES, FrameReader, HELLO_MAGIC, Kind, Party, Purpose};
 
 use super::journal;
@@ -10,8 +10,8 @@ use super::journal;
 /// The magic number of a handshake and its length.
 const GREETING_BYTES: usize = 12;
 
-/// The size of one level in a heartbeat: node, incarnation, match, boot.
-const LEVEL_BYTES: usize = 2 + 16 + 8 + 8;
+/// The size of one `PeerMatch` in a heartbeat: node, incarnation, match, boot.
+const PEER_MATCH_BYTES: usize = 2 + 16 + 8 + 8;
 
 /// Something that was heard on a connection.
 #[derive(Clone, PartialEq, Debug)]
@@ -26,14 +26,14 @@ pub(crate) enum Heard {
     Answered(Answered),
     /// The node begins to receive a snapshot.
     Receives,
-    /// The node founds a cluster.
-    Founds,
+    /// The node bootstraps a cluster.
+    Bootstraps,
     /// Another configuration is now in force at the node.
     Changes,
     /// The node transfers leadership.
     TransfersLeadership,
-    /// The node sends or receives the leader's levels of the members.
-    Levels { term: Term, commit: Index, levels: Vec<PeerLevel> },
+    /// The node sends or receives the leader's match indexes of the members.
+    Matches { term: Term, commit: Index, matches: Vec<PeerMatch> },
 }
 
 /// The promise that a message between nodes contains.
@@ -154,7 +154,7 @@ impl Ear {
         let body = match self.kind() {
             Some(Kind::Heartbeat) => {
                 let count = self.head.get(FRAME_HEADER_BYTES + 32..FRAME_HEADER_BYTES + 36);
-                36 + count.map_or(0, |count| number(count) as usize * LEVEL_BYTES)
+                36 + count.map_or(0, |count| number(count) as usize * PEER_MATCH_BYTES)
             }
             _ if self.is_told() => 0,
             Some(Kind::Reply | Kind::AppendReply) => 25,
@@ -198,9 +198,10 @@ impl Ear {
         let body = &self.head[FRAME_HEADER_BYTES..];
         let at = |from: usize| number(&body[from..from + 8]);
         if self.kind() == Some(Kind::Heartbeat) {
-            let levels = body[36..].chunks_exact(LEVEL_BYTES).filter_map(level).collect();
+            let matches =
+                body[36..].chunks_exact(PEER_MATCH_BYTES).filter_map(peer_match).collect();
             let (term, commit) = (Term(at(0)), Index(at(16)));
-            journal::heard(Heard::Levels { term, commit, levels });
+            journal::heard(Heard::Matches { term, commit, matches });
         }
         match self.other {
             Other::Client if self.kind() == Some(Kind::Reply) && body.len() == 25 => {
@@ -234,12 +235,12 @@ fn number(field: &[u8]) -> u64 {
     field.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-fn level(field: &[u8]) -> Option<PeerLevel> {
+fn peer_match(field: &[u8]) -> Option<PeerMatch> {
     let id = NodeId::new(number(&field[..2]) as u16)?;
     let incarnation = u128::from(number(&field[10..18])) << 64 | u128::from(number(&field[2..10]));
     let member = Member { id, incarnation: Incarnation(incarnation) };
     let (matched, boot) = (Index(number(&field[18..26])), Boot(number(&field[26..34])));
-    Some(PeerLevel { member, matched, boot })
+    Some(PeerMatch { member, matched, boot })
 }
 
 #[cfg(test)]
@@ -299,17 +300,17 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_heard_where_they_are_told_and_where_they_are_read() {
+    fn match_indexes_are_heard_where_they_are_sent_and_where_they_are_read() {
         let mut stream = greeting();
         let member =
             Member { id: NodeId::new(3).unwrap(), incarnation: Incarnation(u128::MAX - 5) };
-        let levels = vec![PeerLevel { member, matched: Index(7), boot: Boot(2) }; 2];
+        let matches = vec![PeerMatch { member, matched: Index(7), boot: Boot(2) }; 2];
         let (round, commit, log_time) = (Round(1), Index(6), LogTime(8));
-        let body = Body::Heartbeat { round, commit, log_time, levels: levels.clone() };
+        let body = Body::Heartbeat { round, commit, log_time, levels: matches.clone() };
         encode_message(Term(4), &body, &mut stream);
         let mut ear = Ear::new(Other::Machine(1));
         ear.hear(&stream);
-        let told = Heard::Levels { term: Term(4), commit: Index(6), levels };
+        let told = Heard::Matches { term: Term(4), commit: Index(6), matches };
         assert_eq!(journal::take_heard(), slice::from_ref(&told));
         let said = Heard::Said { to: 1, term: Term(4), what: Said::Nothing };
         heard_in_any_pieces(&stream.freeze(), Other::Node(1), &[told, said]);

@@ -63,7 +63,7 @@ impl Faults {
         let mut random = Random::stream(scenario.seed, "faults");
         // If all nodes were wiped, they would correctly form a new cluster.
         let most = match scenario.has_atlas {
-            true if scenario.has(Fault::Changes) || scenario.has(Fault::Foundings) => 0,
+            true if scenario.has(Fault::Changes) || scenario.has(Fault::Bootstraps) => 0,
             true => (scenario.nodes - 1) / 2,
             false => scenario.nodes - 1,
         };
@@ -332,8 +332,8 @@ impl World {
         let host = &mut self.hosts[machine];
         let goes_on = self.now + length;
         host.paused_until = host.paused_until.max(goes_on);
-        let standing = Duration::from_nanos(length);
-        self.note(Some(machine), || format!("is paused for {standing:?}"));
+        let pause = Duration::from_nanos(length);
+        self.note(Some(machine), || format!("is paused for {pause:?}"));
         if is_moved {
             let until = goes_on + self.length() / 4;
             for other in (0..self.hosts.len()).filter(|other| *other != machine) {

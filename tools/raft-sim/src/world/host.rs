@@ -9,9 +9,9 @@ use raft_node::model::NodeId;
 use raft_node::node::{Begin, Readiness, Report, Server, Store};
 
 use super::admission::Admission;
+use super::bootstraps::initial_begin;
 use super::clock::Clock;
 use super::disks::{DATA, HostDisk};
-use super::foundings::founders_begin;
 use super::network::address;
 use super::outside::Surroundings;
 use super::scenario::Scenario;
@@ -91,9 +91,9 @@ impl Host {
         let waits = (scenario.nodes..scenario.nodes + scenario.spares).contains(&machine);
         Host {
             id,
-            config: configuration(scenario, machine, &founders_see(scenario, waits)),
+            config: configuration(scenario, machine, &initial_addresses(scenario, waits)),
             place: machine,
-            begin: if waits { Begin::Join(None) } else { founders_begin(scenario) },
+            begin: if waits { Begin::Join(None) } else { initial_begin(scenario) },
             is_thrown: false,
             feature_level: scenario.feature_level_of(machine),
             disk,
@@ -172,9 +172,9 @@ impl Host {
     }
 }
 
-/// The addresses in the first raft.ini of a node. Founding nodes know each other; a node that waits
-/// to be added knows all nodes.
-fn founders_see(scenario: &Scenario, waits: bool) -> Vec<usize> {
+/// The addresses in the first raft.ini of a node. Initial members know each other; a node that
+/// waits to be added knows all nodes.
+fn initial_addresses(scenario: &Scenario, waits: bool) -> Vec<usize> {
     (0..scenario.nodes + if waits { scenario.spares } else { 0 }).collect()
 }
 

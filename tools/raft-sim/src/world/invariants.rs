@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raft_node::model::{Configuration, Index, LogId, Member, Seat, Term, TermRun};
+use raft_node::model::{Configuration, Index, LogId, Member, MemberInfo, Term, TermRun};
 use raft_node::node::driver::Driver;
 use raft_node::raft::Raft;
 
@@ -220,9 +220,9 @@ impl Cluster {
         term: Term,
         entered: &Configuration,
     ) -> Result<(), Broken> {
-        let gave = |seat: &Seat| {
+        let gave = |member: &MemberInfo| {
             let vote = |voter| voter == me || self.votes.get(&(voter, term)) == Some(&me);
-            seat.member().is_some_and(vote)
+            member.identity().is_some_and(vote)
         };
         let (_, members) = raft.configuration();
         if !decides(members, gave) && !decides(entered, gave) {
@@ -280,10 +280,10 @@ impl Cluster {
             return Ok(());
         }
         self.committed_on_quorum(raft, commit, quorum)?;
-        if let Some((Index(1), founding)) = raft.configuration_as_of(Index(1))
+        if let Some((Index(1), bootstrap)) = raft.configuration_as_of(Index(1))
             && known == Index::ZERO
         {
-            self.configurations.stays(founding);
+            self.configurations.stays(bootstrap);
         }
         for index in known.0 + 1..=commit.0 {
             let Some(id) = raft.id(Index(index)) else {
@@ -309,8 +309,8 @@ impl Cluster {
             return Err(format!("entry {commit} is committed and isn't in the log"));
         };
         let (_, members) = raft.configuration();
-        let has = |seat: &Seat| {
-            let ledger = seat.member().and_then(|member| ledgers.of(member));
+        let has = |info: &MemberInfo| {
+            let ledger = info.identity().and_then(|member| ledgers.of(member));
             ledger.is_some_and(|ledger| ledger.holds(id))
         };
         if !decides(members, has) && !decides(entered, has) {

@@ -120,7 +120,7 @@ impl Log for Writer {
             }
             match (event, pairs.reason.as_deref()) {
                 ("connected", _) => page.heard.push(Heard::Admitted),
-                ("founding", _) => page.heard.push(Heard::Founds),
+                ("founding", _) => page.heard.push(Heard::Bootstraps),
                 ("transfer", _) => page.heard.push(Heard::TransfersLeadership),
                 ("configuration", _) => page.heard.push(Heard::Changes),
                 ("snapshot_receiving", Some("begins")) => page.heard.push(Heard::Receives),

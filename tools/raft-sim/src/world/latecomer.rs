@@ -1,4 +1,4 @@
-//! A founding node that crashes before it has stored the founding entry, and returns much later.
+//! An initial member that crashes before it has stored the bootstrap entry, and returns much later.
 
 use super::process::Death;
 use super::queue::Event;
@@ -11,13 +11,13 @@ pub(super) struct Latecomer {
     machine: usize,
     /// How much of the remaining time it stays away, in thousandths.
     share: u64,
-    /// Until when it stays away, once the others have founded the cluster without it.
+    /// Until when it stays away, once the others have bootstrapped the cluster without it.
     until: Option<u64>,
 }
 
 impl Latecomer {
-    /// Chooses the late node, if the world has one. The lowest node founds the cluster, so it is
-    /// one of the others.
+    /// Chooses the late node, if the world has one. The lowest node bootstraps the cluster, so it
+    /// is one of the others.
     pub(super) fn draw(scenario: &Scenario) -> Option<Latecomer> {
         let mut random = Random::stream(scenario.seed, "latecomer");
         let machine = random.between(1, scenario.nodes as u64 - 1) as usize;
@@ -34,7 +34,7 @@ impl World {
         self.phase == Phase::Faulty && until.is_some_and(|until| self.now < until)
     }
 
-    /// Once a node has stored a founding entry, the late node crashes.
+    /// Once a node has stored a bootstrap entry, the late node crashes.
     pub(super) fn look_for_latecomer(&mut self) {
         let Some(Latecomer { machine, share, until: None }) = self.latecomer else { return };
         let is_member = |machine: usize| {

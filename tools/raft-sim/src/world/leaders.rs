@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use raft_node::model::{Member, Seat, SnapshotId, Term};
+use raft_node::model::{Member, MemberInfo, SnapshotId, Term};
 use raft_node::raft::Raft;
 
 use super::majorities::decides;
@@ -128,9 +128,9 @@ impl World {
             let machine = machines.find(|machine| self.ledgers.member(*machine) == Some(member));
             machine.is_some_and(|machine| !self.has_stalled_disk(machine))
         };
-        decides(members, |seat| {
+        decides(members, |info| {
             let mut peers = status.peers.iter();
-            let peer = peers.find(|peer| Some(peer.member) == seat.member());
+            let peer = peers.find(|peer| Some(peer.member) == info.identity());
             peer.is_some_and(|peer| peer.matched > raft.durable() && goes_on(peer.member))
         })
     }
@@ -189,9 +189,9 @@ impl World {
 fn leads_alone(raft: &Raft, term: Term, election_timeout: Duration) -> Option<String> {
     let status = raft.status();
     let (_, members) = raft.configuration();
-    let is_silent = |seat: &Seat| {
+    let is_silent = |member: &MemberInfo| {
         let mut peers = status.peers.iter();
-        let peer = peers.find(|peer| Some(peer.member) == seat.member());
+        let peer = peers.find(|peer| Some(peer.member) == member.identity());
         peer.and_then(|peer| peer.heard_ago).is_some_and(|ago| ago > 2 * election_timeout)
     };
     decides(members, is_silent)

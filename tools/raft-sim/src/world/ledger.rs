@@ -103,7 +103,7 @@ impl Ledger {
                 (self.base, self.last) = (base, base);
             }
             (Some(Given::Refound), Done::All) => {
-                // Nothing after the old founding was committed, so it binds no node.
+                // Nothing after the old bootstrap entry was committed, so it binds no node.
                 self.runs = vec![TermRun { term: Term::ZERO, first: Index(1) }];
                 self.last = LogId::new(Term::ZERO, Index(1));
                 self.ever = BTreeMap::from([(Term::ZERO, Index(1))]);

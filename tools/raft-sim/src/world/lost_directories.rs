@@ -1,7 +1,7 @@
 //! Machines whose directory is lost or deleted. Their nodes return empty and wait until an operator
 //! adds them, as new members with their old numbers.
 
-use raft_node::model::{Configuration, Index, Member, Seat};
+use raft_node::model::{Configuration, Index, Member, MemberInfo};
 
 use super::host::State;
 use super::invariants::Seen;
@@ -65,7 +65,7 @@ impl World {
             return false;
         }
         let at = self.now + self.length();
-        // If its seat isn't settled, the node may be admitted the next time.
+        // If its membership isn't settled, the node may be admitted the next time.
         match self.cluster.configurations.may_be_member(member) {
             true => self.queue.push(at, Event::Start { machine }),
             false => self.queue.push(at, Event::Renew { machine, member }),
@@ -167,19 +167,19 @@ impl World {
     }
 
     /// Whether each set of voters has a majority without this member, in every configuration that
-    /// may be in force or follows from one. No member with a lost directory may have a seat there,
+    /// may be in force or follows from one. No member with a lost directory may be listed there,
     /// and no other member may lose data.
     fn can_do_without(&self, member: Member) -> bool {
         let is_other = |machine: &usize| self.ledgers.member(*machine) != Some(member);
         if (0..self.machines()).filter(is_other).any(|machine| self.is_frail(machine)) {
             return false;
         }
-        self.cluster.configurations.all().all(|members| {
-            let mut seated = members.seats().iter().filter_map(|seat| seat.member());
-            let is_whole = seated.all(|seated| !self.ledgers.is_past(seated));
-            let stays = |seat: &Seat| seat.member() != Some(member);
-            let goal = Configuration::new(members.goal());
-            is_whole && decides(members, stays) && decides(&goal, stays)
+        self.cluster.configurations.all().all(|configuration| {
+            let mut configured = configuration.members().iter().filter_map(|info| info.identity());
+            let is_whole = configured.all(|configured| !self.ledgers.is_past(configured));
+            let stays = |info: &MemberInfo| info.identity() != Some(member);
+            let goal = Configuration::new(configuration.goal());
+            is_whole && decides(configuration, stays) && decides(&goal, stays)
         })
     }
 
@@ -204,9 +204,9 @@ impl World {
         else {
             return false;
         };
-        let (_, members) = driver.raft().configuration();
+        let (_, configuration) = driver.raft().configuration();
         let member = self.ledgers.member(machine);
-        member.is_some_and(|member| members.seat(member).is_some())
+        member.is_some_and(|member| configuration.member(member).is_some())
     }
 
     /// Whether operators have something to repair: the leader has a member whose directory is lost,
@@ -219,16 +219,16 @@ impl World {
         let Some((leader, _)) = self.leader() else { return true };
         let driver = self.hosts[leader].server.as_ref().and_then(|server| server.driver());
         driver.is_some_and(|driver| {
-            let (_, members) = driver.raft().configuration();
-            members.seats().iter().any(|seat| self.is_wrong(seat))
+            let (_, configuration) = driver.raft().configuration();
+            configuration.members().iter().any(|member| self.is_wrong(member))
         })
     }
 
-    fn is_wrong(&self, seat: &Seat) -> bool {
-        let Some(member) = seat.member() else { return false };
-        let machine = usize::from(seat.id.number()) - 1;
+    fn is_wrong(&self, info: &MemberInfo) -> bool {
+        let Some(member) = info.identity() else { return false };
+        let machine = usize::from(info.id.number()) - 1;
         let is_elsewhere = self.ledgers.member(machine) == Some(member)
-            && self.hosts[machine].address() != seat.address;
+            && self.hosts[machine].address() != info.address;
         is_elsewhere || self.ledgers.is_past(member)
     }
 

@@ -1,29 +1,30 @@
 //! Majorities, computed independently of the nodes' own arithmetic.
 
-use raft_node::model::{Configuration, Seat, Standing};
+use raft_node::model::{Configuration, MemberInfo, MemberRole};
 
 /// Whether `has` is true for a majority of each set of voters.
-pub(super) fn decides(members: &Configuration, has: impl Fn(&Seat) -> bool) -> bool {
-    let is_joint = members.seats().iter().any(|seat| {
-        matches!(seat.standing, Standing::Incoming | Standing::Outgoing | Standing::Demoted)
+pub(super) fn decides(configuration: &Configuration, has: impl Fn(&MemberInfo) -> bool) -> bool {
+    let is_joint = configuration.members().iter().any(|member| {
+        matches!(member.standing, MemberRole::Incoming | MemberRole::Outgoing | MemberRole::Demoted)
     });
-    let before = |seat: &&Seat| {
+    let before = |member: &&MemberInfo| {
         matches!(
-            seat.standing,
-            Standing::Voter
-                | Standing::Leaving
-                | Standing::Retiring
-                | Standing::Outgoing
-                | Standing::Demoted
+            member.standing,
+            MemberRole::Voter
+                | MemberRole::Leaving
+                | MemberRole::Retiring
+                | MemberRole::Outgoing
+                | MemberRole::Demoted
         )
     };
-    let after = |seat: &&Seat| matches!(seat.standing, Standing::Voter | Standing::Incoming);
-    let majority = |voters: Vec<&Seat>| {
-        let count = voters.iter().filter(|seat| has(seat)).count();
+    let after =
+        |member: &&MemberInfo| matches!(member.standing, MemberRole::Voter | MemberRole::Incoming);
+    let majority = |voters: Vec<&MemberInfo>| {
+        let count = voters.iter().filter(|member| has(member)).count();
         count > voters.len() / 2
     };
-    majority(members.seats().iter().filter(before).collect())
-        && (!is_joint || majority(members.seats().iter().filter(after).collect()))
+    majority(configuration.members().iter().filter(before).collect())
+        && (!is_joint || majority(configuration.members().iter().filter(after).collect()))
 }
 
 #[cfg(test)]
@@ -32,34 +33,34 @@ mod tests {
 
     use super::*;
 
-    fn members(standings: &[Standing]) -> Configuration {
-        let seat = |(standing, number): (&Standing, u16)| Seat {
+    fn members(roles: &[MemberRole]) -> Configuration {
+        let member = |(role, number): (&MemberRole, u16)| MemberInfo {
             id: NodeId::new(number).unwrap(),
             incarnation: Some(Incarnation(number.into())),
-            standing: *standing,
+            standing: *role,
             address: format!("host{number}:1"),
         };
-        Configuration::new(standings.iter().zip(1..).map(seat).collect())
+        Configuration::new(roles.iter().zip(1..).map(member).collect())
     }
 
-    fn decide(standings: &[Standing], ids: &[u16]) -> bool {
-        decides(&members(standings), |seat| ids.contains(&seat.id.number()))
+    fn decide(roles: &[MemberRole], ids: &[u16]) -> bool {
+        decides(&members(roles), |member| ids.contains(&member.id.number()))
     }
 
     #[test]
     fn a_majority_of_the_only_voters_decides() {
-        use Standing::{Joining, Learner, Leaving, Voter};
-        let standings = [Voter, Voter, Leaving, Learner, Joining];
-        assert!(decide(&standings, &[1, 3]));
-        assert!(!decide(&standings, &[1, 4, 5]));
+        use MemberRole::{Joining, Learner, Leaving, Voter};
+        let roles = [Voter, Voter, Leaving, Learner, Joining];
+        assert!(decide(&roles, &[1, 3]));
+        assert!(!decide(&roles, &[1, 4, 5]));
     }
 
     #[test]
     fn while_there_are_two_sets_each_of_them_decides() {
-        use Standing::{Demoted, Incoming, Outgoing, Voter};
-        let standings = [Voter, Outgoing, Demoted, Incoming, Incoming];
-        assert!(decide(&standings, &[1, 2, 4]));
-        assert!(!decide(&standings, &[1, 2, 3]), "one of the three that are to vote");
-        assert!(!decide(&standings, &[1, 4, 5]), "one of the three that have voted");
+        use MemberRole::{Demoted, Incoming, Outgoing, Voter};
+        let roles = [Voter, Outgoing, Demoted, Incoming, Incoming];
+        assert!(decide(&roles, &[1, 2, 4]));
+        assert!(!decide(&roles, &[1, 2, 3]), "one of the three that are to vote");
+        assert!(!decide(&roles, &[1, 4, 5]), "one of the three that have voted");
     }
 }

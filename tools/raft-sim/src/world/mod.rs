@@ -2,6 +2,7 @@
 //! decides everything.
 
 mod admission;
+mod bootstraps;
 mod clients;
 mod clock;
 mod configurations;
@@ -12,7 +13,6 @@ mod ear;
 mod end;
 mod faults;
 mod findings;
-mod foundings;
 mod host;
 mod interruptions;
 mod invariants;
@@ -212,7 +212,7 @@ impl World {
             world.note(Some(machine), || "can't be called by the others".to_owned());
         }
         world.queue.push(scenario.time.as_nanos() as u64, Event::Heal);
-        world.plan_foundings();
+        world.plan_bootstraps();
         world.plan_upgrades();
         world.plan_fault();
         world.plan_look_at_leaders();
@@ -286,7 +286,7 @@ impl World {
             }
             Event::Trouble => self.fault(),
             Event::Upset => self.upset(),
-            Event::Founding => self.trouble_a_founding(),
+            Event::Bootstrap => self.trouble_a_bootstrap(),
             Event::Upgrade { machine } => self.upgrade(machine),
             Event::Kill { machine, epoch, death } => self.kill_at_moment(machine, epoch, death),
             Event::FaultEnds(end) => self.fault_ends(end),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use raft_node::client::Ask;
-use raft_node::model::{Configuration, Index, Member, NodeId, Seat, Standing};
+use raft_node::model::{Configuration, Index, Member, MemberInfo, MemberRole, NodeId};
 use raft_node::wire::{ReplyBody, StatusReply};
 
 use super::random::Random;
@@ -57,19 +57,19 @@ impl Operator {
 
     /// Chooses the next request: read the members, or change them if they are known.
     pub(super) fn draw(&mut self, random: &mut Random) -> Ask {
-        let Some((expected, members)) = self.seen.take() else { return Ask::status() };
+        let Some((expected, configuration)) = self.seen.take() else { return Ask::status() };
         if random.permille(100) {
             // The members may have been changed by the time of the request.
-            self.seen = Some((expected, members.clone()));
+            self.seen = Some((expected, configuration.clone()));
         }
-        let mut seats = members.goal();
-        let is_mended = (self.is_careful || random.permille(500)) && self.mend(&mut seats);
+        let mut members = configuration.goal();
+        let is_mended = (self.is_careful || random.permille(500)) && self.mend(&mut members);
         if !is_mended {
-            seats = members.goal();
-            self.others(&mut seats, &members, random);
+            members = configuration.goal();
+            self.others(&mut members, &configuration, random);
         }
-        match self.leave_enough(&mut seats, random) {
-            true => Ask::change_members(expected, Configuration::new(seats)),
+        match self.leave_enough(&mut members, random) {
+            true => Ask::change_members(expected, Configuration::new(members)),
             false => Ask::status(),
         }
     }
@@ -78,7 +78,7 @@ impl Operator {
     pub(super) fn told(&mut self, body: &ReplyBody) {
         if let ReplyBody::Status(status) = body {
             let StatusReply { configuration_index, configuration, .. } = status.as_ref();
-            let has_formed = !configuration.seats().is_empty();
+            let has_formed = !configuration.members().is_empty();
             self.seen = has_formed.then(|| (*configuration_index, configuration.clone()));
         }
     }
@@ -86,72 +86,84 @@ impl Operator {
     /// Replaces members by the present incarnations of their nodes, and updates all addresses. That
     /// happens in one step: two nodes that have exchanged their addresses can't be changed one by
     /// one, and a leader may not know whom to call. Returns whether there was anything to repair.
-    fn mend(&self, seats: &mut Vec<Seat>) -> bool {
+    fn mend(&self, members: &mut Vec<MemberInfo>) -> bool {
         let mut is_mended = false;
         for (member, address) in self.nodes.values() {
-            let has_seat = seats.iter().any(|seat| seat.member() == Some(*member));
-            let Some(place) = seats.iter().position(|seat| match has_seat {
-                true => seat.member() == Some(*member),
-                false => seat.id == member.id,
+            let is_listed = members.iter().any(|info| info.identity() == Some(*member));
+            let Some(place) = members.iter().position(|info| match is_listed {
+                true => info.identity() == Some(*member),
+                false => info.id == member.id,
             }) else {
                 continue;
             };
             let (id, incarnation) = (member.id, Some(member.incarnation));
-            let seat = Seat { id, incarnation, address: address.clone(), ..seats[place] };
-            let (count, is_elsewhere) = (seats.len(), seats[place].address != *address);
-            seats.retain(|other| other.id != id);
-            is_mended |= !has_seat || seats.len() + 1 < count || is_elsewhere;
-            seats.push(seat);
+            let info = MemberInfo { id, incarnation, address: address.clone(), ..members[place] };
+            let (count, is_elsewhere) = (members.len(), members[place].address != *address);
+            members.retain(|other| other.id != id);
+            is_mended |= !is_listed || members.len() + 1 < count || is_elsewhere;
+            members.push(info);
         }
         is_mended
     }
 
     /// Changes who votes, by one voter or at random. Some nodes are added, and some removed.
-    fn others(&self, seats: &mut Vec<Seat>, members: &Configuration, random: &mut Random) {
+    fn others(
+        &self,
+        members: &mut Vec<MemberInfo>,
+        configuration: &Configuration,
+        random: &mut Random,
+    ) {
         if random.permille(300) {
-            self.take_in(seats, members, random);
+            self.take_in(members, configuration, random);
         }
-        if random.permille(200) && seats.len() > 1 {
-            seats.remove(random.below(seats.len() as u64) as usize);
+        if random.permille(200) && members.len() > 1 {
+            members.remove(random.below(members.len() as u64) as usize);
         }
-        if *seats != members.goal() && random.permille(500) {
+        if *members != configuration.goal() && random.permille(500) {
             return;
         }
         let is_any = random.permille(400);
-        let chosen = random.below(seats.len() as u64) as usize;
-        for (place, seat) in seats.iter_mut().enumerate() {
+        let chosen = random.below(members.len() as u64) as usize;
+        for (place, member) in members.iter_mut().enumerate() {
             let changes = if is_any { random.permille(500) } else { place == chosen };
-            seat.standing = match (seat.standing, changes) {
-                (Standing::Voter, true) => Standing::Learner,
-                (Standing::Learner, true) => Standing::Voter,
-                (standing, _) => standing,
+            member.standing = match (member.standing, changes) {
+                (MemberRole::Voter, true) => MemberRole::Learner,
+                (MemberRole::Learner, true) => MemberRole::Voter,
+                (role, _) => role,
             };
         }
     }
 
-    /// Adds a node that has no seat.
-    fn take_in(&self, seats: &mut Vec<Seat>, members: &Configuration, random: &mut Random) {
-        let has_seat = |id: NodeId| seats.iter().any(|seat| seat.id == id);
-        let waits =
-            |(member, _): &&(Member, String)| !has_seat(member.id) && !members.was_removed(*member);
+    /// Adds a node that isn't a member.
+    fn take_in(
+        &self,
+        members: &mut Vec<MemberInfo>,
+        configuration: &Configuration,
+        random: &mut Random,
+    ) {
+        let is_listed = |id: NodeId| members.iter().any(|info| info.id == id);
+        let waits = |(member, _): &&(Member, String)| {
+            !is_listed(member.id) && !configuration.was_removed(*member)
+        };
         let waiting: Vec<&(Member, String)> = self.nodes.values().filter(waits).collect();
         let Some((member, address)) = random.pick(&waiting) else { return };
-        let standing = if random.permille(700) { Standing::Voter } else { Standing::Learner };
+        let standing = if random.permille(700) { MemberRole::Voter } else { MemberRole::Learner };
         let (id, incarnation) = (member.id, Some(member.incarnation));
-        seats.push(Seat { id, incarnation, standing, address: address.clone() });
+        members.push(MemberInfo { id, incarnation, standing, address: address.clone() });
     }
 
     /// Makes sure that there are enough voters, if there are enough nodes. A request without any
     /// voter is refused, which is worth trying only now and then.
-    fn leave_enough(&self, seats: &mut [Seat], random: &mut Random) -> bool {
+    fn leave_enough(&self, members: &mut [MemberInfo], random: &mut Random) -> bool {
         if self.least <= 1 && random.permille(100) {
             return true;
         }
-        let votes = |seat: &&Seat| seat.standing == Standing::Voter;
-        let voters = seats.iter().filter(votes).count();
+        let votes = |member: &&MemberInfo| member.standing == MemberRole::Voter;
+        let voters = members.iter().filter(votes).count();
         let lacking = self.least.saturating_sub(voters);
-        let others = seats.iter_mut().filter(|seat| seat.standing != Standing::Voter);
-        let promoted = others.take(lacking).map(|seat| seat.standing = Standing::Voter).count();
+        let others = members.iter_mut().filter(|member| member.standing != MemberRole::Voter);
+        let promoted =
+            others.take(lacking).map(|member| member.standing = MemberRole::Voter).count();
         promoted == lacking
     }
 }

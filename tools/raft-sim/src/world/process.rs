@@ -193,7 +193,7 @@ impl World {
         }
         let mut busy_until = now + self.random.between(TURN.0, TURN.1);
         if host.disk.is_used() {
-            // The process itself has waited for the disk, as it does when it founds a cluster.
+            // The process itself has waited for the disk, as it does when it bootstraps a cluster.
             let until = host.disk.end(now);
             self.network.borrow_mut().put_off(first_transit, until - now);
             busy_until = busy_until.max(until);
@@ -361,8 +361,8 @@ impl World {
         if heard.contains(&Heard::Receives) {
             self.receives(machine);
         }
-        if heard.contains(&Heard::Founds) {
-            self.founds(machine);
+        if heard.contains(&Heard::Bootstraps) {
+            self.bootstraps(machine);
         }
         if heard.contains(&Heard::Changes) && self.seen[machine].leads.is_some() {
             self.trouble(machine);

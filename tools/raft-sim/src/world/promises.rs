@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_is_not_on_the_disk_is_found() {
+    fn an_acknowledged_index_that_is_not_on_the_disk_is_found() {
         let mut world = world();
         let (leader, term, follower) = places(&world);
         let durable = |index| Heard::Said { to: leader, term, what: Said::Durable(index) };

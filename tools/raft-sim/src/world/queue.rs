@@ -35,7 +35,7 @@ pub(crate) enum Event {
     /// The leader is to be replaced.
     Upset,
     /// The next fault begins while a cluster forms.
-    Founding,
+    Bootstrap,
     /// A node of an earlier version is upgraded.
     Upgrade { machine: usize },
     /// A process ends at a chosen moment.

@@ -56,11 +56,13 @@ pub enum Fault {
     /// Machines that never return after the faults end: a minority, chosen from those that may lose
     /// durable data.
     Losses,
-    /// A founder that crashes before it has stored the founding entry, and returns much later.
+    /// An initial member that crashes before it has stored the bootstrap entry, and returns much
+    /// later.
     Latecomers,
-    /// Nodes that form a cluster as soon as there is a quorum, while links are cut and founders
-    /// crash. Then no disk loses durable data: no node founds a cluster beside nodes with data.
-    Foundings,
+    /// Nodes that form a cluster as soon as there is a quorum, while links are cut and initial
+    /// members crash. Then no disk loses durable data: no node bootstraps a cluster beside nodes
+    /// with data.
+    Bootstraps,
     /// Nodes of an earlier version, which are upgraded one by one.
     Upgrades,
     /// Leaders whose latest entries are replaced, and processes that are killed soon after that, or
@@ -93,7 +95,7 @@ impl Fault {
         Fault::Walls,
         Fault::Losses,
         Fault::Latecomers,
-        Fault::Foundings,
+        Fault::Bootstraps,
         Fault::Upgrades,
         Fault::Interruptions,
     ];
@@ -124,7 +126,7 @@ impl Fault {
             Fault::Walls => "walls",
             Fault::Losses => "losses",
             Fault::Latecomers => "latecomers",
-            Fault::Foundings => "foundings",
+            Fault::Bootstraps => "foundings",
             Fault::Upgrades => "upgrades",
             Fault::Interruptions => "interruptions",
         }
@@ -135,8 +137,9 @@ impl Fault {
         match self {
             // In these worlds the other nodes are without one for long.
             Fault::Latecomers => 150,
-            // Here too, and nodes that found a cluster by quorum can't have disks that lose data.
-            Fault::Foundings => 100,
+            // Here too, and nodes that bootstrap a cluster by quorum can't have disks that lose
+            // data.
+            Fault::Bootstraps => 100,
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
             Fault::Interruptions => 400,
@@ -178,7 +181,7 @@ pub struct Choices {
 pub struct Scenario {
     /// The seed.
     pub seed: u64,
-    /// How many nodes found the cluster.
+    /// How many nodes bootstrap the cluster.
     pub nodes: usize,
     /// How many more nodes wait to be added.
     pub spares: usize,
@@ -331,11 +334,11 @@ impl Scenario {
     }
 
     /// Whether the disk of any member, one at a time, may lose durable data, so that operators
-    /// replace it. Not in worlds with several foundings: there a node that seems to belong to the
+    /// replace it. Not in worlds with several bootstraps: there a node that seems to belong to the
     /// cluster may not have stored anything yet.
     pub(crate) fn loses_members(&self) -> bool {
         let has_both = self.has(Fault::Changes) && self.has(Fault::Wipes);
-        self.has_atlas && has_both && !self.has(Fault::Foundings)
+        self.has_atlas && has_both && !self.has(Fault::Bootstraps)
     }
 
     /// Whether this fault happens.

@@ -85,9 +85,10 @@ impl World {
             EntryKind::FEATURE_LEVEL => {
                 let raised = FeatureLevel::decode(entry.payload());
                 let level = raised.map_err(|error| error.to_string())?.level;
-                let members = driver.raft().configuration_as_of(id.index);
-                let seats = members.iter().flat_map(|(_, members)| members.seats());
-                let older = seats.filter_map(|seat| seat.member()).find(|member| {
+                let configuration = driver.raft().configuration_as_of(id.index);
+                let members =
+                    configuration.iter().flat_map(|(_, configuration)| configuration.members());
+                let older = members.filter_map(|info| info.identity()).find(|member| {
                     self.machine_of(*member).is_some_and(|it| self.program_of(it) < level)
                 });
                 older.map_or(Ok(()), |member| {
@@ -119,9 +120,10 @@ impl World {
     pub(super) fn has_newest_level(&self, leader: usize) -> bool {
         let server = self.hosts[leader].server.as_ref();
         let Some(driver) = server.and_then(|server| server.driver()) else { return false };
-        let (_, members) = driver.raft().configuration();
+        let (_, configuration) = driver.raft().configuration();
         let is_there = |member| self.machine_of(member).is_some_and(|machine| self.is_up(machine));
-        let is_missing = members.seats().iter().any(|seat| !seat.member().is_some_and(is_there));
+        let is_missing =
+            configuration.members().iter().any(|info| !info.identity().is_some_and(is_there));
         is_missing || driver.machine().feature_level() == FEATURE_LEVEL
     }
 

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use raft_node::model::{Index, Member, Standing, Term};
+use raft_node::model::{Index, Member, MemberRole, Term};
 
 use super::invariants::Broken;
 use super::majorities::decides;
@@ -79,7 +79,7 @@ impl World {
             })
         };
         let votes = members.is_voter(me);
-        let is_heard = decides(members, |seat| seat.member().is_some_and(has_heard));
+        let is_heard = decides(members, |info| info.identity().is_some_and(has_heard));
         (votes && is_heard).then_some((term, index))
     }
 
@@ -96,7 +96,7 @@ impl World {
     pub(super) fn check_voters(&mut self, machine: usize) -> Result<(), Broken> {
         let driver = self.hosts[machine].server.as_ref().and_then(|server| server.driver());
         let Some(raft) = driver.map(|driver| driver.raft()) else { return Ok(()) };
-        let (index, members) = raft.configuration();
+        let (index, configuration) = raft.configuration();
         let (leads, term) = (raft.leads(), self.seen[machine].term);
         // A node that led itself in an earlier term may not have heard this one's leader yet.
         let heard_ago = raft.term_and_leader().1.and_then(|_| raft.leader_heard_ago());
@@ -115,20 +115,24 @@ impl World {
                 ));
             }
         }
-        let Some(term) = leads.filter(|_| is_new && members.is_joint()) else { return Ok(()) };
+        let Some(term) = leads.filter(|_| is_new && configuration.is_joint()) else {
+            return Ok(());
+        };
         let is_long = watched.ends.len() == LOOKS
             && watched.ends.iter().all(|(leads, _)| *leads == Some(term));
         let Some((_, end)) = watched.ends.front().copied().filter(|_| is_long) else {
             return Ok(());
         };
-        for seat in members.seats().iter().filter(|seat| seat.standing == Standing::Incoming) {
-            let ledger = seat.member().and_then(|member| self.ledgers.of(member));
+        for info in
+            configuration.members().iter().filter(|info| info.standing == MemberRole::Incoming)
+        {
+            let ledger = info.identity().and_then(|member| self.ledgers.of(member));
             let last = ledger.map_or(Index::ZERO, |ledger| ledger.last().index);
-            if last < end && seat.member() != self.ledgers.member(machine) {
+            if last < end && info.identity() != self.ledgers.member(machine) {
                 return Err(format!(
                     "node {} is to vote with a log up to {last}, and more than three election \
                      timeouts ago the leader's ended at {end}",
-                    seat.id
+                    info.id
                 ));
             }
         }

@@ -1,7 +1,7 @@
 //! The checks that protect the data: lost state, copied directories, and refusals that count.
 
 use crate::kv::FEATURE_LEVEL;
-use crate::model::{Incarnation, Seat, Standing};
+use crate::model::{Incarnation, MemberInfo, MemberRole};
 use crate::node::connections::handshake::*;
 
 fn member(number: u16) -> Member {
@@ -37,8 +37,8 @@ fn local_state(term: u64, last: u64) -> LocalState<'static> {
 }
 
 fn learn(handshake: &mut Handshake, term: u64, commit: u64, matched: u64) {
-    let level = PeerLevel { member: member(2), matched: Index(matched), boot: Boot(1) };
-    handshake.learn((Term(term), Index(commit)), &[level], &Configuration::default());
+    let peer = PeerMatch { member: member(2), matched: Index(matched), boot: Boot(1) };
+    handshake.learn((Term(term), Index(commit)), &[peer], &Configuration::default());
 }
 
 fn verdict(handshake: &mut Handshake, term: u64, last: u64) -> Option<HelloRefusal> {
@@ -146,24 +146,24 @@ fn of_nodes_that_are_no_members_the_latest_are_remembered() {
 }
 
 #[test]
-fn levels_are_kept_of_members_and_of_the_nodes_in_the_latest_report() {
+fn match_indexes_are_kept_of_members_and_of_the_nodes_in_the_latest_report() {
     let mut handshake = handshake(1, 1);
-    let seat = Seat {
+    let info = MemberInfo {
         id: member(2).id,
         incarnation: Some(member(2).incarnation),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: String::new(),
     };
-    let members = Configuration::new(vec![seat]);
+    let members = Configuration::new(vec![info]);
     for number in 2..100 {
-        let level = PeerLevel { member: member(number), matched: Index(5), boot: Boot(1) };
-        handshake.learn((Term(3), Index(5)), &[level], &members);
+        let peer = PeerMatch { member: member(number), matched: Index(5), boot: Boot(1) };
+        handshake.learn((Term(3), Index(5)), &[peer], &members);
     }
-    let known: Vec<Member> = handshake.levels.keys().copied().collect();
+    let known: Vec<Member> = handshake.matches.keys().copied().collect();
     assert_eq!(known, [member(2), member(99)]);
     // A heartbeat without a report changes nothing.
     handshake.learn((Term(3), Index(6)), &[], &members);
-    let known: Vec<Member> = handshake.levels.keys().copied().collect();
+    let known: Vec<Member> = handshake.matches.keys().copied().collect();
     assert_eq!(known, [member(2), member(99)]);
 }
 

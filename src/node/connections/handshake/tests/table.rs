@@ -1,7 +1,7 @@
 //! Each check of the handshake, case by case.
 
 use crate::kv::FEATURE_LEVEL;
-use crate::model::{Incarnation, Seat, Standing};
+use crate::model::{Incarnation, MemberInfo, MemberRole};
 use crate::node::connections::handshake::*;
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -27,13 +27,13 @@ fn handshake(number: u16) -> Handshake {
 }
 
 fn members() -> Configuration {
-    let seat = |number, incarnation: Option<u128>| Seat {
+    let member = |number, incarnation: Option<u128>| MemberInfo {
         id: NodeId::new(number).unwrap(),
         incarnation: incarnation.map(Incarnation),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: String::new(),
     };
-    Configuration::new(vec![seat(1, Some(100)), seat(2, Some(100)), seat(3, None)])
+    Configuration::new(vec![member(1, Some(100)), member(2, Some(100)), member(3, None)])
 }
 
 /// A node of the cluster whose log ends at `last` in term 4.
@@ -154,10 +154,10 @@ fn a_voter_whose_directory_was_wiped_is_refused_and_told_what_to_do() {
 }
 
 #[test]
-fn a_node_with_a_vacant_seat_gets_the_founding_first() {
+fn a_node_with_a_vacancy_gets_the_bootstrap_entry_first() {
     let members = members();
     let mut hello = handshake(3).hello(NodeId::new(1), &unformed());
-    assert_eq!(handshake(1).check(&hello, &formed(&members, 20)), Ok(Relation::Founders));
+    assert_eq!(handshake(1).check(&hello, &formed(&members, 20)), Ok(Relation::Bootstrapping));
     hello.party.member = Some(member(4, 100));
     let refused = handshake(1).check(&hello, &formed(&members, 20)).unwrap_err();
     assert_eq!(refused.code, HelloRefusal::REMOVED);
@@ -166,8 +166,8 @@ fn a_node_with_a_vacant_seat_gets_the_founding_first() {
 #[test]
 fn a_removed_node_is_refused_once_its_removal_is_committed() {
     let before = members();
-    let seats = before.seats().iter().filter(|seat| seat.id.number() != 2);
-    let after = before.followed_by(seats.cloned().collect());
+    let infos = before.members().iter().filter(|member| member.id.number() != 2);
+    let after = before.followed_by(infos.cloned().collect());
     let hello = handshake(2).hello(NodeId::new(1), &formed(&before, 20));
     let appended = LocalState { members: Some((Index(9), &after)), ..formed(&before, 20) };
     assert_eq!(handshake(1).check(&hello, &appended), Ok(Relation::Members));
@@ -178,18 +178,18 @@ fn a_removed_node_is_refused_once_its_removal_is_committed() {
 }
 
 #[test]
-fn a_founder_that_never_came_is_a_member_until_its_removal_is_committed() {
+fn an_initial_member_that_never_came_is_a_member_until_its_removal_is_committed() {
     let before = members();
-    let seats = |number| before.seats().iter().filter(move |seat| seat.id.number() != number);
-    let without = before.followed_by(seats(3).cloned().collect());
+    let infos = |number| before.members().iter().filter(move |member| member.id.number() != number);
+    let without = before.followed_by(infos(3).cloned().collect());
     let hello = handshake(3).hello(NodeId::new(1), &unformed());
     let appended = LocalState { members: Some((Index(9), &without)), ..formed(&before, 20) };
-    assert_eq!(handshake(1).check(&hello, &appended), Ok(Relation::Founders));
+    assert_eq!(handshake(1).check(&hello, &appended), Ok(Relation::Bootstrapping));
     let committed = LocalState { settled: Some((Index(9), &without)), ..appended };
     assert_eq!(handshake(1).check(&hello, &committed).unwrap_err().code, HelloRefusal::REMOVED);
-    // Another incarnation may have taken the vacant seat. Then this one was wiped.
-    let taken = Seat { incarnation: Some(Incarnation(9)), ..before.seats()[2].clone() };
-    let taken = before.followed_by(seats(3).cloned().chain([taken]).collect());
+    // Another incarnation may have filled the vacancy. Then this one was wiped.
+    let taken = MemberInfo { incarnation: Some(Incarnation(9)), ..before.members()[2].clone() };
+    let taken = before.followed_by(infos(3).cloned().chain([taken]).collect());
     let appended = LocalState { members: Some((Index(9), &taken)), ..formed(&before, 20) };
     assert_eq!(handshake(1).check(&hello, &appended).unwrap_err().code, HelloRefusal::WIPED);
 }
@@ -197,9 +197,9 @@ fn a_founder_that_never_came_is_a_member_until_its_removal_is_committed() {
 #[test]
 fn a_replaced_node_is_a_member_until_the_change_is_committed() {
     let before = members();
-    let seats = before.seats().iter().filter(|seat| seat.id.number() != 2);
-    let other = Seat { incarnation: Some(Incarnation(9)), ..before.seats()[1].clone() };
-    let after = before.followed_by(seats.cloned().chain([other]).collect());
+    let infos = before.members().iter().filter(|member| member.id.number() != 2);
+    let other = MemberInfo { incarnation: Some(Incarnation(9)), ..before.members()[1].clone() };
+    let after = before.followed_by(infos.cloned().chain([other]).collect());
     let hello = handshake(2).hello(NodeId::new(1), &formed(&before, 20));
     let appended = LocalState { members: Some((Index(9), &after)), ..formed(&before, 20) };
     assert_eq!(handshake(1).check(&hello, &appended), Ok(Relation::Members));
@@ -234,7 +234,7 @@ fn another_incarnation_is_refused_unless_it_has_more_of_the_log_or_nothing_is_ke
 #[test]
 fn different_files_keep_a_cluster_from_forming_and_do_not_matter_later() {
     let mut hello = handshake(2).hello(NodeId::new(1), &unformed());
-    assert_eq!(handshake(1).check(&hello, &unformed()), Ok(Relation::Founders));
+    assert_eq!(handshake(1).check(&hello, &unformed()), Ok(Relation::Bootstrapping));
     hello.party.nodes_hash = 6;
     let refused = handshake(1).check(&hello, &unformed()).unwrap_err();
     assert_eq!(refused.code, HelloRefusal::WRONG_NODES);
@@ -246,7 +246,7 @@ fn a_node_that_waits_to_be_added_says_so_to_one_with_another_file() {
     let mut waits = handshake(1);
     waits.me.joins = true;
     let mut hello = handshake(2).hello(NodeId::new(1), &unformed());
-    assert_eq!(waits.check(&hello, &unformed()), Ok(Relation::Founders));
+    assert_eq!(waits.check(&hello, &unformed()), Ok(Relation::Bootstrapping));
     hello.party.nodes_hash = 6;
     let refused = waits.check(&hello, &unformed()).unwrap_err();
     assert_eq!(refused.code, HelloRefusal::WRONG_NODES);
@@ -266,7 +266,7 @@ fn only_nodes_that_restore_the_same_snapshot_or_none_form_a_cluster() {
         let hello = restoring(2, yours).hello(NodeId::new(1), &unformed());
         let checked = restoring(1, mine).check(&hello, &unformed());
         if mine == yours {
-            assert_eq!(checked, Ok(Relation::Founders));
+            assert_eq!(checked, Ok(Relation::Bootstrapping));
             continue;
         }
         let refused = checked.unwrap_err();
@@ -278,20 +278,20 @@ fn only_nodes_that_restore_the_same_snapshot_or_none_form_a_cluster() {
     let hello = restoring(2, snapshot(1)).hello(NodeId::new(1), &formed(&members, 600));
     assert_eq!(hello.party.restores, None);
     let hello = restoring(2, snapshot(1)).hello(NodeId::new(1), &unformed());
-    assert_eq!(handshake(1).check(&hello, &formed(&members, 600)), Ok(Relation::Founders));
+    assert_eq!(handshake(1).check(&hello, &formed(&members, 600)), Ok(Relation::Bootstrapping));
 }
 
 #[test]
-fn nodes_of_two_clusters_exchange_foundings_if_one_cluster_is_undecided() {
+fn nodes_of_two_clusters_exchange_bootstraps_if_one_cluster_is_undecided() {
     let members = members();
     let lonely = |hello: &mut Hello| {
         hello.party.cluster = Some(ClusterId(8));
         hello.party.last = LogId::new(Term::ZERO, Index(1));
     };
-    assert_eq!(checked(lonely), Ok(Relation::Founders));
+    assert_eq!(checked(lonely), Ok(Relation::Bootstrapping));
     let mut hello = handshake(2).hello(NodeId::new(1), &formed(&members, 20));
     hello.party.cluster = Some(ClusterId(8));
-    assert_eq!(handshake(1).check(&hello, &formed(&members, 1)), Ok(Relation::Founders));
+    assert_eq!(handshake(1).check(&hello, &formed(&members, 1)), Ok(Relation::Bootstrapping));
 }
 
 #[test]
@@ -319,8 +319,8 @@ fn a_member_that_has_lost_acknowledged_entries_is_recognised() {
     let local = formed(&members, 20);
     let says = |boot: u64, term: u64, last: u64| {
         let mut one = handshake(1);
-        let level = PeerLevel { member: member(2, 100), matched: Index(15), boot: Boot(2) };
-        one.learn((Term(4), Index(10)), &[level], &members);
+        let peer = PeerMatch { member: member(2, 100), matched: Index(15), boot: Boot(2) };
+        one.learn((Term(4), Index(10)), &[peer], &members);
         let mut hello = handshake(2).hello(NodeId::new(1), &local);
         hello.party.boot = Boot(boot);
         hello.party.term = Term(term);

@@ -37,8 +37,8 @@ impl Change<'_> {
     pub(super) fn is_removed(&self, node: u16) -> bool {
         let of_episode = |other| self.episode(other).iter().rfind(|it| it.is("configuration"));
         let last = self.timeline.nodes().filter_map(of_episode).max_by_key(|it| it.number("index"));
-        let is_voter = |seat: &str| {
-            let mut words = seat.split(' ');
+        let is_voter = |member: &str| {
+            let mut words = member.split(' ');
             words.next() == Some(&node.to_string()) && words.any(|word| word == "voter")
         };
         last.is_some_and(|last| !last.text("members").split(", ").any(is_voter))

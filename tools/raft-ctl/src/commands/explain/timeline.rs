@@ -147,9 +147,9 @@ impl<'a> Timeline<'a> {
             let all = self.nodes().chain(self.missing.iter().filter_map(|it| it.node));
             return all.collect::<BTreeSet<_>>().into_iter().collect();
         };
-        let votes = |seat: &&str| !seat.split(' ').any(|it| it == "learner" || it == "joining");
-        let seats = last.text("members").split(", ").filter(votes);
-        let voters = seats.filter_map(|seat| seat.split(' ').next()?.parse().ok());
+        let votes = |member: &&str| !member.split(' ').any(|it| it == "learner" || it == "joining");
+        let members = last.text("members").split(", ").filter(votes);
+        let voters = members.filter_map(|member| member.split(' ').next()?.parse().ok());
         voters.collect::<BTreeSet<_>>().into_iter().collect()
     }
 }

@@ -1,13 +1,13 @@
 //! Formats one entry: as a line, as a JSON object, and with its decoded payload.
 
-use raft_node::kv::{Command, FeatureLevel, PermissionChange, Point, Settings, UserCommand};
-use raft_node::model::{ByteReader, Configuration, EntryKind, Founding};
+use raft_node::kv::{Checkpoint, Command, FeatureLevel, PermissionChange, Settings, UserCommand};
+use raft_node::model::{Bootstrap, ByteReader, Configuration, EntryKind};
 use raft_node::storage::StoredEntry;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::command::command;
-use crate::commands::seats::{seats_json, seats_text};
+use crate::commands::member_list::{members_json, members_text};
 use crate::output::{self, Align, Blob, Column, Output};
 
 /// The layout of the lines of `log dump`.
@@ -160,10 +160,10 @@ impl Content {
         let content = match kind {
             EntryKind::COMMAND => Command::decode(&entry.payload).ok().map(|c| command(&c, room)),
             EntryKind::USER_COMMAND => user_command(&entry.payload, room),
-            EntryKind::FOUNDING => Founding::decode(&entry.payload).ok().map(|f| founding(&f)),
+            EntryKind::BOOTSTRAP => Bootstrap::decode(&entry.payload).ok().map(|f| bootstrap(&f)),
             EntryKind::CONFIGURATION => configuration_entry(&entry.payload),
             EntryKind::SETTINGS => Settings::decode(&entry.payload).ok().map(settings),
-            EntryKind::POINT => Point::decode(&entry.payload).ok().map(point),
+            EntryKind::CHECKPOINT => Checkpoint::decode(&entry.payload).ok().map(checkpoint),
             EntryKind::FEATURE_LEVEL => {
                 FeatureLevel::decode(&entry.payload).ok().map(|level| feature_level(&level))
             }
@@ -200,22 +200,22 @@ fn user_command(payload: &[u8], room: Option<usize>) -> Option<Content> {
     Some(content)
 }
 
-fn founding(founding: &Founding) -> Content {
+fn bootstrap(bootstrap: &Bootstrap) -> Content {
     let text = format!(
         "cluster {} \"{}\" epoch {} by node {}: {}",
-        founding.cluster,
-        founding.name.escape_debug(),
-        founding.epoch,
-        founding.founder,
-        seats_text(founding.configuration.seats())
+        bootstrap.cluster,
+        bootstrap.name.escape_debug(),
+        bootstrap.epoch,
+        bootstrap.founder,
+        members_text(bootstrap.configuration.members())
     );
     let fields = json!({
-        "cluster": founding.cluster.to_string(),
-        "epoch": founding.epoch.0,
-        "founder": founding.founder.number(),
-        "cluster_name": founding.name,
-        "seats": seats_json(founding.configuration.seats()),
-        "settings": Settings::decode_first(&founding.settings).ok().map(|(it, _)| settings_json(it)),
+        "cluster": bootstrap.cluster.to_string(),
+        "epoch": bootstrap.epoch.0,
+        "founder": bootstrap.founder.number(),
+        "cluster_name": bootstrap.name,
+        "seats": members_json(bootstrap.configuration.members()),
+        "settings": Settings::decode_first(&bootstrap.settings).ok().map(|(it, _)| settings_json(it)),
     });
     Content::new("founding", text, fields)
 }
@@ -224,8 +224,8 @@ fn configuration_entry(payload: &[u8]) -> Option<Content> {
     let mut reader = ByteReader::new(payload);
     let configuration = Configuration::decode(&mut reader).ok()?;
     reader.finish().ok()?;
-    let fields = json!({ "seats": seats_json(configuration.seats()) });
-    Some(Content::new("configuration", seats_text(configuration.seats()), fields))
+    let fields = json!({ "seats": members_json(configuration.members()) });
+    Some(Content::new("configuration", members_text(configuration.members()), fields))
 }
 
 fn settings(settings: Settings) -> Content {
@@ -246,9 +246,9 @@ fn settings_json(settings: Settings) -> Value {
     })
 }
 
-fn point(point: Point) -> Content {
-    let text = if point.snapshot { "hash and snapshot here" } else { "hash here" };
-    Content::new("point", text.to_owned(), json!({ "snapshot": point.snapshot }))
+fn checkpoint(checkpoint: Checkpoint) -> Content {
+    let text = if checkpoint.snapshot { "hash and snapshot here" } else { "hash here" };
+    Content::new("point", text.to_owned(), json!({ "snapshot": checkpoint.snapshot }))
 }
 
 fn feature_level(level: &FeatureLevel<'_>) -> Content {

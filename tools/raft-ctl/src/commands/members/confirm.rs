@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
-use raft_node::model::Seat;
+use raft_node::model::MemberInfo;
 
 use super::goal::Goal;
 use super::show::voters;
@@ -31,13 +31,14 @@ pub(super) fn ask(goal: &Goal<'_>, context: &Context) -> Result<(), CliError> {
 
 /// What the change takes away, if anything.
 fn loss(goal: &Goal<'_>) -> Option<String> {
-    let (before, after) = (tolerated(voters(goal.before())), tolerated(voters(goal.seats())));
-    let stays = |seat: &&Seat| goal.seats().iter().any(|it| it.member() == seat.member());
+    let (before, after) = (tolerated(voters(goal.before())), tolerated(voters(goal.members())));
+    let stays =
+        |member: &&MemberInfo| goal.members().iter().any(|it| it.identity() == member.identity());
     let gone: Vec<String> = goal
         .before()
         .iter()
-        .filter(|seat| !stays(seat))
-        .map(|seat| format!("node {} at {} leaves for good", seat.id, seat.address))
+        .filter(|member| !stays(member))
+        .map(|member| format!("node {} at {} leaves for good", member.id, member.address))
         .collect();
     let fewer = (after < before).then(|| {
         format!("the cluster will tolerate the failure of {after} of its voters, not {before}")

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_node::client::Endpoint;
-use raft_node::model::{Index, Seat, Standing};
+use raft_node::model::{Index, MemberInfo, MemberRole};
 use raft_node::wire::StatusReply;
 
 use super::goal::Goal;
@@ -58,7 +58,7 @@ pub(super) fn until_over(
 fn with_members(goal: &Goal<'_>, context: &Context) -> Context {
     let mut all = context.clone();
     if !context.fixed {
-        let addresses = goal.seats().iter().map(|seat| &seat.address);
+        let addresses = goal.members().iter().map(|member| &member.address);
         for endpoint in addresses.filter_map(|address| Endpoint::parse(address).ok()) {
             if all.endpoints.iter().all(|other| other.address != endpoint.address) {
                 all.endpoints.push(endpoint);
@@ -77,16 +77,18 @@ enum Stage {
 
 fn stage(goal: &Goal<'_>, leader: &StatusReply) -> Stage {
     let configuration = &leader.configuration;
-    let wanted = |seats: &[Seat]| {
-        let same = |a: &Seat, b: &Seat| a.member() == b.member() && a.standing == b.standing;
-        seats.len() == goal.seats().len()
-            && seats.iter().zip(goal.seats()).all(|(seat, wanted)| same(seat, wanted))
+    let wanted = |members: &[MemberInfo]| {
+        let same = |a: &MemberInfo, b: &MemberInfo| {
+            a.identity() == b.identity() && a.standing == b.standing
+        };
+        members.len() == goal.members().len()
+            && members.iter().zip(goal.members()).all(|(member, wanted)| same(member, wanted))
     };
     // Addresses may change meanwhile: a node that comes back at another address is recorded there.
     if !wanted(&configuration.goal()) {
         return Stage::Replaced;
     }
-    if wanted(configuration.seats()) && leader.commit >= leader.configuration_index {
+    if wanted(configuration.members()) && leader.commit >= leader.configuration_index {
         return Stage::Over;
     }
     Stage::UnderWay(describe(leader))
@@ -97,18 +99,21 @@ pub(super) fn describe(leader: &StatusReply) -> String {
     if leader.configuration.is_joint() {
         return "entries need a majority of the old and of the new voters".to_owned();
     }
-    let joining =
-        leader.configuration.seats().iter().filter(|seat| seat.standing == Standing::Joining);
+    let joining = leader
+        .configuration
+        .members()
+        .iter()
+        .filter(|member| member.standing == MemberRole::Joining);
     let waits: Vec<String> = joining
-        .map(|seat| {
-            let peer = leader.peers.iter().find(|peer| Some(peer.member) == seat.member());
+        .map(|member| {
+            let peer = leader.peers.iter().find(|peer| Some(peer.member) == member.identity());
             match peer.filter(|peer| peer.matched > Index::ZERO) {
                 Some(peer) => {
                     let behind = leader.last.0.saturating_sub(peer.matched.0);
                     let behind = counted(behind, "entry", "entries");
-                    format!("node {} catches up: {behind} behind", seat.id)
+                    format!("node {} catches up: {behind} behind", member.id)
                 }
-                None => format!("node {} catches up: waiting to hear from it", seat.id),
+                None => format!("node {} catches up: waiting to hear from it", member.id),
             }
         })
         .collect();

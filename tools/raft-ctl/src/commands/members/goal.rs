@@ -1,13 +1,13 @@
 //! Computes the requested members from the present ones and the command line.
 
 use raft_node::config::Address;
-use raft_node::model::{ClusterId, Index, Member, NodeId, Seat, Standing};
+use raft_node::model::{ClusterId, Index, Member, MemberInfo, MemberRole, NodeId};
 use raft_node::wire::StatusReply;
 
 use super::identify::{Found, identify};
 use crate::codes::Code;
+use crate::commands::member_list::members_text;
 use crate::commands::nodes::Nodes;
-use crate::commands::seats::seats_text;
 use crate::context::Context;
 use crate::error::CliError;
 
@@ -30,15 +30,18 @@ impl View {
     }
 
     /// The members, or the future ones if a change is in progress.
-    pub(super) fn seats(&self) -> Vec<Seat> {
+    pub(super) fn members(&self) -> Vec<MemberInfo> {
         self.leader.configuration.goal()
     }
 
     /// The member at this address, if the leader is connected to it.
     pub(super) fn connected_at(&self, address: &Address) -> Option<Member> {
-        let seats = self.seats().into_iter().filter(|seat| seat.address == address.to_string());
+        let members =
+            self.members().into_iter().filter(|member| member.address == address.to_string());
         let peers = || self.leader.peers.iter().filter(|peer| peer.connected);
-        seats.filter_map(|seat| seat.member()).find(|it| peers().any(|peer| peer.member == *it))
+        members
+            .filter_map(|member| member.identity())
+            .find(|it| peers().any(|peer| peer.member == *it))
     }
 }
 
@@ -46,24 +49,24 @@ impl View {
 pub(super) struct Goal<'a> {
     view: &'a View,
     context: &'a Context,
-    seats: Vec<Seat>,
+    members: Vec<MemberInfo>,
     /// Notes for the user.
     notes: Vec<String>,
 }
 
 impl<'a> Goal<'a> {
     pub(super) fn new(view: &'a View, context: &'a Context) -> Goal<'a> {
-        Goal { view, context, seats: view.seats(), notes: Vec::new() }
+        Goal { view, context, members: view.members(), notes: Vec::new() }
     }
 
     /// The present members.
-    pub(super) fn before(&self) -> &[Seat] {
-        self.view.leader.configuration.seats()
+    pub(super) fn before(&self) -> &[MemberInfo] {
+        self.view.leader.configuration.members()
     }
 
     /// The requested members, ordered by node.
-    pub(super) fn seats(&self) -> &[Seat] {
-        &self.seats
+    pub(super) fn members(&self) -> &[MemberInfo] {
+        &self.members
     }
 
     pub(super) fn notes(&self) -> &[String] {
@@ -77,48 +80,49 @@ impl<'a> Goal<'a> {
 
     /// Whether the present members are the requested ones.
     pub(super) fn is_reached(&self) -> bool {
-        self.before() == self.seats && self.view.leader.commit >= self.expected()
+        self.before() == self.members && self.view.leader.commit >= self.expected()
     }
 
     /// Whether the change in progress leads to the requested members.
     pub(super) fn is_under_way(&self) -> bool {
-        self.view.seats() == self.seats
+        self.view.members() == self.members
     }
 
     pub(super) fn add(&mut self, nodes: &[String], learner_only: bool) -> Result<(), CliError> {
-        let standing = if learner_only { Standing::Learner } else { Standing::Voter };
+        let role = if learner_only { MemberRole::Learner } else { MemberRole::Voter };
         for name in nodes {
             let found = self.new_node(name)?;
-            self.add_found(found, standing)?;
+            self.add_found(found, role)?;
         }
         Ok(())
     }
 
     pub(super) fn promote(&mut self, nodes: &[String]) -> Result<(), CliError> {
-        self.set_standing(nodes, Standing::Voter)
+        self.set_role(nodes, MemberRole::Voter)
     }
 
     pub(super) fn demote(&mut self, nodes: &[String]) -> Result<(), CliError> {
-        self.set_standing(nodes, Standing::Learner)
+        self.set_role(nodes, MemberRole::Learner)
     }
 
     pub(super) fn remove(&mut self, nodes: &[String]) -> Result<(), CliError> {
         for name in nodes {
             let id = self.member(name).or_else(|error| self.leaving(name).ok_or(error))?;
-            self.seats.retain(|seat| seat.id != id);
+            self.members.retain(|member| member.id != id);
         }
         Ok(())
     }
 
     pub(super) fn replace(&mut self, node: &str, with: Option<&str>) -> Result<(), CliError> {
         let id = self.member(node)?;
-        let old: Vec<Seat> = self.seats.iter().filter(|seat| seat.id == id).cloned().collect();
+        let old: Vec<MemberInfo> =
+            self.members.iter().filter(|member| member.id == id).cloned().collect();
         let known = self.context.config.as_ref().and_then(|config| config.node_by_id(id));
         let addresses = match with {
             Some(with) => vec![address(with)?],
             None => {
-                let seats = old.iter().filter_map(|seat| seat.address.parse().ok());
-                let mut addresses: Vec<Address> = seats.collect();
+                let members = old.iter().filter_map(|member| member.address.parse().ok());
+                let mut addresses: Vec<Address> = members.collect();
                 let listed = known.map(|node| node.address());
                 addresses.extend(listed.filter(|listed| !addresses.contains(listed)));
                 addresses
@@ -135,29 +139,29 @@ impl<'a> Goal<'a> {
                  was changed"
             )));
         }
-        if old.iter().any(|seat| seat.member() == Some(found.member)) {
+        if old.iter().any(|member| member.identity() == Some(found.member)) {
             // This very command may have replaced the old node before.
             let address = &found.address;
             self.notes.push(format!("node {id} at {address} is the present member, with its data"));
             return Ok(());
         }
-        let votes = old.iter().any(|seat| seat.standing == Standing::Voter);
-        let standing = if votes { Standing::Voter } else { Standing::Learner };
-        self.seats.retain(|seat| seat.id != id);
-        self.add_found(found, standing)
+        let votes = old.iter().any(|member| member.standing == MemberRole::Voter);
+        let role = if votes { MemberRole::Voter } else { MemberRole::Learner };
+        self.members.retain(|member| member.id != id);
+        self.add_found(found, role)
     }
 
     pub(super) fn set(&mut self, voters: &[String], learners: &[String]) -> Result<(), CliError> {
-        let before = std::mem::take(&mut self.seats);
-        for (names, standing) in [(voters, Standing::Voter), (learners, Standing::Learner)] {
+        let before = std::mem::take(&mut self.members);
+        for (names, standing) in [(voters, MemberRole::Voter), (learners, MemberRole::Learner)] {
             for name in names {
-                let seat = self.known(name).and_then(|id| before.iter().find(|it| it.id == id));
-                match seat {
-                    Some(seat) if self.seats.iter().any(|other| other.id == seat.id) => {
-                        return Err(CliError::usage(format!("node {} is named twice", seat.id))
+                let member = self.known(name).and_then(|id| before.iter().find(|it| it.id == id));
+                match member {
+                    Some(member) if self.members.iter().any(|other| other.id == member.id) => {
+                        return Err(CliError::usage(format!("node {} is named twice", member.id))
                             .hint("nothing was changed"));
                     }
-                    Some(seat) => self.put(Seat { standing, ..seat.clone() }),
+                    Some(member) => self.put(MemberInfo { standing, ..member.clone() }),
                     None => {
                         let found = self.new_node(name)?;
                         self.add_found(found, standing)?;
@@ -168,26 +172,26 @@ impl<'a> Goal<'a> {
         Ok(())
     }
 
-    fn set_standing(&mut self, nodes: &[String], standing: Standing) -> Result<(), CliError> {
+    fn set_role(&mut self, nodes: &[String], role: MemberRole) -> Result<(), CliError> {
         for name in nodes {
             let id = self.member(name)?;
-            self.seats.iter_mut().filter(|seat| seat.id == id).for_each(|seat| {
-                seat.standing = standing;
+            self.members.iter_mut().filter(|member| member.id == id).for_each(|member| {
+                member.standing = role;
             });
         }
         Ok(())
     }
 
-    /// Adds a seat for a new node.
-    fn add_found(&mut self, found: Found, standing: Standing) -> Result<(), CliError> {
+    /// Adds a new node as a member.
+    fn add_found(&mut self, found: Found, standing: MemberRole) -> Result<(), CliError> {
         let Member { id, incarnation } = found.member;
         self.notes.extend(found.note);
-        match self.seats.iter().find(|seat| seat.id == id) {
-            Some(seat) if seat.incarnation == Some(incarnation) => {
+        match self.members.iter().find(|member| member.id == id) {
+            Some(member) if member.incarnation == Some(incarnation) => {
                 // The node was added before. If it votes already, it stays a voter.
-                let standing = standing.max(seat.standing);
-                let seat = Seat { standing, ..seat.clone() };
-                self.put(seat);
+                let standing = standing.max(member.standing);
+                let member = MemberInfo { standing, ..member.clone() };
+                self.put(member);
             }
             Some(_) => {
                 let message =
@@ -197,7 +201,7 @@ impl<'a> Goal<'a> {
                      was changed"
                 )));
             }
-            None => self.put(Seat {
+            None => self.put(MemberInfo {
                 id,
                 incarnation: Some(incarnation),
                 standing,
@@ -207,10 +211,11 @@ impl<'a> Goal<'a> {
         Ok(())
     }
 
-    fn put(&mut self, seat: Seat) {
-        self.seats.retain(|other| (other.id, other.incarnation) != (seat.id, seat.incarnation));
-        self.seats.push(seat);
-        self.seats.sort_by_key(|seat| (seat.id, seat.incarnation));
+    fn put(&mut self, member: MemberInfo) {
+        self.members
+            .retain(|other| (other.id, other.incarnation) != (member.id, member.incarnation));
+        self.members.push(member);
+        self.members.sort_by_key(|member| (member.id, member.incarnation));
     }
 
     /// The node at this address, or at the address that the configuration has for this name.
@@ -231,7 +236,7 @@ impl<'a> Goal<'a> {
     /// The node with this name that leaves with the change in progress, or has left.
     fn leaving(&mut self, name: &str) -> Option<NodeId> {
         let id = self.known(name)?;
-        if self.before().iter().any(|seat| seat.id == id) {
+        if self.before().iter().any(|info| info.id == id) {
             return Some(id);
         }
         let removed = self.view.leader.configuration.removed();
@@ -242,11 +247,15 @@ impl<'a> Goal<'a> {
 
     /// The member with this name or address.
     fn member(&self, name: &str) -> Result<NodeId, CliError> {
-        let known = self.known(name).filter(|id| self.seats.iter().any(|seat| seat.id == *id));
-        let there = || self.seats.iter().find(|seat| seat.address == name).map(|seat| seat.id);
+        let known =
+            self.known(name).filter(|id| self.members.iter().any(|member| member.id == *id));
+        let there =
+            || self.members.iter().find(|member| member.address == name).map(|member| member.id);
         known.or_else(there).ok_or_else(|| {
-            CliError::usage(format!("{name} isn't a member of the cluster"))
-                .hint(format!("its members are {}; nothing was changed", seats_text(&self.seats)))
+            CliError::usage(format!("{name} isn't a member of the cluster")).hint(format!(
+                "its members are {}; nothing was changed",
+                members_text(&self.members)
+            ))
         })
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use raft_node::client::{AttemptResult, Client, Endpoint, Failure, Options, Reason, ask_each};
 use raft_node::config::Address;
-use raft_node::model::{Member, Seat};
+use raft_node::model::{Member, MemberInfo};
 use raft_node::wire::{HelloRefusal, StatusReply};
 
 use super::goal::View;
@@ -117,9 +117,10 @@ fn missing(addresses: &[Address], failed: &[(Endpoint, Failure)], view: &View) -
 
 /// What to do about a new node that doesn't answer.
 fn what_to_start(addresses: &[Address], view: &View) -> String {
-    let is_asked = |seat: &Seat| addresses.iter().any(|asked| asked.to_string() == seat.address);
-    match view.seats().into_iter().find(is_asked) {
-        Some(Seat { id, address, .. }) => format!(
+    let is_asked =
+        |member: &MemberInfo| addresses.iter().any(|asked| asked.to_string() == member.address);
+    match view.members().into_iter().find(is_asked) {
+        Some(MemberInfo { id, address, .. }) => format!(
             "node {id} was added at {address} before: start it again, with its present directory, \
              and the change continues; nothing was changed now"
         ),

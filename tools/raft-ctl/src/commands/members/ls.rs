@@ -1,12 +1,12 @@
 //! `members ls`: list the members, and show the progress of a change.
 
-use raft_node::model::{Seat, Standing};
+use raft_node::model::{MemberInfo, MemberRole};
 use raft_node::wire::StatusReply;
 use serde::Serialize;
 
 use super::follow::describe;
+use crate::commands::member_list::member_role_name;
 use crate::commands::nodes::{Node, Nodes};
-use crate::commands::seats::standing_name;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -84,28 +84,29 @@ fn change(best: &StatusReply) -> Option<&'static str> {
     }
 }
 
-/// The node that answers for a seat, if it has the seat's incarnation.
-fn node_of<'a>(seat: &Seat, nodes: &'a Nodes) -> Option<&'a Node> {
+/// The node that answers for a member, if it has the member's incarnation.
+fn node_of<'a>(member: &MemberInfo, nodes: &'a Nodes) -> Option<&'a Node> {
     let is_it = |node: &&Node| match node.status() {
-        Some(status) => Some(status.node) == seat.member(),
-        None => node.id() == Some(seat.id),
+        Some(status) => Some(status.node) == member.identity(),
+        None => node.id() == Some(member.id),
     };
     nodes.nodes.iter().find(is_it)
 }
 
 /// How many entries the member is missing, as far as the leader knows.
-fn behind(seat: &Seat, nodes: &Nodes) -> Option<(u64, u64)> {
+fn behind(member: &MemberInfo, nodes: &Nodes) -> Option<(u64, u64)> {
     let leader = nodes.leader()?;
-    if seat.member() == Some(leader.node) {
+    if member.identity() == Some(leader.node) {
         return Some((leader.last.0, 0));
     }
-    let peer = leader.peers.iter().find(|peer| Some(peer.member) == seat.member())?;
+    let peer = leader.peers.iter().find(|peer| Some(peer.member) == member.identity())?;
     (peer.matched.0 > 0).then(|| (peer.matched.0, leader.last.0.saturating_sub(peer.matched.0)))
 }
 
-fn voters(seats: &[Seat], nodes: &Nodes) -> (usize, usize) {
-    let voters = || seats.iter().filter(|seat| seat.standing.votes());
-    let is_up = |seat: &&Seat| node_of(seat, nodes).is_some_and(|node| node.status().is_some());
+fn voters(members: &[MemberInfo], nodes: &Nodes) -> (usize, usize) {
+    let voters = || members.iter().filter(|member| member.standing.votes());
+    let is_up =
+        |member: &&MemberInfo| node_of(member, nodes).is_some_and(|node| node.status().is_some());
     (voters().count(), voters().filter(is_up).count())
 }
 
@@ -115,18 +116,18 @@ fn tolerated(voters: usize, up: usize) -> usize {
 }
 
 fn listing<'a>(nodes: &'a Nodes, best: &'a StatusReply) -> Listing<'a> {
-    let seats = best.configuration.seats();
-    let (voters, voters_up) = voters(seats, nodes);
-    let member = |seat: &'a Seat| {
-        let node = node_of(seat, nodes);
-        let progress = behind(seat, nodes);
+    let members = best.configuration.members();
+    let (voters, voters_up) = voters(members, nodes);
+    let member = |info: &'a MemberInfo| {
+        let node = node_of(info, nodes);
+        let progress = behind(info, nodes);
         MemberObject {
-            id: seat.id.number(),
+            id: info.id.number(),
             label: node.and_then(Node::label),
-            address: &seat.address,
-            incarnation: seat.incarnation.map(|incarnation| incarnation.to_string()),
-            standing: standing_name(seat.standing),
-            goal: seat.standing.goal().map(standing_name),
+            address: &info.address,
+            incarnation: info.incarnation.map(|incarnation| incarnation.to_string()),
+            standing: member_role_name(info.standing),
+            goal: info.standing.goal().map(member_role_name),
             up: node.is_some_and(|node| node.status().is_some()),
             error: node.and_then(Node::reason),
             matched: progress.map(|(matched, _)| matched),
@@ -147,39 +148,41 @@ fn listing<'a>(nodes: &'a Nodes, best: &'a StatusReply) -> Listing<'a> {
         voters,
         voters_up,
         tolerated: tolerated(voters, voters_up),
-        members: seats.iter().map(member).collect(),
+        members: members.iter().map(member).collect(),
         removed: removed.collect(),
     }
 }
 
 fn text(nodes: &Nodes, best: &StatusReply, out: &mut Output) -> Result<(), CliError> {
-    let seats = best.configuration.seats();
+    let members = best.configuration.members();
     let mut table = Table::new(COLUMNS);
-    for seat in seats {
-        let node = node_of(seat, nodes);
-        let (state, style) = state(seat, node, nodes);
-        let standing = match seat.standing.goal() {
-            Some(goal) if goal == seat.standing => standing_name(goal).to_owned(),
-            Some(goal) => format!("{} -> {}", standing_name(seat.standing), standing_name(goal)),
-            None => format!("{} -> gone", standing_name(seat.standing)),
+    for member in members {
+        let node = node_of(member, nodes);
+        let (state, style) = state(member, node, nodes);
+        let role = match member.standing.goal() {
+            Some(goal) if goal == member.standing => member_role_name(goal).to_owned(),
+            Some(goal) => {
+                format!("{} -> {}", member_role_name(member.standing), member_role_name(goal))
+            }
+            None => format!("{} -> gone", member_role_name(member.standing)),
         };
-        let incarnation = seat.incarnation.map(|incarnation| incarnation.to_string());
+        let incarnation = member.incarnation.map(|incarnation| incarnation.to_string());
         let shown = incarnation.map(|full| full[..INCARNATION_DIGITS].to_owned());
         table.row(
             vec![
-                seat.id.to_string(),
+                member.id.to_string(),
                 node.and_then(Node::label).unwrap_or("-").to_owned(),
-                seat.address.clone(),
-                standing,
+                member.address.clone(),
+                role,
                 state.to_owned(),
-                behind(seat, nodes).map_or("-".to_owned(), |(_, behind)| output::count(behind)),
+                behind(member, nodes).map_or("-".to_owned(), |(_, behind)| output::count(behind)),
                 shown.unwrap_or_else(|| "absent".to_owned()),
             ],
             style,
         );
     }
     out.table(&table)?;
-    let (voters, up) = voters(seats, nodes);
+    let (voters, up) = voters(members, nodes);
     let tolerance = match tolerated(voters, up) {
         0 => "tolerates no failure".to_owned(),
         more => format!("tolerates the failure of {more}"),
@@ -193,15 +196,15 @@ fn text(nodes: &Nodes, best: &StatusReply, out: &mut Output) -> Result<(), CliEr
 }
 
 fn state(
-    seat: &Seat,
+    member: &MemberInfo,
     node: Option<&Node>,
     nodes: &Nodes,
 ) -> (&'static str, Option<anstyle::Style>) {
-    let leads = |leader: &StatusReply| seat.member() == Some(leader.node);
+    let leads = |leader: &StatusReply| member.identity() == Some(leader.node);
     match node.map(Node::status) {
         Some(Some(_)) if nodes.leader().is_some_and(leads) => ("LEADER", Some(GOOD)),
         Some(Some(_)) => ("up", None),
-        _ if seat.standing == Standing::Learner => ("DOWN", Some(WARN)),
+        _ if member.standing == MemberRole::Learner => ("DOWN", Some(WARN)),
         _ => ("DOWN", Some(BAD)),
     }
 }

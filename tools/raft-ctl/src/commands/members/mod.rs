@@ -76,7 +76,7 @@ fn carry_out(
 
 /// Requests the change. Returns the index of its first configuration.
 fn begin(goal: &Goal<'_>, context: &Context) -> Result<Index, CliError> {
-    let members = Configuration::new(goal.seats().to_vec());
+    let members = Configuration::new(goal.members().to_vec());
     let changed = context.client().change_members(goal.expected(), members);
     changed.map_err(|failure| explain::failed(&failure, context))
 }

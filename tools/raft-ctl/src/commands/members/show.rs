@@ -1,12 +1,12 @@
 //! Prints a change: the members before and after, and how many failures are tolerated.
 
-use raft_node::model::{Index, Seat, Standing};
+use raft_node::model::{Index, MemberInfo, MemberRole};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::goal::Goal;
 use super::tolerated;
-use crate::commands::seats::{seats_json, standing_name};
+use crate::commands::member_list::{member_role_name, members_json};
 use crate::error::CliError;
 use crate::output::{self, Align, Column, GOOD, Output, Table, VERSION, WARN, styled};
 
@@ -53,7 +53,7 @@ pub(super) fn change(goal: &Goal<'_>, outcome: Outcome, out: &mut Output) -> Res
     if outcome != Outcome::NothingToDo {
         out.table(&table(goal))?;
     }
-    let (before, after) = (voters(goal.before()), voters(goal.seats()));
+    let (before, after) = (voters(goal.before()), voters(goal.members()));
     let (word, rest) = match outcome {
         Outcome::Planned => (styled(GOOD, "would change"), String::new()),
         Outcome::NothingToDo => (styled(GOOD, "nothing to do"), String::new()),
@@ -81,7 +81,7 @@ pub(super) fn change(goal: &Goal<'_>, outcome: Outcome, out: &mut Output) -> Res
 }
 
 fn object<'a>(goal: &'a Goal<'_>, outcome: Outcome) -> ChangeObject<'a> {
-    let (before, after) = (voters(goal.before()), voters(goal.seats()));
+    let (before, after) = (voters(goal.before()), voters(goal.members()));
     let index = match outcome {
         Outcome::Planned | Outcome::NothingToDo => goal.expected(),
         Outcome::Begun(index) | Outcome::Done(index) => index,
@@ -93,8 +93,8 @@ fn object<'a>(goal: &'a Goal<'_>, outcome: Outcome) -> ChangeObject<'a> {
         changed: !goal.is_reached(),
         done: matches!(outcome, Outcome::Done(_) | Outcome::NothingToDo),
         index: index.0,
-        before: seats_json(goal.before()),
-        after: seats_json(goal.seats()),
+        before: members_json(goal.before()),
+        after: members_json(goal.members()),
         voters_before: before,
         voters_after: after,
         tolerated_before: tolerated(before),
@@ -105,18 +105,19 @@ fn object<'a>(goal: &'a Goal<'_>, outcome: Outcome) -> ChangeObject<'a> {
 
 fn table(goal: &Goal<'_>) -> Table {
     let mut table = Table::new(COLUMNS);
-    let mut all: Vec<&Seat> = goal.seats().iter().collect();
-    let is_new = |seat: &Seat| !goal.seats().iter().any(|it| it.member() == seat.member());
-    all.extend(goal.before().iter().filter(|seat| is_new(seat)));
-    all.sort_by_key(|seat| (seat.id, seat.incarnation));
-    for seat in all {
-        let standing = |seats: &[Seat]| {
-            let found = seats.iter().find(|it| it.member() == seat.member());
-            found.map_or("-", |it| standing_name(it.standing)).to_owned()
+    let mut all: Vec<&MemberInfo> = goal.members().iter().collect();
+    let is_new =
+        |member: &MemberInfo| !goal.members().iter().any(|it| it.identity() == member.identity());
+    all.extend(goal.before().iter().filter(|member| is_new(member)));
+    all.sort_by_key(|member| (member.id, member.incarnation));
+    for member in all {
+        let role = |members: &[MemberInfo]| {
+            let found = members.iter().find(|it| it.identity() == member.identity());
+            found.map_or("-", |it| member_role_name(it.standing)).to_owned()
         };
-        let (before, after) = (standing(goal.before()), standing(goal.seats()));
+        let (before, after) = (role(goal.before()), role(goal.members()));
         let style = (before != after).then_some(WARN);
-        table.row(vec![seat.id.to_string(), seat.address.clone(), before, after], style);
+        table.row(vec![member.id.to_string(), member.address.clone(), before, after], style);
     }
     table
 }
@@ -132,6 +133,6 @@ fn tolerance(before: usize, after: usize) -> String {
 }
 
 /// How many members vote, or will vote once the change in progress is complete.
-pub(super) fn voters(seats: &[Seat]) -> usize {
-    seats.iter().filter(|seat| seat.standing.goal() == Some(Standing::Voter)).count()
+pub(super) fn voters(members: &[MemberInfo]) -> usize {
+    members.iter().filter(|member| member.standing.goal() == Some(MemberRole::Voter)).count()
 }

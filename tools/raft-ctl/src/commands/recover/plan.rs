@@ -10,7 +10,7 @@ use raft_node::storage::NewEpoch;
 use serde::{Deserialize, Serialize};
 
 use super::quorum::{decides, may_have_decided};
-use super::survivor::{self, Place, SeatObject, Survivor};
+use super::survivor::{self, MemberRecord, Place, Survivor};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::output::VERSION;
@@ -36,10 +36,10 @@ pub(super) struct Plan {
     /// Whether the lost nodes may have acknowledged more than is kept.
     pub(super) may_lose: bool,
     /// The members of the new epoch.
-    pub(super) seats: Vec<SeatObject>,
+    pub(super) seats: Vec<MemberRecord>,
     pub(super) survivors: Vec<Kept>,
     /// The members that are given up.
-    pub(super) given_up: Vec<SeatObject>,
+    pub(super) given_up: Vec<MemberRecord>,
     /// Surviving nodes that aren't kept.
     pub(super) left_out: Vec<u16>,
 }
@@ -94,11 +94,11 @@ pub(super) fn make(survivors: &[Survivor], keep: &[u16]) -> Result<Plan, CliErro
     check_needed(&members, survivors)?;
     check_followers(base, &kept)?;
     let term = survivors.iter().map(|one| one.term.max(one.last.term)).max().unwrap_or(0) + 1;
-    let seats = seats(&members, &kept)?;
+    let seats = kept_members(&members, &kept)?;
     let is_there = |member| survivors.iter().any(|one| one.member() == member);
     let is_gone = |member| !is_there(member);
-    let is_kept = |seat: &SeatObject| {
-        kept.iter().any(|one| Some(&one.incarnation) == seat.incarnation.as_ref())
+    let is_kept = |info: &MemberRecord| {
+        kept.iter().any(|one| Some(&one.incarnation) == info.incarnation.as_ref())
     };
     Ok(Plan {
         v: VERSION,
@@ -118,7 +118,7 @@ pub(super) fn make(survivors: &[Survivor], keep: &[u16]) -> Result<Plan, CliErro
         may_lose: survivors.iter().any(|one| may_have_decided(&one.configuration(), is_gone)),
         seats,
         survivors: kept.iter().map(|one| one.kept(base)).collect(),
-        given_up: base.seats.iter().filter(|seat| !is_kept(seat)).cloned().collect(),
+        given_up: base.seats.iter().filter(|info| !is_kept(info)).cloned().collect(),
         left_out: all.iter().filter(|one| !kept.contains(*one)).map(|one| one.node).collect(),
     })
 }
@@ -188,13 +188,13 @@ fn chosen<'a>(survivors: &'a [Survivor], keep: &[u16]) -> Result<Vec<&'a Survivo
 }
 
 /// Checks that the majority is lost: otherwise nothing has to be given up.
-fn check_needed(members: &Configuration, survivors: &[Survivor]) -> Result<(), CliError> {
+fn check_needed(configuration: &Configuration, survivors: &[Survivor]) -> Result<(), CliError> {
     let is_there = |member: Member| survivors.iter().any(|one| one.member() == member);
-    if !decides(members, is_there) {
+    if !decides(configuration, is_there) {
         return Ok(());
     }
-    let voters = members.seats().iter().filter(|seat| seat.standing.votes());
-    let there = voters.clone().filter(|seat| seat.member().is_some_and(is_there)).count();
+    let voters = configuration.members().iter().filter(|info| info.standing.votes());
+    let there = voters.clone().filter(|info| info.identity().is_some_and(is_there)).count();
     Err(CliError::new(
         Code::NotLost,
         format!("{there} of {} voters survive, which is a majority", voters.count()),
@@ -234,26 +234,31 @@ fn check_followers(base: &Survivor, kept: &[&Survivor]) -> Result<(), CliError> 
 }
 
 /// The kept nodes as voters, at their known addresses.
-fn seats(members: &Configuration, kept: &[&Survivor]) -> Result<Vec<SeatObject>, CliError> {
-    let seat = |one: &&Survivor| {
+fn kept_members(
+    configuration: &Configuration,
+    kept: &[&Survivor],
+) -> Result<Vec<MemberRecord>, CliError> {
+    let member = |one: &&Survivor| {
         let own = one.configuration();
-        let known = |members: &Configuration| {
-            let found = members.seat(one.member());
-            found.or(members.seats().iter().find(|seat| seat.id == one.member().id)).cloned()
+        let known = |configuration: &Configuration| {
+            let found = configuration.member(one.member());
+            found
+                .or(configuration.members().iter().find(|member| member.id == one.member().id))
+                .cloned()
         };
-        let address = known(members).or_else(|| known(&own)).map(|seat| seat.address);
+        let address = known(configuration).or_else(|| known(&own)).map(|member| member.address);
         let address = address.ok_or_else(|| {
             refused(format!("node {} isn't a member according to the logs", one.node))
                 .hint("leave it out: it can join again with an empty directory")
         })?;
-        Ok(SeatObject {
+        Ok(MemberRecord {
             id: one.node,
             incarnation: Some(one.incarnation.clone()),
             standing: "voter".to_owned(),
             address,
         })
     };
-    kept.iter().map(seat).collect()
+    kept.iter().map(member).collect()
 }
 
 impl Plan {

@@ -1,9 +1,9 @@
 //! Majorities: of the voters, or of both sets of voters in a joint configuration.
 
-use raft_node::model::{Configuration, Member, Seat};
+use raft_node::model::{Configuration, Member, MemberInfo};
 
-/// Whether the members that `are_there` could have committed entries by themselves, as a majority of
-/// each set. A vacant seat counts as a voter that is absent.
+/// Whether the members that `are_there` could have committed entries by themselves, as a majority
+/// of each set. A vacancy counts as a voter that is absent.
 pub(super) fn decides(members: &Configuration, are_there: impl Fn(Member) -> bool) -> bool {
     halves(members).into_iter().all(|half| is_majority(&half, &are_there))
 }
@@ -17,40 +17,40 @@ pub(super) fn may_have_decided(
     halves(members).into_iter().any(|half| is_majority(&half, &are_there))
 }
 
-fn is_majority(half: &[&Seat], are_there: &impl Fn(Member) -> bool) -> bool {
-    let there = half.iter().filter(|seat| seat.member().is_some_and(are_there)).count();
+fn is_majority(half: &[&MemberInfo], are_there: &impl Fn(Member) -> bool) -> bool {
+    let there = half.iter().filter(|member| member.identity().is_some_and(are_there)).count();
     there > half.len() / 2
 }
 
-fn halves(members: &Configuration) -> [Vec<&Seat>; 2] {
-    let seats = || members.seats().iter();
+fn halves(configuration: &Configuration) -> [Vec<&MemberInfo>; 2] {
+    let members = || configuration.members().iter();
     [
-        seats().filter(|seat| seat.standing.votes_in_outgoing()).collect(),
-        seats().filter(|seat| seat.standing.votes_in_incoming()).collect(),
+        members().filter(|member| member.standing.votes_in_outgoing()).collect(),
+        members().filter(|member| member.standing.votes_in_incoming()).collect(),
     ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_node::model::{Incarnation, NodeId, Standing};
+    use raft_node::model::{Incarnation, MemberRole, NodeId};
 
-    fn members(standings: &[Standing]) -> Configuration {
-        let seat = |(at, standing): (usize, &Standing)| Seat {
+    fn members(roles: &[MemberRole]) -> Configuration {
+        let member = |(at, role): (usize, &MemberRole)| MemberInfo {
             id: NodeId::new(at as u16 + 1).unwrap(),
             incarnation: Some(Incarnation(at as u128 + 1)),
-            standing: *standing,
+            standing: *role,
             address: String::new(),
         };
-        Configuration::new(standings.iter().enumerate().map(seat).collect())
+        Configuration::new(roles.iter().enumerate().map(member).collect())
     }
 
     #[test]
     fn half_is_no_majority_and_learners_count_for_nothing() {
-        let four = members(&[Standing::Voter; 4]);
+        let four = members(&[MemberRole::Voter; 4]);
         assert!(!decides(&four, |member| member.id.number() <= 2));
         assert!(decides(&four, |member| member.id.number() <= 3));
-        let with_learner = members(&[Standing::Voter, Standing::Learner, Standing::Learner]);
+        let with_learner = members(&[MemberRole::Voter, MemberRole::Learner, MemberRole::Learner]);
         assert!(decides(&with_learner, |member| member.id.number() == 1));
         assert!(!decides(&with_learner, |member| member.id.number() > 1));
     }
@@ -58,11 +58,11 @@ mod tests {
     #[test]
     fn of_a_joint_configuration_both_sets_decide_and_each_alone_may_have() {
         let joint = members(&[
-            Standing::Voter,
-            Standing::Outgoing,
-            Standing::Outgoing,
-            Standing::Incoming,
-            Standing::Incoming,
+            MemberRole::Voter,
+            MemberRole::Outgoing,
+            MemberRole::Outgoing,
+            MemberRole::Incoming,
+            MemberRole::Incoming,
         ]);
         let old = |member: Member| member.id.number() <= 3;
         assert!(!decides(&joint, old) && may_have_decided(&joint, old));

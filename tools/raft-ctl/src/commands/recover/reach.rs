@@ -4,7 +4,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
-use super::survivor::SeatObject;
+use super::survivor::MemberRecord;
 use crate::codes::Code;
 use crate::error::CliError;
 
@@ -13,17 +13,17 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Fails if something listens at one of these addresses.
 pub(super) fn require_silence<'a>(
-    seats: impl Iterator<Item = &'a SeatObject>,
+    members: impl Iterator<Item = &'a MemberRecord>,
 ) -> Result<(), CliError> {
-    let seats: Vec<&SeatObject> = seats.collect();
+    let members: Vec<&MemberRecord> = members.collect();
     let there: Vec<bool> = thread::scope(|scope| {
         let tries: Vec<_> =
-            seats.iter().map(|seat| scope.spawn(|| listens(&seat.address))).collect();
+            members.iter().map(|member| scope.spawn(|| listens(&member.address))).collect();
         tries.into_iter().map(|one| one.join().unwrap_or(false)).collect()
     });
-    let there = seats.iter().zip(there).filter(|(_, listens)| *listens);
+    let there = members.iter().zip(there).filter(|(_, listens)| *listens);
     let lines: Vec<String> =
-        there.map(|(seat, _)| format!("node {}  {}", seat.id, seat.address)).collect();
+        there.map(|(member, _)| format!("node {}  {}", member.id, member.address)).collect();
     if lines.is_empty() {
         return Ok(());
     }

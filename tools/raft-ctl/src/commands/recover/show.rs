@@ -1,7 +1,7 @@
 //! Plans and surveys as text.
 
 use super::plan::{Kept, Plan};
-use super::survivor::{SeatObject, Survivor};
+use super::survivor::{MemberRecord, Survivor};
 use crate::cli::PlanArgs;
 use crate::error::CliError;
 use crate::log_time;
@@ -32,16 +32,16 @@ pub(super) fn survivor(one: &Survivor, out: &mut Output) -> Result<(), CliError>
         .map_or("none".to_owned(), |place| format!("{place}; entries up to there were committed"));
     out.line(format!("  snapshot     {snapshot}"))?;
     out.line(format!("  members      as of entry {}", output::count(one.configuration_index)))?;
-    seats(&one.seats, out)?;
+    members(&one.seats, out)?;
     out.flush()?;
     log_time::compare_entry(one.last.index, one.last_time_nanoseconds);
     Ok(())
 }
 
-fn seats(seats: &[SeatObject], out: &mut Output) -> Result<(), CliError> {
-    for seat in seats {
-        let absent = if seat.incarnation.is_none() { ", absent" } else { "" };
-        out.line(format!("    {:<5}  {}  {}{absent}", seat.id, seat.address, seat.standing))?;
+fn members(members: &[MemberRecord], out: &mut Output) -> Result<(), CliError> {
+    for member in members {
+        let absent = if member.incarnation.is_none() { ", absent" } else { "" };
+        out.line(format!("    {:<5}  {}  {}{absent}", member.id, member.address, member.standing))?;
     }
     Ok(())
 }
@@ -65,7 +65,7 @@ pub(super) fn plan(plan: &Plan, args: &PlanArgs, out: &mut Output) -> Result<(),
     out.table(&table)?;
     out.line("")?;
     out.line("given up for good:")?;
-    seats(&plan.given_up, out)?;
+    members(&plan.given_up, out)?;
     if !plan.left_out.is_empty() {
         let nodes: Vec<String> = plan.left_out.iter().map(u16::to_string).collect();
         let nodes = nodes.join(", ");
@@ -83,7 +83,7 @@ pub(super) fn plan(plan: &Plan, args: &PlanArgs, out: &mut Output) -> Result<(),
 }
 
 fn row(plan: &Plan, kept: &Kept) -> Vec<String> {
-    let address = plan.seats.iter().find(|seat| seat.id == kept.node);
+    let address = plan.seats.iter().find(|member| member.id == kept.node);
     let note = if kept.node == plan.base {
         "the others take over its log".to_owned()
     } else if kept.common.is_none() {
@@ -93,7 +93,7 @@ fn row(plan: &Plan, kept: &Kept) -> Vec<String> {
     };
     vec![
         kept.node.to_string(),
-        address.map(|seat| seat.address.clone()).unwrap_or_default(),
+        address.map(|member| member.address.clone()).unwrap_or_default(),
         kept.last.to_string(),
         output::wall_time(kept.last_time_nanoseconds),
         kept.snapshot.map_or("-".to_owned(), |place| place.to_string()),
@@ -185,7 +185,7 @@ fn rest(args: &PlanArgs) -> String {
 /// What is left to do after the plan was carried out here.
 pub(super) fn next(plan: &Plan, missing: &[u16], out: &mut Output) -> Result<(), CliError> {
     if missing.is_empty() {
-        let nodes: Vec<String> = plan.seats.iter().map(|seat| seat.id.to_string()).collect();
+        let nodes: Vec<String> = plan.seats.iter().map(|member| member.id.to_string()).collect();
         return out
             .words(&format!("next: start raft on {}, then `raft-ctl status`", listed(&nodes)), 6);
     }

@@ -5,15 +5,15 @@ use std::fs;
 use std::path::Path;
 
 use raft_node::model::{
-    ClusterId, Configuration, Incarnation, Index, LogId, MAX_ADDRESS_BYTES, MAX_SEATS, Member,
-    NodeId, Seat, Standing, Term,
+    ClusterId, Configuration, Incarnation, Index, LogId, MAX_ADDRESS_BYTES, MAX_MEMBERS, Member,
+    MemberInfo, MemberRole, NodeId, Term,
 };
 use raft_node::storage::{Inspection, RealDisk, StorageError, Survey};
 use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
 use crate::commands::log::failed;
-use crate::commands::seats::standing_name;
+use crate::commands::member_list::member_role_name;
 use crate::error::CliError;
 use crate::output::VERSION;
 
@@ -37,10 +37,10 @@ pub(super) struct Run {
     pub(super) first: u64,
 }
 
-/// A seat of a configuration.
+/// A member of a configuration.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct SeatObject {
+pub(super) struct MemberRecord {
     pub(super) id: u16,
     pub(super) incarnation: Option<String>,
     pub(super) standing: String,
@@ -66,7 +66,7 @@ pub(super) struct Survivor {
     pub(super) snapshots: Vec<Place>,
     pub(super) torn_bytes: u64,
     pub(super) configuration_index: u64,
-    pub(super) seats: Vec<SeatObject>,
+    pub(super) seats: Vec<MemberRecord>,
 }
 
 impl From<LogId> for Place {
@@ -87,37 +87,39 @@ impl std::fmt::Display for Place {
     }
 }
 
-impl From<&Seat> for SeatObject {
-    fn from(seat: &Seat) -> SeatObject {
-        SeatObject {
-            id: seat.id.number(),
-            incarnation: seat.incarnation.map(|incarnation| incarnation.to_string()),
-            standing: standing_name(seat.standing).to_owned(),
-            address: seat.address.clone(),
+impl From<&MemberInfo> for MemberRecord {
+    fn from(member: &MemberInfo) -> MemberRecord {
+        MemberRecord {
+            id: member.id.number(),
+            incarnation: member.incarnation.map(|incarnation| incarnation.to_string()),
+            standing: member_role_name(member.standing).to_owned(),
+            address: member.address.clone(),
         }
     }
 }
 
-impl SeatObject {
-    fn seat(&self) -> Option<Seat> {
-        let mut all = Standing::ALL.into_iter();
-        let standing = all.find(|one| standing_name(*one) == self.standing)?;
+impl MemberRecord {
+    fn member_info(&self) -> Option<MemberInfo> {
+        let mut all = MemberRole::ALL.into_iter();
+        let standing = all.find(|one| member_role_name(*one) == self.standing)?;
         let incarnation = match &self.incarnation {
             Some(text) => Some(incarnation(text)?),
             None => None,
         };
         let fits = self.address.len() <= usize::from(MAX_ADDRESS_BYTES);
         let id = NodeId::new(self.id).filter(|_| fits)?;
-        Some(Seat { id, incarnation, standing, address: self.address.clone() })
+        Some(MemberInfo { id, incarnation, standing, address: self.address.clone() })
     }
 }
 
-/// The configuration of these seats, if they make one.
-pub(super) fn configuration(seats: &[SeatObject]) -> Option<Configuration> {
-    let seats: Vec<Seat> = seats.iter().map(SeatObject::seat).collect::<Option<_>>()?;
-    let unique: BTreeSet<_> = seats.iter().map(|seat| (seat.id, seat.incarnation)).collect();
-    let is_one = unique.len() == seats.len() && seats.len() <= MAX_SEATS as usize;
-    is_one.then(|| Configuration::new(seats))
+/// The configuration of these members, if they make one.
+pub(super) fn configuration(members: &[MemberRecord]) -> Option<Configuration> {
+    let members: Vec<MemberInfo> =
+        members.iter().map(MemberRecord::member_info).collect::<Option<_>>()?;
+    let unique: BTreeSet<_> =
+        members.iter().map(|member| (member.id, member.incarnation)).collect();
+    let is_one = unique.len() == members.len() && members.len() <= MAX_MEMBERS as usize;
+    is_one.then(|| Configuration::new(members))
 }
 
 /// The 128 bits that a text of 32 hexadecimal digits stands for.
@@ -163,7 +165,7 @@ impl Survivor {
 
     fn new(survey: &Survey) -> Result<Survivor, String> {
         let identity = survey.meta.identity;
-        let (Some((cluster, epoch)), Some((since, members))) =
+        let (Some((cluster, epoch)), Some((since, configuration))) =
             (identity.cluster, &survey.configuration)
         else {
             return Err(format!("node {} is part of no cluster, and holds nothing", identity.node));
@@ -191,7 +193,7 @@ impl Survivor {
             snapshots: survey.snapshots.iter().map(|snapshot| snapshot.last.into()).collect(),
             torn_bytes: survey.torn.as_ref().map_or(0, |torn| torn.bytes),
             configuration_index: since.0,
-            seats: members.seats().iter().map(SeatObject::from).collect(),
+            seats: configuration.members().iter().map(MemberRecord::from).collect(),
         })
     }
 

@@ -1,10 +1,10 @@
 //! `snapshot`: take, list and save snapshots, and read their files.
 
+mod chunks;
 mod file;
 mod kept;
 mod ls;
 mod object;
-mod pieces;
 mod save;
 mod show;
 mod trigger;

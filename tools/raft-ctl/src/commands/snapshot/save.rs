@@ -8,10 +8,10 @@ use raft_node::model::Index;
 use raft_node::wire::KeptSnapshot;
 use serde::Serialize;
 
+use super::chunks::Chunks;
 use super::file::{Target, Unfinished};
 use super::kept::{Kept, Source};
 use super::object::{SnapshotObject, hash, name};
-use super::pieces::Pieces;
 use super::trigger;
 use crate::cli::SaveArgs;
 use crate::codes::Code;
@@ -114,12 +114,12 @@ fn differ(index: Index, of_entry: &[(&Node, KeptSnapshot)]) -> CliError {
 fn fetch(choice: &Choice, target: Target, context: &Context) -> Result<Vec<Source>, CliError> {
     let id = choice.snapshot.id;
     let mut file = Unfinished::create(target)?;
-    let mut pieces = Pieces::new(context, id, choice.sources.clone());
+    let mut chunks = Chunks::new(context, id, choice.sources.clone());
     let mut progress = Progress::bytes(id.bytes);
-    let copied = copy(&mut pieces, &mut file, &mut progress);
+    let copied = copy(&mut chunks, &mut file, &mut progress);
     progress.clear();
     copied?;
-    let given = pieces.given().to_vec();
+    let given = chunks.given().to_vec();
     let mut progress = Progress::waiting("verifying the file on the disk");
     let verified = file.verify(id, &names(&given));
     progress.clear();
@@ -129,14 +129,14 @@ fn fetch(choice: &Choice, target: Target, context: &Context) -> Result<Vec<Sourc
 }
 
 fn copy(
-    pieces: &mut Pieces<'_>,
+    chunks: &mut Chunks<'_>,
     file: &mut Unfinished,
     progress: &mut Progress,
 ) -> Result<(), CliError> {
-    while let Some(bytes) = pieces.next()? {
+    while let Some(bytes) = chunks.next()? {
         file.write(&bytes)?;
-        progress.set(pieces.offset());
-        progress.say(format!("from {}", pieces.source().name()));
+        progress.set(chunks.offset());
+        progress.say(format!("from {}", chunks.source().name()));
     }
     Ok(())
 }

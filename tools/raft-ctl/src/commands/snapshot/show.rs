@@ -12,7 +12,7 @@ use super::object::{SnapshotObject, hash, name};
 use super::verify::damaged;
 use crate::cli::SnapshotFileArgs;
 use crate::commands::log::failed;
-use crate::commands::seats::{seats_json, standing_name};
+use crate::commands::member_list::{member_role_name, members_json};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::log_time;
@@ -43,7 +43,7 @@ struct RestoredObject {
 }
 
 fn restored(head: &SnapshotHead) -> Option<SnapshotId> {
-    head.founding.founding().restored
+    head.bootstrap.bootstrap().restored
 }
 
 pub(crate) fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> {
@@ -74,7 +74,7 @@ fn object<'a>(
         chunks,
         content_bytes,
         configuration_index: head.configuration.0.0,
-        seats: seats_json(head.configuration.1.seats()),
+        seats: members_json(head.configuration.1.members()),
         restored_from: restored(head).map(|id| RestoredObject {
             index: id.last.index.0,
             term: id.last.term.0,
@@ -103,10 +103,10 @@ fn text(
     out.line(format!("  content  {content} in {} chunks", output::count(chunks)))?;
     let (since, configuration) = &head.configuration;
     out.line(format!("  members  as of entry {}", output::count(since.0)))?;
-    for seat in configuration.seats() {
-        let absent = if seat.incarnation.is_none() { ", absent" } else { "" };
-        let standing = standing_name(seat.standing);
-        out.line(format!("    {:<5}  {}  {standing}{absent}", seat.id, seat.address))?;
+    for member in configuration.members() {
+        let absent = if member.incarnation.is_none() { ", absent" } else { "" };
+        let role = member_role_name(member.standing);
+        out.line(format!("    {:<5}  {}  {role}{absent}", member.id, member.address))?;
     }
     Ok(())
 }

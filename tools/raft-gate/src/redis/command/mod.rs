@@ -26,7 +26,7 @@ pub(crate) use expiry::Expiry;
 pub(crate) use parse::parse;
 pub(crate) use subcommand::{help, subcommand};
 pub(crate) use table::{COMMANDS, Entry, VERSION, VERSION_NUMBER, find};
-pub(crate) use view::{Draft, Drafts, Known, Missing, Record, View};
+pub(crate) use view::{Missing, PendingWrite, ReadSet, Record, View, WriteSet};
 pub(crate) use words::{Database, Mistake, QUOTED_BYTES, Words, quoted};
 
 /// A command that reads or changes keys, or could stand between such commands, checked and complete.

@@ -21,12 +21,12 @@ pub(crate) struct Record {
 }
 
 /// The keys that were read; `None` stands for an absent one.
-pub(crate) type Known = BTreeMap<Bytes, Option<Record>>;
+pub(crate) type ReadSet = BTreeMap<Bytes, Option<Record>>;
 
 /// Keys that were changed, and aren't committed yet.
-pub(crate) type Drafts = BTreeMap<Bytes, Draft>;
+pub(crate) type WriteSet = BTreeMap<Bytes, PendingWrite>;
 
-static NO_DRAFTS: Drafts = Drafts::new();
+static NO_WRITES: WriteSet = WriteSet::new();
 
 /// A key must be read before the program can go on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,15 +35,15 @@ pub(crate) struct Missing;
 /// The keys that a program sees, with its changes.
 #[derive(Debug)]
 pub(crate) struct View<'a> {
-    known: &'a Known,
+    read_set: &'a ReadSet,
     /// Log time when they were read.
     now: LogTime,
     /// The wall clock, in milliseconds since 1970.
     pub(crate) wall: i64,
     /// What earlier programs have changed.
-    before: &'a Drafts,
+    before: &'a WriteSet,
     /// The same with the changes of this program.
-    changed: Drafts,
+    changed: WriteSet,
     /// The keys that must be read before the program can go on.
     pub(crate) missing: Vec<Bytes>,
     /// Whether the program has written something, or seen what an earlier one has changed.
@@ -52,7 +52,7 @@ pub(crate) struct View<'a> {
 
 /// A key that a program has changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Draft {
+pub(crate) struct PendingWrite {
     /// Its value now; `None` if it was deleted.
     value: Option<Bytes>,
     /// Whether the value was written, even if it is the same as before.
@@ -61,14 +61,19 @@ pub(crate) struct Draft {
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn new(known: &'a Known, now: LogTime, wall: i64) -> View<'a> {
-        View::after(&NO_DRAFTS, known, now, wall)
+    pub(crate) fn new(read_set: &'a ReadSet, now: LogTime, wall: i64) -> View<'a> {
+        View::after(&NO_WRITES, read_set, now, wall)
     }
 
     /// The same, as earlier programs have left the keys.
-    pub(crate) fn after(before: &'a Drafts, known: &'a Known, now: LogTime, wall: i64) -> View<'a> {
+    pub(crate) fn after(
+        before: &'a WriteSet,
+        read_set: &'a ReadSet,
+        now: LogTime,
+        wall: i64,
+    ) -> View<'a> {
         let (changed, missing) = (before.clone(), Vec::new());
-        View { known, now, wall, before, changed, missing, must_commit: false }
+        View { read_set, now, wall, before, changed, missing, must_commit: false }
     }
 
     /// The value of a key, with the changes so far.
@@ -119,18 +124,19 @@ impl<'a> View<'a> {
         self.must_commit = true;
         // What is kept is what the program has set before, if it has.
         let left = match (left, self.changed.get(key)) {
-            (Left::Kept, Some(Draft { value: None, .. })) => Left::Unlimited,
+            (Left::Kept, Some(PendingWrite { value: None, .. })) => Left::Unlimited,
             (Left::Kept, Some(changed)) => changed.left,
             (left, _) => left,
         };
-        self.changed.insert(key.clone(), Draft { value: Some(value), is_written: true, left });
+        self.changed
+            .insert(key.clone(), PendingWrite { value: Some(value), is_written: true, left });
         Ok(())
     }
 
     /// Deletes a key.
     pub(crate) fn remove(&mut self, key: &Bytes) {
         self.must_commit = true;
-        let gone = Draft { value: None, is_written: true, left: Left::Unlimited };
+        let gone = PendingWrite { value: None, is_written: true, left: Left::Unlimited };
         self.changed.insert(key.clone(), gone);
     }
 
@@ -143,7 +149,7 @@ impl<'a> View<'a> {
         let value = self.get(key)?;
         self.must_commit = true;
         let is_written = self.changed.get(key).is_some_and(|changed| changed.is_written);
-        self.changed.insert(key.clone(), Draft { value, is_written, left });
+        self.changed.insert(key.clone(), PendingWrite { value, is_written, left });
         Ok(())
     }
 
@@ -153,15 +159,15 @@ impl<'a> View<'a> {
     }
 
     /// What was changed. Keys that are absent as before don't count.
-    pub(crate) fn into_drafts(mut self) -> Drafts {
+    pub(crate) fn into_write_set(mut self) -> WriteSet {
         self.changed.retain(|key, changed| {
-            changed.value.is_some() || self.known.get(key).is_none_or(Option::is_some)
+            changed.value.is_some() || self.read_set.get(key).is_none_or(Option::is_some)
         });
         self.changed
     }
 
     fn read(&mut self, key: &Bytes) -> Result<Option<&'a Record>, Missing> {
-        match self.known.get(key) {
+        match self.read_set.get(key) {
             Some(record) => Ok(record.as_ref()),
             None => {
                 self.missing.push(key.clone());
@@ -183,7 +189,7 @@ impl Record {
     }
 }
 
-impl Draft {
+impl PendingWrite {
     /// The length of the value that is written.
     pub(crate) fn value_bytes(&self) -> usize {
         self.value.as_ref().filter(|_| self.is_written).map_or(0, Bytes::len)

@@ -13,7 +13,7 @@ use super::clients::{ClientId, Stage};
 use super::parts::is_about_one;
 use super::program::MAX_VALUES_BYTES;
 use super::{Gate, NOT_PERMITTED, Now, Work, failed, not_ready};
-use crate::redis::command::{Known, Record, View, execute};
+use crate::redis::command::{ReadSet, Record, View, execute};
 use crate::redis::resp::Reply;
 
 impl Gate {
@@ -314,8 +314,8 @@ impl Gate {
             AfterLookup::Value => value(found.pop().flatten()),
             AfterLookup::Values => Reply::Array(found.into_iter().map(value).collect()),
             AfterLookup::Execute(command) => {
-                let known: Known = keys.iter().cloned().zip(found).collect();
-                let mut view = View::new(&known, log_time, now.wall);
+                let read_set: ReadSet = keys.iter().cloned().zip(found).collect();
+                let mut view = View::new(&read_set, log_time, now.wall);
                 execute(&command, &mut view).expect("all keys of the command were looked up")
             }
             AfterLookup::Watch => {

@@ -8,7 +8,7 @@ use raft_node::kv::{Action, TransactionBuilder};
 use raft_node::model::Malformed;
 
 use super::clients::ClientId;
-use crate::redis::command::{Draft, Drafts, Known, Record};
+use crate::redis::command::{PendingWrite, ReadSet, Record, WriteSet};
 
 /// What some programs have done one after the other.
 #[derive(Clone, Debug, Default)]
@@ -16,8 +16,8 @@ pub(super) struct Commit {
     /// The number of the changes to which it belongs.
     pub(super) number: u64,
     /// The keys as they were read. If one of them has changed since, nothing is done.
-    pub(super) known: Known,
-    pub(super) drafts: Drafts,
+    pub(super) read_set: ReadSet,
+    pub(super) write_set: WriteSet,
     /// The clients of the programs.
     pub(super) clients: Vec<ClientId>,
     /// The step that carries out all of it.
@@ -27,51 +27,51 @@ pub(super) struct Commit {
 impl Commit {
     /// Adds the keys that the next program has read. Those that are there already stay as they are: if they
     /// have changed since, all programs run again.
-    pub(super) fn learn(&mut self, known: &Known) {
-        for (key, record) in known {
-            self.known.entry(key.clone()).or_insert_with(|| record.clone());
+    pub(super) fn learn(&mut self, read_set: &ReadSet) {
+        for (key, record) in read_set {
+            self.read_set.entry(key.clone()).or_insert_with(|| record.clone());
         }
     }
 
     /// The keys that were read or changed.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.known.keys().chain(self.drafts.keys())
+        self.read_set.keys().chain(self.write_set.keys())
     }
 
     /// Whether it has read or changed this key.
     pub(super) fn uses(&self, key: &Bytes) -> bool {
-        self.known.contains_key(key) || self.drafts.contains_key(key)
+        self.read_set.contains_key(key) || self.write_set.contains_key(key)
     }
 
     /// How much room it needs in an entry.
     pub(super) fn size(&self) -> usize {
-        self.known.len().max(self.drafts.len())
+        self.read_set.len().max(self.write_set.len())
     }
 
     /// About how many bytes it needs there.
     pub(super) fn bytes(&self) -> usize {
-        self.drafts.iter().map(|(key, draft)| key.len() + draft.value_bytes()).sum()
+        self.write_set.iter().map(|(key, write)| key.len() + write.value_bytes()).sum()
     }
 
     /// The length of the longest value that is written.
     pub(super) fn longest_value(&self) -> usize {
-        self.drafts.values().map(Draft::value_bytes).max().unwrap_or(0)
+        self.write_set.values().map(PendingWrite::value_bytes).max().unwrap_or(0)
     }
 
-    /// Adds the program of this client. `drafts` is what all of them have done then.
-    pub(super) fn add(&mut self, client: ClientId, drafts: Drafts) {
+    /// Adds the program of this client. `write_set` is what all of them have done then.
+    pub(super) fn add(&mut self, client: ClientId, write_set: WriteSet) {
         self.clients.push(client);
-        self.drafts = drafts;
+        self.write_set = write_set;
     }
 
     /// Makes a step of all of it.
     pub(super) fn complete(&mut self) -> Result<(), Malformed> {
         let mut nested = TransactionBuilder::default();
-        for (key, record) in &self.known {
+        for (key, record) in &self.read_set {
             nested.require(&Record::unchanged(key, record.as_ref()));
         }
-        for (key, draft) in &self.drafts {
-            nested.then_do(&draft.action(key));
+        for (key, write) in &self.write_set {
+            nested.then_do(&write.action(key));
         }
         self.transaction = TransactionBuilder::default();
         self.transaction.then_do(&Action::Nested(nested.transaction()?));

@@ -10,7 +10,7 @@ use super::clients::ClientId;
 use super::commit::Commit;
 use super::once::Once;
 use super::{Work, pop_if};
-use crate::redis::command::Known;
+use crate::redis::command::ReadSet;
 
 /// While programs have written so much that the cluster hasn't answered, the next ones wait. A short
 /// script can write megabytes, so the size of the requests doesn't bound this.
@@ -88,14 +88,14 @@ impl Outbox {
 
     /// The number of the changes whose outcome a program with these keys must know first, unless it
     /// `follows` the other programs there.
-    pub(super) fn awaited(&self, known: &Known, class: Class, follows: bool) -> Option<u64> {
+    pub(super) fn awaited(&self, read_set: &ReadSet, class: Class, follows: bool) -> Option<u64> {
         let sent = self.under_way.iter().filter(|sent| sent.class <= class);
-        let mut sent = sent.filter(|sent| known.keys().any(|key| sent.keys.contains(key)));
+        let mut sent = sent.filter(|sent| read_set.keys().any(|key| sent.keys.contains(key)));
         let is_last = |at| at + 1 == self.changes.len();
         let others = self.changes.iter().enumerate().filter(|(at, batch)| {
             batch.class <= class && !(follows && is_last(*at) && batch.takes(class))
         });
-        let uses_any = |commit: &Commit| known.keys().any(|key| commit.uses(key));
+        let uses_any = |commit: &Commit| read_set.keys().any(|key| commit.uses(key));
         let mut others = others.filter(|(_, batch)| uses_any(&batch.commit));
         let number = sent.next().map(|it| it.number);
         number.or_else(|| others.next().map(|(_, batch)| batch.number)).or_else(|| self.jammed())

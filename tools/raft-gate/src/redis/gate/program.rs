@@ -16,7 +16,7 @@ use raft_node::model::{LogTime, Time};
 
 use super::batch::Class;
 use super::commit::Commit;
-use crate::redis::command::{Command, Drafts, Known, Missing, Record, View, execute};
+use crate::redis::command::{Command, Missing, ReadSet, Record, View, WriteSet, execute};
 use crate::redis::resp::{Reply, Request};
 use crate::redis::script::{Halt, Invocation, Script, Scripts, Start};
 
@@ -28,11 +28,11 @@ pub(crate) struct Program {
     requests: Vec<Request>,
     /// Keys that must be as they were, or nothing is done.
     watched: Vec<(Bytes, Option<Record>)>,
-    pub(super) known: Known,
+    pub(super) read_set: ReadSet,
     /// Whether it is committed alone, since a shared commit or the client's last command was refused.
     pub(super) is_alone: bool,
     /// The keys as they were for a commit that was in vain.
-    failed: Known,
+    failed: ReadSet,
     /// Whether others have changed its keys before a commit.
     has_lost: bool,
     /// Log time when the keys were read.
@@ -186,9 +186,9 @@ impl Program {
             parts: gathered.parts,
             requests: gathered.requests,
             watched: gathered.watched,
-            known: Known::new(),
+            read_set: ReadSet::new(),
             is_alone,
-            failed: Known::new(),
+            failed: ReadSet::new(),
             has_lost: false,
             read_at: LogTime(0),
             answers: 0,
@@ -228,12 +228,12 @@ impl Program {
         for (key, record) in found {
             let before = self.failed.remove(&key);
             self.has_lost |= before.is_some_and(|it| !is_same(it.as_ref(), record.as_ref()));
-            self.known.insert(key, record);
+            self.read_set.insert(key, record);
         }
         self.read_at = log_time;
         self.answers += 1;
         let is_changed = |(key, before): &(Bytes, Option<Record>)| {
-            self.known.get(key).is_some_and(|now| !is_same(now.as_ref(), before.as_ref()))
+            self.read_set.get(key).is_some_and(|now| !is_same(now.as_ref(), before.as_ref()))
         };
         if self.watched.iter().any(is_changed) {
             return self.end(Reply::NullArray);
@@ -256,19 +256,19 @@ impl Program {
         if is_done {
             return Next::Done(std::mem::take(&mut self.replies));
         }
-        self.failed = self.known.clone();
+        self.failed = self.read_set.clone();
         self.begin_again()
     }
 
     /// Looks up all keys anew, as of one moment.
     fn begin_again(&mut self) -> Next {
-        let keys = self.known.keys().cloned().collect();
+        let keys = self.read_set.keys().cloned().collect();
         self.look_up_all(keys)
     }
 
     /// Looks up these keys, and forgets what was read and replied before.
     fn look_up_all(&mut self, keys: Vec<Bytes>) -> Next {
-        self.known.clear();
+        self.read_set.clear();
         self.replies.clear();
         self.answers = 0;
         self.is_torn = false;
@@ -277,14 +277,14 @@ impl Program {
 
     /// About how much memory the values take that were read.
     pub(super) fn held_bytes(&self) -> usize {
-        let read: usize = self.known.values().flatten().map(|record| record.value.len()).sum();
+        let read: usize = self.read_set.values().flatten().map(|record| record.value.len()).sum();
         read + self.replies.iter().map(Reply::bytes).sum::<usize>()
     }
 
     pub(super) fn look_up(&mut self, mut keys: Vec<Bytes>) -> Next {
         keys.sort_unstable();
         keys.dedup();
-        if keys.len() + self.known.len() > MAX_KEYS as usize {
+        if keys.len() + self.read_set.len() > MAX_KEYS as usize {
             return self.too_many_keys();
         }
         if keys.is_empty() {
@@ -301,23 +301,24 @@ impl Program {
         before: &Commit,
         wall: i64,
         scripts: &mut Scripts,
-    ) -> Result<Drafts, Next> {
+    ) -> Result<WriteSet, Next> {
         let began = Start::now();
-        let mut drafts = before.drafts.clone();
+        let mut write_set = before.write_set.clone();
         let mut must_commit = self.answers > 1 || self.is_torn;
         let mut missing = Vec::new();
         self.replies.clear();
         for at in 0..self.parts.len() {
             let part = &self.parts[at];
-            let mut view = View::after(&drafts, &before.known, self.read_at, wall);
+            let mut view = View::after(&write_set, &before.read_set, self.read_at, wall);
             if let Ok(reply) = part.run(&mut view, scripts) {
                 must_commit |= view.must_commit;
-                drafts = view.into_drafts();
+                write_set = view.into_write_set();
                 self.replies.push(reply);
             } else if view.missing.is_empty() {
                 // An earlier part or program has changed the key, and must be committed first.
                 return Err(if at > 0 { Next::First } else { Next::Wait(before.number) });
-            } else if at > 0 && self.known.len() + missing.len() + view.missing.len() > MAX_STEPS {
+            } else if at > 0 && self.read_set.len() + missing.len() + view.missing.len() > MAX_STEPS
+            {
                 self.keep_before(at);
                 break;
             } else {
@@ -336,17 +337,17 @@ impl Program {
         if self.has_parts() && self.is_too_large() {
             return Err(Next::First);
         }
-        let is_nothing = drafts.is_empty() && before.drafts.is_empty();
+        let is_nothing = write_set.is_empty() && before.write_set.is_empty();
         if !must_commit || is_nothing && self.answers <= 1 && !self.is_torn {
             return Err(Next::Done(std::mem::take(&mut self.replies)));
         }
-        Ok(drafts)
+        Ok(write_set)
     }
 
     /// Ends a program whose commit would be too large for an entry. But if a single answer has all keys of
     /// one that only reads, it needs no commit.
-    pub(super) fn shrink(&mut self, drafts: &Drafts) -> Next {
-        let can_read_at_once = drafts.is_empty() && !self.is_torn;
+    pub(super) fn shrink(&mut self, write_set: &WriteSet) -> Next {
+        let can_read_at_once = write_set.is_empty() && !self.is_torn;
         if can_read_at_once { self.begin_again() } else { self.too_many_keys() }
     }
 
@@ -371,13 +372,13 @@ impl Program {
     pub(super) fn has_lost_watch(&self, before: &Commit) -> bool {
         self.watched.iter().any(|(key, record)| {
             let is_other = |now: &Option<Record>| !is_same(now.as_ref(), record.as_ref());
-            before.drafts.contains_key(key) || before.known.get(key).is_some_and(is_other)
+            before.write_set.contains_key(key) || before.read_set.get(key).is_some_and(is_other)
         })
     }
 
     /// Whether it has read one of these keys.
     pub(super) fn uses_any(&self, keys: &BTreeSet<Bytes>) -> bool {
-        self.known.keys().any(|key| keys.contains(key))
+        self.read_set.keys().any(|key| keys.contains(key))
     }
 
     /// Looks up the keys again, since they may have changed.

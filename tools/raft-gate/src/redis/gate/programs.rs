@@ -142,7 +142,7 @@ impl Gate {
         let follows = if program.is_alone { None } else { Some(class) };
         let outbox = self.outbox(place);
         let mut commit = follows.map(|class| outbox.open_commit(class)).unwrap_or_default();
-        let awaited = outbox.awaited(&program.known, class, follows.is_some()).map(Next::Wait);
+        let awaited = outbox.awaited(&program.read_set, class, follows.is_some()).map(Next::Wait);
         if program.has_lost_watch(&commit) {
             return Err(Next::Wait(commit.number));
         }
@@ -152,11 +152,11 @@ impl Gate {
         {
             return Err(wait);
         }
-        commit.learn(&program.known);
-        let drafts = match program.run(&commit, now.wall, &mut self.scripts) {
+        commit.learn(&program.read_set);
+        let write_set = match program.run(&commit, now.wall, &mut self.scripts) {
             // The others may have read older values. A program that needs no commit has to use its own.
             Err(Next::Done(_)) if !commit.clients.is_empty() => {
-                let own = Commit { known: program.known.clone(), ..Commit::default() };
+                let own = Commit { read_set: program.read_set.clone(), ..Commit::default() };
                 let ran = program.run(&own, now.wall, &mut self.scripts);
                 return ran.and(Err(Next::Wait(commit.number)));
             }
@@ -166,9 +166,9 @@ impl Gate {
             return Err(wait);
         }
         self.hold_surplus(place, program);
-        commit.add(id, drafts);
+        commit.add(id, write_set);
         if commit.clients.len() == 1 && commit.size() > MAX_STEPS {
-            return Err(program.shrink(&commit.drafts));
+            return Err(program.shrink(&commit.write_set));
         }
         if let Some(error) = self.check_value(commit.longest_value()) {
             return Err(program.end(error));

@@ -161,7 +161,7 @@ mod tests {
     use raft_node::model::LogTime;
 
     use super::*;
-    use crate::redis::command::{Database, Known};
+    use crate::redis::command::{Database, ReadSet};
 
     /// Release builds end the process at a panic, so that no lack of memory may cause one.
     #[test]
@@ -174,7 +174,7 @@ mod tests {
             xpcall(function() return bit.band() end, function(e) return e .. 'x' end)
             redis.call('incr', KEYS[1])";
         let script = Script { digest: "x".into(), text: text.as_bytes().into(), may_write: true };
-        let known = Known::from([(Bytes::from("key"), None)]);
+        let read_set = ReadSet::from([(Bytes::from("key"), None)]);
         let (keys, database) = (vec![Bytes::from("key")], Database::default());
         let arguments = vec![Bytes::from("x")];
         let names = keys.clone();
@@ -183,7 +183,7 @@ mod tests {
         for room in (0..60_000).step_by(40) {
             let machine = Machine::new();
             machine.lua.set_memory_limit(machine.lua.used_memory() + room).unwrap();
-            let mut view = View::new(&known, LogTime(0), 0);
+            let mut view = View::new(&read_set, LogTime(0), 0);
             let reply = machine
                 .compile(&invocation.script, Start::now())
                 .and_then(|function| machine.run(function.unwrap(), &invocation, &mut view));

@@ -3,10 +3,10 @@ use raft_node::model::LogTime;
 
 use super::limits::{MAX_SCRIPTS, MAX_SCRIPTS_BYTES};
 use super::*;
-use crate::redis::command::{Drafts, Known};
+use crate::redis::command::{ReadSet, WriteSet};
 
 /// What a script has returned and changed, or the keys that it needs.
-type Outcome = Result<(Reply, Drafts), Vec<Bytes>>;
+type Outcome = Result<(Reply, WriteSet), Vec<Bytes>>;
 
 /// The only key of these scripts, which doesn't exist.
 const KEY: &str = "key";
@@ -19,17 +19,17 @@ fn invocation(scripts: &mut Scripts, text: &str, seed: u32) -> Invocation {
 }
 
 fn run(scripts: &mut Scripts, invocation: &Invocation) -> Outcome {
-    let known = Known::from([(Bytes::from(KEY), None)]);
-    let mut view = View::new(&known, LogTime(0), 0);
+    let read_set = ReadSet::from([(Bytes::from(KEY), None)]);
+    let mut view = View::new(&read_set, LogTime(0), 0);
     match scripts.run(invocation, &mut view, Start::now()) {
-        Ok(reply) => Ok((reply, view.into_drafts())),
-        Err(Halt::Limit(error)) => Ok((error, Drafts::new())),
+        Ok(reply) => Ok((reply, view.into_write_set())),
+        Err(Halt::Limit(error)) => Ok((error, WriteSet::new())),
         Err(Halt::Missing) => Err(view.missing),
     }
 }
 
-fn actions(drafts: &Drafts) -> Vec<Action<'_>> {
-    drafts.iter().map(|(key, draft)| draft.action(key)).collect()
+fn actions(write_set: &WriteSet) -> Vec<Action<'_>> {
+    write_set.iter().map(|(key, write)| write.action(key)).collect()
 }
 
 /// Sets a key to 1.
@@ -171,16 +171,17 @@ fn a_script_ends_at_once_if_it_needs_a_key_that_was_not_read() {
         missing.dedup();
         assert_eq!(missing, expected, "{text}");
     }
-    let (_, drafts) = eval(&mut scripts, "redis.call('set', 'a', 1)").unwrap();
-    assert_eq!(actions(&drafts), [put("a")]);
+    let (_, write_set) = eval(&mut scripts, "redis.call('set', 'a', 1)").unwrap();
+    assert_eq!(actions(&write_set), [put("a")]);
 }
 
 #[test]
 fn what_a_script_has_changed_before_its_error_stays() {
     let mut scripts = Scripts::default();
-    let (reply, drafts) = eval(&mut scripts, "redis.call('set', KEYS[1], 1)\nerror('x')").unwrap();
+    let (reply, write_set) =
+        eval(&mut scripts, "redis.call('set', KEYS[1], 1)\nerror('x')").unwrap();
     assert!(error(&reply).starts_with("ERR user_script:2: x script: "), "{reply:?}");
-    assert_eq!(actions(&drafts), [put(KEY)]);
+    assert_eq!(actions(&write_set), [put(KEY)]);
 }
 
 #[test]
@@ -272,5 +273,5 @@ fn a_script_that_is_under_way_can_be_flushed() {
     let invocation = invocation(&mut scripts, "return 5", 1);
     scripts.flush();
     assert!(scripts.find(invocation.script.digest.as_bytes()).is_none());
-    assert_eq!(run(&mut scripts, &invocation), Ok((Reply::Integer(5), Drafts::new())));
+    assert_eq!(run(&mut scripts, &invocation), Ok((Reply::Integer(5), WriteSet::new())));
 }

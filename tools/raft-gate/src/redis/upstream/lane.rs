@@ -17,7 +17,7 @@ use super::link::{Link, Said};
 use crate::redis::gate::Work;
 
 /// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle
-/// for its timeout, which is an hour unless the cluster was founded with another one.
+/// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
 
 /// What a lane carries.

@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use raft_node::model::{
-    Batch, BatchBuilder, ClusterId, Configuration, EntryHeader, EntryKind, Epoch, Founding,
-    FoundingEntry, HardState, Incarnation, Index, LogId, LogTime, NodeId, Seat, Standing, Term,
-    WriteSeq,
+    Batch, BatchBuilder, Bootstrap, BootstrapEntry, ClusterId, Configuration, EntryHeader,
+    EntryKind, Epoch, HardState, Incarnation, Index, LogId, LogTime, MemberInfo, MemberRole,
+    NodeId, Term, WriteSeq,
 };
 use raft_node::storage::{
     Directory, FileWork, LogWork, OpenOptions, Opened, Recovered, SnapshotSink, SyncMode,
@@ -32,14 +32,14 @@ fn batch(kind: EntryKind, id: LogId, payload: &[u8]) -> Batch {
     builder.take().unwrap()
 }
 
-fn founding() -> FoundingEntry {
-    let configuration = Configuration::new(vec![Seat {
+fn bootstrap() -> BootstrapEntry {
+    let configuration = Configuration::new(vec![MemberInfo {
         id: NodeId::new(1).unwrap(),
         incarnation: Some(Incarnation(7)),
-        standing: Standing::Voter,
+        standing: MemberRole::Voter,
         address: "127.0.0.1:3111".to_owned(),
     }]);
-    let founding = Founding {
+    let bootstrap = Bootstrap {
         cluster: ClusterId(5),
         epoch: Epoch(0),
         founder: NodeId::new(1).unwrap(),
@@ -48,7 +48,7 @@ fn founding() -> FoundingEntry {
         settings: vec![9; 20],
         restored: None,
     };
-    FoundingEntry::make(founding, LogTime(5))
+    BootstrapEntry::make(bootstrap, LogTime(5))
 }
 
 fn start(disk: &SimulatedDisk, seed: u64) -> Box<Recovered<SimulatedDisk>> {
@@ -56,7 +56,7 @@ fn start(disk: &SimulatedDisk, seed: u64) -> Box<Recovered<SimulatedDisk>> {
     let path = Path::new("/data/1");
     match Directory::open(disk.clone(), path, options(seed), &mut sinks).unwrap() {
         Opened::Formed(recovered) => recovered,
-        Opened::Unformed(unformed) => Box::new(unformed.found(&founding()).unwrap()),
+        Opened::Unformed(unformed) => Box::new(unformed.bootstrap(&bootstrap()).unwrap()),
     }
 }
 

@@ -18,10 +18,9 @@ impl List {
     fn with(mut self, node: u16, (after, millis): (&str, u64), rest: &str) -> List {
         let is_own = |it: &Event| it.node.number() == node;
         let before = self.events.iter().rfind(|it| is_own(it) && it.name == after).expect(after);
-        let standing =
-            (before.term.unwrap_or_default(), before.role.as_deref().unwrap_or_default());
+        let role = (before.term.unwrap_or_default(), before.role.as_deref().unwrap_or_default());
         let time = before.time + Duration::from_millis(millis);
-        let added = Event { time, ..event(node, 0, standing, rest) };
+        let added = Event { time, ..event(node, 0, role, rest) };
         let place = self.events.iter().rposition(|it| is_own(it) && it.time <= time).expect(after);
         self.events.insert(place + 1, added);
         self

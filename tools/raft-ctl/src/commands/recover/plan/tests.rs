@@ -2,14 +2,14 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Seats of voters, with the incarnation that `of` gives them.
+/// Voters, with the incarnation that `of` gives them.
 fn voters(ids: &[u16]) -> Value {
-    ids.iter().map(|id| seat(*id, "voter")).collect()
+    ids.iter().map(|id| member_info(*id, "voter")).collect()
 }
 
-fn seat(id: u16, standing: &str) -> Value {
+fn member_info(id: u16, role: &str) -> Value {
     let (life, address) = (life(id), format!("10.0.0.{id}:3111"));
-    json!({"id": id, "incarnation": life, "standing": standing, "address": address})
+    json!({"id": id, "incarnation": life, "standing": role, "address": address})
 }
 
 fn life(id: u16) -> String {
@@ -17,7 +17,7 @@ fn life(id: u16) -> String {
 }
 
 /// A node whose log holds the entries whose terms these are, from 1 on.
-fn of(node: u16, terms: &[u64], seats: &Value) -> Survivor {
+fn of(node: u16, terms: &[u64], members: &Value) -> Survivor {
     let mut runs: Vec<Value> = Vec::new();
     for (at, term) in terms.iter().enumerate() {
         if at == 0 || terms[at - 1] != *term {
@@ -31,7 +31,7 @@ fn of(node: u16, terms: &[u64], seats: &Value) -> Survivor {
             "boot": 3, "term": terms.last(), "voted_for": null,
             "base": {"term": 0, "index": 0}, "terms": runs, "last": last,
             "last_time_nanoseconds": 1000, "snapshots": [], "torn_bytes": 0,
-            "configuration_index": 1, "seats": seats,
+            "configuration_index": 1, "seats": members,
         }),
         &[],
     )
@@ -63,7 +63,7 @@ fn the_others_follow_the_one_that_would_win_an_election() {
         let replaced: Vec<_> = plan.survivors.iter().map(Kept::replaced).collect();
         assert_eq!(replaced, [Some((4, 5)), None]);
         assert_eq!(plan.survivors[0].behind(&plan), 1);
-        let given_up: Vec<u16> = plan.given_up.iter().map(|seat| seat.id).collect();
+        let given_up: Vec<u16> = plan.given_up.iter().map(|member| member.id).collect();
         assert_eq!(given_up, [2, 3, 5]);
         assert_eq!(plan, make(&[long.clone(), new.clone()], &[]).unwrap(), "whatever the order");
     }
@@ -84,9 +84,9 @@ fn what_may_be_lost_depends_on_whether_the_others_were_a_majority() {
     let half = [of(1, &[0, 1], &four), of(2, &[0, 1], &four)];
     assert!(!make(&half, &[]).unwrap().may_lose, "2 of 4 can't decide, nor could the other 2");
     // Node 2 knows of a change, from 1, 2, 3 to 1, 2, 4, 5, 6, that may have been committed.
-    let standings = [("voter", 1), ("voter", 2), ("outgoing", 3)];
+    let roles = [("voter", 1), ("voter", 2), ("outgoing", 3)];
     let incoming = [("incoming", 4), ("incoming", 5), ("incoming", 6)];
-    let joint = standings.iter().chain(&incoming).map(|(standing, id)| seat(*id, standing));
+    let joint = roles.iter().chain(&incoming).map(|(role, id)| member_info(*id, role));
     let joint: Value = joint.collect();
     let survivors = [of(1, &[0, 1], &joint), of(2, &[0, 1, 1], &joint)];
     assert!(make(&survivors, &[]).unwrap().may_lose);
@@ -100,9 +100,11 @@ fn a_majority_that_is_left_needs_no_recovery_and_learners_are_none() {
     assert_eq!(error.code(), Code::NotLost);
     assert_eq!(refusal(&two, &[1]).code(), Code::NotLost, "whoever is kept");
     let learners: Value =
-        [seat(1, "voter"), seat(2, "learner"), seat(3, "learner")].into_iter().collect();
+        [member_info(1, "voter"), member_info(2, "learner"), member_info(3, "learner")]
+            .into_iter()
+            .collect();
     let plan = make(&[of(2, &[0, 1], &learners), of(3, &[0, 1], &learners)], &[]).unwrap();
-    assert!(plan.seats.iter().all(|seat| seat.standing == "voter"));
+    assert!(plan.seats.iter().all(|member| member.standing == "voter"));
 }
 
 #[test]
@@ -220,8 +222,8 @@ fn a_plan_with_numbers_that_no_log_has_is_none() {
         ("epoch", json!(1)),
         ("base", json!(3)),
         ("cluster", json!("none")),
-        ("seats", json!([seat(1, "voter"), seat(1, "voter")])),
-        ("seats", json!([seat(1, "king")])),
+        ("seats", json!([member_info(1, "voter"), member_info(1, "voter")])),
+        ("seats", json!([member_info(1, "king")])),
         ("last", json!({"term": 1, "index": 4})),
         ("v", json!(2)),
     ];

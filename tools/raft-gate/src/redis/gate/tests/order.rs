@@ -15,7 +15,7 @@ use self::search::{Client, Model, Search};
 use super::programs::{full, output};
 use super::redis::Dice;
 use super::*;
-use crate::redis::command::{Database, Drafts, Known, Record, View, execute, find, parse};
+use crate::redis::command::{Database, ReadSet, Record, View, WriteSet, execute, find, parse};
 use crate::redis::resp::{Reply, Version};
 use crate::redis::script::{Invocation, Scripts, Start};
 

@@ -5,7 +5,7 @@ use super::*;
 /// A store that carries out one request after the other.
 #[derive(Clone)]
 pub(super) struct Model {
-    pub(super) keys: Known,
+    pub(super) keys: ReadSet,
     /// How many changes it has made.
     pub(super) changes: u64,
 }
@@ -26,14 +26,14 @@ impl Model {
         let mut view = View::new(&self.keys, LogTime(0), 1_700_000_000_000);
         let replies = commands.iter().map(|words| reply(words, database, &mut view, scripts));
         let replies = replies.collect();
-        let drafts = view.into_drafts();
-        self.change(&drafts);
+        let write_set = view.into_write_set();
+        self.change(&write_set);
         replies
     }
 
     /// Changes the keys as commands have left them.
-    pub(super) fn change(&mut self, drafts: &Drafts) {
-        for (key, draft) in drafts {
+    pub(super) fn change(&mut self, write_set: &WriteSet) {
+        for (key, write) in write_set {
             self.changes += 1;
             let (mod_index, time) = (Index(self.changes), LogTime(self.changes));
             let end = |lifetime| matches!(lifetime, Lifetime::TimeToLive(_)).then_some(time);
@@ -41,7 +41,7 @@ impl Model {
                 Some(Record { value: Bytes::copy_from_slice(value), mod_index, expires_at })
             };
             let before = self.keys.get_mut(key).expect("commands use no other keys");
-            *before = match draft.action(key) {
+            *before = match write.action(key) {
                 Action::Change(Operation::Delete { .. }) => None,
                 Action::Change(Operation::Put { value, .. }) => record(value, None),
                 Action::Change(Operation::PutFor { value, lifetime, .. }) => {

@@ -6,7 +6,7 @@ use crate::wire::{HelloRefusal, Party};
 
 /// What leaders have reported about a member's log, and the boot in which it acknowledged that.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct KnownLevel {
+pub(super) struct KnownMatch {
     /// The latest term in which it acknowledged entries.
     pub(super) term: Term,
     /// The last entry that it acknowledged in that term.
@@ -17,7 +17,7 @@ pub(super) struct KnownLevel {
     pub(super) boot: Boot,
 }
 
-impl KnownLevel {
+impl KnownMatch {
     /// Refuses the member if it has lost any of this.
     pub(super) fn check(&self, member: Member, party: &Party) -> Result<(), Rejection> {
         let last = party.last.index;

@@ -1,12 +1,12 @@
-//! Pieces of snapshots, which a leader sends to a follower.
+//! Chunks of snapshots, which a leader sends to a follower.
 
 use bytes::{BufMut, BytesMut};
 
 use super::{Frame, WireError};
-use crate::model::{ByteReader, Malformed, Piece, PieceReply, Receipt, SnapshotId, Term};
+use crate::model::{ByteReader, Chunk, ChunkReply, Malformed, Receipt, SnapshotId, Term};
 
-/// The length of a piece's body before its bytes: term, log id, length, hash, offset.
-pub(super) const PIECE_HEAD_BYTES: usize = 8 + SNAPSHOT_BYTES + 8;
+/// The length of a chunk's body before its bytes: term, log id, length, hash, offset.
+pub(super) const CHUNK_HEAD_BYTES: usize = 8 + SNAPSHOT_BYTES + 8;
 
 /// The length of a snapshot's id: log id, length, hash.
 pub(super) const SNAPSHOT_BYTES: usize = 16 + 8 + 16;
@@ -14,15 +14,15 @@ pub(super) const SNAPSHOT_BYTES: usize = 16 + 8 + 16;
 const HAS: u8 = 1;
 const DONE: u8 = 2;
 
-/// Appends a piece, after the term.
-pub(super) fn put_piece(piece: &Piece, out: &mut BytesMut) {
-    piece.snapshot.encode(out);
-    out.put_u64_le(piece.offset);
-    out.put_slice(&piece.bytes);
+/// Appends a chunk, after the term.
+pub(super) fn put_chunk(chunk: &Chunk, out: &mut BytesMut) {
+    chunk.snapshot.encode(out);
+    out.put_u64_le(chunk.offset);
+    out.put_slice(&chunk.bytes);
 }
 
-/// Appends the answer to a piece, after the term.
-pub(super) fn put_piece_reply(reply: &PieceReply, out: &mut BytesMut) {
+/// Appends the answer to a chunk, after the term.
+pub(super) fn put_chunk_reply(reply: &ChunkReply, out: &mut BytesMut) {
     reply.snapshot.encode(out);
     match reply.receipt {
         Receipt::Has(offset) => {
@@ -33,30 +33,30 @@ pub(super) fn put_piece_reply(reply: &PieceReply, out: &mut BytesMut) {
     }
 }
 
-/// Reads a piece, after the term. It shares the frame's buffer.
-pub(super) fn read_piece(
+/// Reads a chunk, after the term. It shares the frame's buffer.
+pub(super) fn read_chunk(
     frame: &Frame,
     term: Term,
     reader: &mut ByteReader<'_>,
-) -> Result<Piece, WireError> {
+) -> Result<Chunk, WireError> {
     let snapshot = frame.body_error(read_snapshot_up_to(term, reader))?;
-    let left = (frame.body().len() - PIECE_HEAD_BYTES) as u64;
+    let left = (frame.body().len() - CHUNK_HEAD_BYTES) as u64;
     let offset = frame.body_error(read_offset(snapshot.bytes, left, reader))?;
-    Ok(Piece { snapshot, offset, bytes: frame.rest(reader) })
+    Ok(Chunk { snapshot, offset, bytes: frame.rest(reader) })
 }
 
-/// Reads the answer to a piece, after the term.
-pub(super) fn read_piece_reply(
+/// Reads the answer to a chunk, after the term.
+pub(super) fn read_chunk_reply(
     term: Term,
     reader: &mut ByteReader<'_>,
-) -> Result<PieceReply, Malformed> {
+) -> Result<ChunkReply, Malformed> {
     let snapshot = read_snapshot_up_to(term, reader)?;
     let receipt = match reader.u8("receipt")? {
         HAS => Receipt::Has(read_offset(snapshot.bytes, 0, reader)?),
         DONE => Receipt::Done,
         other => return Err(reader.invalid("receipt", 1, u64::from(other))),
     };
-    Ok(PieceReply { snapshot, receipt })
+    Ok(ChunkReply { snapshot, receipt })
 }
 
 /// Reads the id of a snapshot. The term of its last entry can't be above the sender's term.

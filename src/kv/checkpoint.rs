@@ -1,5 +1,5 @@
-//! Points and the feature level: entries that the leader proposes for the state machine itself, not
-//! for a client.
+//! Checkpoints and the feature level: entries that the leader proposes for the state machine
+//! itself, not for a client.
 
 use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
@@ -30,28 +30,28 @@ const MAX_VERSION_BYTES: u8 = 32;
 
 const TAKE_SNAPSHOT: u8 = 1;
 
-/// The payload of a point: an entry at which each replica reports its state hash.
+/// The payload of a checkpoint: an entry at which each replica reports its state hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Point {
+pub struct Checkpoint {
     /// Whether each replica takes a snapshot at exactly this index.
     pub snapshot: bool,
 }
 
-impl Point {
+impl Checkpoint {
     /// Appends the encoding to `out`: flags (1 byte), of which bit 0 says to take a snapshot.
     pub fn encode(&self, out: &mut impl PutBytes) {
         out.put_u8(if self.snapshot { TAKE_SNAPSHOT } else { 0 });
     }
 
-    /// Reads what [`Point::encode`] wrote; nothing may follow it.
-    pub fn decode(payload: &[u8]) -> Result<Point, Malformed> {
+    /// Reads what [`Checkpoint::encode`] wrote; nothing may follow it.
+    pub fn decode(payload: &[u8]) -> Result<Checkpoint, Malformed> {
         let mut reader = ByteReader::new(payload);
         let flags = reader.u8("flags")?;
         if flags > TAKE_SNAPSHOT {
             return Err(reader.invalid("flags", 1, u64::from(flags)));
         }
         reader.finish()?;
-        Ok(Point { snapshot: flags == TAKE_SNAPSHOT })
+        Ok(Checkpoint { snapshot: flags == TAKE_SNAPSHOT })
     }
 }
 
@@ -89,11 +89,11 @@ impl<'a> FeatureLevel<'a> {
     }
 }
 
-/// What a replica reports at a point.
+/// What a replica reports at a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PointReport {
-    /// The point's index.
+pub struct CheckpointReport {
+    /// The checkpoint's index.
     pub index: Index,
-    /// The state hash after the point.
+    /// The state hash after the checkpoint.
     pub hash: u128,
 }

@@ -1,12 +1,13 @@
-//! The messages by which the founders of a cluster pass on its first entry.
+//! The messages by which the initial members of a cluster pass on its first entry.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Frame, Kind, OpenFrame, WireError, fields};
-use crate::model::{Batch, ByteReader, ClusterId, FoundingEntry};
+use crate::model::{Batch, BootstrapEntry, ByteReader, ClusterId};
 
-/// The longest founding entry. 64 seats with the longest addresses, a name and settings take less.
-pub(super) const MAX_FOUNDING_BYTES: usize = 32 << 10;
+/// The longest bootstrap entry. 64 members with the longest addresses, a name and settings take
+/// less.
+pub(super) const MAX_BOOTSTRAP_BYTES: usize = 32 << 10;
 
 const STORED: u8 = 1;
 const PREFERS: u8 = 2;
@@ -16,30 +17,30 @@ const REFUSED: u8 = 3;
 ///
 /// # Panics
 ///
-/// If the entry is longer than a founding entry can be.
-pub fn encode_founding(entry: &FoundingEntry, out: &mut BytesMut) {
+/// If the entry is longer than a bootstrap entry can be.
+pub fn encode_bootstrap(entry: &BootstrapEntry, out: &mut BytesMut) {
     let frame = OpenFrame::begin(Kind::Founding, out);
     out.put_slice(&entry.batch().bytes());
     frame.seal(out);
 }
 
 /// Reads the entry that a frame offers.
-pub(super) fn decode_founding(frame: &Frame) -> Result<FoundingEntry, WireError> {
+pub(super) fn decode_bootstrap(frame: &Frame) -> Result<BootstrapEntry, WireError> {
     let mut reader = frame.reader();
     read_entry(frame, &mut reader)
 }
 
-/// The answer to an offered founding entry.
+/// The answer to an offered bootstrap entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FoundingReply {
+pub enum BootstrapReply {
     /// The sender has stored these exact bytes, durably.
     Stored {
         /// The cluster id in the entry, as a check.
         cluster: ClusterId,
     },
-    /// The sender keeps another founding entry, which takes precedence over the offered one. It is
+    /// The sender keeps another bootstrap entry, which takes precedence over the offered one. It is
     /// included.
-    Prefers(FoundingEntry),
+    Prefers(BootstrapEntry),
     /// The sender refuses the entry.
     Refused {
         /// The reason, for people.
@@ -47,20 +48,20 @@ pub enum FoundingReply {
     },
 }
 
-impl FoundingReply {
+impl BootstrapReply {
     /// Appends the frame of this answer to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         let frame = OpenFrame::begin(Kind::FoundingReply, out);
         match self {
-            FoundingReply::Stored { cluster } => {
+            BootstrapReply::Stored { cluster } => {
                 out.put_u8(STORED);
                 out.put_u128_le(cluster.0);
             }
-            FoundingReply::Prefers(entry) => {
+            BootstrapReply::Prefers(entry) => {
                 out.put_u8(PREFERS);
                 out.put_slice(&entry.batch().bytes());
             }
-            FoundingReply::Refused { text } => {
+            BootstrapReply::Refused { text } => {
                 out.put_u8(REFUSED);
                 fields::put_text(text, out);
             }
@@ -68,14 +69,14 @@ impl FoundingReply {
         frame.seal(out);
     }
 
-    pub(super) fn decode(frame: &Frame) -> Result<FoundingReply, WireError> {
+    pub(super) fn decode(frame: &Frame) -> Result<BootstrapReply, WireError> {
         let mut reader = frame.reader();
         let reply = match frame.body_error(reader.u8("result"))? {
-            STORED => FoundingReply::Stored {
+            STORED => BootstrapReply::Stored {
                 cluster: ClusterId(frame.body_error(reader.u128("cluster id"))?),
             },
-            PREFERS => FoundingReply::Prefers(read_entry(frame, &mut reader)?),
-            REFUSED => FoundingReply::Refused {
+            PREFERS => BootstrapReply::Prefers(read_entry(frame, &mut reader)?),
+            REFUSED => BootstrapReply::Refused {
                 text: frame.body_error(fields::text(&mut reader, "text"))?,
             },
             other => {
@@ -87,11 +88,11 @@ impl FoundingReply {
     }
 }
 
-/// Reads the founding entry that fills the rest of a frame.
-fn read_entry(frame: &Frame, reader: &mut ByteReader<'_>) -> Result<FoundingEntry, WireError> {
+/// Reads the bootstrap entry that fills the rest of a frame.
+fn read_entry(frame: &Frame, reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, WireError> {
     let start = reader.offset();
     // The entry is copied. A node may keep it for long, and it would otherwise keep a whole receive
     // buffer in memory.
     let bytes = Bytes::copy_from_slice(&frame.rest(reader));
-    frame.entries_error(start, Batch::parse(bytes).and_then(FoundingEntry::new))
+    frame.entries_error(start, Batch::parse(bytes).and_then(BootstrapEntry::new))
 }

@@ -1,7 +1,7 @@
 //! The state hash, and which members are found to differ.
 
 use super::*;
-use crate::model::{Configuration, Incarnation, Member, NodeId, Seat, Standing};
+use crate::model::{Configuration, Incarnation, Member, MemberInfo, MemberRole, NodeId};
 
 #[test]
 fn the_hash_of_a_known_state_is_this_number() {
@@ -80,15 +80,15 @@ fn the_newest_feature_level_has_a_version_of_its_own() {
 }
 
 #[test]
-fn a_point_reports_the_hash_and_says_whether_a_snapshot_is_due() {
+fn a_checkpoint_reports_the_hash_and_says_whether_a_snapshot_is_due() {
     let mut fed = Fed::default();
     fed.put(b"k", b"v");
     for snapshot in [false, true] {
         let mut payload = Vec::new();
-        Point { snapshot }.encode(&mut payload);
-        let (applied, answer) = fed.entry(EntryKind::POINT, &payload).unwrap();
+        Checkpoint { snapshot }.encode(&mut payload);
+        let (applied, answer) = fed.entry(EntryKind::CHECKPOINT, &payload).unwrap();
         let report =
-            PointReport { index: fed.machine.applied().index, hash: fed.machine.state_hash() };
+            CheckpointReport { index: fed.machine.applied().index, hash: fed.machine.state_hash() };
         assert_eq!(applied, Applied::Point { report, snapshot });
         assert!(answer.is_empty());
     }
@@ -98,35 +98,35 @@ fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).unwrap(), incarnation: Incarnation(u128::from(id)) }
 }
 
-fn configuration(standings: &[Standing]) -> Configuration {
-    let seats = (1..).zip(standings).map(|(id, &standing)| Seat {
+fn configuration(roles: &[MemberRole]) -> Configuration {
+    let members = (1..).zip(roles).map(|(id, &standing)| MemberInfo {
         id: member(id).id,
         incarnation: Some(member(id).incarnation),
         standing,
         address: String::new(),
     });
-    Configuration::new(seats.collect())
+    Configuration::new(members.collect())
 }
 
 /// What the members, numbered from 1, report at index 10, and the verdict on each.
-fn verdicts(standings: &[Standing], reports: &[Option<u128>]) -> Vec<PointVerdict> {
-    let mut keeper = PointKeeper::default();
+fn verdicts(roles: &[MemberRole], reports: &[Option<u128>]) -> Vec<CheckpointVerdict> {
+    let mut keeper = CheckpointKeeper::default();
     for (id, report) in (1..).zip(reports) {
         if let Some(hash) = *report {
-            keeper.hear(member(id), PointReport { index: Index(10), hash });
+            keeper.hear(member(id), CheckpointReport { index: Index(10), hash });
         }
     }
-    let configuration = configuration(standings);
-    (1..=standings.len() as u16)
+    let configuration = configuration(roles);
+    (1..=roles.len() as u16)
         .map(|id| keeper.verdict(member(id), Index(10), &configuration))
         .collect()
 }
 
 #[test]
 fn who_differs_from_a_majority_is_told_so() {
-    use PointVerdict::{Agrees, Disputed, Undecided};
-    use Standing::{Incoming, Learner, Outgoing, Voter};
-    let differs = PointVerdict::Differs { majority: 7 };
+    use CheckpointVerdict::{Agrees, Disputed, Undecided};
+    use MemberRole::{Incoming, Learner, Outgoing, Voter};
+    let differs = CheckpointVerdict::Differs { majority: 7 };
     let three = [Voter; 3];
     assert_eq!(verdicts(&three, &[Some(7), None, None]), [Undecided; 3]);
     assert_eq!(verdicts(&three, &[Some(7), Some(7), None]), [Agrees, Agrees, Undecided]);
@@ -146,15 +146,15 @@ fn who_differs_from_a_majority_is_told_so() {
 }
 
 #[test]
-fn the_keeper_holds_the_last_64_points_of_each_member() {
-    let mut keeper = PointKeeper::default();
+fn the_keeper_holds_the_last_64_checkpoints_of_each_member() {
+    let mut keeper = CheckpointKeeper::default();
     for index in 1..=100 {
-        let report = PointReport { index: Index(index), hash: u128::from(index) };
+        let report = CheckpointReport { index: Index(index), hash: u128::from(index) };
         keeper.hear(member(1), report);
     }
     assert_eq!(keeper.report(member(1), Index(36)), None);
     assert_eq!(keeper.report(member(1), Index(37)), Some(37));
-    keeper.hear(member(1), PointReport { index: Index(50), hash: 0 });
+    keeper.hear(member(1), CheckpointReport { index: Index(50), hash: 0 });
     assert_eq!(keeper.report(member(1), Index(50)), Some(50), "an old report changes nothing");
     keeper.forget(member(1));
     assert_eq!(keeper.report(member(1), Index(100)), None);

@@ -8,14 +8,14 @@ use super::{
     Term,
 };
 
-/// The payload of the first entry in a log. All founders store the same bytes.
+/// The payload of the first entry in a log. All initial members store the same bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Founding {
+pub struct Bootstrap {
     /// The cluster's identity, chosen at random by the founder.
     pub cluster: ClusterId,
     /// The cluster's epoch, see [`Epoch`].
     pub epoch: Epoch,
-    /// The node that made this entry. If two nodes founded a cluster and neither log has grown
+    /// The node that made this entry. If two nodes bootstrapped a cluster and neither log has grown
     /// since, the entry of the lower node number wins.
     pub founder: NodeId,
     /// The cluster's name, from raft.ini.
@@ -32,7 +32,7 @@ pub struct Founding {
 /// The longest encoding of the settings, in bytes.
 const MAX_SETTINGS_BYTES: u32 = 4096;
 
-impl Founding {
+impl Bootstrap {
     /// Appends the encoding to `out`: cluster id (16), epoch (8), founder (2), name (1 + length),
     /// configuration, settings (4 + length). For a restored cluster the snapshot's id follows.
     pub fn encode(&self, out: &mut impl PutBytes) {
@@ -47,8 +47,8 @@ impl Founding {
         }
     }
 
-    /// Reads what [`Founding::encode`] wrote. No bytes may follow.
-    pub fn decode(payload: &[u8]) -> Result<Founding, Malformed> {
+    /// Reads what [`Bootstrap::encode`] wrote. No bytes may follow.
+    pub fn decode(payload: &[u8]) -> Result<Bootstrap, Malformed> {
         let mut reader = ByteReader::new(payload);
         let cluster = ClusterId(reader.u128("cluster id")?);
         let epoch = Epoch(reader.u64("epoch")?);
@@ -60,7 +60,7 @@ impl Founding {
         let is_restored = reader.left() > 0;
         let restored = is_restored.then(|| SnapshotId::decode(&mut reader)).transpose()?;
         reader.finish()?;
-        Ok(Founding { cluster, epoch, founder, name, configuration, settings, restored })
+        Ok(Bootstrap { cluster, epoch, founder, name, configuration, settings, restored })
     }
 }
 
@@ -69,53 +69,53 @@ impl Founding {
 ///
 /// Clones share the entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FoundingEntry {
+pub struct BootstrapEntry {
     shared: Arc<Shared>,
 }
 
 #[derive(PartialEq, Eq, Debug)]
 struct Shared {
     batch: Batch,
-    founding: Founding,
+    bootstrap: Bootstrap,
 }
 
-impl FoundingEntry {
-    /// The id of every founding entry. Its term is zero, since it was made before any election.
+impl BootstrapEntry {
+    /// The id of every bootstrap entry. Its term is zero, since it was made before any election.
     pub const ID: LogId = LogId::new(Term::ZERO, Index(1));
 
     /// Makes the entry with this payload and log time.
     #[must_use]
-    pub fn make(founding: Founding, time: LogTime) -> FoundingEntry {
+    pub fn make(bootstrap: Bootstrap, time: LogTime) -> BootstrapEntry {
         let mut payload = Vec::new();
-        founding.encode(&mut payload);
+        bootstrap.encode(&mut payload);
         let mut builder = BatchBuilder::default();
-        let header = EntryHeader { kind: EntryKind::FOUNDING, id: FoundingEntry::ID, time };
+        let header = EntryHeader { kind: EntryKind::BOOTSTRAP, id: BootstrapEntry::ID, time };
         builder.push(header, &payload);
         let batch = builder.take().expect("an entry was pushed");
-        FoundingEntry { shared: Arc::new(Shared { batch, founding }) }
+        BootstrapEntry { shared: Arc::new(Shared { batch, bootstrap }) }
     }
 
     /// Reads the only entry of `batch`.
     ///
     /// # Errors
     ///
-    /// If `batch` holds anything but one entry of kind founding with the id [`FoundingEntry::ID`],
-    /// or if that entry can't be read.
-    pub fn new(batch: Batch) -> Result<FoundingEntry, BatchError> {
+    /// If `batch` holds anything but one entry of kind bootstrap with the id
+    /// [`BootstrapEntry::ID`], or if that entry can't be read.
+    pub fn new(batch: Batch) -> Result<BootstrapEntry, BatchError> {
         let (first, last) = (batch.first(), batch.last());
-        if first != FoundingEntry::ID || last != FoundingEntry::ID {
-            let found = if first == FoundingEntry::ID { last } else { first };
+        if first != BootstrapEntry::ID || last != BootstrapEntry::ID {
+            let found = if first == BootstrapEntry::ID { last } else { first };
             return Err(BatchError::Sequence { offset: 0, previous: LogId::ORIGIN, found });
         }
-        let entry = batch.entry(FoundingEntry::ID.index).expect("its only entry has this index");
+        let entry = batch.entry(BootstrapEntry::ID.index).expect("its only entry has this index");
         let malformed = |error: Malformed| BatchError::Entry { offset: 0, error: error.into() };
-        if entry.kind() != EntryKind::FOUNDING {
+        if entry.kind() != EntryKind::BOOTSTRAP {
             let found = u64::from(entry.kind().0);
             return Err(malformed(Malformed::Invalid { field: "kind", offset: 10, found }));
         }
-        let founding = Founding::decode(entry.payload())
+        let bootstrap = Bootstrap::decode(entry.payload())
             .map_err(|error| malformed(error.shifted(ENTRY_HEADER_BYTES)))?;
-        Ok(FoundingEntry { shared: Arc::new(Shared { batch, founding }) })
+        Ok(BootstrapEntry { shared: Arc::new(Shared { batch, bootstrap }) })
     }
 
     /// The encoded entry, alone in its batch.
@@ -126,8 +126,8 @@ impl FoundingEntry {
 
     /// The decoded payload.
     #[must_use]
-    pub fn founding(&self) -> &Founding {
-        &self.shared.founding
+    pub fn bootstrap(&self) -> &Bootstrap {
+        &self.shared.bootstrap
     }
 
     /// The log time at which the entry was made.
@@ -140,46 +140,46 @@ impl FoundingEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Incarnation, Seat, Standing};
+    use crate::model::{Incarnation, MemberInfo, MemberRole};
 
     #[test]
-    fn a_founding_reads_back_and_no_cut_of_it_does() {
+    fn a_bootstrap_reads_back_and_no_cut_of_it_does() {
         let restored =
             SnapshotId { last: LogId::new(Term(7), Index(812)), bytes: 4160, hash: u128::MAX };
         for restored in [None, Some(restored)] {
-            reads_back(&founding(restored));
+            reads_back(&bootstrap(restored));
         }
     }
 
-    fn founding(restored: Option<SnapshotId>) -> Founding {
-        let seat = Seat {
+    fn bootstrap(restored: Option<SnapshotId>) -> Bootstrap {
+        let member = MemberInfo {
             id: NodeId::new(1).unwrap(),
             incarnation: Some(Incarnation(5)),
-            standing: Standing::Voter,
+            standing: MemberRole::Voter,
             address: "127.0.0.1:3111".to_owned(),
         };
-        Founding {
+        Bootstrap {
             cluster: ClusterId(77),
             epoch: Epoch(0),
             founder: NodeId::new(1).unwrap(),
             name: "raft".to_owned(),
-            configuration: Configuration::new(vec![seat]),
+            configuration: Configuration::new(vec![member]),
             settings: vec![1, 2, 3],
             restored,
         }
     }
 
-    fn reads_back(founding: &Founding) {
+    fn reads_back(bootstrap: &Bootstrap) {
         let mut bytes = Vec::new();
-        founding.encode(&mut bytes);
-        assert_eq!(&Founding::decode(&bytes).unwrap(), founding);
-        let without = founding.restored.map_or(usize::MAX, |_| bytes.len() - 40);
+        bootstrap.encode(&mut bytes);
+        assert_eq!(&Bootstrap::decode(&bytes).unwrap(), bootstrap);
+        let without = bootstrap.restored.map_or(usize::MAX, |_| bytes.len() - 40);
         for length in (0..bytes.len()).filter(|length| *length != without) {
-            assert!(Founding::decode(&bytes[..length]).is_err());
+            assert!(Bootstrap::decode(&bytes[..length]).is_err());
         }
-        assert!(Founding::decode(&[&bytes[..], &[0]].concat()).is_err());
-        let entry = FoundingEntry::make(founding.clone(), LogTime(9));
-        assert_eq!(FoundingEntry::new(entry.batch().clone()).as_ref(), Ok(&entry));
-        assert_eq!((entry.founding(), entry.time()), (founding, LogTime(9)));
+        assert!(Bootstrap::decode(&[&bytes[..], &[0]].concat()).is_err());
+        let entry = BootstrapEntry::make(bootstrap.clone(), LogTime(9));
+        assert_eq!(BootstrapEntry::new(entry.batch().clone()).as_ref(), Ok(&entry));
+        assert_eq!((entry.bootstrap(), entry.time()), (bootstrap, LogTime(9)));
     }
 }

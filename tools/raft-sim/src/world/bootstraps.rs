@@ -1,6 +1,6 @@
 //! Worlds in which a cluster forms as soon as there is a quorum, with many faults meanwhile:
-//! founders crash before they have told any other node, links are cut, and others found the cluster
-//! again. In the end one founding must remain.
+//! initial members crash before they have told any other node, links are cut, and others bootstrap
+//! the cluster again. In the end one bootstrap entry must remain.
 
 use raft_node::node::Begin;
 
@@ -10,15 +10,15 @@ use super::{Fault, Phase, Scenario, World};
 /// Most of the faults happen within this time, in nanoseconds.
 const TIME: u64 = 2_000_000_000;
 
-/// How long a founder is away. The others found the cluster after a second.
-const LONG_FOR_A_FOUNDER: (u64, u64) = (2_500_000_000, 8_000_000_000);
+/// How long an initial member is away. The others bootstrap the cluster after a second.
+const LONG_ABSENCE: (u64, u64) = (2_500_000_000, 8_000_000_000);
 
 /// The faults that happen.
 const KINDS: [Fault; 4] = [Fault::Cuts, Fault::Crashes, Fault::PowerCuts, Fault::Pauses];
 
-/// How a founding node starts with an empty directory.
-pub(super) fn founders_begin(scenario: &Scenario) -> Begin {
-    match scenario.has(Fault::Foundings) {
+/// How an initial member starts with an empty directory.
+pub(super) fn initial_begin(scenario: &Scenario) -> Begin {
+    match scenario.has(Fault::Bootstraps) {
         true => Begin::Quorum,
         false => Begin::Together,
     }
@@ -27,20 +27,20 @@ pub(super) fn founders_begin(scenario: &Scenario) -> Begin {
 impl World {
     /// By when all processes have been started once.
     pub(super) fn all_started_by(&self) -> u64 {
-        if self.scenario.has(Fault::Foundings) { TIME / 2 } else { 50_000_000 }
+        if self.scenario.has(Fault::Bootstraps) { TIME / 2 } else { 50_000_000 }
     }
 
-    pub(super) fn plan_foundings(&mut self) {
-        if !self.scenario.has(Fault::Foundings) {
+    pub(super) fn plan_bootstraps(&mut self) {
+        if !self.scenario.has(Fault::Bootstraps) {
             return;
         }
         for _ in 0..self.random.between(0, 3) {
             let at = self.random.below(TIME.min(self.scenario.time.as_nanos() as u64));
-            self.queue.push(at, Event::Founding);
+            self.queue.push(at, Event::Bootstrap);
         }
     }
 
-    pub(super) fn trouble_a_founding(&mut self) {
+    pub(super) fn trouble_a_bootstrap(&mut self) {
         if self.phase != Phase::Faulty {
             return;
         }
@@ -50,13 +50,13 @@ impl World {
         }
     }
 
-    /// A node founds a cluster. Often it is cut off for so long that others do the same.
-    pub(super) fn founds(&mut self, machine: usize) {
-        let is_troubled = self.scenario.has(Fault::Foundings) && self.phase == Phase::Faulty;
+    /// A node bootstraps a cluster. Often it is cut off for so long that others do the same.
+    pub(super) fn bootstraps(&mut self, machine: usize) {
+        let is_troubled = self.scenario.has(Fault::Bootstraps) && self.phase == Phase::Faulty;
         if !is_troubled || !self.faults.random().permille(800) {
             return;
         }
-        let length = self.faults.random().spread(LONG_FOR_A_FOUNDER.0, LONG_FOR_A_FOUNDER.1);
+        let length = self.faults.random().spread(LONG_ABSENCE.0, LONG_ABSENCE.1);
         if self.faults.random().permille(200) {
             return self.strike_for(Fault::Pauses, machine, length);
         }

@@ -1,4 +1,4 @@
-//! Read a snapshot piece by piece, from any node that keeps it.
+//! Read a snapshot chunk by chunk, from any node that keeps it.
 
 use std::collections::VecDeque;
 use std::thread;
@@ -22,7 +22,7 @@ const USUAL_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads a snapshot from the nodes that keep it.
-pub(super) struct Pieces<'a> {
+pub(super) struct Chunks<'a> {
     context: &'a Context,
     id: SnapshotId,
     /// The nodes to read from, beginning with the present one.
@@ -36,12 +36,12 @@ pub(super) struct Pieces<'a> {
     given: Vec<Source>,
 }
 
-impl<'a> Pieces<'a> {
+impl<'a> Chunks<'a> {
     /// Reads from the first of `sources`, which has at least one, and from the others if that fails.
-    pub(super) fn new(context: &'a Context, id: SnapshotId, sources: Vec<Source>) -> Pieces<'a> {
+    pub(super) fn new(context: &'a Context, id: SnapshotId, sources: Vec<Source>) -> Chunks<'a> {
         let client = client_of(&sources[0], context);
         let sources = VecDeque::from(sources);
-        Pieces { context, id, sources, client, left_out: Vec::new(), offset: 0, given: Vec::new() }
+        Chunks { context, id, sources, client, left_out: Vec::new(), offset: 0, given: Vec::new() }
     }
 
     /// How many bytes have arrived.
@@ -68,8 +68,8 @@ impl<'a> Pieces<'a> {
         let deadline = Instant::now() + stall(self.context);
         let mut in_vain = 0;
         loop {
-            let failure = match self.client.snapshot_piece(self.id, self.offset) {
-                Ok(piece) => return self.took(piece).map(Some),
+            let failure = match self.client.snapshot_chunk(self.id, self.offset) {
+                Ok(chunk) => return self.took(chunk).map(Some),
                 Err(failure) => failure,
             };
             let failed = explain::failed(&failure, self.context);
@@ -84,8 +84,8 @@ impl<'a> Pieces<'a> {
         }
     }
 
-    fn took(&mut self, piece: Bytes) -> Result<Bytes, CliError> {
-        let bytes = piece.len() as u64;
+    fn took(&mut self, chunk: Bytes) -> Result<Bytes, CliError> {
+        let bytes = chunk.len() as u64;
         if bytes > self.id.bytes - self.offset {
             let message = format!("{} sent more bytes than the snapshot has", self.source().name());
             return Err(CliError::new(Code::Corrupt, message)
@@ -95,7 +95,7 @@ impl<'a> Pieces<'a> {
             self.given.push(self.source().clone());
         }
         self.offset += bytes;
-        Ok(piece)
+        Ok(chunk)
     }
 
     /// Moves on from a node that has failed to the next one. `false` if the node isn't tried again,

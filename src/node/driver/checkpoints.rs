@@ -1,0 +1,364 @@
+//! Checkpoints: entries at which all members compare their states.
+
+use std::time::Duration;
+
+use super::{Driver, Notice};
+use crate::kv::{Checkpoint, CheckpointKeeper, CheckpointReport, Machine, Verdict};
+use crate::model::{Configuration, EntryKind, Index, Member, Time};
+use crate::wire::encode_checkpoint_report;
+
+/// A checkpoint is proposed after this many changes.
+const CHANGES: u64 = 1024;
+
+/// A checkpoint is proposed when nothing has changed for this long.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// When to propose the next checkpoint, and what the members have reported at the latest ones.
+#[derive(Debug, Default)]
+pub(crate) struct Checkpoints {
+    keeper: CheckpointKeeper,
+    /// How many changes were applied since the last checkpoint.
+    changes: u64,
+    /// When the last of them was applied.
+    changed_at: Option<Time>,
+    /// Whether a checkpoint was proposed and isn't applied yet.
+    is_proposed: bool,
+    /// When to check next whether something has expired by log time.
+    check_due_at: Option<Time>,
+    /// When a read last arrived, from a client or from a follower.
+    read_at: Option<Time>,
+    /// This node's latest report.
+    latest: Option<CheckpointReport>,
+    /// The last checkpoint at which the members had different states and none had a majority.
+    last_disputed: Index,
+}
+
+impl Checkpoints {
+    /// For a node that starts with this state. It is empty, or comes from a snapshot. A snapshot
+    /// ends with a checkpoint, so its state is reported.
+    pub(crate) fn new(me: Member, machine: &Machine) -> Checkpoints {
+        let mut checkpoints = Checkpoints::default();
+        let index = machine.applied().index;
+        if index > Index::ZERO {
+            checkpoints.reached(me, CheckpointReport { index, hash: machine.state_hash() });
+        }
+        checkpoints
+    }
+
+    /// An entry was applied.
+    pub(crate) fn applied(&mut self, kind: EntryKind, now: Time) {
+        if kind == EntryKind::CHECKPOINT {
+            self.changes = 0;
+            self.changed_at = None;
+            self.is_proposed = false;
+            // One entry removes a limited number of expired keys and sessions; there may be more.
+            self.check_due_at = Some(now);
+        } else if is_change(kind) {
+            self.changes += 1;
+            self.changed_at = Some(now);
+        }
+    }
+
+    /// A read has arrived, from a client or from a follower. It may have to wait for the deletion of
+    /// a key that has expired or soon will.
+    pub(crate) fn read(&mut self, now: Time) {
+        self.read_at = Some(now);
+    }
+
+    /// Until when expired keys are deleted at once, because of a read.
+    fn urgent_until(&self) -> Option<Time> {
+        self.read_at.map(|at| at + QUIET)
+    }
+
+    /// Returns the point to propose now, if one is due. `snapshot`: a snapshot is due, so the
+    /// checkpoint must not wait. `due_at` returns when the next key or session expires. It is
+    /// called after each checkpoint and once a second, and for a second after a read each time.
+    pub(crate) fn propose(
+        &mut self,
+        now: Time,
+        snapshot: bool,
+        due_at: impl FnOnce() -> Option<Time>,
+    ) -> Option<Checkpoint> {
+        if self.is_proposed {
+            return None;
+        }
+        if snapshot {
+            self.is_proposed = true;
+            return Some(Checkpoint { snapshot: true });
+        }
+        let is_quiet = self.changed_at.is_some_and(|at| at + QUIET <= now);
+        let mut wanted = self.changes >= CHANGES || is_quiet;
+        let is_urgent = self.urgent_until().is_some_and(|until| now < until);
+        if !wanted && (is_urgent || self.check_due_at.is_none_or(|at| at <= now)) {
+            self.check_due_at = Some(now + QUIET);
+            wanted = due_at().is_some_and(|at| at <= now);
+        }
+        self.is_proposed = wanted;
+        wanted.then_some(Checkpoint { snapshot: false })
+    }
+
+    /// The proposed checkpoint was refused, or its outcome is unknown. Another one is proposed
+    /// later.
+    pub(crate) fn give_up(&mut self, now: Time) {
+        self.is_proposed = false;
+        self.changed_at = self.changed_at.map(|_| now);
+        self.read_at = None;
+    }
+
+    /// When [`Checkpoints::propose`] may return a checkpoint without further input.
+    pub(crate) fn deadline(&self, due_at: impl FnOnce() -> Option<Time>) -> Option<Time> {
+        if self.is_proposed {
+            return None;
+        }
+        let quiet = self.changed_at.map(|at| at + QUIET);
+        let urgent = self.urgent_until().and_then(|until| due_at().filter(|at| *at < until));
+        [quiet, self.check_due_at, urgent].into_iter().flatten().min()
+    }
+
+    /// Stores a member's report.
+    pub(crate) fn hear(&mut self, member: Member, report: CheckpointReport) {
+        self.keeper.hear(member, report);
+    }
+
+    /// This node has reached a checkpoint.
+    pub(crate) fn reached(&mut self, me: Member, report: CheckpointReport) {
+        self.latest = Some(report);
+        self.keeper.hear(me, report);
+    }
+
+    /// A snapshot has replaced the state of this node. Its earlier reports are about the old state.
+    pub(crate) fn installed(&mut self, me: Member) {
+        self.keeper.forget(me);
+        self.changes = 0;
+        self.changed_at = None;
+        self.is_proposed = false;
+    }
+
+    /// Compares the reports at `index` with that of this node. A dispute lasts until a majority
+    /// agrees at its last checkpoint or a later one.
+    pub(crate) fn judge(&mut self, me: Member, index: Index, members: &Configuration) -> Verdict {
+        let verdict = self.keeper.verdict(me, index, members);
+        let since = self.keeper.held();
+        self.keeper.hold(match verdict {
+            Verdict::Disputed => {
+                self.last_disputed = self.last_disputed.max(index);
+                Some(since.map_or(index, |since| since.min(index)))
+            }
+            Verdict::Agrees => since.filter(|_| self.last_disputed > index),
+            // The member that reported another state was removed.
+            Verdict::Undecided => since.filter(|since| *since != index),
+            Verdict::Differs { .. } => since,
+        });
+        verdict
+    }
+
+    /// The first checkpoint of the present dispute: since then the members have different states,
+    /// and none has a majority.
+    pub(crate) const fn disputed(&self) -> Option<Index> {
+        self.keeper.held()
+    }
+
+    /// The last checkpoint at which there was a dispute.
+    pub(crate) const fn last_disputed(&self) -> Index {
+        self.last_disputed
+    }
+
+    /// The latest report of this node.
+    pub(crate) const fn latest(&self) -> Option<CheckpointReport> {
+        self.latest
+    }
+}
+
+/// Whether entries of this kind change the state that members compare and snapshots hold.
+pub(crate) fn is_change(kind: EntryKind) -> bool {
+    matches!(
+        kind,
+        EntryKind::COMMAND | EntryKind::USER_COMMAND | EntryKind::SETTINGS | EntryKind::PERMISSIONS
+    )
+}
+
+impl Driver {
+    /// This node has reached a checkpoint: it reports its state to all members.
+    pub(super) fn reached_checkpoint(&mut self, report: CheckpointReport) {
+        self.replica.checkpoints.reached(self.about.me, report);
+        let CheckpointReport { index, hash } = report;
+        self.peers.send_to_all(|out| encode_checkpoint_report(index, hash, out));
+        self.judge(report.index);
+    }
+
+    /// A member has reported its state at a checkpoint.
+    pub(super) fn hear_report(&mut self, from: Member, report: CheckpointReport) {
+        self.replica.checkpoints.hear(from, report);
+        self.judge(report.index);
+    }
+
+    fn judge(&mut self, index: Index) {
+        let (_, members) = self.raft.configuration();
+        match self.replica.checkpoints.judge(self.about.me, index, members) {
+            Verdict::Undecided | Verdict::Agrees => {}
+            Verdict::Disputed => {
+                let latest = self.replica.checkpoints.latest();
+                if let Some(report) = latest.filter(|report| report.index == index) {
+                    self.notice(Notice::Disputed(report));
+                }
+            }
+            Verdict::Differs { majority } => self.differ(index, majority),
+        }
+        self.retry_held_back();
+    }
+
+    /// The members have changed. A dispute ends if the member that reported another state was
+    /// removed.
+    pub(super) fn review_dispute(&mut self) {
+        if self.replica.checkpoints.disputed().is_some() {
+            self.judge(self.replica.checkpoints.last_disputed());
+        }
+        match self.replica.checkpoints.disputed() {
+            Some(index) => self.judge(index),
+            None => self.retry_held_back(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Incarnation, MemberInfo, MemberRole, NodeId};
+
+    const PLAIN: Option<Checkpoint> = Some(Checkpoint { snapshot: false });
+
+    fn at(milliseconds: u64) -> Time {
+        Time::ZERO + Duration::from_millis(milliseconds)
+    }
+
+    #[test]
+    fn a_checkpoint_follows_many_changes_or_a_second_of_quiet() {
+        let mut checkpoints = Checkpoints::default();
+        assert_eq!(checkpoints.propose(at(0), false, || None), None);
+        checkpoints.applied(EntryKind::COMMAND, at(100));
+        assert_eq!(checkpoints.propose(at(1099), false, || None), None);
+        assert_eq!(checkpoints.propose(at(1100), false, || None), PLAIN);
+        assert_eq!(checkpoints.propose(at(1200), false, || Some(at(0))), None, "one at a time");
+        checkpoints.applied(EntryKind::CHECKPOINT, at(1200));
+        for _ in 0..CHANGES {
+            assert_eq!(checkpoints.propose(at(1300), false, || None), None);
+            checkpoints.applied(EntryKind::COMMAND, at(1300));
+        }
+        assert_eq!(checkpoints.propose(at(1300), false, || None), PLAIN);
+    }
+
+    #[test]
+    fn a_quiet_cluster_gets_a_checkpoint_only_when_something_expires() {
+        let mut checkpoints = Checkpoints::default();
+        assert_eq!(checkpoints.propose(at(5000), false, || None), None);
+        assert_eq!(
+            checkpoints.propose(at(5500), false, || Some(at(0))),
+            None,
+            "checked only once a second"
+        );
+        assert_eq!(checkpoints.propose(at(6000), false, || Some(at(0))), PLAIN);
+        checkpoints.applied(EntryKind::CHECKPOINT, at(6001));
+        assert_eq!(checkpoints.deadline(|| None), Some(at(6001)));
+        assert_eq!(
+            checkpoints.propose(at(6001), false, || Some(at(0))),
+            PLAIN,
+            "one entry doesn't remove everything that has expired"
+        );
+    }
+
+    #[test]
+    fn while_there_are_reads_keys_are_deleted_as_soon_as_they_expire() {
+        let mut checkpoints = Checkpoints::default();
+        let expires = || Some(at(5700));
+        assert_eq!(checkpoints.propose(at(5000), false, expires), None);
+        assert_eq!(checkpoints.deadline(expires), Some(at(6000)), "nobody reads");
+        checkpoints.read(at(5500));
+        assert_eq!(checkpoints.deadline(expires), Some(at(5700)));
+        assert_eq!(checkpoints.propose(at(5699), false, expires), None);
+        assert_eq!(checkpoints.propose(at(5700), false, expires), PLAIN);
+        checkpoints.applied(EntryKind::CHECKPOINT, at(5701));
+        let expires = || Some(at(6500));
+        assert_eq!(checkpoints.propose(at(5701), false, expires), None);
+        assert_eq!(checkpoints.deadline(expires), Some(at(6701)), "the read was a second before");
+        assert_eq!(checkpoints.propose(at(6500), false, expires), None);
+        assert_eq!(checkpoints.propose(at(6701), false, expires), PLAIN);
+    }
+
+    #[test]
+    fn a_refused_checkpoint_is_not_repeated_at_once_for_a_read() {
+        let mut checkpoints = Checkpoints::default();
+        checkpoints.read(at(5000));
+        assert_eq!(checkpoints.propose(at(5000), false, || Some(at(5000))), PLAIN);
+        checkpoints.give_up(at(5000));
+        assert_eq!(checkpoints.propose(at(5001), false, || Some(at(5000))), None);
+        assert_eq!(checkpoints.deadline(|| Some(at(5000))), Some(at(6000)));
+    }
+
+    #[test]
+    fn a_refused_checkpoint_is_proposed_again_later() {
+        let mut checkpoints = Checkpoints::default();
+        checkpoints.applied(EntryKind::COMMAND, at(0));
+        assert_eq!(checkpoints.propose(at(1000), false, || None), PLAIN);
+        checkpoints.give_up(at(1000));
+        assert_eq!(checkpoints.propose(at(1500), false, || None), None);
+        assert_eq!(checkpoints.propose(at(2000), false, || None), PLAIN);
+    }
+
+    #[test]
+    fn a_snapshot_that_is_wanted_brings_a_checkpoint_at_once() {
+        let snapshot = Some(Checkpoint { snapshot: true });
+        let mut checkpoints = Checkpoints::default();
+        assert_eq!(checkpoints.propose(at(0), true, || None), snapshot);
+        assert_eq!(checkpoints.propose(at(1), true, || None), None, "one at a time");
+        checkpoints.give_up(at(2));
+        assert_eq!(checkpoints.propose(at(2), true, || None), snapshot, "the last one was refused");
+        checkpoints.applied(EntryKind::CHECKPOINT, at(3));
+        assert_eq!(checkpoints.propose(at(3), true, || None), snapshot);
+    }
+
+    fn member(number: u16) -> Member {
+        Member { id: NodeId::new(number).unwrap(), incarnation: Incarnation(number.into()) }
+    }
+
+    fn voters(numbers: &[u16]) -> Configuration {
+        let info = |&number: &u16| MemberInfo {
+            id: member(number).id,
+            incarnation: Some(member(number).incarnation),
+            standing: MemberRole::Voter,
+            address: String::new(),
+        };
+        Configuration::new(numbers.iter().map(info).collect())
+    }
+
+    /// Node 1 after checkpoint 10, at which node 2 has another state, and after 100 later
+    /// checkpoints that only node 1 has reported.
+    fn long_disputed(members: &Configuration) -> Checkpoints {
+        let mut checkpoints = Checkpoints::default();
+        let report = |index, hash| CheckpointReport { index: Index(index), hash };
+        checkpoints.hear(member(2), report(10, 8));
+        for index in 10..=110 {
+            checkpoints.reached(member(1), report(index, 7));
+            checkpoints.judge(member(1), Index(index), members);
+        }
+        checkpoints
+    }
+
+    #[test]
+    fn a_dispute_lasts_until_a_majority_agrees_however_many_checkpoints_that_takes() {
+        let members = voters(&[1, 2, 3]);
+        let mut checkpoints = long_disputed(&members);
+        assert_eq!(checkpoints.disputed(), Some(Index(10)));
+        checkpoints.hear(member(3), CheckpointReport { index: Index(110), hash: 7 });
+        assert_eq!(checkpoints.judge(member(1), Index(110), &members), Verdict::Agrees);
+        assert_eq!(checkpoints.disputed(), None);
+    }
+
+    #[test]
+    fn a_dispute_ends_when_the_member_is_removed_that_has_the_other_state() {
+        let mut checkpoints = long_disputed(&voters(&[1, 2, 3]));
+        checkpoints.judge(member(1), Index(10), &voters(&[1, 2, 3, 4]));
+        assert_eq!(checkpoints.disputed(), Some(Index(10)), "it is still there");
+        checkpoints.judge(member(1), Index(10), &voters(&[1, 3]));
+        assert_eq!(checkpoints.disputed(), None);
+    }
+}

@@ -1,0 +1,46 @@
+//! Formats the members of a configuration.
+
+use raft_node::model::{MemberInfo, MemberRole};
+use serde_json::{Value, json};
+
+/// All members in one line.
+pub(super) fn members_text(members: &[MemberInfo]) -> String {
+    let members: Vec<String> = members
+        .iter()
+        .map(|member| {
+            let role = match member.standing {
+                MemberRole::Voter => String::new(),
+                other => format!(" {}", member_role_name(other)),
+            };
+            let empty = if member.incarnation.is_none() { " absent" } else { "" };
+            format!("{} {}{role}{empty}", member.id, member.address)
+        })
+        .collect();
+    members.join(", ")
+}
+
+/// The members as `--json` prints them.
+pub(super) fn members_json(members: &[MemberInfo]) -> Value {
+    let member = |member: &MemberInfo| {
+        json!({
+            "id": member.id.number(),
+            "incarnation": member.incarnation.map(|incarnation| incarnation.to_string()),
+            "standing": member_role_name(member.standing),
+            "address": member.address,
+        })
+    };
+    members.iter().map(member).collect()
+}
+
+pub(super) fn member_role_name(role: MemberRole) -> &'static str {
+    match role {
+        MemberRole::Learner => "learner",
+        MemberRole::Voter => "voter",
+        MemberRole::Incoming => "incoming",
+        MemberRole::Outgoing => "outgoing",
+        MemberRole::Demoted => "demoted",
+        MemberRole::Joining => "joining",
+        MemberRole::Leaving => "leaving",
+        MemberRole::Retiring => "retiring",
+    }
+}
