@@ -40,6 +40,7 @@ mod call;
 mod channel;
 mod clock;
 mod connection;
+mod deprecated;
 mod dial;
 mod endpoint;
 mod finder;

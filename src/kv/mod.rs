@@ -12,6 +12,8 @@ mod change;
 mod checkpoint;
 mod command;
 mod condition;
+#[doc(hidden)]
+mod deprecated;
 mod detailed_event;
 mod event;
 mod expirations;
@@ -61,6 +63,8 @@ pub use command::{
     Command, Rejected, SessionId, SessionPart, check_command, level_of_command, sets_values,
 };
 pub use condition::{Comparand, Comparison, Condition, Operand, Relation, Sign};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use detailed_event::{DetailedEvent, WatchQuery, Written};
 pub use event::{Event, EventKind};
 pub use fields::{
@@ -73,9 +77,7 @@ pub use inspection::{
 };
 pub use inspection_pages::{InspectionPage, InspectionPosition};
 pub use item::{Found, Item, PageItem, UNKNOWN_CREATION};
-pub use keeper::{
-    CheckpointKeeper, CheckpointVerdict, CheckpointVerdict as Verdict, KEPT_CHECKPOINTS,
-};
+pub use keeper::{CheckpointKeeper, CheckpointVerdict, KEPT_CHECKPOINTS};
 pub use lifetime::{KeyEnd, Lifetime, MAX_SESSION_KEYS, MAX_TIME_TO_LIVE};
 pub use loader::{LoadError, Loader};
 pub use lookup::{KeyState, Lookup};

@@ -13,6 +13,8 @@ mod batch;
 mod bootstrap;
 mod codec;
 mod configuration;
+#[doc(hidden)]
+mod deprecated;
 mod entry;
 mod hash;
 mod ids;
@@ -29,6 +31,8 @@ pub use codec::{ByteReader, Malformed, PutBytes, printable};
 pub use configuration::{
     Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,
 };
+#[doc(hidden)]
+pub use deprecated::*;
 pub use entry::{
     ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind, EntryRef, MAX_ENTRY_BYTES,
 };

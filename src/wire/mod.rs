@@ -13,6 +13,8 @@ mod append;
 mod bootstrap;
 mod chunk;
 mod codes;
+#[doc(hidden)]
+mod deprecated;
 mod error;
 mod event_page;
 mod fields;
@@ -35,6 +37,8 @@ pub use bootstrap::{BootstrapReply, encode_bootstrap};
 pub use codes::{
     FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, PERMISSION_DENIED, RefusalCode,
 };
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::{FirstBytes, Foreign, WireError};
 pub use event_page::EventPage;
 pub use frame::{

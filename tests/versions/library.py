@@ -39,6 +39,9 @@ class Library:
         for use in uses:
             if not use["is_glob"] and last(use["source"]) != use["name"]:
                 self.aliases[last(use["source"])] = use["name"]
+        for item in self.index.values():
+            if "type_alias" in item["inner"] and item["deprecation"]:
+                self.aliases[last(item["inner"]["type_alias"]["type"]["resolved_path"]["path"])] = item["name"]
         inside = set()
         for item in self.index.values():
             inside.update(self.numbers(item["inner"]))
@@ -48,7 +51,7 @@ class Library:
                 self.add(self.name(item["name"] or ""), item)
 
     def name(self, path):
-        return self.aliases.get(last(path), last(path))
+        return self.name(self.aliases[last(path)]) if last(path) in self.aliases else last(path)
 
     def plain(self, part):
         """A type without what may change."""

@@ -1,0 +1,21 @@
+//! The names of earlier versions.
+
+use super::rules::Ask;
+use super::{Client, Failure};
+use crate::model::SnapshotId;
+
+#[doc(hidden)]
+impl Ask {
+    #[deprecated = "use `snapshot_chunk`"]
+    pub fn snapshot_piece(snapshot: SnapshotId, offset: u64) -> Ask {
+        Ask::snapshot_chunk(snapshot, offset)
+    }
+}
+
+#[doc(hidden)]
+impl Client {
+    #[deprecated = "use `snapshot_chunk`"]
+    pub fn snapshot_piece(&mut self, id: SnapshotId, offset: u64) -> Result<bytes::Bytes, Failure> {
+        self.snapshot_chunk(id, offset)
+    }
+}
