@@ -43,6 +43,7 @@ mod call;
 mod channel;
 mod clock;
 mod connection;
+mod deprecated;
 mod dial;
 mod dispatcher;
 mod endpoint;

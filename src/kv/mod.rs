@@ -9,6 +9,8 @@ mod answer;
 mod change;
 mod command;
 mod condition;
+#[doc(hidden)]
+mod deprecated;
 mod detailed_event;
 mod event;
 mod expirations;
@@ -34,6 +36,8 @@ pub use action::Action;
 pub use answer::{Answer, is_newer_answer};
 pub use command::{Command, check_command, level_of_command, sets_values};
 pub use condition::{Comparand, Comparison, Condition, Operand, Relation, Sign};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use detailed_event::{DetailedEvent, WatchQuery, Written};
 pub use event::{Event, EventKind};
 pub use fields::{MAX_RANGE_KEYS, MAX_STEPS, TOLD_VALUE_BYTES};
@@ -62,7 +66,7 @@ pub use crate::machine::fields::{
     MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES,
 };
 pub use crate::machine::keeper::{
-    CheckpointKeeper, CheckpointVerdict, CheckpointVerdict as Verdict, KEPT_CHECKPOINTS,
+    CheckpointKeeper, CheckpointVerdict, KEPT_CHECKPOINTS,
 };
 pub use crate::machine::sessions::{
     ANSWER_OVERHEAD, CommandRefusal, CommandRefusal as Refusal, MAX_SESSION_KEYS, NumberOutcome,
