@@ -107,15 +107,15 @@ impl Client {
     /// ```
     /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
     /// use raft_node::client::{Client, Endpoint, Options};
-    /// use raft_node::kv::{Comparison, Operation, Step, TransactionBuilder};
+    /// use raft_node::kv::{Action, Condition, Operation, TransactionBuilder};
     ///
     /// let endpoint = Endpoint::parse("127.0.0.1:3111")?;
     /// # let endpoint = Endpoint::parse(&lone_node::start().0.to_string())?;
     /// let mut client = Client::new(Options::new(vec![endpoint]));
     /// let mut builder = TransactionBuilder::default();
-    /// builder.when(&Comparison::absent(b"account:ann"));
-    /// builder.then(&Step::Change(Operation::Put { key: b"account:ann", value: b"100" }));
-    /// builder.then(&Step::Change(Operation::Increment { key: b"accounts", by: 1 }));
+    /// builder.require(&Condition::absent(b"account:ann"));
+    /// builder.then_do(&Action::Change(Operation::Put { key: b"account:ann", value: b"100" }));
+    /// builder.then_do(&Action::Change(Operation::Increment { key: b"accounts", by: 1 }));
     /// let done = client.transact(&builder.transaction()?)?;
     /// assert!(done.answer.matched);
     /// assert!(!client.transact(&builder.transaction()?)?.answer.matched, "it is there now");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::{Client, Failure, Options, Reason, Record, Setup, Watch, WatchEnd};
 use crate::kv::{
-    Comparison, KeyRange, Lifetime, Operand, Refusal, Relation, Scan, Settings, TransactionBuilder,
+    Comparand, Condition, KeyRange, Lifetime, Refusal, Scan, Settings, Sign, TransactionBuilder,
 };
 use crate::model::Index;
 use crate::wire::Consistency;
@@ -201,8 +201,8 @@ impl Lock {
         // Any command in a session keeps it alive. This one also checks that the key wasn't
         // changed.
         let mut check = TransactionBuilder::default();
-        let operand = Operand::ModIndex(self.token);
-        check.when(&Comparison { key: &self.key, relation: Relation::Equal, operand });
+        let operand = Comparand::ModIndex(self.token);
+        check.require(&Condition { key: &self.key, sign: Sign::Equal, operand });
         let check = check.transaction().expect("the key was written, so it can be compared");
         if !self.client.within(time, |client| client.transact(&check))?.answer.matched {
             return Err(lost());

@@ -3,7 +3,7 @@
 use super::fields::{MAX_KEY_BYTES, VALUE_BOUND, read_key, read_session_name};
 use super::lifetime::Lifetime;
 use super::operation::Operation;
-use super::transaction::{Step, Transaction};
+use super::transaction::Transaction;
 use crate::model::{ByteReader, Malformed, PutBytes};
 
 const GET: u8 = 0;
@@ -15,10 +15,10 @@ const DELETE_RANGE: u8 = 11;
 
 /// A step of a transaction.
 ///
-/// An action can express everything that a [`Step`] can. What only an action can express needs
-/// feature level 3, an [attempt](Action::Attempt) level 4, a put with [any
-/// session](Action::PutWithSession) and the deletion of a [range](Action::DeleteRange) level 5. A
-/// cluster refuses it until all members support that level.
+/// [`Replace`](Action::Replace) and [`Nested`](Action::Nested) need feature level 3,
+/// [`Attempt`](Action::Attempt) level 4, [`PutWithSession`](Action::PutWithSession) and
+/// [`DeleteRange`](Action::DeleteRange) level 5. A cluster refuses them until all members support
+/// that level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Action<'a> {
@@ -71,30 +71,7 @@ pub enum Action<'a> {
     Nested(Transaction<'a>),
 }
 
-impl<'a> From<Step<'a>> for Action<'a> {
-    fn from(step: Step<'a>) -> Action<'a> {
-        match step {
-            Step::Get { key } => Action::Get { key },
-            Step::Change(operation) => Action::Change(operation),
-        }
-    }
-}
-
 impl<'a> Action<'a> {
-    /// The same action as a [`Step`], if one can express it.
-    #[must_use]
-    pub const fn step(&self) -> Option<Step<'a>> {
-        match self {
-            Action::Get { key } => Some(Step::Get { key }),
-            Action::Change(operation) => Some(Step::Change(*operation)),
-            Action::Replace { .. }
-            | Action::PutWithSession { .. }
-            | Action::DeleteRange { .. }
-            | Action::Attempt(_)
-            | Action::Nested(_) => None,
-        }
-    }
-
     /// The feature level that the cluster needs, so that all nodes can read this action.
     pub(super) const fn feature_level(&self) -> u32 {
         match self {

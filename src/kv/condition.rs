@@ -15,9 +15,8 @@ const SESSION_OPENED: u8 = 7;
 
 /// A condition of a [`Transaction`](super::Transaction).
 ///
-/// A condition can express everything that a [`Comparison`] can. What only a condition can express
-/// needs feature level 2, or the one that its [`Comparand`] names. A cluster refuses it until all
-/// members support that level.
+/// [`Sign::AtMost`] and [`Sign::AtLeast`] need feature level 2, and some [`Comparand`]s name the
+/// level that they need. A cluster refuses such a condition until all members support that level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Condition<'a> {
     /// The key. For [`Comparand::Range`] it is the beginning of the range, and for
@@ -56,7 +55,7 @@ pub enum Comparand<'a> {
     Value(&'a [u8]),
     /// The decimal number that is the key's value, as
     /// [`Operation::Increment`](super::Operation::Increment) reads it. An absent key counts as 0.
-    /// If the value isn't a number, the whole transaction is refused.
+    /// If the value isn't a number, the whole transaction is refused. This needs feature level 2.
     Number(i64),
     /// The key's version; 0 if the key is absent.
     Version(u64),
@@ -89,94 +88,17 @@ pub enum Comparand<'a> {
     SessionOpened(LogTime),
 }
 
-/// A condition that clusters of every feature level can read. A [`Condition`] can express more.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Comparison<'a> {
-    /// The key.
-    pub key: &'a [u8],
-    /// The relation that must hold between the key and the operand.
-    pub relation: Relation,
-    /// What is compared, and with what.
-    pub operand: Operand<'a>,
-}
-
-/// The relation between a key and the operand of a [`Comparison`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Relation {
-    /// They are equal.
-    Equal = 0,
-    /// They differ.
-    NotEqual = 1,
-    /// The key's value, version or index is less.
-    Less = 2,
-    /// The key's value, version or index is greater.
-    Greater = 3,
-}
-
-/// What a [`Comparison`] compares, and with what.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Operand<'a> {
-    /// The key's value, byte by byte. No such comparison holds for an absent key, whatever the
-    /// relation.
-    Value(&'a [u8]),
-    /// The key's version; 0 if the key is absent.
-    Version(u64),
-    /// The index of the entry that wrote the key last; 0 if the key is absent.
-    ModIndex(Index),
-}
-
-impl<'a> Comparison<'a> {
+impl<'a> Condition<'a> {
     /// Requires that the key is absent.
     #[must_use]
-    pub const fn absent(key: &'a [u8]) -> Comparison<'a> {
-        Comparison { key, relation: Relation::Equal, operand: Operand::Version(0) }
+    pub const fn absent(key: &'a [u8]) -> Condition<'a> {
+        Condition { key, sign: Sign::Equal, operand: Comparand::Version(0) }
     }
 
     /// Requires that the key exists.
     #[must_use]
-    pub const fn present(key: &'a [u8]) -> Comparison<'a> {
-        Comparison { key, relation: Relation::NotEqual, operand: Operand::Version(0) }
-    }
-}
-
-impl<'a> From<Comparison<'a>> for Condition<'a> {
-    fn from(Comparison { key, relation, operand }: Comparison<'a>) -> Condition<'a> {
-        let sign = match relation {
-            Relation::Equal => Sign::Equal,
-            Relation::NotEqual => Sign::NotEqual,
-            Relation::Less => Sign::Less,
-            Relation::Greater => Sign::Greater,
-        };
-        let operand = match operand {
-            Operand::Value(value) => Comparand::Value(value),
-            Operand::Version(version) => Comparand::Version(version),
-            Operand::ModIndex(index) => Comparand::ModIndex(index),
-        };
-        Condition { key, sign, operand }
-    }
-}
-
-impl<'a> Condition<'a> {
-    /// The same condition as a [`Comparison`], if one can express it.
-    #[must_use]
-    pub const fn comparison(&self) -> Option<Comparison<'a>> {
-        let relation = match self.sign {
-            Sign::Equal => Relation::Equal,
-            Sign::NotEqual => Relation::NotEqual,
-            Sign::Less => Relation::Less,
-            Sign::Greater => Relation::Greater,
-            Sign::AtMost | Sign::AtLeast => return None,
-        };
-        let operand = match self.operand {
-            Comparand::Value(value) => Operand::Value(value),
-            Comparand::Version(version) => Operand::Version(version),
-            Comparand::ModIndex(index) => Operand::ModIndex(index),
-            Comparand::Number(_)
-            | Comparand::State { .. }
-            | Comparand::Range { .. }
-            | Comparand::SessionOpened(_) => return None,
-        };
-        Some(Comparison { key: self.key, relation, operand })
+    pub const fn present(key: &'a [u8]) -> Condition<'a> {
+        Condition { key, sign: Sign::NotEqual, operand: Comparand::Version(0) }
     }
 
     /// The feature level that the cluster needs, so that all nodes can read this condition.
@@ -184,7 +106,8 @@ impl<'a> Condition<'a> {
         match self.operand {
             Comparand::Range { .. } | Comparand::SessionOpened(_) => 5,
             Comparand::State { .. } => 3,
-            _ if self.comparison().is_none() => 2,
+            Comparand::Number(_) => 2,
+            _ if matches!(self.sign, Sign::AtMost | Sign::AtLeast) => 2,
             _ => 0,
         }
     }

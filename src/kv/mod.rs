@@ -62,7 +62,7 @@ pub use checkpoint::{
 pub use command::{
     Command, Rejected, SessionId, SessionPart, check_command, level_of_command, sets_values,
 };
-pub use condition::{Comparand, Comparison, Condition, Operand, Relation, Sign};
+pub use condition::{Comparand, Condition, Sign};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use detailed_event::{DetailedEvent, WatchQuery, Written};
@@ -97,7 +97,7 @@ pub use session_state::{NumberOutcome, SessionState};
 pub use settings::{Settings, check_settings};
 pub use state::{PageEnd, State};
 pub use token::TokenHash;
-pub use transaction::{Step, Transaction, TransactionBuilder};
+pub use transaction::{Transaction, TransactionBuilder};
 pub use user_command::UserCommand;
 #[cfg(any(test, feature = "server"))]
 pub(crate) use user_command::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL};

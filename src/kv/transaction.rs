@@ -2,9 +2,8 @@
 //! they don't.
 
 use super::action::Action;
-use super::condition::{Comparison, Condition};
+use super::condition::Condition;
 use super::fields::{MAX_RANGE_KEYS, MAX_STEPS, VALUE_BOUND};
-use super::operation::Operation;
 use super::requirements::Requirements;
 use crate::model::{ByteReader, Malformed, PutBytes};
 
@@ -20,29 +19,17 @@ pub struct Transaction<'a> {
     otherwise: &'a [u8],
 }
 
-/// A step that clusters of every feature level can read. An [`Action`] can express more.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step<'a> {
-    /// Reads the value of this key.
-    Get {
-        /// The key.
-        key: &'a [u8],
-    },
-    /// Changes a key.
-    Change(Operation<'a>),
-}
-
 /// Builds a [`Transaction`].
 ///
 /// ```
-/// use raft_node::kv::{Comparison, Operation, Step, TransactionBuilder};
+/// use raft_node::kv::{Action, Condition, Operation, TransactionBuilder};
 ///
 /// let mut builder = TransactionBuilder::default();
-/// builder.when(&Comparison::absent(b"lock"));
-/// builder.then(&Step::Change(Operation::Put { key: b"lock", value: b"me" }));
-/// builder.otherwise(&Step::Get { key: b"lock" });
+/// builder.require(&Condition::absent(b"lock"));
+/// builder.then_do(&Action::Change(Operation::Put { key: b"lock", value: b"me" }));
+/// builder.otherwise_do(&Action::Get { key: b"lock" });
 /// let transaction = builder.transaction()?;
-/// assert_eq!(transaction.then().count(), 1);
+/// assert_eq!(transaction.actions(true).count(), 1);
 /// # Ok::<(), raft_node::model::Malformed>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -53,44 +40,25 @@ pub struct TransactionBuilder {
 }
 
 impl TransactionBuilder {
-    /// Adds a comparison that must hold for the first list of steps to be carried out.
-    pub fn when(&mut self, comparison: &Comparison<'_>) -> &mut TransactionBuilder {
-        self.require(&Condition::from(*comparison))
-    }
-
-    /// Adds a condition that must hold for the first list of steps to be carried out. What no
-    /// [`Comparison`] can express needs the feature level that [`Condition`] names.
+    /// Adds a condition that must hold for the first list of steps to be carried out.
     pub fn require(&mut self, condition: &Condition<'_>) -> &mut TransactionBuilder {
         condition.encode(&mut self.conditions);
         self
     }
 
-    /// Adds a step that is carried out if all comparisons hold.
-    pub fn then(&mut self, step: &Step<'_>) -> &mut TransactionBuilder {
-        self.then_do(&Action::from(*step))
-    }
-
-    /// Adds a step that is carried out if a comparison doesn't hold.
-    pub fn otherwise(&mut self, step: &Step<'_>) -> &mut TransactionBuilder {
-        self.otherwise_do(&Action::from(*step))
-    }
-
-    /// Adds an action that is carried out if all comparisons hold. What no [`Step`] can express
-    /// needs the feature level that [`Action`] names.
+    /// Adds an action that is carried out if all conditions hold.
     pub fn then_do(&mut self, action: &Action<'_>) -> &mut TransactionBuilder {
         action.encode(&mut self.then);
         self
     }
 
-    /// Adds the actions that another builder carries out if its comparisons hold, without these
-    /// comparisons.
+    /// Adds the actions that `other` carries out if its conditions hold, without these conditions.
     pub fn then_do_all(&mut self, other: &TransactionBuilder) -> &mut TransactionBuilder {
         self.then.extend_from_slice(&other.then);
         self
     }
 
-    /// Adds an action that is carried out if a comparison doesn't hold. What no [`Step`] can
-    /// express needs the feature level that [`Action`] names.
+    /// Adds an action that is carried out if a condition doesn't hold.
     pub fn otherwise_do(&mut self, action: &Action<'_>) -> &mut TransactionBuilder {
         action.encode(&mut self.otherwise);
         self
@@ -100,7 +68,7 @@ impl TransactionBuilder {
     ///
     /// # Errors
     ///
-    /// If it has more than [`MAX_STEPS`] comparisons, or one of its lists more than as many steps,
+    /// If it has more than [`MAX_STEPS`] conditions, or one of its lists more than as many steps,
     /// each counted with those of nested transactions. Or if its conditions on ranges, or its
     /// deletions of ranges, have more than [`MAX_RANGE_KEYS`] keys. Or if one of them is invalid, for
     /// example because its key is empty or too long.
@@ -118,34 +86,9 @@ impl<'a> Transaction<'a> {
         items(self.conditions, Condition::decode)
     }
 
-    /// Those of the [conditions](Transaction::conditions) that a [`Comparison`] can express.
-    pub fn comparisons(&self) -> impl Iterator<Item = Comparison<'a>> + Clone + use<'a> {
-        self.conditions().filter_map(|condition| condition.comparison())
-    }
-
-    /// The list of actions that was carried out. `matched` says whether all comparisons held.
+    /// The list of actions that was carried out. `matched` says whether all conditions held.
     pub fn actions(&self, matched: bool) -> impl Iterator<Item = Action<'a>> + Clone + use<'a> {
         items(if matched { self.then } else { self.otherwise }, Action::decode)
-    }
-
-    /// Those of the [actions](Transaction::actions) that a [`Step`] can express.
-    pub fn list(&self, matched: bool) -> impl Iterator<Item = Step<'a>> + Clone + use<'a> {
-        self.actions(matched).filter_map(|action| action.step())
-    }
-
-    /// The [`list`](Transaction::list) that is carried out if all comparisons hold.
-    pub fn then(&self) -> impl Iterator<Item = Step<'a>> + Clone + use<'a> {
-        self.list(true)
-    }
-
-    /// The [`list`](Transaction::list) that is carried out if a comparison doesn't hold.
-    pub fn otherwise(&self) -> impl Iterator<Item = Step<'a>> + Clone + use<'a> {
-        self.list(false)
-    }
-
-    /// The steps of both lists.
-    pub fn steps(&self) -> impl Iterator<Item = Step<'a>> + Clone + use<'a> {
-        self.then().chain(self.otherwise())
     }
 
     pub(super) fn encode(&self, out: &mut impl PutBytes) {
@@ -272,15 +215,4 @@ fn items<'a, T>(
     std::iter::from_fn(move || {
         (reader.left() > 0).then(|| decode(&mut reader).expect("the list was checked when it came"))
     })
-}
-
-impl<'a> Step<'a> {
-    /// The key that is read or changed.
-    #[must_use]
-    pub const fn key(&self) -> &'a [u8] {
-        match self {
-            Step::Get { key } => key,
-            Step::Change(operation) => operation.key(),
-        }
-    }
 }

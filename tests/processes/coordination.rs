@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use raft_node::client::{Changed, Client, Endpoint, Lock, Options, Sight, Transacted};
 use raft_node::config::Address;
 use raft_node::kv::{
-    self, Answer, Comparison, Lifetime, Machine, Operand, Operation, Relation, Scan, Step,
+    self, Action, Answer, Comparand, Condition, Lifetime, Machine, Operation, Scan, Sign,
     TransactionBuilder,
 };
 use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
@@ -74,13 +74,13 @@ fn payment(number: u32) -> TransactionBuilder {
     let by = i64::from(number % 7);
     let mut builder = TransactionBuilder::default();
     // This compares balances as text. That doesn't matter, as the replay does the same.
-    let operand = Operand::Value(b"3");
-    builder.when(&Comparison { key: from, relation: Relation::Greater, operand });
-    builder.then(&Step::Change(Operation::Increment { key: from, by: -by }));
-    builder.then(&Step::Change(Operation::Increment { key: to, by }));
-    builder.then(&Step::Get { key: third });
+    let operand = Comparand::Value(b"3");
+    builder.require(&Condition { key: from, sign: Sign::Greater, operand });
+    builder.then_do(&Action::Change(Operation::Increment { key: from, by: -by }));
+    builder.then_do(&Action::Change(Operation::Increment { key: to, by }));
+    builder.then_do(&Action::Get { key: third });
     for key in ACCOUNTS {
-        builder.otherwise(&Step::Get { key });
+        builder.otherwise_do(&Action::Get { key });
     }
     builder
 }

@@ -86,7 +86,7 @@ fn an_attempt_that_is_refused_leaves_the_other_steps_as_they_are() {
 fn a_nested_transaction_compares_what_the_steps_before_it_have_left() {
     let mut fed = Fed::default();
     let absent = built(|it| {
-        it.when(&Comparison::absent(b"k")).then_do(&put(b"k", b"new"));
+        it.require(&Condition::absent(b"k")).then_do(&put(b"k", b"new"));
         it.otherwise_do(&Action::Get { key: b"k" });
     });
     let put_new = Action::Nested(absent.transaction().unwrap());
@@ -173,14 +173,14 @@ fn the_steps_of_nested_transactions_count_in_the_list_that_has_them() {
 
 #[test]
 fn the_comparisons_of_all_nested_transactions_count_together() {
-    let condition = Comparison::absent(b"k");
-    let one = built(|it| _ = it.when(&condition));
+    let condition = Condition::absent(b"k");
+    let one = built(|it| _ = it.require(&condition));
     let one = Action::Nested(one.transaction().unwrap());
     let mut builder = copies(&one, 100);
     (0..20).for_each(|_| _ = builder.otherwise_do(&one));
-    (0..8).for_each(|_| _ = builder.when(&condition));
+    (0..8).for_each(|_| _ = builder.require(&condition));
     assert!(builder.transaction().is_ok());
-    let error = builder.when(&condition).transaction().unwrap_err();
+    let error = builder.require(&condition).transaction().unwrap_err();
     assert!(matches!(error, Malformed::TooLarge { field: "comparisons", .. }), "{error}");
 }
 
@@ -263,7 +263,7 @@ fn a_key_of_a_nested_transaction_belongs_to_the_session_of_the_command() {
 fn the_work_of_an_entry_contains_that_of_nested_transactions() {
     let mut fed = Fed::default();
     let inner = built(|it| {
-        it.when(&Comparison::absent(b"k")).then_do(&put(b"k", b""));
+        it.require(&Condition::absent(b"k")).then_do(&put(b"k", b""));
         it.otherwise_do(&put(b"k", b""));
     });
     let inner = Action::Nested(inner.transaction().unwrap());

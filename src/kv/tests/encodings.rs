@@ -58,8 +58,8 @@ fn with_ranges_and_sessions() -> Transaction<'static> {
 /// What needs feature level 3.
 fn with_actions() -> Transaction<'static> {
     let mut nested = TransactionBuilder::default();
-    nested.when(&Comparison::present(b"k")).then(&Step::Get { key: b"l" });
-    nested.otherwise(&Step::Change(Operation::Delete { key: b"k" }));
+    nested.require(&Condition::present(b"k")).then_do(&Action::Get { key: b"l" });
+    nested.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
     let mut builder = TransactionBuilder::default();
     let operand = Comparand::State { mod_index: Index(9), expires_at: LogTime(0x0304) };
     builder.require(&Condition { key: b"k", sign: Sign::Equal, operand });
@@ -80,14 +80,14 @@ fn with_numbers() -> Transaction<'static> {
 }
 
 fn transaction() -> Transaction<'static> {
-    let value = Comparison { key: b"k", relation: Relation::Less, operand: Operand::Value(b"v") };
+    let value = Condition { key: b"k", sign: Sign::Less, operand: Comparand::Value(b"v") };
     let index =
-        Comparison { key: b"k", relation: Relation::Greater, operand: Operand::ModIndex(Index(9)) };
+        Condition { key: b"k", sign: Sign::Greater, operand: Comparand::ModIndex(Index(9)) };
     let mut builder = TransactionBuilder::default();
-    builder.when(&Comparison::present(b"k")).when(&value).when(&index);
-    builder.then(&Step::Change(Operation::Put { key: b"k", value: b"w" }));
-    builder.then(&Step::Get { key: b"l" });
-    builder.otherwise(&Step::Change(Operation::Delete { key: b"k" }));
+    builder.require(&Condition::present(b"k")).require(&value).require(&index);
+    builder.then_do(&Action::Change(Operation::Put { key: b"k", value: b"w" }));
+    builder.then_do(&Action::Get { key: b"l" });
+    builder.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
     Box::leak(Box::new(builder)).transaction().unwrap()
 }
 

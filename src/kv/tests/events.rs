@@ -145,13 +145,13 @@ fn details_read_back_as_they_were_written() {
 fn the_events_of_nested_transactions_come_in_the_order_of_their_steps() {
     let mut fed = Fed::default();
     fed.put(b"text", b"not a number");
-    let put = |key| Step::Change(Operation::Put { key, value: b"v" });
-    let increment = Step::Change(Operation::Increment { key: b"text", by: 1 });
-    let refused = built(|it| _ = it.then(&put(b"refused")).then(&increment));
-    let delete = Step::Change(Operation::Delete { key: b"a" });
-    let other = built(|it| _ = it.when(&Comparison::absent(b"a")).otherwise(&delete));
+    let put = |key| Action::Change(Operation::Put { key, value: b"v" });
+    let increment = Action::Change(Operation::Increment { key: b"text", by: 1 });
+    let refused = built(|it| _ = it.then_do(&put(b"refused")).then_do(&increment));
+    let delete = Action::Change(Operation::Delete { key: b"a" });
+    let other = built(|it| _ = it.require(&Condition::absent(b"a")).otherwise_do(&delete));
     let builder = built(|it| {
-        it.then(&put(b"a"));
+        it.then_do(&put(b"a"));
         it.then_do(&Action::Nested(refused.transaction().unwrap()));
         it.then_do(&Action::Nested(other.transaction().unwrap()));
         it.then_do(&Action::Replace { key: b"b", value: b"w" });

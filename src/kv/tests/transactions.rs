@@ -9,8 +9,8 @@ fn transact(fed: &mut Fed, build: impl FnOnce(&mut TransactionBuilder)) -> Vec<u
     fed.command(&Command::Transact { session: None, transaction }).1
 }
 
-const fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Step<'a> {
-    Step::Change(Operation::Put { key, value })
+const fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Action<'a> {
+    Action::Change(Operation::Put { key, value })
 }
 
 #[test]
@@ -19,11 +19,11 @@ fn one_list_or_the_other_is_carried_out_at_one_index() {
     fed.put(b"balance:ann", b"70");
     let pay = |fed: &mut Fed| {
         transact(fed, |builder| {
-            let operand = Operand::Value(b"70");
-            builder.when(&Comparison { key: b"balance:ann", relation: Relation::Equal, operand });
-            builder.then(&Step::Change(Operation::Increment { key: b"balance:ann", by: -50 }));
-            builder.then(&Step::Change(Operation::Increment { key: b"balance:bob", by: 50 }));
-            builder.otherwise(&Step::Get { key: b"balance:ann" });
+            let operand = Comparand::Value(b"70");
+            builder.require(&Condition { key: b"balance:ann", sign: Sign::Equal, operand });
+            builder.then_do(&Action::Change(Operation::Increment { key: b"balance:ann", by: -50 }));
+            builder.then_do(&Action::Change(Operation::Increment { key: b"balance:bob", by: 50 }));
+            builder.otherwise_do(&Action::Get { key: b"balance:ann" });
         })
     };
     let answer = pay(&mut fed);
@@ -46,8 +46,8 @@ fn a_step_that_is_refused_undoes_those_before_it() {
     fed.put(b"a", b"old");
     let before = fed.machine.state_hash();
     let answer = transact(&mut fed, |builder| {
-        builder.then(&put(b"a", b"new")).then(&put(b"b", b"new"));
-        builder.then(&Step::Change(Operation::Increment { key: b"text", by: 1 }));
+        builder.then_do(&put(b"a", b"new")).then_do(&put(b"b", b"new"));
+        builder.then_do(&Action::Change(Operation::Increment { key: b"text", by: 1 }));
     });
     assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(CommandRefusal::NotANumber)));
     assert_eq!(fed.machine.state_hash(), before);
@@ -57,11 +57,11 @@ fn a_step_that_is_refused_undoes_those_before_it() {
 fn later_steps_see_what_earlier_ones_did() {
     let mut fed = Fed::default();
     let answer = transact(&mut fed, |builder| {
-        builder.then(&put(b"k", b"1"));
-        builder.then(&Step::Change(Operation::Increment { key: b"k", by: 1 }));
-        builder.then(&Step::Get { key: b"k" });
-        builder.then(&Step::Change(Operation::Delete { key: b"k" }));
-        builder.then(&Step::Get { key: b"k" });
+        builder.then_do(&put(b"k", b"1"));
+        builder.then_do(&Action::Change(Operation::Increment { key: b"k", by: 1 }));
+        builder.then_do(&Action::Get { key: b"k" });
+        builder.then_do(&Action::Change(Operation::Delete { key: b"k" }));
+        builder.then_do(&Action::Get { key: b"k" });
     });
     let answers = vec![
         Answer::Put { version: 1 },
@@ -81,7 +81,7 @@ fn the_values_that_one_answer_tells_are_bounded_together() {
     fed.put(b"little", b"x");
     let answer = transact(&mut fed, |builder| {
         for key in [&b"half"[..], b"more", b"half", b"little"] {
-            builder.then(&Step::Get { key });
+            builder.then_do(&Action::Get { key });
         }
     });
     let Ok(Answer::Transacted { answers, .. }) = Answer::decode(&answer) else { panic!() };
@@ -96,17 +96,17 @@ fn the_longest_answer_of_a_transaction_can_be_remembered() {
     fed.put(b"long", &[b'x'; 5000]);
     fed.put(b"told", &[b'x'; TOLD_VALUE_BYTES as usize]);
     let mut builder = TransactionBuilder::default();
-    builder.then(&Step::Get { key: b"told" });
+    builder.then_do(&Action::Get { key: b"told" });
     let swap = Operation::CompareAndSwap { key: b"long", expected: Expected::Absent, value: b"" };
     for _ in 1..MAX_STEPS {
-        builder.then(&Step::Change(swap));
+        builder.then_do(&Action::Change(swap));
     }
     let id = SessionId { name: b"s", opened_at: LogTime(SECOND) };
     let session = Some(SessionPart { id, number: 1, lowest: 1 });
     let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
     let first = fed.command(&command);
     assert_eq!(fed.command(&command), first, "it is remembered");
-    builder.then(&Step::Get { key: b"told" });
+    builder.then_do(&Action::Get { key: b"told" });
     assert!(matches!(builder.transaction(), Err(Malformed::TooLarge { field: "steps", .. })));
 }
 
@@ -160,12 +160,12 @@ fn a_number_that_is_none_is_refused_unless_an_earlier_condition_rules_it_out() {
     fed.put(b"text", b"9 apples");
     let number = Condition { key: b"text", sign: Sign::Less, operand: Comparand::Number(10) };
     let answer = transact(&mut fed, |builder| {
-        builder.require(&number).then(&put(b"a", b"")).otherwise(&put(b"b", b""));
+        builder.require(&number).then_do(&put(b"a", b"")).otherwise_do(&put(b"b", b""));
     });
     assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(CommandRefusal::NotANumber)));
     assert_eq!((fed.value(b"a"), fed.value(b"b")), (None, None));
     let answer = transact(&mut fed, |builder| {
-        builder.when(&Comparison::absent(b"text")).require(&number);
+        builder.require(&Condition::absent(b"text")).require(&number);
     });
     assert_eq!(Answer::decode(&answer), Ok(Answer::Transacted { matched: false, answers: vec![] }));
 }
@@ -174,7 +174,7 @@ fn a_number_that_is_none_is_refused_unless_an_earlier_condition_rules_it_out() {
 fn what_older_members_could_not_read_names_its_feature_level() {
     let level = |condition: Condition<'_>| {
         let mut builder = TransactionBuilder::default();
-        builder.when(&Comparison::present(b"k")).require(&condition);
+        builder.require(&Condition::present(b"k")).require(&condition);
         let transaction = builder.transaction().unwrap();
         level_of_command(&encoded(&Command::Transact { session: None, transaction }), 100).unwrap()
     };
@@ -190,8 +190,8 @@ fn the_machine_tells_how_much_an_entry_did() {
     fed.put(b"k", b"v");
     assert_eq!(fed.machine.steps(), 1);
     transact(&mut fed, |builder| {
-        builder.when(&Comparison::present(b"k"));
-        builder.then(&put(b"a", b"")).then(&put(b"b", b"")).otherwise(&put(b"c", b""));
+        builder.require(&Condition::present(b"k"));
+        builder.then_do(&put(b"a", b"")).then_do(&put(b"b", b"")).otherwise_do(&put(b"c", b""));
     });
     assert_eq!(fed.machine.steps(), 5);
     let id = SessionId { name: b"s", opened_at: LogTime(SECOND) };

@@ -9,11 +9,11 @@
 mod show;
 
 use raft_node::kv::{
-    Comparand, Comparison, Condition, KeyRange, Lifetime, Operation, Sign, Step, TransactionBuilder,
+    Action, Comparand, Condition, KeyRange, Lifetime, Operation, Sign, TransactionBuilder,
 };
 use raft_node::model::Index;
 
-pub(crate) use self::show::{show, show_condition, show_lifetime, show_step};
+pub(crate) use self::show::{show, show_action, show_condition, show_lifetime};
 
 use crate::cli::time;
 use crate::error::CliError;
@@ -88,10 +88,10 @@ impl Reader<'_> {
             }
             match part {
                 Part::If => self.condition()?,
-                Part::Else => self.step(|builder, step| _ = builder.otherwise(step))?,
+                Part::Else => self.step(|builder, step| _ = builder.otherwise_do(step))?,
                 Part::Beginning | Part::Then => {
                     part = Part::Then;
-                    self.step(|builder, step| _ = builder.then(step))?;
+                    self.step(|builder, step| _ = builder.then_do(step))?;
                 }
             }
             self.end_of_statement(part)?;
@@ -113,9 +113,9 @@ impl Reader<'_> {
         let key = &self.key()?[..];
         self.mark(')', ")")?;
         if matches!(&subject[..], "exists" | "absent") {
-            self.parsed.builder.when(&match &subject[..] {
-                "exists" => Comparison::present(key),
-                _ => Comparison::absent(key),
+            self.parsed.builder.require(&match &subject[..] {
+                "exists" => Condition::present(key),
+                _ => Condition::absent(key),
             });
             return Ok(());
         }
@@ -170,7 +170,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn step(&mut self, add: impl FnOnce(&mut TransactionBuilder, &Step<'_>)) -> Read<()> {
+    fn step(&mut self, add: impl FnOnce(&mut TransactionBuilder, &Action<'_>)) -> Read<()> {
         let verb = self.plain_word().to_ascii_lowercase();
         if !matches!(verb.as_str(), "get" | "put" | "del" | "incr" | "ttl") {
             self.at -= verb.len();
@@ -180,7 +180,7 @@ impl Reader<'_> {
         let value;
         let operation = match verb.as_str() {
             "get" => {
-                add(&mut self.parsed.builder, &Step::Get { key });
+                add(&mut self.parsed.builder, &Action::Get { key });
                 return Ok(());
             }
             "del" => Operation::Delete { key },
@@ -204,7 +204,7 @@ impl Reader<'_> {
                 }
             }
         };
-        add(&mut self.parsed.builder, &Step::Change(operation));
+        add(&mut self.parsed.builder, &Action::Change(operation));
         Ok(())
     }
 
@@ -447,7 +447,7 @@ mod tests {
         nested.then_do(&Action::Replace { key: b"k", value: b"v w" });
         let mut builder = TransactionBuilder::default();
         builder.then_do(&Action::Nested(nested.transaction().unwrap()));
-        builder.otherwise(&Step::Get { key: b"k" });
+        builder.otherwise_do(&Action::Get { key: b"k" });
         assert_eq!(
             show(&builder.transaction().unwrap()),
             r#"then (if state("k") = modified 7 expires 9; then replace "k" "v w"); else get "k""#

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::cluster::{Cluster, Shape};
-use crate::kv::{Command, Lifetime, MAX_STEPS, Operation, Step, TransactionBuilder};
+use crate::kv::{Action, Command, Lifetime, MAX_STEPS, Operation, TransactionBuilder};
 use crate::wire::RequestBody;
 
 #[test]
@@ -46,7 +46,7 @@ fn many_long_transactions_take_several_turns() {
     let mut builder = TransactionBuilder::default();
     for number in 0..MAX_STEPS {
         let key = format!("k{number}");
-        builder.then(&Step::Change(Operation::Put { key: key.as_bytes(), value: b"v" }));
+        builder.then_do(&Action::Change(Operation::Put { key: key.as_bytes(), value: b"v" }));
     }
     let mut command = BytesMut::new();
     let transaction = builder.transaction().unwrap();

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 
 use super::cluster::{Cluster, Shape, id};
 use crate::kv::{
-    Action, Command, Comparison, FEATURE_LEVEL, Lifetime, Operation, SessionId, TransactionBuilder,
+    Action, Command, Condition, FEATURE_LEVEL, Lifetime, Operation, SessionId, TransactionBuilder,
 };
 use crate::model::LogTime;
 use crate::node::driver::{Halt, Limits, Notice, SnapshotRules};
@@ -52,11 +52,11 @@ fn delete(cluster: &mut Cluster, leader: u16, key: &str) {
 fn change_if(
     cluster: &mut Cluster,
     leader: u16,
-    condition: &Comparison<'_>,
+    condition: &Condition<'_>,
     action: &Action<'_>,
 ) -> String {
     let mut nested = TransactionBuilder::default();
-    nested.when(condition).then_do(action);
+    nested.require(condition).then_do(action);
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Nested(nested.transaction().unwrap()));
     let transaction = builder.transaction().unwrap();
@@ -177,7 +177,7 @@ fn without_memory_values_are_replaced_by_those_of_the_same_length() {
     for (key, expected) in [("k001", "done"), ("none", "disk_full")] {
         let (key, value) = (key.as_bytes(), &value);
         let replace = Action::Replace { key, value };
-        let replaced = change_if(&mut cluster, leader, &Comparison::present(key), &replace);
+        let replaced = change_if(&mut cluster, leader, &Condition::present(key), &replace);
         assert_eq!(replaced, expected);
     }
 }
@@ -212,14 +212,14 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
     assert_eq!(write(&mut cluster, leader, &open), "done");
     let (key, value) = (b"leased", b"v");
     let leased = Action::PutWithSession { key, value, session: id.name };
-    assert_eq!(change_if(&mut cluster, leader, &Comparison::absent(key), &leased), "done");
+    assert_eq!(change_if(&mut cluster, leader, &Condition::absent(key), &leased), "done");
     assert!(cluster.node(leader).driver.machine().get(key).is_some());
 
     let mut lock = |key: &str, length: usize, seconds: u64| {
         let lifetime = Lifetime::TimeToLive(Duration::from_secs(seconds));
         let (key, value) = (key.as_bytes(), &*vec![b'v'; length]);
         let put = Action::Change(Operation::PutFor { key, value, lifetime });
-        change_if(&mut cluster, leader, &Comparison::absent(key), &put)
+        change_if(&mut cluster, leader, &Condition::absent(key), &put)
     };
     assert_eq!(lock("cached", 10, 24 * 3600), "disk_full", "it would stay for a day");
     assert_eq!(lock("long", 5000, 10), "disk_full");

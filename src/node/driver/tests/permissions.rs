@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::kv::{
-    Action, Command, Comparison, Inspection, KeyRange, Lifetime, Lookup, Machine, Operation,
+    Action, Command, Condition, Inspection, KeyRange, Lifetime, Lookup, Machine, Operation,
     PermissionChange, Permissions, Query, RangeQuery, Right, Role, Scan, SessionId, SessionPart,
     TokenHash, TransactionBuilder, UserQuery,
 };
@@ -46,13 +46,13 @@ pub(super) fn watch(keys: &KeyRange) -> RequestBody {
 
 /// A transaction with one part of each kind.
 fn transact(
-    condition: Option<&Comparison<'_>>,
+    condition: Option<&Condition<'_>>,
     action: Option<&Action<'_>>,
     is_nested: bool,
 ) -> RequestBody {
     let mut builder = TransactionBuilder::default();
     if let Some(condition) = condition {
-        builder.when(condition);
+        builder.require(condition);
     }
     if let Some(action) = action {
         builder.otherwise_do(action);
@@ -260,7 +260,7 @@ fn examples() -> Vec<RequestBody> {
     let mut all = vec![
         RequestBody::Ping,
         RequestBody::Status,
-        transact(Some(&Comparison::absent(key)), None, false),
+        transact(Some(&Condition::absent(key)), None, false),
         RequestBody::Read { consistency, query: encoded(|out| lookup.encode(out)) },
         RequestBody::Read { consistency, query: Permissions::query().into() },
         RequestBody::Read { consistency, query: encoded(|out| UserQuery::default().encode(out)) },
@@ -318,7 +318,7 @@ fn a_permission_covers_the_keys_with_its_prefix_and_a_refusal_names_the_key() {
         (write(put(b"a/1")), Some("write \"a/1\"")),
         (write(Operation::Increment { key: b"a/b/1", by: 1 }), None),
         (transact(None, Some(&Action::Change(put(b"a/1"))), true), Some("write \"a/1\"")),
-        (transact(Some(&Comparison::absent(b"b")), None, true), Some("read \"b\"")),
+        (transact(Some(&Condition::absent(b"b")), None, true), Some("read \"b\"")),
         (scan(b"a/", b"", b""), None),
         (scan(b"a/", b"a/5", b"b"), None),
         (scan(b"", b"a/", b"a0"), None),

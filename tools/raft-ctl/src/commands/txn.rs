@@ -1,7 +1,7 @@
 //! `txn`: make several changes at one entry, if conditions hold.
 
 use raft_node::client::{Done, Transacted};
-use raft_node::kv::{Step, Transaction};
+use raft_node::kv::{Action, Transaction, TransactionBuilder};
 use serde_json::{Value, json};
 
 use super::{answers, change};
@@ -24,7 +24,7 @@ pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result
         CliError::new(Code::TooLarge, format!("the transaction is too large: {error}"))
             .hint("nothing was sent")
     })?;
-    if asked.conditions().next().is_none() && asked.steps().next().is_none() {
+    if builder == TransactionBuilder::default() {
         output::note("the transaction is empty: it reads and changes nothing");
     }
     if context.global.dry_run {
@@ -48,14 +48,17 @@ fn print(
     out: &mut Output,
 ) -> Result<(), CliError> {
     let matched = done.answer.matched;
-    let steps: Vec<Step<'_>> = asked.list(matched).collect();
-    let steps = steps.iter().zip(&done.answer.answers);
+    let steps = asked.actions(matched).zip(&done.answer.answers);
     let (index, term) = (done.id.index.0, done.id.term.0);
     if out.is_json() {
         let answers: Vec<Value> = steps
             .map(|(step, answer)| {
                 let mut fields = answers::json(answer);
-                fields["key"] = json!(Blob(step.key()));
+                fields["key"] = match step {
+                    Action::Get { key } => json!(Blob(key)),
+                    Action::Change(operation) => json!(Blob(operation.key())),
+                    _ => unreachable!("the parser makes no other action"),
+                };
                 fields
             })
             .collect();
@@ -75,7 +78,7 @@ fn print(
     };
     out.line(format!("{conditions}  {}", styled(DIM, format!("entry {index}, term {term}"))))?;
     for (step, answer) in steps {
-        out.line(format!("  {}: {}", transaction::show_step(step), answers::text(answer)))?;
+        out.line(format!("  {}: {}", transaction::show_action(&step), answers::text(answer)))?;
     }
     Ok(())
 }

@@ -1,8 +1,7 @@
 //! Shows transactions as text.
 
 use raft_node::kv::{
-    Action, Comparand, Comparison, Condition, Expected, KeyRange, Lifetime, Operation, Sign, Step,
-    Transaction,
+    Action, Comparand, Condition, Expected, KeyRange, Lifetime, Operation, Sign, Transaction,
 };
 use raft_node::model::Index;
 
@@ -32,11 +31,10 @@ pub(crate) fn show(transaction: &Transaction<'_>) -> String {
 /// Formats a condition.
 pub(crate) fn show_condition(condition: &Condition<'_>) -> String {
     let key = output::quoted(condition.key);
-    let comparison = condition.comparison();
-    if comparison == Some(Comparison::absent(condition.key)) {
+    if *condition == Condition::absent(condition.key) {
         return format!("absent({key})");
     }
-    if comparison == Some(Comparison::present(condition.key)) {
+    if *condition == Condition::present(condition.key) {
         return format!("exists({key})");
     }
     let (subject, operand) = match condition.operand {
@@ -70,8 +68,10 @@ fn show_end(to: &[u8]) -> String {
 }
 
 /// Formats a step of any kind.
-fn show_action(action: &Action<'_>) -> String {
+pub(crate) fn show_action(action: &Action<'_>) -> String {
     match action {
+        Action::Get { key } => format!("get {}", output::quoted(key)),
+        Action::Change(operation) => show_operation(operation),
         Action::Replace { key, value } => {
             format!("replace {} {}", output::quoted(key), output::quoted(value))
         }
@@ -82,22 +82,14 @@ fn show_action(action: &Action<'_>) -> String {
         Action::DeleteRange { from, to, most } => {
             format!("del {} to {}, at most {most}", output::quoted(from), show_end(to))
         }
-        Action::Attempt(operation) => format!("try {}", show_step(&Step::Change(*operation))),
+        Action::Attempt(operation) => format!("try {}", show_operation(operation)),
         Action::Nested(transaction) => format!("({})", show(transaction)),
-        other => match other.step() {
-            Some(step) => show_step(&step),
-            None => format!("unknown {other:?}"),
-        },
+        other => format!("unknown {other:?}"),
     }
 }
 
-/// Formats a step.
-pub(crate) fn show_step(step: &Step<'_>) -> String {
-    let key = output::quoted(step.key());
-    let operation = match step {
-        Step::Get { .. } => return format!("get {key}"),
-        Step::Change(operation) => operation,
-    };
+fn show_operation(operation: &Operation<'_>) -> String {
+    let key = output::quoted(operation.key());
     match operation {
         Operation::Put { value, .. } => format!("put {key} {}", output::quoted(value)),
         Operation::PutFor { value, lifetime, .. } => {

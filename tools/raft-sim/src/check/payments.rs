@@ -2,8 +2,8 @@
 //! effect once.
 
 use raft_node::kv::{
-    Action, Answer, Comparand, Comparison, Condition, Found, Lifetime, Operation, Refusal, Sign,
-    Step, TransactionBuilder,
+    Action, Answer, Comparand, Condition, Found, Lifetime, Operation, Refusal, Sign,
+    TransactionBuilder,
 };
 use raft_node::model::Index;
 
@@ -80,21 +80,21 @@ pub fn payment(number: u64, lifetime: Lifetime) -> TransactionBuilder {
     let mut builder = TransactionBuilder::default();
     match is_ranged {
         true => builder.require(&ALL_ACCOUNTS),
-        false => builder.when(&Comparison::present(ACCOUNTS[0])),
+        false => builder.require(&Condition::present(ACCOUNTS[0])),
     };
     if is_covered {
         let operand = Comparand::Number(by);
         builder.require(&Condition { key: from, sign: Sign::AtLeast, operand });
     }
-    builder.then(&Step::Change(Operation::Increment { key: from, by: -by }));
-    builder.then(&Step::Change(Operation::PutFor { key: FLEETING, value: b"", lifetime }));
-    builder.then(&Step::Change(Operation::Increment { key: to, by }));
+    builder.then_do(&Action::Change(Operation::Increment { key: from, by: -by }));
+    builder.then_do(&Action::Change(Operation::PutFor { key: FLEETING, value: b"", lifetime }));
+    builder.then_do(&Action::Change(Operation::Increment { key: to, by }));
     let beginning = BEGINNING.to_string();
     for key in ACCOUNTS {
-        builder.then(&Step::Get { key });
-        builder.otherwise(&match is_covered {
-            true => Step::Get { key },
-            false => Step::Change(Operation::Put { key, value: beginning.as_bytes() }),
+        builder.then_do(&Action::Get { key });
+        builder.otherwise_do(&match is_covered {
+            true => Action::Get { key },
+            false => Action::Change(Operation::Put { key, value: beginning.as_bytes() }),
         });
     }
     if is_nested { beside_a_refused_one(&builder) } else { builder }
@@ -105,10 +105,10 @@ pub fn payment(number: u64, lifetime: Lifetime) -> TransactionBuilder {
 fn beside_a_refused_one(payment: &TransactionBuilder) -> TransactionBuilder {
     let mut refused = TransactionBuilder::default();
     for key in ACCOUNTS {
-        refused.then(&Step::Change(Operation::Increment { key, by: -1 }));
+        refused.then_do(&Action::Change(Operation::Increment { key, by: -1 }));
     }
-    refused.then(&Step::Change(Operation::Put { key: FLEETING, value: b"not a number" }));
-    refused.then(&Step::Change(Operation::Increment { key: FLEETING, by: 1 }));
+    refused.then_do(&Action::Change(Operation::Put { key: FLEETING, value: b"not a number" }));
+    refused.then_do(&Action::Change(Operation::Increment { key: FLEETING, by: 1 }));
     let mut builder = TransactionBuilder::default();
     for nested in [&refused, payment] {
         builder.then_do(&Action::Nested(nested.transaction().expect("it is short")));

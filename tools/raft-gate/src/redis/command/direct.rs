@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::kv::{
-    Action, Answer, Comparand, Comparison, Condition as When, Lifetime, Operation, Refusal, Sign,
+    Action, Answer, Comparand, Condition as When, Lifetime, Operation, Refusal, Sign,
     TransactionBuilder,
 };
 use raft_node::model::Malformed;
@@ -43,7 +43,7 @@ pub(crate) fn direct(
         Command::MultiSetAbsent { pairs } => {
             let mut nested = TransactionBuilder::default();
             for (key, value) in pairs {
-                nested.when(&Comparison::absent(key));
+                nested.require(&When::absent(key));
                 nested.then_do(&Action::Change(Operation::Put { key, value }));
             }
             out.then_do(&Action::Nested(nested.transaction()?));
@@ -117,8 +117,8 @@ fn add_if(
             out.then_do(action);
             return Ok(());
         }
-        Condition::Absent => nested.when(&Comparison::absent(key)).then_do(action),
-        Condition::Present => nested.when(&Comparison::present(key)).then_do(action),
+        Condition::Absent => nested.require(&When::absent(key)).then_do(action),
+        Condition::Present => nested.require(&When::present(key)).then_do(action),
         Condition::Equal(value) => nested.require(&equal(key, value)).then_do(action),
         // An absent key has no value that could be compared, and counts as different.
         Condition::NotEqual(value) => nested.require(&equal(key, value)).otherwise_do(action),

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raft_node::client::{Ask, Failure};
 use raft_node::kv::{
-    Action, Command, Comparand, Comparison, Condition, InspectedPage, InspectedPart, Inspection,
-    KeyEnd, Operation, RangeQuery, SessionId, Sign, TransactionBuilder,
+    Action, Command, Comparand, Condition, InspectedPage, InspectedPart, Inspection, KeyEnd,
+    Operation, RangeQuery, SessionId, Sign, TransactionBuilder,
 };
 use raft_node::model::{Index, LogTime};
 use raft_node::wire::{Consistency, ReplyBody};
@@ -192,7 +192,7 @@ fn take(name: &[u8], lease: &Lease) -> TransactionBuilder {
     let is_own = Condition { key: KEY, sign: Sign::Equal, operand: Comparand::Value(name) };
     let put = Action::PutWithSession { key: KEY, value: name, session: &lease.name };
     let mut if_absent = TransactionBuilder::default();
-    if_absent.require(&is_open).when(&Comparison::absent(KEY)).then_do(&put);
+    if_absent.require(&is_open).require(&Condition::absent(KEY)).then_do(&put);
     let mut builder = TransactionBuilder::default();
     builder.require(&is_open).require(&is_own).then_do(&put);
     builder.otherwise_do(&Action::Nested(if_absent.transaction().expect("it is short")));
