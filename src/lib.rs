@@ -18,8 +18,9 @@
 //! Such a program builds the client alone with `default-features = false`.
 //!
 //! Programs that use [`client`], and the types of its calls in [`kv`], [`model`], [`wire`], `tls`
-//! and [`config`], work with every later version. `raft`, `storage`, `node`, `metrics` and `daemon`
-//! are public only for the programs and tests of this project: any version may change them.
+//! and [`config`], work with every later version. What this documentation doesn't show, such as the
+//! modules `raft`, `storage`, `node`, `metrics` and `daemon`, is public only for this project's
+//! programs and tests.
 //!
 //! The other modules are the node's parts. Each has one subject, and dependencies go one way:
 //! [`model`] has the types that all share, [`wire`] turns bytes into messages, [`kv`] is the
@@ -32,22 +33,27 @@
 pub mod client;
 pub mod config;
 #[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod daemon;
 #[cfg(test)]
 #[path = "../tests/deadline/mod.rs"]
 mod deadline;
 pub mod kv;
 #[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod metrics;
 pub mod model;
 #[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod node;
 #[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod raft;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod repair;
 #[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod storage;
 #[cfg(feature = "tls")]
 pub mod tls;

@@ -5,7 +5,7 @@
 //! consistent with the others, or returns [`Diagnostics`] with every mistake and its place. The
 //! caller passes in the environment and the flags.
 //!
-//! The format is that of Python's `configparser`; the reference of all keys is [`reference()`].
+//! The format is that of Python's `configparser`; docs/raft-ini.md lists all keys.
 
 mod check;
 mod diagnostics;
@@ -27,18 +27,24 @@ mod unknown;
 mod values;
 
 pub use diagnostics::{Diagnostic, Diagnostics, Place, Severity};
-pub use gate::Gate;
 #[cfg(feature = "tls")]
 pub(crate) use ini::without_byte_order_mark;
-pub use load::{Loaded, USUAL_FILES, load, parse, usual_file};
+pub use load::{Loaded, load, parse, usual_file};
 pub use overrides::Overrides;
-pub use reference::reference;
 pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,
     SyncPolicy,
 };
 pub use tls::{Tls, TlsMode};
-pub use values::{parse_duration, parse_size};
+
+// For this project's programs and tests.
+#[doc(hidden)]
+pub use self::{
+    gate::Gate,
+    load::USUAL_FILES,
+    reference::reference,
+    values::{parse_duration, parse_size},
+};
 
 #[cfg(test)]
 mod tests;

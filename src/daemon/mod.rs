@@ -1,8 +1,6 @@
 //! What the programs have in common that run until they are told to stop, `raft` and `raft-gate`:
 //! the log, the exit codes, the service manager, the limit of open files, and the protection of
 //! keys.
-//!
-//! Public only for the programs and tests of this project: any version may change it.
 
 mod descriptors;
 pub mod exit;

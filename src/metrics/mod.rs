@@ -1,7 +1,5 @@
 //! Metrics in the text format of Prometheus. A node's `/metrics` and `raft-ctl metrics` both print
 //! those that follow from a node's status, so their names and meanings are here.
-//!
-//! Public only for the programs of this project: any version may change it.
 
 mod histogram;
 
@@ -19,20 +17,17 @@ pub use histogram::Histogram;
 /// Its text is what precedes the samples: description and type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Metric {
-    /// The name.
     pub name: &'static str,
     /// The meaning, as a sentence.
     pub help: &'static str,
 }
 
 impl Metric {
-    /// A metric with this name and meaning.
     #[must_use]
     pub const fn new(name: &'static str, help: &'static str) -> Metric {
         Metric { name, help }
     }
 
-    /// A sample of this metric.
     #[must_use]
     pub const fn sample(self, labels: Labels, value: Value) -> Sample {
         Sample { name: self.name, labels, value }
@@ -47,7 +42,6 @@ impl fmt::Display for Metric {
     }
 }
 
-/// Whether a node answers.
 pub const UP: Metric = Metric::new("raft_up", "Whether the node answers.");
 
 /// When a node's certificate, or one of its CAs, ends.
@@ -66,7 +60,6 @@ pub const CLIENT_CERTIFICATE_END: Metric = Metric::new(
 pub const VERSION: Metric =
     Metric::new("raft_version_info", "The version of raft that the node runs.");
 
-/// A problem, as a label.
 pub const PROBLEM: Metric =
     Metric::new("raft_problem", "What `raft-ctl health` reports, and for which node.");
 
@@ -85,7 +78,6 @@ pub fn problems(
 /// A node's status, and what only a comparison with other nodes shows.
 #[derive(Clone, Copy, Debug)]
 pub struct Observed<'a> {
-    /// The node's status.
     pub status: &'a StatusReply,
     /// How many committed entries the node lacks, and the log time that they span.
     pub behind: (u64, Duration),
@@ -172,7 +164,6 @@ pub const OF_A_NODE: &[Family] = &[
     }),
 ];
 
-/// The value of a sample.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Value {
     /// A number, or 1 for yes and 0 for no.
@@ -226,11 +217,9 @@ impl fmt::Display for Labels {
 /// Its text is a line of the output.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sample {
-    /// The name of the metric.
     pub name: &'static str,
     /// What the value is about.
     pub labels: Labels,
-    /// The value.
     pub value: Value,
 }
 

@@ -2,10 +2,9 @@
 //!
 //! - identifiers and numbers: [`NodeId`], [`Member`], [`Term`], [`Index`], [`LogId`] and others;
 //! - time: [`Time`] is measured by one process, [`LogTime`] is carried by the log;
-//! - the log: [`EntryHeader`], [`EntryRef`] and [`Batch`], with one encoding for wire and disk;
-//! - the cluster: [`Configuration`], which can be joint;
-//! - messages between members: [`Message`];
-//! - snapshots: [`SnapshotId`] names one, and [`Hash128`] lets replicas compare what they hold.
+//! - the cluster: [`Configuration`] lists its members, and [`SnapshotId`] names a snapshot.
+//!
+//! Log entries and the messages between members are here too, hidden because no client needs them.
 
 use std::time::Duration;
 
@@ -25,42 +24,46 @@ mod snapshot;
 mod span;
 mod time;
 
-pub use batch::{Batch, BatchBuilder, BatchError, EntryMark};
-pub use bootstrap::{Bootstrap, BootstrapEntry};
+pub use batch::BatchError;
 pub use codec::{ByteReader, Malformed, PutBytes, printable};
 pub use configuration::{
     Configuration, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REMOVED, MemberInfo, MemberRole,
 };
-#[doc(hidden)]
-pub use deprecated::*;
-pub use entry::{
-    ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryError, EntryHeader, EntryKind, EntryRef, MAX_ENTRY_BYTES,
-};
-pub use hash::Hash128;
+pub use entry::{EntryError, MAX_ENTRY_BYTES};
 pub use ids::{
-    Boot, ClusterId, Epoch, Incarnation, Index, LogId, Member, NodeId, Round, StartNumber, Term,
-    WriteSeq,
+    Boot, ClusterId, Epoch, Incarnation, Index, LogId, Member, NodeId, StartNumber, Term,
 };
-pub use message::{
-    Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
-};
-pub use permission_entries::PermissionEntries;
-pub use restored::Restored;
 pub use snapshot::{MAX_CHUNK_BYTES, SnapshotId};
-pub use span::{Span, TermRun};
 pub use time::{LogTime, Time};
+
+// For this project's programs and tests.
+#[doc(hidden)]
+pub use self::{
+    batch::{Batch, BatchBuilder, EntryMark},
+    bootstrap::{Bootstrap, BootstrapEntry},
+    deprecated::*,
+    entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef},
+    hash::Hash128,
+    ids::{Round, WriteSeq},
+    message::{
+        Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
+    },
+    permission_entries::PermissionEntries,
+    restored::Restored,
+    span::{Span, TermRun},
+};
 
 /// What a node must remember across restarts: its term and its vote in that term (paper, figure 2),
 /// and how long a leader may rely on that vote.
+#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
     /// The latest term that the node has seen.
     pub term: Term,
     /// The candidate that got the node's vote in `term`, if there was one.
     pub vote: Option<Member>,
-    /// The longest time for which the node may have promised, in any of its runs, to vote for
-    /// nobody but the current leader. The promise counts from a leader's message. After a restart
-    /// the node doesn't know when the last one came, so it keeps the promise for this long from its
-    /// start.
+    /// The longest lease grant that the node may have given in any of its runs: a promise to vote
+    /// for nobody but the current leader, counted from that leader's last message. After a restart
+    /// the node doesn't know when that came, so it keeps the promise for this long from its start.
     pub pledge: Duration,
 }

@@ -3,8 +3,6 @@
 //! [`Input`]s go in by [`Raft::handle`], and [`Output`]s come out of [`Raft::poll`]. The same
 //! inputs always give the same outputs. docs/consensus.md explains the design and how it differs
 //! from the paper.
-//!
-//! Public only for the programs and tests of this project: any version may change it.
 
 mod append_sender;
 mod core;

@@ -1,7 +1,5 @@
 //! Another node as the source of what a damaged one has lost. A node that repairs itself uses it, and so
 //! does `raft-ctl repair`.
-//!
-//! Public only for the programs of this project: any version may change it.
 
 use std::thread;
 use std::time::Duration;

@@ -1,11 +1,7 @@
 //! Encrypted connections between nodes, and between a client and a node.
 //!
 //! [`Credentials`] are loaded from [`Files`]: the certificates of the CAs, and the own certificate
-//! with its key. They make a [`Session`] for each connection. A session turns the bytes of a socket
-//! into those of the protocol and back, without a socket of its own, so that an event loop can use
-//! it. A [`Stream`] is a session with its socket, for programs that block.
-//!
-//! A [`ServerCertificate`] makes sessions with programs that aren't of this project.
+//! with its key.
 //!
 //! A [`CertificateName`] says for whom a certificate is. Host names and IP addresses don't matter.
 
@@ -28,14 +24,20 @@ pub use failure::Failure;
 pub use files::{Files, LoadError, Stamp};
 pub(crate) use followed::Followed;
 pub use names::{CertificateName, Holder, NameError, cluster_label};
-pub use server_certificate::ServerCertificate;
-pub use session::{Decrypted, Session};
-pub use stream::Stream;
 pub use validity::Validity;
-pub use verifier::Expected;
+
+// For this project's programs and tests.
+#[doc(hidden)]
+pub use self::{
+    server_certificate::ServerCertificate,
+    session::{Decrypted, Session},
+    stream::Stream,
+    verifier::Expected,
+};
 
 /// The first byte of a TLS connection. One of the plain protocol begins with the first byte of
 /// [`HELLO_MAGIC`](crate::wire::HELLO_MAGIC).
+#[doc(hidden)]
 pub const FIRST_BYTE: u8 = 0x16;
 
 #[cfg(test)]

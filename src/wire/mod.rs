@@ -1,13 +1,12 @@
 //! The network protocol: the handshake, frames, messages between members, and client requests.
 //!
 //! A connection begins with a [`Hello`] and its [`HelloAnswer`], whose layout is the same in all
-//! versions. Then frames follow: messages between members ([`Kind::Append`] and others), the
-//! bootstrap entry of a cluster ([`encode_bootstrap`]), or a client's [`Request`]s and their
-//! [`Reply`]s. docs/wire-protocol.md describes every byte.
+//! versions. Then frames follow: messages between members ([`Kind::Append`] and others), or a
+//! client's [`Request`]s and their [`Reply`]s. docs/wire-protocol.md describes every byte.
 //!
-//! Encoders append to a buffer that the caller reuses. A [`FrameReader`] turns a stream of bytes
-//! into [`Frame`]s, whose decoded bodies share its buffer. Anything that violates the protocol is a
-//! [`WireError`], after which the caller must close that connection.
+//! Encoders append to a buffer that the caller reuses, and decoded frames share the reader's
+//! buffer. Anything that violates the protocol is a [`WireError`], after which the caller must
+//! close that connection.
 
 mod append;
 mod bootstrap;
@@ -32,37 +31,43 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use append::{SplitAppend, encode_append_head, split_append};
-pub use bootstrap::{BootstrapReply, encode_bootstrap};
 pub use codes::{
     FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, PERMISSION_DENIED, RefusalCode,
 };
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::{FirstBytes, Foreign, WireError};
 pub use event_page::EventPage;
-pub use frame::{
-    FRAME_HEADER_BYTES, Frame, Incoming, Kind, OpenFrame, Traffic, encode_checkpoint_report,
-    encode_follows, encode_goodbye,
-};
+pub use frame::{Kind, Traffic};
 /// The earlier name of [`HelloVerdict`].
 #[doc(hidden)]
 pub use hello::HelloVerdict as Verdict;
-pub use hello::{
-    ANSWER_MAGIC, Addressed, Authentication, HELLO_MAGIC, Hello, HelloAnswer, HelloVerdict,
-    MAX_HELLO_BYTES, Party, Purpose, TOKEN, VersionRange,
-};
+pub use hello::{Addressed, Hello, HelloAnswer, HelloVerdict, Party, Purpose, VersionRange};
 pub use log_part::{LogPart, LogQuestion, MAX_PLACES};
 pub use node_question::NodeQuestion;
-pub use peer::encode_message;
-pub use polled::Polled;
-pub use reader::{FillEnd, Filled, FrameReader};
-pub use reply::{
-    KeptSnapshot, LeaderHint, OpenEvents, OpenPart, Reply, ReplyBody, encode_answer, encode_done,
-    encode_refused, open_answer, open_done, open_events, open_part,
-};
-pub use request::{Consistency, Request, RequestBody, encode_read, encode_write};
+pub use reader::FillEnd;
+pub use reply::{KeptSnapshot, LeaderHint, Reply, ReplyBody};
+pub use request::{Consistency, Request, RequestBody};
 pub use status::{Awaited, HealthReason, PeerReport, StatusReply, StatusRole, StorageKind};
+
+// For this project's programs and tests.
+#[doc(hidden)]
+pub use self::{
+    append::{SplitAppend, encode_append_head, split_append},
+    bootstrap::{BootstrapReply, encode_bootstrap},
+    deprecated::*,
+    frame::{
+        FRAME_HEADER_BYTES, Frame, Incoming, OpenFrame, encode_checkpoint_report, encode_follows,
+        encode_goodbye,
+    },
+    hello::{ANSWER_MAGIC, Authentication, HELLO_MAGIC, MAX_HELLO_BYTES, TOKEN},
+    peer::encode_message,
+    polled::Polled,
+    reader::{Filled, FrameReader},
+    reply::{
+        OpenEvents, OpenPart, encode_answer, encode_done, encode_refused, open_answer, open_done,
+        open_events, open_part,
+    },
+    request::{encode_read, encode_write},
+};
 
 /// The protocol versions that this program supports.
 pub const PROTOCOL: VersionRange = VersionRange { lowest: 1, highest: 1 };
