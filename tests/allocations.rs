@@ -25,7 +25,6 @@ const CLIENT: ClientId = ClientId(9);
 /// Writes before anything is counted.
 const WARM_UP: u64 = 20_000;
 
-/// Writes that are counted.
 const COUNTED: u64 = 20_000;
 
 /// How many keys there are; each is written again and again.

@@ -30,7 +30,6 @@ pub(super) struct Entry {
     pub(super) value_at: Position,
 }
 
-/// A section with its entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Section {
     pub(super) name: String,

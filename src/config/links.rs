@@ -13,7 +13,6 @@ use super::overrides::variable_part;
 /// The protocols that a port of a service may have.
 const PROTOCOLS: &[&str] = &["tcp", "udp", "sctp"];
 
-/// The variables of one service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Service {
     /// What their names begin with, as in `RAFT_NODE_A`.
@@ -22,7 +21,6 @@ pub(super) struct Service {
     pub(super) variables: Vec<String>,
 }
 
-/// Takes the variables of services out of `variables`.
 pub(super) fn take_services(variables: &mut BTreeMap<String, OsString>) -> Vec<Service> {
     let mut names: Vec<String> = variables
         .iter()

@@ -71,7 +71,6 @@ impl<'a> Report<'a> {
         Ok(findings)
     }
 
-    /// The place of a value.
     pub(super) fn place(&self, origin: &Origin) -> Place {
         match origin {
             Origin::Default => Place::File { file: self.file.to_owned() },

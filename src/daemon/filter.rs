@@ -21,13 +21,11 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// The original text.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// A filter with one level for everything.
     pub(super) fn of(level: LevelFilter) -> Filter {
         Filter { text: level.to_string(), everything: Some(level), modules: Vec::new() }
     }

@@ -24,11 +24,8 @@ pub enum LogFormat {
 /// The source of an event.
 #[derive(Clone, Debug)]
 pub enum Speaker {
-    /// A node.
     Node {
-        /// Its number.
         id: NodeId,
-        /// Its label.
         label: String,
     },
     /// A process that isn't a node.

@@ -19,12 +19,10 @@ use super::{TO_RECORD, TO_TERMINAL, exit, levels, terminal};
 /// The colours of the nodes' labels.
 const COLOURS: [&str; 6] = ["\x1b[36m", "\x1b[33m", "\x1b[32m", "\x1b[35m", "\x1b[34m", "\x1b[91m"];
 
-/// What is logged, and how.
 #[derive(Clone, Debug)]
 pub struct LogOptions<'a> {
     /// The process that logs.
     pub speaker: Speaker,
-    /// The format of its lines.
     pub format: LogFormat,
     /// The events that the operator wants.
     pub filter: Option<&'a Filter>,
@@ -35,7 +33,6 @@ pub struct LogOptions<'a> {
     pub is_calm: bool,
 }
 
-/// The running log.
 #[derive(Clone)]
 pub struct Log {
     lines: Lines,
@@ -85,7 +82,6 @@ impl Log {
         log
     }
 
-    /// The log format.
     #[must_use]
     pub fn format(&self) -> LogFormat {
         self.format

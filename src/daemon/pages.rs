@@ -34,7 +34,6 @@ fn write(mut command: Command, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The manual page of a command.
 #[must_use]
 pub fn manual_page(command: &Command) -> Vec<u8> {
     let mut page = Vec::new();

@@ -15,8 +15,8 @@ pub struct Bootstrap {
     pub cluster: ClusterId,
     /// The cluster's epoch, see [`Epoch`].
     pub epoch: Epoch,
-    /// The node that made this entry. If two nodes bootstrapped a cluster and neither log has grown
-    /// since, the entry of the lower node number wins.
+    /// The node that made this entry. If two nodes have bootstrapped a cluster and neither log has
+    /// grown since, the entry of the lower node number wins.
     pub founder: NodeId,
     /// The cluster's name, from raft.ini.
     pub name: String,

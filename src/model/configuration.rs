@@ -50,15 +50,13 @@ impl MemberRole {
         MemberRole::Retiring,
     ];
 
-    /// Whether the member votes in the outgoing set. Where the configuration isn't joint, that is
-    /// the only set.
+    /// Whether it votes in the outgoing set, which is the only one unless a change is joint.
     #[must_use]
     pub const fn votes_in_outgoing(self) -> bool {
         !matches!(self, MemberRole::Learner | MemberRole::Joining | MemberRole::Incoming)
     }
 
-    /// Whether the member votes in the incoming set. Where the configuration isn't joint, that is
-    /// the only set.
+    /// Whether it votes in the incoming set, which is the only one unless a change is joint.
     #[must_use]
     pub const fn votes_in_incoming(self) -> bool {
         self.is_settled_voter() || matches!(self, MemberRole::Incoming)
@@ -89,7 +87,6 @@ impl MemberRole {
         }
     }
 
-    /// The role with this number in the encoding.
     fn from_number(number: u8) -> Option<MemberRole> {
         MemberRole::ALL.into_iter().find(|role| *role as u8 == number)
     }
@@ -100,11 +97,11 @@ impl MemberRole {
 pub struct MemberInfo {
     /// The number of the node.
     pub id: NodeId,
-    /// The incarnation of the node. It is `None` for an initial member that was absent when the
-    /// cluster formed. Such a vacancy counts towards the size of the quorum, but casts no vote
-    /// until a later change of members fills in its incarnation.
+    /// The node's incarnation. `None` for a *vacancy*: an initial member that was absent at the
+    /// bootstrap. It counts towards the size of the quorum, but has no vote until a leader has
+    /// recorded its incarnation.
     pub incarnation: Option<Incarnation>,
-    /// Whether the member votes.
+    /// The member's role.
     pub standing: MemberRole,
     /// Where the node is reached, as `host:port`. This is a hint and doesn't identify the node.
     pub address: String,
@@ -143,8 +140,7 @@ impl Configuration {
     ///
     /// # Panics
     ///
-    /// If a member occurs twice, an address is too long or there are too many members. The caller
-    /// must have checked that.
+    /// If a member occurs twice, an address is too long or there are too many members.
     #[must_use]
     pub fn new(mut members: Vec<MemberInfo>) -> Configuration {
         members.sort_by_key(|member| (member.id, member.incarnation));
@@ -160,8 +156,7 @@ impl Configuration {
         Configuration { members, removed: Vec::new() }
     }
 
-    /// The next configuration, with these members. It remembers those that it no longer lists as
-    /// removed.
+    /// The next configuration, with these members. It remembers the others as removed.
     ///
     /// # Panics
     ///
@@ -208,8 +203,7 @@ impl Configuration {
         self.removed.contains(&member)
     }
 
-    /// The members once the current change of members is over. Without a change these are the
-    /// present members.
+    /// The members after the current change, or the present ones if there is none.
     #[must_use]
     pub fn goal(&self) -> Vec<MemberInfo> {
         self.members.iter().filter_map(MemberInfo::at_its_goal).collect()

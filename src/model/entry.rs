@@ -35,7 +35,7 @@ impl EntryKind {
     pub const COMMAND: EntryKind = EntryKind(3);
     /// A change of the replicated settings.
     pub const SETTINGS: EntryKind = EntryKind(4);
-    /// A checkpoint at which every replica reports the hash of its state.
+    /// A checkpoint: every replica reports the hash of its state after this entry.
     pub const CHECKPOINT: EntryKind = EntryKind(5);
     /// Raises the cluster's feature level.
     pub const FEATURE_LEVEL: EntryKind = EntryKind(6);

@@ -53,7 +53,6 @@ pub struct Raft {
     pub(super) role: Role,
     /// Reads of clients of this node, while it is a follower. They wait for the leader's answer.
     pub(super) follower_reads: FollowerReads,
-    /// When this node started.
     pub(super) started: Time,
     /// Until then this node gives no vote, because a leader's lease may rely on that. Candidates
     /// that the leader itself asked to take over are exempt.
@@ -151,7 +150,6 @@ impl Raft {
         raft
     }
 
-    /// Handles one event.
     pub fn handle(&mut self, now: Time, input: Input) {
         let before = self.marks();
         self.now = self.now.max(now);

@@ -54,12 +54,14 @@ impl Raft {
         }
         let most = self.config.election_timeout / 2;
         let timeout = self.random.between(most / 2, most);
+        // A lease that was granted before the restart must run out first.
         self.timers.set(Timer::Election, self.granted_until + timeout);
     }
 
     pub(super) fn election_timeout(&mut self) {
         self.report_silence();
         self.set_election_timer();
+        // A candidate can't ask for votes before its own is durable, so it would only raise terms.
         if self.disk_is_stalled() || !self.gates.term_is_durable() {
             self.forget_leader("the local disk is stalled");
         } else if self.has_much_to_apply() && self.leader().is_some() {
@@ -180,12 +182,13 @@ impl Raft {
         let next = self.log.last_index().next();
         let leading = Leading::new(&self.others(), next, self.now);
         self.change_role(Role::Leader(Box::new(leading)), "won the vote");
+        // Only an entry of the leader's own term commits those of earlier terms (paper, 5.4.2).
         self.append_own(None, EntryKind::NOOP, ENTRY_HEADER_BYTES as u64, None);
     }
 
     /// Whether this node should refuse its vote to others: it heard from a leader less than an
-    /// election timeout ago, or its lease grant to a leader is still in force. A leader counts as
-    /// hearing itself while a quorum answers it.
+    /// election timeout ago, or has granted a lease that still runs. A leader counts as hearing
+    /// itself while a quorum answers it.
     pub(super) fn has_heard_leader(&self) -> bool {
         let heard = match &self.role {
             Role::Leader(leading) => Some(self.quorum_heard(leading)),
@@ -236,6 +239,7 @@ impl Raft {
     /// log is at least as up-to-date. It doesn't matter whether either of them is a member here,
     /// because the sender may know a later configuration (dissertation, section 4.1).
     pub(super) fn on_vote(&mut self, from: Member, last: LogId) {
+        // A term that has a leader is decided, even if this node didn't vote in it.
         let free = self.gates.vote().is_none() && self.leader().is_none();
         let granted = self.gates.vote() == Some(from) || (free && last >= self.log.last());
         if !granted {
@@ -248,6 +252,7 @@ impl Raft {
             self.forget_leader("voted for another node");
             self.set_election_timer();
         }
+        // Not sent yet: after a crash, a vote that isn't durable could be given a second time.
         self.gates.owe_vote(from);
     }
 

@@ -9,42 +9,22 @@ use crate::model::{Configuration, Index, LogId, Member, SnapshotId, Term};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The node's role or its term has changed.
-    Role {
-        /// The new role.
-        role: RoleKind,
-        /// The present term.
-        term: Term,
-        /// The reason, in a few words.
-        reason: &'static str,
-    },
+    Role { role: RoleKind, term: Term, reason: &'static str },
     /// The known leader has changed. `None`: no leader is known.
-    Leader {
-        /// The new leader.
-        leader: Option<Member>,
-        /// The term in which it leads.
-        term: Term,
-    },
+    Leader { leader: Option<Member>, term: Term },
     /// This node has voted for another one.
-    Voted {
-        /// The candidate that got the vote.
-        candidate: Member,
-        /// The term of the vote.
-        term: Term,
-    },
+    Voted { candidate: Member, term: Term },
     /// This node has refused its vote, or said that it would.
     VoteRefused {
         /// The node that asked for the vote.
         candidate: Member,
-        /// The term that the vote was for.
         term: Term,
         /// Whether it was only asked how it would vote (PreVote).
         is_pre_vote: bool,
-        /// The reason, in a few words.
         reason: &'static str,
     },
     /// An election timeout has passed without a message from the leader.
     LeaderSilent {
-        /// The leader that this node has followed.
         leader: Member,
         /// How long ago its last message arrived.
         heard_ago: Duration,
@@ -53,7 +33,6 @@ pub enum Event {
     },
     /// The leader has heard nothing from a member for an election timeout.
     PeerSilent {
-        /// The member.
         peer: Member,
         /// How long ago it was heard, or leadership began.
         heard_ago: Duration,
@@ -68,10 +47,7 @@ pub enum Event {
         silent: Vec<Member>,
     },
     /// The leader has committed the first entry of its term, so it can serve clients.
-    LeaderReady {
-        /// The term that it leads.
-        term: Term,
-    },
+    LeaderReady { term: Term },
     /// Another leader's entries have replaced the end of the log.
     Replaced {
         /// The last index that was kept.
@@ -81,14 +57,12 @@ pub enum Event {
     },
     /// Another configuration is in force.
     Configuration {
-        /// Its log index.
         index: Index,
         /// The members, voters and learners.
         configuration: Configuration,
     },
     /// A leadership transfer has begun, ended or failed.
     Transfer {
-        /// The node that is to lead.
         to: Member,
         /// What has happened, in a few words.
         what: &'static str,
@@ -104,9 +78,7 @@ pub enum Event {
     },
     /// Progress in sending a snapshot to a member.
     Sending {
-        /// The member that receives it.
         to: Member,
-        /// The snapshot that is sent.
         snapshot: SnapshotId,
         /// How many bytes of it the member has.
         has: u64,
@@ -115,7 +87,6 @@ pub enum Event {
     },
     /// Progress in receiving a snapshot from the leader.
     Receiving {
-        /// The snapshot that is received.
         snapshot: SnapshotId,
         /// How many bytes of it are stored.
         has: u64,
@@ -124,7 +95,6 @@ pub enum Event {
     },
     /// The state of a received snapshot has replaced the state machine's.
     Installed {
-        /// The snapshot that was installed.
         snapshot: SnapshotId,
         /// The last index that was applied before.
         applied_before: Index,
@@ -132,10 +102,5 @@ pub enum Event {
     /// The file of a snapshot is gone or damaged. The core no longer uses it.
     SnapshotLost(SnapshotId),
     /// A message was dropped.
-    Dropped {
-        /// The sender of the message.
-        from: Member,
-        /// The reason, in a few words.
-        reason: &'static str,
-    },
+    Dropped { from: Member, reason: &'static str },
 }

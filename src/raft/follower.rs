@@ -20,7 +20,6 @@ pub(super) struct Following {
     pub(super) matched: Index,
     /// The durable index that the leader was last told.
     pub(super) acknowledged: Index,
-    /// The snapshot that the leader is sending.
     pub(super) offered: Option<Box<OfferedSnapshot>>,
     owed: Owed,
 }
@@ -35,7 +34,6 @@ struct Owed {
     busy: bool,
     /// The lowest [`Append::prev`] that isn't in the log.
     conflict: Option<LogId>,
-    /// The latest heartbeat round.
     round: Option<Round>,
 }
 
@@ -78,6 +76,7 @@ impl Raft {
             return;
         };
         let waiting = self.log.bytes_above(self.gates.durable_index());
+        // With nothing waiting, a batch is taken whatever its size: otherwise it might never fit.
         if waiting > 0 && waiting + batch.bytes_len() as u64 > self.config.max_unpersisted_bytes {
             self.owe(|owed| owed.busy = true);
             return self.matched_to(first_new.previous(), append.commit);
@@ -104,6 +103,7 @@ impl Raft {
         }
         self.clock.observe(log_time, self.now);
         self.owe(|owed| owed.round = owed.round.max(Some(round)));
+        // A heartbeat proves no match, so it commits only what has matched before.
         self.matched_to(Index::ZERO, commit);
     }
 
@@ -205,6 +205,7 @@ impl Raft {
     pub(super) fn matched_to(&mut self, matched: Index, commit: Index) {
         if let Role::Follower(following) = &mut self.role {
             following.matched = following.matched.max(matched);
+            // Entries after `matched` may be left from another leader, and must not be committed.
             self.commit = self.commit.max(commit.min(following.matched));
         }
     }
@@ -219,7 +220,9 @@ impl Raft {
         }
         let owed = std::mem::take(&mut following.owed);
         let matched = following.matched;
+        // Durable entries that aren't known to be this leader's must not count for its quorum.
         let durable = matched.min(durable);
+        // A later message of this turn may have brought the missing entry.
         let conflict = owed.conflict.filter(|prev| prev.index > matched && !log.holds(*prev));
         let reply = if owed.busy {
             // Entries that arrived after the dropped ones have a gap before them. That isn't a

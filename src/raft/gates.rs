@@ -151,6 +151,7 @@ impl Gates {
     pub(super) fn truncated(&mut self, keep: Index) {
         self.durable_index = self.durable_index.min(keep);
         self.issued_index = self.issued_index.min(keep);
+        // A pending write has the old entries. Its completion must not count for the new ones.
         for write in &mut self.underway {
             write.durable_index = write.durable_index.min(keep);
         }

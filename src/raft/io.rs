@@ -14,7 +14,6 @@ use crate::model::{
 /// The settings of a node's core. They don't change while it runs.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node.
     pub me: Member,
     /// The shortest election timeout. Each timeout is chosen at random between this and twice as
     /// much.
@@ -60,7 +59,6 @@ pub enum Input {
     Message(Message),
     /// There is a new connection to this member. Messages sent over the last one may be lost.
     Connected {
-        /// The member at the other end.
         peer: Member,
         /// The boot number in that node's hello.
         boot: Boot,
@@ -121,7 +119,6 @@ pub enum Input {
     FillVacancy {
         /// Returned with the answer.
         token: Token,
-        /// The member that has arrived.
         member: Member,
         /// Where it is reached, as `host:port`, in at most
         /// [`MAX_ADDRESS_BYTES`](crate::model::MAX_ADDRESS_BYTES). Neither raft.ini nor a hello can
@@ -147,7 +144,6 @@ pub enum Input {
     LogRead {
         /// The peer for which they were read.
         peer: Member,
-        /// The ticket of the [`Output::ReadLog`].
         ticket: u64,
         /// The index of the first entry that was read.
         first: Index,
@@ -163,23 +159,16 @@ pub enum Input {
     ChunkRead {
         /// The peer for which they were read.
         peer: Member,
-        /// The ticket of the [`Output::ReadChunk`].
         ticket: u64,
         /// How many bytes there are, at least one. Fewer than requested only at the end of the
         /// file.
         bytes: u64,
     },
     /// The file that [`Output::ReadChunk`] named is gone or damaged.
-    ChunkLost {
-        /// The peer for which it was to be read.
-        peer: Member,
-        /// The ticket of the [`Output::ReadChunk`].
-        ticket: u64,
-    },
+    ChunkLost { peer: Member, ticket: u64 },
     /// The answer to one [`Output::StoreChunk`]. If the chunk was damaged or there was no space for
     /// it, `has` shows that it is missing, and the core asks for it again.
     ChunkStored {
-        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
         /// How many bytes from the beginning of the file are stored.
         has: u64,
@@ -189,7 +178,6 @@ pub enum Input {
     /// [`Input::Applied`] everything that the state machine has applied. After it, the caller must
     /// carry out the outputs before it applies more, because [`Output::Install`] may be among them.
     SnapshotReceived {
-        /// The snapshot that was loaded.
         snapshot: SnapshotId,
         /// The configuration as of the snapshot's last entry, and its log index.
         configuration: (Index, Configuration),
@@ -198,7 +186,6 @@ pub enum Input {
     },
     /// The received snapshot is damaged and can't be used.
     SnapshotRefused {
-        /// The snapshot that is damaged.
         snapshot: SnapshotId,
         /// How many bytes from the beginning of the file are undamaged.
         has: u64,
@@ -217,7 +204,6 @@ pub enum Output {
     /// belongs to the proposal `token`. Without a token, the core itself has made it: a no-op
     /// without a payload, or a configuration.
     Proposed {
-        /// The token of the proposal.
         token: Option<Token>,
         /// Kind, id and log time of the entry.
         header: EntryHeader,
@@ -225,12 +211,7 @@ pub enum Output {
         configuration: Option<Box<Configuration>>,
     },
     /// The request `token` was refused and will never have an effect.
-    Refused {
-        /// The token of the request.
-        token: Token,
-        /// Why it was refused.
-        reason: Refusal,
-    },
+    Refused { token: Token, reason: Refusal },
     /// Drop the entries above `keep` from memory and put `batch` in their place.
     Extend {
         /// The last index that remains.
@@ -245,22 +226,17 @@ pub enum Output {
     /// Send a [`crate::model::Body::Append`] with the entries of `span`. They are in memory, or
     /// were just read for this peer.
     Replicate {
-        /// The receiver.
         to: Member,
-        /// The sender's term.
         term: Term,
         /// The id of the entry before the span.
         prev: LogId,
-        /// The leader's commit index.
         commit: Index,
-        /// The entries to send.
         span: Span,
     },
     /// Read entries for a peer that are no longer in memory, from `first` on. Read at least one,
     /// and no more than `max_bytes` unless the first is longer. There is one such read at a time
     /// for each peer. Answered by [`Input::LogRead`].
     ReadLog {
-        /// The peer for which to read.
         peer: Member,
         /// A number that grows with each read. Returned in [`Input::LogRead`].
         ticket: u64,
@@ -275,7 +251,6 @@ pub enum Output {
     Apply(Span),
     /// Answer the read `token` from the state machine once it has applied `index`.
     ReadAt {
-        /// The token of the read.
         token: Token,
         /// The commit index when the read was confirmed.
         index: Index,
@@ -285,7 +260,6 @@ pub enum Output {
     /// The members are already what [`Input::ChangeMembers`] asks for, or a change to them is under
     /// way.
     Unchanged {
-        /// The token of the request.
         token: Token,
         /// The log index of the configuration in force. It is committed.
         index: Index,
@@ -297,11 +271,9 @@ pub enum Output {
     /// peer. Tickets are shared with [`Output::ReadLog`]. Answered by [`Input::ChunkRead`] or
     /// [`Input::ChunkLost`].
     ReadChunk {
-        /// The peer for which to read.
         peer: Member,
         /// A number that grows with each read. Returned with the answer.
         ticket: u64,
-        /// The snapshot to read.
         snapshot: SnapshotId,
         /// The offset of the first byte in its file.
         offset: u64,
@@ -311,26 +283,20 @@ pub enum Output {
     },
     /// Send a [`crate::model::Body::Piece`] with the bytes that were just read for this peer.
     SendChunk {
-        /// The receiver.
         to: Member,
-        /// The sender's term.
         term: Term,
-        /// The snapshot that the bytes belong to.
         snapshot: SnapshotId,
         /// The offset of the first byte in its file.
         offset: u64,
-        /// How many bytes to send.
         bytes: u64,
     },
     /// Write these bytes to the file of the snapshot that is being received. Anything received of
     /// another snapshot may be deleted. Answered by [`Input::ChunkStored`].
     StoreChunk {
-        /// The snapshot that is being received.
         snapshot: SnapshotId,
         /// The offset of the bytes in the file. It is the end of the last chunk, or lower if that
         /// one was damaged.
         offset: u64,
-        /// The bytes to write.
         bytes: Bytes,
     },
     /// All bytes of this snapshot are stored. Verify the file, load the state and give the file its
@@ -408,7 +374,6 @@ impl From<ChangeRefusal> for Refusal {
     }
 }
 
-/// The role of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleKind {
     /// Follows a leader, or waits for one.

@@ -144,6 +144,7 @@ impl Raft {
         let interval = self.config.heartbeat_interval;
         let due = transfer.timeout_now_sent.is_none_or(|at| self.now >= at + interval);
         let progress = leading.peers.iter().find(|progress| progress.member == target);
+        // With a shorter log the target would lose the election.
         if due && progress.is_some_and(|progress| progress.matched == last) {
             transfer.timeout_now_sent = Some(self.now);
             leading.has_sent_timeout_now = true;

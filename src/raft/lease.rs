@@ -2,9 +2,8 @@
 //! for nobody else, no other leader can have committed anything.
 //!
 //! Each answer to a heartbeat carries a *lease grant*: how long from then on the member votes for
-//! nobody else. The leader counts the lease grant from the moment it sent the heartbeat, and relies
-//! on only a part of it, because clocks differ in speed. A lease grant holds across a restart: the
-//! hard state records how long it can be.
+//! nobody else. The leader counts it from the moment it sent the heartbeat, and relies on only a
+//! part, because clocks differ in speed. It holds across a restart: the hard state has its length.
 
 use std::time::Duration;
 
@@ -12,8 +11,7 @@ use super::core::Raft;
 use super::replication::Leading;
 use crate::model::Time;
 
-/// The leader doesn't rely on the last tenth of a lease grant. So a member's clock may run up to a
-/// tenth faster than its own.
+/// The leader ignores the last tenth of a grant, so a member's clock may run a tenth faster.
 const DRIFT: u32 = 10;
 
 /// How long the leader relies on a lease grant, by its own clock.
@@ -22,7 +20,7 @@ pub(super) fn relied_on(grant: Duration) -> Duration {
 }
 
 impl Raft {
-    /// The lease grant that this node gives with each answer to a leader.
+    /// How long a lease this node grants with each answer to a leader.
     const fn own_lease_grant(&self) -> Duration {
         match self.config.lease_reads {
             true => self.config.election_timeout,
@@ -47,6 +45,7 @@ impl Raft {
     /// The lease grant for an answer that is sent now.
     pub(super) fn lease_grant(&mut self) -> Duration {
         let grant = self.own_lease_grant();
+        // After a restart the node keeps only the promise that its hard state records.
         if grant > self.gates.durable_lease_grant() {
             return Duration::ZERO;
         }

@@ -20,7 +20,6 @@ use crate::model::{
     MemberInfo, MemberRole, NodeId,
 };
 
-/// Why a change of members was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeRefusal {
     /// The leader hasn't committed the first entry of its term yet.
@@ -30,7 +29,6 @@ pub enum ChangeRefusal {
     NotInTerm {
         /// The index of the first entry of its term.
         first: Index,
-        /// The leader's commit index.
         commit: Index,
     },
     /// The leader was elected less than an election timeout ago, and hasn't heard enough of the
@@ -39,7 +37,6 @@ pub enum ChangeRefusal {
     NotHeard {
         /// How many of them it has heard.
         live: usize,
-        /// How many voters there would be.
         voters: usize,
     },
     /// Another change is under way.
@@ -65,7 +62,6 @@ pub enum ChangeRefusal {
     NoLiveQuorum {
         /// How many of them were heard within an election timeout.
         live: usize,
-        /// How many voters there would be.
         voters: usize,
         /// How many of them are a majority.
         needed: usize,
@@ -90,13 +86,9 @@ pub enum ChangeRefusal {
     /// A member is neither a voter nor a learner.
     #[error("node {0} would be neither a voter nor a learner")]
     NoGoal(NodeId),
-    /// There would be too many members during the change. Members that are to be removed count
-    /// until it is over.
+    /// There would be too many members during the change, including those that are leaving.
     #[error("the change needs {members} seats, and at most {MAX_MEMBERS} are allowed")]
-    TooManyMembers {
-        /// How many members there would be.
-        members: usize,
-    },
+    TooManyMembers { members: usize },
 }
 
 impl Raft {

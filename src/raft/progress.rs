@@ -14,7 +14,6 @@ pub(super) struct Progress {
     pub(super) member: Member,
     /// The last index up to which the member's log equals the leader's and is durable.
     pub(super) matched: Index,
-    /// The next entry to send.
     pub(super) next: Index,
     pub(super) pace: Pace,
     pub(super) window: Window,
@@ -25,7 +24,6 @@ pub(super) struct Progress {
     pub(super) was_heard: bool,
     /// Whether the connection to the member has ended since it was last heard.
     pub(super) is_gone: bool,
-    /// Whether the member's present silence was reported.
     pub(super) is_silence_reported: bool,
     /// The latest heartbeat round that the member answered.
     pub(super) round: Round,
@@ -135,6 +133,7 @@ impl Progress {
     /// Returns whether the durable index has risen.
     pub(super) fn acknowledge(&mut self, matched: Index, durable: Index, now: Time) -> bool {
         let risen = durable > self.matched;
+        // Only durable entries count for a commit, and a late answer must not lower the index.
         self.matched = self.matched.max(durable);
         let goes_on = match self.pace {
             Pace::Probe { .. } => matched.next() >= self.next,
@@ -152,6 +151,7 @@ impl Progress {
             self.next = self.next.max(matched.next());
         }
         self.next = self.next.max(self.matched.next());
+        // Freed by what has arrived, not by what is durable: sending needn't wait for a sync.
         self.window.free(matched.max(self.matched), now);
         risen
     }

@@ -13,7 +13,6 @@ pub(super) struct Voters {
     incoming: Option<Vec<Option<Member>>>,
 }
 
-/// The state of a vote.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Tally {
     Won,
@@ -47,6 +46,7 @@ impl Voters {
                 *slot = voter.map_or(lowest, &value_of);
             }
             values.sort_unstable_by(|one, other| other.cmp(one));
+            // In descending order, the values up to this one are the smallest majority.
             values.get(set.len() / 2).copied().unwrap_or(lowest)
         });
         reached.min().unwrap_or(lowest)

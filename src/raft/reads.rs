@@ -188,7 +188,6 @@ impl Raft {
         contact.is_some_and(|contact| contact.is_none_or(|contact| contact.is_connected))
     }
 
-    /// The leader that this node follows.
     fn follows(&self) -> Option<Member> {
         match &self.role {
             Role::Follower(Following { leader, .. }) => *leader,

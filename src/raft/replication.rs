@@ -24,11 +24,9 @@ pub(super) struct Leading {
     pub(super) peers: Vec<Progress>,
     /// The index of the first entry of this leader's term, its no-op.
     pub(super) term_start: Index,
-    /// The latest heartbeat round.
     pub(super) round: Round,
     /// When the latest rounds began.
     rounds: VecDeque<(Round, Time)>,
-    /// Whether a heartbeat is due.
     beat: bool,
     /// Reads that wait for a round, ordered by round.
     pub(super) reads: VecDeque<WaitingRead>,
@@ -197,6 +195,7 @@ impl Raft {
             progress.round = progress.round.max(round);
             if let Some((_, begun)) = leading.rounds.iter().find(|(timed, _)| *timed == round) {
                 progress.round_trip = Some(now.since(*begun));
+                // From the round's start: the member's promise began later, but nobody knows when.
                 let until = *begun + relied_on(grant);
                 progress.granted_until = progress.granted_until.max(until);
             }

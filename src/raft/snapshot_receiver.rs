@@ -78,6 +78,7 @@ impl Raft {
             Coverage::Contradicts => {
                 return self.dropped(from, "a snapshot contradicts what is committed or matched");
             }
+            // A snapshot covers only committed entries, so its end is a commit index, too.
             Coverage::Held => self.matched_to(last, last),
             Coverage::Missing => {}
         }
@@ -262,6 +263,7 @@ impl Raft {
         }
         let last = offered.snapshot.last.index;
         let reply = if last <= commit {
+            // The leader counts `Done` as an acknowledgement, so the entries must be durable.
             if durable.min(following.matched) < last {
                 return;
             }

@@ -31,7 +31,6 @@ pub(super) struct SnapshotSending {
     pub(super) snapshot: SnapshotId,
     /// How many bytes the member has stored.
     pub(super) has: u64,
-    /// How many bytes were sent.
     pub(super) sent: u64,
     stage: Stage,
     /// When the member last stored more bytes. `None` before its first answer.
@@ -183,6 +182,7 @@ impl Raft {
     fn awaited_chunk(&mut self, peer: Member, ticket: u64) -> Option<SnapshotSending> {
         let Role::Leader(leading) = &mut self.role else { return None };
         let progress = leading.peer_mut(peer)?;
+        // The transfer was restarted or given up while the disk was reading.
         if progress.reading != Some(ticket) {
             return None;
         }

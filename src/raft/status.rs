@@ -24,7 +24,6 @@ pub struct Memory {
     pub uncommitted_bytes: u64,
 }
 
-/// The stage of a change of members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeStage {
     /// The last configuration of the change is in force, but this node doesn't know it to be
@@ -39,11 +38,9 @@ pub enum ChangeStage {
 /// What a leader knows of another member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
-    /// The member that this is about.
     pub member: Member,
     /// The last index up to which its log equals the leader's and is durable.
     pub matched: Index,
-    /// The next entry to send.
     pub next: Index,
     /// Bytes in flight, of entries or of a snapshot.
     pub inflight_bytes: u64,
@@ -59,22 +56,17 @@ pub struct PeerStatus {
     pub caught_up: bool,
 }
 
-/// The state of the core.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
-    /// The present role.
     pub role: RoleKind,
-    /// The present term.
     pub term: Term,
     /// The candidate that got this node's vote in the term.
     pub vote: Option<Member>,
-    /// The leader, if it is known.
     pub leader: Option<Member>,
     /// Whether this node votes in the configuration in force.
     pub voter: bool,
     /// The id of the entry before the first one of the log.
     pub base: LogId,
-    /// The id of the last entry.
     pub last: LogId,
     /// The last index that is durable on this node.
     pub durable: Index,
@@ -86,9 +78,7 @@ pub struct Status {
     pub snapshots: Vec<SnapshotId>,
     /// The snapshot that is being received, and how many bytes of it are stored.
     pub receiving: Option<(SnapshotId, u64)>,
-    /// See [`Raft::log_time`].
     pub log_time: LogTime,
-    /// The configuration in force, with its log index.
     pub configuration: (Index, Configuration),
     /// The stage of the current change of members, if there is one.
     pub change: Option<ChangeStage>,
@@ -118,13 +108,11 @@ impl Raft {
         self.gates.hard_state()
     }
 
-    /// The term, and its leader if known.
     #[must_use]
     pub const fn term_and_leader(&self) -> (Term, Option<Member>) {
         (self.gates.term(), self.leader())
     }
 
-    /// The configuration in force and its log index.
     #[must_use]
     pub fn configuration(&self) -> (Index, &Configuration) {
         (self.configurations.index(), self.configurations.current())
@@ -170,7 +158,6 @@ impl Raft {
         self.log.base()
     }
 
-    /// The id of the last entry of the log.
     #[must_use]
     pub fn last(&self) -> LogId {
         self.log.last()

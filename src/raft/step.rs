@@ -31,6 +31,8 @@ impl Raft {
             Body::PreVote { candidate_term, last } => {
                 return self.on_pre_vote(from, candidate_term, last);
             }
+            // Dropped before its term is adopted, so that a removed or partitioned node can't
+            // depose a working leader (dissertation, section 4.2.3).
             Body::Vote { transfer: false, .. }
                 if term > self.gates.term() && self.has_heard_leader()
                     || term == self.gates.term() && self.has_granted_lease() =>
@@ -118,6 +120,7 @@ impl Raft {
                 progress.reset(base, None);
             }
         } else if peer != self.config.me && self.configurations.current().member(peer).is_some() {
+            // A candidate's earlier request may have been lost with the last connection.
             self.request_vote(peer);
         }
         if self.leader() == Some(peer) {
@@ -125,7 +128,6 @@ impl Raft {
         }
     }
 
-    /// Whether there is a connection to this member.
     pub(super) fn is_connected(&self, peer: Member) -> bool {
         self.contacts.get(&peer).is_some_and(|contact| contact.is_connected)
     }

@@ -39,7 +39,6 @@ impl Timers {
         due
     }
 
-    /// The earliest deadline.
     pub(super) fn next(&self) -> Option<Time> {
         self.0.iter().flatten().min().copied()
     }

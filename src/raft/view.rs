@@ -209,7 +209,6 @@ impl LogView {
         Some(index)
     }
 
-    /// The runs of terms, in order.
     pub(super) const fn runs(&self) -> &VecDeque<TermRun> {
         &self.runs
     }

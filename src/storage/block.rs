@@ -12,7 +12,6 @@ pub(super) const BLOCK_HEAD_BYTES: usize = 64;
 /// Combined with the salt of a segment, this marks the heads of its blocks.
 const MARK: u64 = u64::from_le_bytes(*b"RAFTBLOK");
 
-/// The fields of a block's head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BlockHead {
     /// Where the head begins in the file.
@@ -21,7 +20,6 @@ pub(super) struct BlockHead {
     pub(super) before: LogId,
     /// The number of entries; 0 in a mark.
     pub(super) count: u32,
-    /// The length of the entries in bytes.
     pub(super) length: u32,
     /// Everything in this file before this offset was durable when the block was written.
     pub(super) watermark: u64,
@@ -66,7 +64,6 @@ impl BlockHead {
         })
     }
 
-    /// Where the entries begin.
     pub(super) fn entries_at(&self) -> u64 {
         self.offset + BLOCK_HEAD_BYTES as u64
     }
@@ -76,7 +73,6 @@ impl BlockHead {
         self.entries_at() + u64::from(self.length)
     }
 
-    /// The index of the block's last entry.
     pub(super) fn last_index(&self) -> Index {
         self.before.index + u64::from(self.count)
     }

@@ -16,7 +16,6 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-/// How a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
     /// An existing file, for reading.
@@ -32,7 +31,6 @@ pub enum Access {
 
 /// A file system.
 pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
-    /// An open file.
     type File: DiskFile;
     /// The lock that keeps a directory for this process. Dropping it releases the lock.
     type Lock: fmt::Debug + Send + Sync + 'static;
@@ -43,13 +41,11 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     /// The names in a directory, sorted.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
-    /// Opens a file.
     fn open(&self, path: &Path, access: Access) -> io::Result<Self::File>;
 
     /// Renames a file within its directory. An existing file of the new name is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the names in a directory durable.
@@ -66,18 +62,15 @@ pub trait Disk: Clone + fmt::Debug + Send + Sync + 'static {
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 }
 
-/// An open file.
 pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// A mapping of a file for writing.
     type Region: Region;
 
-    /// The file's length in bytes.
     fn length(&self) -> io::Result<u64>;
 
     /// Fills `buffer` from `offset` on. `UnexpectedEof` if the file ends before that.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
-    /// Writes all of `bytes` at `offset`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
     /// Extends the file to `length` bytes of zeros and reserves the space for them on the disk, so

@@ -22,7 +22,6 @@ pub enum StorageError {
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The error of the operating system.
         source: io::Error,
     },
     /// There is no room for another segment or snapshot. Nothing is lost, and the same work can be
@@ -37,7 +36,6 @@ pub enum StorageError {
         path: PathBuf,
         /// How many bytes it was to hold.
         bytes: u64,
-        /// The error of the operating system.
         source: io::Error,
     },
     /// Another process uses the directory.
@@ -45,10 +43,7 @@ pub enum StorageError {
         "{}: another process uses this directory; nothing was changed: stop that process first",
         path.display()
     )]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// Bytes that were durable have changed.
     #[error(transparent)]
     Corrupt(Box<Corruption>),
@@ -59,7 +54,6 @@ pub enum StorageError {
         path.display()
     )]
     Newer {
-        /// The file.
         path: PathBuf,
         /// Which part of the file.
         what: &'static str,
@@ -75,7 +69,6 @@ pub enum StorageError {
         path.display()
     )]
     OtherNode {
-        /// The directory.
         path: PathBuf,
         /// The node that it belongs to.
         found: NodeId,
@@ -91,21 +84,16 @@ pub enum StorageError {
         path.display()
     )]
     Foreign {
-        /// The directory.
         path: PathBuf,
         /// The name of a file that was found in it.
         name: String,
     },
     /// There is no data directory at this path.
     #[error("{}: not the data directory of a node: it has no identity file", path.display())]
-    NoDirectory {
-        /// The path.
-        path: PathBuf,
-    },
+    NoDirectory { path: PathBuf },
     /// The directory has changed since a new epoch was planned.
     #[error("{}: {what}; nothing was changed here", path.display())]
     Changed {
-        /// The directory.
         path: PathBuf,
         /// What differs.
         what: String,
@@ -135,13 +123,11 @@ pub const COME_IN_ANEW: &str = "start the node with --join and a new, empty data
 /// Damage that was found, and the entries that it affects.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct Corruption {
-    /// The data directory.
     pub directory: PathBuf,
     /// The damaged file, relative to the directory.
     pub file: PathBuf,
     /// Where in the file the damage begins.
     pub offset: u64,
-    /// What is wrong.
     pub what: String,
     /// The entries that can't be read, as far as they are known: the first, and the last if
     /// something names it.
@@ -168,7 +154,6 @@ pub enum ErrorClass {
 }
 
 impl StorageError {
-    /// What kind of error it is.
     #[must_use]
     pub const fn class(&self) -> ErrorClass {
         match self {

@@ -28,7 +28,6 @@ const MAX_READ_BYTES: u64 = 4 * MAX_ENTRY_BYTES as u64;
 #[derive(Debug)]
 pub struct FileWorker<D: Disk> {
     shared: Arc<Shared<D>>,
-    /// The spare that is being filled.
     spare: Option<Spare<D>>,
     reader: EntryReader<D>,
     snapshots: SnapshotWorker<D>,

@@ -14,10 +14,8 @@ use super::layout::Layout;
 use super::page::{MAX_COUNTER, PAGE_BYTES, PageFault, PageKind, bounded, counter};
 use super::{Access, Corruption, Disk, DiskFile, StorageError};
 
-/// The page format of the hard state.
 pub(super) const PAGE: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
 
-/// The length of the file.
 pub(super) const FILE_BYTES: usize = 65_536;
 
 /// The offsets of the two copies. They are so far apart that they share no block of the device.
@@ -35,11 +33,9 @@ const MAX_RAISED: u64 = MAX_COUNTER / 2;
 pub struct Floor {
     /// The ordinal of the segment; 0 before there is one.
     pub ordinal: u64,
-    /// The offset in that segment.
     pub offset: u64,
 }
 
-/// The fields of the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Record {
     /// Rises by one with each change.
@@ -100,12 +96,11 @@ impl Record {
     }
 }
 
-/// The duration in milliseconds, rounded up.
 fn milliseconds(duration: Duration) -> u32 {
+    // Rounded up, so that a restarted node never keeps a lease grant for less than it promised.
     u32::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
-/// What was read from the file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordFound {
     /// The copy with the higher sequence.

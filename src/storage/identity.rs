@@ -8,7 +8,6 @@ use super::layout::Layout;
 use super::page::{PAGE_BYTES, PageFault, PageKind};
 use super::{Access, Corruption, Disk, DiskFile, StorageError};
 
-/// The page format of the identity.
 pub(super) const PAGE: PageKind = PageKind { magic: "RAFTIDEN", format: 1 };
 
 /// The length of the file: two copies of one page.
@@ -20,7 +19,6 @@ pub(super) const FORMED: u16 = 1;
 /// The node and the cluster that a data directory belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The node.
     pub node: NodeId,
     /// The identity of the data directory itself, drawn when it was formatted.
     pub incarnation: Incarnation,
@@ -62,7 +60,6 @@ impl Identity {
         Ok(Identity { node, incarnation, cluster })
     }
 
-    /// The file's contents.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
         self.put(&mut body);
@@ -75,7 +72,6 @@ impl Identity {
     }
 }
 
-/// What was read from the file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdentityFound {
     pub(super) identity: Identity,

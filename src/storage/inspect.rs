@@ -29,13 +29,11 @@ pub struct Inspection<D: Disk> {
 pub struct Meta {
     /// The node and the cluster that it belongs to.
     pub identity: Identity,
-    /// Term and vote.
     pub hard_state: HardState,
     /// How often the node was started.
     pub boot: Boot,
     /// The log is known to be durable up to this position.
     pub floor: Floor,
-    /// Whether the last stop was a clean one.
     pub clean: bool,
     /// Which copies of the hard state are good, in the order of the file.
     pub hard_state_copies: [bool; 2],
@@ -48,36 +46,25 @@ pub struct Meta {
 pub struct StoredEntry {
     /// Kind, id and time.
     pub header: EntryHeader,
-    /// The bytes after the header.
     pub payload: Bytes,
-    /// The checksum in the header.
     pub checksum: u32,
-    /// The length of the encoded entry.
     pub encoded_bytes: u32,
-    /// The segment's file name.
     pub segment: String,
-    /// The offset of the entry in the segment.
     pub offset: u64,
-    /// Whether it is the last entry of its block.
     pub ends_block: bool,
 }
 
-/// What is known about one segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentSummary {
-    /// Its file name.
     pub name: String,
-    /// Its ordinal.
     pub ordinal: u64,
     /// The last entry of the log when the segment was made.
     pub before: LogId,
     /// Whether the segment voids all earlier ones.
     pub reset: bool,
-    /// The length of the file.
     pub file_bytes: u64,
     /// The end of the last whole block.
     pub end: u64,
-    /// The number of whole blocks.
     pub blocks: u64,
     /// The first and last index of its entries, including replaced ones.
     pub entries: Option<(Index, Index)>,
@@ -96,14 +83,12 @@ pub enum Integrity {
     Corrupt,
 }
 
-/// The result of a verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Verification {
     /// The worst of the findings.
     pub verdict: Integrity,
     /// The first and last entry of the log.
     pub entries: Option<(Index, Index)>,
-    /// The segments, in order.
     pub segments: Vec<SegmentSummary>,
     /// Everything that isn't as it should be.
     pub findings: Vec<Finding>,
@@ -125,7 +110,6 @@ pub enum Finding {
 const LIVE_READS: usize = 4;
 
 impl<D: Disk> Inspection<D> {
-    /// Opens the directory at `path` for reading.
     pub fn open(disk: D, path: &Path) -> Result<Inspection<D>, StorageError> {
         let layout = Layout::new(path);
         let live =

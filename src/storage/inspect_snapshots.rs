@@ -9,10 +9,8 @@ use super::layout::{SNAPSHOT, snapshot_name};
 use super::snapshot;
 use super::{Disk, SnapshotFault, SnapshotFile, SnapshotHead, StorageError};
 
-/// The file of a snapshot in a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredSnapshot {
-    /// The file's name.
     pub name: String,
     /// The last entry that the snapshot covers, according to the name.
     pub last: LogId,

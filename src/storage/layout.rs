@@ -18,7 +18,6 @@ pub(super) struct Layout {
 /// The suffix of unfinished files. The next start removes them.
 pub(super) const UNFINISHED: &str = ".tmp";
 
-/// The suffix of segments.
 const SEGMENT: &str = ".seg";
 
 /// The suffixes of complete snapshots, of snapshots that are being received, and of damaged
@@ -101,7 +100,6 @@ impl Layout {
     }
 }
 
-/// The file name of a segment.
 pub(super) fn segment_name(ordinal: u64, first: Index) -> String {
     format!("{ordinal:016x}-{:020}{SEGMENT}", first.0)
 }

@@ -16,7 +16,6 @@ pub(super) const EXTENT_BYTES: u64 = 65_536;
 pub(super) struct Extent {
     pub(super) first: Index,
     pub(super) last: Index,
-    /// The segment's ordinal.
     pub(super) ordinal: u64,
     /// Where the extent begins: at the head of a block or at an entry.
     pub(super) offset: u64,
@@ -25,7 +24,6 @@ pub(super) struct Extent {
     /// Whether it begins at the head of a block. It may then contain several whole blocks;
     /// otherwise it ends within its block.
     pub(super) at_head: bool,
-    /// Whether its end is the end of a block.
     pub(super) ends_block: bool,
     /// Whether the log was cut within this extent. Nothing may be added to it then.
     pub(super) cut: bool,
@@ -35,7 +33,6 @@ pub(super) struct Extent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentPlace {
     pub(super) head: SegmentHead,
-    /// The end of its last block.
     pub(super) end: u64,
     /// The lowest index after which its head or one of its blocks continues the log.
     pub(super) lowest_before: Index,
@@ -69,7 +66,6 @@ pub(super) struct BlockPlace {
     pub(super) last: LogId,
     /// The terms of its entries, each with its first index. Empty without entries.
     pub(super) runs: Vec<TermRun>,
-    /// The places of its entries.
     pub(super) extents: Vec<Extent>,
 }
 
@@ -242,7 +238,6 @@ impl LogMap {
         wanted.take(limit).copied().collect()
     }
 
-    /// The head of the segment with this ordinal.
     pub(super) fn head(&self, ordinal: u64) -> Option<SegmentHead> {
         let at = self.segments.partition_point(|segment| segment.head.ordinal < ordinal);
         let segment = self.segments.get(at)?;

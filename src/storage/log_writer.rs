@@ -35,7 +35,7 @@ impl<D: Disk> LogWriter<D> {
     ///
     /// After an error of class [`NoSpace`](ErrorClass::NoSpace) only the hard state has changed. It
     /// always has space, so it is durable. The caller may give the same work again, also with a
-    /// newer hard state. The exception is [`LogWork::Refound`], which may be half done: the process
+    /// newer hard state. The exception is [`LogWork::Rebootstrap`], which may be half done: the process
     /// must then exit. After any other error the process must exit, too, and every further call
     /// fails.
     ///
@@ -54,7 +54,7 @@ impl<D: Disk> LogWriter<D> {
             }
             LogWork::Mark => self.mark().map(|()| LogDone::Marked),
             LogWork::Reset { seq, hard_state, base } => self.reset(seq, hard_state, base),
-            LogWork::Refound { bootstrap } => self.refound(&bootstrap),
+            LogWork::Rebootstrap { bootstrap } => self.rebootstrap(&bootstrap),
             LogWork::Stop => self.stop(),
         };
         match done {
@@ -63,6 +63,8 @@ impl<D: Disk> LogWriter<D> {
                 Ok(LogReport { done, overhead, spares_wanted: self.shared.spares_wanted() })
             }
             Err(error) => {
+                // After a failed write or sync nobody knows what is on the disk: Linux may mark the
+                // pages as clean, so that a second sync succeeds without writing them.
                 self.ended = error.class() != ErrorClass::NoSpace;
                 Err(error)
             }
@@ -87,6 +89,7 @@ impl<D: Disk> LogWriter<D> {
         self.check(hard_state, keep, batches);
         let last = self.shared.map().last();
         let bytes = batches.iter().map(|batch| batch.bytes_len() as u64).sum();
+        // Nothing is overwritten: a block without entries cuts the log.
         let appends = !batches.is_empty() || keep != last;
         self.save(hard_state)?;
         // Whatever can fail for lack of space comes before the log is changed.
@@ -218,7 +221,7 @@ impl<D: Disk> LogWriter<D> {
         Ok(LogDone::Written { seq, bytes: 0, rotated })
     }
 
-    fn refound(&mut self, bootstrap: &BootstrapEntry) -> Result<LogDone, StorageError> {
+    fn rebootstrap(&mut self, bootstrap: &BootstrapEntry) -> Result<LogDone, StorageError> {
         {
             let map = self.shared.map();
             let (base, last, terms) = (map.base(), map.last(), map.runs().len() as u64);

@@ -85,7 +85,6 @@ acknowledged is on disk, nothing later is: look at the kernel's log; exit 74\n";
 /// How long the message may wait for standard error to accept it.
 const READER_PATIENCE: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
-/// The exit code of a disk error.
 const EXIT_DISK: i32 = 74;
 
 /// Makes the process exit with code 74 and one line on standard error if a store into a mapping

@@ -20,13 +20,11 @@ struct Names {
     locked: BTreeSet<PathBuf>,
 }
 
-/// A file in memory.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFile {
     bytes: Arc<Mutex<Vec<u8>>>,
 }
 
-/// The bytes of a file in memory.
 #[derive(Debug)]
 pub struct MemoryRegion {
     file: MemoryFile,

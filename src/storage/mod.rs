@@ -4,8 +4,6 @@
 //!
 //! The formats are described byte by byte in `docs/file-formats.md`.
 //!
-//! Public only for the programs and tests of this project: any version may change it.
-//!
 //! - [`Directory::open`] opens a data directory: it formats an empty one and recovers the log.
 //! - [`Unformed::bootstrap`] stores the first entry of a cluster, [`Unformed::restore`] the state that
 //!   a restored cluster begins with.

@@ -11,7 +11,6 @@ use super::segment::{FIRST_BLOCK, NewSegment, SegmentHead};
 use super::shared::{Shared, Spare};
 use super::{Access, Disk, DiskFile, Region, StorageError};
 
-/// The segment that is being written.
 #[derive(Debug)]
 pub(super) struct OpenSegment<D: Disk> {
     pub(super) head: SegmentHead,
@@ -21,7 +20,6 @@ pub(super) struct OpenSegment<D: Disk> {
     bytes: u64,
     /// The end of the last block.
     end: u64,
-    /// How many blocks it has.
     blocks: u64,
     /// Everything before this offset is durable.
     durable: u64,
@@ -97,6 +95,7 @@ impl<D: Disk> OpenSegment<D> {
             .disk
             .rename(&spare.path, &path)
             .map_err(StorageError::disk("rename", &spare.path))?;
+        // A rename is durable only after a sync of the directory.
         shared.disk.sync_directory(log).map_err(StorageError::disk("sync", log))?;
         Ok((segment, block))
     }
@@ -125,12 +124,10 @@ impl<D: Disk> OpenSegment<D> {
         })
     }
 
-    /// The end of the last block.
     pub(super) fn end(&self) -> u64 {
         self.end
     }
 
-    /// The length of its blocks on average.
     pub(super) fn mean_block_bytes(&self) -> u64 {
         self.end.saturating_sub(FIRST_BLOCK) / self.blocks.max(1)
     }
@@ -159,6 +156,7 @@ impl<D: Disk> OpenSegment<D> {
             before,
             count: u32::try_from(count).expect("a write has less than 4 GiB"),
             length: u32::try_from(length).expect("a write has less than 4 GiB"),
+            // Lets a recovery tell damage before this offset from a torn write.
             watermark: self.durable,
         };
         assert!(self.fits(length as u64), "a block is written where it fits");

@@ -13,7 +13,6 @@ pub struct OpenOptions {
     pub seed: u64,
     /// The length of a segment in bytes, a multiple of 4 KiB.
     pub segment_bytes: u64,
-    /// Whether each block is synced.
     pub sync: SyncMode,
     /// Free bytes that spares and snapshots must leave on the file system.
     pub min_free_bytes: u64,

@@ -6,7 +6,6 @@
 
 use crate::model::{ByteReader, Malformed};
 
-/// The length of a page.
 pub(super) const PAGE_BYTES: usize = 4096;
 
 /// Where the fields of the page's own kind begin.

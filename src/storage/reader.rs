@@ -15,12 +15,9 @@ use super::{Access, Corruption, Disk, DiskFile, StorageError};
 /// How many files are kept open.
 const OPEN_FILES: usize = 8;
 
-/// The place of an entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryPlace {
-    /// The offset of the entry in its segment.
     pub(super) offset: u64,
-    /// Whether it is the last entry of its block.
     pub(super) ends_block: bool,
 }
 

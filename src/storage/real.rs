@@ -16,7 +16,6 @@ use super::{Access, Disk, DiskFile};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
-/// A file of the machine's file system.
 #[derive(Debug)]
 pub struct RealFile {
     file: File,
@@ -59,6 +58,7 @@ impl Disk for RealDisk {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             other => other?,
         }
+        // Otherwise a power cut could lose the directory with all that was synced in it.
         self.sync_directory(above)
     }
 
@@ -138,6 +138,7 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let system = rustix::fs::statvfs(path)?;
+        // Not `f_bfree`, which includes the blocks that are reserved for root.
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
     }
 }
@@ -193,6 +194,7 @@ impl RealFile {
         let skip = (offset - start) as usize;
         let wanted = skip + buffer.len();
         let length = wanted.next_multiple_of(DIRECT_ALIGNMENT);
+        // A `Vec` may begin at any address, so it needs room to shift to an aligned one.
         if room.len() < length + DIRECT_ALIGNMENT {
             room.resize(length + DIRECT_ALIGNMENT, 0);
         }

@@ -49,7 +49,6 @@ pub(super) struct Hole {
     pub(super) ordinal: u64,
     /// The name of the file, if it exists.
     pub(super) name: Option<String>,
-    /// The segment's head, if it is good.
     pub(super) head: Option<SegmentHead>,
 }
 
@@ -74,7 +73,6 @@ impl LogFound {
     }
 }
 
-/// A segment that was read.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentRead {
     pub(super) name: String,
@@ -89,7 +87,6 @@ pub(super) struct SegmentRead {
     pub(super) entries: Option<(Index, Index)>,
 }
 
-/// The name and the head of a segment.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     pub(super) name: String,

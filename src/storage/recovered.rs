@@ -19,11 +19,8 @@ use super::{Disk, FileWorker, LoadedSnapshot, LogWriter, RecoveryReport, Storage
 pub struct Recovered<D: Disk> {
     /// The node and the cluster that the directory belongs to.
     pub identity: Identity,
-    /// The id of the cluster.
     pub cluster: ClusterId,
-    /// The cluster's epoch.
     pub epoch: Epoch,
-    /// The bootstrap entry, the first one of the cluster.
     pub bootstrap: BootstrapEntry,
     /// What the core begins with.
     pub restored: Restored,
@@ -35,7 +32,6 @@ pub struct Recovered<D: Disk> {
     pub permissions: PermissionEntries,
     /// Bytes that the log takes on disk.
     pub log_bytes: u64,
-    /// How many segments there are.
     pub segments: usize,
     /// What the start found and did.
     pub report: RecoveryReport,
@@ -45,7 +41,6 @@ pub struct Recovered<D: Disk> {
     pub files: FileWorker<D>,
 }
 
-/// The parts that a [`Recovered`] is made of.
 pub(super) struct RecoveredParts<D: Disk> {
     pub(super) shared: Shared<D>,
     pub(super) hard_state: HardStateFile<D>,

@@ -7,7 +7,6 @@ use crate::model::{Index, SnapshotId};
 pub struct RecoveryReport {
     /// Whether the last stop was a clean one, with everything noted as durable.
     pub clean: bool,
-    /// The number of segments that were read.
     pub segments_read: usize,
     /// The number of entries that the log holds.
     pub entries: u64,
@@ -24,7 +23,6 @@ pub struct RecoveryReport {
 /// The unfinished end of a log, left by a crash. Nothing in it was ever acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TornTail {
-    /// The segment's file name.
     pub segment: String,
     /// The offset at which the last whole block ends.
     pub offset: u64,

@@ -19,20 +19,15 @@ use super::{DiskFile, StorageError};
 /// How many bytes are read at once.
 const READ_BYTES: usize = 1 << 20;
 
-/// A whole block.
 #[derive(Debug)]
 pub(super) struct BlockFound {
     pub(super) place: BlockPlace,
-    /// The log time of its last entry.
     pub(super) last_time: Option<LogTime>,
-    /// The configurations in it.
     pub(super) configurations: Vec<(Index, Configuration)>,
     pub(super) permissions: PermissionEntries,
-    /// The bootstrap entry, if it is in it.
     pub(super) bootstrap: Option<BootstrapEntry>,
 }
 
-/// The contents of a segment.
 #[derive(Debug)]
 pub(super) struct SegmentScan {
     /// The whole blocks, up to the first place where there is none.
@@ -69,9 +64,7 @@ pub(super) enum Fault {
     Entries {
         /// The first and last entry of the block.
         entries: Option<(Index, Index)>,
-        /// The offset at which the fault begins.
         offset: u64,
-        /// What is wrong.
         what: String,
         /// Whether it is certainly damage: no interrupted write leaves a block in this state.
         certain: bool,
@@ -211,8 +204,10 @@ fn read_block<F: DiskFile>(
             [a, b, c, d] => u32::from_le_bytes([*a, *b, *c, *d]) as usize,
             _ => return fault(at, "its entries end too early".to_owned(), true),
         };
+        // The length isn't verified yet, so it must not decide alone how much is read.
         let entry = match EntryRef::read(window.get(at, left.min(length).min(MAX_ENTRY_BYTES))?) {
             Ok(entry) => entry,
+            // Not a fault, which could be cut off as a torn write: a newer version has written it.
             Err(EntryError::Format(found)) => {
                 let (found, supported) = (u16::from(found), u16::from(ENTRY_FORMAT));
                 let (path, what) = (window.path.clone(), "an entry");
@@ -272,7 +267,6 @@ impl BlockFound {
         Ok(())
     }
 
-    /// The highest term in the block.
     pub(super) fn term(&self) -> Term {
         self.place.last.term
     }

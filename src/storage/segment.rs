@@ -8,10 +8,8 @@ use super::identity::Identity;
 use super::layout::segment_name;
 use super::page::{PAGE_BYTES, PageFault, PageKind, counter};
 
-/// The page format of segment heads.
 pub(super) const PAGE: PageKind = PageKind { magic: "RAFTSEGM", format: 1 };
 
-/// The offset of the first block.
 pub(super) const FIRST_BLOCK: u64 = PAGE_BYTES as u64;
 
 /// Blocks written by this program begin at multiples of this: the size of a sector.
@@ -23,7 +21,6 @@ pub(super) const BLOCK_ALIGNMENT: u32 = 512;
 /// The flag of a page whose segment voids all segments with lower ordinals.
 const RESET: u16 = 2;
 
-/// The fields of a segment's head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentHead {
     /// The node and the cluster that the log belongs to.
@@ -74,7 +71,6 @@ impl SegmentHead {
         Ok(SegmentHead { identity, ordinal, before, salt, file_bytes, alignment, reset })
     }
 
-    /// The name of the file.
     pub(super) fn file_name(&self) -> String {
         segment_name(self.ordinal, self.before.index + 1)
     }
@@ -98,7 +94,6 @@ pub(super) struct NewSegment {
 }
 
 impl NewSegment {
-    /// The head of the segment in a file of this length.
     pub(super) fn head(self, seed: u64, file_bytes: u64) -> SegmentHead {
         let NewSegment { identity, ordinal, before, reset, boot } = self;
         let (salt, alignment) = (salt(seed, boot.0, ordinal), BLOCK_ALIGNMENT);

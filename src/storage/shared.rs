@@ -12,7 +12,6 @@ use super::log_map::LogMap;
 use super::segment::FIRST_BLOCK;
 use super::{Access, Disk, DiskFile, Region, StorageError, SyncMode};
 
-/// How many spares are kept ready.
 const SPARES: usize = 2;
 
 /// The length of the segments of a new log, unless `SegmentSize` is less.
@@ -37,7 +36,6 @@ pub(super) struct Shared<D: Disk> {
     pub(super) sync: SyncMode,
     pub(super) seed: u64,
     map: Mutex<LogMap>,
-    /// The spares that are ready for use.
     shelf: Mutex<Vec<Spare<D>>>,
     void: Mutex<Vec<PathBuf>>,
     next_spare: AtomicU64,
@@ -90,7 +88,6 @@ impl<D: Disk> Shared<D> {
         self.map.lock().expect("nothing panics while it holds the map")
     }
 
-    /// The cluster that the log belongs to.
     pub(super) fn cluster(&self) -> Option<(ClusterId, Epoch)> {
         self.map().segments().back().and_then(|last| last.head.identity.cluster)
     }
@@ -104,7 +101,6 @@ impl<D: Disk> Shared<D> {
         self.void.lock().expect("nothing panics while it holds the list")
     }
 
-    /// How many spares are missing.
     pub(super) fn spares_wanted(&self) -> usize {
         SPARES.saturating_sub(self.shelf().len())
     }

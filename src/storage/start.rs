@@ -69,7 +69,6 @@ pub(super) fn open<D: Disk>(
     finish(parts, Checked { found, record, log, snapshots, chosen })
 }
 
-/// Locks the directory for this process.
 pub(super) fn lock<D: Disk>(disk: &D, layout: &Layout) -> Result<D::Lock, StorageError> {
     disk.lock(&layout.lock).map_err(|source| match source.kind() {
         io::ErrorKind::WouldBlock => StorageError::InUse { path: layout.root.clone() },

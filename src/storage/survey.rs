@@ -21,7 +21,6 @@ pub struct Survey {
     pub runs: Vec<TermRun>,
     /// The last entry; `base` if there are none.
     pub last: LogId,
-    /// The log time of the last entry.
     pub last_time: LogTime,
     /// The configuration in force, and the index of the entry that holds it; `None` if the node
     /// is part of no cluster.

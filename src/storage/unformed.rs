@@ -39,7 +39,6 @@ pub struct Beginning {
     pub last: LogId,
     /// The log time of that entry.
     pub time: LogTime,
-    /// The state as the payload of a snapshot.
     pub source: Box<dyn SnapshotSource>,
     /// The state, already loaded.
     pub sink: Box<dyn SnapshotSink>,

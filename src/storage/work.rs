@@ -37,10 +37,7 @@ pub enum LogWork {
     },
     /// Replace the bootstrap entry, and remove everything after it, which is at most one entry of
     /// each term. Term and vote stay.
-    Refound {
-        /// The new bootstrap entry.
-        bootstrap: BootstrapEntry,
-    },
+    Rebootstrap { bootstrap: BootstrapEntry },
     /// The node stops: durably note that everything is durable.
     Stop,
 }
@@ -48,7 +45,6 @@ pub enum LogWork {
 /// What [`LogWriter::perform`](super::LogWriter::perform) did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogReport {
-    /// What became durable.
     pub done: LogDone,
     /// How many bytes the log has grown by, apart from entries: heads, and gaps between blocks.
     pub overhead: u64,
@@ -57,12 +53,10 @@ pub struct LogReport {
     pub spares_wanted: usize,
 }
 
-/// What became durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogDone {
     /// The write with this number, and all earlier ones.
     Written {
-        /// The number of the write.
         seq: WriteSeq,
         /// The length of its entries in bytes.
         bytes: u64,
@@ -100,7 +94,6 @@ pub enum FileWork {
     Read {
         /// The caller's number for this request.
         ticket: u64,
-        /// The first entry.
         first: Index,
         /// The last entry wanted.
         last: Index,
@@ -108,12 +101,7 @@ pub enum FileWork {
         max_bytes: u64,
     },
     /// Begin to write a snapshot. An unfinished one is discarded.
-    BeginSnapshot {
-        /// The head of the new file.
-        head: SnapshotHead,
-        /// The state to write.
-        source: Box<dyn SnapshotSource>,
-    },
+    BeginSnapshot { head: SnapshotHead, source: Box<dyn SnapshotSource> },
     /// Continue writing the snapshot.
     ContinueSnapshot {
         /// About how many bytes to write or to read back.
@@ -123,9 +111,7 @@ pub enum FileWork {
     ReadChunk {
         /// The caller's number for this request.
         ticket: u64,
-        /// The snapshot to read from.
         snapshot: SnapshotId,
-        /// The offset of the chunk in the file.
         offset: u64,
         /// How many bytes at most; never more than
         /// [`MAX_CHUNK_BYTES`](crate::model::MAX_CHUNK_BYTES).
@@ -135,25 +121,15 @@ pub enum FileWork {
     /// the previous chunks, those are discarded, unless they are being loaded. An empty chunk only
     /// asks how much has been received.
     StoreChunk {
-        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
-        /// The offset of the chunk in the file.
         offset: u64,
         /// The bytes. They are only stored if they follow what has been received.
         bytes: Bytes,
     },
     /// Discard a partly received snapshot that isn't being loaded.
-    DiscardReceived {
-        /// The snapshot to discard.
-        snapshot: SnapshotId,
-    },
+    DiscardReceived { snapshot: SnapshotId },
     /// Begin to verify and load the snapshot that was received.
-    LoadReceived {
-        /// The snapshot to load.
-        snapshot: SnapshotId,
-        /// The sink to load it into.
-        sink: Box<dyn SnapshotSink>,
-    },
+    LoadReceived { snapshot: SnapshotId, sink: Box<dyn SnapshotSink> },
     /// Continue loading.
     ContinueLoad {
         /// About how many bytes to read.
@@ -166,7 +142,7 @@ pub enum FileWork {
         keep: Vec<SnapshotId>,
     },
     /// Remove the segments that contain only entries up to `through`, unless `wanted` keeps them,
-    /// and those that a [`LogWork::Reset`] or [`LogWork::Refound`] has voided.
+    /// and those that a [`LogWork::Reset`] or [`LogWork::Rebootstrap`] has voided.
     RemoveThrough {
         /// The last entry that may be removed. Both of the two newest snapshots must cover it.
         through: Index,
@@ -190,24 +166,15 @@ pub enum FileReport {
     NoRoomForSpare(StorageError),
     /// The entries, verified.
     Entries {
-        /// The number of the request.
         ticket: u64,
         /// At least one entry, beginning with the first one asked for.
         batch: Batch,
     },
     /// The log doesn't hold the first entry, perhaps not any more.
-    NotHeld {
-        /// The number of the request.
-        ticket: u64,
-    },
+    NotHeld { ticket: u64 },
     /// The data can't be read or is damaged. None of it may be used. If the node itself needs the
     /// data, the process must exit. Before that, it may do anything that doesn't read these files.
-    Unreadable {
-        /// The number of the request.
-        ticket: u64,
-        /// What is wrong.
-        error: StorageError,
-    },
+    Unreadable { ticket: u64, error: StorageError },
     /// A part of the snapshot is written. It isn't finished yet.
     SnapshotWritten {
         /// The length of its file so far.
@@ -218,37 +185,26 @@ pub enum FileReport {
     /// There is no space for the snapshot. The unfinished file was removed.
     NoRoomForSnapshot(StorageError),
     /// The snapshot is durable, was read back and verified, and can be used from now on.
-    SnapshotSaved {
-        /// The id of the snapshot.
-        snapshot: SnapshotId,
-    },
+    SnapshotSaved { snapshot: SnapshotId },
     /// A chunk, verified.
     Chunk {
-        /// The number of the request.
         ticket: u64,
-        /// At least one byte. A read stops at the end of a chunk, so this may be shorter than
-        /// requested.
+        /// At least one byte, and no more than the rest of the chunk.
         bytes: Bytes,
     },
     /// The snapshot was removed, is damaged, or ends before the chunk.
-    ChunkLost {
-        /// The number of the request.
-        ticket: u64,
-    },
+    ChunkLost { ticket: u64 },
     /// The chunk was stored, or ignored because it doesn't follow what has been received.
     ChunkStored {
-        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
         /// The offset of the next missing byte. It may be lower after a crash.
         has: u64,
     },
     /// There is no space for a chunk. The previous ones stay.
     NoRoomForChunk {
-        /// The snapshot that the chunk belongs to.
         snapshot: SnapshotId,
         /// The offset of the next missing byte.
         has: u64,
-        /// The error of the file system.
         error: StorageError,
     },
     /// The partly received snapshot was removed.
@@ -259,37 +215,23 @@ pub enum FileReport {
         bytes: u64,
     },
     /// The received snapshot was verified and loaded, is durable, and can be used from now on.
-    Received {
-        /// The id of the snapshot.
-        snapshot: SnapshotId,
-        /// The head of its file.
-        head: SnapshotHead,
-        /// The sink that it was loaded into.
-        sink: Box<dyn SnapshotSink>,
-    },
+    Received { snapshot: SnapshotId, head: SnapshotHead, sink: Box<dyn SnapshotSink> },
     /// The received snapshot is damaged, or the sink refused it. It can't be used.
     ReceivedBad {
-        /// The id of the snapshot.
         snapshot: SnapshotId,
-        /// What is wrong with it.
         reason: SnapshotFault,
         /// The offset of the next missing byte; 0 if everything was discarded.
         has: u64,
     },
     /// Snapshots were removed.
-    SnapshotsDropped {
-        /// The number of removed snapshots.
-        snapshots: usize,
-    },
+    SnapshotsDropped { snapshots: usize },
     /// Segments were removed.
     Removed {
-        /// The number of removed segments.
         segments: usize,
         /// Whether more can be removed right away: give the same work again.
         more: bool,
         /// The log now begins after this entry.
         base: LogId,
-        /// The length of the log in bytes.
         log_bytes: u64,
     },
     /// The value was dropped.

@@ -5,8 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Frame, Kind, OpenFrame, WireError, fields};
 use crate::model::{Batch, BootstrapEntry, ByteReader, ClusterId};
 
-/// The longest bootstrap entry. 64 members with the longest addresses, a name and settings take
-/// less.
+/// The longest bootstrap entry. It has room for 64 members with the longest addresses.
 pub(super) const MAX_BOOTSTRAP_BYTES: usize = 32 << 10;
 
 const STORED: u8 = 1;
@@ -38,8 +37,7 @@ pub enum BootstrapReply {
         /// The cluster id in the entry, as a check.
         cluster: ClusterId,
     },
-    /// The sender keeps another bootstrap entry, which takes precedence over the offered one. It is
-    /// included.
+    /// The sender keeps this other bootstrap entry, which takes precedence over the offered one.
     Prefers(BootstrapEntry),
     /// The sender refuses the entry.
     Refused {

@@ -199,6 +199,7 @@ impl FrameReader {
     pub fn frame(&mut self) -> Result<Option<Frame>, WireError> {
         assert!(self.handshake.is_none(), "frames follow the handshake");
         let offset = self.taken;
+        // The header is checked before the body has arrived, so an impossible length fails at once.
         let Some(header) = FrameHeader::read(&self.buffer[..self.filled], offset, self.traffic)?
         else {
             return Ok(None);

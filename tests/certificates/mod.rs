@@ -14,7 +14,6 @@ use rcgen::{
 
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A CA.
 pub(crate) struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }

@@ -12,7 +12,6 @@ const FILE_BYTES: u64 = 512 << 10;
 pub(super) struct EventFiles {
     older: PathBuf,
     newer: PathBuf,
-    /// The newer file.
     file: File,
     /// The length of its whole lines.
     length: u64,

@@ -175,7 +175,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// Gives up this node's bootstrap entry for another one, once the disk threads are idle.
-    pub(super) fn refound(&mut self) {
+    pub(super) fn rebootstrap(&mut self) {
         let Phase::Serving(serving) = &mut self.phase else { return };
         let Some(rival) = serving.gives_way_to.take() else { return };
         if !serving.gives_way_to(&rival) {
@@ -192,7 +192,7 @@ impl<O: Outside> Server<O> {
         let hard_state = driver.raft().hard_state();
         let text = format!("cluster {}", rival.offer.bootstrap().cluster);
         self.journal.info("founding_given_up_for", &text);
-        self.outside.log(LogWork::Refound { bootstrap: rival.offer.clone() });
+        self.outside.log(LogWork::Rebootstrap { bootstrap: rival.offer.clone() });
         self.phase = Phase::Rebootstrap(Box::new(Rebootstrap { hard_state, rival }));
         let all: Vec<ConnectionId> = self.state.connections.keys().copied().collect();
         for id in all {

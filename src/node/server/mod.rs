@@ -384,7 +384,7 @@ impl<O: Outside> Server<O> {
         self.form()?;
         self.announce_election();
         self.log_missing_votes();
-        self.refound();
+        self.rebootstrap();
         self.call_members();
         if let Phase::Serving(serving) = &mut self.phase {
             serving.driver.handle(self.now, DriverInput::Tick);

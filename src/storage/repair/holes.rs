@@ -25,7 +25,6 @@ pub(super) struct Remains {
     pub(super) end_is_lost: bool,
 }
 
-/// A part of the new segment.
 #[derive(Debug)]
 pub(super) enum SegmentPart {
     /// A block of the old segment.

@@ -96,7 +96,6 @@ pub struct Lost {
     pub until: LogId,
 }
 
-/// The result of a repair.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Repaired {
     /// The file name of the new segment.
@@ -176,7 +175,6 @@ impl<D: Disk> Repair<D> {
         })))
     }
 
-    /// The damage that the start has reported.
     #[must_use]
     pub fn damage(&self) -> &Corruption {
         &self.damage
@@ -189,7 +187,6 @@ impl<D: Disk> Repair<D> {
         Member { id: identity.node, incarnation: identity.incarnation }
     }
 
-    /// The cluster that the node is part of.
     #[must_use]
     pub fn cluster(&self) -> (ClusterId, Epoch) {
         self.record.record.identity.cluster.expect("only a node in a cluster is repaired")

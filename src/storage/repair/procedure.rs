@@ -22,7 +22,6 @@ pub trait Holder {
     /// holds that one, and none after it.
     fn log(&mut self, behind: &[LogId], until: Option<LogId>) -> Result<HeldLog, String>;
 
-    /// The newest snapshot of the node.
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String>;
 
     /// Bytes of a snapshot's file from an offset on.
@@ -35,11 +34,9 @@ pub trait Holder {
 /// The state of another node, and a part of its log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HeldLog {
-    /// Its term.
     pub term: Term,
     /// Whether it leads in that term.
     pub leads: bool,
-    /// The last entry of its log.
     pub last: LogId,
     /// The entry that the returned ones follow. `None` if the node holds none of the entries that
     /// were named, or not the one in `until`.
@@ -48,7 +45,6 @@ pub struct HeldLog {
     pub entries: Bytes,
 }
 
-/// The result of an attempt to repair.
 #[derive(Debug)]
 pub enum Attempt<D: Disk> {
     /// This damage is repaired. Read the directory again, because there may be more.

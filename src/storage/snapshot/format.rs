@@ -11,7 +11,6 @@ use crate::model::{
 };
 use crate::storage::page::{PAGE_BODY, PAGE_BYTES, PageFault, PageKind, counter};
 
-/// The page format of snapshot heads.
 pub(in crate::storage) const PAGE: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
 
 /// The longest head that is read. It has space for any configuration, and for additions of newer
@@ -25,10 +24,8 @@ pub(in crate::storage) const CHUNK_BYTES: usize = MAX_CHUNK_BYTES;
 /// The length and the checksum before the payload of each chunk.
 pub(in crate::storage) const CHUNK_HEAD_BYTES: usize = 8;
 
-/// The length of the payload of a full chunk.
 pub(in crate::storage) const CHUNK_PAYLOAD: usize = CHUNK_BYTES - CHUNK_HEAD_BYTES;
 
-/// The length of the foot.
 pub(in crate::storage) const FOOT_BYTES: usize = 64;
 
 const FOOT_MAGIC: &[u8; 8] = b"RAFTFOOT";
@@ -36,9 +33,7 @@ const FOOT_MAGIC: &[u8; 8] = b"RAFTFOOT";
 /// The fields of a snapshot's head. They are the same on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotHead {
-    /// The cluster that the state belongs to.
     pub cluster: ClusterId,
-    /// The epoch in which the snapshot was taken.
     pub epoch: Epoch,
     /// The last entry whose effects the snapshot contains.
     pub last: LogId,
@@ -76,7 +71,6 @@ impl SnapshotHead {
         PAGE.seal(0, &body)
     }
 
-    /// Reads a whole head.
     pub(in crate::storage) fn decode(head: &[u8]) -> Result<SnapshotHead, PageFault> {
         let (_, body) = PAGE.open(head)?;
         let mut reader = ByteReader::new(body);
@@ -147,7 +141,6 @@ impl Shape {
         (rest == 0 || rest > CHUNK_HEAD_BYTES as u64).then_some(Shape { head_bytes, bytes })
     }
 
-    /// The file's length.
     pub(in crate::storage) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -157,17 +150,14 @@ impl Shape {
         self.head_bytes
     }
 
-    /// Where the foot begins.
     pub(in crate::storage) fn foot_at(&self) -> u64 {
         self.bytes - FOOT_BYTES as u64
     }
 
-    /// The number of chunks.
     pub(in crate::storage) fn chunks(&self) -> u64 {
         (self.foot_at() - self.head_bytes).div_ceil(CHUNK_BYTES as u64)
     }
 
-    /// The total length of their payloads in bytes.
     pub(in crate::storage) fn payload_bytes(&self) -> u64 {
         self.foot_at() - self.head_bytes - self.chunks() * CHUNK_HEAD_BYTES as u64
     }
@@ -186,7 +176,6 @@ impl Shape {
     }
 }
 
-/// The fields of the foot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::storage) struct Foot {
     pub(in crate::storage) chunks: u64,

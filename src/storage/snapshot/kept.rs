@@ -38,7 +38,6 @@ struct Load<D: Disk> {
     sink: Box<dyn SnapshotSink>,
 }
 
-/// A snapshot that is open for reading.
 #[derive(Debug)]
 struct OpenFile<D: Disk> {
     id: SnapshotId,
@@ -200,7 +199,6 @@ impl<D: Disk> SnapshotWorker<D> {
         }
     }
 
-    /// Discards what was received of this snapshot.
     pub(in crate::storage) fn discard(
         &mut self,
         id: SnapshotId,

@@ -84,7 +84,6 @@ pub enum PayloadError {
     },
 }
 
-/// What is wrong with the file of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotFault {
     /// Its bytes differ from those that were written.
@@ -92,7 +91,6 @@ pub enum SnapshotFault {
     Damaged {
         /// Where the damage begins; 0 if that isn't known.
         offset: u64,
-        /// What is wrong.
         what: String,
     },
     /// Its bytes are good, but the sink refuses the payload.

@@ -67,13 +67,11 @@ impl<D: Disk> SnapshotFile<D> {
         })
     }
 
-    /// The head of the file.
     #[must_use]
     pub fn head(&self) -> &SnapshotHead {
         &self.head
     }
 
-    /// The id of the snapshot.
     #[must_use]
     pub fn id(&self) -> SnapshotId {
         SnapshotId { last: self.head.last, bytes: self.shape.bytes(), hash: self.foot.hash }

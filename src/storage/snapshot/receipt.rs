@@ -15,7 +15,6 @@ use crate::storage::{Access, Disk, DiskFile, StorageError};
 use super::format::{Foot, Part, Shape, SnapshotHead, head_length, read_chunk};
 use super::read::{Judged, read, read_head};
 
-/// The page format of the record.
 pub(in crate::storage) const PAGE: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };
 
 /// The file is synced each time this many bytes were written.
@@ -165,7 +164,6 @@ fn verify(part: Part, bytes: &[u8], shape: &Shape, id: &SnapshotId) -> Result<()
     }
 }
 
-/// A snapshot that is being received.
 #[derive(Debug)]
 pub(super) struct Receipt<D: Disk> {
     id: SnapshotId,
@@ -386,7 +384,6 @@ impl<D: Disk> Receipt<D> {
         self.note(offset)
     }
 
-    /// Discards everything that was received.
     pub(super) fn discard(self, shared: &Shared<D>) -> Result<(), StorageError> {
         // The record goes first: it must never name another file than the one it was made for.
         self.forget(shared)?;
@@ -395,7 +392,6 @@ impl<D: Disk> Receipt<D> {
         shared.disk.remove(&path).map_err(StorageError::disk("remove", &path))
     }
 
-    /// Removes the record.
     pub(super) fn forget(&self, shared: &Shared<D>) -> Result<(), StorageError> {
         let path = &self.record_path;
         shared.disk.remove(path).map_err(StorageError::disk("remove", path))?;

@@ -15,14 +15,12 @@ use super::read::{Judged, READ_BYTES, SnapshotFile, SnapshotReader};
 use super::receipt::{self, ReceiptFound};
 use super::{PayloadError, SnapshotFault, SnapshotHead, SnapshotSink};
 
-/// The files in the directory of snapshots.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct SnapshotsFound {
     /// The complete ones, the newest first.
     pub(in crate::storage) files: Vec<LogId>,
     /// Those that an earlier start found damaged.
     pub(in crate::storage) bad: Vec<String>,
-    /// The snapshot that is being received.
     pub(in crate::storage) receipt: Option<ReceiptFound>,
     /// The files of a snapshot that is being received, in the order in which they can be removed.
     receiving: Vec<String>,
@@ -62,14 +60,10 @@ pub(in crate::storage) fn find<D: Disk>(
     Ok(found)
 }
 
-/// A snapshot that was loaded at a start.
 #[derive(Debug)]
 pub struct LoadedSnapshot {
-    /// The id of the snapshot.
     pub id: SnapshotId,
-    /// The head of its file.
     pub head: SnapshotHead,
-    /// The sink that it was loaded into.
     pub sink: Box<dyn SnapshotSink>,
 }
 
@@ -82,7 +76,6 @@ pub(in crate::storage) struct Chosen {
     pub(in crate::storage) kept: Vec<SnapshotId>,
     /// The log time of the last entry of the older one.
     pub(in crate::storage) older_time: Option<LogTime>,
-    /// The damaged ones.
     damaged: Vec<(LogId, SnapshotFault)>,
     /// Those that aren't needed any more, the oldest first.
     surplus: Vec<LogId>,

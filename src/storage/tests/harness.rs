@@ -48,7 +48,6 @@ pub(super) fn configuration(address: &str) -> Configuration {
     }])
 }
 
-/// The bootstrap entry of a cluster.
 pub(super) fn bootstrap(cluster: u128) -> BootstrapEntry {
     bootstrap_that(cluster, None)
 }
@@ -153,7 +152,6 @@ pub(super) struct Known {
     pub(super) log: Vec<Vec<u8>>,
 }
 
-/// One step of a script.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     /// The process starts, for the first time or again.
@@ -290,7 +288,7 @@ impl Run {
                 self.workers = Workers::Formed(Box::new((recovered.writer, recovered.files)));
             }
             Workers::Formed(mut workers) => {
-                workers.0.perform(LogWork::Refound { bootstrap })?;
+                workers.0.perform(LogWork::Rebootstrap { bootstrap })?;
                 self.workers = Workers::Formed(workers);
             }
             Workers::None => panic!("no workers"),
@@ -357,7 +355,6 @@ impl Run {
     }
 }
 
-/// Checks that the recovery describes the log as it is.
 fn check_recovered(recovered: &Recovered<LosableDisk>, log: &[Vec<u8>]) {
     let entries: Vec<_> =
         log.iter().map(|bytes| crate::model::EntryRef::read(bytes).unwrap()).collect();

@@ -31,7 +31,6 @@ impl Image {
         Box::new(Image { payload: payload(last, bytes), at: 0, step: 1, is_sound: true })
     }
 
-    /// An image that memory has damaged.
     pub(super) fn damaged(last: LogId, bytes: usize) -> Box<Image> {
         Box::new(Image { is_sound: false, ..*Image::new(last, bytes) })
     }

@@ -55,7 +55,6 @@ struct State {
     only_cached_reads: bool,
 }
 
-/// A change of names.
 #[derive(Clone, Debug)]
 struct Change {
     directory: PathBuf,
@@ -227,7 +226,6 @@ impl LosableDisk {
         state.durable_names.remove(path).unwrap();
     }
 
-    /// The paths of all files, in order.
     pub(super) fn files(&self) -> Vec<PathBuf> {
         self.state().names.keys().cloned().collect()
     }

@@ -214,7 +214,7 @@ fn a_segment_under_another_name_is_damage() {
 fn bootstrapped_anew() -> (LosableDisk, Vec<PathBuf>) {
     let disk = LosableDisk::new();
     let mut node = bootstrapped(&disk, options());
-    node.writer.perform(LogWork::Refound { bootstrap: bootstrap(6) }).unwrap();
+    node.writer.perform(LogWork::Rebootstrap { bootstrap: bootstrap(6) }).unwrap();
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
     drop(node);
     let disk = disk.after_process_end();

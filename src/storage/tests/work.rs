@@ -343,7 +343,7 @@ fn a_bootstrap_can_be_given_up_for_another_while_only_elections_follow_it() {
     let (seq, keep) = (WriteSeq(12), id(3, 3));
     let work = LogWork::Write { seq, hard_state: Some(vote(9, 2)), keep, batches: Vec::new() };
     node.writer.perform(work).unwrap();
-    let work = LogWork::Refound { bootstrap: bootstrap(3) };
+    let work = LogWork::Rebootstrap { bootstrap: bootstrap(3) };
     assert_eq!(node.writer.perform(work).unwrap().done, LogDone::Rebootstrapped);
     assert_eq!(all_entries(&mut node.files, 1, Index(1)), entries_of(bootstrap(3).batch()));
     append_in_term(&mut node.writer, id(0, 1), commands(9, 2, 1, 10));
@@ -358,7 +358,7 @@ fn a_bootstrap_can_be_given_up_for_another_while_only_elections_follow_it() {
 fn a_bootstrap_that_something_follows_is_not_given_up() {
     let mut node = bootstrapped(&LosableDisk::new(), options());
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 10));
-    let _ = node.writer.perform(LogWork::Refound { bootstrap: bootstrap(3) });
+    let _ = node.writer.perform(LogWork::Rebootstrap { bootstrap: bootstrap(3) });
 }
 
 #[test]

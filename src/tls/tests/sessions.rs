@@ -7,7 +7,6 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The credentials of nodes 1 and 2.
 fn two_nodes() -> [Credentials; 2] {
     let authority = Authority::new("CA");
     [1, 2].map(|id| {

@@ -67,7 +67,6 @@ pub(crate) fn frames(mut stream: &mut [u8]) {
     }
 }
 
-/// The length of a page.
 pub(crate) const PAGE_BYTES: usize = 4096;
 
 /// The offset of the second copy in the hard state's file.

@@ -15,7 +15,6 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// All of them.
             pub(crate) const ALL: &[Code] = &[$(Code::$variant),*];
 
             /// The value of `"code"`.
@@ -23,7 +22,6 @@ macro_rules! codes {
                 match self { $(Code::$variant => $name),* }
             }
 
-            /// The code with this name.
             pub(crate) fn named(name: &str) -> Option<Code> {
                 Code::ALL.iter().copied().find(|code| code.name() == name)
             }

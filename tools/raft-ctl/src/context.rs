@@ -76,7 +76,6 @@ impl Context {
         is_known.then(|| Context::new(global)).transpose()
     }
 
-    /// The options for a client.
     pub(crate) fn options(&self) -> Options {
         Options {
             fixed: self.fixed,

@@ -20,7 +20,6 @@ use crate::error::CliError;
 use crate::input;
 use crate::output;
 
-/// A parsed transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Parsed {
     pub(crate) builder: TransactionBuilder,

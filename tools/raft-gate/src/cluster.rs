@@ -23,7 +23,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How often the gate asks whether its own user is an admin. Roles change while it runs.
 const ADMIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What is known of the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
     needed_level: u32,

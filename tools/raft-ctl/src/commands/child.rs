@@ -13,7 +13,6 @@ use crate::output;
 
 static CHILDREN_CAN_BE_WAITED_FOR: Once = Once::new();
 
-/// Starts a command.
 pub(super) fn spawn(command: &mut Command) -> Result<Child, CliError> {
     // If the parent process ignores SIGCHLD, this one inherits that, and the kernel keeps no exit
     // codes. Any handler undoes it. The command itself gets the default.

@@ -21,7 +21,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time in which the kernel normally kills everything that it can.
 const KILL_TIME: Duration = Duration::from_millis(500);
 
-/// A running process.
 struct Process {
     pid: Pid,
     parent: Option<Pid>,

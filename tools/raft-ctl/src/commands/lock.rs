@@ -204,7 +204,6 @@ fn wait(
     }
 }
 
-/// A held lock.
 struct Held {
     lock: Lock,
     /// Whether its place in the queue is gone.

@@ -21,7 +21,6 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{Output, Seconds};
 
-/// A sample in JSON.
 #[derive(Serialize)]
 struct SampleObject<'a> {
     name: &'static str,

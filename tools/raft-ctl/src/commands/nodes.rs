@@ -31,7 +31,6 @@ pub(super) struct Nodes {
     pub(super) nodes: Vec<Node>,
 }
 
-/// One node.
 pub(super) struct Node {
     pub(super) endpoint: Endpoint,
     /// The node's status, or why it didn't answer.
@@ -187,7 +186,6 @@ impl Nodes {
         })
     }
 
-    /// The nodes that are up.
     pub(super) fn up(&self) -> impl Iterator<Item = &StatusReply> {
         self.nodes.iter().filter_map(Node::status)
     }

@@ -32,7 +32,6 @@ const MAX_WAIT: Duration = Duration::from_secs(2);
 /// The health reason of a node that runs with `--ignore-permissions`.
 const IGNORED: &str = "permissions_ignored";
 
-/// How many random bytes a token has.
 const TOKEN_BYTES: usize = 32;
 
 pub(crate) fn user(

@@ -14,7 +14,6 @@ use crate::text::{BYTE_ORDER_MARK, Text};
 /// bytes written as `\u00ff`.
 const MAX_LINE_BYTES: usize = 6 * MAX_COMMAND_BYTES + (64 << 10);
 
-/// A line that was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Line {
     /// From 1.
@@ -28,7 +27,6 @@ pub(crate) struct Line {
 pub(crate) struct WrongLine {
     /// From 1.
     pub(crate) number: u64,
-    /// What is wrong.
     pub(crate) reason: String,
 }
 

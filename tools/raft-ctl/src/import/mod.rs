@@ -24,7 +24,6 @@ const WAITING_GROUPS: usize = 8;
 /// The import gives up after this many wrong lines.
 const MAX_WRONG: usize = 1000;
 
-/// The result of an import.
 pub(crate) struct Imported {
     /// Lines that were read, without empty ones.
     pub(crate) lines: u64,

@@ -51,7 +51,6 @@ impl Shared {
 /// longer than this is opened again.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(600);
 
-/// How a worker ended.
 pub(super) struct Ended {
     /// Why it ended before its lines were done.
     pub(super) failure: Option<Failure>,

@@ -34,11 +34,8 @@ use serde::Serialize;
 use crate::cli::Format;
 use crate::error::CliError;
 
-/// The style of faults.
 pub(crate) const BAD: Style = AnsiColor::Red.on_default().bold();
-/// The style of success.
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
-/// The style of warnings.
 pub(crate) const WARN: Style = AnsiColor::Yellow.on_default();
 /// The style of headings and main figures.
 pub(crate) const BOLD: Style = Style::new().bold();
@@ -57,7 +54,6 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Prints to standard output.
     pub(crate) fn standard(format: Format) -> Output {
         let terminal = io::stdout().is_terminal();
         let width = if terminal { width_of(io::stdout()) } else { USUAL_WIDTH };
@@ -74,7 +70,6 @@ impl Output {
         self.terminal
     }
 
-    /// The width in columns.
     pub(crate) fn width(&self) -> usize {
         self.width
     }
@@ -120,7 +115,6 @@ impl Output {
         }
     }
 
-    /// Prints a table.
     pub(crate) fn table(&mut self, table: &Table) -> Result<(), CliError> {
         for line in table.lines() {
             self.line(line)?;

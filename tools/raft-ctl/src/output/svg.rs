@@ -29,7 +29,6 @@ impl Svg {
         svg
     }
 
-    /// Adds an element.
     pub(crate) fn add(&mut self, element: Arguments<'_>) {
         self.0.write_fmt(element).expect("a string takes everything");
     }

@@ -3,7 +3,6 @@
 use anstyle::Style;
 use comfy_table::{CellAlignment, presets};
 
-/// The alignment of a column.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Align {
     /// For words.
@@ -12,7 +11,6 @@ pub(crate) enum Align {
     Right,
 }
 
-/// The name and alignment of a column.
 pub(crate) type Column = (&'static str, Align);
 
 /// A header and rows of cells.

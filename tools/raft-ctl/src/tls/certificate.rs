@@ -26,7 +26,6 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    /// Reads a certificate in DER.
     pub(crate) fn read(der: &[u8]) -> Result<Certificate, String> {
         let unreadable = |error: &dyn ToString| format!("not a certificate: {}", error.to_string());
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| unreadable(&error))?;

@@ -28,7 +28,6 @@ pub(crate) fn show(transaction: &Transaction<'_>) -> String {
     parts.join("; ")
 }
 
-/// Formats a condition.
 pub(crate) fn show_condition(condition: &Condition<'_>) -> String {
     let key = output::quoted(condition.key);
     if *condition == Condition::absent(condition.key) {

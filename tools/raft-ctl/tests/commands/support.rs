@@ -92,7 +92,6 @@ pub(crate) struct FakeCluster {
 struct State {
     id: u16,
     mood: Mood,
-    /// The other members.
     others: Vec<MemberInfo>,
     /// The snapshots of the node, the newest first.
     kept: Vec<KeptSnapshot>,

@@ -30,7 +30,6 @@ pub(super) enum Method {
     Other,
 }
 
-/// A request with its body.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) head: Head,
@@ -75,7 +74,6 @@ pub(super) enum Unread {
     Busy,
 }
 
-/// The connection to a client.
 #[derive(Debug)]
 pub(super) struct Connection<S> {
     stream: BufReader<S>,
@@ -214,7 +212,6 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// Sends an answer.
     pub(super) fn answer(&mut self, status: u16, kind: &str, body: &[u8]) -> io::Result<()> {
         let mut answer = head(status, kind);
         answer.extend(format!("Content-Length: {}\r\n", body.len()).bytes());

@@ -74,7 +74,6 @@ impl View {
     }
 }
 
-/// The first keys of a range.
 #[derive(Debug)]
 pub(super) struct FirstKeys {
     pub(super) id: LogId,
@@ -85,7 +84,6 @@ pub(super) struct FirstKeys {
     pub(super) count: usize,
 }
 
-/// What is known of a lease.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) granted: Duration,
@@ -145,7 +143,6 @@ impl Store<'_> {
         Ok((known.owners.into_iter().next().flatten(), known.is_enabled))
     }
 
-    /// The status of a node.
     pub(super) fn status(&mut self) -> Result<Box<StatusReply>, Problem> {
         Ok(self.client.status()?)
     }

@@ -15,7 +15,6 @@ const WRITE_BYTES: usize = 1 << 20;
 /// What a client without TLS is told.
 const WITHOUT_TLS: &[u8] = b"-ERR this gate serves only clients that use TLS\r\n";
 
-/// The socket of a client.
 pub(crate) struct Socket {
     stream: TcpStream,
     tls: Option<Box<Session>>,

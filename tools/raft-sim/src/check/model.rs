@@ -10,7 +10,6 @@ pub(super) struct Held {
     pub(super) version: u64,
 }
 
-/// A key's state.
 pub(super) type State = Option<Held>;
 
 /// The state after a change with the answer `told`, or `None` if that answer is impossible.

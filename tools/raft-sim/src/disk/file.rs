@@ -93,7 +93,6 @@ pub(super) fn sectors_of(from: usize, to: usize) -> u8 {
     ((1_u16 << end) - (1_u16 << first)) as u8
 }
 
-/// A file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FileState {
     pub(super) pages: Vec<Page>,

@@ -11,7 +11,6 @@ pub(super) struct Change {
     pub(super) sets: Vec<(String, Option<u32>)>,
 }
 
-/// A directory.
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,

@@ -61,7 +61,6 @@ pub(super) enum Event {
     Load,
 }
 
-/// How a letter arrives.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Arrival {
     /// As the next one of its sender.

@@ -78,7 +78,6 @@ pub(super) fn of_host(host: &Host, ignored: &[&str]) -> u128 {
     fingerprint(&text, ignored, host.now, host.config.election_timeout)
 }
 
-/// The fingerprint of a letter.
 pub(super) fn of_letter(letter: &[Message], ignored: &[&str]) -> u128 {
     let prints = letter.iter().map(|message| of_message(message, ignored));
     let add = |hash: Hash128, print: u128| hash.bytes(&print.to_le_bytes());

@@ -222,7 +222,6 @@ impl<const N: usize> Search<N> {
         Err(self.finding(at, Last::Command(command), text))
     }
 
-    /// The finding in the state at `at`.
     fn finding(&mut self, at: u32, last: Last, text: String) -> Finding {
         let mut path = vec![at];
         while path.last().is_some_and(|at| *at != 0) {

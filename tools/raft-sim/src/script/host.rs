@@ -465,7 +465,7 @@ pub fn member(id: u16) -> Member {
     Member { id: NodeId::new(id).expect("ids begin at 1"), incarnation: Incarnation(id.into()) }
 }
 
-/// Member `id` with this role.
+/// Node `id` as a member with this role.
 pub fn member_info(id: u16, standing: MemberRole) -> MemberInfo {
     let Member { id, incarnation } = member(id);
     MemberInfo { id, incarnation: Some(incarnation), standing, address: format!("host{id}:3111") }

@@ -13,7 +13,6 @@ const TIME: u64 = 2_000_000_000;
 /// How long an initial member is away. The others bootstrap the cluster after a second.
 const LONG_ABSENCE: (u64, u64) = (2_500_000_000, 8_000_000_000);
 
-/// The faults that happen.
 const KINDS: [Fault; 4] = [Fault::Cuts, Fault::Crashes, Fault::PowerCuts, Fault::Pauses];
 
 /// How an initial member starts with an empty directory.

@@ -79,7 +79,6 @@ enum Waits {
     Pausing,
 }
 
-/// A client.
 pub(crate) struct Client {
     index: usize,
     options: Options,

@@ -7,7 +7,6 @@ use raft_node::model::{LogTime, Time};
 /// The wall time at the beginning of the world.
 const EPOCH: u64 = 1_700_000_000_000_000_000;
 
-/// A clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clock {
     /// How much faster than the world's time it runs, in millionths. Negative means slower.

@@ -20,7 +20,6 @@ use super::process::Death;
 use super::queue::Event;
 use crate::disk::SimulatedDisk;
 
-/// The copies that exist.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     /// Copies of machines' directories, to be restored later.
@@ -152,7 +151,7 @@ impl World {
         heard: &[Heard],
     ) -> Result<(), Broken> {
         // A node may have heard the leader's match indexes before or after a handshake in the same
-        // turn. So removed members are forgotten before, and new ones are learned after.
+        // turn. So removed members are forgotten before it, and match indexes are learned after it.
         self.learn(machine, heard, Admission::forget_others);
         let mut greeted = None;
         for one in heard {

@@ -13,7 +13,6 @@ use super::{Fault, Phase, Scenario, World};
 /// The faults that keep a node from hearing the others.
 const ABSENCES: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
-/// The faults of a world.
 #[derive(Debug)]
 pub(super) struct Faults {
     random: Random,
@@ -30,7 +29,6 @@ pub(super) struct Faults {
     victims: Vec<usize>,
 }
 
-/// The end of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FaultEnd {
     /// A link works again.
@@ -121,7 +119,6 @@ impl World {
         }
     }
 
-    /// Causes one fault.
     pub(super) fn fault(&mut self) {
         if self.phase != Phase::Faulty {
             return;

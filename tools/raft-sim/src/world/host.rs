@@ -29,7 +29,6 @@ pub(crate) enum State {
     Gone(String),
 }
 
-/// A machine.
 pub(crate) struct Host {
     pub(crate) id: NodeId,
     pub(crate) config: Config,

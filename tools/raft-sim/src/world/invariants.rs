@@ -31,7 +31,6 @@ pub(crate) struct Seen {
     is_fresh: bool,
 }
 
-/// A vote that was granted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Vote {
     pub(crate) voter: Member,

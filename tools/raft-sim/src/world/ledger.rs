@@ -35,7 +35,7 @@ pub(crate) struct Ledger {
 enum Given {
     Write { hard_state: Option<HardState>, keep: LogId, runs: Vec<TermRun>, last: LogId },
     Reset { hard_state: Option<HardState>, base: LogId },
-    Refound,
+    Rebootstrap,
     Other,
 }
 
@@ -77,7 +77,7 @@ impl Ledger {
             LogWork::Reset { hard_state, base, .. } => {
                 Given::Reset { hard_state: *hard_state, base: *base }
             }
-            LogWork::Refound { .. } => Given::Refound,
+            LogWork::Rebootstrap { .. } => Given::Rebootstrap,
             _ => Given::Other,
         });
     }
@@ -102,7 +102,7 @@ impl Ledger {
                 self.runs.clear();
                 (self.base, self.last) = (base, base);
             }
-            (Some(Given::Refound), Done::All) => {
+            (Some(Given::Rebootstrap), Done::All) => {
                 // Nothing after the old bootstrap entry was committed, so it binds no node.
                 self.runs = vec![TermRun { term: Term::ZERO, first: Index(1) }];
                 self.last = LogId::new(Term::ZERO, Index(1));

@@ -91,7 +91,6 @@ pub fn run(scenario: &Scenario, is_verbose: bool) -> Outcome {
     world.outcome()
 }
 
-/// The phases of a world.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     /// There are faults.

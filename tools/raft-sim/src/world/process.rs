@@ -459,7 +459,6 @@ impl World {
         }
     }
 
-    /// Kills the process of a machine.
     pub(super) fn kill(&mut self, machine: usize, death: Death) {
         let host = &self.hosts[machine];
         if host.state == State::Starting {

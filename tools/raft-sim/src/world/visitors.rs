@@ -27,10 +27,8 @@ use super::outside::{SharedNetwork, Stream};
 use super::random::Random;
 use super::scenario::Scenario;
 
-/// The token of the admins.
 const ADMIN: &[u8] = b"the token of root";
 
-/// The token of the guest.
 const GUEST: &[u8] = b"the token of guest";
 
 /// The key that the guest reads and writes. Keys from "t" on have checks of their own.

@@ -20,7 +20,6 @@ pub(crate) struct Event {
     pub(crate) time: SystemTime,
     pub(crate) level: Level,
     pub(crate) node: NodeId,
-    /// The node's label.
     pub(crate) label: String,
     pub(crate) term: Option<u64>,
     pub(crate) role: Option<String>,
@@ -28,11 +27,9 @@ pub(crate) struct Event {
     pub(crate) name: String,
     /// The other fields of the line, in their order.
     pub(crate) details: Vec<(String, Value)>,
-    /// The whole line.
     pub(crate) line: String,
 }
 
-/// The fields of a line.
 #[derive(Deserialize)]
 struct Fields {
     v: u32,

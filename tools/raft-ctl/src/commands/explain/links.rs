@@ -15,7 +15,6 @@ const MIN_CUT_MILLIS: i64 = 1000;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Break<'a> {
     pub(super) span: Span,
-    /// The latest reason.
     reason: &'a str,
     /// Whether the other host said that nothing listens at the port.
     pub(super) is_refused: bool,

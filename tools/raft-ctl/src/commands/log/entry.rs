@@ -143,9 +143,7 @@ fn shortened(text: &str, room: usize) -> String {
 pub(super) struct Content {
     /// The name of the command, or else of the kind of entry.
     pub(super) kind: String,
-    /// One line of text.
     pub(super) text: String,
-    /// The JSON fields.
     pub(super) fields: Map<String, Value>,
 }
 

@@ -50,7 +50,6 @@ pub(super) struct Goal<'a> {
     view: &'a View,
     context: &'a Context,
     members: Vec<MemberInfo>,
-    /// Notes for the user.
     notes: Vec<String>,
 }
 

@@ -22,7 +22,6 @@ const COLUMNS: &[Column] = &[
     ("INCARNATION", Align::Left),
 ];
 
-/// How many digits of an incarnation are printed.
 const INCARNATION_DIGITS: usize = 8;
 
 #[derive(Serialize)]

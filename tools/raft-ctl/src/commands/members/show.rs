@@ -17,7 +17,6 @@ const COLUMNS: &[Column] = &[
     ("AFTER", Align::Left),
 ];
 
-/// The outcome of a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
     /// A dry run: nothing was changed.

@@ -38,13 +38,11 @@ pub(super) struct Plan {
     /// The members of the new epoch.
     pub(super) seats: Vec<MemberRecord>,
     pub(super) survivors: Vec<Kept>,
-    /// The members that are given up.
     pub(super) given_up: Vec<MemberRecord>,
     /// Surviving nodes that aren't kept.
     pub(super) left_out: Vec<u16>,
 }
 
-/// A node that is kept.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Kept {

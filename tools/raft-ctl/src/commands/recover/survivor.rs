@@ -20,7 +20,6 @@ use crate::output::VERSION;
 /// The highest term, index or epoch that a file may name: what a data directory may hold.
 const MAX_NUMBER: u64 = 1 << 62;
 
-/// An entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Place {
@@ -37,7 +36,6 @@ pub(super) struct Run {
     pub(super) first: u64,
 }
 
-/// A member of a configuration.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct MemberRecord {

@@ -23,7 +23,6 @@ use crate::output;
 
 const PROMPT: &str = "raft> ";
 
-/// How many lines are remembered.
 const HISTORY_LINES: usize = 1000;
 
 /// The commands whose arguments may be secrets. Their lines aren't written to the file.

@@ -72,7 +72,6 @@ pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError>
     }
 }
 
-/// The commands of a text.
 pub(super) struct Commands<R> {
     source: Text<R>,
     /// How many lines were read.

@@ -18,7 +18,6 @@ struct Show {
     cell: fn(&Nodes, &Node) -> String,
 }
 
-/// The columns, in their order.
 const COLUMNS: &[Show] = &[
     Show { name: "NODE", align: Align::Left, cell: id_cell },
     Show {

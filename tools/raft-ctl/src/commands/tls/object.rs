@@ -10,7 +10,6 @@ use crate::error::CliError;
 use crate::output::{Output, VERSION, wall_time};
 use crate::tls::{AUTHORITY, Certificate, Directory, Subject};
 
-/// A certificate and whom it is for.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct CertificateObject {
     pub(super) file: String,

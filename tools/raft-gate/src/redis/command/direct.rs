@@ -20,7 +20,6 @@ pub(crate) type Told = fn(&[Answer<'_>]) -> Reply;
 
 /// A command as steps of a transaction.
 pub(crate) struct Direct {
-    /// How many steps it needs.
     pub(crate) steps: usize,
     pub(crate) told: Told,
 }

@@ -128,7 +128,6 @@ pub(crate) struct Set {
     pub(crate) answer: SetAnswer,
 }
 
-/// What `SET` answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SetAnswer {
     /// `OK`, or nothing if the condition didn't hold.

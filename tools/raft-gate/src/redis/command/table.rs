@@ -126,7 +126,6 @@ pub(crate) const COMMANDS: &[Entry] = &[
     read("watch", -2, ALL),
 ];
 
-/// The longest name.
 const MAX_NAME_BYTES: usize = 16;
 
 /// Finds a command by its name, in upper or lower case.

@@ -79,6 +79,7 @@ impl<'a> View<'a> {
     /// The value of a key, with the changes so far.
     pub(crate) fn get(&mut self, key: &Bytes) -> Result<Option<Bytes>, Missing> {
         match self.changed.get(key) {
+            // The reply now depends on an uncommitted write, so it must wait for the commit.
             Some(changed) => {
                 self.must_commit = true;
                 Ok(changed.value.clone())
@@ -114,7 +115,6 @@ impl<'a> View<'a> {
         Ok(self.read(key)?.map(|record| record.mod_index))
     }
 
-    /// Writes a key.
     pub(crate) fn put(&mut self, key: &Bytes, value: Bytes, left: Left) -> Result<(), Missing> {
         if left == Left::Nothing {
             self.get(key)?;
@@ -133,7 +133,6 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    /// Deletes a key.
     pub(crate) fn remove(&mut self, key: &Bytes) {
         self.must_commit = true;
         let gone = PendingWrite { value: None, is_written: true, left: Left::Unlimited };

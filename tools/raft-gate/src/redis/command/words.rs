@@ -134,7 +134,6 @@ impl<'a> Words<'a> {
         self.rest
     }
 
-    /// The next word.
     pub(crate) fn next(&mut self) -> Result<Bytes, Mistake> {
         let (first, rest) = self.rest.split_first().ok_or(Mistake::Syntax)?;
         self.rest = rest;

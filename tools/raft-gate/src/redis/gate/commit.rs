@@ -18,7 +18,6 @@ pub(super) struct Commit {
     /// The keys as they were read. If one of them has changed since, nothing is done.
     pub(super) read_set: ReadSet,
     pub(super) write_set: WriteSet,
-    /// The clients of the programs.
     pub(super) clients: Vec<ClientId>,
     /// The step that carries out all of it.
     pub(super) transaction: TransactionBuilder,
@@ -45,6 +44,7 @@ impl Commit {
 
     /// How much room it needs in an entry.
     pub(super) fn size(&self) -> usize {
+        // Conditions and steps each have a limit of their own.
         self.read_set.len().max(self.write_set.len())
     }
 
@@ -58,13 +58,13 @@ impl Commit {
         self.write_set.values().map(PendingWrite::value_bytes).max().unwrap_or(0)
     }
 
-    /// Adds the program of this client. `write_set` is what all of them have done then.
+    /// Adds this client's program. `write_set` includes the writes of the programs before it.
     pub(super) fn add(&mut self, client: ClientId, write_set: WriteSet) {
         self.clients.push(client);
         self.write_set = write_set;
     }
 
-    /// Makes a step of all of it.
+    /// Builds the compare-and-swap transaction.
     pub(super) fn complete(&mut self) -> Result<(), Malformed> {
         let mut nested = TransactionBuilder::default();
         for (key, record) in &self.read_set {
@@ -74,6 +74,7 @@ impl Commit {
             nested.then_do(&write.action(key));
         }
         self.transaction = TransactionBuilder::default();
+        // Nested, so that a failed comparison spares the other changes in the same entry.
         self.transaction.then_do(&Action::Nested(nested.transaction()?));
         Ok(())
     }

@@ -168,7 +168,6 @@ impl Gate {
         }
     }
 
-    /// Adds a connection from this address.
     pub(crate) fn connect(&mut self, address: String) -> ClientId {
         let entry = self.clients.vacant_entry();
         let id = ClientId { place: entry.key(), number: self.next_client };

@@ -23,7 +23,6 @@ pub(crate) struct Once {
     pub(crate) number: u64,
     pub(crate) transaction: TransactionBuilder,
     command: Command,
-    /// How many steps the transaction has.
     steps: usize,
     told: Told,
 }

@@ -43,7 +43,6 @@ struct Sent {
     bytes: usize,
 }
 
-/// A program that waits.
 #[derive(Debug)]
 struct Waiting {
     client: ClientId,

@@ -37,7 +37,7 @@ pub(crate) struct Program {
     has_lost: bool,
     /// Log time when the keys were read.
     read_at: LogTime,
-    /// How many answers the known keys come from. Those of a single one are as of one index.
+    /// How many answers the read set comes from. Those of a single one are as of one index.
     answers: usize,
     /// Whether some keys came in several answers, since one has no room for their values.
     is_torn: bool,
@@ -304,6 +304,8 @@ impl Program {
     ) -> Result<WriteSet, Next> {
         let began = Start::now();
         let mut write_set = before.write_set.clone();
+        // Keys from several answers are of different moments. Only a commit, which compares them
+        // all at one index, shows that they existed together.
         let mut must_commit = self.answers > 1 || self.is_torn;
         let mut missing = Vec::new();
         self.replies.clear();
@@ -337,6 +339,7 @@ impl Program {
         if self.has_parts() && self.is_too_large() {
             return Err(Next::First);
         }
+        // Writes can cancel out, as when an absent key is set and deleted again.
         let is_nothing = write_set.is_empty() && before.write_set.is_empty();
         if !must_commit || is_nothing && self.answers <= 1 && !self.is_torn {
             return Err(Next::Done(std::mem::take(&mut self.replies)));
@@ -473,6 +476,7 @@ fn for_each(error: Reply, commands: usize) -> Reply {
 fn is_same(now: Option<&Record>, before: Option<&Record>) -> bool {
     match (now, before) {
         (Some(now), Some(before)) => {
+            // A new time to live leaves the modification index as it is.
             (now.mod_index, now.expires_at) == (before.mod_index, before.expires_at)
         }
         (None, None) => true,

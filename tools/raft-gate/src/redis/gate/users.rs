@@ -33,7 +33,6 @@ pub(crate) struct User {
     /// Proves to the nodes that the gate acts for this user.
     pub(crate) access: Access,
     token: Option<TokenHash>,
-    /// How many clients are logged in.
     clients: usize,
     pub(super) outbox: Outbox,
 }

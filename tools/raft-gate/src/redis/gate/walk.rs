@@ -226,7 +226,6 @@ impl Walk {
     }
 }
 
-/// Reads a pattern.
 pub(super) fn pattern(words: &mut Words<'_>) -> Result<Bytes, Mistake> {
     let pattern = words.next()?;
     if pattern.len() > MAX_KEY_BYTES as usize {

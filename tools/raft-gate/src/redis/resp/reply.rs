@@ -19,7 +19,6 @@ pub(crate) enum Version {
     Three = 3,
 }
 
-/// The reply to a command.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Reply {
     /// A short text, such as `OK`.
@@ -51,7 +50,6 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    /// `OK`.
     pub(crate) const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
 
     /// An error with the code that Redis has for most errors.
@@ -87,7 +85,6 @@ impl Reply {
         }
     }
 
-    /// Appends the encoding to `out`.
     pub(crate) fn encode(&self, version: Version, out: &mut BytesMut) {
         match self {
             Reply::Status(text) => line(b'+', text, out),

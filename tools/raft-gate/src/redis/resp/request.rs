@@ -22,7 +22,6 @@ pub(crate) const MAX_WORDS: usize = 1 << 17;
 /// The room for the places of arguments that an idle connection keeps.
 const FEW_ARGUMENTS: usize = 16;
 
-/// A request of a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Request {
     /// The command and its arguments, at least one word.
@@ -268,7 +267,6 @@ impl Reader {
     }
 }
 
-/// A line of the input.
 struct Line {
     /// Where its text ends.
     end: usize,

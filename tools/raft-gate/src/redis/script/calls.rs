@@ -16,7 +16,6 @@ pub(super) struct Calls<'a, 'b> {
     pub(super) database: Database,
     /// Whether the script may change keys.
     pub(super) may_write: bool,
-    /// How many bytes it has written.
     pub(super) written: usize,
 }
 

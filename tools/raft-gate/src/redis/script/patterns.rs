@@ -14,7 +14,6 @@ const MAX_DEPTH: usize = 200;
 /// The most captures of a pattern, as in Lua.
 const MAX_CAPTURES: usize = 32;
 
-/// What is wrong with a pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum BadPattern {
     #[error("malformed pattern (ends with '%')")]

@@ -32,7 +32,6 @@ fn actions(write_set: &WriteSet) -> Vec<Action<'_>> {
     write_set.iter().map(|(key, write)| write.action(key)).collect()
 }
 
-/// Sets a key to 1.
 const fn put(key: &str) -> Action<'_> {
     Action::Change(Operation::Put { key: key.as_bytes(), value: b"1" })
 }
@@ -46,7 +45,6 @@ fn reply(scripts: &mut Scripts, text: &str) -> Reply {
     eval(scripts, text).unwrap_or_else(|missing| panic!("{text} needs {missing:?}")).0
 }
 
-/// What an error says.
 fn error(reply: &Reply) -> &str {
     let Reply::Error(text) = reply else { panic!("{reply:?} isn't an error") };
     text

@@ -156,7 +156,6 @@ impl Network {
         pipe.last_at
     }
 
-    /// Closes an end.
     pub(crate) fn close(&mut self, number: usize, end: usize) {
         let Some(connection) = &mut self.connections[number] else { return };
         let leaves_something = !connection.pipes[1 - end].inbox.is_empty();

@@ -78,7 +78,6 @@ pub(crate) struct Machine {
     backlog: VecDeque<usize>,
 }
 
-/// The network.
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) now: u64,

@@ -30,7 +30,6 @@ const REFUSALS: &[&str] = &["-OOM ", "-LOADING ", "-NOTREADY "];
 
 const OK: &str = "+OK\r\n";
 
-/// The words of a request.
 type Words = Vec<String>;
 
 /// How the clients reach the cluster.
@@ -298,7 +297,6 @@ impl Network {
         }
     }
 
-    /// How many gates there are.
     fn gates(&self) -> usize {
         1 + usize::from(self.other_gate.is_some())
     }

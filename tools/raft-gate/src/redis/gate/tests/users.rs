@@ -41,7 +41,6 @@ impl Store {
         assert_eq!(PermissionChange::decode_answer(&answer).unwrap(), Ok(()));
     }
 
-    /// A client that has logged in.
     pub(super) fn logged_in(&mut self, name: &str) -> ClientId {
         let client = self.connect();
         assert_eq!(self.call(client, &["AUTH", name, &format!("{name}-token")]), "+OK\r\n");

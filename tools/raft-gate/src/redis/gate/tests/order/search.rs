@@ -6,7 +6,6 @@ use super::*;
 #[derive(Clone)]
 pub(super) struct Model {
     pub(super) keys: ReadSet,
-    /// How many changes it has made.
     pub(super) changes: u64,
 }
 
