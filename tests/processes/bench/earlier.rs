@@ -80,7 +80,13 @@ impl Earlier {
         fs::create_dir_all(mixed.join("tools")).expect("a directory can be made");
         // Cargo may write to this file.
         fs::copy(root.join("Cargo.lock"), mixed.join("Cargo.lock")).expect("it can be copied");
-        for name in ["Cargo.toml", "src", "benches", "tests", "tools/raft-gate", "tools/raft-sim"] {
+        // Earlier programs use names that are deprecated now.
+        let manifest = fs::read_to_string(root.join("Cargo.toml")).expect("it is there");
+        let manifest = manifest.replace("\nmissing_docs", "\ndeprecated = \"allow\"\nmissing_docs");
+        // A write would go through a link that an earlier run has left. A rename replaces it.
+        fs::write(mixed.join("manifest"), manifest).expect("it can be written");
+        fs::rename(mixed.join("manifest"), mixed.join("Cargo.toml")).expect("it can be renamed");
+        for name in ["src", "benches", "tests", "tools/raft-gate", "tools/raft-sim"] {
             link(&root.join(name), &mixed.join(name));
         }
         link(&sources.join("examples"), &mixed.join("examples"));
