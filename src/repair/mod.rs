@@ -46,7 +46,7 @@ impl Holder for RepairSource {
         Ok(kept.first().map(|kept| kept.id))
     }
 
-    fn chunk(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String> {
+    fn piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String> {
         self.client.snapshot_chunk(snapshot, offset).map_err(reason)
     }
 

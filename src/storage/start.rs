@@ -281,7 +281,7 @@ fn find_restored<D: Disk>(
         return Ok(None);
     };
     if let Ok(file) = snapshot::open(disk, layout, *last, Access::ReadDevice)?
-        && file.head().bootstrap.bootstrap().restored.is_some()
+        && file.head().founding.bootstrap().restored.is_some()
     {
         return Ok(Some((file.head().cluster, file.head().epoch)));
     }
@@ -429,7 +429,7 @@ fn configurations(log: &LogFound, chosen: &Chosen) -> Vec<(Index, Configuration)
 
 /// The bootstrap entry, from the log or from the snapshot.
 fn bootstrap(log: &LogFound, chosen: &Chosen) -> BootstrapEntry {
-    let of_snapshot = || chosen.loaded.as_ref().map(|loaded| loaded.head.bootstrap.clone());
+    let of_snapshot = || chosen.loaded.as_ref().map(|loaded| loaded.head.founding.clone());
     let found = log.bootstrap.clone().or_else(of_snapshot);
     found.expect("a log begins with it or after a snapshot, as was checked")
 }

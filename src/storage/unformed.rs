@@ -110,7 +110,7 @@ impl<D: Disk> Unformed<D> {
         let Bootstrap { cluster, epoch, configuration, .. } = bootstrap.bootstrap().clone();
         let configuration = (BootstrapEntry::ID.index, configuration);
         let bootstrap = bootstrap.clone();
-        let head = SnapshotHead { cluster, epoch, last, time, configuration, bootstrap };
+        let head = SnapshotHead { cluster, epoch, last, time, configuration, founding: bootstrap };
         let id = snapshot::build(&self.shared, head.clone(), source)?;
         self.continue_after(LoadedSnapshot { id, head, sink })
     }
@@ -121,7 +121,7 @@ impl<D: Disk> Unformed<D> {
         snapshot: LoadedSnapshot,
     ) -> Result<Recovered<D>, StorageError> {
         let LoadedSnapshot { id, head, .. } = &snapshot;
-        let (id, bootstrap, last_time) = (*id, head.bootstrap.clone(), head.time);
+        let (id, bootstrap, last_time) = (*id, head.founding.clone(), head.time);
         let configurations = vec![head.configuration.clone()];
         let open = self.begin_log(id.last, (&bootstrap, bootstrap.bootstrap().epoch))?;
         let Unformed { shared, hard_state, report } = self;

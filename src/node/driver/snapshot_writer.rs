@@ -73,7 +73,7 @@ impl Driver {
             last,
             time,
             configuration: (index, configuration.clone()),
-            bootstrap: self.bootstrap.clone(),
+            founding: self.bootstrap.clone(),
         };
         self.snapshots.pending =
             Some(PendingSnapshot { head, image: self.replica.machine.image() });

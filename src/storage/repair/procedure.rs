@@ -24,8 +24,8 @@ pub trait Holder {
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String>;
 
-    /// Bytes of a snapshot's file from an offset on.
-    fn chunk(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String>;
+    /// Bytes of a snapshot's file from an offset on. The `raft-ctl` of version 0.1 uses this name.
+    fn piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String>;
 
     /// Waits a moment, so that the node's disk can finish a write.
     fn wait(&mut self);
@@ -177,7 +177,7 @@ impl<D: Disk> Repair<D> {
             // The leader's log begins after everything that is left here.
             None => match leader.newest_snapshot() {
                 Ok(Some(id)) => {
-                    if let Err(why) = self.store_snapshot(id, &mut |at| leader.chunk(id, at))? {
+                    if let Err(why) = self.store_snapshot(id, &mut |at| leader.piece(id, at))? {
                         return Ok(Err(why));
                     }
                     id.last

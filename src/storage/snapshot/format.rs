@@ -43,8 +43,8 @@ pub struct SnapshotHead {
     /// most that of `last`.
     pub configuration: (Index, Configuration),
     /// The bootstrap entry. The log may have dropped it, but an initial member that comes late
-    /// needs it.
-    pub bootstrap: BootstrapEntry,
+    /// needs it. The `raft-ctl` of version 0.1 uses the field by this name.
+    pub founding: BootstrapEntry,
 }
 
 impl SnapshotHead {
@@ -65,7 +65,7 @@ impl SnapshotHead {
         body.put_u64_le(self.time.0);
         body.put_u64_le(self.configuration.0.0);
         self.configuration.1.encode(&mut body);
-        body.put_slice(&self.bootstrap.batch().bytes());
+        body.put_slice(&self.founding.batch().bytes());
         let length = (PAGE_BODY + body.len()).next_multiple_of(PAGE_BYTES);
         LittleEndian::write_u32(&mut body[..4], length as u32);
         PAGE.seal(0, &body)
@@ -96,7 +96,7 @@ impl SnapshotHead {
         }
         let last = LogId { term, index };
         let configuration = (since, configuration);
-        Ok(SnapshotHead { cluster, epoch, last, time, configuration, bootstrap })
+        Ok(SnapshotHead { cluster, epoch, last, time, configuration, founding: bootstrap })
     }
 }
 

@@ -94,7 +94,7 @@ pub(super) fn head(last: LogId) -> SnapshotHead {
         last,
         time: LogTime(1000 + last.index.0),
         configuration: (Index(1), configuration("127.0.0.1:3111")),
-        bootstrap: bootstrap(5),
+        founding: bootstrap(5),
     }
 }
 
@@ -112,7 +112,7 @@ pub(super) fn file(head: &SnapshotHead, payload: &[u8]) -> Vec<u8> {
     bytes.put_u64_le(head.time.0);
     bytes.put_u64_le(head.configuration.0.0);
     head.configuration.1.encode(&mut bytes);
-    bytes.put_slice(&head.bootstrap.batch().bytes());
+    bytes.put_slice(&head.founding.batch().bytes());
     bytes.resize(bytes.len().next_multiple_of(4096), 0);
     let length = bytes.len() as u32;
     bytes[16..20].copy_from_slice(&length.to_le_bytes());

@@ -117,7 +117,7 @@ impl Holder for Peer<'_> {
         Ok(self.snapshot.as_ref().map(|(id, _)| *id))
     }
 
-    fn chunk(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
+    fn piece(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
         let (known, bytes) = self.snapshot.as_ref().ok_or("there is none")?;
         assert_eq!(*known, id);
         let from = offset as usize;
@@ -381,8 +381,8 @@ impl Holder for Fading<'_> {
         self.0.newest_snapshot()
     }
 
-    fn chunk(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
-        self.0.chunk(id, offset)
+    fn piece(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
+        self.0.piece(id, offset)
     }
 
     fn wait(&mut self) {

@@ -50,7 +50,8 @@ fn head(cluster: u128) -> SnapshotHead {
     let bootstrap = bootstrap_that(cluster, Some(saved()));
     let configuration = (Index(1), bootstrap.bootstrap().configuration.clone());
     let (last, time, epoch) = (LAST, LogTime(1500), bootstrap.bootstrap().epoch);
-    SnapshotHead { cluster: ClusterId(cluster), epoch, last, time, configuration, bootstrap }
+    let cluster = ClusterId(cluster);
+    SnapshotHead { cluster, epoch, last, time, configuration, founding: bootstrap }
 }
 
 /// Checks that a restored directory is complete and that the node can write.

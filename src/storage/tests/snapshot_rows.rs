@@ -217,7 +217,7 @@ fn a_snapshot_of_another_cluster_is_refused() {
     put(&disk, id(1, 4), 100);
     let other = super::images::head(id(1, 7));
     let other =
-        crate::storage::SnapshotHead { cluster: ClusterId(6), bootstrap: bootstrap(6), ..other };
+        crate::storage::SnapshotHead { cluster: ClusterId(6), founding: bootstrap(6), ..other };
     put_file(&disk, &path(id(1, 7)), &file(&other, &payload(id(1, 7), 100)));
     let damage = refusal(&disk);
     assert!(damage.what.contains("another cluster"), "{damage}");

@@ -157,7 +157,7 @@ impl RunningNode {
             last: machine.applied(),
             time: machine.log_time(),
             configuration: (Index(1), configuration()),
-            bootstrap: bootstrap(),
+            founding: bootstrap(),
         };
         (head, machine)
     }

@@ -115,7 +115,7 @@ fn file(contents: &[u8], may_be_good: bool) {
     match read(&disk, &path) {
         Ok(Ok((head, machine))) => {
             assert!(may_be_good, "damage was passed over");
-            assert_eq!(head.bootstrap.bootstrap().cluster, head.cluster);
+            assert_eq!(head.founding.bootstrap().cluster, head.cluster);
             assert!(head.configuration.0 <= head.last.index);
             let Some(machine) = machine else { return };
             let again = written(&machine, head.clone());

@@ -91,7 +91,7 @@ fn written(index: u64, source: Box<dyn SnapshotSource>) -> Stored {
         last: LogId::new(Term(4), Index(index)),
         time: time(index),
         configuration: (Index(1), bootstrap().configuration),
-        bootstrap: BootstrapEntry::make(bootstrap(), time(1)),
+        founding: BootstrapEntry::make(bootstrap(), time(1)),
     };
     let mut work = FileWork::BeginSnapshot { head, source };
     let id = loop {

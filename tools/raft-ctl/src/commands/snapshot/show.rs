@@ -43,7 +43,7 @@ struct RestoredObject {
 }
 
 fn restored(head: &SnapshotHead) -> Option<SnapshotId> {
-    head.bootstrap.bootstrap().restored
+    head.founding.bootstrap().restored
 }
 
 pub(crate) fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> {
