@@ -35,7 +35,7 @@ mod value;
 pub use action::Action;
 pub use answer::{Answer, is_newer_answer};
 pub use command::{Command, check_command, level_of_command, sets_values};
-pub use condition::{Comparand, Comparison, Condition, Operand, Relation, Sign};
+pub use condition::{Comparand, Condition, Sign};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use detailed_event::{DetailedEvent, WatchQuery, Written};
@@ -55,7 +55,7 @@ pub use snapshot::Loader;
 pub use state::{Machine, State};
 #[cfg(feature = "server")]
 pub(crate) use store::Store;
-pub use transaction::{Step, Transaction, TransactionBuilder};
+pub use transaction::{Transaction, TransactionBuilder};
 
 pub use crate::machine::apply::{Applied, ApplyError};
 pub use crate::machine::checkpoint::{

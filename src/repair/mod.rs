@@ -1,7 +1,5 @@
 //! Another node as the source of what a damaged one has lost. A node that repairs itself uses it, and so
 //! does `raft-ctl repair`.
-//!
-//! Public only for the programs of this project: any version may change it.
 
 use std::thread;
 use std::time::Duration;
@@ -48,7 +46,7 @@ impl Holder for RepairSource {
         Ok(kept.first().map(|kept| kept.id))
     }
 
-    fn chunk(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String> {
+    fn piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String> {
         self.client.snapshot_chunk(snapshot, offset).map_err(reason)
     }
 

@@ -22,11 +22,10 @@ pub trait Holder {
     /// holds that one, and none after it.
     fn log(&mut self, behind: &[LogId], until: Option<LogId>) -> Result<HeldLog, String>;
 
-    /// The newest snapshot of the node.
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String>;
 
-    /// Bytes of a snapshot's file from an offset on.
-    fn chunk(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String>;
+    /// Bytes of a snapshot's file from an offset on. The `raft-ctl` of version 0.1 uses this name.
+    fn piece(&mut self, snapshot: SnapshotId, offset: u64) -> Result<Bytes, String>;
 
     /// Waits a moment, so that the node's disk can finish a write.
     fn wait(&mut self);
@@ -35,11 +34,9 @@ pub trait Holder {
 /// The state of another node, and a part of its log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HeldLog {
-    /// Its term.
     pub term: Term,
     /// Whether it leads in that term.
     pub leads: bool,
-    /// The last entry of its log.
     pub last: LogId,
     /// The entry that the returned ones follow. `None` if the node holds none of the entries that
     /// were named, or not the one in `until`.
@@ -48,7 +45,6 @@ pub struct HeldLog {
     pub entries: Bytes,
 }
 
-/// The result of an attempt to repair.
 #[derive(Debug)]
 pub enum Attempt<D: Disk> {
     /// This damage is repaired. Read the directory again, because there may be more.
@@ -181,7 +177,7 @@ impl<D: Disk> Repair<D> {
             // The leader's log begins after everything that is left here.
             None => match leader.newest_snapshot() {
                 Ok(Some(id)) => {
-                    if let Err(why) = self.store_snapshot(id, &mut |at| leader.chunk(id, at))? {
+                    if let Err(why) = self.store_snapshot(id, &mut |at| leader.piece(id, at))? {
                         return Ok(Err(why));
                     }
                     id.last
