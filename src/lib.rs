@@ -22,14 +22,14 @@
 //! modules `raft`, `storage`, `node`, `metrics` and `daemon`, is public only for this project's
 //! programs and tests.
 //!
-//! The other modules are the node's parts. Each has one subject, and dependencies go one way:
-//! [`model`] has the types that all share, [`wire`] turns bytes into messages, [`kv`] is the
-//! replicated state machine, and [`config`] reads raft.ini. The feature `tls`, a default one, adds
-//! `tls`, encrypted connections. With the default feature `server` come
-//! `raft`, the consensus protocol, `storage`, the log on disk, `node`, the event loop that connects
-//! them, `metrics`, what a node reports to Prometheus, and `daemon`, the log and the exit codes of
-//! the programs.
+//! To replicate a state of your own, implement a trait of [`machine`], and run it with `cli::run` or
+//! `embedded::Node`. These three modules are promised in the same way.
+//!
+//! The default features are `server`, the node; `tls`, encrypted connections; and `serde`, machines that
+//! need no encodings of their own. The feature `tokio` adds an async client.
 
+#[cfg(feature = "server")]
+pub mod cli;
 pub mod client;
 pub mod config;
 #[cfg(feature = "server")]
@@ -40,6 +40,8 @@ pub mod daemon;
 mod deadline;
 #[cfg(all(test, feature = "server"))]
 mod driver_tests;
+#[cfg(feature = "server")]
+pub mod embedded;
 pub mod kv;
 #[cfg(feature = "server")]
 #[doc(hidden)]

@@ -1,7 +1,5 @@
 //! `raft`: runs a node, or all nodes of this host.
 
-mod cli;
-
 use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
@@ -13,5 +11,5 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
-    cli::run()
+    raft_node::cli::run_as(raft_node::kv_server::STORE)
 }

@@ -27,17 +27,21 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "client", "repair",
         ],
     ),
+    ("embedded", &["model", "machine", "config", "daemon", "node", "client"]),
     ("kv_server", &["model", "wire", "machine", "kv", "node"]),
     ("driver_tests", &["model", "raft", "wire", "storage", "machine", "kv", "kv_server", "node"]),
     ("client", &["model", "wire", "machine", "kv", "config", "tls"]),
     // The command line of `raft`: it reads the file and starts the node, and asks the nodes of
     // `--all` whether they serve.
-    ("cli", &["model", "wire", "config", "tls", "daemon", "node", "kv_server", "client"]),
+    (
+        "cli",
+        &["model", "wire", "config", "tls", "daemon", "machine", "node", "kv_server", "client"],
+    ),
     (
         "raft-ctl",
         &[
-            "model", "wire", "storage", "kv", "config", "tls", "daemon", "metrics", "client",
-            "repair",
+            "model", "wire", "storage", "machine", "kv", "config", "tls", "daemon", "metrics",
+            "client", "repair",
         ],
     ),
     ("raft-gate", &["model", "wire", "kv", "config", "tls", "daemon", "client"]),
@@ -66,7 +70,7 @@ const LAYERS: &[(&str, &str, &str)] = &[
     (
         "src/node/",
         "crate::node::",
-        "advice bootstrap memory content driver connections exit outside monitoring data server process mod",
+        "advice bootstrap memory driver connections exit outside monitoring data server process mod",
     ),
     (
         "tools/raft-gate/src/",

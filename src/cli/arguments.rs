@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use crate::config::{self, Address, Config, Overrides, USUAL_FILES};
+use crate::daemon::exit::listing;
+use crate::daemon::{Filter, LogFormat, LogOptions, Speaker};
+use crate::node::{Begin, MachineType};
 use clap::{ArgGroup, Parser};
 use log::LevelFilter;
-use raft_node::config::{self, Address, Config, Overrides, USUAL_FILES};
-use raft_node::daemon::exit::listing;
-use raft_node::daemon::{Filter, LogFormat, LogOptions, Speaker};
-use raft_node::node::Begin;
 
 use super::exit;
 
@@ -95,6 +95,9 @@ pub(crate) struct Arguments {
     /// The process that runs all nodes; this one stops when that one ends
     #[arg(long, value_name = "PID", hide = true, requires = "node")]
     pub(crate) supervisor: Option<i32>,
+
+    #[arg(skip)]
+    pub(crate) machine: Option<MachineType>,
 }
 
 fn after_help() -> String {

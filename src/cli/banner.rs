@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
+use crate::config::{Config, StorageClass, SyncPolicy, TlsMode};
+use crate::daemon::{Log, LogFormat, TO_RECORD};
+use crate::node::{Banner, Start};
 use log::Level;
-use raft_node::config::{Config, StorageClass, SyncPolicy, TlsMode};
-use raft_node::daemon::{Log, LogFormat, TO_RECORD};
-use raft_node::node::{Banner, Start};
 
 /// Settings that make it possible to lose acknowledged writes.
 pub(crate) fn warnings(config: &Config) -> Vec<&'static str> {
@@ -129,9 +129,9 @@ mod tests {
     use std::path::PathBuf;
     use std::time::Duration;
 
-    use raft_node::config::{self, Overrides};
-    use raft_node::daemon::Recorder;
-    use raft_node::model::{Boot, ClusterId, Incarnation, NodeId};
+    use crate::config::{self, Overrides};
+    use crate::daemon::Recorder;
+    use crate::model::{Boot, ClusterId, Incarnation, NodeId};
 
     use super::*;
 
@@ -145,7 +145,7 @@ mod tests {
         let loaded = config::parse("raft.ini", file.as_bytes(), &overrides, environment);
         let loaded = loaded.expect("a right configuration");
         Introduction::of(&Start {
-            machine: raft_node::kv_server::STORE,
+            machine: crate::kv_server::STORE,
             tls: loaded.tls().clone(),
             config: loaded.config,
             me: NodeId::new(1).expect("not 0"),
@@ -154,7 +154,7 @@ mod tests {
             nodes_here: 1,
             config_path: PathBuf::from("raft.ini"),
             overrides,
-            begin: raft_node::node::Begin::Together,
+            begin: crate::node::Begin::Together,
             restore: None,
             no_repair: false,
             ignore_permissions: false,

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use crate::config::{Loaded, Node, TlsMode};
+use crate::daemon::{Lines, keep_secrets};
+use crate::tls::{CertificateName, Credentials, Files, Holder};
 use log::Level;
-use raft_node::config::{Loaded, Node, TlsMode};
-use raft_node::daemon::{Lines, keep_secrets};
-use raft_node::tls::{CertificateName, Credentials, Files, Holder};
 
 use super::local::is_local;
 

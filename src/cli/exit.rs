@@ -3,8 +3,8 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use raft_node::daemon::exit::{BUG, USAGE};
-pub(crate) use raft_node::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE};
+use crate::daemon::exit::{BUG, USAGE};
+pub(crate) use crate::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE};
 
 /// Every code with its meaning.
 pub(crate) const MEANINGS: [(u8, &str); 13] = [
@@ -48,7 +48,7 @@ pub(crate) fn describe(status: ExitStatus) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::node::Exit;
+    use crate::node::Exit;
 
     use super::*;
 

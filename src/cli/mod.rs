@@ -1,4 +1,4 @@
-//! Runs what the command line asks for.
+//! The command line of `raft`, for any state machine.
 
 mod arguments;
 mod banner;
@@ -13,21 +13,36 @@ use std::process::ExitCode;
 use std::slice;
 use std::thread;
 
-use clap::{CommandFactory, Parser};
+use crate::client::{Access, AccessFiles};
+use crate::config::{self, Config, Loaded, Node};
+use crate::daemon::{self, Lines, Log, Speaker};
+use crate::machine::StateMachine;
+use crate::node::{self, MachineType, Signals, Start};
+use clap::{CommandFactory, FromArgMatches};
 use log::Level;
-use raft_node::client::{Access, AccessFiles};
-use raft_node::config::{self, Config, Loaded, Node};
-use raft_node::daemon::{self, Lines, Log, Speaker};
-use raft_node::node::{self, Signals, Start};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 use arguments::Arguments;
 use banner::Introduction;
 use supervisor::Events;
 
-/// Runs what the command line asks for.
-pub(crate) fn run() -> ExitCode {
-    let arguments = Arguments::parse();
+/// Makes this program a node with the state machine `M`, and with the command line of `raft`: `-c
+/// raft.ini -n 3`, `--all` and the rest. It takes over signals, the logger and panics, and returns the
+/// exit code when the node has stopped.
+#[must_use]
+pub fn run<M: StateMachine>() -> ExitCode {
+    run_as(MachineType::of::<M>())
+}
+
+#[doc(hidden)]
+#[must_use]
+pub fn run_as(machine: MachineType) -> ExitCode {
+    let mut command = Arguments::command();
+    if let Some(name) = machine.name {
+        command = command.name(name).about(format!("Run a node of the replicated {name}"));
+    }
+    let parsed = Arguments::from_arg_matches(&command.get_matches());
+    let arguments = Arguments { machine: Some(machine), ..parsed.unwrap_or_else(|it| it.exit()) };
     daemon::run(arguments.log_format, |lines| {
         carry_out(&arguments, lines).unwrap_or_else(|code| code)
     })
@@ -167,7 +182,7 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         |other: &&Node| arguments.supervisor.is_some() && local::share_machine(&node, other);
     let nodes_here = config.nodes.iter().filter(is_here).count().max(1) as u64;
     let mut start = Start {
-        machine: raft_node::kv_server::STORE,
+        machine: arguments.machine.expect("the program has set it"),
         config,
         tls,
         me: node.id,

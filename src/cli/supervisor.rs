@@ -10,10 +10,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::client::Access;
+use crate::config::{Config, Node, StorageClass};
+use crate::daemon::{self, Log, LogFormat, ONE_REQUEST};
 use log::{Level, error, info, warn};
-use raft_node::client::Access;
-use raft_node::config::{Config, Node, StorageClass};
-use raft_node::daemon::{self, Log, LogFormat, ONE_REQUEST};
 use rustix::process::Signal;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -268,13 +268,18 @@ impl Supervisor<'_> {
                 if self.log.format() == LogFormat::Json {
                     return info!(nodes, leader; "cluster_serves");
                 }
+                let own = self.arguments.machine.and_then(|machine| machine.name);
                 let next = match &self.last_ended {
+                    None if own.is_some() => {
+                        format!("try: raft-ctl{} status", self.arguments.config_flag())
+                    }
                     None => {
                         format!("try: raft-ctl{} put greeting hello", self.arguments.config_flag())
                     }
                     Some(id) => {
                         let path = self.arguments.config_path();
-                        format!("to start node {id} again: raft -c {} -n {id}", path.display())
+                        let program = own.unwrap_or("raft");
+                        format!("to start node {id} again: {program} -c {} -n {id}", path.display())
                     }
                 };
                 let is_or_are = if *nodes == 1 { "node is" } else { "nodes are" };

@@ -35,7 +35,7 @@ impl ServiceManager {
         ServiceManager::at(env::var_os("NOTIFY_SOCKET").as_deref(), watchdog)
     }
 
-    fn at(socket: Option<&OsStr>, watchdog: Option<Duration>) -> ServiceManager {
+    pub(crate) fn at(socket: Option<&OsStr>, watchdog: Option<Duration>) -> ServiceManager {
         // Whoever sets an address that can't be used sees that the service doesn't get ready.
         let socket = socket.and_then(|name| open(name).ok());
         let watchdog = watchdog.filter(|_| socket.is_some());

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use raft_node::client::{AsyncClient, Options, Swap};
-use raft_node::kv::{Comparison, Expected, Lifetime, Operation, Scan, Step, TransactionBuilder};
+use raft_node::kv::{Action, Condition, Expected, Lifetime, Operation, Scan, TransactionBuilder};
 use tokio::task::JoinSet;
 
 use crate::bench::{Cluster, PATIENCE, Shape, wait_for};
@@ -25,8 +25,8 @@ async fn every_call_does_what_the_blocking_one_does() {
     let swap = client.compare_and_swap(b"a", Expected::Value(b"1"), b"2").await.unwrap();
     assert_eq!(swap.answer, Swap::Swapped { version: 2 });
     let mut builder = TransactionBuilder::default();
-    builder.when(&Comparison::absent(b"b"));
-    builder.then(&Step::Change(Operation::Put { key: b"b", value: b"3" }));
+    builder.require(&Condition::absent(b"b"));
+    builder.then_do(&Action::Change(Operation::Put { key: b"b", value: b"3" }));
     for matched in [true, false] {
         let done = client.transact(&builder.transaction().unwrap()).await.unwrap();
         assert_eq!(done.answer.matched, matched);

@@ -469,7 +469,7 @@ fn a_command_ends_when_the_key_of_its_lock_is_deleted() {
 }
 
 /// An example program, built together with the tests.
-fn example(name: &str) -> PathBuf {
+pub(crate) fn example(name: &str) -> PathBuf {
     let tests = std::env::current_exe().expect("it is running");
     let built = tests.parent().and_then(|dependencies| dependencies.parent());
     built.expect("it lies in target/*/deps").join("examples").join(name)

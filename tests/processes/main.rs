@@ -24,6 +24,7 @@ mod members;
 mod memory;
 mod monitoring;
 mod original;
+mod own_machine;
 mod permissions;
 mod reads;
 mod recovery;

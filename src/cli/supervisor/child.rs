@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{self, Command, ExitStatus, Stdio};
 use std::thread;
 
-use raft_node::config::Node;
-use raft_node::daemon::{self, LogFormat};
+use crate::config::Node;
+use crate::daemon::{self, LogFormat};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::cli::arguments::Arguments;

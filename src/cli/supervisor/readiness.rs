@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Access, Client, Endpoint, Failure, Options, Setup};
-use raft_node::config::{Config, Node};
-use raft_node::model::NodeId;
-use raft_node::wire::StatusReply;
+use crate::client::{Access, Client, Endpoint, Failure, Options, Setup};
+use crate::config::{Config, Node};
+use crate::model::NodeId;
+use crate::wire::StatusReply;
 
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -107,7 +107,7 @@ impl Recorder {
     }
 
     /// Takes the events of this node.
-    pub(super) fn logger(&self, speaker: Speaker) -> Logger {
+    pub(crate) fn logger(&self, speaker: Speaker) -> Logger {
         let mut builder = Builder::new();
         builder.filter_level(LevelFilter::Debug).write_style(WriteStyle::Never);
         builder.target(Target::Pipe(Box::new(self.clone())));

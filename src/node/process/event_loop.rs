@@ -133,6 +133,11 @@ impl EventLoop {
             if let Err(exit) = result {
                 self.server.say_goodbye(&exit);
                 self.server.end();
+                self.parts.signals.tell_role(false, self.server.journal.role_and_term().1);
+                // The process goes on, and may open the directory again. A stuck disk would never let go.
+                if !self.parts.signals.owns_process() && !matches!(exit, Exit::DiskStill(_)) {
+                    self.server.outside().threads.take().into_iter().for_each(DiskThreads::join);
+                }
                 return exit;
             }
             result = self.turn(&mut events);
@@ -188,6 +193,7 @@ impl EventLoop {
         let manager = &mut self.parts.manager;
         let (role, term) = self.server.journal.role_and_term();
         if self.parts.told.replace((role, term)) != Some((role, term)) {
+            self.parts.signals.tell_role(role == "leader", term);
             // A node that restores a backup stores all of it on the event loop when its cluster
             // forms. The watchdog must not interrupt that.
             manager.watch(self.server.driver().is_some());

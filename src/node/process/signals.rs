@@ -1,18 +1,26 @@
 //! Signals, which are kept from the beginning of the process until the event loop handles them.
 
-use std::io;
+use std::io::{self, Read};
 use std::mem;
 
+use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use crate::model::Term;
 use crate::node::exit::Exit;
 
 /// Keeps SIGTERM, SIGINT and SIGHUP for the node. Without it, they would end the process.
 pub struct Signals {
-    kept: signal_hook_mio::v1_0::Signals,
+    source: Source,
     /// Signals that were read before the event loop ran.
     seen: Vec<i32>,
+}
+
+enum Source {
+    Process(signal_hook_mio::v1_0::Signals),
+    /// The process belongs to another program. The end of this stream stands for SIGTERM, once.
+    Embedded(Option<UnixStream>, Box<dyn FnMut(bool, Term) + Send>),
 }
 
 impl Signals {
@@ -25,24 +33,57 @@ impl Signals {
     pub fn keep() -> Result<Signals, Exit> {
         let kept = signal_hook_mio::v1_0::Signals::new([SIGTERM, SIGINT, SIGHUP]);
         let kept = kept.map_err(|error| Exit::System { what: "signals", error })?;
-        Ok(Signals { kept, seen: Vec::new() })
+        Ok(Signals { source: Source::Process(kept), seen: Vec::new() })
+    }
+
+    /// For a node in another program's process, which stops when the other end of `stop` closes.
+    pub(crate) fn embedded(
+        stop: UnixStream,
+        on_role: Box<dyn FnMut(bool, Term) + Send>,
+    ) -> Signals {
+        Signals { source: Source::Embedded(Some(stop), on_role), seen: Vec::new() }
+    }
+
+    /// Whether the node may change what the whole process shares.
+    pub(super) const fn owns_process(&self) -> bool {
+        matches!(self.source, Source::Process(_))
+    }
+
+    /// Tells the program around an embedded node whether it leads.
+    pub(super) fn tell_role(&mut self, leads: bool, term: Term) {
+        if let Source::Embedded(_, on_role) = &mut self.source {
+            on_role(leads, term);
+        }
     }
 
     /// Wakes the event loop when a signal arrives.
     pub(super) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        registry.register(&mut self.kept, token, Interest::READABLE)
+        match &mut self.source {
+            Source::Process(kept) => registry.register(kept, token, Interest::READABLE),
+            Source::Embedded(Some(stop), _) => registry.register(stop, token, Interest::READABLE),
+            Source::Embedded(None, _) => Ok(()),
+        }
     }
 
     /// Whether a signal has told the process to stop. The event loop still gets that signal.
     pub(super) fn tell_to_stop(&mut self) -> bool {
-        self.seen.extend(self.kept.pending());
+        self.read();
         self.seen.iter().any(|signal| matches!(*signal, SIGTERM | SIGINT))
     }
 
     /// Takes all signals that have arrived.
     pub(super) fn take(&mut self) -> Vec<i32> {
-        let mut taken = mem::take(&mut self.seen);
-        taken.extend(self.kept.pending());
-        taken
+        self.read();
+        mem::take(&mut self.seen)
+    }
+
+    fn read(&mut self) {
+        match &mut self.source {
+            Source::Process(kept) => self.seen.extend(kept.pending()),
+            Source::Embedded(stop, _) => {
+                let ended = stop.take_if(|stop| stop.read(&mut [0]).is_ok());
+                self.seen.extend(ended.map(|_| SIGTERM));
+            }
+        }
     }
 }

@@ -165,11 +165,15 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
         return Err(Exit::Configuration(message));
     };
     let refused = |what| move |error| Exit::System { what, error };
-    let mut manager = ServiceManager::find();
+    let owns_process = signals.owns_process();
+    let mut manager =
+        if owns_process { ServiceManager::find() } else { ServiceManager::at(None, None) };
     manager.status("reading its data");
-    daemon::raise_file_limit();
+    if owns_process {
+        daemon::raise_file_limit();
+    }
     let few_descriptors = descriptors::bound_clients(&mut start.config.client);
-    if start.config.cluster.storage_class == StorageClass::File {
+    if owns_process && start.config.cluster.storage_class == StorageClass::File {
         end_on_bus_error().map_err(refused("to handle a signal"))?;
     }
     let watched = Watched::new(start.tls.clone(), start.me, Time::ZERO);

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::process;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use mio::Waker;
@@ -35,6 +35,7 @@ impl Mailbox {
 pub(crate) struct DiskThreads {
     log: Sender<LogWork>,
     files: Sender<FileWork>,
+    threads: [JoinHandle<()>; 2],
 }
 
 impl DiskThreads {
@@ -44,7 +45,7 @@ impl DiskThreads {
         let (log, log_works) = channel::<LogWork>();
         let (files, file_works) = channel::<FileWork>();
         let file_mailbox = mailbox.clone();
-        start_thread("raft-log", move || {
+        let log_thread = start_thread("raft-log", move || {
             for work in log_works {
                 let begun = Instant::now();
                 let result = log_worker(work);
@@ -53,7 +54,7 @@ impl DiskThreads {
                 }
             }
         })?;
-        start_thread("raft-files", move || {
+        let file_thread = start_thread("raft-files", move || {
             for work in file_works {
                 let result = file_worker(work);
                 if !file_mailbox.send(Report::File(result)) {
@@ -61,7 +62,13 @@ impl DiskThreads {
                 }
             }
         })?;
-        Ok(DiskThreads { log, files })
+        Ok(DiskThreads { log, files, threads: [log_thread, file_thread] })
+    }
+
+    /// Waits until both threads have finished their work and closed their files.
+    pub(crate) fn join(self) {
+        drop((self.log, self.files));
+        self.threads.into_iter().for_each(|thread| drop(thread.join()));
     }
 
     pub(crate) fn log(&self, work: LogWork) {
@@ -76,7 +83,7 @@ impl DiskThreads {
 
 /// Starts a thread that the node can't do without. A panic on it ends the process, even in builds
 /// where panics unwind. Otherwise the other threads would wait for it forever.
-fn start_thread(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
+fn start_thread(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     struct EndsProcess;
     impl Drop for EndsProcess {
         fn drop(&mut self) {
@@ -89,7 +96,7 @@ fn start_thread(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<
         let _guard = EndsProcess;
         body();
     };
-    thread::Builder::new().name(name.to_owned()).spawn(guarded).map(drop)
+    thread::Builder::new().name(name.to_owned()).spawn(guarded)
 }
 
 /// Resolves the address of a node to connect to. Returns an IP address at once. A host name is
@@ -126,7 +133,7 @@ mod tests {
     fn a_panic_on_a_disk_thread_ends_the_process() {
         crate::deadline::start();
         if env::var_os(CHILD).is_some() {
-            start_thread("raft-log", || panic!("a broken rule")).unwrap();
+            let log_thread = start_thread("raft-log", || panic!("a broken rule")).unwrap();
             thread::sleep(Duration::from_secs(60));
             return;
         }

@@ -1,6 +1,7 @@
 //! Formats one entry: as a line, as a JSON object, and with its decoded payload.
 
 use raft_node::kv::{Checkpoint, Command, FeatureLevel, PermissionChange, Settings, UserCommand};
+use raft_node::machine::own;
 use raft_node::model::{Bootstrap, ByteReader, Configuration, EntryKind};
 use raft_node::storage::StoredEntry;
 use serde::Serialize;
@@ -156,7 +157,7 @@ impl Content {
     fn within(entry: &StoredEntry, room: Option<usize>) -> Content {
         let kind = entry.header.kind;
         let content = match kind {
-            EntryKind::COMMAND => Command::decode(&entry.payload).ok().map(|c| command(&c, room)),
+            EntryKind::COMMAND => any_command(&entry.payload, room),
             EntryKind::USER_COMMAND => user_command(&entry.payload, room),
             EntryKind::BOOTSTRAP => Bootstrap::decode(&entry.payload).ok().map(|f| bootstrap(&f)),
             EntryKind::CONFIGURATION => configuration_entry(&entry.payload),
@@ -189,6 +190,22 @@ fn unreadable(entry: &StoredEntry) -> Content {
     let kind = entry.header.kind.name().map_or_else(|| format!("kind {number}"), str::to_owned);
     let text = format!("unknown to this version: {}", output::quoted_within(&entry.payload, 60));
     Content::new(&kind, text, json!({ "payload": Blob(&entry.payload), "known": false }))
+}
+
+/// A command of the store, or of another machine. That is shown as JSON if it is CBOR, else as bytes.
+fn any_command(payload: &[u8], room: Option<usize>) -> Option<Content> {
+    let (Some(machine), rest) = own::split_name(payload).ok()? else {
+        return Some(command(&Command::decode(payload).ok()?, room));
+    };
+    let bytes = own::split_command(rest).ok()?.1;
+    let decoded = own::from_cbor::<Value>(bytes).ok();
+    let shown = match &decoded {
+        // JSON leaves some control characters as they are.
+        Some(value) => value.to_string().replace(char::is_control, "?"),
+        None => bytes.escape_ascii().to_string(),
+    };
+    let fields = json!({ "machine": machine, "command": decoded, "payload": Blob(bytes) });
+    Some(Content::new("apply", format!("{machine} {shown}"), fields))
 }
 
 fn user_command(payload: &[u8], room: Option<usize>) -> Option<Content> {

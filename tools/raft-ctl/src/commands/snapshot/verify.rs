@@ -4,6 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use raft_node::kv::{LoadError, Loader, Machine};
+use raft_node::machine::own;
 use raft_node::storage::{RealDisk, Refusal, SnapshotFault, SnapshotFile, SnapshotHead};
 use serde::Serialize;
 
@@ -74,10 +75,15 @@ fn read(path: &Path) -> Result<Verified, CliError> {
     }
     let mut loader = Loader::new();
     let mut refused = None;
-    let mut done = 0;
+    let (mut done, mut is_of_store) = (0, true);
     let faults = SnapshotFile::examine(&RealDisk, path, &mut |payload| {
+        is_of_store &= done > 0 || !matches!(own::split_name(payload), Ok((Some(_), _)));
         done += payload.len() as u64;
         progress.set(done);
+        if !is_of_store {
+            // Only its own program can read another machine's state. The checksums are checked.
+            return Ok(());
+        }
         loader.take(payload).map_err(|error| {
             let refusal = Refusal::Malformed(error.to_string());
             refused = Some(error);
@@ -89,7 +95,7 @@ fn read(path: &Path) -> Result<Verified, CliError> {
     if let Some(error) = refused {
         judged(&error)?;
     }
-    if let Some(head) = head.filter(|_| verified.findings.is_empty()) {
+    if let Some(head) = head.filter(|_| is_of_store && verified.findings.is_empty()) {
         match loader.finish() {
             Ok(machine) => {
                 verified.findings.extend(unlike(&head, &machine).map(|what| (None, what)));
