@@ -17,8 +17,8 @@ use crate::model::{
     Batch, Boot, Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, Index,
     LogTime, Member, MemberInfo, MemberRole, Message, NodeId, PeerMatch, SnapshotId, Time,
 };
-use crate::node::content::Loading;
 use crate::node::data::directory::loaded;
+use crate::node::driver::content::Loading;
 use crate::node::driver::{
     About, ClientId, Driver, DriverInput, DriverOutput, Halt, Limits, MachineType, Notice, Parts,
     SnapshotRules,

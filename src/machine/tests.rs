@@ -148,17 +148,12 @@ fn a_command_of_a_newer_version_changes_nothing_and_is_named() {
 #[test]
 fn a_snapshot_that_the_machine_can_t_use_is_not_taken_for_damaged() {
     let own = |content: &[u8]| load::<Own<Notes>>(content, 100).err().unwrap();
-    let mut of_store = BytesMut::new();
-    Replicated::<crate::kv::Store>::default().image().next(&mut of_store, 1000);
-    let store = load::<crate::kv::Store>(&content(&noted(&[])), 100).unwrap_err();
+    let of_other = [&[own::OWN, 5][..], b"other"].concat();
     for (error, expected) in [
         (own(&content(&noted(&[b"unreadable"]))), "\"notes\" can't read it: no such note"),
         (own(&content(&noted(&[b"forgotten"]))), "another hash after `restore`"),
-        (
-            own(&of_store),
-            "of the key-value store, and this program runs the state machine \"notes\"",
-        ),
-        (store, "of the state machine \"notes\", and this program runs the key-value store"),
+        (own(&[1]), "of the key-value store, and this program runs the state machine \"notes\""),
+        (own(&of_other), "of the state machine \"other\", and this program runs"),
     ] {
         assert!(error.to_string().contains(expected) && !error.is::<LoadError>(), "{error}");
     }

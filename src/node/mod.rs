@@ -8,7 +8,6 @@
 mod advice;
 mod bootstrap;
 mod connections;
-pub(crate) mod content;
 pub(crate) mod data;
 pub mod driver;
 mod exit;

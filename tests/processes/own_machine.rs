@@ -50,7 +50,7 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
         ("health", "healthy"),
         ("members", "voter"),
         (&format!("snapshot save {file}"), "ledger.snap"),
-        (&format!("snapshot verify {file}"), "is good"),
+        (&format!("snapshot verify {file}"), "  ok"),
         ("hash", "agree"),
         (&format!("log dump {data}"), "ledger {\"Open\":{\"account\":\"ann\",\"balance\":100}}"),
         ("explain", "node"),
@@ -108,7 +108,11 @@ fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
     let start = |id: u16| {
         let (mut options, tell) =
             (embedded::Options::new(cluster.config_path(), id.to_string()), tell.clone());
-        options.on_leadership = Box::new(move |leads, _| drop(leads.then(|| tell.send(id))));
+        options.on_leadership = Box::new(move |leads, _| {
+            if leads {
+                tell.send(id).unwrap_or(())
+            }
+        });
         Node::<Ledger>::start(options).unwrap()
     };
     let mut nodes: Vec<_> = cluster.ids().map(start).collect();

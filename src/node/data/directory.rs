@@ -16,7 +16,7 @@ use crate::model::{
     SnapshotId,
 };
 use crate::node::advice::with_advice;
-use crate::node::content::{Loading, check_end};
+use crate::node::driver::content::{Loading, check_end};
 use crate::node::driver::{Machine, MachineType};
 use crate::node::exit::Exit;
 use crate::node::outside::Workers;

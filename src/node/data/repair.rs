@@ -13,8 +13,8 @@ use crate::repair::{RepairSource, reason};
 use crate::storage::{Attempt, Lack, Looked, OpenOptions, RealDisk, Repair, Repaired};
 
 use super::directory::{counted, exit_of};
-use crate::node::content::Loading;
 use crate::node::driver::MachineType;
+use crate::node::driver::content::Loading;
 use crate::node::exit::Exit;
 use crate::node::monitoring::journal::Journal;
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use crate::model::{BootstrapEntry, ClusterId, SnapshotId};
 use crate::node::advice::{is_wrong_name, with_advice};
-use crate::node::content::{Loading, check_end};
 use crate::node::driver::MachineType;
+use crate::node::driver::content::{Loading, check_end};
 use crate::node::exit::Exit;
 use crate::storage::{
     Beginning, Disk, Refusal, SnapshotFault, SnapshotFile, SnapshotSink, StorageError,

@@ -373,8 +373,8 @@ impl Files {
 mod tests {
     use super::*;
     use crate::model::{Incarnation, LogId, Member, NodeId, Term};
-    use crate::node::content::Loading;
     use crate::node::driver::ClientId;
+    use crate::node::driver::content::Loading;
     use crate::node::driver::disk_reads::{Borrower, Reader};
 
     fn peer(id: u16) -> Member {

@@ -16,6 +16,7 @@ mod asked;
 mod authorize;
 mod checkpoints;
 mod clients;
+pub(crate) mod content;
 mod disk;
 mod disk_reads;
 mod expired_keys;
@@ -27,6 +28,7 @@ mod levels;
 mod log;
 mod members;
 mod memory;
+mod notice;
 mod outputs;
 mod own_service;
 mod peers;
@@ -72,10 +74,8 @@ use self::turn::Budget;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::settings::Settings;
 use crate::machine::state::Common;
-use crate::model::{
-    Boot, BootstrapEntry, Index, LogId, Member, Message, PeerMatch, SnapshotId, Term, Time,
-};
-use crate::raft::{Event, Input, Raft};
+use crate::model::{Boot, BootstrapEntry, Index, Member, Message, PeerMatch, Term, Time};
+use crate::raft::{Input, Raft};
 use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
 
@@ -87,9 +87,10 @@ pub(crate) use self::authorize::{Denial, Requester};
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
 pub use self::figures::{Figures, PeerFigures};
+pub use self::notice::Notice;
 pub use self::requests::Limits;
 pub(crate) use self::requests::{BUSY, STOPPING, refusal_of};
-pub(crate) use self::service::{Growth, Host, Load, Served, Service, Streams, Usage, Watch};
+pub(crate) use self::service::{Growth, Host, Served, Service, Streams, Usage, Watch};
 pub use self::service::{Machine, MachineType};
 pub use self::shutdown::Halt;
 pub use self::snapshots::SnapshotRules;
@@ -258,75 +259,6 @@ pub enum DriverOutput {
     Stopped,
     /// End the process, because the node can't go on.
     Halt(Halt),
-}
-
-/// Something that an operator may want to know.
-#[derive(Clone, PartialEq, Debug)]
-pub enum Notice {
-    /// An event of the core.
-    Core(Event),
-    /// A write to the log took long.
-    SlowSync(Duration),
-    /// A client's write was committed only after this long.
-    SlowCommit(Duration),
-    /// The disk has been busy with one operation for this long.
-    DiskWaits(Duration),
-    /// The disk has no space for the log.
-    DiskFull(String),
-    /// The disk has space again.
-    DiskHasRoom,
-    /// The data needs as much memory as the node may take.
-    MemoryFull(String),
-    /// The data needs less again.
-    MemoryHasRoom,
-    /// Data on the disk is damaged or can't be read. A leader transfers leadership. The node ends,
-    /// unless only a client or a damaged node wanted the data.
-    BadRead(String),
-    /// The disk has no space for a spare segment.
-    NoSpare(String),
-    /// The replicated settings have changed.
-    Settings,
-    /// The cluster's feature level was raised.
-    FeatureLevel(u32),
-    /// The state machine has applied the log as of this node's start.
-    CaughtUp {
-        /// How many entries it has applied for that.
-        entries: u64,
-    },
-    /// The members have different states at a checkpoint, and none has a majority.
-    Disputed(CheckpointReport),
-    /// This node has taken a snapshot, which is durable.
-    SnapshotSaved {
-        /// The snapshot.
-        id: SnapshotId,
-        /// The time from its checkpoint until the file was durable.
-        took: Duration,
-    },
-    /// The disk has no space for a snapshot.
-    NoRoomForSnapshot {
-        /// The last entry that the snapshot would have covered.
-        index: Index,
-        /// The error of the operating system, with the file.
-        text: String,
-    },
-    /// The disk has no space for the snapshot that the leader sends.
-    NoRoomForChunk(String),
-    /// A received snapshot is damaged.
-    SnapshotBad {
-        /// The snapshot.
-        id: SnapshotId,
-        /// What is wrong with it.
-        text: String,
-    },
-    /// Segments that are no longer needed were removed.
-    Compacted {
-        /// How many segments were removed.
-        segments: usize,
-        /// The entry before the first one that the log still holds.
-        base: LogId,
-        /// How many bytes the log now takes on disk.
-        log_bytes: u64,
-    },
 }
 
 /// The driver of one node that is part of a cluster.

@@ -10,7 +10,7 @@ use super::service::Machine;
 use super::{Driver, DriverOutput, Halt, Notice};
 use crate::machine::checkpoint::CheckpointReport;
 use crate::model::{Body, Chunk, Index, LogId, LogTime, Member, SnapshotId, Term};
-use crate::node::content::{Loading, check_end};
+use crate::node::driver::content::{Loading, check_end};
 use crate::raft::Input;
 use crate::storage::{FileReport, SnapshotHead, SnapshotSink};
 use crate::wire::{KeptSnapshot, Reply, ReplyBody, StorageKind, encode_message};

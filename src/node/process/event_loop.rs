@@ -132,11 +132,12 @@ impl EventLoop {
         loop {
             if let Err(exit) = result {
                 self.server.say_goodbye(&exit);
-                self.server.end();
                 self.parts.signals.tell_role(false, self.server.journal.role_and_term().1);
+                let threads = self.server.outside().threads.take();
+                self.server.end();
                 // The process goes on, and may open the directory again. A stuck disk would never let go.
                 if !self.parts.signals.owns_process() && !matches!(exit, Exit::DiskStill(_)) {
-                    self.server.outside().threads.take().into_iter().for_each(DiskThreads::join);
+                    threads.into_iter().for_each(DiskThreads::join);
                 }
                 return exit;
             }

@@ -1,6 +1,6 @@
 //! The checks that protect the data: lost state, copied directories, and refusals that count.
 
-use crate::kv::FEATURE_LEVEL;
+use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::model::{Incarnation, MemberInfo, MemberRole};
 use crate::node::connections::handshake::*;
 

@@ -1,6 +1,6 @@
 //! Each check of the handshake, case by case.
 
-use crate::kv::FEATURE_LEVEL;
+use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::model::{Incarnation, MemberInfo, MemberRole};
 use crate::node::connections::handshake::*;
 

@@ -210,7 +210,7 @@ fn any_command(payload: &[u8], room: Option<usize>) -> Option<Content> {
 
 fn user_command(payload: &[u8], room: Option<usize>) -> Option<Content> {
     let sent = UserCommand::decode(payload).ok()?;
-    let mut content = command(&Command::decode(sent.command).ok()?, room);
+    let mut content = any_command(sent.command, room)?;
     content.fields.insert("user".to_owned(), sent.user.into());
     Some(content)
 }

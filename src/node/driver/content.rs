@@ -9,7 +9,7 @@ use std::thread::{Builder, JoinHandle};
 
 use bytes::BytesMut;
 
-use super::driver::{Load, Machine, MachineType};
+use super::service::{Load, Machine, MachineType};
 use crate::machine::Error;
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::snapshot::{Image, LAYOUT, LoadError};
