@@ -38,7 +38,8 @@ pub mod daemon;
 #[cfg(test)]
 #[path = "../tests/deadline/mod.rs"]
 mod deadline;
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
+#[cfg(feature = "server")]
 mod driver_tests;
 #[cfg(feature = "server")]
 pub mod embedded;

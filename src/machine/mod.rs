@@ -20,7 +20,8 @@ pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod snapshot;
 pub(crate) mod state;
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
+#[cfg(feature = "server")]
 pub(crate) mod tests;
 pub(crate) mod tree;
 pub(crate) mod users;

@@ -152,8 +152,8 @@ fn a_snapshot_that_the_machine_can_t_use_is_not_taken_for_damaged() {
     for (error, expected) in [
         (own(&content(&noted(&[b"unreadable"]))), "\"notes\" can't read it: no such note"),
         (own(&content(&noted(&[b"forgotten"]))), "another hash after `restore`"),
-        (own(&[1]), "of the key-value store, and this program runs the state machine \"notes\""),
-        (own(&of_other), "of the state machine \"other\", and this program runs"),
+        (own(&[1]), "by the key-value store, and this program runs the state machine \"notes\""),
+        (own(&of_other), "by the state machine \"other\", and this program runs"),
     ] {
         assert!(error.to_string().contains(expected) && !error.is::<LoadError>(), "{error}");
     }

@@ -108,6 +108,9 @@ pub const FOREIGN_SESSION: &str = "permission denied: the session belongs to ano
 /// [`RefusalCode::DiskFull`], for the same reason.
 pub const MEMORY_FULL: &str = "no memory is left for more data: ";
 
+/// How the text of an `unsupported` begins if the request is for another state machine.
+pub const OTHER_MACHINE: &str = "this cluster runs ";
+
 /// Declares the codes for refused connections: number, name, whether the code protects data,
 /// meaning.
 macro_rules! hello_refusals {

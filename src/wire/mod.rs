@@ -32,7 +32,8 @@ mod status;
 mod tests;
 
 pub use codes::{
-    FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, PERMISSION_DENIED, RefusalCode,
+    FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, OTHER_MACHINE, PERMISSION_DENIED,
+    RefusalCode,
 };
 pub use error::{FirstBytes, Foreign, WireError};
 pub use event_page::EventPage;

@@ -46,14 +46,14 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
     let file = cluster.directory().join("ledger.snap").display().to_string();
     let data = cluster.data_directory(1).display().to_string();
     for (words, expected) in [
-        ("status", "leader"),
+        ("status", "LEADER"),
         ("health", "healthy"),
-        ("members", "voter"),
-        (&format!("snapshot save {file}"), "ledger.snap"),
+        ("members ls", "voter"),
+        (&format!("snapshot save --trigger {file}"), "verified"),
         (&format!("snapshot verify {file}"), "  ok"),
-        ("hash", "agree"),
+        ("hash", "equal at entry"),
         (&format!("log dump {data}"), "ledger {\"Open\":{\"account\":\"ann\",\"balance\":100}}"),
-        ("explain", "node"),
+        ("explain", "term"),
     ] {
         let mut last = (false, String::new());
         wait_for(words, || {
@@ -65,9 +65,11 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
     for words in ["put k v", "get k", "scan", "watch k"] {
         let (has_worked, text) = run(&mut raft_ctl(&cluster), words);
         let is_named = text.contains("runs the state machine \"ledger\", not the key-value store");
-        assert!(!has_worked && is_named, "{words}: {text}");
+        assert!(!has_worked && is_named && !text.contains("newer version"), "{words}: {text}");
     }
 
+    let has_snapshot = |id| Client::new(cluster.options([id])).snapshots().ok()?.pop();
+    cluster.ids().for_each(|id| _ = wait_for("a snapshot", || has_snapshot(id)));
     let leader = wait_for("a leader", || client.status().ok()?.leader).number();
     cluster.node(leader).kill();
     let (from, to) = ("ann".to_owned(), "bob".to_owned());
@@ -77,7 +79,7 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
 
     let mut store = cluster.spawn_node(leader, &[]);
     assert_eq!(store.wait(), 78);
-    assert!(store.output().contains("the state machine \"ledger\""), "{}", store.output());
+    assert!(store.output().contains("was written by the state machine"), "{}", store.output());
     cluster.start_node_of(leader, &example("ledger"));
     wait_for("all agree", || run(&mut raft_ctl(&cluster), "health").0.then_some(()));
 }
@@ -90,7 +92,7 @@ fn a_peer_and_a_log_of_another_machine_are_refused_by_name() {
     cluster
         .node(1)
         .wait_for_output("runs the key-value store, and the other one the state machine");
-    cluster.node(2).wait_for_output("runs the state machine \"ledger\", and the other one the key");
+    cluster.node(2).wait_for_output("and the other one the key-value store");
 
     cluster.node(1).kill();
     [1, 3].into_iter().for_each(|id| cluster.start_node(id));

@@ -208,7 +208,7 @@ impl<M: Native> Loader<M> {
             let (found, rest) = split_name(bytes).map_err(incomplete)?;
             if found != M::OWN_NAME && (found.is_some() || bytes[0] == LAYOUT) {
                 let (found, own) = (describe(found), describe(M::OWN_NAME));
-                Err(format!("it has the state of {found}, and this program runs {own}"))?;
+                Err(format!("it was written by {found}, and this program runs {own}"))?;
             }
             self.stage = Stage::Head;
             if found.is_some() {

@@ -22,8 +22,8 @@ use crate::machine::users::{
 use crate::model::{BatchBuilder, EntryKind, LogId, Malformed, Time};
 use crate::raft::{ChangeRefusal, Input, Refusal};
 use crate::wire::{
-    Consistency, FOREIGN_SESSION, LeaderHint, NodeQuestion, RefusalCode, Reply, ReplyBody, Request,
-    RequestBody, encode_done, encode_refused, open_answer,
+    Consistency, FOREIGN_SESSION, LeaderHint, NodeQuestion, OTHER_MACHINE, RefusalCode, Reply,
+    ReplyBody, Request, RequestBody, encode_done, encode_refused, open_answer,
 };
 
 /// What clients may ask of a node.
@@ -90,7 +90,7 @@ impl Driver {
         let deadline = self.now + wait;
         if let Some(wanted) = addressee(&body).filter(|wanted| *wanted != self.machine_name) {
             let (own, wanted) = (describe(self.machine_name), describe(wanted));
-            let text = format!("this cluster runs {own}, not {wanted}; nothing was done");
+            let text = format!("{OTHER_MACHINE}{own}, not {wanted}; nothing was done");
             return self.refuse_with(client, id, RefusalCode::Unsupported, &text);
         }
         let is_scan = matches!(body, RequestBody::Scan { .. });

@@ -133,7 +133,7 @@ mod tests {
     fn a_panic_on_a_disk_thread_ends_the_process() {
         crate::deadline::start();
         if env::var_os(CHILD).is_some() {
-            let log_thread = start_thread("raft-log", || panic!("a broken rule")).unwrap();
+            start_thread("raft-log", || panic!("a broken rule")).unwrap();
             thread::sleep(Duration::from_secs(60));
             return;
         }

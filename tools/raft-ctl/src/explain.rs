@@ -225,6 +225,9 @@ fn by_node(code: RefusalCode, text: &str, context: &Context) -> CliError {
             made(Code::TransferFailed).hint("try again, or see `raft-ctl status`")
         }
         RefusalCode::NotYet => made(Code::NotYet).hint("try again; nothing was changed"),
+        RefusalCode::Unsupported if text.starts_with(raft_node::wire::OTHER_MACHINE) => {
+            made(Code::Unsupported).hint("use the client of the program that the nodes run")
+        }
         RefusalCode::Unsupported => made(Code::Unsupported).hint(
             "all members, learners too, must run the newer version and be connected first; nothing \
              was written",
