@@ -9,7 +9,7 @@ mod event;
 mod fingerprint;
 mod history;
 mod nodes;
-mod panics;
+pub(crate) mod panics;
 mod places;
 mod scope;
 mod scopes;

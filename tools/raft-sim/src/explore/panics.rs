@@ -12,7 +12,7 @@ thread_local! {
 /// Does something that may panic. Returns the panic's message in that case, without printing it.
 ///
 /// This needs a build in which panics unwind. The release profile doesn't.
-pub(super) fn attempt<T>(act: impl FnOnce() -> T) -> Result<T, String> {
+pub(crate) fn attempt<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let otherwise = panic::take_hook();

@@ -5,6 +5,7 @@ mod election;
 mod expiry;
 mod outcomes;
 mod payments;
+mod proposals;
 mod workload;
 
 use std::io::ErrorKind;
@@ -27,6 +28,7 @@ use super::moves::FREE_PLACES;
 use super::network::{Party, place_of};
 use super::operator::Operator;
 use super::outside::{SharedNetwork, Stream};
+use super::own::Workload;
 use super::random::Random;
 use super::scenario::{Fault, Scenario};
 use super::visitors::{access, channel};
@@ -53,6 +55,8 @@ enum Purpose {
     Leading,
     /// Ask for the outcome of another client's request.
     Outcome,
+    /// Propose a command of a program's own machine.
+    Proposal,
     /// Transfer leadership.
     Transfer,
     /// Read or change the members.
@@ -111,6 +115,8 @@ pub(crate) struct Client {
     /// All nodes that exist.
     nodes: Vec<NodeId>,
     operator: Option<Operator>,
+    /// The commands for a program's own machine. With them, it asks nothing of the store.
+    pub(super) workload: Option<Workload>,
     /// When to run the client next, and the number of that run.
     pub(crate) look_at: Option<u64>,
     pub(crate) look: u64,
@@ -120,7 +126,7 @@ pub(crate) struct Client {
     pub(crate) answered: u64,
     /// When it last got an answer to any request.
     pub(crate) answered_at: u64,
-    /// An answer that shows an expired key.
+    /// What is wrong with an answer that it got.
     pub(crate) wrong: Option<String>,
 }
 
@@ -174,6 +180,7 @@ impl Client {
             nodes: (1..=machines).filter_map(|number| NodeId::new(number as u16)).collect(),
             // There are two, so that they get in each other's way.
             operator: (index < 2 && scenario.has(Fault::Changes)).then(|| Operator::new(scenario)),
+            workload: None,
             random,
             look_at: Some(0),
             look: 0,
@@ -429,14 +436,18 @@ impl Client {
             self.line = None;
         }
         // A client that seldom calls may hear nothing else.
-        if result.as_ref().is_err_and(Failure::is_by_end_of_session) {
+        if result.as_ref().is_err_and(Failure::is_by_end_of_session) && self.workload.is_none() {
             self.answered_at = now;
         }
         match (purpose, result) {
             (Purpose::Opening, Ok(ReplyBody::Answer { log_time, .. })) => {
-                self.answered_at = now;
+                // A program's own machine makes progress only by its commands.
+                if self.workload.is_none() {
+                    self.answered_at = now;
+                }
                 self.begin(log_time);
             }
+            (Purpose::Proposal, result) => self.proposed(now, result),
             (Purpose::Recorded(call), result) => self.record(history, now / 1000, call, result),
             (Purpose::Payment { number, called_us }, result) => {
                 self.paid(&mut history.payments, number, (called_us, now / 1000), result);

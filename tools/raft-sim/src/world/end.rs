@@ -225,9 +225,11 @@ impl World {
             let Some(driver) = host.server.as_ref().and_then(|server| server.driver()) else {
                 continue;
             };
-            let machine = raft_node::kv_server::store_of(driver);
-            hashes.push(machine.state_hash());
-            contents.get_or_insert_with(|| (machine.applied(), machine.view()));
+            hashes.push(driver.state_hash());
+            if self.scenario.runs_store() {
+                let store = raft_node::kv_server::store_of(driver);
+                contents.get_or_insert_with(|| (store.applied(), store.view()));
+            }
         }
         if hashes.iter().any(|hash| *hash != hashes[0]) {
             return self.found(format!("the states differ in the end: {hashes:x?}"));

@@ -8,7 +8,7 @@ use super::host::State;
 use super::process::Death;
 use super::queue::Event;
 use super::random::Random;
-use super::{Fault, Phase, Scenario, World};
+use super::{Fault, Phase, Scenario, World, journal};
 
 /// The faults that keep a node from hearing the others.
 const ABSENCES: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
@@ -221,6 +221,7 @@ impl World {
     /// Cuts one link, isolates one node, or splits the nodes into two groups, in one direction or
     /// in both.
     fn cut_links(&mut self, machine: usize) {
+        journal::mark("world", "partitioned");
         let count = self.hosts.len();
         let (shape, both) = (self.faults.random.below(5), self.faults.random.permille(500));
         let group = self.faults.random.below(1 << count);

@@ -322,8 +322,7 @@ impl Cluster {
     }
 
     fn applied(&mut self, driver: &Driver, seen: &mut Seen) -> Result<(), Broken> {
-        let machine = raft_node::kv_server::store_of(driver);
-        let applied = machine.applied();
+        let applied = driver.state().applied();
         if applied == seen.applied && !seen.is_fresh {
             return Ok(());
         }
@@ -338,7 +337,7 @@ impl Cluster {
         if applied.index > self.committed() {
             return Err(format!("{applied} is applied and not committed"));
         }
-        let hash = machine.state_hash();
+        let hash = driver.state_hash();
         let known = *self.states.entry(applied.index).or_insert(hash);
         if known != hash {
             return Err(format!("the states at entry {} differ", applied.index));

@@ -29,11 +29,12 @@ mod moves;
 mod network;
 mod operator;
 mod outside;
+pub(crate) mod own;
 mod process;
 mod promises;
 mod queue;
 mod queues;
-mod random;
+pub(crate) mod random;
 mod scenario;
 mod snapshot_transfers;
 mod trace;
@@ -61,6 +62,7 @@ use self::leaders::Duties;
 use self::ledgers::Ledgers;
 use self::network::{Network, Party};
 use self::outside::SharedNetwork;
+use self::own::Invariant;
 use self::queue::{Event, Queue};
 use self::random::Random;
 pub use self::scenario::{Choices, Fault, Scenario};
@@ -106,7 +108,7 @@ enum Phase {
 /// Creates the watchers: in some of the worlds, and never where committed data may be lost.
 fn watchers(scenario: &Scenario) -> Vec<Watcher> {
     let is_watched = Random::stream(scenario.seed, "watchers").permille(400);
-    let count = if is_watched && scenario.has_atlas { 2 } else { 0 };
+    let count = if is_watched && scenario.has_atlas && scenario.runs_store() { 2 } else { 0 };
     (0..count).map(|watcher| Watcher::new(scenario, scenario.clients + watcher)).collect()
 }
 
@@ -129,6 +131,8 @@ struct World {
     visits: Visits,
     history: History,
     cluster: Cluster,
+    /// What must be true of a program's own machine.
+    invariant: Option<Invariant>,
     faults: Faults,
     latecomer: Option<Latecomer>,
     /// The index of the committed configuration that was last checked.
@@ -172,6 +176,7 @@ impl World {
             watchers,
             history: History::new(),
             cluster: Cluster::default(),
+            invariant: None,
             faults: Faults::new(scenario),
             latecomer: Latecomer::draw(scenario),
             members_at: Index::ZERO,

@@ -54,14 +54,8 @@ impl World {
         let draws = (u128::from(random.next()) << 64 | u128::from(random.next()), random.next());
         let node = host.config.node_by_id(host.id).cloned().expect("the file names it");
         host.disk.begin(now);
-        let opened = open_on(
-            host.disk.disk(),
-            &host.config,
-            &node,
-            raft_node::kv_server::STORE,
-            draws,
-            None,
-        );
+        let opened =
+            open_on(host.disk.disk(), &host.config, &node, self.scenario.machine, draws, None);
         let at = host.disk.end(now);
         self.note(Some(machine), || "starts".to_owned());
         let (store, report) = match opened {
@@ -377,7 +371,7 @@ impl World {
         if heard.contains(&Heard::TransfersLeadership) {
             self.transfers_leadership(machine);
         }
-        let mut result = self.becomes_member(machine);
+        let mut result = self.becomes_member(machine).and_then(|()| self.check_invariant(machine));
         let host = &self.hosts[machine];
         if let Some(driver) = host.server.as_ref().and_then(|server| server.driver()) {
             let seen = &mut self.seen[machine];
@@ -467,6 +461,7 @@ impl World {
     }
 
     pub(super) fn kill(&mut self, machine: usize, death: Death) {
+        journal::mark("world", "crashed");
         let host = &self.hosts[machine];
         if host.state == State::Starting {
             journal::mark("world", "crashed while starting");

@@ -2,7 +2,7 @@
 
 /// A stream of random numbers that depends only on its seed (SplitMix64).
 #[derive(Clone, Debug)]
-pub(crate) struct Random(u64);
+pub struct Random(u64);
 
 impl Random {
     /// The stream of `seed` for one purpose.
@@ -25,12 +25,12 @@ impl Random {
     }
 
     /// A number below `bound`, or zero if that is zero.
-    pub(crate) const fn below(&mut self, bound: u64) -> u64 {
+    pub const fn below(&mut self, bound: u64) -> u64 {
         ((self.next() as u128 * bound as u128) >> 64) as u64
     }
 
     /// A number from `low` to `high`, both included.
-    pub(crate) const fn between(&mut self, low: u64, high: u64) -> u64 {
+    pub const fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
@@ -44,11 +44,12 @@ impl Random {
     }
 
     /// Whether an event happens that has this probability, in thousandths.
-    pub(crate) const fn permille(&mut self, often: u64) -> bool {
+    pub const fn permille(&mut self, often: u64) -> bool {
         self.below(1000) < often
     }
 
-    pub(crate) fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
+    /// One of these, or `None` if there are none.
+    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         from.get(self.below(from.len() as u64) as usize)
     }
 }

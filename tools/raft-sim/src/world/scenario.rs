@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use raft_node::kv::FEATURE_LEVEL;
+use raft_node::node::MachineType;
 
 use super::network::Weather;
 use super::random::Random;
@@ -193,6 +194,8 @@ pub struct Scenario {
     pub faults: Vec<Fault>,
     /// Whether there is always a good copy of everything committed.
     pub has_atlas: bool,
+    /// The state machine that the nodes run.
+    pub(crate) machine: MachineType,
     pub(crate) election_timeout: Duration,
     pub(crate) heartbeat_interval: Duration,
     /// Whether reads may use leases. Then clocks differ by nearly as much as is allowed.
@@ -265,6 +268,7 @@ impl Scenario {
             time: choices.time.unwrap_or(Duration::from_secs(seconds)),
             faults,
             has_atlas: !choices.no_atlas,
+            machine: raft_node::kv_server::STORE,
             election_timeout: Duration::from_millis(election_ms),
             heartbeat_interval: Duration::from_millis(
                 (election_ms / random.between(5, 10)).max(10),
@@ -302,6 +306,38 @@ impl Scenario {
         }
     }
 
+    /// Creates the world of a seed for a program's own machine. It always has crashes and
+    /// partitions, and logs so short that a node that was away needs a snapshot.
+    pub(super) fn for_own(machine: MachineType, seed: u64) -> Scenario {
+        let faults = vec![Fault::Delays, Fault::Breaks, Fault::Pauses, Fault::Clocks];
+        let choices = Choices { clients: Some(3), faults: Some(faults), ..Choices::default() };
+        let mut drawn = Scenario::draw(seed, &choices);
+        drawn.faults.extend([Fault::Cuts, Fault::Crashes, Fault::PowerCuts]);
+        // Times are in election timeouts, so that every seed does about as much work.
+        let election = drawn.election_timeout.as_nanos() as u64;
+        Scenario {
+            machine,
+            time: 80 * drawn.election_timeout,
+            fault_pause: 8 * election,
+            think: election / 8,
+            has_short_logs: true,
+            segment_bytes: 8 << 10,
+            snapshots: SnapshotSettings {
+                min_log_bytes: 4 << 10,
+                log_ratio: 1,
+                max_age: 10 * drawn.election_timeout,
+                keep_entries: 0,
+                max_lag_bytes: 256,
+            },
+            ..drawn
+        }
+    }
+
+    /// Whether the nodes run the key-value store.
+    pub(super) const fn runs_store(&self) -> bool {
+        self.machine.name.is_none()
+    }
+
     /// The election timeout in a machine's raft.ini. With leases the files differ: each voter
     /// decides for itself what it promises.
     pub(crate) fn election_timeout_of(&self, machine: usize) -> Duration {
@@ -330,7 +366,7 @@ impl Scenario {
         // If most logs are short, a node with a long one sends entries instead of a snapshot.
         let own = if self.has_short_logs { (100, 1000) } else { (1, 500) };
         let own = random.spread(own.0, own.1) - 1;
-        if random.permille(500) { own } else { self.snapshots.keep_entries }
+        if random.permille(500) && self.runs_store() { own } else { self.snapshots.keep_entries }
     }
 
     /// Whether the disk of any member, one at a time, may lose durable data, so that operators

@@ -39,7 +39,8 @@ const TIMEOUT: u64 = 2_000_000_000;
 
 /// Whether there are users in this world. Where committed data may be lost, so may permissions.
 pub(super) fn has_users(scenario: &Scenario) -> bool {
-    scenario.has_atlas && Random::stream(scenario.seed, "users").permille(250)
+    let may_have = scenario.has_atlas && scenario.runs_store();
+    may_have && Random::stream(scenario.seed, "users").permille(250)
 }
 
 /// What the clients of this world prove. In a cluster with users they are admins.

@@ -10,6 +10,9 @@ use crate::world::operator::Operator;
 
 impl Client {
     pub(super) fn draw(&mut self, now: u64, history: &mut History) -> (Ask, Purpose) {
+        if let Some(workload) = self.workload.clone() {
+            return self.draw_proposal(&workload);
+        }
         if self.transfers_leadership && self.random.permille(40) {
             let to = self.random.pick(&self.nodes).copied().filter(|_| self.random.permille(500));
             return (Ask::transfer(to), Purpose::Transfer);
@@ -28,9 +31,7 @@ impl Client {
             return (self.outcomes.draw(), Purpose::Outcome);
         }
         if self.uses_sessions && self.session.is_none() {
-            let name = format!("client {} {}", self.index, self.sessions + 1);
-            let ask = Session::ask(name.as_bytes()).expect("the name is short");
-            return (ask, Purpose::Opening);
+            return self.draw_opening();
         }
         let time_us = now / 1000;
         if self.payments.permille(self.pays) {
@@ -69,6 +70,11 @@ impl Client {
         self.number += u64::from(session.is_some());
         let ask = self.numbering.change(operation).expect("values are short");
         (ask, Purpose::Recorded(call))
+    }
+
+    pub(super) fn draw_opening(&self) -> (Ask, Purpose) {
+        let name = format!("client {} {}", self.index, self.sessions + 1);
+        (Session::ask(name.as_bytes()).expect("the name is short"), Purpose::Opening)
     }
 
     fn question(

@@ -1,0 +1,118 @@
+//! Simulates the ledger of the example, as the author of a state machine would.
+
+#[path = "../../../examples/ledger/machine.rs"]
+mod machine;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use machine::{Command, Ledger};
+use raft_node::machine::{Context, SerdeMachine};
+use raft_sim::{Random, Summary, simulate, to_cbor};
+use serde::{Deserialize, Serialize};
+
+fn workload(random: &mut Random) -> Vec<u8> {
+    let (from, to) = (random.below(8).to_string(), random.below(8).to_string());
+    let command = match random.below(10) {
+        0 => Command::Open { account: from, balance: 100 },
+        _ => Command::Transfer { from, to, amount: random.between(1, 60) },
+    };
+    to_cbor(&command).expect("a command can be encoded")
+}
+
+fn sum_holds(ledger: &Ledger) -> Result<(), String> {
+    let sum: u64 = ledger.accounts.values().sum();
+    let paid_in = 100 * ledger.accounts.len() as u64;
+    if sum == paid_in { Ok(()) } else { Err(format!("the sum is {sum}, not {paid_in}")) }
+}
+
+#[test]
+fn the_sum_of_all_accounts_holds_through_crashes_partitions_and_snapshots() {
+    let runs = [2, 3, 4].map(|seed| simulate(seed, workload, sum_holds).unwrap());
+    let total = |count: fn(&Summary) -> u64| runs.iter().map(count).sum::<u64>();
+    assert!(total(|run| run.commands) > 300, "{runs:?}");
+    assert!(total(|run| run.crashes) > 2 && total(|run| run.partitions) > 2, "{runs:?}");
+    assert!(total(|run| run.snapshots) > 2 && total(|run| run.installed_snapshots) > 2, "{runs:?}");
+}
+
+const MAKES_MONEY: u8 = 0;
+const SNAPSHOT_LOSES_FEES: u8 = 1;
+const NOT_DETERMINISTIC: u8 = 2;
+const PANICS: u8 = 3;
+
+/// The ledger with a planted bug.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Buggy<const BUG: u8> {
+    ledger: Ledger,
+    #[serde(skip)]
+    fees: u64,
+    receipt: u64,
+}
+
+impl<const BUG: u8> SerdeMachine for Buggy<BUG> {
+    const NAME: &'static str = "buggy";
+    type Command = Command;
+    type Reply = Result<(), String>;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, context: &Context<'_>, command: Command) -> Result<(), String> {
+        static RECEIPTS: AtomicU64 = AtomicU64::new(0);
+        if let Command::Transfer { from, to, amount } = &command
+            && from == to
+            && let Some(balance) = self.ledger.accounts.get_mut(to).filter(|it| **it > 0)
+        {
+            match BUG {
+                MAKES_MONEY => *balance += amount,
+                SNAPSHOT_LOSES_FEES => (*balance, self.fees) = (*balance - 1, self.fees + 1),
+                NOT_DETERMINISTIC => self.receipt = RECEIPTS.fetch_add(1, Ordering::Relaxed),
+                _ => panic!("one account"),
+            }
+        }
+        self.ledger.apply(context, command)
+    }
+
+    fn query(&self, _: &Context<'_>, (): ()) {}
+}
+
+/// What the simulator says about a planted bug.
+fn finding<const BUG: u8>() -> String {
+    let invariant = |buggy: &Buggy<BUG>| {
+        let mut ledger = buggy.ledger.clone();
+        ledger.accounts.values_mut().take(1).for_each(|balance| *balance += buggy.fees);
+        sum_holds(&ledger)
+    };
+    simulate(1, workload, invariant).expect_err("the bug is found").to_string()
+}
+
+#[test]
+fn a_transfer_that_makes_money_is_found_and_the_seed_repeats_it() {
+    let text = finding::<MAKES_MONEY>();
+    assert!(text.starts_with("seed 1, at ") && text.contains(": the sum is "), "{text}");
+    assert_eq!(finding::<MAKES_MONEY>(), text);
+}
+
+#[test]
+fn a_snapshot_that_loses_a_field_is_found() {
+    let text = finding::<SNAPSHOT_LOSES_FEES>();
+    assert!(text.contains("the invariant fails after entry"), "{text}");
+}
+
+#[test]
+fn a_machine_that_is_not_deterministic_is_found() {
+    let text = finding::<NOT_DETERMINISTIC>();
+    assert!(text.contains("the states at entry"), "{text}");
+}
+
+#[test]
+fn a_panic_in_the_machine_or_the_invariant_is_found() {
+    let text = finding::<PANICS>();
+    assert!(text.contains("one account"), "{text}");
+    let failure = simulate(1, workload, |_: &Ledger| panic!("no sum")).unwrap_err();
+    assert!(failure.finding.text.contains("no sum"), "{failure}");
+}
+
+#[test]
+fn a_command_that_the_machine_cannot_decode_is_found() {
+    let failure = simulate(1, |_| b"no CBOR".to_vec(), sum_holds).unwrap_err();
+    assert!(failure.finding.text.contains("an invalid command"), "{failure}");
+}
