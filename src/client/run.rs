@@ -100,7 +100,11 @@ impl Run {
             |pause| (self.patient && pause < left).then(|| Next::Pause { until: now + pause });
         match retry {
             Some(Retry::Later(endpoint)) => return pause(finder.busy(&endpoint)),
-            Some(Retry::Elsewhere(leader)) => finder.redirected(leader),
+            Some(Retry::Elsewhere(leader)) => {
+                // The node may have answered a stale read meanwhile, which made it the first choice.
+                finder.lost();
+                finder.redirected(leader);
+            }
             None => {}
         }
         if left.is_zero() {
@@ -335,4 +339,20 @@ fn named(hint: &LeaderHint) -> Option<(Term, Endpoint)> {
     let mut endpoint = Endpoint::parse(&hint.address).ok()?;
     endpoint.node = Some(hint.id);
     Some((hint.term, endpoint))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_leaves_a_node_without_a_leader_although_that_answers_stale_reads() {
+        let nodes = ["a:1", "b:1"].map(|node| Endpoint::parse(node).unwrap());
+        let run = Run::pipelined(Ask::ping(), &Options::new(nodes.to_vec()));
+        let mut finder = Finder::new(nodes.to_vec(), false, 0);
+        run.next(None, &mut finder, Time::ZERO);
+        finder.served(&nodes[0]);
+        let next = run.next(Some(Retry::Elsewhere(None)), &mut finder, Time::ZERO);
+        assert!(matches!(next, Some(Next::Connect { endpoint, .. }) if endpoint == nodes[1]));
+    }
 }

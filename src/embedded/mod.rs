@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
 
+use log::Level;
 use mio::net::UnixStream;
 
 use crate::client::{self, Access, AccessFiles, Client};
@@ -107,10 +108,14 @@ impl<M: StateMachine> Node<M> {
                 no_repair: false,
                 ignore_permissions: false,
                 terminal: false,
-                recorder: events,
+                recorder: events.clone(),
                 banner: Box::new(move |_| listens.send(()).unwrap_or(())),
             };
-            node::run_with(start, Signals::embedded(stopped, on_leadership))
+            let exit = node::run_with(start, Signals::embedded(stopped, on_leadership));
+            let level = if matches!(exit, Exit::Clean) { Level::Info } else { Level::Error };
+            log::log!(level, code = exit.code(), reason:% = exit; "stopped");
+            events.finish();
+            exit
         };
         let thread = thread::Builder::new().name("raft".to_owned()).spawn(run).map_err(refused)?;
         let speaker = Speaker::Node { id: me.id, label: me.label };

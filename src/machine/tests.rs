@@ -129,9 +129,10 @@ fn a_repeated_command_gets_its_first_reply_also_after_a_snapshot() {
 }
 
 #[test]
-fn the_machine_hears_of_the_end_of_a_session() {
+fn the_machine_hears_once_of_the_end_of_a_session() {
     let (mut state, mut close) = (noted(&[b"one"]), Vec::new());
     SESSION.encode_closing(&mut close);
+    apply(&mut state, &close).unwrap();
     apply(&mut state, &close).unwrap();
     assert_eq!(state.machine.machine.0, [&b"one"[..], b"s-ended"]);
 }

@@ -5,6 +5,7 @@ mod machine;
 
 use std::process::Command;
 use std::sync::mpsc::channel;
+use std::time::Duration;
 
 use machine::Ledger;
 use raft_node::client::{Client, Options};
@@ -117,6 +118,8 @@ fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
         });
         Node::<Ledger>::start(options).unwrap()
     };
+    // Alone it forms no cluster, and must let go of its directory all the same.
+    start(1).shut_down().unwrap();
     let mut nodes: Vec<_> = cluster.ids().map(start).collect();
     let first = leaders.recv_timeout(PATIENCE).unwrap();
     let mut client = nodes[0].client();
@@ -146,7 +149,7 @@ impl StateMachine for Faulty {
         panic!("a bug");
     }
     fn query(&self, _: &Context<'_>, _: &[u8], _: &mut BytesMut) -> Result<(), Error> {
-        Ok(())
+        panic!("another bug");
     }
     fn snapshot(&self) -> Chunks {
         Box::new(std::iter::empty())
@@ -157,13 +160,26 @@ impl StateMachine for Faulty {
 }
 
 #[test]
-fn a_panic_in_apply_stops_an_embedded_node_and_not_its_process() {
-    let cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
-    let node = Node::<Faulty>::start(embedded::Options::new(cluster.config_path(), "1")).unwrap();
-    wait_for("it stops", || {
-        assert!(node.client().propose_bytes("faulty", b"").is_err());
-        node.has_stopped().then_some(())
-    });
-    let stopped = node.shut_down().unwrap_err();
-    assert!(stopped.text.starts_with("a bug; the state machine panicked while it applied entry"));
+fn a_panic_of_the_machine_stops_an_embedded_node_and_ends_its_leadership() {
+    for (is_query, expected) in [(false, "panicked while it applied entry"), (true, "has panicked")]
+    {
+        let cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
+        let (mut options, (tell, leads)) =
+            (embedded::Options::new(cluster.config_path(), "1"), channel());
+        options.on_leadership = Box::new(move |leads, _| tell.send(leads).unwrap_or(()));
+        let node = Node::<Faulty>::start(options).unwrap();
+        while !leads.recv_timeout(PATIENCE).unwrap() {}
+        let timeout = Duration::from_millis(500);
+        let mut client = Client::new(Options { timeout, ..cluster.options([1]) });
+        wait_for("it stops", || {
+            match is_query {
+                true => assert!(client.query_bytes("faulty", b"").is_err()),
+                false => assert!(client.propose_bytes("faulty", b"").is_err()),
+            }
+            node.has_stopped().then_some(())
+        });
+        let stopped = node.shut_down().unwrap_err();
+        assert!(stopped.text.contains(expected), "{stopped}");
+        assert_eq!(leads.try_iter().last(), Some(false));
+    }
 }

@@ -226,8 +226,9 @@ impl Sessions {
         match self.look_up(id, Opening::IfFree, now) {
             Ok(Lookup::New) => self.insert(id, CLOSED, None, None, now),
             Ok(Lookup::Known) => {
+                // A client repeats this after a lost answer, and the session ends only once.
+                self.ended.extend(self.opened_at(id.name).map(|_| Key::new(id.name)));
                 self.touch(id.name, CLOSED, now);
-                self.ended.push(Key::new(id.name));
             }
             Err(CommandRefusal::SessionForgotten) => {}
             Err(other) => return Err(other),

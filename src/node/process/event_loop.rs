@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::unix::fs::FileExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -40,6 +41,9 @@ const SIGNALS: Token = Token(2);
 
 /// The most events that one turn takes from the system.
 const EVENTS: usize = 1024;
+
+const PANICKED: &str =
+    "the node or its state machine has panicked; what was acknowledged is on disk";
 
 /// What the node reads again after SIGHUP.
 pub(super) struct Reload {
@@ -129,20 +133,27 @@ impl EventLoop {
         self.tell_manager();
         // Signals that came during the start may have been read already, and then cause no event.
         let mut result = self.take_signals();
-        loop {
+        let exit = loop {
             if let Err(exit) = result {
-                self.server.say_goodbye(&exit);
-                self.parts.signals.tell_role(false, self.server.journal.role_and_term().1);
-                let threads = self.server.outside().threads.take();
-                self.server.end();
-                // The process goes on, and may open the directory again. A stuck disk would never let go.
-                if !self.parts.signals.owns_process() && !matches!(exit, Exit::DiskStill(_)) {
-                    threads.into_iter().for_each(DiskThreads::join);
-                }
-                return exit;
+                break exit;
             }
-            result = self.turn(&mut events);
+            // Only in another program's process: our own hook aborts first.
+            let turn = catch_unwind(AssertUnwindSafe(|| self.turn(&mut events)));
+            result = turn.unwrap_or_else(|_| Err(Exit::Panic(PANICKED.to_owned())));
+        };
+        self.parts.signals.tell_role(false, self.server.journal.role_and_term().1);
+        self.server.say_goodbye(&exit);
+        if self.parts.signals.owns_process() {
+            self.server.end();
+            return exit;
         }
+        // The process goes on, and may open the directory again. A stuck disk would never let go.
+        let threads = self.server.outside().threads.take();
+        threads
+            .filter(|_| !matches!(exit, Exit::DiskStill(_)))
+            .into_iter()
+            .for_each(DiskThreads::join);
+        exit
     }
 
     /// Waits until an event arrives or a deadline is due, and lets the server handle it.
