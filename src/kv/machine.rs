@@ -18,6 +18,7 @@ impl StateMachine for Store {
     const NAME: &'static str = "kv";
     type Command<'a> = (Command<'a>, Requirements);
 
+    #[inline(always)]
     fn decode(command: &[u8]) -> Result<Self::Command<'_>, Error> {
         Ok(Command::read(command)?)
     }

@@ -126,6 +126,7 @@ impl Machine {
     /// # Panics
     ///
     /// If the entry isn't the next one.
+    #[inline]
     pub fn apply(
         &mut self,
         entry: EntryRef<'_>,

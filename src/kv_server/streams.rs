@@ -107,7 +107,9 @@ impl Streams for StoreService {
             told_bytes: TOLD_BYTES,
             past_bytes: TOLD_BYTES,
         };
-        self.scans.expire(host, &self.machine, spare_memory);
+        if self.scans.are_open() {
+            self.scans.expire(host, &self.machine, spare_memory);
+        }
         if !self.watches.are_due(host.now, host.limits.history_bytes) {
             return;
         }
@@ -119,6 +121,9 @@ impl Streams for StoreService {
     }
 
     fn work(&mut self, host: &mut Host<'_>) -> bool {
+        if !self.scans.are_open() && !self.watches.has_work() {
+            return false;
+        }
         let (budget, mut has_worked) = (&mut self.budget, false);
         while budget.pages_bytes > 0
             && let Some(bytes) = self.scans.next_page(host)

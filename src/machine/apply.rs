@@ -102,6 +102,7 @@ enum Work<'a, M: Native> {
 type Decoded<'a, M> = (Envelope<'a>, Option<<M as super::StateMachine>::Command<'a>>);
 
 impl<'a, M: Native> Work<'a, M> {
+    #[inline(always)]
     fn decode(entry: EntryRef<'a>) -> Result<Self, Error> {
         let (id, kind, payload) = (entry.id(), entry.kind(), entry.payload());
         Ok(match kind {
@@ -144,6 +145,7 @@ fn undecodable(entry: EntryRef<'_>, error: Error) -> Error {
 
 impl<M: Native> Replicated<M> {
     /// Decodes a command.
+    #[inline(always)]
     pub(crate) fn decode(command: &[u8]) -> Result<Decoded<'_, M>, Error> {
         let own = (!Envelope::is_whole(command)).then(|| M::decode(command)).transpose()?;
         Ok((Envelope::of(command)?, own))

@@ -88,7 +88,16 @@ impl<'a> Envelope<'a> {
     }
 
     /// Reads the envelope of a command.
+    #[inline(always)]
     pub(crate) fn of(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
+        match command {
+            // Most commands are the store's and have no session.
+            [0..OPEN_SESSION, 0, ..] => Ok(Envelope::Command(None)),
+            _ => Envelope::read(command),
+        }
+    }
+
+    fn read(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
         let mut reader = ByteReader::new(command);
         let kind = reader.u8("operation")?;
         if kind == OWN {
@@ -154,7 +163,7 @@ impl<'a> SessionPart<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode(reader: &mut ByteReader<'a>) -> Result<Option<Self>, Malformed> {
         let id = match reader.u8("flags")? {
             0 => return Ok(None),
