@@ -129,7 +129,7 @@ fn authorize(
     request: &RequestBody,
     machine: &Machine,
 ) -> Result<(), Denial> {
-    crate::node::driver::authorize(requester, request, &*crate::kv::Store::serve(machine.view()))
+    crate::node::driver::authorize(requester, request, &*crate::kv::Store::serve(machine.view().0))
 }
 
 fn check(user: &str, request: &RequestBody, machine: &Machine) -> Result<(), Denial> {

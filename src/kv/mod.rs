@@ -72,6 +72,7 @@ pub use crate::machine::sessions::{
 };
 pub use crate::machine::settings::{Settings, check_settings};
 pub use crate::machine::snapshot::{Image, LAYOUT as IMAGE_LAYOUT, LoadError};
+#[doc(hidden)]
 pub use crate::machine::state::Common;
 pub use crate::machine::users::{
     KeyRange, KnownUsers, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES,

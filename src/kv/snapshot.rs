@@ -7,7 +7,7 @@ use super::fields::{MAX_STEPS, VALUE_BOUND, read_key};
 use super::item::{CREATION_LEVEL, Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
 use super::store::{self, Store};
-use super::{MAX_SESSION_KEYS, Machine, expirations};
+use super::{MAX_SESSION_KEYS, Machine, State, expirations};
 use crate::machine::snapshot::{self, BadPart, LoadError, require};
 use crate::machine::state::Common;
 use crate::machine::{Chunks, Error, own};
@@ -209,7 +209,9 @@ impl Loader {
     ///
     /// The content isn't complete, or an earlier call has returned an error.
     pub fn finish(self) -> Result<Machine, LoadError> {
-        self.failed.map_or_else(|| self.loader.finish(), Err).map(|state| Machine { state })
+        self.failed
+            .map_or_else(|| self.loader.finish(), Err)
+            .map(|state| Machine { state: State(state) })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The store with its sessions and users, as programs and tools read it and apply entries to it.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 
@@ -9,19 +10,96 @@ use super::lifetime::KeyEnd;
 use super::query::Scan;
 use super::read::PageEnd;
 use super::store::Store;
+use super::{Image, Permissions, SessionState, Settings};
 use crate::machine::apply::{Applied, ApplyError};
 use crate::machine::key::Key;
 use crate::machine::state::Replicated;
-use crate::model::{EntryRef, Index, Malformed};
+use crate::model::{EntryRef, Index, LogId, LogTime, Malformed};
 
-/// The state after one entry. It also has the methods of [`Common`](super::Common).
+/// The state after one entry.
 ///
 /// A clone is a view of that moment. Cloning takes no time, since the view shares everything that
 /// hasn't changed since. While a view lives, the machine copies what it changes, so drop a view
 /// when it is no longer needed.
-pub type State = Replicated<Store>;
+#[derive(Clone, Debug, Default)]
+pub struct State(pub(crate) Replicated<Store>);
+
+#[doc(hidden)]
+impl Deref for State {
+    type Target = Replicated<Store>;
+
+    fn deref(&self) -> &Replicated<Store> {
+        &self.0
+    }
+}
 
 impl State {
+    /// The last entry that was applied.
+    #[must_use]
+    pub const fn applied(&self) -> LogId {
+        self.0.common.applied()
+    }
+
+    /// Log time at that entry.
+    #[must_use]
+    pub const fn log_time(&self) -> LogTime {
+        self.0.common.log_time()
+    }
+
+    /// The settings in force.
+    #[must_use]
+    pub const fn settings(&self) -> Settings {
+        self.0.common.settings()
+    }
+
+    /// The users and roles.
+    #[must_use]
+    pub const fn permissions(&self) -> &Arc<Permissions> {
+        self.0.common.permissions()
+    }
+
+    /// The feature level in force.
+    #[must_use]
+    pub const fn feature_level(&self) -> u32 {
+        self.0.common.feature_level()
+    }
+
+    /// How many sessions are remembered.
+    #[must_use]
+    pub fn sessions(&self) -> u64 {
+        self.0.common.sessions()
+    }
+
+    /// What the answers that sessions remember count for.
+    #[must_use]
+    pub const fn answer_bytes(&self) -> u64 {
+        self.0.common.answer_bytes()
+    }
+
+    /// The hash of the state; docs/state-machine.md defines it.
+    #[must_use]
+    pub fn state_hash(&self) -> u128 {
+        self.0.state_hash()
+    }
+
+    /// The earliest log time at which a key or a session expires.
+    #[must_use]
+    pub fn due(&self) -> Option<LogTime> {
+        self.0.due()
+    }
+
+    /// The content of a snapshot of this state.
+    #[must_use]
+    pub fn image(&self) -> Image {
+        self.0.image()
+    }
+
+    /// What is remembered of the session of this name.
+    #[must_use]
+    pub fn session(&self, name: &[u8]) -> Option<SessionState> {
+        self.0.session(name)
+    }
+
     /// Appends the answer to a [`Query`](super::Query), a [`Lookup`](super::Lookup) or a query for
     /// users to `out`. It doesn't know who asks.
     ///
@@ -71,7 +149,7 @@ impl State {
     /// The bytes of all keys and values.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
-        self.machine.bytes()
+        self.0.machine.bytes()
     }
 
     /// How many keys expire, by time or with their sessions.
@@ -132,8 +210,11 @@ impl Machine {
         entry: EntryRef<'_>,
         out: &mut BytesMut,
     ) -> Result<Applied, ApplyError> {
-        self.state.machine.forget_effects();
-        self.state.apply(entry, out).map_err(|error| *error.downcast().expect("it is the store's"))
+        self.state.0.machine.forget_effects();
+        self.state
+            .0
+            .apply(entry, out)
+            .map_err(|error| *error.downcast().expect("it is the store's"))
     }
 
     /// The keys that the last entry deleted because they had expired or their session had ended:
@@ -149,13 +230,13 @@ impl Machine {
     /// of the writes. [`DetailedEvent::add`](super::DetailedEvent::add) needs them.
     #[must_use]
     pub fn rewritten(&self) -> &[Index] {
-        &self.state.machine.rewritten
+        &self.state.0.machine.rewritten
     }
 
     /// The keys that the last entry has deleted with ranges, in order. An empty one follows those of
     /// each step. [`DetailedEvent::add`](super::DetailedEvent::add) needs them.
     pub fn swept(&self) -> impl Iterator<Item = &[u8]> + Clone {
-        self.state.machine.swept.iter().map(Key::bytes)
+        self.state.0.machine.swept.iter().map(Key::bytes)
     }
 
     /// How much work the last entry was, for callers that limit how long they apply entries. An
@@ -164,7 +245,7 @@ impl Machine {
     /// each user, role and token that a change of them has copied.
     #[must_use]
     pub const fn steps(&self) -> usize {
-        self.state.steps
+        self.state.0.steps
     }
 
     /// Gives the values of the keys after `after` another place in memory, until that has taken about as
@@ -174,7 +255,7 @@ impl Machine {
     ///
     /// Values that a view shares are copied, so there should be none.
     pub fn relocate_values(&mut self, after: &[u8], most: usize) -> Option<Vec<u8>> {
-        self.state.machine.relocate_some(after, most).map(|key| key.bytes().to_vec())
+        self.state.0.machine.relocate_some(after, most).map(|key| key.bytes().to_vec())
     }
 
     /// An immutable view of the state, made without copying it. It may be read and dropped on

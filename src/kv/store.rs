@@ -288,10 +288,10 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::kv::State;
+    use crate::machine::state::Replicated;
 
     fn has_sound_image(store: &Store) -> bool {
-        let mut image = State { machine: store.clone(), ..State::default() }.image();
+        let mut image = Replicated { machine: store.clone(), ..Replicated::default() }.image();
         while image.next(&mut BytesMut::new(), 1000) {}
         image.is_sound()
     }

@@ -21,6 +21,7 @@ use self::streams::Budget;
 use self::watches::Watches;
 use crate::kv::{Applied, Common, Image, Machine, State, Store, is_newer_answer, level_of_command};
 use crate::machine::Error;
+use crate::machine::state::Replicated;
 use crate::model::{EntryRef, LogTime};
 use crate::node::driver::{
     Denial, Denied, Driver, Growth, Halt, Limits, MachineType, Requester, Served, Service, Usage,
@@ -58,10 +59,10 @@ struct StoreService {
 }
 
 impl Served for Store {
-    fn serve(state: State) -> Box<dyn Service> {
+    fn serve(state: Replicated<Store>) -> Box<dyn Service> {
         Box::new(StoreService {
             history: History::after(state.applied().index),
-            machine: Machine { state },
+            machine: Machine { state: State(state) },
             scans: Scans::default(),
             watches: Watches::default(),
             budget: Budget::default(),

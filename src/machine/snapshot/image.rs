@@ -1,6 +1,7 @@
 //! Writing the content of a snapshot.
 
 use std::fmt;
+use std::sync::Mutex;
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -36,7 +37,8 @@ use crate::machine::{Chunks, Native, users};
 pub struct Image {
     common: Common,
     name: Option<&'static str>,
-    chunks: Chunks,
+    /// Never locked: it only makes an image `Sync`.
+    chunks: Mutex<Chunks>,
     state_bytes: u64,
     position: Position,
     /// Bytes that are encoded already but didn't fit into the last chunk.
@@ -67,7 +69,7 @@ impl<M: Native> Replicated<M> {
         Image {
             common: self.common.clone(),
             name: M::OWN_NAME,
-            chunks: self.machine.snapshot(),
+            chunks: Mutex::new(self.machine.snapshot()),
             // An own machine tells its memory, which may be more than its snapshot.
             state_bytes: M::OWN_NAME.map_or_else(|| self.machine.bytes(), |_| 0),
             position: Position::Head,
@@ -122,17 +124,19 @@ impl Image {
             Position::Sessions(after) => {
                 self.put_session(&after, &mut parts).map_or(Position::Machine, Position::Sessions)
             }
-            Position::Machine | Position::Nothing => match self.chunks.next() {
-                Some(chunk) => {
-                    self.is_damaged |= chunk.is_err();
-                    parts = chunk.unwrap_or_default();
-                    Position::Machine
+            Position::Machine | Position::Nothing => {
+                match self.chunks.get_mut().expect("never locked").next() {
+                    Some(chunk) => {
+                        self.is_damaged |= chunk.is_err();
+                        parts = chunk.unwrap_or_default();
+                        Position::Machine
+                    }
+                    None => {
+                        Part::End(self.end).encode(&mut parts);
+                        Position::Nothing
+                    }
                 }
-                None => {
-                    Part::End(self.end).encode(&mut parts);
-                    Position::Nothing
-                }
-            },
+            }
         };
         parts
     }
