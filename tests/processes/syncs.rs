@@ -41,6 +41,10 @@ fn whichever_sync_fails_the_node_ends_at_once_and_loses_nothing() {
     cluster.wait_until_all_have_caught_up();
 }
 
+/// Without the closing bracket: `strace` ends the line with `<unfinished ...>` instead if another thread's
+/// line comes before the call's result.
+const EXIT: &str = "exit_group(74";
+
 /// The seconds since 1970 at which a line of the trace was written.
 fn seconds(line: &str) -> f64 {
     let time = line.split_whitespace().nth(1).expect("it stands behind the thread");
@@ -70,14 +74,14 @@ fn a_failed_sync_is_told_in_one_line_nothing_is_answered_behind_it_and_the_node_
     }
     let trace = wait_for("all to be written down", || {
         let trace = fs::read_to_string(cluster.directory().join("trace")).ok()?;
-        trace.contains("exit_group(74)").then_some(trace)
+        trace.contains(EXIT).then_some(trace)
     });
     let (_, behind) = trace.split_once("(INJECTED)").expect("a sync failed");
     let answers = behind.lines().filter(|line| line.contains("writev("));
     let is_answer = |line: &&str| !line.contains("the node is stopping");
     assert_eq!(answers.filter(is_answer).collect::<Vec<_>>(), [""; 0]);
     let failed = trace.lines().find(|line| line.contains("(INJECTED)")).expect("as found");
-    let ended = trace.lines().rfind(|line| line.contains("exit_group(74)")).expect("it ended");
+    let ended = trace.lines().rfind(|line| line.contains(EXIT)).expect("it ended");
     let took = seconds(ended) - seconds(failed);
     assert!(took < 5.0, "it took {took} s, and takes milliseconds where nothing else runs");
 
