@@ -459,7 +459,9 @@ fn explain(reason: Refusal) -> (RefusalCode, &'static str) {
             "another membership change, or the first entry of this term, isn't committed yet; try \
              again in a moment",
         ),
-        Refusal::NoVacancy => (RefusalCode::BadRequest, "there is no vacant seat for this node"),
+        Refusal::NoVacancy => {
+            (RefusalCode::BadRequest, "the configuration has no vacancy for this node")
+        }
         Refusal::Change(reason) => (change_code(reason), "this membership change isn't possible"),
     }
 }

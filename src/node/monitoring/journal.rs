@@ -305,17 +305,20 @@ impl Journal {
         if !is_due && self.waits == waits {
             return;
         }
-        self.waits_told = Some(now);
         let missing =
             |node: &Awaited| format!("node {} at {}: {}", node.id, node.address, node.why);
         let missing: Vec<String> = waits.iter().map(missing).collect();
         let missing = match missing.is_empty() {
             true if joins => "a cluster that adds this node: `raft-ctl members add`".to_owned(),
-            true => "a member of the cluster that sends the founding entry".to_owned(),
+            true => "a member of the cluster that sends the bootstrap entry".to_owned(),
             false => missing.join("; "),
         };
-        self.info(if joins { "waiting_to_join" } else { "waiting_to_form" }, &missing);
         self.waits = waits;
+        // Two nodes that refuse each other both call, so the reason alternates with each call.
+        if self.repeats.allow(now, "waiting", &missing).is_some() || is_due {
+            self.waits_told = Some(now);
+            self.info(if joins { "waiting_to_join" } else { "waiting_to_form" }, &missing);
+        }
     }
 
     /// Logs why no leader can be elected, if that lasts, and then every ten seconds.
@@ -462,6 +465,18 @@ mod tests {
         assert_eq!((journal.waits_told, journal.waits_deadline()), (None, Some(at(3))));
         journal.waits(at(3), Vec::new(), false);
         assert_eq!((journal.waits_told, journal.waits_deadline()), (Some(at(3)), Some(at(13))));
+    }
+
+    #[test]
+    fn reasons_for_waiting_that_alternate_are_told_once_each() {
+        let mut journal = Journal::new();
+        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        for second in 0..10 {
+            let why = ["it refuses", "it is refused"][second as usize % 2].to_owned();
+            let id = NodeId::new(2).unwrap();
+            journal.waits(at(second), vec![Awaited { id, address: String::new(), why }], false);
+        }
+        assert_eq!(journal.waits_told, Some(at(3)));
     }
 
     #[test]

@@ -103,7 +103,7 @@ impl<O: Outside> Server<O> {
                 Ok(())
             }
             Incoming::FoundingReply(BootstrapReply::Refused { text }) => {
-                let reason = format!("the other node doesn't store the founding entry: {text}");
+                let reason = format!("the other node doesn't store the bootstrap entry: {text}");
                 let remote = self.state.connections.get(&id).map(|one| one.remote);
                 self.journal.dropped(Level::Warn, self.now, remote, Some(from.id), &reason);
                 Ok(())
