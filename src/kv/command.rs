@@ -77,7 +77,7 @@ pub fn level_of_command(bytes: &[u8], max_value_size: u64) -> Result<u32, Reject
 /// don't.
 #[must_use]
 pub fn sets_values(command: &[u8]) -> bool {
-    Command::read(command).is_ok_and(|(_, required)| required.sets_values)
+    <super::Store as crate::machine::Native>::may_grow(command)
 }
 
 impl<'a> Command<'a> {

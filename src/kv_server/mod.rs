@@ -19,9 +19,9 @@ use self::history::History;
 use self::scans::Scans;
 use self::streams::Budget;
 use self::watches::Watches;
-use crate::kv::{Applied, Common, Image, Machine, State, Store, is_newer_answer, level_of_command};
+use crate::kv::{Applied, Image, Machine, State, Store, is_newer_answer, level_of_command};
 use crate::machine::Error;
-use crate::machine::state::Replicated;
+use crate::machine::state::{Common, Replicated};
 use crate::model::{EntryRef, LogTime};
 use crate::node::driver::{
     Denial, Denied, Driver, Growth, Halt, Limits, MachineType, Requester, Served, Service, Usage,
@@ -87,8 +87,8 @@ impl Service for StoreService {
         self.machine.state_hash()
     }
 
-    fn image(&self) -> Image {
-        self.machine.image()
+    fn image(&self, hash: u128) -> Image {
+        self.machine.image_of(hash)
     }
 
     fn due(&self) -> Option<LogTime> {

@@ -14,6 +14,11 @@ pub trait Native: StateMachine {
     /// The length of the part at the beginning of `bytes`; [`Malformed::Short`] if it is incomplete.
     fn part_bytes(bytes: &[u8]) -> Result<usize, Malformed>;
 
+    /// Whether these bytes are a command that may make the state larger.
+    fn may_grow(command: &[u8]) -> bool {
+        Self::decode(command).is_ok_and(|command| Self::grows(&command))
+    }
+
     /// All parts of a snapshot were restored.
     fn restored(&mut self) {}
 

@@ -65,7 +65,12 @@ impl<M: Native> Replicated<M> {
     /// The content of a snapshot of this state.
     #[must_use]
     pub fn image(&self) -> Image {
-        let (keys, hash) = (self.machine.keys(), self.state_hash());
+        self.image_of(self.state_hash())
+    }
+
+    /// The same, for a caller that knows the state hash.
+    pub(crate) fn image_of(&self, hash: u128) -> Image {
+        let keys = self.machine.keys();
         Image {
             common: self.common.clone(),
             name: M::OWN_NAME,

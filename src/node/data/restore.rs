@@ -70,7 +70,7 @@ impl<D: Disk> Backup<D> {
             id.last,
         );
         let restores = Restores { id, settings: machine.0.common().settings().encode() };
-        let source = Box::new(machine.0.image());
+        let source = Box::new(machine.0.image(machine.0.state_hash()));
         let sink: Box<dyn SnapshotSink> = Box::new(Loading::Loaded(machine));
         Ok((restores, Beginning { last: head.last, time: head.time, source, sink }, about))
     }

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use super::access::Denied;
 use super::authorize::{Denial, Requester};
 use super::service::{Growth, MachineType, Served, Service, Streams, Usage};
-use super::{Halt, Limits};
+use super::{Halt, Limits, refusal_of};
 use crate::daemon;
 use crate::machine::apply::Applied;
 use crate::machine::command::{Envelope, bounded};
@@ -17,7 +17,7 @@ use crate::machine::own::Own;
 use crate::machine::snapshot::Image;
 use crate::machine::state::{Common, Replicated};
 use crate::machine::users::{Right, is_name};
-use crate::machine::{Error, StateMachine};
+use crate::machine::{Error, Native, StateMachine};
 use crate::model::{EntryRef, LogTime};
 use crate::wire::{RefusalCode, RequestBody};
 
@@ -68,8 +68,8 @@ impl<M: StateMachine> Service for OwnService<M> {
         self.state.state_hash()
     }
 
-    fn image(&self) -> Image {
-        self.state.image()
+    fn image(&self, hash: u128) -> Image {
+        self.state.image_of(hash)
     }
 
     fn due(&self) -> Option<LogTime> {
@@ -81,8 +81,7 @@ impl<M: StateMachine> Service for OwnService<M> {
     }
 
     fn check(&self, command: &[u8], _: &Limits) -> Result<u32, Denied> {
-        bounded("the command", command.len(), MAX_COMMAND_BYTES as u64)
-            .map_err(|rejected| (RefusalCode::TooLarge, rejected.to_string()))?;
+        bounded("the command", command.len(), MAX_COMMAND_BYTES as u64).map_err(refusal_of)?;
         Replicated::<Own<M>>::decode(command).map(|_| 0).map_err(|error| {
             let text =
                 format!("the state machine refuses the command: {error}; nothing was changed");
@@ -91,7 +90,7 @@ impl<M: StateMachine> Service for OwnService<M> {
     }
 
     fn growth(&self, command: &[u8]) -> Option<Growth> {
-        Own::<M>::decode(command).is_ok_and(|command| M::grows(&command)).then(Growth::default)
+        Own::<M>::may_grow(command).then(Growth::default)
     }
 
     /// To a role, the machine is one key with its name.

@@ -248,7 +248,7 @@ impl Driver {
                 // If the disk had no space for a snapshot, this node tries again at the next
                 // checkpoint, even if the leader doesn't want a snapshot there.
                 if snapshot || self.snapshots.schedule.is_tried_again(self.now) {
-                    self.begin_snapshot(id, time);
+                    self.begin_snapshot(id, time, report.hash);
                 }
             }
             Applied::Settings => self.notice(Notice::Settings),

@@ -26,7 +26,8 @@ pub(crate) trait Service: Streams + Any + Send {
     fn as_any(&self) -> &dyn Any;
     fn common(&self) -> &Common;
     fn state_hash(&self) -> u128;
-    fn image(&self) -> Image;
+    /// The content of a snapshot. `hash` is the present state hash, which may be slow to compute.
+    fn image(&self, hash: u128) -> Image;
     /// The earliest log time at which something expires.
     fn due(&self) -> Option<LogTime>;
     fn usage(&self) -> Usage;

@@ -54,7 +54,7 @@ impl Driver {
     }
 
     /// Begins a snapshot at a checkpoint that was just applied.
-    pub(super) fn begin_snapshot(&mut self, last: LogId, time: LogTime) {
+    pub(super) fn begin_snapshot(&mut self, last: LogId, time: LogTime, hash: u128) {
         // A node that applies its log after a start can't refuse what changes meanwhile. It takes a
         // later snapshot.
         let is_catching_up = self.replica.applying.is_catching_up();
@@ -76,7 +76,7 @@ impl Driver {
             founding: self.bootstrap.clone(),
         };
         self.snapshots.pending =
-            Some(PendingSnapshot { head, image: self.replica.machine.image() });
+            Some(PendingSnapshot { head, image: self.replica.machine.image(hash) });
     }
 
     /// Writes the pending snapshot if the log is durable up to its last entry.
