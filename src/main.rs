@@ -11,5 +11,5 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
-    raft_node::cli::run_as(raft_node::kv_server::STORE)
+    raft_node::cli::run_as(raft_node::kv_server::STORE, std::env::args_os())
 }

@@ -1,13 +1,13 @@
 //! The command line of `raft`, for any state machine.
 
 mod arguments;
-mod banner;
 mod certificates;
 mod exit;
 mod local;
 mod supervisor;
 
 use std::env;
+use std::ffi::OsString;
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::slice;
@@ -23,7 +23,6 @@ use log::Level;
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 use arguments::Arguments;
-use banner::Introduction;
 use supervisor::Events;
 
 /// Makes this program a node with the state machine `M`, and with the command line of `raft`: `-c
@@ -31,17 +30,17 @@ use supervisor::Events;
 /// exit code when the node has stopped.
 #[must_use]
 pub fn run<M: StateMachine>() -> ExitCode {
-    run_as(MachineType::of::<M>())
+    run_as(MachineType::of::<M>(), env::args_os())
 }
 
 #[doc(hidden)]
 #[must_use]
-pub fn run_as(machine: MachineType) -> ExitCode {
+pub fn run_as(machine: MachineType, words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut command = Arguments::command();
     if let Some(name) = machine.name {
         command = command.name(name).about(format!("Run a node of the replicated {name}"));
     }
-    let parsed = Arguments::from_arg_matches(&command.get_matches());
+    let parsed = Arguments::from_arg_matches(&command.get_matches_from(words));
     let arguments = Arguments { machine: Some(machine), ..parsed.unwrap_or_else(|it| it.exit()) };
     daemon::run(arguments.log_format, |lines| {
         carry_out(&arguments, lines).unwrap_or_else(|code| code)
@@ -87,7 +86,7 @@ fn load(arguments: &Arguments, lines: &Lines) -> Result<Loaded, u8> {
 /// The node that the command line names.
 fn named_node(arguments: &Arguments, config: &Config, lines: &Lines) -> Result<Option<Node>, u8> {
     let Some(name) = arguments.node.as_deref() else { return Ok(None) };
-    let found = find_node(config, name).map_err(|message| {
+    let found = node::find_node(config, name).map_err(|message| {
         let path = arguments.config_path();
         lines.report(
             Level::Error,
@@ -104,14 +103,6 @@ fn ends_with(supervisor: i32) -> bool {
     let tied = set_parent_process_death_signal(Some(Signal::TERM));
     let parent = getppid().map(|parent| parent.as_raw_pid());
     tied.is_ok() && parent == Some(supervisor)
-}
-
-fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a Node, String> {
-    config.node(name).ok_or_else(|| {
-        let nodes: Vec<String> =
-            config.nodes.iter().map(|node| format!("{} ({})", node.id, node.label)).collect();
-        format!("there is no node {name:?}; the nodes are {}", nodes.join(", "))
-    })
 }
 
 fn check_config(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
@@ -164,11 +155,9 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     let Some(node) = named_node(arguments, &loaded.config, lines)? else {
         unreachable!("the command line names a node, unless it asks for all or for a check")
     };
-    let (tls, http) = (loaded.tls().clone(), loaded.http(node.id).cloned());
-    let max_memory = loaded.max_memory();
-    let config = loaded.config;
+    let config = &loaded.config;
     let speaker = Speaker::Node { id: node.id, label: node.label.clone() };
-    let log = Log::start(lines, arguments.log_options(&config, speaker));
+    let log = Log::start(lines, arguments.log_options(config, speaker));
     if arguments.supervisor.is_none() {
         let (path, config, node) = (arguments.config_path(), config.clone(), node.clone());
         let lines = lines.clone();
@@ -181,30 +170,22 @@ fn run_node(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
     let is_here =
         |other: &&Node| arguments.supervisor.is_some() && local::share_machine(&node, other);
     let nodes_here = config.nodes.iter().filter(is_here).count().max(1) as u64;
-    let mut start = Start {
-        machine: arguments.machine.expect("the program has set it"),
-        config,
-        tls,
-        me: node.id,
-        http,
-        max_memory,
+    let is_brief = arguments.supervisor.is_some() && !log::log_enabled!(Level::Info);
+    let (machine, banner_log) = (arguments.machine.expect("the program has set it"), log.clone());
+    let start = Start {
         nodes_here,
-        config_path: arguments.config_path(),
-        overrides: arguments.overrides(),
         begin: arguments.begin(),
         restore: arguments.restore.clone(),
         no_repair: arguments.no_repair,
         ignore_permissions: arguments.ignore_permissions,
         terminal: daemon::is_attached(),
         recorder: log.recorder(),
-        banner: Box::new(|_| ()),
+        banner: Box::new(move |banner| match is_brief {
+            true => banner.show_briefly(&banner_log),
+            false => banner.show(&banner_log),
+        }),
+        ..Start::new(machine, loaded, node.id, arguments.config_path(), arguments.overrides())
     };
-    let (introduction, banner_log) = (Introduction::of(&start), log.clone());
-    let is_brief = arguments.supervisor.is_some() && !log::log_enabled!(Level::Info);
-    start.banner = Box::new(move |banner| match is_brief {
-        true => introduction.show_briefly(banner, &banner_log),
-        false => introduction.show(banner, &banner_log),
-    });
     let why = node::run_with(start, signals);
     log.end(why.code(), &why);
     Ok(why.code())

@@ -19,7 +19,7 @@ use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::arguments::Arguments;
-use super::{banner, exit, local};
+use super::{exit, local};
 use child::Child;
 use readiness::{Readiness, Watch};
 
@@ -72,7 +72,7 @@ pub(crate) fn run(
 ) -> u8 {
     let is_calm = arguments.is_calm(config);
     if is_calm {
-        banner::warnings(config)
+        crate::node::warnings(config)
             .iter()
             .for_each(|warning| log.lines().report(Level::Warn, &format!("WARNING {warning}\n")));
     }

@@ -1,18 +1,20 @@
 //! A node inside your own process. It handles no signals and installs no logger: its events go to the
 //! [`log`] crate. docs/embedding.md has an example.
 
+use std::cell::OnceCell;
 use std::env;
 use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
 
-use log::Level;
+use env_logger::Logger;
+use log::{Level, Log, Metadata, Record};
 use mio::net::UnixStream;
 
 use crate::client::{self, Access, AccessFiles, Client};
 use crate::config::{self, Overrides};
-use crate::daemon::{Recorder, Speaker};
+use crate::daemon::{Speaker, TO_RECORD};
 use crate::machine::StateMachine;
 use crate::model::Term;
 use crate::node::{self, Begin, Exit, MachineType, Signals, Start};
@@ -66,8 +68,6 @@ pub struct Node<M> {
     stop: UnixStream,
     thread: JoinHandle<Exit>,
     setup: client::Setup,
-    recorder: Recorder,
-    speaker: Speaker,
     machine: PhantomData<fn() -> M>,
 }
 
@@ -82,44 +82,34 @@ impl<M: StateMachine> Node<M> {
             .and_then(|loaded| loaded.check_start(Some(&node), join, node::holds_data))
             .map_err(|mistakes| wrong(mistakes.to_string()))?;
         loaded.warnings.iter().for_each(|warning| log::warn!("{warning}"));
-        let me = loaded.config.node(&node).cloned();
-        let me = me.ok_or_else(|| wrong(format!("there is no node {node:?}")))?;
+        let me = node::find_node(&loaded.config, &node).map_err(wrong)?.clone();
         let access = access.map_or_else(|| AccessFiles::default().load(Some(loaded.tls())), Ok);
         let access = access.map_err(|error| wrong(error.to_string()))?;
         let setup = client::Options::from_config(&loaded.config).with(&access);
 
         let refused = |error| Exit::System { what: "to start a node", error };
         let (stop, stopped) = UnixStream::pair().map_err(refused)?;
-        let ((listens, listening), recorder) = (channel(), Recorder::default());
-        let (machine, events) = (MachineType::of::<M>(), recorder.clone());
+        let (machine, (listens, listening)) = (MachineType::of::<M>(), channel());
         let run = move || {
             let start = Start {
-                machine,
-                tls: loaded.tls().clone(),
-                http: loaded.http(me.id).cloned(),
-                max_memory: loaded.max_memory(),
-                config: loaded.config,
-                me: me.id,
-                nodes_here: 1,
-                config_path,
-                overrides,
                 begin: if join { Begin::Join(None) } else { Begin::Together },
-                restore: None,
-                no_repair: false,
-                ignore_permissions: false,
-                terminal: false,
-                recorder: events.clone(),
-                banner: Box::new(move |_| listens.send(()).unwrap_or(())),
+                banner: Box::new(move |banner| {
+                    banner.log(module_path!());
+                    listens.send(()).unwrap_or(());
+                }),
+                ..Start::new(machine, loaded, me.id, config_path, overrides)
             };
+            let recorder = start.recorder.clone();
+            let speaker = Speaker::Node { id: me.id, label: me.label };
+            RECORDER.with(|own| _ = own.set(recorder.logger(speaker)));
             let exit = node::run_with(start, Signals::embedded(stopped, on_leadership));
             let level = if matches!(exit, Exit::Clean) { Level::Info } else { Level::Error };
             log::log!(level, code = exit.code(), reason:% = exit; "stopped");
-            events.finish();
+            recorder.finish();
             exit
         };
         let thread = thread::Builder::new().name("raft".to_owned()).spawn(run).map_err(refused)?;
-        let speaker = Speaker::Node { id: me.id, label: me.label };
-        let node = Node { stop, thread, setup, recorder, speaker, machine: PhantomData };
+        let node = Node { stop, thread, setup, machine: PhantomData };
         match listening.recv() {
             Ok(()) => Ok(node),
             Err(_) => Err(node.shut_down().err().unwrap_or_else(|| Exit::Clean.into())),
@@ -131,13 +121,6 @@ impl<M: StateMachine> Node<M> {
     #[must_use]
     pub fn client(&self) -> Client {
         Client::with(self.setup.clone())
-    }
-
-    /// Keeps events for `raft-ctl explain` and `raft-ctl events`. Let your logger pass it the records
-    /// whose target begins with `raft_node`.
-    #[must_use]
-    pub fn recorder(&self) -> impl log::Log + use<M> {
-        self.recorder.logger(self.speaker.clone())
     }
 
     /// Whether the node has stopped by itself. [`Node::shut_down`] then says why.
@@ -155,5 +138,40 @@ impl<M: StateMachine> Node<M> {
             Ok(exit) => Err(exit.into()),
             Err(_) => Err(Exit::Panic("the node's event loop has panicked".to_owned()).into()),
         }
+    }
+}
+
+thread_local! {
+    /// Keeps the events of the node whose event loop runs on this thread.
+    static RECORDER: OnceCell<Logger> = const { OnceCell::new() };
+}
+
+/// Wraps your logger, so that the nodes of this process also keep their events for `raft-ctl explain`
+/// and `raft-ctl events`. Some of these have the level debug, so [`log::set_max_level`] should let
+/// that pass; your logger still gets only what it has [enabled](Log::enabled).
+pub fn recording(logger: impl Log + 'static) -> Box<dyn Log> {
+    Box::new(Recording(logger))
+}
+
+struct Recording<L>(L);
+
+impl<L: Log> Log for Recording<L> {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target() != TO_RECORD && self.0.enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        // The program's machine runs on the same thread, and may log, too.
+        if record.target().starts_with("raft_node") {
+            // A thread that is ending has nothing more to record.
+            let _ = RECORDER.try_with(|own| own.get().map(|recorder| recorder.log(record)));
+        }
+        if self.enabled(record.metadata()) {
+            self.0.log(record);
+        }
+    }
+
+    fn flush(&self) {
+        self.0.flush();
     }
 }

@@ -5,13 +5,12 @@
 pub(crate) mod deadline;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raft_node::config::{self, Overrides};
-use raft_node::daemon::Recorder;
+use raft_node::kv_server::STORE;
 use raft_node::model::NodeId;
 pub(crate) use raft_node::node::Begin;
 use raft_node::node::{Exit, Start, run};
@@ -51,22 +50,9 @@ pub(crate) fn start_from(file: &str, begin: Begin) -> (SocketAddr, JoinHandle<Ex
     let me = NodeId::new(1).expect("not 0");
     let node = thread::spawn(move || {
         run(Start {
-            machine: raft_node::kv_server::STORE,
-            tls: loaded.tls().clone(),
-            http: loaded.http(me).cloned(),
-            max_memory: loaded.max_memory(),
-            nodes_here: 1,
-            config: loaded.config,
-            me,
-            config_path: PathBuf::from("raft.ini"),
-            overrides: Overrides::default(),
             begin,
-            restore: None,
-            ignore_permissions: false,
-            no_repair: false,
-            terminal: false,
-            recorder: Recorder::default(),
             banner: Box::new(move |banner| started.send(banner.listening).expect("it works")),
+            ..Start::new(STORE, loaded, me, "raft.ini".into(), Overrides::default())
         })
     });
     (listening.recv_timeout(Duration::from_secs(20)).expect("the node starts"), node)

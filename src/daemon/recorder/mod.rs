@@ -71,13 +71,15 @@ struct State {
     first: u64,
     /// The number of the first event that isn't in the files yet. `None` without files.
     unstored: Option<u64>,
+    /// Whether the node has stopped, so that its thread for the files may end.
+    is_finished: bool,
 }
 
 impl Default for State {
     fn default() -> State {
         let passed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let first = u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX / 2);
-        State { lines: VecDeque::new(), bytes: 0, first, unstored: None }
+        State { lines: VecDeque::new(), bytes: 0, first, unstored: None, is_finished: false }
     }
 }
 
@@ -96,7 +98,7 @@ impl Recorder {
             let shared = Arc::clone(shared);
             thread::Builder::new()
                 .name("raft-events".to_owned())
-                .spawn(move || shared.store_for_ever(files))
+                .spawn(move || shared.store_until_finished(files))
         });
         if let Err(error) = started {
             shared.lock().unstored = None;
@@ -131,10 +133,12 @@ impl Recorder {
         shared.lock().page(from)
     }
 
-    /// Waits until all events are in the files, but at most a second, since the process is about to
-    /// end.
+    /// Waits until all events are in the files, but at most a second, since the node has stopped.
+    /// Later events may not get there.
     pub fn finish(&self) {
         let Recorder(shared) = self;
+        shared.lock().is_finished = true;
+        shared.recorded.notify_one();
         let is_waiting = |state: &mut State| state.unstored.is_some_and(|next| next < state.next());
         // The caller continues in either case: the events are stored, or the time is up.
         drop(shared.stored.wait_timeout_while(shared.lock(), LAST_EVENTS_WAIT, is_waiting));
@@ -157,7 +161,7 @@ impl Write for Recorder {
 
 impl Shared {
     /// Writes all events to the files, at once, and syncs them a little later.
-    fn store_for_ever(&self, mut files: EventFiles) {
+    fn store_until_finished(&self, mut files: EventFiles) {
         let mut has_failed = false;
         // Since when there are events that no sync covers.
         let mut unsynced: Option<Instant> = None;
@@ -169,6 +173,10 @@ impl Shared {
             } else {
                 let (numbers, lines) = self.unstored_within(due);
                 if lines.is_empty() {
+                    if self.lock().has_ended() {
+                        // Nobody is left to hear of an error.
+                        return drop(files.sync());
+                    }
                     continue;
                 }
                 files.append(&lines).map(|()| {
@@ -178,6 +186,9 @@ impl Shared {
                 })
             };
             if let Err(error) = result {
+                if self.lock().is_finished {
+                    return;
+                }
                 // Once is enough: the report itself is an event, too.
                 if !std::mem::replace(&mut has_failed, true) {
                     report(&error);
@@ -189,7 +200,7 @@ impl Shared {
 
     /// The next events that aren't in the files yet. Waits for them, at most for `longest`.
     fn unstored_within(&self, longest: Option<Duration>) -> (Range<u64>, Vec<u8>) {
-        let nothing = |state: &mut State| state.unstored == Some(state.next());
+        let nothing = |state: &mut State| state.is_stored() && !state.is_finished;
         let state = self.lock();
         let state = match longest {
             None => {
@@ -235,6 +246,14 @@ impl State {
             self.lines.push_front(line.into());
             self.first -= 1;
         }
+    }
+
+    fn is_stored(&self) -> bool {
+        self.unstored == Some(self.next())
+    }
+
+    fn has_ended(&self) -> bool {
+        self.is_finished && self.is_stored()
     }
 
     /// The number of the next event.
@@ -363,6 +382,12 @@ mod tests {
         before.keep_in(files(&directory));
         write(&before, numbered(2..4));
         before.finish();
+        let Recorder(shared) = &before;
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while Arc::strong_count(shared) > 1 {
+            assert!(Instant::now() < deadline, "the thread for the files doesn't end");
+            thread::yield_now();
+        }
         let recorder = started(&directory);
         write(&recorder, numbered(4..5));
         assert_eq!(all(&recorder), numbered(0..5).collect::<String>());

@@ -1,5 +1,6 @@
 //! The node as a process: its start, its event loop, and its threads, signals and files.
 
+pub(super) mod banner;
 pub(super) mod certificates;
 pub(super) mod descriptors;
 pub(super) mod event_loop;

@@ -3,19 +3,19 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use mio::net::TcpListener;
 use socket2::Socket;
 
+use super::banner::{Banner, warnings};
 use super::certificates::{self, Watched};
 use super::descriptors;
 use super::event_loop::{self, EventLoop, Reload};
 use super::misplaced::Search;
 use super::signals::Signals;
-use crate::config::{self, Address, Config, Node, Overrides, StorageClass};
+use crate::config::{self, Address, Config, Loaded, Node, Overrides, StorageClass};
 use crate::daemon::{self, Recorder, ServiceManager};
-use crate::model::{Boot, ClusterId, Incarnation, NodeId, Time};
+use crate::model::{NodeId, Time};
 use crate::node::bootstrap::Begin;
 use crate::node::connections::sockets::{self, LOOK_UP_FOR, Unbound};
 use crate::node::data::directory::{Opening, Store, open, options, whole_directory};
@@ -62,23 +62,45 @@ pub struct Start {
     pub banner: Box<dyn FnOnce(&Banner)>,
 }
 
-/// What a node says about itself when it has started.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Banner {
-    /// The cluster that the data directory belongs to, if any.
-    pub cluster: Option<ClusterId>,
-    /// The identity of the data directory.
-    pub incarnation: Incarnation,
-    /// How often the directory was started, including this time.
-    pub boot: Boot,
-    /// The data directory, or `None` with `InMemoryStorage`.
-    pub directory: Option<PathBuf>,
-    /// The address on which the node listens, or the first of several.
-    pub listening: SocketAddr,
-    /// What recovery found, in one line for each fact.
-    pub recovery: Vec<String>,
-    /// How long recovery took.
-    pub took: Duration,
+impl Start {
+    /// Node `me` of the configuration that was loaded from `config_path` with these overrides, as
+    /// `raft` starts it without further flags.
+    #[must_use]
+    pub fn new(
+        machine: MachineType,
+        loaded: Loaded,
+        me: NodeId,
+        config_path: PathBuf,
+        overrides: Overrides,
+    ) -> Start {
+        Start {
+            machine,
+            tls: loaded.tls().clone(),
+            http: loaded.http(me).cloned(),
+            max_memory: loaded.max_memory(),
+            config: loaded.config,
+            me,
+            nodes_here: 1,
+            config_path,
+            overrides,
+            begin: Begin::Together,
+            restore: None,
+            no_repair: false,
+            ignore_permissions: false,
+            terminal: false,
+            recorder: Recorder::default(),
+            banner: Box::new(|_| ()),
+        }
+    }
+}
+
+/// The node with this number or label. The error lists those that there are.
+pub(crate) fn find_node<'a>(config: &'a Config, name: &str) -> Result<&'a Node, String> {
+    config.node(name).ok_or_else(|| {
+        let nodes: Vec<String> =
+            config.nodes.iter().map(|node| format!("{} ({})", node.id, node.label)).collect();
+        format!("there is no node {name:?}; the nodes are {}", nodes.join(", "))
+    })
 }
 
 /// Why `--form` needs a random cluster id: two quorums may form at the same time, and only their
@@ -189,9 +211,23 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     let http = listen_for_http(start.http.as_ref(), &mut signals)?;
     let (listeners, addresses) = listen(&own, bound)?;
     let listening = *addresses.first().expect("at least one address is bound");
-    let (boot, cluster) = match &opening.store {
+    let (boot, cluster_id) = match &opening.store {
         Store::Unformed(blank) => (blank.boot, None),
         Store::Formed(formed) => (formed.restored.boot, Some(formed.cluster)),
+    };
+    let banner = Banner {
+        node: format!("{} ({})", node.id, node.label),
+        configuration: start.config_path.display().to_string(),
+        cluster: start.config.cluster.name.clone(),
+        cluster_id,
+        incarnation: opening.store.member().incarnation,
+        boot,
+        directory: opening.directory,
+        listening,
+        tls: start.tls.mode,
+        recovery: opening.recovery,
+        took: opening.took,
+        warnings: warnings(&start.config),
     };
     let reload = Reload {
         path: start.config_path,
@@ -206,15 +242,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     let (parts, system) =
         event_loop::parts(listeners, signals, reload, manager, start.terminal, start.recorder)?;
     let mut server = Server::new(system, start.config, start.me, &opening.store, &start.begin);
-    (start.banner)(&Banner {
-        cluster,
-        incarnation: opening.store.member().incarnation,
-        boot,
-        directory: opening.directory,
-        listening,
-        recovery: opening.recovery,
-        took: opening.took,
-    });
+    (start.banner)(&banner);
     addresses.into_iter().for_each(|address| server.journal.listening(address));
     server.note_descriptors(few_descriptors.as_deref());
     server.set_max_memory(memory::limit(start.max_memory, start.nodes_here));
