@@ -3,17 +3,25 @@
 #[path = "../../examples/ledger/machine.rs"]
 mod machine;
 
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::Duration;
+use std::{env, fs};
 
 use machine::Ledger;
-use raft_node::client::{Client, Options};
+use raft_node::client::{Client, Failure, Options};
 use raft_node::embedded::{self, Node};
-use raft_node::machine::{BytesMut, Chunks, Context, Error, StateMachine};
+use raft_node::machine::{BytesMut, Chunks, Context, Error, SerdeMachine, StateMachine};
+use raft_node::node::MachineType;
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
 
-use crate::bench::{Cluster, PATIENCE, Shape, program, raft_ctl, wait_for};
+use crate::bench::{Cluster, PATIENCE, Process, Shape, lead, program, raft_ctl, wait_for};
 use crate::coordination::example;
+use crate::damage::damage_first_segment;
+use crate::members::place;
+use crate::snapshots::NOTHING_STAYS;
 
 /// Runs a command. Returns whether it succeeded, and all that it printed.
 fn run(command: &mut Command, words: &str) -> (bool, String) {
@@ -23,7 +31,37 @@ fn run(command: &mut Command, words: &str) -> (bool, String) {
 }
 
 fn ledger(cluster: &Cluster, words: &str) -> (bool, String) {
-    run(program(&example("ledger")).env("RAFT_CONFIG", cluster.config_path()), words)
+    run(program(&example("ledger")).current_dir(cluster.directory()), words)
+}
+
+/// Repeats a command of `raft-ctl` until it succeeds. Returns what it printed.
+#[track_caller]
+fn ctl(cluster: &Cluster, words: &str) -> String {
+    wait_for(words, || {
+        let (has_worked, text) = run(raft_ctl(cluster).current_dir(cluster.directory()), words);
+        has_worked.then_some(text)
+    })
+}
+
+/// A cluster whose nodes will run the ledger.
+fn ledgers(shape: &Shape) -> Cluster {
+    let mut cluster = Cluster::new(shape);
+    cluster.program = example("ledger");
+    cluster
+}
+
+/// Opens an account with the ledger's own client, however many attempts that takes.
+#[track_caller]
+fn open_with_program(cluster: &Cluster, account: &str) {
+    wait_for("an account", || {
+        let (has_worked, text) = ledger(cluster, &format!("open {account} 100"));
+        (has_worked || text.contains("exists")).then_some(())
+    });
+}
+
+#[track_caller]
+fn balances(cluster: &Cluster) -> String {
+    wait_for("the balances", || Some(ledger(cluster, "balances")).filter(|it| it.0)).1
 }
 
 fn patient(cluster: &Cluster) -> Client {
@@ -36,13 +74,14 @@ fn open(account: &str) -> machine::Command {
 
 #[test]
 fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.ids().for_each(|id| cluster.start_node_of(id, &example("ledger")));
+    let mut cluster = ledgers(&Shape::default());
+    cluster.start_all();
     let mut client = patient(&cluster);
     client.open_session(b"test").unwrap();
     assert_eq!(client.propose::<Ledger>(&open("ann")).unwrap().answer, Ok(()));
-    assert_eq!(ledger(&cluster, "open bob 0"), (true, String::new()));
-    assert!(ledger(&cluster, "transfer bob ann 1").1.contains("not enough money"));
+    open_with_program(&cluster, "bob");
+    let overdraw = || ledger(&cluster, "transfer bob ann 101").1.contains("not enough money");
+    wait_for("the ledger to refuse", || overdraw().then_some(()));
 
     let file = cluster.directory().join("ledger.snap").display().to_string();
     let data = cluster.data_directory(1).display().to_string();
@@ -56,12 +95,8 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
         (&format!("log dump {data}"), "ledger {\"Open\":{\"account\":\"ann\",\"balance\":100}}"),
         ("explain", "term"),
     ] {
-        let mut last = (false, String::new());
-        wait_for(words, || {
-            last = run(&mut raft_ctl(&cluster), words);
-            last.0.then_some(())
-        });
-        assert!(last.1.contains(expected), "{words}: {}", last.1);
+        let text = ctl(&cluster, words);
+        assert!(text.contains(expected), "{words}: {text}");
     }
     for words in ["put k v", "get k", "scan", "watch k"] {
         let (has_worked, text) = run(&mut raft_ctl(&cluster), words);
@@ -76,13 +111,83 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
     let (from, to) = ("ann".to_owned(), "bob".to_owned());
     let transfer = machine::Command::Transfer { from, to, amount: 30 };
     assert_eq!(client.propose::<Ledger>(&transfer).unwrap().answer, Ok(()));
-    assert_eq!(ledger(&cluster, "balances"), (true, "ann 70\nbob 30\n".to_owned()));
+    assert_eq!(balances(&cluster), "ann 70\nbob 130\n");
 
-    let mut store = cluster.spawn_node(leader, &[]);
-    assert_eq!(store.wait(), 78);
-    assert!(store.output().contains("was written by the state machine"), "{}", store.output());
-    cluster.start_node_of(leader, &example("ledger"));
-    wait_for("all agree", || run(&mut raft_ctl(&cluster), "health").0.then_some(()));
+    cluster.start_node_of(leader, env!("CARGO_BIN_EXE_raft").as_ref());
+    assert_eq!(cluster.node(leader).wait(), 78);
+    cluster.node(leader).wait_for_output("was written by the state machine");
+    cluster.start_node(leader);
+    ctl(&cluster, "hash");
+
+    let mut restored = ledgers(&Shape { nodes: 1, ..Shape::default() });
+    restored.start_node_with(1, &["--restore", &file]);
+    assert_eq!(balances(&restored), "ann 100\nbob 100\n");
+}
+
+#[test]
+fn a_ledger_has_tls_and_users() {
+    let mut cluster = ledgers(&Shape::default());
+    cluster.configure("[Tls]\nMode = require\nDirectory = tls");
+    ctl(&cluster, "tls init");
+    cluster.start_all();
+    open_with_program(&cluster, "ann");
+    assert!(cluster.client().try_get("k").is_err_and(|it| it.to_string().contains("TLS")));
+    for words in [
+        "role set root --admin",
+        "role set auditor --read ledger",
+        "user add boss --role root",
+        "user add admin --role auditor",
+    ] {
+        ctl(&cluster, words);
+    }
+    let token = ctl(&cluster, "user token boss --json");
+    let token = token.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next());
+    fs::write(cluster.directory().join("token"), token.unwrap()).unwrap();
+    ctl(&cluster, "--token-file token user enable boss");
+    // The ledger's client has the certificate of the user admin.
+    assert_eq!(balances(&cluster), "ann 100\n");
+    let (has_worked, text) = ledger(&cluster, "open bob 1");
+    assert!(!has_worked && text.contains("admin") && text.contains("write"), "{text}");
+    ctl(&cluster, "--token-file token role set auditor --read ledger --write ledger");
+    open_with_program(&cluster, "bob");
+}
+
+#[test]
+fn a_ledger_repairs_its_log_and_gives_a_new_member_its_snapshot() {
+    let mut cluster = ledgers(&Shape { spares: 1, ..Shape::default() });
+    cluster.configure(NOTHING_STAYS);
+    cluster.start_all();
+    open_with_program(&cluster, "ann");
+    cluster.node(2).wait_for_output("serving");
+    damage_first_segment(&mut cluster, 2);
+    cluster.start_node(2);
+    cluster.node(2).wait_for_output("log_repaired");
+
+    for id in 1..=3 {
+        // Each start begins a segment, and only whole segments are removed.
+        cluster.node(id).kill();
+        cluster.start_node(id);
+    }
+    wait_for("the logs to be compacted", || {
+        ctl(&cluster, "snapshot trigger");
+        (1..=3).all(|id| cluster.wait_for_status(id).first.0 > 1).then_some(())
+    });
+    cluster.start_node_with(4, &["--join"]);
+    ctl(&cluster, &format!("members add {}", place(&cluster, 4)));
+    cluster.node(4).wait_for_output("snapshot_installed");
+    let mut stale = cluster.stale_client_of([4]);
+    assert_eq!(wait_for("an answer", || stale.query::<Ledger>(&()).ok()).answer["ann"], 100);
+}
+
+#[test]
+fn a_ledger_starts_all_its_nodes() {
+    let cluster = Cluster::new(&Shape::default());
+    let mut command = program(&example("ledger"));
+    command.current_dir(cluster.directory()).arg("--all");
+    let mut all = Process::start(command, "all nodes", cluster.directory().join("output"));
+    open_with_program(&cluster, "ann");
+    all.signal(Signal::INT);
+    assert_eq!(all.wait(), 0);
 }
 
 #[test]
@@ -106,6 +211,9 @@ fn a_peer_and_a_log_of_another_machine_are_refused_by_name() {
 
 #[test]
 fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
+    let silent = env_logger::Builder::new().filter_level(log::LevelFilter::Off).build();
+    log::set_logger(Box::leak(embedded::recording(silent))).unwrap();
+    log::set_max_level(log::LevelFilter::Debug);
     let cluster = Cluster::new(&Shape::default());
     let (tell, leaders) = channel();
     let start = |id: u16| {
@@ -132,6 +240,77 @@ fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
     let nodes: Vec<_> = cluster.ids().map(start).collect();
     let balances = wait_for("an answer", || nodes[0].client().query::<Ledger>(&()).ok()).answer;
     assert_eq!(balances["ann"], 100);
+    // Each node has its own events, also those of its earlier starts.
+    let events = ctl(&cluster, "events --json");
+    let count = |event| events.matches(&format!("\"event\":\"{event}\"")).count();
+    assert_eq!((count("node_started"), count("stopped")), (7, 4), "{events}");
+    nodes.into_iter().for_each(|node| node.shut_down().unwrap());
+}
+
+/// The ledger's next version, made as docs/embedding.md says.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct NewLedger {
+    accounts: BTreeMap<String, u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    closed: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum NewCommand {
+    Open { account: String, balance: u64 },
+    Close { account: String },
+}
+
+impl SerdeMachine for NewLedger {
+    const NAME: &'static str = "ledger";
+    type Command = NewCommand;
+    type Reply = Result<(), String>;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: &Context<'_>, command: NewCommand) -> Result<(), String> {
+        match command {
+            NewCommand::Open { account, balance } => drop(self.accounts.insert(account, balance)),
+            NewCommand::Close { account } => self.closed.push(account),
+        }
+        Ok(())
+    }
+
+    fn query(&self, _: &Context<'_>, (): ()) {}
+}
+
+#[test]
+fn a_rolling_upgrade_adds_a_command_and_an_old_node_that_meets_it_loses_nothing() {
+    let mut cluster = ledgers(&Shape::default());
+    cluster.start_all();
+    let mut client = patient(&cluster);
+    client.open_session(b"test").unwrap();
+    let close = NewCommand::Close { account: "ann".into() };
+    let refused = client.propose::<NewLedger>(&close).unwrap_err();
+    assert!(matches!(refused, Failure::Refused(_)), "{refused}");
+    let upgrade = |cluster: &Cluster, id: &str| {
+        Node::<NewLedger>::start(embedded::Options::new(cluster.config_path(), id)).unwrap()
+    };
+    let mut nodes = Vec::new();
+    for (id, account) in [(1, "ann"), (2, "bob")] {
+        cluster.wait_until_all_have_caught_up();
+        cluster.node(id).kill();
+        nodes.push(upgrade(&cluster, &id.to_string()));
+        assert_eq!(client.propose::<Ledger>(&open(account)).unwrap().answer, Ok(()));
+        ctl(&cluster, "snapshot trigger");
+        assert!(ctl(&cluster, "hash").contains("equal at entry"));
+    }
+
+    // Too early: node 3 is still old.
+    wait_for("a new leader to take it", || {
+        lead(&cluster, 1);
+        client.propose::<NewLedger>(&close).ok()
+    });
+    assert_eq!(cluster.node(3).wait(), 78);
+    cluster.node(3).wait_for_output("unknown variant `Close`");
+    nodes.push(upgrade(&cluster, "3"));
+    ctl(&cluster, "snapshot trigger");
+    cluster.wait_until_all_have_caught_up();
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
 }
 
@@ -182,4 +361,28 @@ fn a_panic_of_the_machine_stops_an_embedded_node_and_ends_its_leadership() {
         assert!(stopped.text.contains(expected), "{stopped}");
         assert_eq!(leads.try_iter().last(), Some(false));
     }
+}
+
+#[test]
+fn a_panic_in_apply_ends_a_program_and_names_the_entry() {
+    const IS_NODE: &str = "RUNS_THE_FAULTY_MACHINE";
+    if env::var_os(IS_NODE).is_some() {
+        let words = ["faulty", "-n", "1"].map(Into::into);
+        let code = raft_node::cli::run_as(MachineType::of::<Faulty>(), words);
+        panic!("it has ended in order: {code:?}");
+    }
+    let cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
+    // This test is the program, too.
+    let mut command = program(&env::current_exe().unwrap());
+    command.args(["--exact", std::thread::current().name().unwrap()]).env(IS_NODE, "1");
+    command.current_dir(cluster.directory());
+    let mut node = Process::start(command, "faulty", cluster.directory().join("output"));
+    let index = cluster.wait_for_leading().last;
+    let mut client = Client::new(Options { patient: false, ..cluster.options([1]) });
+    assert!(matches!(client.propose_bytes("faulty", b""), Err(Failure::Unknown(_))));
+    assert_eq!(node.wait(), 134);
+    let output = node.output();
+    let (_, named) = output.split_once("panicked while it applied entry ").expect(&output);
+    let named: u64 = named.split('@').next().unwrap().parse().unwrap();
+    assert!(named > index.0 && output.contains("a bug"), "{output}");
 }

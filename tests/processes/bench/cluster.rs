@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     next_port: AtomicU16,
     host: IpAddr,
     starts: u32,
+    /// What its nodes run, at first `raft`.
+    pub(crate) program: PathBuf,
 }
 
 impl Cluster {
@@ -78,7 +80,8 @@ impl Cluster {
         }
         let nodes = ports.iter().map(|_| None).collect();
         let initial_members = shape.nodes;
-        Cluster { nodes, initial_members, directory, ports, next_port, host, starts: 0 }
+        let program = raft().get_program().into();
+        Cluster { nodes, initial_members, directory, ports, next_port, host, starts: 0, program }
     }
 
     /// Adds lines to the configuration. A running node reads them only when it is told to.
@@ -163,7 +166,7 @@ impl Cluster {
     }
 
     fn spawn_node_from(&mut self, id: u16, file: &str, flags: &[&str]) -> Process {
-        self.spawn(raft(), id, file, flags)
+        self.spawn(program(&self.program), id, file, flags)
     }
 
     fn spawn(&mut self, mut command: Command, id: u16, file: &str, flags: &[&str]) -> Process {
