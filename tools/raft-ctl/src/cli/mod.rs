@@ -39,8 +39,7 @@ pub(crate) use key_value::{
 pub(crate) use lock::{ElectArgs, Holding, LockArgs};
 pub(crate) use members::{ChangeOptions, MembersCommand};
 pub(crate) use offline::{
-    DiffArgs, DumpArgs, LogCommand, LsArgs, MetaCommand, MetaShowArgs, ShowArgs, StatArgs,
-    TailArgs, VerifyArgs,
+    DiffArgs, DirArgs, DumpArgs, LogCommand, MetaCommand, MetaShowArgs, ShowArgs, TailArgs,
 };
 pub(crate) use pages::{CompletionsArgs, ManArgs, ShellArgs};
 pub(crate) use parse::time;

@@ -12,7 +12,7 @@ use super::parse;
 pub(crate) enum LogCommand {
     /// List the segments
     #[command(alias = "list")]
-    Ls(LsArgs),
+    Ls(DirArgs),
     /// Print entries, one per line
     ///
     /// On a terminal, long values are cut to its width, and their length is shown.
@@ -23,9 +23,9 @@ pub(crate) enum LogCommand {
     ///
     /// Exit code 0 if the log is intact or has a torn end, 7 if data that was durable is
     /// damaged.
-    Verify(VerifyArgs),
+    Verify(DirArgs),
     /// Count entries by type
-    Stat(StatArgs),
+    Stat(DirArgs),
     /// Compare the logs of two nodes
     ///
     /// Exit code 0 if all entries that both hold are equal, else 1.
@@ -38,9 +38,9 @@ const LOG_HELP: &str = "\
 DIR is the data directory of one node, such as datasets/raft/3. Entries that a running node \
 writes after the command has started are left out.";
 
-/// `log ls`
+/// `log ls`, `log verify`, `log stat`
 #[derive(Args, Debug)]
-pub(crate) struct LsArgs {
+pub(crate) struct DirArgs {
     /// Data directory of the node
     pub(crate) dir: PathBuf,
 }
@@ -72,20 +72,6 @@ pub(crate) struct ShowArgs {
     /// Print whole values and all bytes of the payload
     #[arg(long)]
     pub(crate) full: bool,
-}
-
-/// `log verify`
-#[derive(Args, Debug)]
-pub(crate) struct VerifyArgs {
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
-}
-
-/// `log stat`
-#[derive(Args, Debug)]
-pub(crate) struct StatArgs {
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
 }
 
 /// `log diff`

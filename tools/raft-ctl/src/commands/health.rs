@@ -1,6 +1,6 @@
 //! `health`: whether anything needs attention.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -27,11 +27,17 @@ const LAGGING_TIME: Duration = Duration::from_secs(5);
 const OLD_BACKUP: Duration = Duration::from_secs(2 * 24 * 3600);
 
 /// Something that needs attention.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Serialize)]
 pub(super) struct Reason {
     pub(super) code: String,
     pub(super) node: Option<u16>,
     pub(super) message: String,
+}
+
+impl Reason {
+    fn new(code: &str, node: Option<u16>, message: String) -> Reason {
+        Reason { code: code.to_owned(), node, message }
+    }
 }
 
 #[derive(Serialize)]
@@ -51,8 +57,7 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let nodes = Nodes::ask(context);
-    nodes.require_any()?;
+    let nodes = Nodes::answering(context)?;
     let mut reasons = all_reasons(&nodes, context);
     reasons.extend(args.backups.as_deref().and_then(missing_backup));
     let healthy = reasons.is_empty();
@@ -60,8 +65,7 @@ pub(crate) fn run(
         let tls = uses_tls(&nodes);
         out.json(&HealthObject { v: VERSION, healthy, reasons: &reasons, tls })?;
     } else if healthy {
-        let (voters, _) = nodes.voters();
-        let voters = voters.len();
+        let voters = nodes.voters().0.len();
         out.line(format!("{}  {voters} voters up, all of them follow", styled(GOOD, "healthy")))?;
     } else {
         out.line(styled(BAD, "unhealthy"))?;
@@ -96,7 +100,7 @@ pub(super) fn line(reason: &Reason) -> String {
 pub(super) fn all_reasons(nodes: &Nodes, context: &Context) -> Vec<Reason> {
     let mut found = reasons(nodes);
     if let Some(message) = context.access.validity().and_then(|it| it.warning(SystemTime::now())) {
-        found.push(Reason { code: "client_certificate_ends".to_owned(), node: None, message });
+        found.push(Reason::new("client_certificate_ends", None, message));
     }
     found
 }
@@ -107,19 +111,15 @@ pub(super) fn reasons(nodes: &Nodes) -> Vec<Reason> {
     cluster(nodes, &mut found);
     state(nodes, &mut found);
     for node in &nodes.nodes {
-        let id = node.id().map(|id| id.number());
-        let mut add = |code: &str, message: String| {
-            found.push(Reason { code: code.to_owned(), node: id, message });
-        };
+        let mut add = |code, message| found.push(Reason::new(code, node.number(), message));
         let name = node.name();
         let Some(status) = node.status() else {
             // The file may still name a node that was removed.
-            if !nodes.may_be_member(node.id()) {
-                continue;
+            if nodes.may_be_member(node.id()) {
+                let why = node.reason().unwrap_or_default();
+                let code = if node.has_lost_data { "data_lost" } else { "node_down" };
+                add(code, format!("{name} {}: {why}", node.endpoint.address));
             }
-            let why = node.reason().unwrap_or_default();
-            let code = if node.has_lost_data { "data_lost" } else { "node_down" };
-            add(code, format!("{name} {}: {why}", node.endpoint.address));
             continue;
         };
         if !status.disk_ok {
@@ -140,37 +140,25 @@ pub(super) fn reasons(nodes: &Nodes) -> Vec<Reason> {
 }
 
 fn cluster(nodes: &Nodes, found: &mut Vec<Reason>) {
-    let mut add = |code: &str, message: String| {
-        found.push(Reason { code: code.to_owned(), node: None, message });
-    };
-    let forming = |role: StatusRole| role == StatusRole::Forming;
-    if nodes.up().next().is_some() && nodes.up().all(|status| forming(status.role)) {
-        let mut waits: Vec<String> = nodes
-            .up()
-            .flat_map(|status| &status.waits_for)
-            .map(|awaited| format!("node {} ({})", awaited.id, awaited.why))
-            .collect();
-        waits.sort();
-        waits.dedup();
-        add(
-            "not_formed",
-            format!("the cluster hasn't formed yet; it waits for {}", waits.join(", ")),
-        );
-        return;
+    let mut add = |code, message| found.push(Reason::new(code, None, message));
+    if nodes.up().next().is_some() && nodes.up().all(|status| status.role == StatusRole::Forming) {
+        let awaited = nodes.up().flat_map(|status| &status.waits_for);
+        let waits: BTreeSet<_> = awaited.map(|it| format!("node {} ({})", it.id, it.why)).collect();
+        let waits = Vec::from_iter(waits).join(", ");
+        return add("not_formed", format!("the cluster hasn't formed yet; it waits for {waits}"));
     }
     let (voters, up) = nodes.voters();
-    match nodes.leader() {
-        None => add(
-            "no_leader",
-            format!("there is no leader; {} of {} voters answer", up.len(), voters.len()),
-        ),
-        Some(leader) if !nodes.has_quorum() => add(
-            "no_quorum",
-            format!("node {} leads, but no majority of the voters follows it", leader.node.id),
-        ),
+    match nodes.leader().map(|leader| leader.node.id) {
+        None => {
+            let (up, voters) = (up.len(), voters.len());
+            add("no_leader", format!("there is no leader; {up} of {voters} voters answer"));
+        }
+        Some(id) if !nodes.has_quorum() => {
+            add("no_quorum", format!("node {id} leads, but no majority of the voters follows it"));
+        }
         Some(_) => {}
     }
-    let members = nodes.best().map(|status| status.configuration.members()).unwrap_or_default();
+    let members = nodes.members();
     for member in members.iter().filter(|member| member.incarnation.is_none()) {
         let (id, address) = (member.id, &member.address);
         let advice = "start it while there is a leader, from which it gets its vote";
@@ -181,8 +169,7 @@ fn cluster(nodes: &Nodes, found: &mut Vec<Reason>) {
     let is_up = |id| nodes.up().any(|status| status.node.id == id);
     for id in voters.difference(&up).copied().filter(|id| has_joined(*id) && is_up(*id)) {
         let message = format!("node {id} replaces a lost member, and votes once it has caught up");
-        let node = Some(id.number());
-        found.push(Reason { code: "data_lost".to_owned(), node, message });
+        found.push(Reason::new("data_lost", Some(id.number()), message));
     }
 }
 
@@ -194,8 +181,7 @@ fn missing_backup(directory: &Path) -> Option<Reason> {
         Ok(None) => "there is no backup".to_owned(),
         Err(error) => format!("the backups can't be listed: {error}"),
     };
-    let message = format!("{}: {message}", directory.display());
-    Some(Reason { code: "backup_old".to_owned(), node: None, message })
+    Some(Reason::new("backup_old", None, format!("{}: {message}", directory.display())))
 }
 
 /// The age of the newest backup.
@@ -224,7 +210,7 @@ fn state(nodes: &Nodes, found: &mut Vec<Reason>) {
             let ids: Vec<String> = states.iter().map(|(id, _)| id.to_string()).collect();
             let message =
                 format!("nodes {} have different states at entry {index}", ids.join(", "));
-            found.push(Reason { code: "state_differs".to_owned(), node: None, message });
+            found.push(Reason::new("state_differs", None, message));
         }
     }
 }
@@ -238,8 +224,7 @@ fn told_by_nodes(nodes: &Nodes, found: &mut Vec<Reason>) {
         };
         if !found.iter().any(known) {
             let of = node.map_or(String::new(), |node| format!("node {node}: "));
-            let message = format!("{of}{}", told.message);
-            found.push(Reason { code: told.code.clone(), node, message });
+            found.push(Reason::new(&told.code, node, format!("{of}{}", told.message)));
         }
     }
 }

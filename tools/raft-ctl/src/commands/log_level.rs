@@ -1,6 +1,5 @@
 //! `log-level`: show or set what running nodes log.
 
-use raft_node::client::Client;
 use raft_node::wire::NodeQuestion;
 use serde::Serialize;
 
@@ -10,9 +9,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain::{self, one_reason};
-use crate::output::{Align, BAD, Column, Output, Table, VERSION};
-
-const COLUMNS: &[Column] = &[("NODE", Align::Left), ("LOG", Align::Left)];
+use crate::output::{BAD, Output, Table, VERSION, node_cell};
 
 #[derive(Serialize)]
 struct LogLevelObject {
@@ -34,35 +31,32 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let nodes = Nodes::ask(context);
-    nodes.require_any()?;
+    let nodes = Nodes::answering(context)?;
     let new = args.spec.as_ref().map(ToString::to_string);
     let question = NodeQuestion::LogLevels { set: new.or(args.reset.then(String::new)) };
-    let answers = nodes.ask_further(context, |client: &mut Client| client.ask_node(&question));
+    let answers = nodes.ask_further(context, |client| client.ask_node(&question));
     // If none of them does it, the reason is most likely the same for all.
     if let Some(Err(failure)) = answers.iter().flatten().next()
         && answers.iter().flatten().all(Result::is_err)
     {
         return Err(explain::failed(failure, context));
     }
-    let mut is_done = true;
+    let is_done = answers.iter().flatten().all(Result::is_ok);
     let objects = nodes.nodes.iter().zip(answers).map(|(node, answer)| {
         let failed = answer.as_ref().and_then(|answer| answer.as_ref().err());
-        is_done &= failed.is_none();
         NodeObject {
-            id: node.id().map(|id| id.number()),
+            id: node.number(),
             up: node.status().is_some(),
             error: node.reason().or(failed.map(one_reason)),
             levels: answer.and_then(Result::ok).map(|text| String::from_utf8_lossy(&text).into()),
         }
     });
-    let objects: Vec<NodeObject> = objects.collect();
     if out.is_json() {
-        out.json(&LogLevelObject { v: VERSION, nodes: objects })?;
+        out.json(&LogLevelObject { v: VERSION, nodes: objects.collect() })?;
     } else {
-        let mut table = Table::new(COLUMNS);
+        let mut table = Table::new(&["NODE", "LOG"]);
         for object in objects {
-            let id = object.id.map_or_else(|| "?".to_owned(), |id| id.to_string());
+            let id = node_cell(object.id);
             let style = object.error.is_some().then_some(BAD);
             table.row(vec![id, object.levels.or(object.error).unwrap_or_default()], style);
         }

@@ -5,18 +5,15 @@ use serde_json::{Value, json};
 
 /// All members in one line.
 pub(super) fn members_text(members: &[MemberInfo]) -> String {
-    let members: Vec<String> = members
-        .iter()
-        .map(|member| {
-            let role = match member.standing {
-                MemberRole::Voter => String::new(),
-                other => format!(" {}", member_role_name(other)),
-            };
-            let empty = if member.incarnation.is_none() { " absent" } else { "" };
-            format!("{} {}{role}{empty}", member.id, member.address)
-        })
-        .collect();
-    members.join(", ")
+    let text = |member: &MemberInfo| {
+        let role = match member.standing {
+            MemberRole::Voter => String::new(),
+            other => format!(" {}", member_role_name(other)),
+        };
+        let empty = if member.incarnation.is_none() { " absent" } else { "" };
+        format!("{} {}{role}{empty}", member.id, member.address)
+    };
+    members.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
 /// The members as `--json` prints them.

@@ -52,6 +52,10 @@ impl Node {
         self.answer.as_ref().map_or(self.endpoint.node, |status| Some(status.node.id))
     }
 
+    pub(super) fn number(&self) -> Option<u16> {
+        self.id().map(NodeId::number)
+    }
+
     /// `node 3`, or its address if the number isn't known.
     pub(super) fn name(&self) -> String {
         self.id().map_or_else(|| self.endpoint.address.to_string(), |id| format!("node {id}"))
@@ -62,16 +66,8 @@ impl Node {
         told.filter(|label| !label.is_empty()).or(self.endpoint.label.as_deref())
     }
 
-    /// A client that asks only this node, and each thing only once.
     pub(super) fn client(&self, context: &Context) -> Client {
-        let options = Options {
-            endpoints: vec![self.endpoint.clone()],
-            timeout: context.timeout_or(USUAL_TIME),
-            fixed: true,
-            patient: false,
-            ..context.options()
-        };
-        Client::with(options.with(&context.access))
+        client_of(&self.endpoint, context.timeout_or(USUAL_TIME), context)
     }
 
     /// Why it counts as down.
@@ -94,43 +90,51 @@ impl Nodes {
         Nodes::ask_within(context, context.timeout_or(USUAL_TIME))
     }
 
-    /// The leader. Waits for one as long as any other command would.
-    pub(super) fn led(context: &Context) -> Result<StatusReply, CliError> {
-        let begun = Instant::now();
-        let deadline = begun + context.timeout();
-        let mut has_any_answered = false;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let nodes = Nodes::ask_within(context, left.min(MAX_ANSWER_TIME).max(INTERVAL));
-            nodes.log_waiting(begun);
-            has_any_answered |= nodes.up().next().is_some();
-            if let Some(leader) = nodes.leader() {
-                return Ok(leader.clone());
-            }
-            if let (true, Some(leader)) = (context.fixed, nodes.up().find_map(|node| node.leader)) {
-                let node = context.global.node.as_deref().unwrap_or_default();
-                let message = format!("node {node} doesn't lead: node {leader} does");
-                return Err(CliError::new(Code::NotLeader, message)
-                    .hint("leave out --node to use the leader; nothing was written"));
-            }
-            if Instant::now() + INTERVAL >= deadline {
-                // The last attempt may have been too short for an answer.
-                if !has_any_answered {
-                    nodes.require_any()?;
-                }
-                return Err(explain::no_leader(context));
-            }
-            thread::sleep(INTERVAL);
-        }
+    /// The same, but fails if no node answers.
+    pub(super) fn answering(context: &Context) -> Result<Nodes, CliError> {
+        let nodes = Nodes::ask(context);
+        nodes.require_any()?;
+        Ok(nodes)
     }
 
-    /// Logs the nodes that are asked, if the command has waited for a leader for a while since
-    /// `begun`.
-    pub(super) fn log_waiting(&self, begun: Instant) {
-        if begun.elapsed() >= LATE && self.leader().is_none() {
-            let asked: Vec<String> =
-                self.nodes.iter().map(|node| node.endpoint.to_string()).collect();
-            log::info!("no leader yet; asking {}", asked.join(", "));
+    /// The leader. Waits for one as long as any other command would.
+    pub(super) fn led(context: &Context) -> Result<StatusReply, CliError> {
+        let named = |nodes: &Nodes| nodes.up().find_map(|it| it.leader).filter(|_| context.fixed);
+        let mut has_any_answered = false;
+        let nodes = Nodes::ask_until(context, |nodes| {
+            has_any_answered |= nodes.up().next().is_some();
+            nodes.leader().is_some() || named(nodes).is_some()
+        });
+        if let Some(leader) = nodes.leader() {
+            return Ok(leader.clone());
+        }
+        if let Some(leader) = named(&nodes) {
+            let node = context.global.node.as_deref().unwrap_or_default();
+            let message = format!("node {node} doesn't lead: node {leader} does");
+            return Err(CliError::new(Code::NotLeader, message)
+                .hint("leave out --node to use the leader; nothing was written"));
+        }
+        // The last attempt may have been too short for an answer.
+        if !has_any_answered {
+            nodes.require_any()?;
+        }
+        Err(explain::no_leader(context))
+    }
+
+    /// Asks again and again, until `is_done` or the end of --timeout. Returns the last answers.
+    pub(super) fn ask_until(context: &Context, mut is_done: impl FnMut(&Nodes) -> bool) -> Nodes {
+        let begun = Instant::now();
+        let left = || context.timeout().saturating_sub(begun.elapsed());
+        loop {
+            let nodes = Nodes::ask_within(context, left().clamp(INTERVAL, MAX_ANSWER_TIME));
+            if begun.elapsed() >= LATE && nodes.leader().is_none() {
+                let asked: Vec<_> = nodes.nodes.iter().map(|it| it.endpoint.to_string()).collect();
+                log::info!("no leader yet; asking {}", asked.join(", "));
+            }
+            if is_done(&nodes) || left() <= INTERVAL {
+                return nodes;
+            }
+            thread::sleep(INTERVAL);
         }
     }
 
@@ -152,8 +156,7 @@ impl Nodes {
 
     /// Marks the nodes whose number belongs to a member with another data directory.
     fn find_lost_data(&mut self) {
-        let Some(best) = self.best() else { return };
-        let members = best.configuration.members().to_vec();
+        let members = self.members().to_vec();
         for node in &mut self.nodes {
             let Ok(status) = &node.answer else { continue };
             let mut own = members.iter().filter(|member| member.id == status.node.id).peekable();
@@ -174,16 +177,7 @@ impl Nodes {
         context: &Context,
         ask: impl Fn(&mut Client) -> Result<T, Failure> + Sync,
     ) -> Vec<Option<Result<T, Failure>>> {
-        let asked = |node: &Node| {
-            node.status()?;
-            Some(ask(&mut node.client(context)))
-        };
-        thread::scope(|scope| {
-            let threads: Vec<_> =
-                self.nodes.iter().map(|node| scope.spawn(|| asked(node))).collect();
-            let joined = threads.into_iter().map(|thread| thread.join());
-            joined.map(|answer| answer.expect("a client's thread doesn't panic")).collect()
-        })
+        in_parallel(&self.nodes, |node| node.status().map(|_| ask(&mut node.client(context))))
     }
 
     pub(super) fn up(&self) -> impl Iterator<Item = &StatusReply> {
@@ -200,6 +194,10 @@ impl Nodes {
         self.leader().or_else(|| self.up().max_by_key(|s| (s.configuration_index, s.term)))
     }
 
+    pub(super) fn members(&self) -> &[MemberInfo] {
+        self.best().map_or(&[], |status| status.configuration.members())
+    }
+
     /// Whether the node is a member, as far as the leader knows. Without a leader, any node may be.
     pub(super) fn may_be_member(&self, id: Option<NodeId>) -> bool {
         let (Some(id), Some(leader)) = (id, self.leader()) else { return true };
@@ -213,20 +211,15 @@ impl Nodes {
 
     /// The voters of the configuration, and those that are up.
     pub(super) fn voters(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
-        let members = self.best().map(|status| status.configuration.members()).unwrap_or_default();
-        let mut voters: BTreeSet<NodeId> = members
-            .iter()
-            .filter(|member| member.standing.votes())
-            .map(|member| member.id)
-            .collect();
+        let members = self.members();
+        let voting = members.iter().filter(|member| member.standing.votes());
+        let mut voters: BTreeSet<NodeId> = voting.clone().map(|member| member.id).collect();
         if voters.is_empty() {
             voters = self.nodes.iter().filter_map(Node::id).collect();
         }
         // While a member is being replaced, its successor has the same number, but no vote yet.
-        let has_vote =
-            |member: &MemberInfo, node| member.standing.votes() && member.identity() == Some(node);
         let votes = |status: &&StatusReply| {
-            members.is_empty() || members.iter().any(|member| has_vote(member, status.node))
+            members.is_empty() || voting.clone().any(|it| it.identity() == Some(status.node))
         };
         let up = self.up().filter(votes).map(|status| status.node.id).collect();
         (voters, up)
@@ -273,40 +266,51 @@ impl Nodes {
         if self.up().next().is_some() {
             return Ok(());
         }
-        let lines = self
-            .nodes
-            .iter()
-            .map(|node| format!("{}  {}", node.endpoint, node.reason().unwrap_or_default()));
+        let line = |it: &Node| format!("{}  {}", it.endpoint, it.reason().unwrap_or_default());
         let message = match self.nodes.len() {
             1 => "the node doesn't answer".to_owned(),
             count => format!("none of {count} nodes answers"),
         };
         Err(CliError::new(Code::CannotConnect, message)
-            .details(lines)
+            .details(self.nodes.iter().map(line))
             .hint(advice(self.nodes.iter().filter_map(|node| node.answer.as_ref().err()))))
     }
 }
 
+/// A client that asks only this node, and each thing only once.
+pub(super) fn client_of(endpoint: &Endpoint, timeout: Duration, context: &Context) -> Client {
+    let endpoints = vec![endpoint.clone()];
+    let options = Options { endpoints, timeout, fixed: true, patient: false, ..context.options() };
+    Client::with(options.with(&context.access))
+}
+
+/// Calls `ask` for all nodes at once. The results are in their order.
+pub(super) fn in_parallel<N: Send, T: Send>(
+    nodes: impl IntoIterator<Item = N>,
+    ask: impl Fn(N) -> T + Sync,
+) -> Vec<T> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = nodes.into_iter().map(|node| scope.spawn(|| ask(node))).collect();
+        threads.into_iter().map(|it| it.join().expect("a client's thread doesn't panic")).collect()
+    })
+}
+
 fn asked(options: &Options, context: &Context) -> Vec<Node> {
     let ask = |client: &mut Client| (client.status(), client.node_certificate().cloned());
-    let answers = ask_each(options, &context.access, ask).into_iter();
-    answers
-        .map(|(endpoint, (answer, certificate))| Node {
-            endpoint,
-            answer,
-            certificate,
-            has_lost_data: false,
-        })
-        .collect()
+    let node = |(endpoint, (answer, certificate))| Node {
+        endpoint,
+        answer,
+        certificate,
+        has_lost_data: false,
+    };
+    ask_each(options, &context.access, ask).into_iter().map(node).collect()
 }
 
 /// The members that the nodes name and that weren't asked at their present address: the file may
 /// have an older one.
 fn unasked_members(nodes: &[Node]) -> Vec<Endpoint> {
-    let best = nodes
-        .iter()
-        .filter_map(Node::status)
-        .max_by_key(|status| (status.role == StatusRole::Leader, status.configuration_index));
+    let knowledge = |it: &&StatusReply| (it.role == StatusRole::Leader, it.configuration_index);
+    let best = nodes.iter().filter_map(Node::status).max_by_key(knowledge);
     let Some(best) = best else { return Vec::new() };
     let mut others: Vec<Endpoint> = Vec::new();
     for member in best.configuration.members() {

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
-use crate::output::{self, Align, Blob, Column, Output, Table, VERSION, WARN, styled};
+use crate::output::{self, Blob, Output, Table, VERSION, WARN, styled};
 
 /// What helps if a change wasn't made, or perhaps wasn't.
 const SHOWN_BY: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";
@@ -226,8 +226,6 @@ fn whoami(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-const USERS: &[Column] = &[("USER", Align::Left), ("ROLES", Align::Left), ("TOKENS", Align::Left)];
-
 fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let permissions = permissions(context)?;
     let ignoring = ignoring_nodes(context);
@@ -242,7 +240,7 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
         }))?;
         return Ok(Exit::Done);
     }
-    let mut table = Table::new(USERS);
+    let mut table = Table::new(&["USER", "ROLES", "TOKENS"]);
     for (name, user) in permissions.users() {
         let roles: Vec<&str> = user.roles.iter().map(String::as_str).collect();
         let cells = [roles.join(", "), ids(user).join(", ")];
@@ -277,7 +275,7 @@ fn ignores(id: u16) -> String {
     )
 }
 
-const ROLES: &[Column] = &[("ROLE", Align::Left), ("PERMITS", Align::Left)];
+const ROLES: &[&str] = &["ROLE", "PERMITS"];
 
 fn list_roles(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let permissions = permissions(context)?;

@@ -1,9 +1,8 @@
 //! `ping`: measure the round trip to each node.
 
-use std::thread;
 use std::time::Duration;
 
-use raft_node::client::{Client, Endpoint, Failure, Options};
+use raft_node::client::{Client, Endpoint, Failure, ask_each};
 use serde::Serialize;
 
 use crate::cli::PingArgs;
@@ -12,17 +11,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain::{advice, one_reason};
-use crate::output::{self, Align, BAD, Column, Output, Seconds, Table, VERSION};
-
-const COLUMNS: &[Column] = &[
-    ("NODE", Align::Left),
-    ("LABEL", Align::Left),
-    ("ADDRESS", Align::Left),
-    ("MIN", Align::Right),
-    ("MEDIAN", Align::Right),
-    ("MAX", Align::Right),
-    ("", Align::Left),
-];
+use crate::output::{self, BAD, Output, Seconds, Table, VERSION};
 
 #[derive(Serialize)]
 struct PingObject {
@@ -45,18 +34,7 @@ struct NodeObject {
 }
 
 pub(crate) fn run(args: &PingArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let count = args.count;
-    let results = thread::scope(|scope| {
-        let threads: Vec<_> = context
-            .endpoints
-            .iter()
-            .map(|endpoint| scope.spawn(move || (endpoint, measure(endpoint, context, count))))
-            .collect();
-        threads
-            .into_iter()
-            .map(|thread| thread.join().expect("a client's thread doesn't panic"))
-            .collect::<Vec<_>>()
-    });
+    let results = ask_each(&context.options(), &context.access, |it| measure(it, args.count));
     if results.iter().all(|(_, result)| result.is_err()) {
         let reasons = results.iter().filter_map(|(endpoint, result)| {
             let failure = result.as_ref().err()?;
@@ -66,51 +44,29 @@ pub(crate) fn run(args: &PingArgs, context: &Context, out: &mut Output) -> Resul
             .details(reasons)
             .hint(advice(results.iter().filter_map(|(_, result)| result.as_ref().err()))));
     }
+    let nodes = results.iter().map(|(endpoint, result)| object(endpoint, result));
     if out.is_json() {
-        let nodes = results.iter().map(|(endpoint, result)| object(endpoint, result)).collect();
-        out.json(&PingObject { v: VERSION, count: args.count, nodes })?;
-    } else {
-        let mut table = Table::new(COLUMNS);
-        for (endpoint, result) in &results {
-            let style = result.is_err().then_some(BAD);
-            table.row(row(endpoint, result), style);
-        }
-        out.table(&table)?;
+        out.json(&PingObject { v: VERSION, count: args.count, nodes: nodes.collect() })?;
+        return Ok(Exit::Done);
     }
+    let mut table = Table::new(&["NODE", "LABEL", "ADDRESS", ">MIN", ">MEDIAN", ">MAX", ""]);
+    for node in nodes {
+        let label = node.label.unwrap_or_else(|| "-".to_owned());
+        let mut cells = vec![output::node_cell(node.id), label, node.address];
+        let times = [node.min_seconds, node.median_seconds, node.max_seconds];
+        cells.extend(times.map(|time| output::or_dash(time, |time| output::duration(time.0))));
+        cells.push(node.error.unwrap_or_default());
+        table.row(cells, (!node.up).then_some(BAD));
+    }
+    out.table(&table)?;
     Ok(Exit::Done)
 }
 
 /// The round trips, from the shortest to the longest.
-fn measure(endpoint: &Endpoint, context: &Context, count: u32) -> Result<Vec<Duration>, Failure> {
-    let endpoints = vec![endpoint.clone()];
-    let alone = Options { endpoints, fixed: true, patient: false, ..context.options() };
-    let mut client = Client::with(alone.with(&context.access));
-    let mut times = Vec::with_capacity(count as usize);
-    for _ in 0..count {
-        times.push(client.ping()?);
-    }
+fn measure(client: &mut Client, count: u32) -> Result<Vec<Duration>, Failure> {
+    let mut times = (0..count).map(|_| client.ping()).collect::<Result<Vec<_>, _>>()?;
     times.sort();
     Ok(times)
-}
-
-fn row(endpoint: &Endpoint, result: &Result<Vec<Duration>, Failure>) -> Vec<String> {
-    let mut cells = vec![
-        endpoint.node.map_or_else(|| "?".to_owned(), |node| node.to_string()),
-        endpoint.label.clone().unwrap_or_else(|| "-".to_owned()),
-        endpoint.address.to_string(),
-    ];
-    match result {
-        Ok(times) => {
-            let figures = [times[0], times[times.len() / 2], times[times.len() - 1]];
-            cells.extend(figures.map(output::duration));
-            cells.push(String::new());
-        }
-        Err(failure) => {
-            cells.extend(["-", "-", "-"].map(str::to_owned));
-            cells.push(one_reason(failure));
-        }
-    }
-    cells
 }
 
 fn object(endpoint: &Endpoint, result: &Result<Vec<Duration>, Failure>) -> NodeObject {

@@ -16,7 +16,7 @@ use crate::exit::Exit;
 use crate::explain;
 use crate::input;
 use crate::log_time;
-use crate::output::{self, Align, Blob, Column, DIM, Output, Table, VERSION, styled};
+use crate::output::{self, Blob, DIM, Output, Table, VERSION, styled};
 
 pub(crate) fn run(
     command: &SessionCommand,
@@ -73,18 +73,9 @@ fn close(args: &SessionCloseArgs, context: &Context, out: &mut Output) -> Result
     Ok(Exit::Done)
 }
 
-const COLUMNS: &[Column] = &[
-    ("NAME", Align::Left),
-    ("OPENED", Align::Left),
-    ("ACTIVE", Align::Right),
-    ("TIMEOUT", Align::Right),
-    ("LOWEST", Align::Right),
-    ("ANSWERS", Align::Right),
-];
-
 fn ls(_: &SessionLsArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let mut client = context.client();
-    let mut table = Table::new(COLUMNS);
+    let mut table = Table::new(&["NAME", "OPENED", ">ACTIVE", ">TIMEOUT", ">LOWEST", ">ANSWERS"]);
     let mut behind = Vec::new();
     let present = loop {
         let (sessions, now) = page(&mut client, &behind, context)?;

@@ -5,8 +5,9 @@ mod table;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::model::{ClusterId, Epoch};
-use raft_node::wire::StatusReply;
+use raft_node::client::{Client, Options};
+use raft_node::model::Epoch;
+use raft_node::wire::StorageKind;
 use serde::Serialize;
 
 use super::health;
@@ -19,8 +20,9 @@ use crate::output::{self, BAD, BOLD, GOOD, Output, Seconds, VERSION, WARN, style
 use crate::signals;
 use table::{matched, round_trip, table};
 
-/// The time over which the rate of commits is measured.
+/// The time over which the rate of commits is measured, and how long the leader may take to answer.
 const RATE_TIME: Duration = Duration::from_millis(100);
+const RATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
 struct StatusObject {
@@ -84,9 +86,7 @@ pub(crate) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let Some(interval) = args.watch else {
-        let nodes = Nodes::ask(context);
-        nodes.require_any()?;
-        show(&nodes, None, context, out)?;
+        show(&Nodes::answering(context)?, None, context, out)?;
         return Ok(Exit::Done);
     };
     signals::end_is_success()?;
@@ -136,12 +136,10 @@ fn show(
 /// The present number of commits per second.
 fn measured_rate(nodes: &Nodes, context: &Context) -> Option<f64> {
     let leader = nodes.leader()?;
-    let endpoint = nodes.nodes.iter().find(|node| node.id() == Some(leader.node.id))?;
-    let mut options = context.options();
-    options.endpoints = vec![endpoint.endpoint.clone()];
-    options.fixed = true;
-    options.timeout = options.timeout.min(Duration::from_secs(1));
-    let mut client = raft_node::client::Client::with(options.with(&context.access));
+    let node = nodes.nodes.iter().find(|node| node.id() == Some(leader.node.id))?;
+    let (endpoints, timeout) = (vec![node.endpoint.clone()], context.timeout().min(RATE_TIMEOUT));
+    let options = Options { endpoints, timeout, fixed: true, ..context.options() };
+    let mut client = Client::with(options.with(&context.access));
     let first = client.status().ok()?;
     let start = Instant::now();
     thread::sleep(RATE_TIME);
@@ -161,8 +159,11 @@ pub(super) fn heading(
 ) -> Vec<String> {
     let mut parts = Vec::new();
     let best = nodes.best();
-    parts.push(match best.map(|status| (status.cluster, status.epoch)) {
-        Some((Some(cluster), epoch)) => named(cluster, epoch),
+    parts.push(match best.map(|status| (status.cluster.map(|it| it.to_string()), status.epoch)) {
+        // The beginning of an id is enough for people.
+        Some((Some(cluster), Epoch(0 | 1))) => format!("cluster {cluster:.6}"),
+        // It was recovered after the loss of a majority.
+        Some((Some(cluster), epoch)) => format!("cluster {cluster:.6} epoch {epoch}"),
         Some((None, _)) => "cluster not formed".to_owned(),
         None => styled(BAD, "no node answers"),
     });
@@ -185,11 +186,8 @@ pub(super) fn heading(
         });
         parts.push(format!("commit {}{rate}", output::count(commit.0)));
     }
-    if let Some(storage) = best.map(|status| status.storage)
-        && storage != raft_node::wire::StorageKind::Synced
-    {
-        parts.push(styled(WARN, storage.name()));
-    }
+    let storage = best.map(|status| status.storage).filter(|it| *it != StorageKind::Synced);
+    parts.extend(storage.map(|storage| styled(WARN, storage.name())));
     parts.extend(version.map(|version| format!("version {version}")));
     parts.push(if healthy { styled(GOOD, "healthy") } else { styled(BAD, "unhealthy") });
     // If one line is too short for everything, the second one begins with the voters.
@@ -199,20 +197,6 @@ pub(super) fn heading(
         true => two.to_vec(),
         false => lines,
     }
-}
-
-/// A cluster, and its epoch if the cluster was recovered after the loss of a majority.
-fn named(cluster: ClusterId, epoch: Epoch) -> String {
-    let cluster = short(&cluster.to_string());
-    match epoch {
-        Epoch(0 | 1) => format!("cluster {cluster}"),
-        later => format!("cluster {cluster} epoch {later}"),
-    }
-}
-
-/// The beginning of an id, which is enough for people.
-fn short(id: &str) -> String {
-    id.chars().take(6).collect()
 }
 
 fn object(nodes: &Nodes, healthy: bool) -> StatusObject {
@@ -234,7 +218,7 @@ fn object(nodes: &Nodes, healthy: bool) -> StatusObject {
 
 fn node_object(nodes: &Nodes, node: &Node) -> NodeObject {
     let known = NodeObject {
-        id: node.id().map(|id| id.number()),
+        id: node.number(),
         label: node.label().map(str::to_owned),
         address: node.endpoint.address.to_string(),
         up: node.status().is_some(),
@@ -244,13 +228,7 @@ fn node_object(nodes: &Nodes, node: &Node) -> NodeObject {
         ..NodeObject::default()
     };
     // One that has lost its data counts as down, but it answers.
-    match &node.answer {
-        Ok(status) => figures(nodes, status, known),
-        Err(_) => known,
-    }
-}
-
-fn figures(nodes: &Nodes, status: &StatusReply, known: NodeObject) -> NodeObject {
+    let Ok(status) = &node.answer else { return known };
     let (behind, behind_time) = nodes.behind(status);
     NodeObject {
         role: Some(status.role.name()),

@@ -1,11 +1,9 @@
 //! `wait`: wait for a leader, or until an entry is applied.
 
-use std::thread;
-use std::time::Instant;
-
+use raft_node::wire::StatusReply;
 use serde::Serialize;
 
-use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Nodes};
+use super::nodes::Nodes;
 use crate::cli::WaitArgs;
 use crate::codes::Code;
 use crate::context::Context;
@@ -24,50 +22,18 @@ struct WaitObject {
 }
 
 pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let begun = Instant::now();
-    let deadline = begun + context.timeout();
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let nodes = Nodes::ask_within(context, left.min(MAX_ANSWER_TIME).max(INTERVAL));
-        nodes.log_waiting(begun);
-        let applied = applied_everywhere(&nodes);
-        let done = match args.applied {
-            Some(index) => applied.is_some_and(|applied| applied >= index),
-            None => has_leader(&nodes, context),
-        };
-        if done {
-            return print(&nodes, applied, args, out);
-        }
-        if Instant::now() + INTERVAL >= deadline {
-            nodes.require_any()?;
-            return Err(too_long(&nodes, args, context));
-        }
-        thread::sleep(INTERVAL);
+    let is_done = |nodes: &Nodes| match args.applied {
+        Some(index) => applied_everywhere(nodes).is_some_and(|applied| applied >= index),
+        // A single node can only say which leader it follows.
+        None if context.fixed => nodes.up().any(|status| status.leader.is_some()),
+        None => nodes.has_quorum(),
+    };
+    let nodes = Nodes::ask_until(context, is_done);
+    if !is_done(&nodes) {
+        nodes.require_any()?;
+        return Err(too_long(&nodes, args, context));
     }
-}
-
-/// The lowest applied index of all nodes, or `None` if a node doesn't answer. A removed node, which
-/// the file may still name, doesn't count: it applies nothing any more.
-fn applied_everywhere(nodes: &Nodes) -> Option<u64> {
-    let members = nodes.nodes.iter().filter(|node| nodes.may_be_member(node.id()));
-    let applied = members.map(|node| Some(node.status()?.applied.0));
-    applied.collect::<Option<Vec<u64>>>()?.into_iter().min()
-}
-
-fn has_leader(nodes: &Nodes, context: &Context) -> bool {
-    // A single node can only say which leader it follows.
-    match context.fixed {
-        true => nodes.up().all(|status| status.leader.is_some()) && nodes.up().next().is_some(),
-        false => nodes.has_quorum(),
-    }
-}
-
-fn print(
-    nodes: &Nodes,
-    applied: Option<u64>,
-    args: &WaitArgs,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+    let applied = applied_everywhere(&nodes);
     let told = nodes.up().find_map(|status| Some((status.leader?, status.term)));
     let leader = nodes.leader().map(|leader| (leader.node.id, leader.term)).or(told);
     if out.is_json() {
@@ -86,16 +52,20 @@ fn print(
     Ok(Exit::Done)
 }
 
+/// The lowest applied index of all nodes, or `None` if a node doesn't answer. A removed node, which
+/// the file may still name, doesn't count: it applies nothing any more.
+fn applied_everywhere(nodes: &Nodes) -> Option<u64> {
+    let members = nodes.nodes.iter().filter(|node| nodes.may_be_member(node.id()));
+    let applied = members.map(|node| Some(node.status()?.applied.0));
+    applied.collect::<Option<Vec<u64>>>()?.into_iter().min()
+}
+
 fn too_long(nodes: &Nodes, args: &WaitArgs, context: &Context) -> CliError {
     let within = output::seconds(context.timeout());
     let lines = nodes.nodes.iter().map(|node| match node.status() {
-        Some(status) => format!(
-            "{}  {}, term {}, applied {}",
-            node.name(),
-            status.role.name(),
-            status.term,
-            status.applied
-        ),
+        Some(StatusReply { role, term, applied, .. }) => {
+            format!("{}  {}, term {term}, applied {applied}", node.name(), role.name())
+        }
         None => format!("{}  {}", node.name(), node.reason().unwrap_or_default()),
     });
     let message = match args.applied {

@@ -3,9 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::Error as _;
-use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Bytes to write as JSON.
 #[derive(Clone, Copy, Debug)]
@@ -15,11 +14,7 @@ impl Serialize for Blob<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match std::str::from_utf8(self.0) {
             Ok(text) => serializer.serialize_str(text),
-            Err(_) => {
-                let mut map = serializer.serialize_map(Some(1))?;
-                map.serialize_entry("b64", &STANDARD.encode(self.0))?;
-                map.end()
-            }
+            Err(_) => json!({ "b64": STANDARD.encode(self.0) }).serialize(serializer),
         }
     }
 }

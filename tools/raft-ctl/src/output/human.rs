@@ -1,6 +1,7 @@
 //! Formats numbers, times and bytes for people.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::borrow::Cow;
+use std::time::{Duration, UNIX_EPOCH};
 
 use unicode_width::UnicodeWidthStr;
 
@@ -120,53 +121,31 @@ pub(crate) fn seconds(duration: Duration) -> String {
 
 /// A date and time: `2026-11-23T13:05:17.204Z`.
 pub(crate) fn wall_time(nanoseconds: u64) -> String {
-    // Beyond the year 9999, the number itself says more.
-    match UNIX_EPOCH.checked_add(Duration::from_nanos(nanoseconds)) {
-        Some(time) if time < last_moment() => humantime::format_rfc3339_millis(time).to_string(),
-        _ => format!("{nanoseconds} ns"),
-    }
-}
-
-fn last_moment() -> SystemTime {
-    UNIX_EPOCH + Duration::from_secs(253_402_300_800)
+    // 64 bits end in the year 2554, which the format can hold.
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_nanos(nanoseconds)).to_string()
 }
 
 /// Bytes between quotation marks. Unprintable ones are escaped, so that they can't control a
 /// terminal.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() + 2);
-    text.push('"');
-    each_letter(bytes, |letter| {
-        text.push_str(letter);
-        true
-    });
-    text.push('"');
-    text
+    format!("\"{}\"", letters(bytes).collect::<String>())
 }
 
 /// Like [`quoted`], in about `width` columns: a longer value is cut, and its size is added.
 pub(crate) fn quoted_within(bytes: &[u8], width: usize) -> String {
     let size = format!("... ({} bytes)", count(bytes.len() as u64));
     let room = width.saturating_sub(size.len() + 2).max(SHOWN_COLUMNS);
-    let mut text = String::from('"');
-    let (mut used, mut kept, mut whole) = (0, text.len(), true);
-    each_letter(bytes, |letter| {
-        used += columns(letter);
-        whole = used + 2 <= width;
-        text.push_str(letter);
+    let (mut kept, mut used, mut is_whole) = (String::new(), 0, true);
+    for letter in letters(bytes) {
+        used += columns(&letter);
+        is_whole = used + 2 <= width;
         if used <= room {
-            kept = text.len();
+            kept.push_str(&letter);
+        } else if !is_whole {
+            break;
         }
-        whole || used <= room
-    });
-    if !whole {
-        text.truncate(kept);
     }
-    text.push('"');
-    if !whole {
-        text.push_str(&size);
-    }
-    text
+    if is_whole { quoted(bytes) } else { format!("\"{kept}\"{size}") }
 }
 
 /// The least number of columns to show, however narrow the space is.
@@ -177,31 +156,17 @@ pub(crate) fn columns(text: &str) -> usize {
     anstream::adapter::strip_str(text).to_string().width()
 }
 
-/// Passes the characters of `bytes` to `each` one by one, escaped if unprintable, until it returns
-/// false.
-fn each_letter(bytes: &[u8], mut each: impl FnMut(&str) -> bool) {
-    let mut escaped = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            escaped.clear();
-            if matches!(letter, '"' | '\\') {
-                escaped.push('\\');
-                escaped.push(letter);
-            } else if letter.is_control() || is_harmful(letter) {
-                escaped.extend(letter.escape_default());
-            } else {
-                escaped.push(letter);
-            }
-            if !each(&escaped) {
-                return;
-            }
-        }
-        for byte in chunk.invalid() {
-            if !each(&format!("\\x{byte:02x}")) {
-                return;
-            }
-        }
-    }
+/// The characters of `bytes`, escaped if unprintable.
+fn letters(bytes: &[u8]) -> impl Iterator<Item = Cow<'_, str>> {
+    let needs_escape = |letter| matches!(letter, '"' | '\\' | '\n' | '\t') || is_harmful(letter);
+    bytes.utf8_chunks().flat_map(move |chunk| {
+        let valid =
+            chunk.valid().matches(|_| true).map(move |it| match it.contains(needs_escape) {
+                true => it.escape_default().to_string().into(),
+                false => it.into(),
+            });
+        valid.chain(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}").into()))
+    })
 }
 
 /// Quotes bytes as one argument for a shell.
@@ -225,15 +190,8 @@ mod tests {
 
     #[test]
     fn thousands_are_set_apart() {
-        for (number, text) in [
-            (0, "0"),
-            (999, "999"),
-            (1000, "1,000"),
-            (883_410, "883,410"),
-            (1_000_000, "1,000,000"),
-        ] {
-            assert_eq!(count(number), text);
-        }
+        let numbers = [0, 999, 1000, 883_410, 1_000_000];
+        assert_eq!(numbers.map(count), ["0", "999", "1,000", "883,410", "1,000,000"]);
     }
 
     #[test]
@@ -251,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_shown_to_the_end_of_the_calendar_and_beyond_it() {
+    fn every_log_time_is_shown_as_a_date() {
         assert_eq!(wall_time(1_795_439_117_204_000_000), "2026-11-23T13:05:17.204Z");
         assert_eq!(wall_time(0), "1970-01-01T00:00:00.000Z");
         assert!(wall_time(u64::MAX).starts_with("2554-"));

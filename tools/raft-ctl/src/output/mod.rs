@@ -18,7 +18,7 @@ pub(crate) use human::{
 };
 pub(crate) use json::{Seconds, VERSION};
 pub(crate) use svg::Svg;
-pub(crate) use table::{Align, Column, Table};
+pub(crate) use table::{Table, node_cell, or_dash};
 
 use std::env;
 use std::fmt;
@@ -50,7 +50,7 @@ pub(crate) struct Output {
     format: Format,
     terminal: bool,
     width: usize,
-    out: BufWriter<Box<dyn Write>>,
+    out: BufWriter<io::Stdout>,
 }
 
 impl Output {
@@ -58,14 +58,13 @@ impl Output {
         let terminal = io::stdout().is_terminal();
         let width = if terminal { width_of(io::stdout()) } else { USUAL_WIDTH };
         // Values must pass byte for byte, so styles are removed when a text is made, not here.
-        Output { format, terminal, width, out: BufWriter::new(Box::new(io::stdout())) }
+        Output { format, terminal, width, out: BufWriter::new(io::stdout()) }
     }
 
     pub(crate) fn is_json(&self) -> bool {
         self.format == Format::Json
     }
 
-    /// Whether the output goes to a terminal.
     pub(crate) fn is_terminal(&self) -> bool {
         self.terminal
     }
@@ -90,12 +89,12 @@ impl Output {
 
     /// Prints one JSON object on a line of its own.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
-        self.json_text(&serde_json::to_string(value).map_err(|error| written(error.into()))?)
+        self.json_text(&serde_json::to_string(value).map_err(|it| CliError::output(it.into()))?)
     }
 
     /// The same for an object that is text already.
     pub(crate) fn json_text(&mut self, json: &str) -> Result<(), CliError> {
-        writeln!(self.out, "{}", printable_json(json)).map_err(written)
+        writeln!(self.out, "{}", printable_json(json)).map_err(CliError::output)
     }
 
     /// Prints a line of text, which may contain styles.
@@ -103,7 +102,7 @@ impl Output {
         let text = printable(&text.to_string());
         let text =
             if self.styled() { text } else { anstream::adapter::strip_str(&text).to_string() };
-        writeln!(self.out, "{text}").map_err(written)
+        writeln!(self.out, "{text}").map_err(CliError::output)
     }
 
     /// Prints a line of words. On a terminal it is wrapped, and all lines but the first are
@@ -116,15 +115,12 @@ impl Output {
     }
 
     pub(crate) fn table(&mut self, table: &Table) -> Result<(), CliError> {
-        for line in table.lines() {
-            self.line(line)?;
-        }
-        Ok(())
+        table.lines().into_iter().try_for_each(|line| self.line(line))
     }
 
     /// Prints bytes unchanged.
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> Result<(), CliError> {
-        self.out.write_all(bytes).map_err(written)
+        self.out.write_all(bytes).map_err(CliError::output)
     }
 
     /// Clears the screen, and moves the cursor to its upper left corner. If the terminal can't do
@@ -135,7 +131,7 @@ impl Output {
 
     /// Writes out everything that is buffered.
     pub(crate) fn flush(&mut self) -> Result<(), CliError> {
-        self.out.flush().map_err(written)
+        self.out.flush().map_err(CliError::output)
     }
 
     /// Waits, or fails as soon as nobody reads standard output any more. Otherwise a command that
@@ -154,8 +150,8 @@ impl Output {
             let timeout = Timespec::try_from(left).ok();
             match poll(&mut asked, timeout.as_ref()) {
                 Ok(0) | Err(Errno::INTR) => {}
-                Ok(_) => return Err(written(io::ErrorKind::BrokenPipe.into())),
-                Err(error) => return Err(written(error.into())),
+                Ok(_) => return Err(CliError::output(io::ErrorKind::BrokenPipe.into())),
+                Err(error) => return Err(CliError::output(error.into())),
             }
         }
     }
@@ -164,10 +160,6 @@ impl Output {
         let choice = anstream::AutoStream::choice(&io::stdout());
         self.terminal && choice != anstream::ColorChoice::Never
     }
-}
-
-fn written(error: io::Error) -> CliError {
-    CliError::output(error)
 }
 
 /// Whether the terminal can move its cursor. The one of an editor may not.

@@ -3,24 +3,15 @@
 use anstyle::Style;
 use comfy_table::{CellAlignment, presets};
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Align {
-    /// For words.
-    Left,
-    /// For numbers.
-    Right,
-}
-
-pub(crate) type Column = (&'static str, Align);
-
 /// A header and rows of cells.
 pub(crate) struct Table {
-    columns: Vec<Column>,
+    columns: Vec<&'static str>,
     rows: Vec<(Vec<String>, Option<Style>)>,
 }
 
 impl Table {
-    pub(crate) fn new(columns: &[Column]) -> Table {
+    /// `>` before a name aligns its column to the right, as in `format!`. That is for numbers.
+    pub(crate) fn new(columns: &[&'static str]) -> Table {
         Table { columns: columns.to_vec(), rows: Vec::new() }
     }
 
@@ -41,40 +32,53 @@ impl Table {
             if self.width() <= width {
                 return;
             }
-            if let Some(place) = self.columns.iter().position(|(column, _)| column == name) {
-                self.columns.remove(place);
-                self.rows.iter_mut().for_each(|(cells, _)| drop(cells.remove(place)));
-            }
+            self.remove(name);
         }
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        let place = self.names().position(|other| other == name);
+        if let Some(place) = place {
+            self.columns.remove(place);
+            self.rows.iter_mut().for_each(|(cells, _)| drop(cells.remove(place)));
+        }
+    }
+
+    fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.columns.iter().map(|column| column.trim_start_matches('>'))
     }
 
     /// The lines, without trailing spaces.
     pub(crate) fn lines(&self) -> Vec<String> {
         let mut table = comfy_table::Table::new();
         table.load_style(presets::NOTHING);
-        table.set_header(self.columns.iter().map(|(name, _)| *name));
+        table.set_header(self.names());
         for (cells, _) in &self.rows {
             table.add_row(cells.iter().map(|cell| one_line(cell)));
         }
-        for (column, (_, align)) in table.column_iter_mut().zip(&self.columns) {
+        for (column, name) in table.column_iter_mut().zip(&self.columns) {
             column.set_padding((0, 2));
-            column.set_cell_alignment(match align {
-                Align::Left => CellAlignment::Left,
-                Align::Right => CellAlignment::Right,
-            });
+            if name.starts_with('>') {
+                column.set_cell_alignment(CellAlignment::Right);
+            }
         }
         let styles = std::iter::once(Some(super::BOLD)).chain(self.rows.iter().map(|row| row.1));
-        let rendered = table.to_string();
-        rendered
-            .lines()
-            .map(str::trim_end)
-            .zip(styles)
-            .map(|(line, style)| match style {
-                Some(style) => super::styled(style, line),
-                None => line.to_owned(),
-            })
-            .collect()
+        let styled = |(line, style): (String, Option<Style>)| match style {
+            Some(style) => super::styled(style, line.trim_end()),
+            None => line.trim_end().to_owned(),
+        };
+        table.lines().zip(styles).map(styled).collect()
     }
+}
+
+/// The cell of a value, or a dash if there is none.
+pub(crate) fn or_dash<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
+    value.map_or_else(|| "-".to_owned(), text)
+}
+
+/// The cell of a node's number, which may be unknown.
+pub(crate) fn node_cell(number: Option<u16>) -> String {
+    number.map_or_else(|| "?".to_owned(), |number| number.to_string())
 }
 
 /// Keeps a cell from breaking its row in two. It is escaped here, because that changes its width.
@@ -88,7 +92,7 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_they_need_and_lines_end_where_text_ends() {
-        let mut table = Table::new(&[("NODE", Align::Left), ("MATCH", Align::Right)]);
+        let mut table = Table::new(&["NODE", ">MATCH"]);
         table.row(vec!["1".to_owned(), "883,410".to_owned()], None);
         table.row(vec!["two\nlines".to_owned(), "-".to_owned()], None);
         let lines = table.lines();

@@ -17,15 +17,8 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
 use crate::input;
-use crate::output::{self, Align, Blob, Column, DIM, Output, Table, VERSION, styled};
+use crate::output::{self, Blob, DIM, Output, Table, VERSION, styled};
 use crate::progress::Progress;
-
-const COLUMNS: &[Column] = &[
-    ("SIZE", Align::Right),
-    ("SHARE", Align::Right),
-    ("KEYS", Align::Right),
-    ("PREFIX", Align::Left),
-];
 
 #[derive(Serialize)]
 struct DuObject<'a> {
@@ -120,7 +113,6 @@ fn read(args: &DuArgs, context: &Context) -> Result<Reading, CliError> {
             let page = match page {
                 Ok(page) => page,
                 Err(interrupted) if interrupted.next == from => {
-                    progress.clear();
                     return Err(CliError::new(Code::TimedOut, interrupted.to_string())
                         .hint("try again, or see `raft-ctl status`"));
                 }
@@ -140,7 +132,6 @@ fn read(args: &DuArgs, context: &Context) -> Result<Reading, CliError> {
             age = Age::of(&page, context).map(|age_of_page| age_of_page.or_older(age));
         }
     }
-    progress.clear();
     Ok(Reading { largest: usage.finish(), moments: moments.unwrap_or_default(), age })
 }
 
@@ -149,7 +140,7 @@ fn print(largest: &Largest, total: Sum, out: &mut Output) -> Result<(), CliError
     let row = |sum: Sum, name: String| {
         vec![output::bytes(sum.bytes), share(sum.bytes), output::count(sum.keys), name]
     };
-    let mut table = Table::new(COLUMNS);
+    let mut table = Table::new(&[">SIZE", ">SHARE", ">KEYS", "PREFIX"]);
     for (prefix, sum) in &largest.prefixes {
         table.row(row(*sum, output::quoted_within(prefix, out.width().saturating_sub(32))), None);
     }

@@ -96,10 +96,13 @@ impl Event {
             .filter_map(|line| Event::parse(str::from_utf8(line).ok()?))
     }
 
+    pub(crate) fn detail(&self, name: &str) -> Option<&Value> {
+        self.details.iter().find(|(key, _)| key == name).map(|(_, value)| value)
+    }
+
     /// The node whose number is the detail `name`.
     pub(super) fn number(&self, name: &str) -> Option<NodeId> {
-        let (_, value) = self.details.iter().find(|(detail, _)| detail == name)?;
-        NodeId::new(u16::try_from(value.as_u64()?).ok()?)
+        NodeId::new(u16::try_from(self.detail(name)?.as_u64()?).ok()?)
     }
 
     /// The event in the text format of the log, without details that say nothing.
@@ -145,6 +148,17 @@ fn as_logged(value: &Value) -> kv::Value<'_> {
         Value::String(text) => text.as_str().into(),
         other => kv::Value::from_display(other),
     }
+}
+
+/// An event of a node, so many seconds after 13:00. `rest` is its name and its details.
+#[cfg(test)]
+pub(crate) fn example(node: u16, seconds: u32, (term, role): (u64, &str), rest: &str) -> Event {
+    let (minute, second) = (seconds / 60, seconds % 60);
+    let line = format!(
+        "{{\"v\":1,\"time\":\"2026-11-23T13:{minute:02}:{second:02}.000Z\",\"level\":\"info\",\
+         \"node\":{node},\"label\":\"A\",\"term\":{term},\"role\":\"{role}\",\"event\":{rest}}}"
+    );
+    Event::parse(&line).expect(&line)
 }
 
 #[cfg(test)]

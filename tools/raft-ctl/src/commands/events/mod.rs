@@ -14,8 +14,10 @@ use std::time::{Duration, Instant, SystemTime};
 use log::Level;
 
 pub(crate) use self::event::Event;
+#[cfg(test)]
+pub(crate) use self::event::example;
 use self::source::Source;
-use super::nodes::Nodes;
+use super::nodes::{Nodes, in_parallel};
 use crate::cli::{EventsArgs, Global};
 use crate::context::Context;
 use crate::error::CliError;
@@ -33,6 +35,7 @@ const GATHERING: Duration = Duration::from_millis(100);
 const LAST: usize = 10;
 
 /// What nodes have recorded.
+#[derive(Debug, Default)]
 pub(crate) struct Recorded {
     /// The events, those of each node in the order in which they happened. Its clock may have been
     /// set meanwhile.
@@ -41,8 +44,8 @@ pub(crate) struct Recorded {
     pub(crate) missing: Vec<Missing>,
     /// The nodes with events that answer.
     pub(crate) running: HashSet<u16>,
-    /// The nodes, which can be asked for later events.
-    sources: Vec<Source>,
+    /// The nodes that don't answer, although their processes may be there.
+    pub(crate) hanging: HashSet<u16>,
 }
 
 /// A node or a directory whose events are missing.
@@ -56,14 +59,22 @@ pub(crate) struct Missing {
 }
 
 impl Missing {
+    /// Whether the node's host says that nothing listens at its port.
+    pub(crate) fn is_port_closed(&self) -> bool {
+        self.reason == "connection refused"
+    }
+
     fn note(&self) {
         output::note(&format!("the events of {} are missing: {}", self.name, self.reason));
     }
 }
 
 /// Reads the events of all nodes that answer, and those in the data `directories` of stopped nodes.
-/// With directories, there needn't be any node.
-pub(crate) fn read(global: Global, directories: &[PathBuf]) -> Result<Recorded, CliError> {
+/// With directories, there needn't be any node. Also returns the nodes, to ask for later events.
+pub(crate) fn read(
+    global: Global,
+    directories: &[PathBuf],
+) -> Result<(Recorded, Vec<Source>), CliError> {
     let (mut events, mut missing, mut sources) = (Vec::new(), Vec::new(), Vec::new());
     for directory in directories {
         match directory::read(directory)? {
@@ -81,8 +92,9 @@ pub(crate) fn read(global: Global, directories: &[PathBuf]) -> Result<Recorded, 
         if directories.is_empty() {
             nodes.require_any()?;
         }
-        sources = Source::of(nodes, context);
-        events.extend(source::news(sources.iter_mut().filter(|source| source.answers())));
+        sources.extend(nodes.nodes.into_iter().map(|node| Source::of(node, context)));
+        let answering = sources.iter_mut().filter(|source| source.answers());
+        events.extend(in_parallel(answering, Source::news).into_iter().flatten());
         if events.is_empty()
             && let Some(error) = source::refusal(&sources, context)
         {
@@ -97,32 +109,29 @@ pub(crate) fn read(global: Global, directories: &[PathBuf]) -> Result<Recorded, 
         events.retain(|event| seen.insert(event.line.clone()));
     }
     let running = sources.iter().filter(|source| source.answers()).filter_map(|it| it.node);
-    Ok(Recorded { events, missing, running: running.collect(), sources })
+    let hanging = sources.iter().filter_map(Source::missing).filter(|it| !it.is_port_closed());
+    let (running, hanging) = (running.collect(), hanging.filter_map(|it| it.node).collect());
+    Ok((Recorded { events, missing, running, hanging }, sources))
 }
 
 pub(super) fn run(args: &EventsArgs, global: Global, out: &mut Output) -> Result<Exit, CliError> {
     if args.follow {
         signals::end_is_success()?;
     }
-    let Recorded { mut events, missing, sources, .. } = read(global, &args.directories)?;
+    let (Recorded { mut events, missing, .. }, sources) = read(global, &args.directories)?;
     events.sort_by_key(|event| event.time);
     let since = args.since.and_then(|since| SystemTime::now().checked_sub(since));
     events.retain(|event| event.level <= args.level && since.is_none_or(|it| event.time >= it));
     if args.follow && since.is_none() {
         events.drain(..events.len().saturating_sub(LAST));
     }
-    if let Some(path) = &args.plot {
-        fs::write(path, picture::svg(&events))
-            .map_err(|error| CliError::file(path, "written", &error))?;
-        missing.iter().for_each(Missing::note);
-        return Ok(Exit::Done);
+    match &args.plot {
+        Some(path) => fs::write(path, picture::svg(&events))
+            .map_err(|error| CliError::file(path, "written", &error))?,
+        None => print(&events, out)?,
     }
-    print(&events, out)?;
     missing.iter().for_each(Missing::note);
-    match args.follow {
-        true => follow(sources, args.level, out),
-        false => Ok(Exit::Done),
-    }
+    if args.follow { follow(sources, args.level, out) } else { Ok(Exit::Done) }
 }
 
 /// Prints new events until it is interrupted, and notes which nodes stop answering. A node that is

@@ -49,11 +49,8 @@ pub(super) fn svg(events: &[Event]) -> String {
     let mut svg = Svg::new(size, "How the cluster finds its leader", STYLES);
     legend(&mut svg);
     for (node, x) in &places {
-        svg.text(
-            (*x, TOP - 16.0),
-            "text-anchor=\"middle\" class=\"title\"",
-            &format!("node {node}"),
-        );
+        let attributes = "text-anchor=\"middle\" class=\"title\"";
+        svg.text((*x, TOP - 16.0), attributes, &format!("node {node}"));
         lane(&mut svg, *x, &rows, *node);
     }
     let first = rows.first().map_or(SystemTime::UNIX_EPOCH, |row| row.event.time);
@@ -76,11 +73,10 @@ fn y(row: usize) -> f64 {
 }
 
 fn legend(svg: &mut Svg) {
-    let roles = [("follower", "follower"), ("candidate", "candidate"), ("leader", "leader")];
-    for (number, (class, name)) in roles.into_iter().chain([("down", "not running")]).enumerate() {
+    for (number, role) in ["follower", "candidate", "leader", "down"].into_iter().enumerate() {
         let x = 16.0 + 120.0 * number as f64;
-        svg.line(&format!("role {class}"), (x, 22.0), (x + 24.0, 22.0));
-        svg.text((x + 34.0, 26.0), "", name);
+        svg.line(&format!("role {role}"), (x, 22.0), (x + 24.0, 22.0));
+        svg.text((x + 34.0, 26.0), "", if role == "down" { "not running" } else { role });
     }
     svg.line("arrow", (500.0, 22.0), (524.0, 22.0));
     svg.text((534.0, 26.0), "", "a vote");
@@ -122,17 +118,14 @@ fn rows(events: &[Event]) -> Vec<Row<'_>> {
     for event in events {
         let before = roles.get(&event.node).copied();
         let peer = event.number("peer").filter(|_| event.name == "connection_dropped");
-        let is_new = |peer: &NodeId| gone.insert(*peer);
-        let Some((what, to, role)) = (match peer {
+        let row = match peer {
             // A node that is killed can't say so itself.
-            Some(peer) => Some(peer).filter(is_new).map(|peer| {
-                let what = format!("loses its connection to node {peer}");
-                (what, None, before.unwrap_or("follower"))
+            Some(peer) => gone.insert(peer).then(|| {
+                (format!("loses its connection to node {peer}"), None, before.unwrap_or("follower"))
             }),
             None => told(event, before),
-        }) else {
-            continue;
         };
+        let Some((what, to, role)) = row else { continue };
         match role {
             "down" => gone.insert(event.node),
             _ => gone.remove(&event.node),
@@ -185,22 +178,11 @@ fn told(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Events one after the other, each with its node, term, role, name and one detail.
-    fn events(all: &[(u16, u64, &str, &str, &str)]) -> Vec<Event> {
-        let lines = all.iter().enumerate().map(|(number, (node, term, role, name, detail))| {
-            format!(
-                "{{\"v\":1,\"time\":\"2026-11-23T13:05:17.{number:03}Z\",\"level\":\"info\",\
-                 \"node\":{node},\"label\":\"A\",\"term\":{term},\"role\":\"{role}\",\
-                 \"event\":\"{name}\"{detail}}}"
-            )
-        });
-        lines.map(|line| Event::parse(&line).expect(&line)).collect()
-    }
+    use crate::commands::events::example;
 
     #[test]
     fn the_picture_tells_how_a_killed_leader_was_replaced() {
-        let events = events(&[
+        let events = [
             (1, 1, "leader", "role", ""),
             (2, 1, "follower", "connection_dropped", ",\"peer\":1"),
             (3, 1, "follower", "connection_dropped", ",\"peer\":1"),
@@ -213,7 +195,10 @@ mod tests {
             (2, 2, "leader", "leader", ",\"leader\":2"),
             (3, 2, "follower", "leader", ",\"leader\":2"),
             (1, 0, "forming", "node_started", ""),
-        ]);
+        ];
+        let events = events.map(|(node, term, role, name, detail)| {
+            example(node, 0, (term, role), &format!("\"{name}\"{detail}"))
+        });
         let rows = rows(&events);
         let told: Vec<String> =
             rows.iter().map(|row| format!("{} {}", row.event.node, row.what)).collect();

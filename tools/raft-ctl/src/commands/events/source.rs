@@ -1,6 +1,5 @@
 //! Reads the events of running nodes, again and again.
 
-use std::collections::HashSet;
 use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::SystemTime;
@@ -8,14 +7,14 @@ use std::time::SystemTime;
 use raft_node::client::{Client, Failure, Reason};
 use raft_node::wire::EventPage;
 
-use super::{Event, Missing, Recorded};
-use crate::commands::nodes::{Node, Nodes};
+use super::{Event, Missing};
+use crate::commands::nodes::Node;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain::{self, one_reason};
 
 /// A node whose events are read.
-pub(super) struct Source {
+pub(crate) struct Source {
     pub(super) node: Option<u16>,
     name: String,
     client: Client,
@@ -64,23 +63,16 @@ impl Place {
 }
 
 impl Source {
-    /// The nodes, some of which may not answer.
-    pub(super) fn of(nodes: Nodes, context: &Context) -> Vec<Source> {
-        let source = |node: Node| {
-            let after = match node.answer {
-                Ok(_) => SystemTime::UNIX_EPOCH,
-                // When it answers, only what has happened meanwhile is news.
-                Err(_) => SystemTime::now(),
-            };
-            Source {
-                node: node.id().map(|id| id.number()),
-                name: node.name(),
-                client: node.client(context),
-                place: Place { next: 0, last: after, after },
-                failure: node.answer.err(),
-            }
-        };
-        nodes.nodes.into_iter().map(source).collect()
+    pub(super) fn of(node: Node, context: &Context) -> Source {
+        // When a silent node answers, only what has happened meanwhile is news.
+        let after = if node.answer.is_ok() { SystemTime::UNIX_EPOCH } else { SystemTime::now() };
+        Source {
+            node: node.number(),
+            name: node.name(),
+            client: node.client(context),
+            place: Place { next: 0, last: after, after },
+            failure: node.answer.err(),
+        }
     }
 
     /// Whether it answered the last time.
@@ -106,7 +98,7 @@ impl Source {
     }
 
     /// Reads the events since the last time.
-    fn news(&mut self) -> Vec<Event> {
+    pub(super) fn news(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         loop {
             let page = match self.client.events(self.place.next) {
@@ -125,50 +117,24 @@ impl Source {
     }
 }
 
-impl Recorded {
-    /// The nodes that don't answer, although their processes may be there.
-    pub(crate) fn hanging(&self) -> HashSet<u16> {
-        let missing = self.sources.iter().filter_map(Source::missing);
-        missing.filter(|it| !it.is_port_closed()).filter_map(|it| it.node).collect()
-    }
-}
-
-impl Missing {
-    /// Whether the node's host says that nothing listens at its port.
-    pub(crate) fn is_port_closed(&self) -> bool {
-        self.reason == "connection refused"
-    }
-}
-
-/// Asks all these nodes at once for their events since the last time.
-pub(super) fn news<'a>(sources: impl Iterator<Item = &'a mut Source>) -> Vec<Event> {
-    thread::scope(|scope| {
-        let threads: Vec<_> = sources.map(|source| scope.spawn(|| source.news())).collect();
-        let news = threads.into_iter().map(|thread| thread.join());
-        news.flat_map(|events| events.expect("a client's thread doesn't panic")).collect()
-    })
-}
-
 /// Why a node refuses to tell its events, if one does.
 pub(super) fn refusal(sources: &[Source], context: &Context) -> Option<CliError> {
     let refuses = |failure: &&Failure| match failure {
         Failure::Refused(refused) => matches!(refused.reason, Reason::Node { .. }),
         Failure::Unknown(_) => false,
     };
-    let failures = sources.iter().filter_map(|source| source.failure.as_ref());
-    failures.into_iter().find(refuses).map(|failure| explain::failed(failure, context))
+    let mut failures = sources.iter().filter_map(|source| source.failure.as_ref());
+    failures.find(refuses).map(|failure| explain::failed(failure, context))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::events::example;
 
     /// A page with one event, at this second.
     fn page(first: u64, second: u32) -> EventPage {
-        let line = format!(
-            "{{\"v\":1,\"time\":\"2026-11-23T13:05:{second:02}.000Z\",\"level\":\"info\",\"node\":3,\
-             \"label\":\"C\",\"event\":\"voted\"}}\n"
-        );
+        let line = example(3, second, (1, "follower"), "\"voted\"").line + "\n";
         EventPage { first, next: first + 1, lines: line.into() }
     }
 

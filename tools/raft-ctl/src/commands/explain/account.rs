@@ -13,13 +13,13 @@ use crate::output::{Seconds, counted};
 #[derive(Serialize, Debug)]
 pub(super) struct Account {
     /// When the new leader's term began, or the old leader was lost if there is no new one.
-    pub(super) time: String,
+    time: String,
     /// The new leader's term.
-    term: Option<u64>,
-    leader: Option<u16>,
+    pub(super) term: Option<u64>,
+    pub(super) leader: Option<u16>,
     pub(super) previous_term: Option<u64>,
     previous_leader: Option<u16>,
-    cause: Cause,
+    pub(super) cause: Cause,
     votes: Vec<Vote>,
     /// How long clients' writes failed or waited. `None` if that isn't known, or lasts.
     writes_stopped_seconds: Option<Seconds>,
@@ -47,16 +47,7 @@ struct Vote {
     reason: Option<String>,
 }
 
-#[cfg(test)]
-impl Account {
-    /// The term, the new leader, and the code of the cause with its node.
-    pub(super) fn kind(&self) -> (Option<u64>, Option<u16>, &'static str, Option<u16>) {
-        (self.term, self.leader, self.cause.code, self.cause.node)
-    }
-}
-
 impl Change<'_> {
-    /// Says what happened.
     pub(super) fn account(&self) -> Account {
         let cause = self.cause();
         let stand = self.stand();
@@ -64,11 +55,7 @@ impl Change<'_> {
         let since = cause.since.filter(|_| !self.old_never_served());
         let stopped = ready.zip(since).map(|(ready, since)| (ready - since).max(0));
         let lost_at = cause.since.or(stand.map(|stand| stand.at));
-        let at = match (self.new, stand) {
-            (Some(_), Some(stand)) => Some(stand.at),
-            (Some(new), None) => Some(new.began),
-            (None, _) => lost_at,
-        };
+        let at = self.new.map(|new| stand.map_or(new.began, |stand| stand.at)).or(lost_at);
         let mut sentences = vec![match (self.new, at) {
             (Some(new), _) => {
                 let at = moment(at.unwrap_or_default());
@@ -95,19 +82,18 @@ impl Change<'_> {
             (None, None) => Some(self.outlook().to_owned()),
             (None, Some(_)) if self.old.is_none() => None,
             (None, Some(_)) => ready.map(|ready| {
-                format!(
-                    "Writes were possible again at {}; no event says since when not.",
-                    clock(ready)
-                )
+                let ready = clock(ready);
+                format!("Writes were possible again at {ready}; no event says since when not.")
             }),
         });
+        let led = self.as_leader().map(|it| it.at).max();
         Account {
             time: moment(at),
             term: self.new.map(|new| new.term),
             leader: self.new.map(|new| new.leader),
             previous_term: self.old.map(|old| old.term),
             previous_leader: self.old.map(|old| old.leader),
-            worked_until: cause.since.or(self.last_as_leader()).unwrap_or(i64::MIN).min(lost_at),
+            worked_until: cause.since.or(led).unwrap_or(i64::MIN).min(lost_at),
             cause,
             votes,
             writes_stopped_seconds: stopped.map(Seconds::of_millis),
@@ -119,15 +105,11 @@ impl Change<'_> {
     }
 
     /// The events of the old leader while it led.
-    fn as_leader(&self) -> impl Iterator<Item = &Moment<'_>> {
+    pub(super) fn as_leader(&self) -> impl Iterator<Item = &Moment<'_>> {
         self.old.into_iter().flat_map(|old| {
             let own = self.timeline.record(old.leader).iter();
             own.filter(move |it| it.role() == "leader" && it.term() == old.term)
         })
-    }
-
-    fn last_as_leader(&self) -> Option<i64> {
-        self.as_leader().map(|it| it.at).max()
     }
 
     /// Whether the old leader was lost before it had committed anything, so that writes had stopped
@@ -272,10 +254,10 @@ pub(super) fn warnings(timeline: &Timeline<'_>, begin: i64) -> Vec<String> {
 
 /// What the reader must know about the sources.
 pub(super) fn remarks(timeline: &Timeline<'_>) -> Vec<String> {
-    let missing = timeline.missing.iter();
-    let missing =
-        missing.map(|it| format!("The events of {} are missing: {}.", it.name, it.reason));
-    let advice = timeline.missing.iter().any(|missing| missing.node.is_some()).then(|| {
+    let missing = timeline.recorded.missing.iter();
+    let told =
+        missing.clone().map(|it| format!("The events of {} are missing: {}.", it.name, it.reason));
+    let advice = missing.clone().any(|missing| missing.node.is_some()).then(|| {
         "If such a node is down, `raft-ctl explain DIR` also reads its data directory.".to_owned()
     });
     let differ = timeline.ahead.iter().filter(|(_, ahead)| ahead.abs() >= WORTH_TELLING);
@@ -284,5 +266,5 @@ pub(super) fn remarks(timeline: &Timeline<'_>) -> Vec<String> {
         let by = lasted(ahead.saturating_abs());
         format!("The clock of node {node} is about {by} {direction}; the times here are corrected.")
     });
-    missing.chain(advice).chain(differ).collect()
+    told.chain(advice).chain(differ).collect()
 }

@@ -6,7 +6,7 @@ use super::change::{Change, Leadership};
 use super::evidence::Parting;
 use super::timeline::Moment;
 use super::trouble::{Span, Trouble};
-use super::words::{fates, nodes};
+use super::words::fates;
 
 /// How long after a transfer a node may say that it stops, in milliseconds. It was the reason then.
 const GOODBYE: i64 = 5000;
@@ -59,7 +59,7 @@ impl Cause {
     /// The cause, if the leader had this trouble. Writes have failed since `since`.
     pub(super) fn of_leader(leader: u16, trouble: &Trouble<'_>, since: i64) -> Cause {
         let since = match trouble {
-            Trouble::FullDisk { from, .. } => since.min(*from),
+            Trouble::FullDisk(span) => since.min(span.from),
             _ => since,
         };
         let message = trouble.of(&format!("node {leader}, the leader,"));
@@ -68,7 +68,6 @@ impl Cause {
 }
 
 impl Change<'_> {
-    /// Why the old leader was lost.
     pub(super) fn cause(&self) -> Cause {
         let Some(old) = self.old else {
             let message = "the cluster was formed".to_owned();
@@ -85,8 +84,7 @@ impl Change<'_> {
 
     /// Most nodes, and the leader among them, ended and were started again.
     fn restart(&self, old: &Leadership) -> Option<Cause> {
-        let own = self.timeline.record(old.leader);
-        let led = own.iter().rfind(|it| it.role() == "leader" && it.term() == old.term)?.at;
+        let led = self.as_leader().last()?.at;
         let until = self.until();
         let has_ended = |node: &u16| {
             let record = self.timeline.record(*node).iter();
@@ -99,14 +97,7 @@ impl Change<'_> {
                 || self.new.is_none() && self.timeline.is_down(*node)
         };
         let ended: Vec<u16> = self.timeline.nodes().filter(has_ended).collect();
-        let all = self.timeline.nodes().count() + self.timeline.missing.len();
-        if all < 2 || ended.len() * 2 <= all || !ended.contains(&old.leader) {
-            return None;
-        }
-        let who = match ended.len() == all {
-            true => "all nodes".to_owned(),
-            false => nodes(&ended),
-        };
+        let who = self.timeline.majority(&ended).filter(|_| ended.contains(&old.leader))?;
         let ending = |node: u16| {
             self.since_following(node).iter().find(|it| it.is("stopping") || it.is("stopped"))
         };
@@ -149,21 +140,16 @@ impl Change<'_> {
         let last = self.episode(leader).iter().rfind(of_leader);
         let stand = self.stand().filter(|it| it.reason == "the leader transfers leadership");
         let to = stand.map(|stand| stand.node);
-        let is_done = to.is_some() || last.is_some_and(|last| last.text("what") == "done");
-        if !is_done {
+        if to.is_none() && last.is_none_or(|last| last.text("what") != "done") {
             return None;
         }
         let to = to.or_else(|| last?.node("to")).unwrap_or_default();
         let Some(last) = last else {
             let at = stand?.at;
-            let reason = if self.is_removed(leader) {
-                REMOVED
-            } else if self.parting(leader, Span { from: at, to: at + GOODBYE })
-                == Some(Parting::Stopped)
-            {
-                STOPS
-            } else {
-                "its events are missing, so nobody can say why"
+            let reason = match self.parting(leader, Span { from: at, to: at + GOODBYE }) {
+                _ if self.is_removed(leader) => REMOVED,
+                Some(Parting::Stopped) => STOPS,
+                _ => "its events are missing, so nobody can say why",
             };
             return Some(self.transfer_for(reason, leader, to, at));
         };
@@ -183,34 +169,25 @@ impl Change<'_> {
 
     /// Why a leader transferred leadership. `reason` is what it gave in its event.
     fn transfer_for(&self, reason: &str, leader: u16, to: u16, begun: i64) -> Cause {
+        let who = format!("node {leader}, the leader,");
         let (code, message) = match reason {
-            "a client asked for it" => {
-                let message = format!(
+            "a client asked for it" => (
+                "transfer",
+                format!(
                     "a client asked node {leader} to transfer leadership, as `raft-ctl \
                      transfer-leader` does"
-                );
-                ("transfer", message)
-            }
-            STOPS => ("stopped", format!("node {leader}, the leader, was told to stop")),
-            REMOVED => {
-                let message =
-                    format!("node {leader}, the leader, was removed from the cluster's voters");
-                ("removed", message)
-            }
-            STALLED => {
-                let now = Span { from: begun, to: begun };
-                return match self.timeline.disk_trouble(leader, now) {
-                    Some(trouble) => Cause::of_leader(leader, &trouble, begun),
-                    None => {
-                        let message = format!("the disk of node {leader}, the leader, was stuck");
-                        Cause::new("slow_disk", leader, message, Some(begun))
-                    }
-                };
-            }
+                ),
+            ),
+            STOPS => ("stopped", format!("{who} was told to stop")),
+            REMOVED => ("removed", format!("{who} was removed from the cluster's voters")),
+            STALLED => match self.timeline.disk_trouble(leader, Span { from: begun, to: begun }) {
+                Some(trouble) => return Cause::of_leader(leader, &trouble, begun),
+                None => ("slow_disk", format!("the disk of {who} was stuck")),
+            },
             "the node can't go on" | "the node can't read all of its data" => {
-                ("failed", format!("node {leader}, the leader, {}", self.failure(leader, begun)))
+                ("failed", format!("{who} {}", self.failure(leader, begun)))
             }
-            reason => {
+            _ => {
                 ("transfer", format!("node {leader} transferred leadership to node {to}: {reason}"))
             }
         };
@@ -256,8 +233,7 @@ impl Change<'_> {
     /// What happened to a leader that nobody has missed, because it was alone or all others had
     /// failed.
     fn own_end(&self, old: &Leadership) -> Option<Cause> {
-        let record = self.timeline.record(old.leader);
-        let led = record.iter().rfind(|it| it.role() == "leader" && it.term() == old.term)?;
+        let led = self.as_leader().last()?;
         let trouble = self.timeline.halt(old.leader, Span { from: led.at, to: self.until() })?;
         let since = match trouble {
             Trouble::Stopped { at, .. } | Trouble::Failed { at, .. } => Some(at),

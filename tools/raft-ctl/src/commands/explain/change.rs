@@ -35,8 +35,8 @@ pub(super) struct Candidacy<'a> {
     pub(super) reason: &'a str,
 }
 
-/// All leaders that the events name, by their terms.
-pub(super) fn leaderships(timeline: &Timeline<'_>) -> BTreeMap<u64, Leadership> {
+/// All leaders that the events name, in the order of their terms.
+pub(super) fn leaderships(timeline: &Timeline<'_>) -> Vec<Leadership> {
     let mut leaderships: BTreeMap<u64, Leadership> = BTreeMap::new();
     for moment in timeline.all() {
         let node = moment.event.node.number();
@@ -60,15 +60,13 @@ pub(super) fn leaderships(timeline: &Timeline<'_>) -> BTreeMap<u64, Leadership> 
             leadership.ready = Some(moment.at);
         }
     }
-    leaderships
+    leaderships.into_values().collect()
 }
 
 /// All changes of the leader, in their order.
 pub(super) fn changes<'a>(timeline: &'a Timeline<'a>) -> Vec<Change<'a>> {
-    let leaderships: Vec<Leadership> = leaderships(timeline).into_values().collect();
-    let mut changes: Vec<Change<'a>> = Vec::new();
-    let mut old = None;
-    for leadership in leaderships {
+    let (mut changes, mut old) = (Vec::new(), None);
+    for leadership in leaderships(timeline) {
         changes.push(Change { timeline, old, new: Some(leadership) });
         old = Some(leadership);
     }
@@ -101,7 +99,7 @@ fn is_over(timeline: &Timeline<'_>, last: &Leadership) -> bool {
         .any(|moment| moment.is("leader") && moment.term() >= last.term);
     // Without nodes to ask, the directory of one doesn't tell whether another one still leads.
     let is_told = !own.is_empty()
-        || !timeline.missing.is_empty()
+        || !timeline.recorded.missing.is_empty()
         || timeline.nodes().any(|node| timeline.runs(node));
     is_told && is_gone && !is_followed
 }

@@ -106,11 +106,8 @@ impl Change<'_> {
             self.timeline.halt(*node, span).is_some_and(|trouble| trouble.is_standstill())
         };
         let together: Vec<u16> = self.timeline.nodes().filter(stood_still).collect();
-        let all = self.timeline.nodes().count() + self.timeline.missing.len();
-        if !trouble.is_standstill() || together.len() < 2 || together.len() * 2 <= all {
-            return cause;
-        }
-        let who = if together.len() == all { "all nodes".to_owned() } else { nodes(&together) };
+        let who = self.timeline.majority(&together).filter(|_| trouble.is_standstill());
+        let Some(who) = who else { return cause };
         let message = format!("{who} stood still at once; {}", cause.message);
         Cause { node: None, message, ..cause }
     }
@@ -132,21 +129,16 @@ impl Change<'_> {
         let has_run = self.timeline.record(leader).iter().any(|it| noticed.contains(&it.at));
         let have_run = others.iter().all(|node| self.timeline.halt(*node, span).is_none());
         let others = nodes(others);
+        let who = format!("node {leader}, the leader,");
         let (code, message) = if !has_run || !have_run {
-            let message = format!(
-                "node {leader}, the leader, lost contact with {others}; the events don't show why"
-            );
-            ("unknown", message)
+            ("unknown", format!("{who} lost contact with {others}; the events don't show why"))
         } else if self.heard_new_leader(leader, span) {
-            let message = format!(
-                "the network lost what node {leader}, the leader, sent to {others}; the other \
-                 direction worked"
-            );
-            ("network", message)
+            let lost = format!("the network lost what {who} sent to {others}");
+            ("network", format!("{lost}; the other direction worked"))
         } else {
             let message = format!(
-                "the network between node {leader}, the leader, and {others} seems to have lost or \
-                 delayed messages: no event shows that any of them stood still"
+                "the network between {who} and {others} seems to have lost or delayed messages: no \
+                 event shows that any of them stood still"
             );
             ("network", message)
         };

@@ -6,13 +6,6 @@ use super::trouble::Span;
 use super::words::{lasted, nodes, sentence};
 
 impl Change<'_> {
-    /// The voters except the old leader.
-    fn electors(&self) -> Vec<u16> {
-        let mut voters = self.timeline.voters(self.until());
-        voters.retain(|node| self.old.is_none_or(|old| old.leader != *node));
-        voters
-    }
-
     /// What was wrong with the other voters, and between them, since the leader was lost. With
     /// `are_named`, the cause has said what became of them.
     pub(super) fn obstacles(&self, lost_at: i64, are_named: bool) -> Vec<String> {
@@ -21,14 +14,14 @@ impl Change<'_> {
         if self.old.is_none() || self.new.is_some() && span.length() < DELAY_MILLIS {
             return Vec::new();
         }
-        let electors = self.electors();
+        let mut electors = self.timeline.voters(self.until());
+        electors.retain(|node| self.old.is_none_or(|old| old.leader != *node));
         // A node that has voted and is down now may have recorded nothing after the election.
         let early = Span { to: span.from + span.length() / 2, ..span };
         let troubles = electors.iter().filter_map(|node| {
-            Some(format!(
-                "Meanwhile {}.",
-                self.timeline.trouble(*node, early)?.of(&nodes(&[*node]))
-            ))
+            let trouble = self.timeline.halt(*node, early);
+            let trouble = trouble.or_else(|| self.timeline.disk_trouble(*node, early))?;
+            Some(format!("Meanwhile {}.", trouble.of(&nodes(&[*node]))))
         });
         let troubles: Vec<String> = troubles.collect();
         let cuts = self.timeline.cuts_in(&electors, Span { to: self.until(), ..span });

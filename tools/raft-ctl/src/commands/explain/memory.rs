@@ -3,7 +3,7 @@
 use super::cause::Cause;
 use super::pause::Pause;
 use super::timeline::Timeline;
-use super::trouble::{Span, ends};
+use super::trouble::{LASTS, Span, ends};
 use super::words::{lasted, moment, nodes};
 use crate::output::Seconds;
 
@@ -14,7 +14,7 @@ pub(super) fn refusals(timeline: &Timeline<'_>, begin: i64) -> Vec<Pause> {
     for node in timeline.nodes() {
         let record = timeline.record(node);
         for (place, full) in record.iter().enumerate().filter(|(_, it)| it.is("memory_full")) {
-            let to = ends(&record[place + 1..], "memory_has_room").unwrap_or(i64::MAX);
+            let to = ends(&record[place + 1..], "memory_has_room");
             found.push((Span { from: full.at, to }, full.term(), vec![node]));
         }
     }
@@ -43,7 +43,7 @@ pub(super) fn refusals(timeline: &Timeline<'_>, begin: i64) -> Vec<Pause> {
 
 /// Says that these nodes had no memory in this span, which began in this term with this leader.
 fn refusal(span: Span, (term, leader): (u64, Option<u16>), who: &[u16]) -> Pause {
-    let stopped = (span.to < i64::MAX).then(|| span.length());
+    let stopped = (span.to != LASTS).then(|| span.length());
     let (have, at) = (if who.len() == 1 { "has" } else { "have" }, moment(span.from));
     let (message, refused, others) = match stopped {
         // The nodes say that there is room only when there is plenty.

@@ -68,11 +68,9 @@ impl Incident {
 }
 
 pub(super) fn run(args: &ExplainArgs, global: Global, out: &mut Output) -> Result<Exit, CliError> {
-    let recorded = events::read(global, &args.directories)?;
-    let hanging = recorded.hanging();
-    let timeline = Timeline::new(&recorded.events, &recorded.missing, &recorded.running, &hanging);
+    let (recorded, _) = events::read(global, &args.directories)?;
     let since = args.since.and_then(|since| SystemTime::now().checked_sub(since));
-    let (incidents, remarks) = explain(&timeline, args.term, since);
+    let (incidents, remarks) = explain(&Timeline::new(&recorded), args.term, since);
     if out.is_json() {
         out.json(&Answer { v: VERSION, incidents: &incidents, remarks: &remarks })?;
     } else {

@@ -7,7 +7,7 @@ use super::cause::Cause;
 use super::change::{Leadership, leaderships};
 use super::pause::Pause;
 use super::timeline::{Moment, Timeline};
-use super::trouble::{FULL_DISK, LASTS, SLOW_DISK, Span, Trouble, shortage};
+use super::trouble::{FULL_DISK, LASTS, SLOW_DISK, Span, shortage};
 use super::words::{fates, lasted, moment, nodes};
 use crate::output::Seconds;
 
@@ -43,7 +43,7 @@ pub(super) fn stalls(
     known: &[Pause],
     begin: i64,
 ) -> Vec<Pause> {
-    let leaderships: Vec<Leadership> = leaderships(timeline).into_values().collect();
+    let leaderships = leaderships(timeline);
     let mut pauses = Vec::new();
     for (place, leadership) in leaderships.iter().enumerate() {
         let next = leaderships.get(place + 1).map_or(LASTS, |next| next.began);
@@ -105,13 +105,9 @@ fn outages(timeline: &Timeline<'_>, leader: u16, node: u16, led: Span) -> Vec<Ou
     let own = record.iter().enumerate().filter_map(|(place, moment)| {
         // An operation that isn't known to have ended may be one of a snapshot.
         let sync = moment.slow_sync().filter(|(_, is_over)| *is_over);
-        match shortage(&record[place..]) {
-            Some(Trouble::FullDisk { from, to }) => {
-                Some((Span { from, to: to.unwrap_or(LASTS) }, FULL_DISK))
-            }
-            _ => (sync.map(|(span, _)| (span, SLOW_DISK)))
-                .or_else(|| moment.away().map(|(span, trouble)| (span, trouble.fate()))),
-        }
+        let full = shortage(&record[place..]).map(|span| (span, FULL_DISK));
+        let away = || moment.away().map(|(span, trouble)| (span, trouble.fate()));
+        full.or(sync.map(|(span, _)| (span, SLOW_DISK))).or_else(away)
     });
     let breaks = timeline.breaks(leader, node);
     let is_gone = !timeline.runs(node);

@@ -14,21 +14,14 @@ use serde_json::Value;
 
 use super::timeline::Moment;
 use super::*;
-use crate::commands::events::{Event, Missing};
+use crate::commands::events::{Event, Missing, Recorded, example as event};
 
-/// What a file has of the nodes.
-#[derive(Default)]
-struct List {
-    events: Vec<Event>,
-    missing: Vec<Missing>,
-    running: HashSet<u16>,
-    hanging: HashSet<u16>,
-}
+const WON: &str = "\"role\",\"reason\":\"won the vote\"";
 
-impl List {
+impl Recorded {
     /// Besides events, a file has lines about nodes that didn't answer. There may be events of them
     /// even so, from their directories.
-    fn read(path: &Path) -> List {
+    fn read(path: &Path) -> Recorded {
         let text = fs::read_to_string(path).expect("the list is there");
         let down = |line: &str| {
             let line: BTreeMap<String, Value> = serde_json::from_str(line).ok()?;
@@ -44,17 +37,12 @@ impl List {
         let hanging = missing.iter().filter(|it| !it.is_port_closed()).filter_map(|it| it.node);
         let hanging = hanging.collect();
         missing.retain(|missing| missing.node.is_none_or(|node| !recorded.contains(&node)));
-        List { events, missing, running, hanging }
-    }
-
-    fn timeline(&self) -> Timeline<'_> {
-        Timeline::new(&self.events, &self.missing, &self.running, &self.hanging)
+        Recorded { events, missing, running, hanging }
     }
 
     /// What `explain --since` says of the list.
     fn told(&self) -> Vec<String> {
-        let timeline = self.timeline();
-        let (incidents, remarks) = explain(&timeline, None, Some(UNIX_EPOCH));
+        let (incidents, remarks) = explain(&Timeline::new(self), None, Some(UNIX_EPOCH));
         let lines = lines(&incidents, &remarks);
         lines.iter().map(|line| anstream::adapter::strip_str(line).to_string()).collect()
     }
@@ -62,6 +50,10 @@ impl List {
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/elections")
+}
+
+fn recorded(name: &str) -> Recorded {
+    Recorded::read(&folder().join(name).with_extension("jsonl"))
 }
 
 fn lists() -> Vec<PathBuf> {
@@ -77,7 +69,7 @@ fn lists() -> Vec<PathBuf> {
 #[test]
 fn each_kind_of_trouble_is_explained() {
     for path in lists() {
-        let said = List::read(&path).told().join("\n") + "\n";
+        let said = Recorded::read(&path).told().join("\n") + "\n";
         let golden = path.with_extension("txt");
         if env::var_os("UPDATE_GOLDEN").is_some() {
             fs::write(&golden, &said).expect("the file can be written");
@@ -91,12 +83,11 @@ fn each_kind_of_trouble_is_explained() {
 fn clocks_that_differ_by_seconds_change_neither_the_causes_nor_the_order() {
     let mut random = SmallRng::seed_from_u64(1);
     for path in lists() {
-        let mut list = List::read(&path);
-        let causes = |list: &List| {
-            let timeline = list.timeline();
-            let (incidents, _) = explain(&timeline, None, Some(UNIX_EPOCH));
+        let mut list = Recorded::read(&path);
+        let causes = |list: &Recorded| {
+            let (incidents, _) = explain(&Timeline::new(list), None, Some(UNIX_EPOCH));
             let causes = incidents.iter().filter_map(|incident| match incident {
-                Incident::Election(account) => Some(account.kind()),
+                Incident::Election(it) => Some((it.term, it.leader, it.cause.code, it.cause.node)),
                 Incident::Pause(_) => None,
             });
             causes.collect::<Vec<_>>()
@@ -113,16 +104,6 @@ fn clocks_that_differ_by_seconds_change_neither_the_causes_nor_the_order() {
     }
 }
 
-/// An event of a node, so many seconds after 13:00. `rest` is its name and its details.
-fn event(node: u16, seconds: u32, (term, role): (u64, &str), rest: &str) -> Event {
-    let (minute, second) = (seconds / 60, seconds % 60);
-    let line = format!(
-        "{{\"v\":1,\"time\":\"2026-11-23T13:{minute:02}:{second:02}.000Z\",\"level\":\"info\",\
-         \"node\":{node},\"label\":\"A\",\"term\":{term},\"role\":\"{role}\",\"event\":{rest}}}"
-    );
-    Event::parse(&line).expect(&line)
-}
-
 #[test]
 fn a_full_disk_stops_writes_until_another_node_leads() {
     let (old, new) = ((1, "leader"), (2, "leader"));
@@ -130,17 +111,17 @@ fn a_full_disk_stops_writes_until_another_node_leads() {
                     \"reason\":\"a client asked for it\"";
     let stands = "\"role\",\"reason\":\"the leader transfers leadership\"";
     let events = vec![
-        event(1, 0, old, "\"role\",\"reason\":\"won the vote\""),
+        event(1, 0, old, WON),
         event(1, 0, old, "\"leader_ready\""),
         event(1, 10, old, "\"disk_full\""),
         event(1, 310, old, transfer),
         event(1, 311, (2, "follower"), "\"leader\",\"leader\":2"),
         event(2, 0, (1, "follower"), "\"leader\",\"leader\":1"),
         event(2, 310, (2, "candidate"), stands),
-        event(2, 311, new, "\"role\",\"reason\":\"won the vote\""),
+        event(2, 311, new, WON),
         event(2, 311, new, "\"leader_ready\""),
     ];
-    let told = List { events, running: [1, 2].into(), ..List::default() }.told();
+    let told = Recorded { events, running: [1, 2].into(), ..Recorded::default() }.told();
     let expected = "Writes stopped for 5m 0s from 2026-11-23T13:00:10.000Z on: the disk of node 1, \
                     the leader, has been full since 13:00:10.000.";
     assert_eq!(told[0], expected);
@@ -149,32 +130,31 @@ fn a_full_disk_stops_writes_until_another_node_leads() {
 
 #[test]
 fn nodes_that_all_end_with_an_error_were_not_told_to_stop() {
-    let (forming, won) = ((0, "forming"), "\"role\",\"reason\":\"won the vote\"");
+    let forming = (0, "forming");
     let events = vec![
-        event(1, 0, (1, "leader"), won),
+        event(1, 0, (1, "leader"), WON),
         event(1, 10, (1, "leader"), "\"stopped\",\"code\":134,\"reason\":\"a bug\""),
         event(1, 12, forming, "\"node_started\""),
         event(1, 14, (2, "follower"), "\"leader\",\"leader\":2"),
         event(2, 0, (1, "follower"), "\"leader\",\"leader\":1"),
         event(2, 11, (1, "follower"), "\"stopped\",\"code\":134,\"reason\":\"a bug\""),
         event(2, 12, forming, "\"node_started\""),
-        event(2, 13, (2, "leader"), won),
+        event(2, 13, (2, "leader"), WON),
     ];
-    let told = List { events, running: [1, 2].into(), ..List::default() }.told();
+    let told = Recorded { events, running: [1, 2].into(), ..Recorded::default() }.told();
     let expected = ": all nodes ended with an error, and were started again; node 1 said: a bug.";
     assert!(told[0].ends_with(expected), "{told:?}");
 }
 
 #[test]
 fn data_that_is_still_refused_is_named_although_another_node_leads_since() {
-    let won = "\"role\",\"reason\":\"won the vote\"";
     let events = vec![
-        event(1, 0, (1, "leader"), won),
-        event(2, 20, (2, "leader"), won),
+        event(1, 0, (1, "leader"), WON),
+        event(2, 20, (2, "leader"), WON),
         event(3, 10, (1, "follower"), "\"memory_full\""),
     ];
-    let list = List { events, running: [1, 2, 3].into(), ..List::default() };
-    let (incidents, _) = explain(&list.timeline(), None, None);
+    let list = Recorded { events, running: [1, 2, 3].into(), ..Recorded::default() };
+    let (incidents, _) = explain(&Timeline::new(&list), None, None);
     let Incident::Pause(pause) = &incidents[0] else { panic!("{incidents:?}") };
     let expected = "Writes that add data may have been refused since 2026-11-23T13:00:10.000Z: node 3 \
                     has little or no memory for more data.";
@@ -184,7 +164,7 @@ fn data_that_is_still_refused_is_named_although_another_node_leads_since() {
 
 #[test]
 fn a_disk_that_was_full_before_its_node_was_started_again_is_not_blamed() {
-    let mut list = List::read(&folder().join("slow_disk.jsonl"));
+    let mut list = recorded("slow_disk");
     let expected = list.told();
     list.events.insert(0, event(1, 0, (0, "follower"), "\"disk_full\""));
     assert_eq!(list.told(), expected);
@@ -192,7 +172,7 @@ fn a_disk_that_was_full_before_its_node_was_started_again_is_not_blamed() {
 
 #[test]
 fn a_killed_leader_is_named_although_its_next_start_began_with_another_event() {
-    let mut list = List::read(&folder().join("killed.jsonl"));
+    let mut list = recorded("killed");
     let expected = list.told();
     let is_start = |it: &Event| it.node.number() == 1 && it.name == "node_started";
     let place = list.events.iter().rposition(is_start).expect("it was started again");
@@ -203,7 +183,7 @@ fn a_killed_leader_is_named_although_its_next_start_began_with_another_event() {
 
 #[test]
 fn the_reason_for_an_end_counts_although_another_thread_recorded_something_later() {
-    let mut list = List::read(&folder().join("failed.jsonl"));
+    let mut list = recorded("failed");
     let expected = list.told();
     let is_end = |it: &Event| it.node.number() == 1 && it.name == "stopped";
     let place = list.events.iter().position(is_end).expect("it has ended");
@@ -218,8 +198,8 @@ fn times_before_a_clock_was_set_from_1970_are_corrected() {
     let mut first = event(1, 0, (1, "follower"), "\"connected\"");
     first.time = UNIX_EPOCH + Duration::from_secs(5);
     let set = event(1, 10, (1, "follower"), "\"clock_set\",\"by_seconds\":1.7e9");
-    let list = List { events: vec![first, set], running: [1].into(), ..List::default() };
-    assert_eq!(list.timeline().record(1)[0].at, 1_700_000_005_000);
+    let list = Recorded { events: vec![first, set], running: [1].into(), ..Recorded::default() };
+    assert_eq!(Timeline::new(&list).record(1)[0].at, 1_700_000_005_000);
 }
 
 #[test]
@@ -232,7 +212,7 @@ fn a_slow_sync_is_not_taken_for_an_earlier_one_that_its_event_counts() {
 
 #[test]
 fn the_directory_of_one_node_does_not_tell_that_another_one_is_down() {
-    let mut list = List::read(&folder().join("transfer.jsonl"));
+    let mut list = recorded("transfer");
     list.events.retain(|event| event.node.number() == 3);
     list.running.clear();
     let told = list.told();
@@ -241,15 +221,15 @@ fn the_directory_of_one_node_does_not_tell_that_another_one_is_down() {
 
 #[test]
 fn a_term_that_has_not_begun_is_not_explained() {
-    let list = List::read(&folder().join("no_majority.jsonl"));
-    let found = |term| explain(&list.timeline(), Some(term), None).0.len();
+    let list = recorded("no_majority");
+    let found = |term| explain(&Timeline::new(&list), Some(term), None).0.len();
     assert_eq!((found(1), found(99)), (1, 0));
 }
 
 #[test]
 fn no_event_is_so_odd_that_it_ends_the_command() {
     let mut random = SmallRng::seed_from_u64(2);
-    let all: Vec<Event> = lists().iter().flat_map(|path| List::read(path).events).collect();
+    let all: Vec<Event> = lists().iter().flat_map(|path| Recorded::read(path).events).collect();
     for _ in 0..300 {
         let mut events: Vec<Event> =
             (0..60).map(|_| all[random.random_range(0..all.len())].clone()).collect();
@@ -267,8 +247,12 @@ fn no_event_is_so_odd_that_it_ends_the_command() {
             }
         }
         let missing = Missing { node: Some(1), name: String::new(), reason: String::new() };
-        let list =
-            List { events, missing: vec![missing], running: [2, 3].into(), ..List::default() };
+        let list = Recorded {
+            events,
+            missing: vec![missing],
+            running: [2, 3].into(),
+            ..Recorded::default()
+        };
         assert!(!list.told().is_empty());
     }
 }

@@ -4,12 +4,13 @@
 //! votes after it was asked, and hears of a leader after that one was elected. This bounds how far
 //! the clocks are apart, and what they differ beyond these bounds is corrected.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
 
-use crate::commands::events::{Event, Missing};
+use super::words::nodes;
+use crate::commands::events::{Event, Recorded};
 
 /// How long a vote may take to arrive, in milliseconds. A node votes later if it was paused.
 pub(super) const LATE_VOTE: i64 = 100;
@@ -39,17 +40,13 @@ impl<'a> Moment<'a> {
         self.event.role.as_deref().unwrap_or_default()
     }
 
-    fn detail(&self, name: &str) -> Option<&'a Value> {
-        self.event.details.iter().find(|(key, _)| key == name).map(|(_, value)| value)
-    }
-
     /// A detail that is a text; empty if there is none.
     pub(super) fn text(&self, name: &str) -> &'a str {
-        self.detail(name).and_then(Value::as_str).unwrap_or_default()
+        self.event.detail(name).and_then(Value::as_str).unwrap_or_default()
     }
 
     pub(super) fn number(&self, name: &str) -> Option<u64> {
-        self.detail(name)?.as_u64()
+        self.event.detail(name)?.as_u64()
     }
 
     /// A detail that is the number of a node.
@@ -58,12 +55,12 @@ impl<'a> Moment<'a> {
     }
 
     pub(super) fn flag(&self, name: &str) -> Option<bool> {
-        self.detail(name)?.as_bool()
+        self.event.detail(name)?.as_bool()
     }
 
     /// A detail in seconds, as milliseconds. It may be negative.
     pub(super) fn millis(&self, name: &str) -> Option<i64> {
-        let seconds = self.detail(name)?.as_f64()?;
+        let seconds = self.event.detail(name)?.as_f64()?;
         Some((seconds.clamp(-MAX_SECONDS, MAX_SECONDS) * 1000.0).round() as i64)
     }
 }
@@ -74,26 +71,15 @@ pub(super) struct Timeline<'a> {
     records: BTreeMap<u16, Vec<Moment<'a>>>,
     /// The changes of the members, from all records.
     configurations: Vec<Moment<'a>>,
-    /// The nodes without events, and why they have none.
-    pub(super) missing: &'a [Missing],
-    /// The nodes that answer. The events of others come from their directories.
-    running: &'a HashSet<u16>,
-    /// The nodes that don't answer, although their processes may be there.
-    hanging: &'a HashSet<u16>,
+    pub(super) recorded: &'a Recorded,
     /// By how many milliseconds the clock of each node is ahead of that of the latest leader.
     pub(super) ahead: BTreeMap<u16, i64>,
 }
 
 impl<'a> Timeline<'a> {
-    /// `events` has those of each node in the order in which they happened.
-    pub(super) fn new(
-        events: &'a [Event],
-        missing: &'a [Missing],
-        running: &'a HashSet<u16>,
-        hanging: &'a HashSet<u16>,
-    ) -> Timeline<'a> {
+    pub(super) fn new(recorded: &'a Recorded) -> Timeline<'a> {
         let mut records: BTreeMap<u16, Vec<Moment<'a>>> = BTreeMap::new();
-        for event in events {
+        for event in &recorded.events {
             let passed = event.time.duration_since(UNIX_EPOCH).unwrap_or_default();
             let at = i64::try_from(passed.as_millis()).unwrap_or(i64::MAX / 4).min(i64::MAX / 4);
             records.entry(event.node.number()).or_default().push(Moment { at, event });
@@ -106,7 +92,7 @@ impl<'a> Timeline<'a> {
         }
         let changes = records.values().flatten().filter(|moment| moment.is("configuration"));
         let configurations = changes.copied().collect();
-        Timeline { records, configurations, missing, running, hanging, ahead }
+        Timeline { records, configurations, recorded, ahead }
     }
 
     /// What this node has recorded; nothing if its events are missing.
@@ -126,12 +112,12 @@ impl<'a> Timeline<'a> {
 
     /// Whether the node answers now.
     pub(super) fn runs(&self, node: u16) -> bool {
-        self.running.contains(&node)
+        self.recorded.running.contains(&node)
     }
 
     /// Whether the node doesn't answer now, although its process may be there.
     pub(super) fn hangs(&self, node: u16) -> bool {
-        self.hanging.contains(&node)
+        self.recorded.hanging.contains(&node)
     }
 
     /// Whether the node has no process now.
@@ -140,11 +126,18 @@ impl<'a> Timeline<'a> {
         !self.runs(node) && (has_stopped || !self.hangs(node))
     }
 
+    /// `all nodes` or `nodes 2 and 3`, if these are a majority and more than one.
+    pub(super) fn majority(&self, some: &[u16]) -> Option<String> {
+        let all = self.records.len() + self.recorded.missing.len();
+        let who = if some.len() == all { "all nodes".to_owned() } else { nodes(some) };
+        (some.len() >= 2 && some.len() * 2 > all).then_some(who)
+    }
+
     /// The voters at this time. All nodes, if no event tells of a change of the members before.
     pub(super) fn voters(&self, at: i64) -> Vec<u16> {
         let configurations = self.configurations.iter().filter(|it| it.at <= at);
         let Some(last) = configurations.max_by_key(|it| it.number("index")) else {
-            let all = self.nodes().chain(self.missing.iter().filter_map(|it| it.node));
+            let all = self.nodes().chain(self.recorded.missing.iter().filter_map(|it| it.node));
             return all.collect::<BTreeSet<_>>().into_iter().collect();
         };
         let votes = |member: &&str| !member.split(' ').any(|it| it == "learner" || it == "joining");
@@ -194,15 +187,10 @@ fn differences(records: &BTreeMap<u16, Vec<Moment<'_>>>) -> BTreeMap<u16, i64> {
         let bounds: Vec<_> = others
             .filter_map(|(node, record)| Some((*node, bounds(record, *term, election)?)))
             .collect();
-        let mut own = ahead.get(&election.node).copied();
-        if own.is_none() {
+        let own = ahead.get(&election.node).copied().unwrap_or_else(|| {
             let known = bounds.iter().filter_map(|(node, it)| Some((ahead.get(node)?, it)));
-            own =
-                Some(known.fold(0, |own, (other, (least, most))| {
-                    nearest(own, other - most, other - least)
-                }));
-        }
-        let own = own.unwrap_or_default();
+            known.fold(0, |own, (other, (least, most))| nearest(own, other - most, other - least))
+        });
         ahead.insert(election.node, own);
         for (node, (least, most)) in bounds {
             let difference = match ahead.get(&node) {

@@ -57,22 +57,17 @@ pub(super) enum Trouble<'a> {
     Busy(Span),
     /// The process stood still; the system doesn't say why.
     Away(Span),
-    /// The disk had no space. `to` is `None` if that lasts.
-    FullDisk { from: i64, to: Option<i64> },
+    /// The disk had no space.
+    FullDisk(Span),
     /// A sync took this long. If it isn't known to have ended, the span ends with the last report.
     SlowDisk { span: Span, is_over: bool },
 }
 
 impl<'a> Timeline<'a> {
-    /// What was wrong with a node in this span. `None` if its events show nothing, or are missing.
-    pub(super) fn trouble(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
-        self.halt(node, when).or_else(|| self.disk_trouble(node, when))
-    }
-
-    /// The same, for the troubles with which a node does nothing at all.
+    /// Why a node did nothing at all in this span, if its events show that.
     pub(super) fn halt(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
         let pauses = self.record(node).iter().filter_map(Moment::away);
-        let away = || longest(pauses, when, |(span, _)| *span).map(|(_, trouble)| trouble);
+        let away = || longest(pauses, when).map(|(_, trouble)| trouble);
         self.end_of_process(node, when).or_else(away)
     }
 
@@ -106,31 +101,25 @@ impl<'a> Timeline<'a> {
     /// What was wrong with the disk of a node in this span.
     pub(super) fn disk_trouble(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
         let record = self.record(node);
-        let is_then = |trouble: &Trouble<'_>| match trouble {
-            Trouble::FullDisk { from, to } => {
-                *from <= when.to + INEXACT && to.is_none_or(|to| to >= when.from - INEXACT)
-            }
-            _ => false,
-        };
         let mut shortages = (0..record.len()).rev().filter_map(|place| shortage(&record[place..]));
-        let full = shortages.find(is_then);
-        let slow = || longest(record.iter().filter_map(Moment::slow_sync), when, |(span, _)| *span);
-        full.or_else(|| slow().map(|(span, is_over)| Trouble::SlowDisk { span, is_over }))
+        let full =
+            shortages.find(|it| it.from <= when.to + INEXACT && it.to >= when.from - INEXACT);
+        let slow = || longest(record.iter().filter_map(Moment::slow_sync), when);
+        let slow = || slow().map(|(span, is_over)| Trouble::SlowDisk { span, is_over });
+        full.map(Trouble::FullDisk).or_else(slow)
     }
 }
 
-/// The shortage that begins with the first of these events, if that tells of one.
-pub(super) fn shortage<'a>(events: &[Moment<'a>]) -> Option<Trouble<'a>> {
+/// For how long the disk was full, if the first of these events says that it is.
+pub(super) fn shortage(events: &[Moment<'_>]) -> Option<Span> {
     let (first, rest) = events.split_first()?;
-    first
-        .is("disk_full")
-        .then(|| Trouble::FullDisk { from: first.at, to: ends(rest, "disk_has_room") })
+    first.is("disk_full").then(|| Span { from: first.at, to: ends(rest, "disk_has_room") })
 }
 
-/// When a shortage ends, if one of these later events of its node says so.
-pub(super) fn ends(later: &[Moment<'_>], event: &str) -> Option<i64> {
+/// When a shortage ends, by these later events of its node.
+pub(super) fn ends(later: &[Moment<'_>], event: &str) -> i64 {
     // A node that has no room after a start says so again.
-    later.iter().find(|it| it.is(event) || it.is("node_started")).map(|it| it.at)
+    later.iter().find(|it| it.is(event) || it.is("node_started")).map_or(LASTS, |it| it.at)
 }
 
 /// How a process ended whose last event is this one. `again` is when it was started again.
@@ -147,8 +136,8 @@ fn ended<'a>(last: &Moment<'a>, again: Option<i64>) -> Trouble<'a> {
 }
 
 /// The longest of these that can be the reason for what happened in the span `when`.
-fn longest<T>(all: impl Iterator<Item = T>, when: Span, span: impl Fn(&T) -> Span) -> Option<T> {
-    all.filter(|one| when.is_due_to(span(one))).max_by_key(|one| span(one).length())
+fn longest<T>(all: impl Iterator<Item = (Span, T)>, when: Span) -> Option<(Span, T)> {
+    all.filter(|(span, _)| when.is_due_to(*span)).max_by_key(|(span, _)| span.length())
 }
 
 impl<'a> Moment<'a> {
@@ -194,7 +183,7 @@ impl Trouble<'_> {
             Trouble::Paused(_) | Trouble::Away(_) => "paused",
             Trouble::Starved { .. } => "overloaded",
             Trouble::Busy(_) => "busy",
-            Trouble::FullDisk { .. } => "full_disk",
+            Trouble::FullDisk(_) => "full_disk",
             Trouble::SlowDisk { .. } => "slow_disk",
         }
     }
@@ -213,7 +202,7 @@ impl Trouble<'_> {
             Trouble::Killed { .. } => "ended without shutting down",
             Trouble::Stopped { .. } => "shut down",
             Trouble::Failed { .. } => "ended with an error",
-            Trouble::FullDisk { .. } => FULL_DISK,
+            Trouble::FullDisk(_) => FULL_DISK,
             Trouble::SlowDisk { .. } => SLOW_DISK,
             _ => "stood still",
         }
@@ -221,7 +210,7 @@ impl Trouble<'_> {
 
     /// What happened to the node with this name.
     pub(super) fn of(&self, node: &str) -> String {
-        let is_disk = matches!(self, Trouble::FullDisk { .. } | Trouble::SlowDisk { .. });
+        let is_disk = matches!(self, Trouble::FullDisk(_) | Trouble::SlowDisk { .. });
         format!("{}{node} {}", if is_disk { "the disk of " } else { "" }, self.in_short())
     }
 
@@ -230,6 +219,8 @@ impl Trouble<'_> {
         let again = |again: &Option<i64>| {
             again.map_or(String::new(), |at| format!(", and was started again at {}", clock(at)))
         };
+        let length = |span: &Span| lasted(span.length());
+        let from_to = |span: &Span| format!("{} to {}", clock(span.from), clock(span.to));
         match self {
             Trouble::Killed { again: at } => {
                 format!("ended without shutting down: it was killed or crashed{}", again(at))
@@ -238,28 +229,24 @@ impl Trouble<'_> {
             Trouble::Failed { code, reason, .. } => format!("ended with code {code}: {reason}"),
             Trouble::Paused(span) => format!(
                 "stood still for {}: its process was stopped, or its host was suspended or swapping",
-                lasted(span.length())
+                length(span)
             ),
             Trouble::Starved { span, waited } => format!(
                 "stood still for {}, because its host was overloaded: it waited {} for a processor",
-                lasted(span.length()),
+                length(span),
                 lasted(*waited)
             ),
-            Trouble::Busy(span) => format!(
-                "answered nobody for {}, because its own work kept it busy",
-                lasted(span.length())
-            ),
-            Trouble::Away(span) => format!("stood still for {}", lasted(span.length())),
-            Trouble::FullDisk { from, to: Some(to) } => {
-                format!("was full from {} to {}", clock(*from), clock(*to))
+            Trouble::Busy(span) => {
+                format!("answered nobody for {}, because its own work kept it busy", length(span))
             }
-            Trouble::FullDisk { from, to: None } => format!("has been full since {}", clock(*from)),
-            Trouble::SlowDisk { span, is_over: true } => format!(
-                "took {} for one sync ({} to {})",
-                lasted(span.length()),
-                clock(span.from),
-                clock(span.to)
-            ),
+            Trouble::Away(span) => format!("stood still for {}", length(span)),
+            Trouble::FullDisk(Span { from, to: LASTS }) => {
+                format!("has been full since {}", clock(*from))
+            }
+            Trouble::FullDisk(span) => format!("was full from {}", from_to(span)),
+            Trouble::SlowDisk { span, is_over: true } => {
+                format!("took {} for one sync ({})", length(span), from_to(span))
+            }
             Trouble::SlowDisk { span, is_over: false } => {
                 format!("was stuck in one sync from {} on", clock(span.from))
             }

@@ -93,18 +93,15 @@ fn transaction_json(transaction: &Transaction<'_>) -> Value {
 }
 
 fn action_json(action: Action<'_>) -> Value {
+    let name = |operation| Command::Change { session: None, operation }.name();
     let (name, mut fields) = match action {
         Action::Get { key } => ("get", json!({ "key": Blob(key) })),
-        Action::Change(operation) => {
-            (Command::Change { session: None, operation }.name(), operation_json(&operation))
-        }
+        Action::Change(operation) => (name(operation), operation_json(&operation)),
         Action::Replace { key, value } => {
             ("replace", json!({ "key": Blob(key), "value": Blob(value) }))
         }
         Action::PutWithSession { key, value, session } => {
-            let fields =
-                json!({ "key": Blob(key), "value": Blob(value), "session": Blob(session) });
-            ("put", fields)
+            ("put", json!({ "key": Blob(key), "value": Blob(value), "session": Blob(session) }))
         }
         Action::DeleteRange { from, to, most } => {
             ("del", json!({ "from": Blob(from), "to": Blob(to), "most": most }))
@@ -112,7 +109,7 @@ fn action_json(action: Action<'_>) -> Value {
         Action::Attempt(operation) => {
             let mut fields = operation_json(&operation);
             fields["attempt"] = json!(true);
-            (Command::Change { session: None, operation }.name(), fields)
+            (name(operation), fields)
         }
         Action::Nested(transaction) => ("txn", transaction_json(&transaction)),
         _ => ("unknown", json!({})),
@@ -123,25 +120,20 @@ fn action_json(action: Action<'_>) -> Value {
 
 /// Formats an operation in about `room` columns.
 fn text(operation: &Operation<'_>, room: Option<usize>) -> String {
-    let part = |of: Option<usize>, taken: usize, parts: usize| {
-        of.map(|room| room.saturating_sub(taken) / parts)
-    };
-    let key = match operation {
-        Operation::Delete { .. } => return shown(operation.key(), room),
-        _ => shown(operation.key(), part(room, 0, 2)),
-    };
+    let part = |taken, parts: usize| room.map(|room| room.saturating_sub(taken) / parts);
+    let key = shown(operation.key(), part(0, 2));
     let taken = output::columns(&key);
     match operation {
         Operation::Put { value, .. } => {
-            format!("{key} = {}", shown(value, part(room, taken + 3, 1)))
+            format!("{key} = {}", shown(value, part(taken + 3, 1)))
         }
         Operation::PutFor { value, lifetime, .. } => {
             let behind = format!("  for {}", transaction::show_lifetime(*lifetime));
-            let value = shown(value, part(room, taken + 3 + output::columns(&behind), 1));
+            let value = shown(value, part(taken + 3 + output::columns(&behind), 1));
             format!("{key} = {value}{behind}")
         }
         Operation::CompareAndSwap { expected, value, .. } => {
-            let half = part(room, taken + 5, 2);
+            let half = part(taken + 5, 2);
             let old = match expected {
                 Expected::Absent => "absent".to_owned(),
                 Expected::Value(old) => shown(old, half),
@@ -153,15 +145,12 @@ fn text(operation: &Operation<'_>, room: Option<usize>) -> String {
         Operation::SetLifetime { lifetime, .. } => {
             format!("{key} {}", transaction::show_lifetime(*lifetime))
         }
-        Operation::Delete { .. } => key,
+        Operation::Delete { key } => shown(key, room),
     }
 }
 
 fn shown(bytes: &[u8], room: Option<usize>) -> String {
-    match room {
-        Some(room) => output::quoted_within(bytes, room),
-        None => output::quoted(bytes),
-    }
+    room.map_or_else(|| output::quoted(bytes), |room| output::quoted_within(bytes, room))
 }
 
 /// Cuts a text that has more than `room` columns.

@@ -1,24 +1,16 @@
 //! `log diff`: compare the logs of two nodes, entry by entry.
 
-use raft_node::model::{Index, Term};
+use raft_node::model::Index;
 use raft_node::storage::{Inspection, RealDisk, StoredEntry};
 use serde::Serialize;
 
 use super::dump::print;
 use super::entry::Layout;
-use super::{failed, note_live, open};
+use super::{Range, note_live, open};
 use crate::cli::DiffArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
-
-/// The parts of an entry that are compared. The checksum covers all of it, including index and
-/// time.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Mark {
-    term: Term,
-    checksum: u32,
-}
 
 #[derive(Serialize)]
 struct DiffObject {
@@ -26,8 +18,8 @@ struct DiffObject {
     /// `None` if they have no entry in common.
     agree: Option<bool>,
     /// The entries that both hold.
-    first: Option<u64>,
-    last: Option<u64>,
+    #[serde(flatten)]
+    common: Range,
     difference: Option<Difference>,
     logs: [Range; 2],
 }
@@ -39,22 +31,11 @@ struct Difference {
     terms: [u64; 2],
 }
 
-#[derive(Clone, Copy, Serialize)]
-struct Range {
-    first: Option<u64>,
-    last: Option<u64>,
-}
-
 pub(super) fn run(args: &DiffArgs, out: &mut Output) -> Result<Exit, CliError> {
     let directories = [&args.dir, &args.other];
     let inspections = [open(&args.dir)?, open(&args.other)?];
-    let mut logs = [None, None];
-    for (log, inspection) in logs.iter_mut().zip(&inspections) {
-        *log = inspection.range().map_err(|error| failed(&error))?;
-    }
-    let common = logs[0].zip(logs[1]).map(|((first, last), (other_first, other_last))| {
-        (first.max(other_first), last.min(other_last))
-    });
+    let logs = [inspections[0].range()?, inspections[1].range()?];
+    let common = logs[0].zip(logs[1]).map(|(one, other)| (one.0.max(other.0), one.1.min(other.1)));
     let common = common.filter(|(first, last)| first <= last);
     let difference = match common {
         Some(range) => first_difference(&inspections, range)?,
@@ -62,20 +43,9 @@ pub(super) fn run(args: &DiffArgs, out: &mut Output) -> Result<Exit, CliError> {
     };
     let exit = if difference.is_some() { Exit::Negative } else { Exit::Done };
     if out.is_json() {
-        let range = |log: Option<(Index, Index)>| Range {
-            first: log.map(|(first, _)| first.0),
-            last: log.map(|(_, last)| last.0),
-        };
-        let Range { first, last } = range(common);
         let agree = common.map(|_| difference.is_none());
-        out.json(&DiffObject {
-            v: VERSION,
-            agree,
-            first,
-            last,
-            difference,
-            logs: logs.map(range),
-        })?;
+        let (common, logs) = (Range::of(common), logs.map(Range::of));
+        out.json(&DiffObject { v: VERSION, agree, common, difference, logs })?;
         return Ok(exit);
     }
     for ((directory, log), inspection) in directories.iter().zip(logs).zip(&inspections) {
@@ -93,36 +63,28 @@ pub(super) fn run(args: &DiffArgs, out: &mut Output) -> Result<Exit, CliError> {
 }
 
 fn held(log: Option<(Index, Index)>) -> String {
-    match log {
-        Some((first, last)) => {
-            format!("entries {}..{}", output::count(first.0), output::count(last.0))
-        }
-        None => "no entries".to_owned(),
-    }
+    let Some((first, last)) = log else { return "no entries".to_owned() };
+    format!("entries {}..{}", output::count(first.0), output::count(last.0))
 }
 
 fn first_difference(
     inspections: &[Inspection<RealDisk>; 2],
     (first, last): (Index, Index),
 ) -> Result<Option<Difference>, CliError> {
-    let mark = |entry: &StoredEntry| Mark { term: entry.header.id.term, checksum: entry.checksum };
+    // The checksum covers all of an entry, including index and time.
+    let mark = |entry: &StoredEntry| (entry.header.id.term.0, entry.checksum);
     let mut marks = Vec::new();
-    let mut keep = |entry: StoredEntry| {
+    inspections[0].entries(first, last, &mut |entry| {
         marks.push(mark(&entry));
         true
-    };
-    inspections[0].entries(first, last, &mut keep).map_err(|error| failed(&error))?;
-    let mut difference = None;
-    let mut left = marks.iter();
-    let mut compare = |entry: StoredEntry| {
-        let (Some(one), other) = (left.next(), mark(&entry)) else { return false };
-        if *one != other {
-            let terms = [one.term.0, other.term.0];
-            difference = Some(Difference { index: entry.header.id.index.0, terms });
-        }
+    })?;
+    let (mut marks, mut difference) = (marks.into_iter(), None);
+    inspections[1].entries(first, last, &mut |entry| {
+        let (Some(one), other) = (marks.next(), mark(&entry)) else { return false };
+        let index = entry.header.id.index.0;
+        difference = (one != other).then_some(Difference { index, terms: [one.0, other.0] });
         difference.is_none()
-    };
-    inspections[1].entries(first, last, &mut compare).map_err(|error| failed(&error))?;
+    })?;
     Ok(difference)
 }
 

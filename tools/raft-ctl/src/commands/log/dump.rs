@@ -1,15 +1,15 @@
 //! `log dump`: print entries, one per line.
 
 use raft_node::model::{EntryHeader, Index, LogId};
-use raft_node::storage::{Inspection, Meta, RealDisk, StoredEntry};
+use raft_node::storage::{Inspection, Meta, RealDisk};
 
 use super::entry::{EntryObject, Layout};
-use super::{failed, note_live, open};
+use super::{note_live, open};
 use crate::cli::DumpArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::log_time;
-use crate::output::{DIM, Output, styled};
+use crate::output::{DIM, Output, or_dash, styled};
 
 pub(super) fn run(args: &DumpArgs, out: &mut Output) -> Result<Exit, CliError> {
     if let (Some(from), Some(to)) = (args.from, args.to)
@@ -18,13 +18,12 @@ pub(super) fn run(args: &DumpArgs, out: &mut Output) -> Result<Exit, CliError> {
         return Err(CliError::usage(format!("--from {from} is greater than --to {to}")));
     }
     let inspection = open(&args.dir)?;
-    let meta = inspection.meta().map_err(|error| failed(&error))?;
-    let range = inspection.range().map_err(|error| failed(&error))?;
-    let snapshots = inspection.snapshots().map_err(|error| failed(&error))?;
-    let snapshots: Vec<LogId> = snapshots.iter().map(|stored| stored.last).collect();
+    let meta = inspection.meta()?;
+    let range = inspection.range()?;
+    let snapshot = inspection.snapshots()?.first().map(|stored| stored.last);
     let layout = Layout::of(out, args.full);
     if !out.is_json() {
-        out.line(styled(DIM, head(&meta, range, snapshots.first())))?;
+        out.line(styled(DIM, head(&meta, range, snapshot)))?;
         out.line(layout.header())?;
     }
     let from = Index(args.from.unwrap_or(0));
@@ -36,18 +35,15 @@ pub(super) fn run(args: &DumpArgs, out: &mut Output) -> Result<Exit, CliError> {
 }
 
 /// `# node 3  cluster 6f1d2c...  term 7  voted_for 2  first 120001  last 883411  snapshot 120000@4`
-fn head(meta: &Meta, range: Option<(Index, Index)>, snapshot: Option<&LogId>) -> String {
-    let cluster = meta.identity.cluster.map_or_else(
-        || "none yet".to_owned(),
-        |(cluster, _)| cluster.to_string().chars().take(8).collect(),
-    );
+fn head(meta: &Meta, range: Option<(Index, Index)>, snapshot: Option<LogId>) -> String {
+    let cluster =
+        meta.identity.cluster.map_or_else(|| "none yet".to_owned(), |it| it.0.to_string());
     let vote = meta.hard_state.vote.map_or_else(|| "nobody".to_owned(), |vote| vote.to_string());
-    let (first, last) = range.map_or(("-".to_owned(), "-".to_owned()), |(first, last)| {
-        (first.to_string(), last.to_string())
-    });
+    let (first, last) =
+        (or_dash(range, |it| it.0.to_string()), or_dash(range, |it| it.1.to_string()));
     let snapshot = snapshot.map_or_else(String::new, |snapshot| format!("  snapshot {snapshot}"));
     format!(
-        "# node {}  cluster {cluster}  term {}  voted_for {vote}  first {first}  last {last}\
+        "# node {}  cluster {cluster:.8}  term {}  voted_for {vote}  first {first}  last {last}\
          {snapshot}",
         meta.identity.node, meta.hard_state.term
     )
@@ -69,19 +65,17 @@ pub(super) fn print(
 ) -> Result<Option<EntryHeader>, CliError> {
     let mut last = None;
     let mut result = Ok(());
-    let mut each = |entry: StoredEntry| {
-        result = if out.is_json() {
-            out.json(&EntryObject::new(&entry))
-        } else {
-            out.line(layout.line(&entry))
+    let read = inspection.entries(from, to, &mut |entry| {
+        result = match out.is_json() {
+            true => out.json(&EntryObject::new(&entry)),
+            false => out.line(layout.line(&entry)),
         };
         last = Some(entry.header);
         result.is_ok()
-    };
-    let read = inspection.entries(from, to, &mut each);
+    });
     // The entries before the damage are intact.
     out.flush()?;
     result?;
-    read.map_err(|error| failed(&error))?;
+    read?;
     Ok(last)
 }

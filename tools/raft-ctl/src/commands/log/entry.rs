@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::command::command;
 use crate::commands::member_list::{members_json, members_text};
-use crate::output::{self, Align, Blob, Column, Output};
+use crate::output::{self, Blob, Output};
 
 /// The layout of the lines of `log dump`.
 #[derive(Clone, Copy)]
@@ -31,18 +31,11 @@ impl Layout {
         }
     }
 
-    /// Whether size, checksum and position are left out, to make room for the data.
-    fn is_narrow(self) -> bool {
-        matches!(self, Layout::Within(width) if width < 120)
-    }
-
-    /// The columns of `log dump`.
     pub(super) fn header(self) -> String {
         let names = ["index", "term", "log time", "bytes", "crc", "segment:offset", "type", "data"];
         self.join(&names.map(str::to_owned))
     }
 
-    /// An entry as a line of `log dump`.
     pub(super) fn line(self, entry: &StoredEntry) -> String {
         let mut cells = [
             entry.header.id.index.0.to_string(),
@@ -54,12 +47,12 @@ impl Layout {
             String::new(),
             String::new(),
         ];
-        let head = |cells: &[String; 8]| output::columns(&self.join(cells));
+        let head = || output::columns(&self.join(&cells));
         let room = match self {
             Layout::Whole => None,
-            Layout::Within(width) => Some(width.saturating_sub(head(&cells)).max(LEAST_DATA)),
+            Layout::Within(width) => Some(width.saturating_sub(head()).max(LEAST_DATA)),
         };
-        let content = Content::within(entry, room);
+        let content = Content::of(entry, room);
         // A long type name takes its space from the data.
         let data = room.map(|room| (room + 5).saturating_sub(content.kind.len().max(5)));
         cells[6] = content.kind;
@@ -72,9 +65,10 @@ impl Layout {
 
     fn join(self, cells: &[String; 8]) -> String {
         let [index, term, time, bytes, crc, place, kind, data] = cells;
-        match self.is_narrow() {
-            true => format!("{index:<8} {term:<5} {time:<24} {kind:<5} {data}"),
-            false => format!(
+        match self {
+            // Size, checksum and position are left out, to make room for the data.
+            Layout::Within(..120) => format!("{index:<8} {term:<5} {time:<24} {kind:<5} {data}"),
+            _ => format!(
                 "{index:<8} {term:<5} {time:<24} {bytes:>8}  {crc:<8}  {place:<19}  {kind:<5} {data}"
             ),
         }
@@ -101,7 +95,7 @@ pub(super) struct EntryObject<'a> {
 
 impl EntryObject<'_> {
     pub(super) fn new(entry: &StoredEntry) -> EntryObject<'_> {
-        let content = Content::of(entry);
+        let content = Content::of(entry, None);
         EntryObject {
             index: entry.header.id.index.0,
             term: entry.header.id.term.0,
@@ -149,26 +143,18 @@ pub(super) struct Content {
 }
 
 impl Content {
-    pub(super) fn of(entry: &StoredEntry) -> Content {
-        Content::within(entry, None)
-    }
-
-    /// The same, with keys and values cut so that the text takes about `room` columns.
-    fn within(entry: &StoredEntry, room: Option<usize>) -> Content {
-        let kind = entry.header.kind;
-        let content = match kind {
-            EntryKind::COMMAND => any_command(&entry.payload, room),
-            EntryKind::USER_COMMAND => user_command(&entry.payload, room),
-            EntryKind::BOOTSTRAP => Bootstrap::decode(&entry.payload).ok().map(|f| bootstrap(&f)),
-            EntryKind::CONFIGURATION => configuration_entry(&entry.payload),
-            EntryKind::SETTINGS => Settings::decode(&entry.payload).ok().map(settings),
-            EntryKind::CHECKPOINT => Checkpoint::decode(&entry.payload).ok().map(checkpoint),
-            EntryKind::FEATURE_LEVEL => {
-                FeatureLevel::decode(&entry.payload).ok().map(|level| feature_level(&level))
-            }
-            EntryKind::PERMISSIONS => {
-                PermissionChange::decode(&entry.payload).ok().map(|change| permissions(&change))
-            }
+    /// With `room`, keys and values are cut so that the text takes about so many columns.
+    pub(super) fn of(entry: &StoredEntry, room: Option<usize>) -> Content {
+        let payload = &entry.payload[..];
+        let content = match entry.header.kind {
+            EntryKind::COMMAND => any_command(payload, room),
+            EntryKind::USER_COMMAND => user_command(payload, room),
+            EntryKind::BOOTSTRAP => Bootstrap::decode(payload).ok().map(bootstrap),
+            EntryKind::CONFIGURATION => configuration_entry(payload),
+            EntryKind::SETTINGS => Settings::decode(payload).ok().map(settings),
+            EntryKind::CHECKPOINT => Checkpoint::decode(payload).ok().map(checkpoint),
+            EntryKind::FEATURE_LEVEL => FeatureLevel::decode(payload).ok().map(feature_level),
+            EntryKind::PERMISSIONS => PermissionChange::decode(payload).ok().map(permissions),
             EntryKind::NOOP => Some(Content::new("noop", String::new(), json!({}))),
             _ => None,
         };
@@ -176,10 +162,7 @@ impl Content {
     }
 
     pub(super) fn new(kind: &str, text: String, fields: Value) -> Content {
-        let fields = match fields {
-            Value::Object(fields) => fields,
-            _ => Map::new(),
-        };
+        let Value::Object(fields) = fields else { unreachable!("fields are an object") };
         Content { kind: kind.to_owned(), text, fields }
     }
 }
@@ -215,7 +198,7 @@ fn user_command(payload: &[u8], room: Option<usize>) -> Option<Content> {
     Some(content)
 }
 
-fn bootstrap(bootstrap: &Bootstrap) -> Content {
+fn bootstrap(bootstrap: Bootstrap) -> Content {
     let text = format!(
         "cluster {} \"{}\" epoch {} by node {}: {}",
         bootstrap.cluster,
@@ -266,23 +249,13 @@ fn checkpoint(checkpoint: Checkpoint) -> Content {
     Content::new("point", text.to_owned(), json!({ "snapshot": checkpoint.snapshot }))
 }
 
-fn feature_level(level: &FeatureLevel<'_>) -> Content {
+fn feature_level(level: FeatureLevel<'_>) -> Content {
     let text = format!("{} (supported since version {})", level.level, level.version);
     let fields = json!({ "feature_level": level.level, "since_version": level.version });
     Content::new("feature_level", text, fields)
 }
 
-fn permissions(change: &PermissionChange<'_>) -> Content {
+fn permissions(change: PermissionChange<'_>) -> Content {
     let (name, subject) = (change.name(), change.subject());
     Content::new(name, subject.unwrap_or_default().to_owned(), json!({ "name": subject }))
 }
-
-/// The columns of a table of entry types.
-pub(super) const KINDS: &[Column] = &[
-    ("TYPE", Align::Left),
-    ("ENTRIES", Align::Right),
-    ("SHARE", Align::Right),
-    ("BYTES", Align::Right),
-    ("MEAN", Align::Right),
-    ("LARGEST", Align::Right),
-];

@@ -4,30 +4,22 @@ use raft_node::model::Index;
 use raft_node::storage::SegmentSummary;
 use serde::Serialize;
 
-use super::{failed, note_live, open};
-use crate::cli::LsArgs;
+use super::{Range, note_live, open};
+use crate::cli::DirArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{self, Align, Column, Output, Table, VERSION};
+use crate::output::{self, Output, Table, VERSION};
 
-const COLUMNS: &[Column] = &[
-    ("ORDINAL", Align::Left),
-    ("FIRST", Align::Right),
-    ("LAST", Align::Right),
-    ("ENTRIES", Align::Right),
-    ("BLOCKS", Align::Right),
-    ("USED", Align::Right),
-    ("FILE", Align::Right),
-    ("", Align::Left),
-];
+const COLUMNS: &[&str] =
+    &["ORDINAL", ">FIRST", ">LAST", ">ENTRIES", ">BLOCKS", ">USED", ">FILE", ""];
 
 /// A segment, as `--json` prints it.
 #[derive(Serialize)]
 pub(super) struct SegmentObject<'a> {
     name: &'a str,
     ordinal: u64,
-    first: Option<u64>,
-    last: Option<u64>,
+    #[serde(flatten)]
+    range: Range,
     entries: u64,
     blocks: u64,
     before_index: u64,
@@ -42,8 +34,7 @@ impl<'a> From<&'a SegmentSummary> for SegmentObject<'a> {
         SegmentObject {
             name: &segment.name,
             ordinal: segment.ordinal,
-            first: segment.entries.map(|entries| entries.0.0),
-            last: segment.entries.map(|entries| entries.1.0),
+            range: Range::of(segment.entries),
             entries: segment.entry_count,
             blocks: segment.blocks,
             before_index: segment.before.index.0,
@@ -62,9 +53,9 @@ struct Listing<'a> {
     segments: Vec<SegmentObject<'a>>,
 }
 
-pub(super) fn run(args: &LsArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run(args: &DirArgs, out: &mut Output) -> Result<Exit, CliError> {
     let inspection = open(&args.dir)?;
-    let verification = inspection.verify().map_err(|error| failed(&error))?;
+    let verification = inspection.verify()?;
     let segments = &verification.segments;
     if out.is_json() {
         let segments = segments.iter().map(SegmentObject::from).collect();
@@ -75,23 +66,19 @@ pub(super) fn run(args: &LsArgs, out: &mut Output) -> Result<Exit, CliError> {
     for (place, segment) in segments.iter().enumerate() {
         // Every log begins with such a segment; only a later one replaces something.
         let replaces = segment.reset && (place > 0 || segment.before.index > Index::ZERO);
-        table.row(row(segment, replaces), None);
+        let cells = vec![
+            format!("{:016x}", segment.ordinal),
+            output::or_dash(segment.entries, |(first, _)| output::count(first.0)),
+            output::or_dash(segment.entries, |(_, last)| output::count(last.0)),
+            output::count(segment.entry_count),
+            output::count(segment.blocks),
+            output::bytes(segment.end),
+            output::bytes(segment.file_bytes),
+            if replaces { "replaces the earlier ones" } else { "" }.to_owned(),
+        ];
+        table.row(cells, None);
     }
     out.table(&table)?;
     note_live(&inspection, verification.entries.map(|entries| entries.1.0), out)?;
     Ok(Exit::Done)
-}
-
-fn row(segment: &SegmentSummary, replaces: bool) -> Vec<String> {
-    let index = |index: Option<u64>| index.map_or_else(|| "-".to_owned(), output::count);
-    vec![
-        format!("{:016x}", segment.ordinal),
-        index(segment.entries.map(|entries| entries.0.0)),
-        index(segment.entries.map(|entries| entries.1.0)),
-        output::count(segment.entry_count),
-        output::count(segment.blocks),
-        output::bytes(segment.end),
-        output::bytes(segment.file_bytes),
-        if replaces { "replaces the earlier ones".to_owned() } else { String::new() },
-    ]
 }

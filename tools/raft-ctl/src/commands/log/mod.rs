@@ -13,13 +13,28 @@ mod verify;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use raft_node::model::Index;
 use raft_node::storage::{ErrorClass, Inspection, RealDisk, StorageError};
+use serde::Serialize;
 
 use crate::cli::LogCommand;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{DIM, Output, WARN, styled};
+
+/// The first and the last index of some entries, as `--json` prints them.
+#[derive(Clone, Copy, Default, Serialize)]
+struct Range {
+    first: Option<u64>,
+    last: Option<u64>,
+}
+
+impl Range {
+    fn of(entries: Option<(Index, Index)>) -> Range {
+        Range { first: entries.map(|it| it.0.0), last: entries.map(|it| it.1.0) }
+    }
+}
 
 pub(crate) fn run(command: &LogCommand, out: &mut Output) -> Result<Exit, CliError> {
     match command {
@@ -35,7 +50,13 @@ pub(crate) fn run(command: &LogCommand, out: &mut Output) -> Result<Exit, CliErr
 
 /// Opens a data directory for reading.
 pub(super) fn open(directory: &Path) -> Result<Inspection<RealDisk>, CliError> {
-    Inspection::open(RealDisk, directory).map_err(|error| failed(&error))
+    Ok(Inspection::open(RealDisk, directory)?)
+}
+
+impl From<StorageError> for CliError {
+    fn from(error: StorageError) -> CliError {
+        failed(&error)
+    }
 }
 
 /// Explains a storage error to the user of a tool, which only reads the files of a node.

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::entry::{Content, EntryObject};
-use super::{failed, open};
+use super::open;
 use crate::cli::ShowArgs;
 use crate::codes::Code;
 use crate::error::CliError;
@@ -21,18 +21,17 @@ pub(super) fn run(args: &ShowArgs, out: &mut Output) -> Result<Exit, CliError> {
     let inspection = open(&args.dir)?;
     let index = Index(args.index);
     let mut found = None;
-    let mut each = |entry: StoredEntry| {
+    inspection.entries(index, index, &mut |entry| {
         found = Some(entry);
         false
-    };
-    inspection.entries(index, index, &mut each).map_err(|error| failed(&error))?;
+    })?;
     let Some(entry) = found else {
-        let range = inspection.range().map_err(|error| failed(&error))?;
-        let holds = range.map_or_else(
-            || "the log is empty".to_owned(),
-            |(first, last)| format!("the log holds {first}..{last}"),
-        );
-        return Err(CliError::new(Code::NotFound, format!("there is no entry {index}: {holds}")));
+        let holds = match inspection.range()? {
+            Some((first, last)) => format!("holds {first}..{last}"),
+            None => "is empty".to_owned(),
+        };
+        let message = format!("there is no entry {index}: the log {holds}");
+        return Err(CliError::new(Code::NotFound, message));
     };
     if out.is_json() {
         out.json(&EntryObject::new(&entry))?;
@@ -45,7 +44,7 @@ pub(super) fn run(args: &ShowArgs, out: &mut Output) -> Result<Exit, CliError> {
 }
 
 fn text(entry: &StoredEntry, full: bool, out: &mut Output) -> Result<(), CliError> {
-    let content = Content::of(entry);
+    let content = Content::of(entry, None);
     out.line(styled(BOLD, format!("entry {}  {}", entry.header.id.index, content.kind)))?;
     out.line(format!("  term      {}", entry.header.id.term))?;
     out.line(format!("  log time  {}", output::wall_time(entry.header.time.0)))?;
@@ -55,10 +54,7 @@ fn text(entry: &StoredEntry, full: bool, out: &mut Output) -> Result<(), CliErro
     let end = if entry.ends_block { ", last entry of its block" } else { "" };
     out.line(format!("  offset    {:#x}{end}", entry.offset))?;
     let name_columns = content.fields.keys().map(String::len).max().unwrap_or(0).max(9);
-    let room = match full {
-        true => usize::MAX,
-        false => out.width().saturating_sub(name_columns + 3),
-    };
+    let room = if full { usize::MAX } else { out.width().saturating_sub(name_columns + 3) };
     for (name, value) in &content.fields {
         let mut name = name.as_str();
         for line in field(value, room) {
@@ -84,16 +80,11 @@ fn text(entry: &StoredEntry, full: bool, out: &mut Output) -> Result<(), CliErro
 
 /// The lines of one field.
 fn field(value: &Value, room: usize) -> Vec<String> {
-    let pairs = |fields: &Map<String, Value>| {
-        let pairs: Vec<String> = fields
-            .iter()
-            .map(|(name, value)| match value.as_str() {
-                Some(text) => format!("{name} {text}"),
-                None => format!("{name} {value}"),
-            })
-            .collect();
-        output::flowed(&pairs, room)
+    let pair = |(name, value): (&String, &Value)| match value.as_str() {
+        Some(text) => format!("{name} {text}"),
+        None => format!("{name} {value}"),
     };
+    let pairs = |it: &Map<_, _>| output::flowed(&it.iter().map(pair).collect::<Vec<_>>(), room);
     if let Ok(OwnedBlob(bytes)) = OwnedBlob::deserialize(value) {
         return vec![output::quoted_within(&bytes, room)];
     }
@@ -107,10 +98,8 @@ fn field(value: &Value, room: usize) -> Vec<String> {
 /// `  00000010  75 73 65 72 3a 31                                |user:1|`
 fn dumped(offset: usize, bytes: &[u8]) -> String {
     let hexadecimal: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let letters: String = bytes
-        .iter()
-        .map(|byte| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' })
-        .collect();
+    let letter = |byte: &u8| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' };
+    let letters: String = bytes.iter().map(letter).collect();
     format!("  {offset:08x}  {:<47}  |{letters}|", hexadecimal.join(" "))
 }
 

@@ -6,9 +6,9 @@ use raft_node::model::Index;
 use raft_node::storage::StoredEntry;
 use serde::Serialize;
 
-use super::entry::{Content, KINDS};
-use super::{failed, note_live, open};
-use crate::cli::StatArgs;
+use super::entry::Content;
+use super::{note_live, open};
+use crate::cli::DirArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::log_time;
@@ -38,18 +38,17 @@ struct Kind {
     largest_bytes: u32,
 }
 
-pub(super) fn run(args: &StatArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run(args: &DirArgs, out: &mut Output) -> Result<Exit, CliError> {
     let inspection = open(&args.dir)?;
     let mut statistics =
         Statistics { v: VERSION, live: inspection.is_live(), ..Statistics::default() };
     let mut times = None;
-    let mut each = |entry: StoredEntry| {
+    inspection.entries(Index(0), Index(u64::MAX), &mut |entry| {
         let time = entry.header.time.0;
         times = Some((times.map_or(time, |(first, _)| first), time));
         statistics.add(&entry);
         true
-    };
-    inspection.entries(Index(0), Index(u64::MAX), &mut each).map_err(|error| failed(&error))?;
+    })?;
     if let Some((first, last)) = times {
         statistics.first_time = Some(output::wall_time(first));
         statistics.last_time = Some(output::wall_time(last));
@@ -77,7 +76,7 @@ impl Statistics {
         self.entries += 1;
         self.bytes += u64::from(entry.encoded_bytes);
         self.blocks += u64::from(entry.ends_block);
-        let kind = self.types.entry(Content::of(entry).kind).or_default();
+        let kind = self.types.entry(Content::of(entry, None).kind).or_default();
         kind.entries += 1;
         kind.bytes += u64::from(entry.encoded_bytes);
         kind.largest_bytes = kind.largest_bytes.max(entry.encoded_bytes);
@@ -105,7 +104,7 @@ impl Statistics {
         out.line("")?;
         let mut kinds: Vec<_> = self.types.iter().collect();
         kinds.sort_by_key(|(_, kind)| std::cmp::Reverse(kind.entries));
-        let mut table = Table::new(KINDS);
+        let mut table = Table::new(&["TYPE", ">ENTRIES", ">SHARE", ">BYTES", ">MEAN", ">LARGEST"]);
         for (name, kind) in kinds {
             let share = 100.0 * kind.entries as f64 / self.entries as f64;
             let cells = vec![

@@ -6,7 +6,7 @@ use raft_node::model::Index;
 
 use super::dump::{compare, print};
 use super::entry::Layout;
-use super::{failed, note_live, open};
+use super::{note_live, open};
 use crate::cli::TailArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -21,7 +21,7 @@ pub(super) fn run(args: &TailArgs, out: &mut Output) -> Result<Exit, CliError> {
         signals::end_is_success()?;
     }
     let inspection = open(&args.dir)?;
-    let range = inspection.range().map_err(|error| failed(&error))?;
+    let range = inspection.range()?;
     let layout = Layout::of(out, args.full);
     if !out.is_json() {
         out.line(layout.header())?;
@@ -37,7 +37,6 @@ pub(super) fn run(args: &TailArgs, out: &mut Output) -> Result<Exit, CliError> {
     }
     let mut seen = last;
     loop {
-        out.flush()?;
         out.pause(INTERVAL)?;
         // An inspection sees only the files that existed when it was opened.
         let inspection = open(&args.dir)?;

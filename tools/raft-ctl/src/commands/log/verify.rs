@@ -4,8 +4,8 @@ use raft_node::storage::{Corruption, Finding, SegmentSummary, TornTail, Verdict,
 use serde::Serialize;
 
 use super::ls::SegmentObject;
-use super::{failed, note_live, open};
-use crate::cli::VerifyArgs;
+use super::{Range, note_live, open};
+use crate::cli::DirArgs;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
@@ -15,88 +15,72 @@ struct VerifyObject<'a> {
     v: u32,
     verdict: &'static str,
     live: bool,
-    first: Option<u64>,
-    last: Option<u64>,
+    #[serde(flatten)]
+    range: Range,
     segments: Vec<SegmentObject<'a>>,
     findings: Vec<FindingObject>,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct FindingObject {
     kind: &'static str,
     file: Option<String>,
     offset: Option<u64>,
     bytes: Option<u64>,
-    first: Option<u64>,
-    last: Option<u64>,
+    #[serde(flatten)]
+    range: Range,
     message: String,
 }
 
-pub(super) fn run(args: &VerifyArgs, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run(args: &DirArgs, out: &mut Output) -> Result<Exit, CliError> {
     let inspection = open(&args.dir)?;
-    let verification = inspection.verify().map_err(|error| failed(&error))?;
+    let verification = inspection.verify()?;
+    let (verdict, exit) = match verification.verdict {
+        Verdict::Ok => ("ok", Exit::Done),
+        Verdict::Torn => ("torn", Exit::Done),
+        Verdict::Corrupt => ("corrupt", Exit::Corrupt),
+    };
+    let range = Range::of(verification.entries);
     if out.is_json() {
-        out.json(&object(&verification, inspection.is_live()))?;
+        out.json(&VerifyObject {
+            v: VERSION,
+            verdict,
+            live: inspection.is_live(),
+            range,
+            segments: verification.segments.iter().map(SegmentObject::from).collect(),
+            findings: verification.findings.iter().map(finding_object).collect(),
+        })?;
     } else {
         text(&verification, out)?;
-        note_live(&inspection, verification.entries.map(|entries| entries.1.0), out)?;
+        note_live(&inspection, range.last, out)?;
     }
-    Ok(match verification.verdict {
-        Verdict::Ok | Verdict::Torn => Exit::Done,
-        Verdict::Corrupt => Exit::Corrupt,
-    })
-}
-
-fn object(verification: &Verification, live: bool) -> VerifyObject<'_> {
-    VerifyObject {
-        v: VERSION,
-        verdict: verdict_name(verification.verdict),
-        live,
-        first: verification.entries.map(|entries| entries.0.0),
-        last: verification.entries.map(|entries| entries.1.0),
-        segments: verification.segments.iter().map(SegmentObject::from).collect(),
-        findings: verification.findings.iter().map(finding_object).collect(),
-    }
-}
-
-fn verdict_name(verdict: Verdict) -> &'static str {
-    match verdict {
-        Verdict::Ok => "ok",
-        Verdict::Torn => "torn",
-        Verdict::Corrupt => "corrupt",
-    }
+    Ok(exit)
 }
 
 fn finding_object(finding: &Finding) -> FindingObject {
-    let empty = FindingObject {
-        kind: "note",
-        file: None,
-        offset: None,
-        bytes: None,
-        first: None,
-        last: None,
-        message: String::new(),
-    };
     match finding {
         Finding::Torn(torn) => FindingObject {
             kind: "torn",
             file: Some(torn.segment.clone()),
             offset: Some(torn.offset),
             bytes: Some(torn.bytes),
-            first: torn.entries.map(|entries| entries.0.0),
-            last: torn.entries.map(|entries| entries.1.0),
+            range: Range::of(torn.entries),
             message: torn_text(torn),
         },
         Finding::Damage(damage) => FindingObject {
             kind: "corrupt",
             file: Some(damage.file.display().to_string()),
             offset: Some(damage.offset),
-            first: damage.entries.map(|entries| entries.0.0),
-            last: damage.entries.and_then(|entries| entries.1).map(|last| last.0),
+            bytes: None,
+            range: Range {
+                first: damage.entries.map(|(first, _)| first.0),
+                last: damage.entries.and_then(|(_, last)| Some(last?.0)),
+            },
             message: damage.what.clone(),
-            ..empty
         },
-        Finding::Note(note) => FindingObject { message: note.clone(), ..empty },
+        Finding::Note(note) => {
+            FindingObject { kind: "note", message: note.clone(), ..FindingObject::default() }
+        }
     }
 }
 

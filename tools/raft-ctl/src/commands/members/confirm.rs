@@ -2,8 +2,6 @@
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
-use raft_node::model::MemberInfo;
-
 use super::goal::Goal;
 use super::show::voters;
 use super::tolerated;
@@ -31,18 +29,11 @@ pub(super) fn ask(goal: &Goal<'_>, context: &Context) -> Result<(), CliError> {
 
 /// What the change takes away, if anything.
 fn loss(goal: &Goal<'_>) -> Option<String> {
-    let (before, after) = (tolerated(voters(goal.before())), tolerated(voters(goal.members())));
-    let stays =
-        |member: &&MemberInfo| goal.members().iter().any(|it| it.identity() == member.identity());
-    let gone: Vec<String> = goal
-        .before()
-        .iter()
-        .filter(|member| !stays(member))
-        .map(|member| format!("node {} at {} leaves for good", member.id, member.address))
-        .collect();
+    let (before, after) = (tolerated(voters(goal.before())), tolerated(voters(&goal.members)));
+    let gone = goal.gone().map(|it| format!("node {} at {} leaves for good", it.id, it.address));
     let fewer = (after < before).then(|| {
         format!("the cluster will tolerate the failure of {after} of its voters, not {before}")
     });
-    let all: Vec<String> = gone.into_iter().chain(fewer).collect();
+    let all: Vec<String> = gone.chain(fewer).collect();
     (!all.is_empty()).then(|| all.join("; "))
 }

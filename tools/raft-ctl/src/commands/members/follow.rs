@@ -34,20 +34,19 @@ pub(super) fn until_over(
     loop {
         let nodes = Nodes::ask_within(&all, MAX_ANSWER_TIME);
         if let Some(leader) = nodes.leader().filter(|it| it.configuration_index >= begun) {
-            match stage(goal, leader) {
-                Stage::Over => {
-                    progress.clear();
-                    return Ok(leader.configuration_index);
-                }
-                Stage::Replaced => {
-                    progress.clear();
-                    return Err(replaced());
-                }
-                Stage::UnderWay(text) => progress.say(text),
+            let configuration = &leader.configuration;
+            if !are_same(&configuration.goal(), &goal.members) {
+                let message = "another change of members has replaced this one";
+                return Err(CliError::new(Code::MembersChanged, message)
+                    .hint("`raft-ctl members ls` shows the present members"));
             }
+            let index = leader.configuration_index;
+            if are_same(configuration.members(), &goal.members) && leader.commit >= index {
+                return Ok(index);
+            }
+            progress.say(describe(leader));
         }
         if Instant::now() + INTERVAL >= deadline {
-            progress.clear();
             return Err(too_long(nodes.leader(), context));
         }
         thread::sleep(INTERVAL);
@@ -58,7 +57,7 @@ pub(super) fn until_over(
 fn with_members(goal: &Goal<'_>, context: &Context) -> Context {
     let mut all = context.clone();
     if !context.fixed {
-        let addresses = goal.members().iter().map(|member| &member.address);
+        let addresses = goal.members.iter().map(|member| &member.address);
         for endpoint in addresses.filter_map(|address| Endpoint::parse(address).ok()) {
             if all.endpoints.iter().all(|other| other.address != endpoint.address) {
                 all.endpoints.push(endpoint);
@@ -68,30 +67,16 @@ fn with_members(goal: &Goal<'_>, context: &Context) -> Context {
     all
 }
 
-enum Stage {
-    Over,
-    /// Another change has replaced this one.
-    Replaced,
-    UnderWay(String),
+/// Addresses don't count: a node that comes back at another address is recorded there.
+fn are_same(one: &[MemberInfo], other: &[MemberInfo]) -> bool {
+    let without_address = |member: &MemberInfo| (member.identity(), member.standing);
+    one.iter().map(without_address).eq(other.iter().map(without_address))
 }
 
-fn stage(goal: &Goal<'_>, leader: &StatusReply) -> Stage {
-    let configuration = &leader.configuration;
-    let wanted = |members: &[MemberInfo]| {
-        let same = |a: &MemberInfo, b: &MemberInfo| {
-            a.identity() == b.identity() && a.standing == b.standing
-        };
-        members.len() == goal.members().len()
-            && members.iter().zip(goal.members()).all(|(member, wanted)| same(member, wanted))
-    };
-    // Addresses may change meanwhile: a node that comes back at another address is recorded there.
-    if !wanted(&configuration.goal()) {
-        return Stage::Replaced;
-    }
-    if wanted(configuration.members()) && leader.commit >= leader.configuration_index {
-        return Stage::Over;
-    }
-    Stage::UnderWay(describe(leader))
+/// The last entry that the leader knows the member to hold, and how many it lacks.
+pub(super) fn lag(member: &MemberInfo, leader: &StatusReply) -> Option<(u64, u64)> {
+    let peer = leader.peers.iter().find(|peer| Some(peer.member) == member.identity())?;
+    (peer.matched.0 > 0).then(|| (peer.matched.0, leader.last.0.saturating_sub(peer.matched.0)))
 }
 
 /// What the change waits for, in a few words.
@@ -99,33 +84,15 @@ pub(super) fn describe(leader: &StatusReply) -> String {
     if leader.configuration.is_joint() {
         return "entries need a majority of the old and of the new voters".to_owned();
     }
-    let joining = leader
-        .configuration
-        .members()
-        .iter()
-        .filter(|member| member.standing == MemberRole::Joining);
-    let waits: Vec<String> = joining
-        .map(|member| {
-            let peer = leader.peers.iter().find(|peer| Some(peer.member) == member.identity());
-            match peer.filter(|peer| peer.matched > Index::ZERO) {
-                Some(peer) => {
-                    let behind = leader.last.0.saturating_sub(peer.matched.0);
-                    let behind = counted(behind, "entry", "entries");
-                    format!("node {} catches up: {behind} behind", member.id)
-                }
-                None => format!("node {} catches up: waiting to hear from it", member.id),
-            }
-        })
-        .collect();
-    match waits.is_empty() {
-        true => "waiting for a majority".to_owned(),
-        false => waits.join("; "),
-    }
-}
-
-fn replaced() -> CliError {
-    CliError::new(Code::MembersChanged, "another change of members has replaced this one")
-        .hint("`raft-ctl members ls` shows the present members")
+    let wait = |member: &MemberInfo| match lag(member, leader) {
+        Some((_, behind)) => {
+            format!("node {} catches up: {} behind", member.id, counted(behind, "entry", "entries"))
+        }
+        None => format!("node {} catches up: waiting to hear from it", member.id),
+    };
+    let members = leader.configuration.members().iter();
+    let waits: Vec<_> = members.filter(|it| it.standing == MemberRole::Joining).map(wait).collect();
+    if waits.is_empty() { "waiting for a majority".to_owned() } else { waits.join("; ") }
 }
 
 fn too_long(leader: Option<&StatusReply>, context: &Context) -> CliError {

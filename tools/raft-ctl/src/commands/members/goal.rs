@@ -1,7 +1,7 @@
 //! Computes the requested members from the present ones and the command line.
 
 use raft_node::config::Address;
-use raft_node::model::{ClusterId, Index, Member, MemberInfo, MemberRole, NodeId};
+use raft_node::model::{Index, Member, MemberInfo, MemberRole, NodeId};
 use raft_node::wire::StatusReply;
 
 use super::identify::{Found, identify};
@@ -11,97 +11,52 @@ use crate::commands::nodes::Nodes;
 use crate::context::Context;
 use crate::error::CliError;
 
-/// The members as the leader knows them.
-pub(super) struct View {
-    leader: StatusReply,
-}
-
-impl View {
-    pub(super) fn ask(context: &Context) -> Result<View, CliError> {
-        Ok(View { leader: Nodes::led(context)? })
-    }
-
-    pub(super) fn cluster(&self) -> Option<ClusterId> {
-        self.leader.cluster
-    }
-
-    pub(super) fn feature_level(&self) -> u32 {
-        self.leader.feature_level
-    }
-
-    /// The members, or the future ones if a change is in progress.
-    pub(super) fn members(&self) -> Vec<MemberInfo> {
-        self.leader.configuration.goal()
-    }
-
-    /// The member at this address, if the leader is connected to it.
-    pub(super) fn connected_at(&self, address: &Address) -> Option<Member> {
-        let members =
-            self.members().into_iter().filter(|member| member.address == address.to_string());
-        let peers = || self.leader.peers.iter().filter(|peer| peer.connected);
-        members
-            .filter_map(|member| member.identity())
-            .find(|it| peers().any(|peer| peer.member == *it))
-    }
-}
-
 /// The requested members.
 pub(super) struct Goal<'a> {
-    view: &'a View,
+    leader: StatusReply,
     context: &'a Context,
-    members: Vec<MemberInfo>,
-    notes: Vec<String>,
+    /// Ordered by node.
+    pub(super) members: Vec<MemberInfo>,
+    pub(super) notes: Vec<String>,
 }
 
 impl<'a> Goal<'a> {
-    pub(super) fn new(view: &'a View, context: &'a Context) -> Goal<'a> {
-        Goal { view, context, members: view.members(), notes: Vec::new() }
+    /// Begins with the present members, or the future ones if a change is in progress.
+    pub(super) fn ask(context: &'a Context) -> Result<Goal<'a>, CliError> {
+        let leader = Nodes::led(context)?;
+        Ok(Goal { members: leader.configuration.goal(), leader, context, notes: Vec::new() })
     }
 
     /// The present members.
     pub(super) fn before(&self) -> &[MemberInfo] {
-        self.view.leader.configuration.members()
+        self.leader.configuration.members()
     }
 
-    /// The requested members, ordered by node.
-    pub(super) fn members(&self) -> &[MemberInfo] {
-        &self.members
-    }
-
-    pub(super) fn notes(&self) -> &[String] {
-        &self.notes
+    /// The present members that aren't among the requested ones.
+    pub(super) fn gone(&self) -> impl Iterator<Item = &MemberInfo> {
+        let stays =
+            |old: &MemberInfo| self.members.iter().any(|it| it.identity() == old.identity());
+        self.before().iter().filter(move |old| !stays(old))
     }
 
     /// The index of the configuration that this one is based on.
     pub(super) fn expected(&self) -> Index {
-        self.view.leader.configuration_index
+        self.leader.configuration_index
     }
 
     /// Whether the present members are the requested ones.
     pub(super) fn is_reached(&self) -> bool {
-        self.before() == self.members && self.view.leader.commit >= self.expected()
+        self.before() == self.members && self.leader.commit >= self.expected()
     }
 
     /// Whether the change in progress leads to the requested members.
     pub(super) fn is_under_way(&self) -> bool {
-        self.view.members() == self.members
+        self.leader.configuration.goal() == self.members
     }
 
     pub(super) fn add(&mut self, nodes: &[String], learner_only: bool) -> Result<(), CliError> {
         let role = if learner_only { MemberRole::Learner } else { MemberRole::Voter };
-        for name in nodes {
-            let found = self.new_node(name)?;
-            self.add_found(found, role)?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn promote(&mut self, nodes: &[String]) -> Result<(), CliError> {
-        self.set_role(nodes, MemberRole::Voter)
-    }
-
-    pub(super) fn demote(&mut self, nodes: &[String]) -> Result<(), CliError> {
-        self.set_role(nodes, MemberRole::Learner)
+        nodes.iter().try_for_each(|name| self.add_found(self.new_node(name)?, role))
     }
 
     pub(super) fn remove(&mut self, nodes: &[String]) -> Result<(), CliError> {
@@ -127,13 +82,11 @@ impl<'a> Goal<'a> {
                 addresses
             }
         };
-        let found = identify(&addresses, self.view, self.context)?;
+        let found = identify(&addresses, &self.leader, self.context)?;
         if found.member.id != id {
-            return Err(CliError::new(
-                Code::WrongCluster,
-                format!("node {} answers at {}, not node {id}", found.member.id, found.address),
-            )
-            .hint(format!(
+            let (other, address) = (found.member.id, found.address);
+            let message = format!("node {other} answers at {address}, not node {id}");
+            return Err(CliError::new(Code::WrongCluster, message).hint(format!(
                 "start the new node as node {id}, or use `members add` and `members rm`; nothing \
                  was changed"
             )));
@@ -161,17 +114,14 @@ impl<'a> Goal<'a> {
                             .hint("nothing was changed"));
                     }
                     Some(member) => self.put(MemberInfo { standing, ..member.clone() }),
-                    None => {
-                        let found = self.new_node(name)?;
-                        self.add_found(found, standing)?;
-                    }
+                    None => self.add_found(self.new_node(name)?, standing)?,
                 }
             }
         }
         Ok(())
     }
 
-    fn set_role(&mut self, nodes: &[String], role: MemberRole) -> Result<(), CliError> {
+    pub(super) fn set_role(&mut self, nodes: &[String], role: MemberRole) -> Result<(), CliError> {
         for name in nodes {
             let id = self.member(name)?;
             self.members.iter_mut().filter(|member| member.id == id).for_each(|member| {
@@ -181,7 +131,6 @@ impl<'a> Goal<'a> {
         Ok(())
     }
 
-    /// Adds a new node as a member.
     fn add_found(&mut self, found: Found, standing: MemberRole) -> Result<(), CliError> {
         let Member { id, incarnation } = found.member;
         self.notes.extend(found.note);
@@ -189,8 +138,7 @@ impl<'a> Goal<'a> {
             Some(member) if member.incarnation == Some(incarnation) => {
                 // The node was added before. If it votes already, it stays a voter.
                 let standing = standing.max(member.standing);
-                let member = MemberInfo { standing, ..member.clone() };
-                self.put(member);
+                self.put(MemberInfo { standing, ..member.clone() });
             }
             Some(_) => {
                 let message =
@@ -222,7 +170,7 @@ impl<'a> Goal<'a> {
         let config = self.context.config.as_ref();
         let listed = config.and_then(|config| config.node(name)).map(|node| node.address());
         let address = listed.map_or_else(|| address(name), Ok)?;
-        identify(&[address], self.view, self.context)
+        identify(&[address], &self.leader, self.context)
     }
 
     /// The number of the node with this name, if there is one.
@@ -238,7 +186,7 @@ impl<'a> Goal<'a> {
         if self.before().iter().any(|info| info.id == id) {
             return Some(id);
         }
-        let removed = self.view.leader.configuration.removed();
+        let removed = self.leader.configuration.removed();
         removed.iter().find(|member| member.id == id)?;
         self.notes.push(format!("node {id} was removed before"));
         Some(id)
@@ -246,24 +194,20 @@ impl<'a> Goal<'a> {
 
     /// The member with this name or address.
     fn member(&self, name: &str) -> Result<NodeId, CliError> {
-        let known =
-            self.known(name).filter(|id| self.members.iter().any(|member| member.id == *id));
-        let there =
-            || self.members.iter().find(|member| member.address == name).map(|member| member.id);
-        known.or_else(there).ok_or_else(|| {
-            CliError::usage(format!("{name} isn't a member of the cluster")).hint(format!(
-                "its members are {}; nothing was changed",
-                members_text(&self.members)
-            ))
+        let known = self.known(name);
+        let member = self.members.iter().find(|member| Some(member.id) == known);
+        let member = member.or_else(|| self.members.iter().find(|member| member.address == name));
+        member.map(|member| member.id).ok_or_else(|| {
+            let members = members_text(&self.members);
+            CliError::usage(format!("{name} isn't a member of the cluster"))
+                .hint(format!("its members are {members}; nothing was changed"))
         })
     }
 }
 
 fn address(text: &str) -> Result<Address, CliError> {
     text.parse().map_err(|reason| {
-        CliError::usage(format!(
-            "{text} isn't a node of the configuration, and an address {reason}"
-        ))
-        .hint("nothing was changed")
+        let message = format!("{text} isn't a node of the configuration, and an address {reason}");
+        CliError::usage(message).hint("nothing was changed")
     })
 }

@@ -3,12 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{AttemptResult, Client, Endpoint, Failure, Options, Reason, ask_each};
+use raft_node::client::{AttemptResult, Client, Endpoint, Failure, Reason, ask_each};
 use raft_node::config::Address;
 use raft_node::model::{Member, MemberInfo};
 use raft_node::wire::{HelloRefusal, StatusReply};
 
-use super::goal::View;
 use crate::codes::Code;
 use crate::commands::nodes::INTERVAL;
 use crate::context::Context;
@@ -31,46 +30,51 @@ pub(super) struct Found {
 /// yet.
 pub(super) fn identify(
     addresses: &[Address],
-    view: &View,
+    leader: &StatusReply,
     context: &Context,
 ) -> Result<Found, CliError> {
     let endpoint =
         |address: &Address| Endpoint { node: None, label: None, address: address.clone() };
-    let options = Options {
-        endpoints: addresses.iter().map(endpoint).collect(),
-        fixed: true,
-        patient: false,
-        ..context.options()
-    };
+    let mut options = context.options();
+    options.endpoints = addresses.iter().map(endpoint).collect();
     let deadline = Instant::now() + context.timeout();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let timeout = left.min(MAX_ANSWER_TIME).max(INTERVAL);
-        let (options, mut failed) = (Options { timeout, ..options.clone() }, Vec::new());
+        options.timeout = left.clamp(INTERVAL, MAX_ANSWER_TIME);
+        let mut failed = Vec::new();
         let ask = |client: &mut Client| Ok((client.status()?, client.node_feature_level()));
         for (endpoint, answer) in ask_each(&options, &context.access, ask) {
             match answer {
-                Ok((status, Some(level))) if level < view.feature_level() => {
-                    return Err(too_old(&status, level, view));
+                Ok((status, Some(level))) if level < leader.feature_level => {
+                    return Err(too_old(&status, level, leader));
                 }
-                Ok((status, _)) => return found(&endpoint.address, &status, view),
+                Ok((status, _)) => return found(&endpoint.address, &status, leader),
                 Err(failure) => failed.push((endpoint, failure)),
             }
         }
         // A node that was added learns the tokens only as it catches up. The leader knows who it is.
         for (endpoint, _) in failed.iter().filter(|(_, failure)| is_unauthenticated(failure)) {
-            if let Some(member) = view.connected_at(&endpoint.address) {
+            if let Some(member) = connected_at(&endpoint.address, leader) {
                 return Ok(Found { member, address: endpoint.address.clone(), note: None });
             }
         }
         let may_come = failed.iter().all(|(_, failure)| is_absent(failure));
         if !may_come || Instant::now() + INTERVAL >= deadline {
-            return Err(missing(addresses, &failed, view));
+            return Err(missing(addresses, &failed, leader));
         }
         let asked: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         log::info!("waiting for the new node to answer at {}", asked.join(" or "));
         thread::sleep(INTERVAL);
     }
+}
+
+/// The member at this address, if the leader is connected to it.
+fn connected_at(address: &Address, leader: &StatusReply) -> Option<Member> {
+    let is_connected =
+        |it: &Member| leader.peers.iter().any(|peer| peer.connected && peer.member == *it);
+    let members = leader.configuration.goal().into_iter();
+    let there = members.filter(|member| member.address == address.to_string());
+    there.filter_map(|member| member.identity()).find(is_connected)
 }
 
 /// Whether the node may still start. A node that refuses will keep refusing.
@@ -89,7 +93,11 @@ fn is_unauthenticated(failure: &Failure) -> bool {
     matches!(refused.reason, Reason::Door { code: HelloRefusal::AUTHENTICATION, .. })
 }
 
-fn missing(addresses: &[Address], failed: &[(Endpoint, Failure)], view: &View) -> CliError {
+fn missing(
+    addresses: &[Address],
+    failed: &[(Endpoint, Failure)],
+    leader: &StatusReply,
+) -> CliError {
     let line =
         |(endpoint, failure): &(Endpoint, Failure)| format!("{endpoint}  {}", one_reason(failure));
     if let Some(refusing) = failed.iter().find(|(_, failure)| !is_absent(failure)) {
@@ -104,45 +112,40 @@ fn missing(addresses: &[Address], failed: &[(Endpoint, Failure)], view: &View) -
         };
         return CliError::new(Code::CannotConnect, message).hint(hint);
     }
-    let failed: Vec<String> = failed.iter().map(line).collect();
-    let message = match failed.as_slice() {
-        [one] => format!("the new node doesn't answer: {one}"),
-        _ => "the new node doesn't answer".to_owned(),
+    let error = |message| CliError::new(Code::CannotConnect, message);
+    let error = match failed {
+        [one] => error(format!("the new node doesn't answer: {}", line(one))),
+        _ => error("the new node doesn't answer".to_owned()).details(failed.iter().map(line)),
     };
-    let details = if failed.len() > 1 { failed } else { Vec::new() };
-    CliError::new(Code::CannotConnect, message)
-        .details(details)
-        .hint(what_to_start(addresses, view))
+    error.hint(what_to_start(addresses, leader))
 }
 
 /// What to do about a new node that doesn't answer.
-fn what_to_start(addresses: &[Address], view: &View) -> String {
+fn what_to_start(addresses: &[Address], leader: &StatusReply) -> String {
     let is_asked =
         |member: &MemberInfo| addresses.iter().any(|asked| asked.to_string() == member.address);
-    match view.members().into_iter().find(is_asked) {
+    match leader.configuration.goal().into_iter().find(is_asked) {
         Some(MemberInfo { id, address, .. }) => format!(
             "node {id} was added at {address} before: start it again, with its present directory, \
              and the change continues; nothing was changed now"
         ),
-        None => {
-            "start it first, with an empty directory: raft -c raft.ini -n N --join; nothing was \
-                 changed"
-                .to_owned()
-        }
+        None => "start it first, with an empty directory: raft -c raft.ini -n N --join; nothing \
+                 was changed"
+            .to_owned(),
     }
 }
 
 /// The node would be refused by all members, or stop at an entry that it can't read.
-fn too_old(status: &StatusReply, level: u32, view: &View) -> CliError {
-    let (id, needed) = (status.node.id, view.feature_level());
+fn too_old(status: &StatusReply, level: u32, leader: &StatusReply) -> CliError {
+    let (id, needed) = (status.node.id, leader.feature_level);
     let message = format!("node {id} supports feature level {level}, and the cluster has {needed}");
     CliError::new(Code::Unsupported, message)
         .hint("start the node with the version that the members run; nothing was changed")
 }
 
-fn found(asked: &Address, status: &StatusReply, view: &View) -> Result<Found, CliError> {
+fn found(asked: &Address, status: &StatusReply, leader: &StatusReply) -> Result<Found, CliError> {
     let id = status.node.id;
-    if let Some(other) = status.cluster.filter(|cluster| Some(*cluster) != view.cluster()) {
+    if let Some(other) = status.cluster.filter(|cluster| Some(*cluster) != leader.cluster) {
         let message = format!("node {id} at {asked} is a member of another cluster, {other}");
         return Err(CliError::new(Code::WrongCluster, message).hint(
             "give it an empty data directory and start it with --join; nothing was changed",

@@ -7,9 +7,9 @@ mod identify;
 mod ls;
 mod show;
 
-use raft_node::model::{Configuration, Index};
+use raft_node::model::{Configuration, MemberRole};
 
-use self::goal::{Goal, View};
+use self::goal::Goal;
 use self::show::Outcome;
 use crate::cli::{ChangeOptions, MembersCommand};
 use crate::context::Context;
@@ -23,62 +23,46 @@ pub(super) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    type Change<'a> = dyn Fn(&mut Goal<'_>) -> Result<(), CliError> + 'a;
-    let (options, change): (&ChangeOptions, Box<Change<'_>>) = match command {
-        MembersCommand::Ls => return ls::run(context, out),
-        MembersCommand::Add(args) => {
-            (&args.options, Box::new(|goal| goal.add(&args.nodes, args.learner_only)))
-        }
-        MembersCommand::Promote(args) => {
-            (&args.options, Box::new(|goal| goal.promote(&args.nodes)))
-        }
-        MembersCommand::Demote(args) => (&args.options, Box::new(|goal| goal.demote(&args.nodes))),
-        MembersCommand::Remove(args) => (&args.options, Box::new(|goal| goal.remove(&args.nodes))),
-        MembersCommand::Replace(args) => {
-            (&args.options, Box::new(|goal| goal.replace(&args.member, args.with.as_deref())))
-        }
-        MembersCommand::Set(args) => {
-            (&args.options, Box::new(|goal| goal.set(&args.voters, &args.learners)))
-        }
+    if let MembersCommand::Ls = command {
+        return ls::run(context, out);
+    }
+    let mut goal = Goal::ask(context)?;
+    let (options, requested) = match command {
+        MembersCommand::Ls => unreachable!("it changes nothing"),
+        MembersCommand::Add(it) => (&it.options, goal.add(&it.nodes, it.learner_only)),
+        MembersCommand::Promote(it) => (&it.options, goal.set_role(&it.nodes, MemberRole::Voter)),
+        MembersCommand::Demote(it) => (&it.options, goal.set_role(&it.nodes, MemberRole::Learner)),
+        MembersCommand::Remove(it) => (&it.options, goal.remove(&it.nodes)),
+        MembersCommand::Replace(it) => (&it.options, goal.replace(&it.member, it.with.as_deref())),
+        MembersCommand::Set(it) => (&it.options, goal.set(&it.voters, &it.learners)),
     };
-    let view = View::ask(context)?;
-    let mut goal = Goal::new(&view, context);
-    change(&mut goal)?;
-    carry_out(&goal, options, context, out)
+    requested?;
+    show::change(&goal, carry_out(&goal, options, context)?, out)?;
+    Ok(Exit::Done)
 }
 
 fn carry_out(
     goal: &Goal<'_>,
     options: &ChangeOptions,
     context: &Context,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
+) -> Result<Outcome, CliError> {
     if context.global.dry_run {
-        show::change(goal, Outcome::Planned, out)?;
-        return Ok(Exit::Done);
+        return Ok(Outcome::Planned);
     }
     if goal.is_reached() {
-        show::change(goal, Outcome::NothingToDo, out)?;
-        return Ok(Exit::Done);
+        return Ok(Outcome::NothingToDo);
     }
     confirm::ask(goal, context)?;
-    let index = match goal.is_under_way() {
-        true => goal.expected(),
-        false => begin(goal, context)?,
-    };
-    let outcome = match options.no_wait {
-        true => Outcome::Begun(index),
-        false => Outcome::Done(follow::until_over(goal, index, context)?),
-    };
-    show::change(goal, outcome, out)?;
-    Ok(Exit::Done)
-}
-
-/// Requests the change. Returns the index of its first configuration.
-fn begin(goal: &Goal<'_>, context: &Context) -> Result<Index, CliError> {
-    let members = Configuration::new(goal.members().to_vec());
-    let changed = context.client().change_members(goal.expected(), members);
-    changed.map_err(|failure| explain::failed(&failure, context))
+    let mut index = goal.expected();
+    if !goal.is_under_way() {
+        let members = Configuration::new(goal.members.clone());
+        let begun = context.client().change_members(index, members);
+        index = begun.map_err(|failure| explain::failed(&failure, context))?;
+    }
+    match options.no_wait {
+        true => Ok(Outcome::Begun(index)),
+        false => follow::until_over(goal, index, context).map(Outcome::Done),
+    }
 }
 
 /// How many of this many voters may fail while the others still have a majority.

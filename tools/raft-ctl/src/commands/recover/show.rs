@@ -5,19 +5,10 @@ use super::survivor::{MemberRecord, Survivor};
 use crate::cli::PlanArgs;
 use crate::error::CliError;
 use crate::log_time;
-use crate::output::{self, Align, BAD, BOLD, Column, GOOD, Output, Table, WARN, styled};
+use crate::output::{self, BAD, BOLD, GOOD, Output, Table, WARN, styled};
 
-const COLUMNS: &[Column] = &[
-    ("NODE", Align::Left),
-    ("ADDRESS", Align::Left),
-    ("LAST ENTRY", Align::Right),
-    ("LOG TIME", Align::Left),
-    ("SNAPSHOT", Align::Right),
-    ("TERM", Align::Right),
-    ("VOTE", Align::Right),
-    ("STARTS", Align::Right),
-    ("", Align::Left),
-];
+const COLUMNS: &[&str] =
+    &["NODE", "ADDRESS", ">LAST ENTRY", "LOG TIME", ">SNAPSHOT", ">TERM", ">VOTE", ">STARTS", ""];
 
 pub(super) fn survivor(one: &Survivor, out: &mut Output) -> Result<(), CliError> {
     out.line(styled(BOLD, format!("node {}", one.node)))?;

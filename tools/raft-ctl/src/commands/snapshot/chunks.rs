@@ -5,15 +5,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_node::client::{Client, Options};
+use raft_node::client::Client;
 use raft_node::model::SnapshotId;
 
+use super::file::Unfinished;
 use super::kept::{Kept, Source};
 use crate::codes::Code;
+use crate::commands::nodes;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain;
 use crate::output;
+use crate::progress::Progress;
 
 /// How long no data may arrive, unless `--timeout` is given.
 const USUAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,8 +24,7 @@ const USUAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after all nodes have failed.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Reads a snapshot from the nodes that keep it.
-pub(super) struct Chunks<'a> {
+struct Chunks<'a> {
     context: &'a Context,
     id: SnapshotId,
     /// The nodes to read from, beginning with the present one.
@@ -32,47 +34,49 @@ pub(super) struct Chunks<'a> {
     /// Nodes that no longer keep the snapshot.
     left_out: Vec<Source>,
     offset: u64,
-    /// The nodes that sent bytes, in order of their first ones.
-    given: Vec<Source>,
 }
 
-impl<'a> Chunks<'a> {
-    /// Reads from the first of `sources`, which has at least one, and from the others if that fails.
-    pub(super) fn new(context: &'a Context, id: SnapshotId, sources: Vec<Source>) -> Chunks<'a> {
-        let client = client_of(&sources[0], context);
-        let sources = VecDeque::from(sources);
-        Chunks { context, id, sources, client, left_out: Vec::new(), offset: 0, given: Vec::new() }
-    }
-
-    /// How many bytes have arrived.
-    pub(super) fn offset(&self) -> u64 {
-        self.offset
-    }
-
-    /// The node that is read from.
-    pub(super) fn source(&self) -> &Source {
-        &self.sources[0]
-    }
-
-    /// The nodes that sent bytes.
-    pub(super) fn given(&self) -> &[Source] {
-        &self.given
-    }
-
-    /// The next bytes, or `None` at the end. When a node fails, it continues at another node or
-    /// retries the same one, until no data has arrived for `--timeout`.
-    pub(super) fn next(&mut self) -> Result<Option<Bytes>, CliError> {
-        if self.offset >= self.id.bytes {
-            return Ok(None);
+/// Copies a snapshot from the first of `sources`, which has at least one, and from the others if
+/// that fails. Returns the nodes that sent bytes, in order of their first ones.
+pub(super) fn copy(
+    id: SnapshotId,
+    sources: Vec<Source>,
+    file: &mut Unfinished,
+    context: &Context,
+) -> Result<Vec<Source>, CliError> {
+    let (client, sources) = (client_of(&sources[0], context), sources.into());
+    let mut chunks = Chunks { context, id, sources, client, left_out: Vec::new(), offset: 0 };
+    let mut progress = Progress::bytes(id.bytes);
+    let mut given: Vec<Source> = Vec::new();
+    while chunks.offset < id.bytes {
+        let (chunk, source) = (chunks.next()?, &chunks.sources[0]);
+        if chunk.len() as u64 > id.bytes - chunks.offset {
+            let message = format!("{} sent more bytes than the snapshot has", source.name);
+            return Err(CliError::new(Code::Corrupt, message)
+                .hint("raft-ctl and the nodes may be of different versions; nothing was written"));
         }
-        let deadline = Instant::now() + stall(self.context);
+        if given.iter().all(|given| given.endpoint != source.endpoint) {
+            given.push(source.clone());
+        }
+        file.write(&chunk)?;
+        chunks.offset += chunk.len() as u64;
+        progress.set(chunks.offset);
+        progress.say(format!("from {}", source.name));
+    }
+    Ok(given)
+}
+
+impl Chunks<'_> {
+    /// The bytes at the offset. When a node fails, it continues at another node or retries the same
+    /// one, until no data has arrived for `--timeout`.
+    fn next(&mut self) -> Result<Bytes, CliError> {
+        let deadline = Instant::now() + self.context.timeout_or(USUAL_TIMEOUT);
         let mut in_vain = 0;
         loop {
-            let failure = match self.client.snapshot_chunk(self.id, self.offset) {
-                Ok(chunk) => return self.took(chunk).map(Some),
-                Err(failure) => failure,
+            let failed = match self.client.snapshot_chunk(self.id, self.offset) {
+                Ok(chunk) => return Ok(chunk),
+                Err(failure) => explain::failed(&failure, self.context),
             };
-            let failed = explain::failed(&failure, self.context);
             if self.turn_from(failed.code()) {
                 in_vain += 1;
             }
@@ -80,22 +84,8 @@ impl<'a> Chunks<'a> {
                 in_vain = 0;
                 self.look_again(failed, deadline)?;
             }
-            self.client = client_of(self.source(), self.context);
+            self.client = client_of(&self.sources[0], self.context);
         }
-    }
-
-    fn took(&mut self, chunk: Bytes) -> Result<Bytes, CliError> {
-        let bytes = chunk.len() as u64;
-        if bytes > self.id.bytes - self.offset {
-            let message = format!("{} sent more bytes than the snapshot has", self.source().name());
-            return Err(CliError::new(Code::Corrupt, message)
-                .hint("raft-ctl and the nodes may be of different versions; nothing was written"));
-        }
-        if self.given.iter().all(|given| given.endpoint != self.source().endpoint) {
-            self.given.push(self.source().clone());
-        }
-        self.offset += bytes;
-        Ok(chunk)
     }
 
     /// Moves on from a node that has failed to the next one. `false` if the node isn't tried again,
@@ -119,10 +109,7 @@ impl<'a> Chunks<'a> {
             // If no node answers, the previous list stays.
             if let Ok(kept) = Kept::ask(self.context) {
                 let mut found = kept.sources(self.id);
-                let is_out = |source: &Source| {
-                    self.left_out.iter().any(|out| out.endpoint == source.endpoint)
-                };
-                found.retain(|source| !is_out(source));
+                found.retain(|it| self.left_out.iter().all(|out| out.endpoint != it.endpoint));
                 if !found.is_empty() {
                     self.sources = found.into();
                 }
@@ -142,7 +129,7 @@ impl<'a> Chunks<'a> {
     fn gone(&self) -> CliError {
         let message = format!(
             "{} deleted snapshot {} while it was being read, and no other node keeps it",
-            self.left_out.last().map_or_else(|| "the node".to_owned(), Source::name),
+            self.left_out.last().map_or("the node", |source| &source.name),
             super::object::name(self.id)
         );
         CliError::new(Code::SnapshotGone, message)
@@ -156,18 +143,7 @@ impl<'a> Chunks<'a> {
     }
 }
 
-fn stall(context: &Context) -> Duration {
-    context.timeout_or(USUAL_TIMEOUT)
-}
-
 /// A client for one node. It gets only a part of the time, which leaves some for the others.
 fn client_of(source: &Source, context: &Context) -> Client {
-    let options = Options {
-        endpoints: vec![source.endpoint.clone()],
-        fixed: true,
-        patient: false,
-        timeout: stall(context) / 3,
-        ..context.options()
-    };
-    Client::with(options.with(&context.access))
+    nodes::client_of(&source.endpoint, context.timeout_or(USUAL_TIMEOUT) / 3, context)
 }

@@ -15,7 +15,6 @@ use signal_hook::low_level::emulate_default_handler;
 
 use crate::cli::SaveArgs;
 use crate::codes::Code;
-use crate::commands::log::failed;
 use crate::error::CliError;
 use crate::signals;
 
@@ -47,11 +46,9 @@ impl Target {
         }
         let above = path.parent().filter(|above| !above.as_os_str().is_empty());
         let directory = above.unwrap_or(Path::new(".")).to_owned();
-        let inside = fs::metadata(&directory)
-            .map_err(|error| CliError::file(&directory, "written to", &error))?;
-        if !inside.is_dir() {
-            let error = io::Error::from(io::ErrorKind::NotADirectory);
-            return Err(CliError::file(&directory, "written to", &error));
+        let unwritable = |error: io::Error| CliError::file(&directory, "written to", &error);
+        if !fs::metadata(&directory).map_err(unwritable)?.is_dir() {
+            return Err(unwritable(io::ErrorKind::NotADirectory.into()));
         }
         match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -79,11 +76,10 @@ impl Unfinished {
         let path = PathBuf::from(name);
         end_without(&path)?;
         // Containers reuse process ids soon: a file with this name was left by a killed process.
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(CliError::file(&path, "removed", &error));
-            }
-            _ => {}
+        if let Err(error) = fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(CliError::file(&path, "removed", &error));
         }
         // Readable by owner and group only, like the files of a node.
         let mut options = File::options();
@@ -101,15 +97,11 @@ impl Unfinished {
 
     /// Syncs the file and reads it back, past the page cache: every byte must be that of `id`.
     pub(super) fn verify(&self, id: SnapshotId, from: &str) -> Result<(), CliError> {
-        let read = |error: &io::Error| CliError::file(&self.path, "synced", error);
-        self.file.sync_all().map_err(|error| read(&error))?;
+        self.file.sync_all().map_err(|error| CliError::file(&self.path, "synced", &error))?;
         // If the cache can't be dropped, this reads from memory.
         let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
-        let opened = SnapshotFile::open(&RealDisk, &self.path).map_err(|error| failed(&error))?;
-        let checked = match opened {
-            Ok(found) if found.id() == id => {
-                found.read(&mut |_| Ok(())).map_err(|error| failed(&error))?
-            }
+        let checked = match SnapshotFile::open(&RealDisk, &self.path)? {
+            Ok(found) if found.id() == id => found.read(&mut |_| Ok(()))?,
             Ok(found) => return Err(unlike(id, from, &format!("it is {}", described(found.id())))),
             Err(fault) => Err(fault),
         };
@@ -123,12 +115,10 @@ impl Unfinished {
             true => fs::rename(&self.path, path),
             false => rename_unless_there(&self.path, path),
         };
-        match renamed {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                return Err(exists(path));
-            }
-            renamed => renamed.map_err(|error| CliError::file(path, "given its name", &error))?,
-        }
+        renamed.map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => exists(path),
+            _ => CliError::file(path, "given its name", &error),
+        })?;
         self.named = true;
         let synced = File::open(directory).and_then(|directory| directory.sync_all());
         synced.map_err(|error| {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_node::client::Endpoint;
-use raft_node::model::{Index, NodeId, SnapshotId};
+use raft_node::model::{Index, SnapshotId};
 use raft_node::wire::KeptSnapshot;
 
 use crate::commands::nodes::{Node, Nodes};
@@ -14,7 +14,7 @@ use crate::explain::{self, one_reason};
 
 /// The snapshots of all nodes.
 pub(super) struct Kept {
-    pub(super) nodes: Nodes,
+    nodes: Nodes,
     /// The snapshots of each node, or why it didn't answer, in the order of the nodes.
     answers: Vec<Result<Vec<KeptSnapshot>, String>>,
 }
@@ -22,22 +22,15 @@ pub(super) struct Kept {
 /// A node that keeps a snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
-    pub(super) id: Option<NodeId>,
+    pub(super) id: Option<u16>,
+    pub(super) name: String,
     pub(super) endpoint: Endpoint,
-}
-
-impl Source {
-    /// `node 3`, or its address if the number isn't known.
-    pub(super) fn name(&self) -> String {
-        self.id.map_or_else(|| self.endpoint.address.to_string(), |id| format!("node {id}"))
-    }
 }
 
 impl Kept {
     /// Asks the nodes. Fails if none answers, or if they only refuse because the user isn't an admin.
     pub(super) fn ask(context: &Context) -> Result<Kept, CliError> {
-        let nodes = Nodes::ask(context);
-        nodes.require_any()?;
+        let nodes = Nodes::answering(context)?;
         let asked = nodes.ask_further(context, |client| client.snapshots());
         let answers = || asked.iter().flatten();
         let mut failures = answers().filter_map(|answer| answer.as_ref().err());
@@ -46,25 +39,17 @@ impl Kept {
         {
             return Err(explain::failed(denied, context));
         }
-        let answers = nodes
-            .nodes
-            .iter()
-            .zip(asked)
-            .map(|(node, answer)| match answer {
-                Some(answer) => answer.map_err(|failure| one_reason(&failure)),
-                None => Err(node.reason().unwrap_or_default()),
-            })
-            .collect();
-        Ok(Kept { nodes, answers })
+        let answers = nodes.nodes.iter().zip(asked).map(|(node, answer)| match answer {
+            Some(answer) => answer.map_err(|failure| one_reason(&failure)),
+            None => Err(node.reason().unwrap_or_default()),
+        });
+        Ok(Kept { answers: answers.collect(), nodes })
     }
 
     /// Each node with its snapshots, or why it didn't answer.
     pub(super) fn by_node(&self) -> impl Iterator<Item = (&Node, Result<&[KeptSnapshot], &str>)> {
-        let answers = self.answers.iter();
-        self.nodes.nodes.iter().zip(answers.map(|answer| match answer {
-            Ok(kept) => Ok(kept.as_slice()),
-            Err(reason) => Err(reason.as_str()),
-        }))
+        let answers = self.answers.iter().map(|it| it.as_deref().map_err(String::as_str));
+        self.nodes.nodes.iter().zip(answers)
     }
 
     /// Each snapshot with the node that keeps it.
@@ -80,8 +65,9 @@ impl Kept {
         let keeps = self.all().filter(|(_, snapshot)| snapshot.id == id);
         let mut nodes: Vec<&Node> = keeps.map(|(node, _)| node).collect();
         nodes.sort_by_key(|node| node.id() != leader);
-        let source = |node: &&Node| Source { id: node.id(), endpoint: node.endpoint.clone() };
-        nodes.iter().map(source).collect()
+        let source =
+            |it: &Node| Source { id: it.number(), name: it.name(), endpoint: it.endpoint.clone() };
+        nodes.into_iter().map(source).collect()
     }
 
     /// Whether all snapshots of the same entry are equal, or `None` if no two are of the same entry;

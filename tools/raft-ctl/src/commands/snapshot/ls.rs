@@ -13,17 +13,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::log_time;
-use crate::output::{self, Align, BAD, Column, Output, Seconds, Table, VERSION, styled};
-
-const COLUMNS: &[Column] = &[
-    ("NODE", Align::Left),
-    ("INDEX", Align::Right),
-    ("TERM", Align::Right),
-    ("AGE", Align::Right),
-    ("SIZE", Align::Right),
-    ("HASH", Align::Left),
-    ("", Align::Left),
-];
+use crate::output::{self, BAD, Output, Seconds, Table, VERSION, styled};
 
 /// How many digits of a hash are shown.
 const HASH_DIGITS: usize = 12;
@@ -58,9 +48,20 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     let kept = Kept::ask(context)?;
     let (agree, differing) = kept.compare();
     if out.is_json() {
-        let nodes =
-            kept.by_node().map(|(node, told)| object(node, told, &kept, &differing)).collect();
-        out.json(&Listing { v: VERSION, agree, nodes })?;
+        let snapshot = |snapshot: &KeptSnapshot| KeptObject {
+            snapshot: SnapshotObject::new(snapshot.id, snapshot.log_time),
+            age_seconds: Seconds(kept.age(snapshot)),
+            differs: differing.contains(&snapshot.id.last.index),
+        };
+        let nodes = kept.by_node().map(|(node, told)| NodeObject {
+            id: node.number(),
+            label: node.label(),
+            address: node.endpoint.address.to_string(),
+            up: node.status().is_some(),
+            error: told.err(),
+            snapshots: told.ok().map(|told| told.iter().map(snapshot).collect()),
+        });
+        out.json(&Listing { v: VERSION, agree, nodes: nodes.collect() })?;
     } else {
         text(&kept, &differing, out)?;
         out.flush()?;
@@ -71,29 +72,8 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     Ok(if differing.is_empty() { Exit::Done } else { Exit::Negative })
 }
 
-fn object<'a>(
-    node: &'a Node,
-    told: Result<&[KeptSnapshot], &'a str>,
-    kept: &Kept,
-    differing: &BTreeSet<Index>,
-) -> NodeObject<'a> {
-    let snapshot = |snapshot: &KeptSnapshot| KeptObject {
-        snapshot: SnapshotObject::new(snapshot.id, snapshot.log_time),
-        age_seconds: Seconds(kept.age(snapshot)),
-        differs: differing.contains(&snapshot.id.last.index),
-    };
-    NodeObject {
-        id: node.id().map(|id| id.number()),
-        label: node.label(),
-        address: node.endpoint.address.to_string(),
-        up: node.status().is_some(),
-        error: told.err(),
-        snapshots: told.ok().map(|told| told.iter().map(snapshot).collect()),
-    }
-}
-
 fn text(kept: &Kept, differing: &BTreeSet<Index>, out: &mut Output) -> Result<(), CliError> {
-    let mut table = Table::new(COLUMNS);
+    let mut table = Table::new(&["NODE", ">INDEX", ">TERM", ">AGE", ">SIZE", "HASH", ""]);
     let mut all: Vec<(&Node, KeptSnapshot)> = kept.all().collect();
     // The nodes are in order already.
     all.sort_by_key(|(_, snapshot)| std::cmp::Reverse(snapshot.id.last.index));

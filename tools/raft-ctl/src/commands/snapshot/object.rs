@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::output;
 
 /// A snapshot, as `--json` prints it. All fields are null if it isn't known.
-#[derive(Clone, Default, Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct SnapshotObject {
     index: Option<u64>,
     term: Option<u64>,

@@ -1,18 +1,16 @@
 //! `snapshot save`: back up a running cluster.
 
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use raft_node::model::Index;
 use raft_node::wire::KeptSnapshot;
 use serde::Serialize;
 
-use super::chunks::Chunks;
 use super::file::{Target, Unfinished};
 use super::kept::{Kept, Source};
 use super::object::{SnapshotObject, hash, name};
-use super::trigger;
+use super::{chunks, trigger};
 use crate::cli::SaveArgs;
 use crate::codes::Code;
 use crate::commands::nodes::{Node, Nodes};
@@ -35,34 +33,63 @@ struct SaveObject<'a> {
     seconds: Option<Seconds>,
 }
 
-/// A snapshot, and the nodes that keep it.
-struct Choice {
-    snapshot: KeptSnapshot,
-    /// At least one.
-    sources: Vec<Source>,
+impl<'a> SaveObject<'a> {
+    /// `took` is `None` for a dry run.
+    fn new(
+        args: &'a SaveArgs,
+        kept: Option<KeptSnapshot>,
+        from: &[Source],
+        took: Option<Duration>,
+    ) -> Self {
+        SaveObject {
+            v: VERSION,
+            outcome: "ok",
+            dry_run: took.is_none(),
+            file: Blob(args.file.as_os_str().as_bytes()),
+            snapshot: kept.map(|it| SnapshotObject::new(it.id, it.log_time)).unwrap_or_default(),
+            nodes: from.iter().map(|source| source.id).collect(),
+            seconds: took.map(Seconds),
+        }
+    }
 }
 
 pub(super) fn run(args: &SaveArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let target = Target::new(args)?;
     if context.global.dry_run {
-        return dry_run(args, context, out);
+        return dry_run(args, context, out).map(|()| Exit::Done);
     }
     let taken = if args.trigger { Some(trigger::take(context)?) } else { None };
-    let choice = choose(&Kept::ask(context)?, taken, args.index.map(Index))?;
-    let begun = Instant::now();
-    let given = fetch(&choice, target, context)?;
-    print(args, choice.snapshot, &given, begun.elapsed(), out)?;
+    let (snapshot, sources) = choose(args, taken, context)?;
+    let (id, begun) = (snapshot.id, Instant::now());
+    let mut file = Unfinished::create(target)?;
+    let given = chunks::copy(id, sources, &mut file, context)?;
+    let from = given.iter().map(|source| &source.name[..]).collect::<Vec<_>>().join(" and ");
+    let progress = Progress::waiting("verifying the file on the disk");
+    file.verify(id, &from)?;
+    drop(progress);
+    file.publish()?;
+    let took = begun.elapsed();
+    if out.is_json() {
+        out.json(&SaveObject::new(args, Some(snapshot), &given, Some(took)))?;
+        return Ok(Exit::Done);
+    }
+    let rate = output::bytes((id.bytes as f64 / took.as_secs_f64().max(1e-9)) as u64);
+    let (saved, size, took) =
+        (styled(GOOD, "saved"), output::bytes(id.bytes), output::duration(took));
+    out.words(&format!("{saved} {} from {from}  {size}  in {took} ({rate}/s)", name(id)), 2)?;
+    out.line(format!("hash {}, verified", hash(id)))?;
     Ok(Exit::Done)
 }
 
 /// The snapshot that was just taken, the one of the given entry, or else the newest, with the nodes
-/// that keep it, the leader first.
+/// that keep it: at least one, the leader first.
 fn choose(
-    kept: &Kept,
+    args: &SaveArgs,
     taken: Option<KeptSnapshot>,
-    index: Option<Index>,
-) -> Result<Choice, CliError> {
-    let wanted = taken.map(|taken| taken.id.last.index).or(index);
+    context: &Context,
+) -> Result<(KeptSnapshot, Vec<Source>), CliError> {
+    let kept = &Kept::ask(context)?;
+    let wanted = taken.map(|taken| taken.id.last.index).or(args.index.map(Index));
     let newest = kept.all().map(|(_, snapshot)| snapshot.id.last.index).max();
     let Some(index) = wanted.or(newest) else { return Err(none_kept(kept, None)) };
     let of_entry: Vec<(&Node, KeptSnapshot)> =
@@ -72,7 +99,7 @@ fn choose(
     if of_entry.iter().any(|(_, other)| other.id != snapshot.id) {
         return Err(differ(index, &of_entry));
     }
-    Ok(Choice { snapshot, sources: kept.sources(snapshot.id) })
+    Ok((snapshot, kept.sources(snapshot.id)))
 }
 
 fn none_kept(kept: &Kept, index: Option<Index>) -> CliError {
@@ -85,10 +112,8 @@ fn none_kept(kept: &Kept, index: Option<Index>) -> CliError {
         1 => format!("the one node that answers doesn't keep {what}"),
         _ => format!("none of the {up} nodes that answer keeps {what}"),
     };
-    let silent = kept.by_node().filter_map(|(node, told)| {
-        let reason = told.err()?;
-        Some(format!("{}  {reason}", node.name()))
-    });
+    let silent =
+        kept.by_node().filter_map(|(node, it)| Some(format!("{}  {}", node.name(), it.err()?)));
     CliError::new(Code::NoSnapshot, message).details(silent).hint(match index {
         Some(_) => {
             "`raft-ctl snapshot ls` lists the snapshots that nodes keep; nothing was written"
@@ -110,114 +135,19 @@ fn differ(index: Index, of_entry: &[(&Node, KeptSnapshot)]) -> CliError {
     )
 }
 
-/// Reads, writes and verifies the snapshot, and returns the nodes that the bytes came from.
-fn fetch(choice: &Choice, target: Target, context: &Context) -> Result<Vec<Source>, CliError> {
-    let id = choice.snapshot.id;
-    let mut file = Unfinished::create(target)?;
-    let mut chunks = Chunks::new(context, id, choice.sources.clone());
-    let mut progress = Progress::bytes(id.bytes);
-    let copied = copy(&mut chunks, &mut file, &mut progress);
-    progress.clear();
-    copied?;
-    let given = chunks.given().to_vec();
-    let mut progress = Progress::waiting("verifying the file on the disk");
-    let verified = file.verify(id, &names(&given));
-    progress.clear();
-    verified?;
-    file.publish()?;
-    Ok(given)
-}
-
-fn copy(
-    chunks: &mut Chunks<'_>,
-    file: &mut Unfinished,
-    progress: &mut Progress,
-) -> Result<(), CliError> {
-    while let Some(bytes) = chunks.next()? {
-        file.write(&bytes)?;
-        progress.set(chunks.offset());
-        progress.say(format!("from {}", chunks.source().name()));
-    }
-    Ok(())
-}
-
-fn print(
-    args: &SaveArgs,
-    snapshot: KeptSnapshot,
-    given: &[Source],
-    took: Duration,
-    out: &mut Output,
-) -> Result<(), CliError> {
-    if out.is_json() {
-        return out.json(&SaveObject {
-            v: VERSION,
-            outcome: "ok",
-            dry_run: false,
-            file: named(&args.file),
-            snapshot: SnapshotObject::new(snapshot.id, snapshot.log_time),
-            nodes: numbers(given),
-            seconds: Some(Seconds(took)),
-        });
-    }
-    let per_second = snapshot.id.bytes as f64 / took.as_secs_f64().max(1e-9);
-    let text = format!(
-        "{} {} from {}  {}  in {} ({}/s)",
-        styled(GOOD, "saved"),
-        name(snapshot.id),
-        names(given),
-        output::bytes(snapshot.id.bytes),
-        output::duration(took),
-        output::bytes(per_second as u64)
-    );
-    out.words(&text, 2)?;
-    out.line(format!("hash {}, verified", hash(snapshot.id)))
-}
-
 /// Prints what would be saved. With `--trigger` that isn't known yet.
-fn dry_run(args: &SaveArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let choice = if args.trigger {
+fn dry_run(args: &SaveArgs, context: &Context, out: &mut Output) -> Result<(), CliError> {
+    let (what, object) = if args.trigger {
         Nodes::led(context)?;
-        None
+        ("a snapshot that is taken first".to_owned(), SaveObject::new(args, None, &[], None))
     } else {
-        Some(choose(&Kept::ask(context)?, None, args.index.map(Index))?)
+        let (kept, sources) = choose(args, None, context)?;
+        let size = output::bytes(kept.id.bytes);
+        let what = format!("{} from {}  {size}", name(kept.id), sources[0].name);
+        (what, SaveObject::new(args, Some(kept), &sources[..1], None))
     };
-    let snapshot = choice.as_ref().map(|choice| choice.snapshot);
-    let first = choice.as_ref().and_then(|choice| choice.sources.first());
-    if out.is_json() {
-        out.json(&SaveObject {
-            v: VERSION,
-            outcome: "ok",
-            dry_run: true,
-            file: named(&args.file),
-            snapshot: snapshot
-                .map(|kept| SnapshotObject::new(kept.id, kept.log_time))
-                .unwrap_or_default(),
-            nodes: first.map(|source| numbers(std::slice::from_ref(source))).unwrap_or_default(),
-            seconds: None,
-        })?;
-        return Ok(Exit::Done);
+    match out.is_json() {
+        true => out.json(&object),
+        false => out.words(&format!("{} {what}", styled(GOOD, "would save")), 2),
     }
-    let what = match (snapshot, first) {
-        (Some(kept), Some(source)) => {
-            let size = output::bytes(kept.id.bytes);
-            format!("{} from {}  {size}", name(kept.id), source.name())
-        }
-        _ => "a snapshot that is taken first".to_owned(),
-    };
-    out.words(&format!("{} {what}", styled(GOOD, "would save")), 2)?;
-    Ok(Exit::Done)
-}
-
-/// `node 1 and node 3`
-fn names(sources: &[Source]) -> String {
-    let names: Vec<String> = sources.iter().map(Source::name).collect();
-    names.join(" and ")
-}
-
-fn named(file: &Path) -> Blob<'_> {
-    Blob(file.as_os_str().as_bytes())
-}
-
-fn numbers(sources: &[Source]) -> Vec<Option<u16>> {
-    sources.iter().map(|source| source.id.map(|id| id.number())).collect()
 }

@@ -1,7 +1,6 @@
 //! `snapshot show`: print the head of a snapshot file.
 
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
 use raft_node::model::SnapshotId;
 use raft_node::storage::{RealDisk, SnapshotFile, SnapshotHead};
@@ -9,9 +8,8 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::object::{SnapshotObject, hash, name};
-use super::verify::damaged;
 use crate::cli::SnapshotFileArgs;
-use crate::commands::log::failed;
+use crate::codes::Code;
 use crate::commands::member_list::{member_role_name, members_json};
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -42,46 +40,38 @@ struct RestoredObject {
     hash: String,
 }
 
-fn restored(head: &SnapshotHead) -> Option<SnapshotId> {
-    head.founding.bootstrap().restored
-}
-
 pub(crate) fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, CliError> {
-    let opened = SnapshotFile::open(&RealDisk, &args.file).map_err(|error| failed(&error))?;
-    let file = opened.map_err(|fault| damaged(&args.file, &fault))?;
-    if out.is_json() {
-        out.json(&object(&args.file, file.head(), file.id(), file.contents()))?;
-    } else {
-        text(file.head(), file.id(), file.contents(), out)?;
+    let file = SnapshotFile::open(&RealDisk, &args.file)?.map_err(|fault| {
+        CliError::new(Code::Corrupt, format!("{}: {fault}", args.file.display())).hint(
+            "use the snapshot of the same entry from another node: it has the same bytes; nothing \
+             was changed",
+        )
+    })?;
+    let (head, (chunks, content_bytes)) = (file.head(), file.contents());
+    if !out.is_json() {
+        text(head, file.id(), (chunks, content_bytes), out)?;
         out.flush()?;
-        log_time::compare_entry(file.head().last.index.0, file.head().time.0);
+        log_time::compare_entry(head.last.index.0, head.time.0);
+        return Ok(Exit::Done);
     }
-    Ok(Exit::Done)
-}
-
-fn object<'a>(
-    path: &'a Path,
-    head: &SnapshotHead,
-    id: SnapshotId,
-    (chunks, content_bytes): (u64, u64),
-) -> ShowObject<'a> {
-    ShowObject {
+    out.json(&ShowObject {
         v: VERSION,
-        file: Blob(path.as_os_str().as_bytes()),
+        file: Blob(args.file.as_os_str().as_bytes()),
         cluster: head.cluster.to_string(),
         epoch: head.epoch.0,
-        snapshot: SnapshotObject::new(id, head.time),
+        snapshot: SnapshotObject::new(file.id(), head.time),
         chunks,
         content_bytes,
         configuration_index: head.configuration.0.0,
         seats: members_json(head.configuration.1.members()),
-        restored_from: restored(head).map(|id| RestoredObject {
+        restored_from: head.founding.bootstrap().restored.map(|id| RestoredObject {
             index: id.last.index.0,
             term: id.last.term.0,
             bytes: id.bytes,
             hash: hash(id),
         }),
-    }
+    })?;
+    Ok(Exit::Done)
 }
 
 fn text(
@@ -94,7 +84,7 @@ fn text(
     out.line(format!("  cluster  {} epoch {}", head.cluster, head.epoch))?;
     out.line(format!("  log time {}", output::wall_time(head.time.0)))?;
     out.line(format!("  file     {} bytes, hash {}", output::count(id.bytes), hash(id)))?;
-    if let Some(from) = restored(head) {
+    if let Some(from) = head.founding.bootstrap().restored {
         let (name, bytes, hash) = (name(from), output::count(from.bytes), hash(from));
         let what = format!("the snapshot {name} of another cluster, {bytes} bytes, hash {hash}");
         out.words(&format!("  restored from {what}"), 4)?;

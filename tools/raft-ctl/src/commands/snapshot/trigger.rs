@@ -40,7 +40,7 @@ struct DryObject {
 
 pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     if context.global.dry_run {
-        return dry_run(context, out);
+        return dry_run(context, out).map(|()| Exit::Done);
     }
     let begun = Instant::now();
     let taken = take(context)?;
@@ -54,13 +54,8 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
             seconds: Seconds(took),
         })?;
     } else {
-        out.line(format!(
-            "{} {}  {}  in {}",
-            styled(GOOD, "taken"),
-            name(taken.id),
-            output::bytes(taken.id.bytes),
-            output::duration(took)
-        ))?;
+        let (size, took) = (output::bytes(taken.id.bytes), output::duration(took));
+        out.line(format!("{} {}  {size}  in {took}", styled(GOOD, "taken"), name(taken.id)))?;
         out.line(format!("hash {}", hash(taken.id)))?;
     }
     Ok(Exit::Done)
@@ -70,10 +65,9 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
 pub(super) fn take(context: &Context) -> Result<KeptSnapshot, CliError> {
     Nodes::led(context)?;
     let timeout = context.timeout_or(USUAL_TIMEOUT);
-    let mut progress = Progress::waiting("taking a snapshot");
+    let _progress = Progress::waiting("taking a snapshot");
     let options = Options { timeout, ..context.options() };
     let taken = Client::with(options.with(&context.access)).take_snapshot();
-    progress.clear();
     taken.map_err(|failure| {
         let failed = explain::failed(&failure, context);
         match failed.code() {
@@ -86,14 +80,10 @@ pub(super) fn take(context: &Context) -> Result<KeptSnapshot, CliError> {
     })
 }
 
-fn dry_run(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let leader = Nodes::led(context)?.node.id;
+fn dry_run(context: &Context, out: &mut Output) -> Result<(), CliError> {
+    let leader = Nodes::led(context)?.node.id.number();
     if out.is_json() {
-        let leader = leader.number();
-        out.json(&DryObject { v: VERSION, outcome: "ok", dry_run: true, leader })?;
-        return Ok(Exit::Done);
+        return out.json(&DryObject { v: VERSION, outcome: "ok", dry_run: true, leader });
     }
-    let would = styled(GOOD, "would ask");
-    out.line(format!("{would} node {leader} for a snapshot on every node"))?;
-    Ok(Exit::Done)
+    out.line(format!("{} node {leader} for a snapshot on every node", styled(GOOD, "would ask")))
 }

@@ -5,13 +5,12 @@ use std::path::Path;
 
 use raft_node::kv::{LoadError, Loader, Machine};
 use raft_node::machine::own;
+use raft_node::model::SnapshotId;
 use raft_node::storage::{RealDisk, Refusal, SnapshotFault, SnapshotFile, SnapshotHead};
 use serde::Serialize;
 
 use super::object::{SnapshotObject, name};
 use crate::cli::SnapshotFileArgs;
-use crate::codes::Code;
-use crate::commands::log::failed;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, Blob, GOOD, Output, VERSION, styled};
@@ -39,12 +38,9 @@ struct FindingObject<'a> {
 }
 
 /// The result of reading a file.
-#[derive(Default)]
 struct Verified {
-    snapshot: SnapshotObject,
-    /// `120,000@4`, where head and foot could be read.
-    name: Option<String>,
-    bytes: u64,
+    /// `None` if head or foot can't be read.
+    head: Option<(SnapshotId, SnapshotHead)>,
     machine: Option<Machine>,
     /// What is wrong, and where in the file, if that is known.
     findings: Vec<(Option<u64>, String)>,
@@ -62,17 +58,9 @@ pub(crate) fn run(args: &SnapshotFileArgs, out: &mut Output) -> Result<Exit, Cli
 
 /// Reads the whole file. Damage is a finding, not an error.
 fn read(path: &Path) -> Result<Verified, CliError> {
-    let mut verified = Verified::default();
-    let mut head = None;
-    let mut progress = Progress::bytes(0);
-    if let Ok(file) = SnapshotFile::open(&RealDisk, path).map_err(|error| failed(&error))? {
-        let id = file.id();
-        verified.snapshot = SnapshotObject::new(id, file.head().time);
-        verified.name = Some(name(id));
-        verified.bytes = id.bytes;
-        progress = Progress::bytes(file.contents().1);
-        head = Some(file.head().clone());
-    }
+    let file = SnapshotFile::open(&RealDisk, path)?.ok();
+    let head = file.as_ref().map(|file| (file.id(), file.head().clone()));
+    let mut progress = Progress::bytes(file.map_or(0, |file| file.contents().1));
     let mut loader = Loader::new();
     let mut refused = None;
     let (mut done, mut is_of_store) = (0, true);
@@ -90,15 +78,19 @@ fn read(path: &Path) -> Result<Verified, CliError> {
             refusal
         })
     });
-    progress.clear();
-    verified.findings = faults.map_err(|error| failed(&error))?.iter().map(place).collect();
+    drop(progress);
+    let findings = faults?.iter().map(place).collect();
+    let mut verified = Verified { head, machine: None, findings };
     if let Some(error) = refused {
         judged(&error)?;
     }
-    if let Some(head) = head.filter(|_| is_of_store && verified.findings.is_empty()) {
+    if let Some((_, head)) = &verified.head
+        && is_of_store
+        && verified.findings.is_empty()
+    {
         match loader.finish() {
             Ok(machine) => {
-                verified.findings.extend(unlike(&head, &machine).map(|what| (None, what)));
+                verified.findings.extend(unlike(head, &machine).map(|what| (None, what)));
                 verified.machine = Some(machine);
             }
             Err(error) => verified.findings.push((None, judged(&error)?)),
@@ -120,15 +112,12 @@ fn judged(error: &LoadError) -> Result<String, CliError> {
 
 /// How the head contradicts the content.
 fn unlike(head: &SnapshotHead, machine: &Machine) -> Option<String> {
-    let told = (head.last, head.time);
-    let found = (machine.applied(), machine.log_time());
-    (told != found).then(|| {
+    let (told, found) = (head.last, machine.applied());
+    ((told, head.time) != (found, machine.log_time())).then(|| {
+        let [time, other] = [head.time, machine.log_time()].map(|time| output::wall_time(time.0));
         format!(
-            "the head names entry {} at log time {}, but the content is of entry {} at {}",
-            told.0,
-            output::wall_time(told.1.0),
-            found.0,
-            output::wall_time(found.1.0)
+            "the head names entry {told} at log time {time}, but the content is of entry {found} \
+             at {other}"
         )
     })
 }
@@ -140,15 +129,9 @@ fn place(fault: &SnapshotFault) -> (Option<u64>, String) {
     }
 }
 
-/// The error for a file that can't be shown, since its head or foot is damaged.
-pub(super) fn damaged(path: &Path, fault: &SnapshotFault) -> CliError {
-    CliError::new(Code::Corrupt, format!("{}: {fault}", path.display()))
-        .hint("use the snapshot of the same entry from another node: it has the same bytes; nothing was changed")
-}
-
 fn object<'a>(path: &'a Path, verified: &'a Verified) -> VerifyObject<'a> {
     let file = Blob(path.as_os_str().as_bytes());
-    let machine = verified.machine.as_ref();
+    let (head, machine) = (verified.head.as_ref(), verified.machine.as_ref());
     let finding = |(offset, message): &(Option<u64>, String)| FindingObject {
         kind: "corrupt",
         file,
@@ -159,7 +142,7 @@ fn object<'a>(path: &'a Path, verified: &'a Verified) -> VerifyObject<'a> {
         v: VERSION,
         verdict: if verified.findings.is_empty() { "ok" } else { "corrupt" },
         file,
-        snapshot: verified.snapshot.clone(),
+        snapshot: head.map(|(id, head)| SnapshotObject::new(*id, head.time)).unwrap_or_default(),
         keys: machine.map(|machine| machine.keys()),
         sessions: machine.map(|machine| machine.sessions()),
         state_hash: machine.map(|machine| format!("{:032x}", machine.state_hash())),
@@ -168,18 +151,16 @@ fn object<'a>(path: &'a Path, verified: &'a Verified) -> VerifyObject<'a> {
 }
 
 fn text(path: &Path, verified: &Verified, out: &mut Output) -> Result<(), CliError> {
-    if let Some(name) = &verified.name {
-        let verdict = match verified.findings.is_empty() {
-            true => styled(GOOD, "ok"),
-            false => styled(BAD, "damaged"),
-        };
-        out.line(format!("snapshot {name}  {}  {verdict}", output::bytes(verified.bytes)))?;
+    let is_intact = verified.findings.is_empty();
+    if let Some((id, _)) = verified.head {
+        let verdict = if is_intact { styled(GOOD, "ok") } else { styled(BAD, "damaged") };
+        out.line(format!("snapshot {}  {}  {verdict}", name(id), output::bytes(id.bytes)))?;
     }
     for (offset, what) in &verified.findings {
         let offset = offset.map_or_else(String::new, |offset| format!("  offset {offset:#x}"));
         out.words(&format!("{}  {}{offset}  {what}", styled(BAD, "BAD"), path.display()), 2)?;
     }
-    if !verified.findings.is_empty() {
+    if !is_intact {
         let advice = "don't restore from this file; the snapshot of the same entry from another node \
                       has the same bytes";
         return out.words(&format!("{}: {advice}", styled(BAD, "damaged")), 2);

@@ -3,40 +3,29 @@
 use std::time::Duration;
 
 use raft_node::model::Index;
-use raft_node::wire::StatusRole;
+use raft_node::wire::{StatusReply, StatusRole};
 
 use crate::commands::nodes::{Node, Nodes};
-use crate::output::{self, Align, BAD, GOOD, Table};
+use crate::output::{self, BAD, GOOD, Table, node_cell, or_dash};
 
 /// A node with a smaller lag is only waiting for the next message.
 const SHOWN_LAG: Duration = Duration::from_secs(1);
 
-/// A column of the table, and how to fill its cells.
-struct Show {
-    name: &'static str,
-    align: Align,
-    cell: fn(&Nodes, &Node) -> String,
-}
-
-const COLUMNS: &[Show] = &[
-    Show { name: "NODE", align: Align::Left, cell: id_cell },
-    Show {
-        name: "LABEL",
-        align: Align::Left,
-        cell: |_, node| node.label().unwrap_or("-").to_owned(),
-    },
-    Show { name: "ADDRESS", align: Align::Left, cell: |_, node| node.endpoint.address.to_string() },
-    Show { name: "ROLE", align: Align::Left, cell: role_cell },
-    Show { name: "MATCH", align: Align::Right, cell: match_cell },
-    Show { name: "BEHIND", align: Align::Right, cell: behind_cell },
-    Show { name: "RTT", align: Align::Right, cell: round_trip_cell },
-    Show { name: "LOG", align: Align::Right, cell: log_cell },
-    Show { name: "SNAPSHOT", align: Align::Right, cell: snapshot_cell },
-    Show { name: "VERSION", align: Align::Left, cell: version_cell },
+const COLUMNS: &[&str] = &[
+    "NODE",
+    "LABEL",
+    "ADDRESS",
+    "ROLE",
+    ">MATCH",
+    ">BEHIND",
+    ">RTT",
+    ">LOG",
+    ">SNAPSHOT",
+    "VERSION",
 ];
 
 /// The columns that are left out, in this order, until the table fits the width.
-const DISPENSABLE: &[&str] = &["VERSION", "SNAPSHOT", "LABEL", "LOG", "RTT"];
+const DISPENSABLE: &[&str] = &["SNAPSHOT", "LABEL", "LOG", "RTT"];
 
 /// The version of all nodes that answer, if it is the same.
 fn common_version(nodes: &Nodes) -> Option<&str> {
@@ -48,49 +37,38 @@ fn common_version(nodes: &Nodes) -> Option<&str> {
 /// The table and, if the column of versions doesn't fit, the version that all nodes run. Versions
 /// that differ always have their column, since they matter during an upgrade.
 pub(super) fn table(nodes: &Nodes, width: usize) -> (Table, Option<&str>) {
-    let common = common_version(nodes);
-    let mut left_out: Vec<&str> = Vec::new();
+    let mut table = Table::new(COLUMNS);
+    for node in &nodes.nodes {
+        let status = node.status();
+        let (role, style) = match status.map(|status| status.role) {
+            Some(StatusRole::Leader) => ("LEADER", Some(GOOD)),
+            Some(role) => (role.name(), None),
+            None => ("DOWN", Some(BAD)),
+        };
+        let held = matched(nodes, node).or(status.map(|status| status.durable));
+        let cells = vec![
+            node_cell(node.number()),
+            or_dash(node.label(), str::to_owned),
+            node.endpoint.address.to_string(),
+            role.to_owned(),
+            or_dash(held, |held| output::count(held.0)),
+            behind_cell(nodes, node),
+            or_dash(round_trip(nodes, node), output::duration),
+            or_dash(status, |status| output::bytes(status.log_bytes)),
+            or_dash(status.filter(|status| status.snapshot.0 > 0), snapshot_cell),
+            or_dash(status, |status| status.version.clone()),
+        ];
+        table.row(cells, style);
+    }
     if nodes.up().all(|status| status.snapshot.0 == 0) {
-        left_out.push("SNAPSHOT");
+        table.remove("SNAPSHOT");
     }
-    let mut dispensable = DISPENSABLE.iter().filter(|name| common.is_some() || **name != "VERSION");
-    loop {
-        let shown: Vec<&Show> =
-            COLUMNS.iter().filter(|column| !left_out.contains(&column.name)).collect();
-        let columns: Vec<_> = shown.iter().map(|column| (column.name, column.align)).collect();
-        let mut table = Table::new(&columns);
-        for node in &nodes.nodes {
-            let cells = shown.iter().map(|column| (column.cell)(nodes, node)).collect();
-            let style = match node.status() {
-                Some(status) if status.role == StatusRole::Leader => Some(GOOD),
-                Some(_) => None,
-                None => Some(BAD),
-            };
-            table.row(cells, style);
-        }
-        let next = dispensable.next();
-        match next.filter(|_| table.width() > width) {
-            Some(name) => left_out.push(name),
-            None => return (table, common.filter(|_| left_out.contains(&"VERSION"))),
-        }
+    let version = common_version(nodes).filter(|_| table.width() > width);
+    if version.is_some() {
+        table.remove("VERSION");
     }
-}
-
-fn id_cell(_: &Nodes, node: &Node) -> String {
-    node.id().map_or_else(|| "?".to_owned(), |id| id.to_string())
-}
-
-fn role_cell(_: &Nodes, node: &Node) -> String {
-    match node.status() {
-        Some(status) if status.role == StatusRole::Leader => "LEADER".to_owned(),
-        Some(status) => status.role.name().to_owned(),
-        None => "DOWN".to_owned(),
-    }
-}
-
-fn match_cell(nodes: &Nodes, node: &Node) -> String {
-    let held = matched(nodes, node).or(node.status().map(|status| status.durable));
-    held.map_or_else(|| "-".to_owned(), |held| output::count(held.0))
+    table.fit(width, DISPENSABLE);
+    (table, version)
 }
 
 /// The last entry up to which the leader knows the node's log to be identical. A new leader doesn't
@@ -102,25 +80,14 @@ pub(super) fn matched(nodes: &Nodes, node: &Node) -> Option<Index> {
 
 fn behind_cell(nodes: &Nodes, node: &Node) -> String {
     let Some(status) = node.status() else {
-        let commit = nodes.leader().map(|leader| leader.commit.0);
-        let behind = matched(nodes, node)
-            .zip(commit)
-            .map(|(matched, commit)| output::count(commit.saturating_sub(matched.0)));
-        return behind.unwrap_or_else(|| "-".to_owned());
+        let known = nodes.leader().zip(matched(nodes, node));
+        return or_dash(known, |(leader, it)| output::count(leader.commit.0.saturating_sub(it.0)));
     };
-    if status.role == StatusRole::Leader {
-        return "-".to_owned();
+    match nodes.behind(status) {
+        _ if status.role == StatusRole::Leader => "-".to_owned(),
+        (entries, time) if time < SHOWN_LAG => output::count(entries),
+        (entries, time) => format!("{} ({})", output::count(entries), output::duration(time)),
     }
-    let (entries, time) = nodes.behind(status);
-    match entries {
-        0 => "0".to_owned(),
-        _ if time < SHOWN_LAG => output::count(entries),
-        _ => format!("{} ({})", output::count(entries), output::duration(time)),
-    }
-}
-
-fn round_trip_cell(nodes: &Nodes, node: &Node) -> String {
-    round_trip(nodes, node).map_or_else(|| "-".to_owned(), output::duration)
 }
 
 /// The leader's last measurement, while the node is up.
@@ -129,22 +96,7 @@ pub(super) fn round_trip(nodes: &Nodes, node: &Node) -> Option<Duration> {
     nodes.peer(node.id())?.round_trip
 }
 
-fn log_cell(_: &Nodes, node: &Node) -> String {
-    node.status().map_or_else(|| "-".to_owned(), |status| output::bytes(status.log_bytes))
-}
-
-fn snapshot_cell(_: &Nodes, node: &Node) -> String {
-    let snapshot = node.status().filter(|status| status.snapshot.0 > 0);
-    snapshot.map_or_else(
-        || "-".to_owned(),
-        |status| {
-            let age = status.log_time.0.saturating_sub(status.snapshot_time.0);
-            let age = output::ago(Duration::from_nanos(age));
-            format!("{} {age}", output::count(status.snapshot.0))
-        },
-    )
-}
-
-fn version_cell(_: &Nodes, node: &Node) -> String {
-    node.status().map_or_else(|| "-".to_owned(), |status| status.version.clone())
+fn snapshot_cell(status: &StatusReply) -> String {
+    let age = Duration::from_nanos(status.log_time.0.saturating_sub(status.snapshot_time.0));
+    format!("{} {}", output::count(status.snapshot.0), output::ago(age))
 }

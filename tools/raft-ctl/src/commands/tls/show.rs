@@ -7,7 +7,7 @@ use super::check::{Checked, check};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::output::{Align, BAD, Output, Table, VERSION};
+use crate::output::{BAD, Output, Table, VERSION};
 
 #[derive(Serialize)]
 struct ShowObject<'a> {
@@ -35,8 +35,7 @@ pub(super) fn run(files: &Files, out: &mut Output) -> Result<Exit, CliError> {
 }
 
 fn table(shown: &[Checked], out: &mut Output) -> Result<(), CliError> {
-    let columns = ["FILE", "FOR", "VALID UNTIL", "PROBLEMS"].map(|name| (name, Align::Left));
-    let mut table = Table::new(&columns);
+    let mut table = Table::new(&["FILE", "FOR", "VALID UNTIL", "PROBLEMS"]);
     for Checked { certificate, problems } in shown {
         let cells = vec![
             certificate.file.clone(),

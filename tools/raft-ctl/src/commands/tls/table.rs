@@ -3,7 +3,7 @@
 use super::Files;
 use super::object::{self, CertificateObject};
 use crate::error::CliError;
-use crate::output::{Align, Output, Table};
+use crate::output::{Output, Table};
 
 /// Prints the certificates that were written, in the format that was chosen. Returns whether that is
 /// for people, so that a text can follow.
@@ -32,8 +32,7 @@ pub(super) fn written(
         (false, true) => out.line(format!("would be written to {directory}:"))?,
         (false, false) => out.line(format!("written to {directory}, each with its key:"))?,
     }
-    let columns = [("FILE", Align::Left), ("FOR", Align::Left), ("VALID UNTIL", Align::Left)];
-    let mut table = Table::new(&columns);
+    let mut table = Table::new(&["FILE", "FOR", "VALID UNTIL"]);
     for certificate in certificates {
         let holder = certificate.holder();
         let last_day = certificate.last_day().to_owned();

@@ -63,8 +63,5 @@ fn show(load: &Load<'_>, rows: usize, out: &mut Output) -> Result<(), CliError> 
     if out.is_json() {
         return out.json(load);
     }
-    for line in screen::lines(load, out.width(), rows) {
-        out.line(line)?;
-    }
-    Ok(())
+    screen::lines(load, out.width(), rows).into_iter().try_for_each(|line| out.line(line))
 }

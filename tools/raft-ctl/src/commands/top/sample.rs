@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use raft_node::client::Failure;
 use raft_node::wire::NodeQuestion;
 use serde::Serialize;
@@ -24,14 +23,13 @@ pub(super) struct Sample {
     asked_load: Instant,
     pub(super) nodes: Nodes,
     /// What each node tells, in the order of the nodes. `None` if it is down.
-    told: Vec<Option<Result<Told, String>>>,
+    told: Vec<Option<Result<Told, Failure>>>,
 }
 
 /// Names and values.
 type Facts = BTreeMap<String, String>;
 
 /// What a node tells of itself and of its clients.
-#[derive(Default)]
 struct Told {
     own: Facts,
     clients: Vec<Facts>,
@@ -55,22 +53,13 @@ impl Sample {
         let nodes = Nodes::ask_within(context, context.timeout_or(USUAL_TIME));
         let asked_load = Instant::now();
         let answers = nodes.ask_further(context, |client| client.ask_node(&NodeQuestion::Clients));
-        let read = |answer: Result<Bytes, Failure>| match answer {
-            Ok(answer) => Ok(Told::read(&answer)),
-            Err(failure) => Err(one_reason(&failure)),
-        };
-        let told = answers.into_iter().map(|answer| answer.map(read)).collect();
-        Sample { at, asked_load, nodes, told }
+        let told = answers.into_iter().map(|answer| Some(answer?.map(|it| Told::read(&it))));
+        Sample { at, asked_load, nodes, told: told.collect() }
     }
 
     fn each(&self) -> impl Iterator<Item = (&Node, Option<&Told>)> {
         let told = self.told.iter().map(|told| told.as_ref().and_then(|told| told.as_ref().ok()));
         self.nodes.nodes.iter().zip(told)
-    }
-
-    /// Why a node that is up doesn't tell its load.
-    fn reason(&self) -> Option<&str> {
-        self.told.iter().flatten().find_map(|told| told.as_ref().err()).map(String::as_str)
     }
 }
 
@@ -86,8 +75,8 @@ pub(super) struct Load<'a> {
     pub(super) clients: Vec<ClientLoad>,
     #[serde(skip)]
     pub(super) sample: &'a Sample,
-    /// Why some of it is missing.
-    pub(super) error: Option<&'a str>,
+    /// Why a node that is up doesn't tell its load.
+    pub(super) error: Option<String>,
 }
 
 /// The load of a node. What isn't known is null.
@@ -149,7 +138,7 @@ impl Load<'_> {
             commits_per_second: commits,
             nodes,
             clients,
-            error: now.reason(),
+            error: now.told.iter().flatten().find_map(|told| told.as_ref().err()).map(one_reason),
             sample: now,
         }
     }
@@ -178,7 +167,7 @@ fn node_load(nodes: &Nodes, node: &Node, own: Option<&Facts>, change: Change<'_>
     let status = node.status();
     let rate = |name| change.rate(own?, name);
     NodeLoad {
-        id: node.id().map(|id| id.number()),
+        id: node.number(),
         label: node.label().map(str::to_owned),
         up: status.is_some(),
         role: status.map(|status| status.role.name()),
@@ -194,7 +183,7 @@ fn node_load(nodes: &Nodes, node: &Node, own: Option<&Facts>, change: Change<'_>
 
 fn client_load(node: &Node, facts: &Facts, change: Change<'_>) -> ClientLoad {
     ClientLoad {
-        node: node.id().map(|id| id.number()),
+        node: node.number(),
         address: facts.get("address").cloned().unwrap_or_default(),
         user: facts.get("user").cloned(),
         requests_per_second: change.rate(facts, "requests"),

@@ -2,30 +2,22 @@
 
 use super::sample::{ClientLoad, Load, NodeLoad};
 use crate::commands::{health, status};
-use crate::output::{self, Align, BAD, Column, DIM, GOOD, Table, WARN, styled};
+use crate::output::{self, BAD, DIM, GOOD, Table, WARN, node_cell, or_dash, styled};
 
-const NODES: &[Column] = &[
-    ("NODE", Align::Left),
-    ("LABEL", Align::Left),
-    ("ROLE", Align::Left),
-    ("BEHIND", Align::Right),
-    ("SYNC", Align::Right),
-    ("READS/S", Align::Right),
-    ("WRITES/S", Align::Right),
-    ("MEMORY", Align::Right),
-    ("CPU", Align::Right),
-    ("CLIENTS", Align::Right),
+const NODES: &[&str] = &[
+    "NODE",
+    "LABEL",
+    "ROLE",
+    ">BEHIND",
+    ">SYNC",
+    ">READS/S",
+    ">WRITES/S",
+    ">MEMORY",
+    ">CPU",
+    ">CLIENTS",
 ];
 
-const CLIENTS: &[Column] = &[
-    ("CLIENT", Align::Left),
-    ("USER", Align::Left),
-    ("NODE", Align::Left),
-    ("REQUESTS/S", Align::Right),
-    ("IN/S", Align::Right),
-    ("OUT/S", Align::Right),
-    ("REQUESTS", Align::Right),
-];
+const CLIENTS: &[&str] = &["CLIENT", "USER", "NODE", ">REQUESTS/S", ">IN/S", ">OUT/S", ">REQUESTS"];
 
 /// The columns that are left out, in this order, until the tables fit the width.
 const DISPENSABLE: &[&str] =
@@ -53,7 +45,7 @@ pub(super) fn lines(load: &Load<'_>, width: usize, rows: usize) -> Vec<String> {
         output::wrapped(&line, 17, width)
     }));
     lines.push(String::new());
-    match load.error {
+    match &load.error {
         Some(error) => {
             let text = styled(DIM, format!("some clients aren't shown: {error}"));
             lines.push(output::wrapped(&text, 0, width));
@@ -68,43 +60,36 @@ pub(super) fn lines(load: &Load<'_>, width: usize, rows: usize) -> Vec<String> {
         lines.extend(table.lines());
     }
     // A wrapped reason is more than one line.
-    let mut lines: Vec<String> =
-        lines.iter().flat_map(|line| line.split('\n')).map(str::to_owned).collect();
-    lines.truncate(rows);
-    lines
+    lines.iter().flat_map(|line| line.split('\n')).take(rows).map(str::to_owned).collect()
 }
 
 fn node_cells(node: &NodeLoad) -> Vec<String> {
     vec![
-        node.id.map_or_else(|| "?".to_owned(), |id| id.to_string()),
-        shown(node.label.as_ref(), Clone::clone),
+        node_cell(node.id),
+        or_dash(node.label.as_ref(), Clone::clone),
         node.role.unwrap_or("DOWN").to_owned(),
-        shown(node.behind, output::count),
-        shown(node.sync_p99_seconds.as_ref(), |sync| output::duration(sync.0)),
-        shown(node.reads_per_second, count),
-        shown(node.writes_per_second, count),
-        shown(node.memory_bytes, output::bytes),
-        shown(node.cpu_share, |share| format!("{:.0}%", 100.0 * share)),
-        shown(node.clients, |clients| output::count(u64::from(clients))),
+        or_dash(node.behind, output::count),
+        or_dash(node.sync_p99_seconds.as_ref(), |sync| output::duration(sync.0)),
+        or_dash(node.reads_per_second, count),
+        or_dash(node.writes_per_second, count),
+        or_dash(node.memory_bytes, output::bytes),
+        or_dash(node.cpu_share, |share| format!("{:.0}%", 100.0 * share)),
+        or_dash(node.clients, |clients| output::count(u64::from(clients))),
     ]
 }
 
 fn client_cells(client: &ClientLoad) -> Vec<String> {
     vec![
         client.address.clone(),
-        shown(client.user.as_ref(), Clone::clone),
-        client.node.map_or_else(|| "?".to_owned(), |id| id.to_string()),
-        shown(client.requests_per_second, count),
-        shown(client.bytes_in_per_second, |bytes| output::bytes(bytes as u64)),
-        shown(client.bytes_out_per_second, |bytes| output::bytes(bytes as u64)),
-        shown(client.requests, output::count),
+        or_dash(client.user.as_ref(), Clone::clone),
+        node_cell(client.node),
+        or_dash(client.requests_per_second, count),
+        or_dash(client.bytes_in_per_second, |bytes| output::bytes(bytes as u64)),
+        or_dash(client.bytes_out_per_second, |bytes| output::bytes(bytes as u64)),
+        or_dash(client.requests, output::count),
     ]
 }
 
 fn count(rate: f64) -> String {
     output::count(rate.round() as u64)
-}
-
-fn shown<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
-    value.map_or_else(|| "-".to_owned(), text)
 }

@@ -28,7 +28,7 @@ pub(super) struct Terminal {
 
 impl Terminal {
     pub(super) fn take() -> Result<Terminal, CliError> {
-        let before = tcgetattr(io::stdin()).map_err(|error| failed(&error.into()))?;
+        let before = tcgetattr(io::stdin()).map_err(failed)?;
         let restored = before.clone();
         signals::before_end(move |_| {
             // Nothing else may be written to the screen after this.
@@ -45,8 +45,7 @@ impl Terminal {
         // A shell would continue with the wrong screen after Ctrl-Z.
         own.special_codes[SpecialCodeIndex::VSUSP] = 0;
         let terminal = Terminal { before };
-        tcsetattr(io::stdin(), OptionalActions::Now, &own)
-            .map_err(|error| failed(&error.into()))?;
+        tcsetattr(io::stdin(), OptionalActions::Now, &own).map_err(failed)?;
         if output::has_cursor() {
             let mut out = io::stdout();
             out.write_all(OPEN).and_then(|()| out.flush()).map_err(CliError::output)?;
@@ -65,11 +64,10 @@ impl Terminal {
                 Ok(0) => return Ok(false),
                 Ok(_) => {}
                 Err(Errno::INTR) => continue,
-                Err(error) => return Err(failed(&error.into())),
+                Err(error) => return Err(failed(error)),
             }
             let mut keys = [0; 64];
-            let count =
-                rustix::io::read(&input, &mut keys).map_err(|error| failed(&error.into()))?;
+            let count = rustix::io::read(&input, &mut keys).map_err(failed)?;
             // The terminal may have been closed.
             if count == 0 || keys[..count].iter().any(|key| b"qQ".contains(key)) {
                 return Ok(true);
@@ -95,6 +93,6 @@ fn restore(before: &Termios) -> io::StdoutLock<'static> {
     out
 }
 
-fn failed(error: &io::Error) -> CliError {
+fn failed(error: Errno) -> CliError {
     CliError::new(Code::LocalIo, format!("the terminal can't be used: {error}"))
 }

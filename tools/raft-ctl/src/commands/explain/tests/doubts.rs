@@ -2,12 +2,8 @@
 
 use super::*;
 
-fn recorded(name: &str) -> List {
-    List::read(&folder().join(name).with_extension("jsonl"))
-}
-
-impl List {
-    fn without(mut self, node: u16, name: &str) -> List {
+impl Recorded {
+    fn without(mut self, node: u16, name: &str) -> Recorded {
         let before = self.events.len();
         self.events.retain(|it| it.node.number() != node || it.name != name);
         assert!(self.events.len() < before, "node {node} has no {name}");
@@ -15,7 +11,7 @@ impl List {
     }
 
     /// Adds an event of a node, so many milliseconds after its last event with the name `after`.
-    fn with(mut self, node: u16, (after, millis): (&str, u64), rest: &str) -> List {
+    fn with(mut self, node: u16, (after, millis): (&str, u64), rest: &str) -> Recorded {
         let is_own = |it: &Event| it.node.number() == node;
         let before = self.events.iter().rfind(|it| is_own(it) && it.name == after).expect(after);
         let role = (before.term.unwrap_or_default(), before.role.as_deref().unwrap_or_default());
@@ -27,34 +23,32 @@ impl List {
     }
 
     #[track_caller]
-    fn says(&self, words: &str) -> &List {
+    fn says(&self, words: &str) -> &Recorded {
         let told = self.told().join("\n");
         assert!(told.contains(words), "{told}");
         self
     }
 
     #[track_caller]
-    fn never_says(&self, words: &str) -> &List {
+    fn never_says(&self, words: &str) -> &Recorded {
         let told = self.told().join("\n");
         assert!(!told.contains(words), "{told}");
         self
     }
 }
 
-const WON: &str = "\"role\",\"reason\":\"won the vote\"";
-
 /// An event with which a follower gives up node 1 after a second.
 const SILENT: &str = "\"leader_silent\",\"leader\":1,\"seconds\":1,\"connected\":true";
 
 /// Node 1 leads and the others follow, from 13:00 on. Then come these events.
-fn after_an_election(later: Vec<Event>) -> List {
+fn after_an_election(later: Vec<Event>) -> Recorded {
     let mut events = vec![event(1, 0, (1, "leader"), WON)];
     for (node, role) in [(1, "leader"), (2, "follower"), (3, "follower")] {
         events.push(event(node, 0, (1, role), "\"leader\",\"leader\":1"));
     }
     events.push(event(1, 0, (1, "leader"), "\"leader_ready\""));
     events.extend(later);
-    List { events, running: [1, 2, 3].into(), ..List::default() }
+    Recorded { events, running: [1, 2, 3].into(), ..Recorded::default() }
 }
 
 /// Node 2 is elected in this second.
