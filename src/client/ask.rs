@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-
+use super::channel::milliseconds;
 use super::{Channel, Failure, Reason};
 use crate::kv::{
     Command, Inspection, KeyRange, Lookup, MAX_COMMAND_BYTES, PermissionChange, Permissions, Query,
@@ -11,7 +10,9 @@ use crate::kv::{
 };
 use crate::machine::own;
 use crate::model::{Configuration, Index, NodeId, SnapshotId};
-use crate::wire::{Consistency, LogQuestion, NodeQuestion, ReplyBody, RequestBody};
+use crate::wire::{
+    Consistency, LogQuestion, NodeQuestion, ReplyBody, RequestBody, encode_read, encode_write,
+};
 
 /// A request: a command, a query, or a question about the node itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,38 +21,11 @@ pub struct Ask(Kind);
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Kind {
     /// An encoded command. `once`: it takes effect once, however often it is sent.
-    Change {
-        command: Vec<u8>,
-        once: bool,
-    },
+    Change { command: Vec<u8>, once: bool },
     /// An encoded query.
-    Question {
-        query: Vec<u8>,
-        consistency: Consistency,
-    },
-    Status,
-    Ping,
-    Transfer(Option<NodeId>),
-    TakeSnapshot,
-    Snapshots,
-    SnapshotChunk {
-        snapshot: SnapshotId,
-        offset: u64,
-    },
-    ChangeMembers {
-        expected: Index,
-        members: Configuration,
-    },
-    Log(LogQuestion),
-    /// An encoded scan or inspection that returns all of its pages.
-    Pages {
-        query: Vec<u8>,
-        consistency: Consistency,
-    },
-    Watch {
-        from: Option<Index>,
-        query: WatchQuery,
-    },
+    Question { query: Vec<u8>, consistency: Consistency },
+    /// Every other request, as it is sent.
+    Other(Box<RequestBody>),
 }
 
 impl Ask {
@@ -156,50 +130,50 @@ impl Ask {
     /// A request for the status of the node.
     #[must_use]
     pub fn status() -> Ask {
-        Ask(Kind::Status)
+        Ask::new(RequestBody::Status)
     }
 
     /// A request that does nothing. Its answer shows that the node is up.
     #[must_use]
     pub fn ping() -> Ask {
-        Ask(Kind::Ping)
+        Ask::new(RequestBody::Ping)
     }
 
     /// A request to transfer leadership to this node, or to any.
     #[must_use]
     pub fn transfer(to: Option<NodeId>) -> Ask {
-        Ask(Kind::Transfer(to))
+        Ask::new(RequestBody::Transfer(to))
     }
 
     /// A request that every node takes a snapshot.
     #[must_use]
     pub fn take_snapshot() -> Ask {
-        Ask(Kind::TakeSnapshot)
+        Ask::new(RequestBody::TakeSnapshot)
     }
 
     /// A request for the list of snapshots that the node keeps.
     #[must_use]
     pub fn snapshots() -> Ask {
-        Ask(Kind::Snapshots)
+        Ask::new(RequestBody::Snapshots)
     }
 
     /// A request for the bytes of a snapshot file, beginning at `offset`.
     #[must_use]
     pub fn snapshot_chunk(snapshot: SnapshotId, offset: u64) -> Ask {
-        Ask(Kind::SnapshotChunk { snapshot, offset })
+        Ask::new(RequestBody::SnapshotPiece { snapshot, offset })
     }
 
     /// A request to change the members to these. The leader refuses it unless the configuration at
     /// index `expected` is still in force.
     #[must_use]
     pub fn change_members(expected: Index, members: Configuration) -> Ask {
-        Ask(Kind::ChangeMembers { expected, members })
+        Ask::new(RequestBody::ChangeMembers { expected, members })
     }
 
     /// A request for entries of the node's log.
     #[must_use]
     pub fn log(question: LogQuestion) -> Ask {
-        Ask(Kind::Log(question))
+        Ask::new(RequestBody::Log(question))
     }
 
     /// A request for all pages of a scan, as of one index. Each page is a reply of its own: a
@@ -209,7 +183,8 @@ impl Ask {
     ///
     /// If the scan is longer than any node accepts.
     pub fn pages(scan: &Scan<'_>, consistency: Consistency) -> Result<Ask, Failure> {
-        Ok(Ask(Kind::Pages { query: encode(|out| Query::Scan(*scan).encode(out))?, consistency }))
+        let query = encode(|out| Query::Scan(*scan).encode(out))?.into();
+        Ok(Ask::new(RequestBody::Scan { consistency, query }))
     }
 
     /// A request to inspect keys and sessions. Its pages are replies like those of [`Ask::pages`],
@@ -222,7 +197,8 @@ impl Ask {
         inspection: &Inspection<'_>,
         consistency: Consistency,
     ) -> Result<Ask, Failure> {
-        Ok(Ask(Kind::Pages { query: encode(|out| inspection.encode(out))?, consistency }))
+        let query = encode(|out| inspection.encode(out))?.into();
+        Ok(Ask::new(RequestBody::Scan { consistency, query }))
     }
 
     /// A request for every change of these keys by the entry `from` and later ones, or from now on
@@ -235,54 +211,61 @@ impl Ask {
     /// Like [`Ask::watch`], with the form of the changes.
     #[must_use]
     pub fn watch_as(from: Option<Index>, query: WatchQuery) -> Ask {
-        Ask(Kind::Watch { from, query })
+        let mut keys = Vec::new();
+        query.encode(&mut keys);
+        Ask::new(RequestBody::Watch { from, keys: keys.into() })
+    }
+
+    fn new(body: RequestBody) -> Ask {
+        Ask(Kind::Other(Box::new(body)))
+    }
+
+    /// The request, unless it is a command or a query with one answer.
+    fn body(&self) -> Option<&RequestBody> {
+        let Kind::Other(body) = &self.0 else { return None };
+        Some(body)
     }
 
     /// Whether any node can answer, not only the leader.
     #[must_use]
     pub fn is_for_any(&self) -> bool {
-        match &self.0 {
-            Kind::Change { .. } | Kind::Transfer(_) | Kind::TakeSnapshot => false,
-            Kind::ChangeMembers { .. } => false,
+        match (&self.0, self.body()) {
             // A follower asks the leader for the read index, but only the leader has a lease.
-            Kind::Question { consistency, .. } | Kind::Pages { consistency, .. } => {
+            (Kind::Question { consistency, .. }, _)
+            | (_, Some(RequestBody::Scan { consistency, .. })) => {
                 *consistency != Consistency::Lease
             }
-            Kind::Status | Kind::Ping | Kind::Snapshots | Kind::SnapshotChunk { .. } => true,
-            Kind::Log(_) | Kind::Watch { .. } => true,
+            (_, Some(RequestBody::TakeSnapshot)) => false,
+            _ => !self.has_effect(),
         }
     }
 
     /// Whether the request may be sent again after an attempt with unknown outcome.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
-        match &self.0 {
-            Kind::Change { once, .. } => *once,
-            Kind::Question { .. } | Kind::Status | Kind::Ping | Kind::Log(_) => true,
-            Kind::Pages { .. } | Kind::Watch { .. } => true,
-            // One more snapshot changes nothing but the time when the log is removed.
-            Kind::TakeSnapshot | Kind::Snapshots | Kind::SnapshotChunk { .. } => true,
+        match (&self.0, self.body()) {
+            (Kind::Change { once, .. }, _) => *once,
             // The second attempt finds the change done, or is refused because `expected` is no
             // longer in force.
-            Kind::ChangeMembers { .. } => true,
-            Kind::Transfer(_) => false,
+            (_, Some(RequestBody::ChangeMembers { .. })) => true,
+            _ => !self.has_effect(),
         }
     }
 
     /// Whether the answer may take long although all is well. Then no other node is asked
     /// meanwhile.
     pub(super) fn takes_its_time(&self) -> bool {
-        matches!(self.0, Kind::TakeSnapshot)
+        matches!(self.body(), Some(RequestBody::TakeSnapshot))
     }
 
     /// Whether an attempt with unknown outcome may have changed something.
     #[must_use]
     pub fn has_effect(&self) -> bool {
-        match &self.0 {
-            Kind::Change { .. } | Kind::Transfer(_) | Kind::ChangeMembers { .. } => true,
-            Kind::Question { .. } | Kind::Status | Kind::Ping | Kind::Log(_) => false,
-            Kind::Pages { .. } | Kind::Watch { .. } => false,
-            Kind::TakeSnapshot | Kind::Snapshots | Kind::SnapshotChunk { .. } => false,
+        match self.body() {
+            // One more snapshot changes nothing but the time when the log is removed.
+            Some(RequestBody::TakeSnapshot) => false,
+            Some(RequestBody::Transfer(_) | RequestBody::ChangeMembers { .. }) => true,
+            _ => matches!(self.0, Kind::Change { .. }),
         }
     }
 
@@ -300,78 +283,60 @@ impl Ask {
                     || UserQuery::decode(query).is_ok()
                     || NodeQuestion::decode(query).is_ok()
             }
-            Kind::Pages { query, .. } => Inspection::decode(query).is_ok(),
-            Kind::Watch { query, .. } => query.is_detailed,
-            _ => false,
+            Kind::Other(body) => match &**body {
+                RequestBody::Scan { query, .. } => Inspection::decode(query).is_ok(),
+                RequestBody::Watch { keys, .. } => {
+                    WatchQuery::decode(keys).is_ok_and(|query| query.is_detailed)
+                }
+                _ => false,
+            },
         }
     }
 
     /// The length of its command or query.
     pub(super) fn bytes(&self) -> usize {
         match &self.0 {
-            Kind::Change { command: bytes, .. } | Kind::Question { query: bytes, .. } => {
-                bytes.len()
-            }
-            _ => 0,
+            Kind::Change { command, .. } => command.len(),
+            Kind::Question { query, .. } => query.len(),
+            Kind::Other(_) => 0,
         }
     }
 
     /// Whether it watches keys.
     pub(super) fn is_watch(&self) -> bool {
-        matches!(self.0, Kind::Watch { .. })
+        matches!(self.body(), Some(RequestBody::Watch { .. }))
     }
 
     /// Whether a reply of this kind can be the answer.
-    pub(super) fn is_answered_by(&self, body: &ReplyBody) -> bool {
+    pub(super) fn is_answered_by(&self, reply: &ReplyBody) -> bool {
+        let body = match &self.0 {
+            Kind::Change { .. } => return matches!(reply, ReplyBody::Done { .. }),
+            Kind::Question { .. } => return matches!(reply, ReplyBody::Answer { .. }),
+            Kind::Other(body) => &**body,
+        };
         matches!(
-            (&self.0, body),
-            (Kind::Change { .. }, ReplyBody::Done { .. })
-                | (Kind::Question { .. }, ReplyBody::Answer { .. })
-                | (Kind::Status, ReplyBody::Status(_))
-                | (Kind::Ping, ReplyBody::Pong)
-                | (Kind::Transfer(_), ReplyBody::Transferred { .. })
-                | (Kind::TakeSnapshot | Kind::Snapshots, ReplyBody::Snapshots(_))
-                | (Kind::SnapshotChunk { .. }, ReplyBody::Piece(_))
-                | (Kind::ChangeMembers { .. }, ReplyBody::Members { .. })
-                | (Kind::Log(_), ReplyBody::Log(_))
-                | (Kind::Pages { .. }, ReplyBody::Part { .. } | ReplyBody::Answer { .. })
-                | (Kind::Watch { .. }, ReplyBody::Events { .. })
+            (body, reply),
+            (RequestBody::Status, ReplyBody::Status(_))
+                | (RequestBody::Ping, ReplyBody::Pong)
+                | (RequestBody::Transfer(_), ReplyBody::Transferred { .. })
+                | (RequestBody::TakeSnapshot | RequestBody::Snapshots, ReplyBody::Snapshots(_))
+                | (RequestBody::SnapshotPiece { .. }, ReplyBody::Piece(_))
+                | (RequestBody::ChangeMembers { .. }, ReplyBody::Members { .. })
+                | (RequestBody::Log(_), ReplyBody::Log(_))
+                | (RequestBody::Scan { .. }, ReplyBody::Part { .. } | ReplyBody::Answer { .. })
+                | (RequestBody::Watch { .. }, ReplyBody::Events { .. })
         )
     }
 
     /// Adds the request to the output of the channel, with the number `id`.
     pub(super) fn gather(&self, channel: &mut Channel, id: u64, timeout: Duration) {
+        let (timeout_ms, out) = (milliseconds(timeout), &mut channel.output);
         match &self.0 {
-            Kind::Change { command, .. } => channel.encoded_change(id, timeout, command),
+            Kind::Change { command, .. } => encode_write(id, timeout_ms, command, out),
             Kind::Question { query, consistency } => {
-                channel.encoded_question(id, timeout, *consistency, query);
+                encode_read(id, timeout_ms, *consistency, query, out)
             }
-            Kind::Status => channel.request(id, timeout, RequestBody::Status),
-            Kind::Ping => channel.request(id, timeout, RequestBody::Ping),
-            Kind::Transfer(to) => channel.request(id, timeout, RequestBody::Transfer(*to)),
-            Kind::TakeSnapshot => channel.request(id, timeout, RequestBody::TakeSnapshot),
-            Kind::Snapshots => channel.request(id, timeout, RequestBody::Snapshots),
-            Kind::SnapshotChunk { snapshot, offset } => {
-                let (snapshot, offset) = (*snapshot, *offset);
-                channel.request(id, timeout, RequestBody::SnapshotPiece { snapshot, offset });
-            }
-            Kind::ChangeMembers { expected, members } => {
-                let (expected, members) = (*expected, members.clone());
-                channel.request(id, timeout, RequestBody::ChangeMembers { expected, members });
-            }
-            Kind::Log(question) => {
-                channel.request(id, timeout, RequestBody::Log(question.clone()));
-            }
-            Kind::Pages { query, consistency } => {
-                let (consistency, query) = (*consistency, Bytes::copy_from_slice(query));
-                channel.request(id, timeout, RequestBody::Scan { consistency, query });
-            }
-            Kind::Watch { from, query } => {
-                let mut encoded = BytesMut::new();
-                query.encode(&mut encoded);
-                let body = RequestBody::Watch { from: *from, keys: encoded.freeze() };
-                channel.request(id, timeout, body);
-            }
+            Kind::Other(body) => channel.request(id, timeout, (**body).clone()),
         }
     }
 }

@@ -121,7 +121,7 @@ impl Greeting {
 pub struct Channel {
     reader: FrameReader,
     greeted: bool,
-    output: BytesMut,
+    pub(super) output: BytesMut,
     scratch: Vec<u8>,
 }
 
@@ -172,11 +172,6 @@ impl Channel {
         encode_write(id, milliseconds(timeout), &self.scratch, &mut self.output);
     }
 
-    /// Adds an encoded change to the output.
-    pub(super) fn encoded_change(&mut self, id: u64, timeout: Duration, command: &[u8]) {
-        encode_write(id, milliseconds(timeout), command, &mut self.output);
-    }
-
     /// Adds a query to the output.
     pub fn question(
         &mut self,
@@ -188,17 +183,6 @@ impl Channel {
         self.scratch.clear();
         query.encode(&mut self.scratch);
         encode_read(id, milliseconds(timeout), consistency, &self.scratch, &mut self.output);
-    }
-
-    /// Adds an encoded query to the output.
-    pub(super) fn encoded_question(
-        &mut self,
-        id: u64,
-        timeout: Duration,
-        consistency: Consistency,
-        query: &[u8],
-    ) {
-        encode_read(id, milliseconds(timeout), consistency, query, &mut self.output);
     }
 
     /// Adds a request of another kind to the output.
@@ -268,6 +252,6 @@ impl Channel {
 }
 
 /// The timeout as it is sent: at least 1, because 0 lets the node choose.
-fn milliseconds(timeout: Duration) -> u32 {
+pub(super) fn milliseconds(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1)
 }

@@ -102,8 +102,8 @@ impl Numbering {
         &mut self,
         ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
     ) -> Result<Ask, Failure> {
-        if let Some(numbered) = self.next.take() {
-            return ask(Some(numbered.part()));
+        if let Some(Numbered { session, number, lowest }) = self.next.take() {
+            return ask(Some(session.part(number, lowest)));
         }
         let Some(session) = &mut self.session else {
             return ask(None);
@@ -122,19 +122,11 @@ impl Numbering {
 
 /// Makes a request for what the cluster remembers of the session of this name.
 pub(super) fn ask_state(name: &[u8], consistency: Consistency) -> Result<Ask, Failure> {
-    check_name(name)?;
+    if !(1..=MAX_SESSION_NAME_BYTES as usize).contains(&name.len()) {
+        return Err(Failure::refused(Reason::SessionName, Vec::new()));
+    }
     Ask::query(&Query::Session { name }, consistency)
 }
-
-/// Refuses a name that no session can have.
-fn check_name(name: &[u8]) -> Result<(), Failure> {
-    match name.len() {
-        1..=MAX_NAME_BYTES => Ok(()),
-        _ => Err(Failure::refused(Reason::SessionName, Vec::new())),
-    }
-}
-
-const MAX_NAME_BYTES: usize = MAX_SESSION_NAME_BYTES as usize;
 
 /// A session: its name, and when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -223,12 +215,6 @@ struct Numbered {
     session: Session,
     number: u64,
     lowest: u64,
-}
-
-impl Numbered {
-    fn part(&self) -> SessionPart<'_> {
-        self.session.part(self.number, self.lowest)
-    }
 }
 
 /// The lowest number that the session must remember, so that the client can ask for the outcomes of

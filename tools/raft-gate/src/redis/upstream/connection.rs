@@ -76,8 +76,8 @@ impl Upstream {
         token: Token,
         options: &Options,
         greeting: Greeting,
-        seed: u64,
     ) -> Upstream {
+        let seed: u64 = rand::random();
         // The greeting has the name. With it here, each new socket would warn if the cluster has another.
         let options = Options { cluster: None, ..options.clone() };
         Upstream {

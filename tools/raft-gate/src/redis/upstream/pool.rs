@@ -61,14 +61,12 @@ impl Pool {
         ];
         let kinds = kinds.into_iter().flat_map(|(kind, count)| std::iter::repeat_n(kind, count));
         let upstreams = kinds.enumerate().map(|(number, kind)| {
-            let token = Token(first.0 + number);
             Upstream::new(
                 kind,
                 number,
-                token,
+                Token(first.0 + number),
                 options,
                 greeting.clone().with(access),
-                rand::random(),
             )
         });
         Pool { all: upstreams.collect(), last: UserId::GATE }
