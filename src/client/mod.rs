@@ -80,6 +80,7 @@ pub use options::Options;
 pub use outcome::{Attempt, AttemptResult, Done, Doubt, Failure, Reason, Refused, Seen, Unknown};
 pub use pages::{InspectedPages, Interrupted, Pages};
 pub use pipeline::{Pipeline, Received, Ticket};
+pub use proposals::Remembered;
 pub use sessions::NamedSessions;
 pub use survey::{ask_each, survey, survey_with};
 pub use values::{

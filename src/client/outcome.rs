@@ -66,6 +66,9 @@ impl<T> Seen<T> {
     }
 }
 
+/// Reads the answer in a reply.
+pub(super) type Decoder<T> = fn(&[u8]) -> Result<T, Malformed>;
+
 /// A decoder for an [`Answer`]. `read` returns `None` if it belongs to another kind of request.
 pub(super) fn answer<T>(
     read: impl FnOnce(&Answer<'_>) -> Option<T>,

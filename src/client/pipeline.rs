@@ -3,11 +3,17 @@
 use std::thread;
 
 use super::options::LATE;
-use super::outcome::answer;
+use super::outcome::{Decoder, answer};
+use super::proposals::reply_bytes;
+#[cfg(feature = "serde")]
+use super::proposals::{from_cbor, to_cbor};
 use super::run::Run;
 use super::session::Session;
 use super::{Ask, Changed, Client, Done, Failure, Options, Setup};
-use crate::kv::{Command, Operation};
+use crate::kv::{Command, Operation, SessionPart};
+#[cfg(feature = "serde")]
+use crate::machine::SerdeMachine;
+use crate::model::Malformed;
 
 /// The most bytes of changes in flight; the last change may exceed this. A node stops reading while
 /// its replies aren't read, so everything in flight must fit into the buffers between client and
@@ -54,7 +60,7 @@ pub struct Pipeline {
 pub struct Ticket(pub u64);
 
 /// A change and its outcome.
-pub type Received = (Ticket, Result<Done<Changed>, Failure>);
+pub type Received<T = Changed> = (Ticket, Result<Done<T>, Failure>);
 
 impl Pipeline {
     /// Connects to the leader and opens a session of this name. It replaces an open session of the
@@ -79,14 +85,33 @@ impl Pipeline {
     /// Submits a change, which is sent by the next [`Pipeline::receive`] or [`Pipeline::flush`].
     /// Returns `None` if no more changes may be in flight: call [`Pipeline::receive`] first.
     pub fn submit(&mut self, operation: &Operation<'_>) -> Option<Ticket> {
+        self.start(|session| Ask::command(&Command::Change { session, operation: *operation }))
+    }
+
+    /// Like [`Pipeline::submit`], with a command of the state machine `M`. [`Pipeline::receive_reply`]
+    /// returns its outcome.
+    #[cfg(feature = "serde")]
+    pub fn propose<M: SerdeMachine>(&mut self, command: &M::Command) -> Option<Ticket> {
+        self.start(|session| Ask::propose(session, M::NAME, &to_cbor(command)?))
+    }
+
+    /// Like `propose`, for a machine with encodings of its own. [`Pipeline::receive_bytes`] returns the
+    /// outcome.
+    pub fn propose_bytes(&mut self, machine: &str, command: &[u8]) -> Option<Ticket> {
+        self.start(|session| Ask::propose(session, machine, command))
+    }
+
+    fn start(
+        &mut self,
+        ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+    ) -> Option<Ticket> {
         if !self.has_room() {
             return None;
         }
         let lowest = self.lowest();
         let number = self.session.take();
-        let session = Some(self.session.part(number, lowest));
         let dispatcher = &mut self.client.dispatcher;
-        match Ask::command(&Command::Change { session, operation: *operation }) {
+        match ask(Some(self.session.part(number, lowest))) {
             Ok(ask) => dispatcher.start(Run::pipelined(ask, &dispatcher.options), number),
             Err(failure) => dispatcher.ended.push_back((number, Err(failure))),
         }
@@ -121,7 +146,24 @@ impl Pipeline {
     /// the changes in flight was applied so far, [`Failure::Unknown`] that some may have been. All
     /// of them stay in flight: call this again to keep trying.
     pub fn receive(&mut self) -> Result<Option<Received>, Failure> {
-        if let Some(received) = self.received() {
+        self.receive_with(changed)
+    }
+
+    /// Like [`Pipeline::receive`], with the reply of the state machine `M`.
+    #[cfg(feature = "serde")]
+    pub fn receive_reply<M: SerdeMachine>(
+        &mut self,
+    ) -> Result<Option<Received<M::Reply>>, Failure> {
+        self.receive_with(from_cbor)
+    }
+
+    /// Like [`Pipeline::receive`], with the reply of a machine that has encodings of its own.
+    pub fn receive_bytes(&mut self) -> Result<Option<Received<Vec<u8>>>, Failure> {
+        self.receive_with(reply_bytes)
+    }
+
+    fn receive_with<T>(&mut self, decode: Decoder<T>) -> Result<Option<Received<T>>, Failure> {
+        if let Some(received) = self.received_with(decode) {
             return Ok(Some(received));
         }
         let (clock, timeout) = (self.client.clock, self.client.options().timeout);
@@ -140,7 +182,7 @@ impl Pipeline {
                 thread::sleep(left);
             }
             self.client.wait(deadline);
-            if let Some(received) = self.received() {
+            if let Some(received) = self.received_with(decode) {
                 return Ok(Some(received));
             }
         }
@@ -149,9 +191,12 @@ impl Pipeline {
 
     /// Returns an outcome that has already arrived, without waiting.
     pub fn received(&mut self) -> Option<Received> {
+        self.received_with(changed)
+    }
+
+    fn received_with<T>(&mut self, decode: Decoder<T>) -> Option<Received<T>> {
         let (number, result) = self.client.dispatcher.take_ended()?;
-        let result = result.and_then(|reply| Done::decode(reply, answer(Changed::from_answer)));
-        Some((Ticket(number), result))
+        Some((Ticket(number), result.and_then(|reply| Done::decode(reply, decode))))
     }
 
     /// Waits until all changes in flight are answered, then closes the session.
@@ -163,10 +208,15 @@ impl Pipeline {
     /// is returned at once, and the session stays open until it expires.
     pub fn close(mut self) -> Result<(), Failure> {
         let mut all_done = Ok(());
-        while let Some((_, result)) = self.receive()? {
+        let any: Decoder<()> = |it| reply_bytes(it).map(drop).or_else(|_| changed(it).map(drop));
+        while let Some((_, result)) = self.receive_with(any)? {
             all_done = all_done.and(result.map(|_| ()));
         }
         self.client.numbering.begin(self.session);
         all_done.and(self.client.close_session())
     }
+}
+
+fn changed(bytes: &[u8]) -> Result<Changed, Malformed> {
+    answer(Changed::from_answer)(bytes)
 }

@@ -1,11 +1,15 @@
 //! Commands and queries for a program's own state machine.
 
-use super::outcome::UNEXPECTED;
-use super::{Ask, Client, Done, Failure, Seen};
+use super::outcome::{Decoder, UNEXPECTED};
+use super::{Ask, Client, Done, Failure, NumberOutcome, Seen};
+use crate::kv::{self, Answer, Query};
 #[cfg(feature = "serde")]
 use crate::machine::SerdeMachine;
 use crate::machine::own;
 use crate::model::Malformed;
+
+/// The reply that a session remembers for a number, or else why there is none.
+pub type Remembered<T> = Result<Done<T>, NumberOutcome>;
 
 impl Client {
     /// Has the cluster apply a command of its state machine `M`, and returns the machine's reply. In a
@@ -47,6 +51,43 @@ impl Client {
     /// Like `query`, for a machine with encodings of its own.
     pub fn query_bytes(&mut self, machine: &str, query: &[u8]) -> Result<Seen<Vec<u8>>, Failure> {
         self.read(Ask::query_bytes(machine, query, self.options().consistency)?, reply_bytes)
+    }
+
+    /// Like [`Client::outcome`], for a command of the state machine `M`. A reply that was too long to be
+    /// remembered is [`NumberOutcome::Forgotten`].
+    #[cfg(feature = "serde")]
+    pub fn remembered<M: SerdeMachine>(
+        &mut self,
+        session: &[u8],
+        number: u64,
+    ) -> Result<Seen<Remembered<M::Reply>>, Failure> {
+        self.remembered_with(session, number, from_cbor)
+    }
+
+    /// Like `remembered`, for a machine with encodings of its own.
+    pub fn remembered_bytes(
+        &mut self,
+        session: &[u8],
+        number: u64,
+    ) -> Result<Seen<Remembered<Vec<u8>>>, Failure> {
+        self.remembered_with(session, number, reply_bytes)
+    }
+
+    fn remembered_with<T>(
+        &mut self,
+        name: &[u8],
+        number: u64,
+        decode: Decoder<T>,
+    ) -> Result<Seen<Remembered<T>>, Failure> {
+        self.query_store(&Query::Outcome { name, number }, |answer| match *answer {
+            Answer::Outcome(kv::NumberOutcome::Done { id, answer })
+                if own::decode_reply(answer).is_some() =>
+            {
+                Some(Ok(Done { id, answer: decode(answer).ok()? }))
+            }
+            Answer::Outcome(other) => NumberOutcome::from_answer(&other).map(Err),
+            _ => None,
+        })
     }
 }
 

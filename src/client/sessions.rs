@@ -30,7 +30,8 @@ impl Client {
         })
     }
 
-    /// Reads the outcome of a number in a session, whichever client used that number.
+    /// Reads the outcome of a number in a session, whichever client used that number. For a program's
+    /// own state machine, see [`Client::remembered_bytes`].
     pub fn outcome(&mut self, name: &[u8], number: u64) -> Result<Seen<NumberOutcome>, Failure> {
         let query = Query::Outcome { name, number };
         self.query_store(&query, |answer| match answer {

@@ -167,6 +167,10 @@ impl NumberOutcome {
             });
         };
         let answer = match Answer::decode(answer).ok()? {
+            // The command was applied, but its reply was too long to be remembered.
+            Answer::Refused(Refusal::NumberForgotten { .. }) => {
+                return Some(NumberOutcome::Forgotten);
+            }
             Answer::Refused(refusal) => return Some(NumberOutcome::Refused(refusal)),
             answer @ Answer::Transacted { .. } => {
                 Outcome::Transacted(Transacted::from_answer(&answer)?)
