@@ -1,6 +1,7 @@
 //! A connection to a node: a channel over a socket, with TLS or without.
 
 use std::io::{self, Read, Write};
+use std::mem::replace;
 use std::net::IpAddr;
 #[cfg(feature = "tls")]
 use std::panic::AssertUnwindSafe;
@@ -11,6 +12,9 @@ use crate::model::NodeId;
 #[cfg(feature = "tls")]
 use crate::tls;
 use crate::wire::{FillEnd, HelloRefusal, Party, Polled, Reply, Verdict, WireError};
+
+/// The most bytes that are read before the replies in them are processed.
+pub(super) const READ_BYTES: usize = 256 << 10;
 
 /// A [`Channel`] over a socket. It uses TLS if the [`Access`] of its [`Greeting`] says so.
 ///
@@ -121,8 +125,7 @@ impl<S: Read + Write> Connection<S> {
 
     /// Returns the next reply if it has arrived completely. It checks the node's answer to the
     /// handshake, which comes first.
-    #[doc(hidden)]
-    pub fn next_reply(&mut self) -> Result<Option<Reply>, Broken> {
+    pub(super) fn next_reply(&mut self) -> Result<Option<Reply>, Broken> {
         loop {
             let event = self.channel.next_event();
             match event.map_err(|error| Broken::Lost(Lost::Malformed(error)))? {
@@ -139,7 +142,7 @@ impl<S: Read + Write> Connection<S> {
         }
     }
 
-    /// Whether [`Connection::next_reply`] has found that the node accepts the handshake.
+    /// Whether the replies so far have shown that the node accepts the handshake.
     #[doc(hidden)]
     pub const fn is_accepted(&self) -> bool {
         self.node.is_some()
@@ -165,6 +168,41 @@ impl<S: Read + Write> Connection<S> {
             Stream::Plain(socket) => socket,
             #[cfg(feature = "tls")]
             Stream::Tls(stream) => stream.socket(),
+        }
+    }
+}
+
+/// Reads the replies of a connection until its socket would block.
+#[derive(Debug)]
+pub struct ReplyReader {
+    is_polled: bool,
+    /// How the last read has ended. The replies that came before the end still count.
+    end: io::Result<FillEnd>,
+}
+
+impl ReplyReader {
+    /// `is_polled`: a poll has reported data, but not the end of the connection, and will report further
+    /// data. That saves a read, as in [`Connection::read_polled`].
+    #[must_use]
+    pub const fn new(is_polled: bool) -> ReplyReader {
+        ReplyReader { is_polled, end: Ok(FillEnd::Budget) }
+    }
+
+    /// The next reply, or `None` if the socket would block.
+    pub fn read<S: Read + Write>(
+        &mut self,
+        connection: &mut Connection<S>,
+    ) -> Result<Option<Reply>, Broken> {
+        loop {
+            if let Some(reply) = connection.next_reply()? {
+                return Ok(Some(reply));
+            }
+            self.end = match replace(&mut self.end, Ok(FillEnd::Blocked))? {
+                FillEnd::Budget if self.is_polled => connection.read_polled(READ_BYTES, false),
+                FillEnd::Budget => connection.read(READ_BYTES),
+                FillEnd::Blocked => return Ok(None),
+                FillEnd::Closed => return Err(Broken::Lost(Lost::Cut)),
+            };
         }
     }
 }

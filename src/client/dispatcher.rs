@@ -8,15 +8,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::call::Next;
-use super::connection::{Broken, Connection, Lost, Unopened};
+use super::connection::{Broken, Connection, Lost, ReplyReader, Unopened};
 use super::run::{Judged, Retry, Run};
 use super::{Access, Ask, Doubt, Endpoint, Failure, Finder, Greeting, Options};
 use crate::config::Address;
 use crate::model::Time;
-use crate::wire::{FillEnd, Reply, ReplyBody};
-
-/// The most bytes that are read before the replies in them are processed.
-pub(super) const READ_BYTES: usize = 256 << 10;
+use crate::wire::{Reply, ReplyBody};
 
 /// Carries out requests over sockets of type `S`. Each request has a tag of type `T`, which comes back
 /// with its outcome.
@@ -204,17 +201,30 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Reads until the socket would block, and processes the replies.
     pub fn read(&mut self) {
+        let mut reader = ReplyReader::new(false);
         while let Some(connection) = &mut self.connection {
-            let end = connection.read(READ_BYTES);
-            // Replies that came before the end of the connection still count.
-            if !self.take_replies() {
-                return;
+            let reply = reader.read(connection);
+            if connection.is_accepted() && matches!(self.stage, Stage::Connecting { .. }) {
+                self.stage = Stage::Sending;
             }
-            match end {
-                Ok(FillEnd::Budget) => {}
-                Ok(FillEnd::Blocked) => return,
-                Ok(FillEnd::Closed) => self.disconnect(),
-                Err(error) => self.close(error.into()),
+            let Reply { id, body } = match reply {
+                Ok(Some(reply)) => reply,
+                Ok(None) => return,
+                Err(broken) => return self.close(broken),
+            };
+            // Without an attempt that awaits it, the reply has come too late.
+            let found = self.requests.binary_search_by_key(&id, |request| request.id).ok();
+            let Some(at) = found.filter(|at| self.requests[*at].sent.is_some()) else { continue };
+            let has_more_pages = matches!(body, ReplyBody::Part { .. });
+            let judged = self.requests[at].run.replied(&mut self.finder, &self.endpoint, body);
+            let is_unreadable = matches!(&judged, Judged::End(Err(it)) if it.is_unreadable());
+            self.heard = None;
+            self.end_attempt(at, judged);
+            if is_unreadable {
+                self.disconnect();
+            } else if has_more_pages {
+                // The loop takes the further pages from the connection itself.
+                return;
             }
         }
     }
@@ -334,39 +344,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             self.in_flight += 1;
             self.wake_by(now + patience);
         }
-    }
-
-    /// Processes the replies that were read. Returns whether to go on reading.
-    fn take_replies(&mut self) -> bool {
-        while let Some(connection) = &mut self.connection {
-            let reply = connection.next_reply();
-            if connection.is_accepted() && matches!(self.stage, Stage::Connecting { .. }) {
-                self.stage = Stage::Sending;
-            }
-            let Reply { id, body } = match reply {
-                Ok(Some(reply)) => reply,
-                Ok(None) => return true,
-                Err(broken) => {
-                    self.close(broken);
-                    break;
-                }
-            };
-            // Without an attempt that awaits it, the reply has come too late.
-            let found = self.requests.binary_search_by_key(&id, |request| request.id).ok();
-            let Some(at) = found.filter(|at| self.requests[*at].sent.is_some()) else { continue };
-            let has_more_pages = matches!(body, ReplyBody::Part { .. });
-            let judged = self.requests[at].run.replied(&mut self.finder, &self.endpoint, body);
-            let is_unreadable = matches!(&judged, Judged::End(Err(it)) if it.is_unreadable());
-            self.heard = None;
-            self.end_attempt(at, judged);
-            if is_unreadable {
-                self.disconnect();
-            } else if has_more_pages {
-                // The loop takes the further pages from the connection itself.
-                break;
-            }
-        }
-        false
     }
 
     fn end_attempt(&mut self, at: usize, judged: Judged) {

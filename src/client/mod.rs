@@ -95,7 +95,7 @@ pub use rules::*;
 // For the gate and raft-ctl. Any version may change them.
 #[doc(hidden)]
 pub use {
-    connection::Broken,
+    connection::{Broken, ReplyReader},
     dispatcher::{Dial, Dispatcher},
 };
 

@@ -5,9 +5,8 @@ use std::net::{IpAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::connection::{Broken, Connection, Lost};
+use super::connection::{Broken, Connection, Lost, READ_BYTES};
 use super::dial::{dial, left};
-use super::dispatcher::READ_BYTES;
 use crate::config::Address;
 use crate::wire::FillEnd;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raft_node::client::{Access, Client, Endpoint, Options, survey_with};
-use raft_node::model::{Boot, Index, Term};
+use raft_node::client::{Access, Client, Options, survey_with};
+use raft_node::model::{Boot, Index};
 use raft_node::wire::StatusRole;
 
 use super::plan::Plan;
@@ -17,8 +17,7 @@ const SURVEY_TIME: Duration = Duration::from_secs(1);
 
 /// The cluster that gets the load.
 pub(super) struct Cluster {
-    endpoints: Vec<Endpoint>,
-    leader: Option<(Term, Endpoint)>,
+    pub(super) targets: Targets,
     /// The number of voters.
     pub(super) voters: Option<usize>,
     /// The storage class of the log.
@@ -57,41 +56,34 @@ impl Cluster {
         let mut client = Client::with(options.with(&context.access));
         client.get(&[b"bench:"]).map_err(|failure| explain::failed(&failure, context))?;
         let options = Options { timeout: SURVEY_TIME, ..context.options() };
-        let mut endpoints = Vec::new();
-        let mut leader: Option<(Term, Endpoint)> = None;
-        let (mut voters, mut storage) = (None, None);
+        let (mut targets, mut voters, mut storage) = (Targets::default(), None, None);
         for (mut endpoint, answer) in survey_with(&options, &context.access) {
             let Ok(status) = answer else { continue };
             endpoint.node = Some(status.node.id);
             options.check_name(&status.cluster_name);
             if status.role == StatusRole::Leader
-                && leader.as_ref().is_none_or(|(term, _)| *term < status.term)
+                && targets.leader.as_ref().is_none_or(|(term, _)| *term < status.term)
             {
-                leader = Some((status.term, endpoint.clone()));
+                targets.leader = Some((status.term, endpoint.clone()));
                 let members = status.configuration.members().iter();
                 voters = Some(members.filter(|member| member.standing.votes()).count());
                 storage = Some(status.storage.name());
             }
-            endpoints.push(endpoint);
+            targets.endpoints.push(endpoint);
         }
-        if endpoints.is_empty() {
-            endpoints.clone_from(&context.endpoints);
+        if targets.endpoints.is_empty() {
+            targets.endpoints.clone_from(&context.endpoints);
         }
-        Ok(Cluster { endpoints, leader, voters, storage, access: context.access.clone() })
+        Ok(Cluster { targets, voters, storage, access: context.access.clone() })
     }
 
     /// The leader's last entry, and the number of writes to its log.
     pub(super) fn written(&self, context: &Context) -> Option<Written> {
-        let (_, leader) = self.leader.as_ref()?;
+        let (_, leader) = self.targets.leader.as_ref()?;
         let endpoints = vec![leader.clone()];
         let (fixed, timeout) = (true, SURVEY_TIME);
         let options = Options { endpoints, fixed, timeout, ..context.options() };
         let status = Client::with(options.with(&context.access)).status().ok()?;
         Some(Written { boot: status.boot, last: status.last, writes: status.writes })
-    }
-
-    /// The nodes to which a thread connects.
-    pub(super) fn targets(&self, plan: &Plan) -> Targets {
-        Targets::new(self.endpoints.clone(), self.leader.clone(), plan.needs_leader())
     }
 }

@@ -1,5 +1,7 @@
-//! A connection of the load generator, with its requests in flight. It uses the client's connection
-//! without its dispatcher, because a benchmark must count failures and not retry them.
+//! A connection of the load generator, with its requests in flight.
+//!
+//! Handshake, TLS, frames, buffers and the reading of replies are the client library's. Its dispatcher
+//! isn't used: that keeps a copy of each request for retries, and a benchmark counts failures instead.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,17 +9,13 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
-use raft_node::client::Broken;
 use raft_node::client::rules::{self, Greeting, Lost};
+use raft_node::client::{Broken, ReplyReader};
 use raft_node::kv::{Command, Operation, Query};
-use raft_node::model::{Index, NodeId};
-use raft_node::wire::{FillEnd, ReplyBody};
+use raft_node::model::NodeId;
+use raft_node::wire::ReplyBody;
 
 use super::plan::{Maker, Mark, Plan};
-use crate::explain;
-
-/// How many bytes to read from one connection before the others get their turn.
-const READ_BYTES: usize = 256 << 10;
 
 /// How long to wait before a connection that failed or was refused is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -48,18 +46,6 @@ pub(super) struct Slot {
 pub(super) struct Put {
     pub(super) key: u64,
     pub(super) mark: Mark,
-}
-
-/// The outcome of a request or of a connection.
-pub(super) enum Happened {
-    /// The request took effect in this entry, or it read the state as of this entry.
-    Done(Slot, Index),
-    /// The request was refused and has no effect.
-    Refused(&'static str),
-    /// The outcome is unknown.
-    Unknown(Slot),
-    /// Another node leads.
-    Moved(raft_node::wire::LeaderHint),
 }
 
 impl Connection {
@@ -116,15 +102,10 @@ impl Connection {
     }
 
     /// Closes the connection, and returns the requests that were in flight on it.
-    pub(super) fn drop_stream(&mut self) -> Vec<Slot> {
+    pub(super) fn close(&mut self) -> Vec<Slot> {
         // Closing the socket also removes it from the poll.
         self.link = None;
         self.pause();
-        self.give_up()
-    }
-
-    /// Stops waiting for the requests in flight, and returns them.
-    pub(super) fn give_up(&mut self) -> Vec<Slot> {
         self.free = (0..self.slots.len()).rev().collect();
         self.slots.iter_mut().filter_map(Option::take).collect()
     }
@@ -159,53 +140,19 @@ impl Connection {
 
     /// Sends the buffered requests.
     pub(super) fn write(&mut self) -> io::Result<()> {
-        let Some(link) = &mut self.link else { return Ok(()) };
-        match link.write() {
-            // It isn't connected yet. The poll reports when it can write.
-            Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
-            result => result.map(drop),
-        }
+        self.link.as_mut().map_or(Ok(()), |link| link.write().map(drop))
     }
 
-    /// Reads what has arrived, and passes on each outcome. Fails if the connection has ended, which the
-    /// poll may have reported.
-    pub(super) fn read(
+    /// Returns the next reply that has arrived, with its request.
+    pub(super) fn reply(
         &mut self,
-        has_ended: bool,
-        mut each: impl FnMut(Happened),
-    ) -> Result<(), Broken> {
+        reader: &mut ReplyReader,
+    ) -> Result<Option<(Slot, ReplyBody)>, Broken> {
         const CUT: Broken = Broken::Lost(Lost::Cut);
-        let link = self.link.as_mut().ok_or(CUT)?;
-        loop {
-            let end = match link.read_polled(READ_BYTES, has_ended) {
-                Err(error) if error.kind() == io::ErrorKind::NotConnected => return Ok(()),
-                result => result?,
-            };
-            while let Some(reply) = link.next_reply()? {
-                let at = usize::try_from(reply.id).unwrap_or(usize::MAX);
-                let slot = self.slots.get_mut(at).and_then(Option::take).ok_or(CUT)?;
-                self.free.push(at);
-                tell(slot, reply.body, &mut each);
-            }
-            match end {
-                FillEnd::Blocked => return Ok(()),
-                FillEnd::Closed => return Err(CUT),
-                FillEnd::Budget => {}
-            }
-        }
-    }
-}
-
-fn tell(slot: Slot, body: ReplyBody, each: &mut impl FnMut(Happened)) {
-    match body {
-        ReplyBody::Done { at, .. } => each(Happened::Done(slot, at.index)),
-        ReplyBody::Answer { read_index, .. } => each(Happened::Done(slot, read_index)),
-        ReplyBody::Refused { code, leader, text } => {
-            each(Happened::Refused(explain::name_of(code, &text)));
-            if let Some(leader) = leader {
-                each(Happened::Moved(leader));
-            }
-        }
-        _ => each(Happened::Unknown(slot)),
+        let Some(reply) = reader.read(self.link.as_mut().ok_or(CUT)?)? else { return Ok(None) };
+        let at = usize::try_from(reply.id).unwrap_or(usize::MAX);
+        let slot = self.slots.get_mut(at).and_then(Option::take).ok_or(CUT)?;
+        self.free.push(at);
+        Ok(Some((slot, reply.body)))
     }
 }

@@ -59,10 +59,10 @@ impl Ledger {
         }
     }
 
-    /// Records requests with an unknown outcome.
-    pub(super) fn doubt(&mut self, slots: &[Slot]) {
+    /// Records a request with an unknown outcome.
+    pub(super) fn doubt(&mut self, slot: &Slot) {
         if !self.acknowledged.is_empty() {
-            self.in_doubt.extend(slots.iter().filter_map(|slot| slot.put));
+            self.in_doubt.extend(slot.put);
         }
     }
 
@@ -151,18 +151,10 @@ impl Checked {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
-    use clap::Parser;
-
+    use super::super::plan::tests::plan;
     use super::*;
-    use crate::cli::BenchArgs;
-
-    #[derive(Parser)]
-    struct Only {
-        #[command(flatten)]
-        args: BenchArgs,
-    }
 
     fn slot(key: u64, mark: u64) -> Slot {
         Slot { start: Instant::now(), put: Some(Put { key, mark: Mark(mark) }) }
@@ -171,12 +163,11 @@ mod tests {
     /// A key was acknowledged with value 1 by entry 4 and with value 2 by entry 9, value 3 is in
     /// doubt: whether it may hold this value of this entry.
     fn is_good(found: Option<(u64, u64)>) -> bool {
-        let args = Only::parse_from(["bench", "put"]).args;
-        let plan = Plan::new(&args, Consistency::Linearizable, Duration::from_secs(5)).unwrap();
-        let mut maker = Maker::new(&plan, 0);
+        let mut maker = Maker::new(&plan("put").unwrap(), 0);
         let mut ledger = Ledger::of(100);
         ledger.done(&slot(7, 2), Index(9));
-        ledger.doubt(&[slot(7, 3), slot(8, 5)]);
+        ledger.doubt(&slot(7, 3));
+        ledger.doubt(&slot(8, 5));
         let mut other = Ledger::of(100);
         other.done(&slot(7, 1), Index(4));
         ledger.add(other);

@@ -44,7 +44,7 @@ const SMALL_BYTES: usize = 4096;
 /// The size of a large group commit.
 const LARGE_BYTES: usize = 4 << 20;
 
-/// The size of the file, which is written repeatedly.
+/// The size of the file, which is written repeatedly: a multiple of both sizes.
 const FILE_BYTES: u64 = 64 << 20;
 
 /// How many files are written at the same time, as by three nodes.
@@ -57,15 +57,9 @@ const ROUND_TRIPS: usize = 2000;
 pub(crate) fn disk(directory: &Path) -> io::Result<DiskLimits> {
     let directory = nearest(directory);
     // A busy disk may answer sooner than one that becomes idle between two syncs.
-    let mut best: Option<(u16, Histogram<u64>)> = None;
-    for writers in [1, WRITERS] {
-        let syncs = syncs(&directory, writers)?;
-        let p50 = |syncs: &Histogram<u64>| syncs.value_at_quantile(0.5);
-        if best.as_ref().is_none_or(|(_, other)| p50(&syncs) < p50(other)) {
-            best = Some((writers, syncs));
-        }
-    }
-    let (writers, syncs) = best.expect("it was measured");
+    let (alone, together) = (syncs(&directory, 1)?, syncs(&directory, WRITERS)?);
+    let is_sooner = together.value_at_quantile(0.5) < alone.value_at_quantile(0.5);
+    let (writers, syncs) = if is_sooner { (WRITERS, together) } else { (1, alone) };
     Ok(DiskLimits {
         sync_p50_us: quantile_us(&syncs, 0.5),
         sync_p99_us: quantile_us(&syncs, 0.99),
@@ -78,51 +72,41 @@ pub(crate) fn disk(directory: &Path) -> io::Result<DiskLimits> {
 
 /// Measures small durable writes to this many files at the same time.
 fn syncs(directory: &Path, writers: u16) -> io::Result<Histogram<u64>> {
-    let all = side_by_side(writers, |number| {
-        let file = scratch(directory, number)?;
-        let (bytes, mut offset) = ([0xa5; SMALL_BYTES], 0);
-        let mut syncs = microseconds();
-        let began = Instant::now();
-        while began.elapsed() < EACH {
-            let start = Instant::now();
-            write_durably(&file, &bytes, &mut offset)?;
-            record(&mut syncs, start.elapsed());
-        }
-        Ok(syncs)
-    })?;
-    Ok(all.into_iter().fold(microseconds(), |sum, syncs| sum + syncs))
+    let all = side_by_side(directory, writers, SMALL_BYTES)?;
+    Ok(all.into_iter().fold(microseconds(), |sum, (syncs, _)| sum + syncs))
 }
 
 /// Measures how many bytes per second large durable writes reach in each of this many files that
 /// are written at the same time.
 fn bandwidth(directory: &Path, writers: u16) -> io::Result<f64> {
-    let all = side_by_side(writers, |number| {
-        let file = scratch(directory, number)?;
-        let (bytes, mut offset) = (vec![0xa5; LARGE_BYTES], 0);
-        let began = Instant::now();
-        let mut written = 0;
-        while began.elapsed() < EACH {
-            write_durably(&file, &bytes, &mut offset)?;
-            written += bytes.len();
-        }
-        Ok(written as f64 / began.elapsed().as_secs_f64())
-    })?;
-    Ok(all.iter().sum::<f64>() / f64::from(writers))
+    let all = side_by_side(directory, writers, LARGE_BYTES)?;
+    let per_second = all.iter().map(|(syncs, time)| syncs.len() as f64 / time.as_secs_f64());
+    Ok(per_second.sum::<f64>() * LARGE_BYTES as f64 / f64::from(writers))
 }
 
-/// Runs `each` in this many threads at the same time.
-fn side_by_side<T: Send>(
-    threads: u16,
-    work: impl Fn(u16) -> io::Result<T> + Sync,
-) -> io::Result<Vec<T>> {
-    let work = &work;
+/// Makes durable writes of this size to several files at the same time. Returns for each file the
+/// latencies, and how long all of its writes took.
+fn side_by_side(
+    directory: &Path,
+    writers: u16,
+    size: usize,
+) -> io::Result<Vec<(Histogram<u64>, Duration)>> {
+    let write = |number| {
+        let file = scratch(directory, number)?;
+        let (bytes, mut syncs) = (vec![0xa5; size], microseconds());
+        let began = Instant::now();
+        while began.elapsed() < EACH {
+            let start = Instant::now();
+            file.write_all_at(&bytes, syncs.len() * size as u64 % FILE_BYTES)?;
+            file.sync_data()?;
+            record(&mut syncs, start.elapsed());
+        }
+        Ok((syncs, began.elapsed()))
+    };
     thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..threads).map(|number| scope.spawn(move || work(number))).collect();
-        let join = |thread: thread::ScopedJoinHandle<'_, io::Result<T>>| {
-            thread.join().map_err(|_| io::Error::other("a writing thread failed"))?
-        };
-        threads.into_iter().map(join).collect()
+        let threads: Vec<_> = (0..writers).map(|it| scope.spawn(move || write(it))).collect();
+        let failed = |_| io::Error::other("a writing thread failed");
+        threads.into_iter().map(|thread| thread.join().map_err(failed)?).collect()
     })
 }
 
@@ -144,15 +128,6 @@ fn scratch(directory: &Path, number: u16) -> io::Result<File> {
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES)?;
     file.sync_all()?;
     Ok(file)
-}
-
-fn write_durably(file: &File, bytes: &[u8], offset: &mut u64) -> io::Result<()> {
-    if *offset + bytes.len() as u64 > FILE_BYTES {
-        *offset = 0;
-    }
-    file.write_all_at(bytes, *offset)?;
-    *offset += bytes.len() as u64;
-    file.sync_data()
 }
 
 /// Measures a round trip of 64 bytes between two threads.

@@ -9,15 +9,18 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use mio::{Events, Poll, Token};
-use raft_node::client::{Access, Greeting};
-use raft_node::model::StartNumber;
+use raft_node::client::{Greeting, ReplyReader};
+use raft_node::model::{Index, LogId, StartNumber};
+use raft_node::wire::ReplyBody;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::connection::{Connection, Happened, Slot};
+use super::cluster::Cluster;
+use super::connection::{Connection, Slot};
 use super::ledger::Ledger;
 use super::limits::{microseconds, record};
 use super::plan::{Maker, Plan};
 use super::targets::Targets;
+use crate::explain;
 
 /// How long requests in flight at the end may take to be counted.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
@@ -94,6 +97,21 @@ impl Seen {
         record(histogram, now.saturating_duration_since(slot.start));
     }
 
+    /// Records a request that took effect in this entry, or that read the state as of it.
+    fn done(&mut self, slot: &Slot, at: Index, now: Instant, window: &Window) {
+        self.ledger.done(slot, at);
+        if now >= window.measured_from {
+            self.took(slot, now);
+            self.done += u64::from(now <= window.end);
+        }
+    }
+
+    /// Counts a request with an unknown outcome as this error.
+    fn doubt(&mut self, slot: &Slot, code: &'static str) {
+        *self.errors.entry(code).or_default() += 1;
+        self.ledger.doubt(slot);
+    }
+
     /// Adds the results of another thread.
     pub(super) fn add(&mut self, other: Seen) {
         self.reads += other.reads;
@@ -144,12 +162,11 @@ impl Load {
         plan: &Plan,
         window: Window,
         keys: Keys,
-        targets: Targets,
+        cluster: &Cluster,
         connections: u16,
-        access: &Access,
         watch: Arc<Watch>,
     ) -> io::Result<Load> {
-        let greeting = Greeting::new(None, StartNumber(rand::random())).with(access);
+        let greeting = Greeting::new(None, StartNumber(rand::random())).with(&cluster.access);
         let connections = (0..connections)
             .map(|number| Connection::new(Token(usize::from(number)), plan.depth))
             .collect::<Vec<_>>();
@@ -160,7 +177,7 @@ impl Load {
             window,
             keys,
             greeting,
-            targets,
+            targets: cluster.targets.clone(),
             connections,
             maker: Maker::new(plan, rand::random()),
             poll: Poll::new()?,
@@ -206,13 +223,11 @@ impl Load {
 
     /// Counts unanswered requests as failed. They took at least until now.
     fn give_up(&mut self, now: Instant) {
-        let seen = &mut self.seen;
-        for slot in self.connections.iter_mut().flat_map(Connection::give_up) {
-            *seen.errors.entry("unanswered").or_default() += 1;
+        for slot in self.connections.iter_mut().flat_map(Connection::close) {
+            self.seen.doubt(&slot, "unanswered");
             if now >= self.window.measured_from {
-                seen.took(&slot, now);
+                self.seen.took(&slot, now);
             }
-            seen.ledger.doubt(&[slot]);
         }
     }
 
@@ -245,62 +260,61 @@ impl Load {
 
     /// Reads replies, begins as many requests as fit, and writes once.
     fn serve(&mut self, at: usize, has_ended: bool) {
-        let mut moved = None;
-        let mut refused = false;
         let connection = &mut self.connections[at];
-        let (seen, window, watch) = (&mut self.seen, &self.window, &self.watch);
         if !connection.is_connected() {
             return;
         }
-        let now = Instant::now();
-        let mut done = 0;
-        let alive = connection.read(has_ended, |happened| match happened {
-            Happened::Done(slot, index) => {
-                seen.ledger.done(&slot, index);
-                if now >= window.measured_from {
-                    seen.took(&slot, now);
-                    seen.done += u64::from(now <= window.end);
+        let (mut reader, now) = (ReplyReader::new(!has_ended), Instant::now());
+        let (mut done, mut has_failed, mut moved) = (0, false, None);
+        let is_open = loop {
+            match connection.reply(&mut reader) {
+                Ok(Some((slot, ReplyBody::Done { at: LogId { index, .. }, .. })))
+                | Ok(Some((slot, ReplyBody::Answer { read_index: index, .. }))) => {
+                    self.seen.done(&slot, index, now, &self.window);
+                    done += 1;
                 }
-                done += 1;
+                Ok(Some((_, ReplyBody::Refused { code, leader, text }))) => {
+                    *self.seen.errors.entry(explain::name_of(code, &text)).or_default() += 1;
+                    (has_failed, moved) = (true, leader.or(moved));
+                }
+                Ok(Some((slot, _))) => {
+                    self.seen.doubt(&slot, "unknown");
+                    has_failed = true;
+                }
+                end => break end.is_ok(),
             }
-            Happened::Refused(code) => {
-                *seen.errors.entry(code).or_default() += 1;
-                refused = true;
-            }
-            Happened::Unknown(slot) => {
-                *seen.errors.entry("unknown").or_default() += 1;
-                seen.ledger.doubt(&[slot]);
-                refused = true;
-            }
-            Happened::Moved(leader) => moved = Some(leader),
-        });
-        watch.done.fetch_add(done, Ordering::Relaxed);
+        };
+        self.watch.done.fetch_add(done, Ordering::Relaxed);
+        if has_failed {
+            connection.pause();
+        }
         if let Some(leader) = moved {
             self.targets.told(&leader);
             self.lose(at);
-            return;
+        } else if is_open {
+            self.refill(at, now);
+            self.write(at);
+        } else {
+            self.fail(at);
         }
-        if refused {
-            self.connections[at].pause();
-        }
-        if alive.is_err() {
-            self.targets.failed();
-            self.lose(at);
-            return;
-        }
-        self.refill(at, now);
+    }
+
+    fn write(&mut self, at: usize) {
         if self.connections[at].write().is_err() {
-            self.targets.failed();
-            self.lose(at);
+            self.fail(at);
         }
+    }
+
+    /// Closes a connection that has failed. Another node may lead by now.
+    fn fail(&mut self, at: usize) {
+        self.targets.leader = None;
+        self.lose(at);
     }
 
     /// Closes a connection. The requests in flight on it have failed.
     fn lose(&mut self, at: usize) {
-        let lost = self.connections[at].drop_stream();
-        if !lost.is_empty() {
-            *self.seen.errors.entry("cut").or_default() += lost.len() as u64;
-            self.seen.ledger.doubt(&lost);
+        for slot in self.connections[at].close() {
+            self.seen.doubt(&slot, "cut");
         }
         self.seen.reconnects += 1;
     }
@@ -308,30 +322,22 @@ impl Load {
     fn connect(&mut self, now: Instant) {
         for at in 0..self.connections.len() {
             if self.connections[at].is_overdue(now, self.plan.timeout) {
-                self.targets.failed();
-                self.lose(at);
+                self.fail(at);
             }
             let connection = &mut self.connections[at];
             if !connection.may_act(now) {
                 continue;
             }
-            if connection.is_connected() {
-                // No event would end the poll after a pause.
-                if self.rate.is_none() && connection.is_ready() && connection.under_way() == 0 {
-                    self.refill(at, now);
-                    if self.connections[at].write().is_err() {
-                        self.lose(at);
-                    }
+            if !connection.is_connected() {
+                let target = self.targets.next(self.plan.needs_leader());
+                let registry = self.poll.registry();
+                if target.and_then(|to| connection.connect(to, &self.greeting, registry)).is_err() {
+                    self.fail(at);
                 }
-                continue;
-            }
-            let target = self.targets.next();
-            let registry = self.poll.registry();
-            let connected =
-                target.and_then(|target| connection.connect(target, &self.greeting, registry));
-            if connected.is_err() {
-                self.targets.failed();
-                self.lose(at);
+            } else if self.rate.is_none() && connection.is_ready() && connection.under_way() == 0 {
+                // No event would end the poll after a pause.
+                self.refill(at, now);
+                self.write(at);
             }
         }
     }
@@ -390,12 +396,7 @@ impl Load {
             // All connections are full: the requests wait, and their latency grows.
             break;
         }
-        for at in 0..count {
-            if self.connections[at].write().is_err() {
-                self.targets.failed();
-                self.lose(at);
-            }
-        }
+        (0..count).for_each(|at| self.write(at));
     }
 
     /// How long the poll may wait.

@@ -10,7 +10,6 @@ mod plot;
 mod report;
 mod targets;
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -92,18 +91,16 @@ fn measure_limits(args: &BenchArgs, context: &Context) -> Result<Limits, CliErro
     }
     let configured = context.config.as_ref().map(|config| config.cluster.data_directory.clone());
     let disk = match (&args.disk, configured) {
-        (Some(directory), _) => Some(measure_disk(directory)?),
+        (Some(directory), _) => Some(
+            limits::disk(directory)
+                .map_err(|error| CliError::file(directory, "measured", &error))?,
+        ),
         // If the directory is on another machine or can't be written, the result has no figures of
         // the disk.
         (None, Some(directory)) => limits::disk(&directory).ok(),
         (None, None) => None,
     };
     Ok(Limits { disk, loopback: limits::loopback().ok() })
-}
-
-fn measure_disk(directory: &PathBuf) -> Result<limits::DiskLimits, CliError> {
-    limits::disk(directory)
-        .map_err(|error| CliError::file(Path::new(directory), "measured", &error))
 }
 
 /// Writes every key once.
@@ -115,20 +112,9 @@ fn fill(plan: &Plan, cluster: &Cluster) -> Result<Ledger, CliError> {
     let next = Arc::new(AtomicU64::new(0));
     let crew = Crew::start(&plan, window, cluster, || Keys::Each(Arc::clone(&next)))?;
     let mut progress = Progress::filling(plan.keys);
-    let mut last = (0, Instant::now());
-    while !crew.is_finished() {
-        thread::sleep(PROGRESS_INTERVAL);
-        let done = crew.done();
-        progress.set(done);
-        if done > last.0 {
-            last = (done, Instant::now());
-        } else if last.1.elapsed() > plan.timeout {
-            crew.stop();
-        }
-    }
+    crew.follow(plan.timeout, |done, _| progress.set(done));
     progress.clear();
-    let written = crew.done();
-    let seen = crew.join()?;
+    let (written, seen) = (crew.done(), crew.join()?);
     if written < plan.keys {
         let failed = seen.errors.values().sum::<u64>();
         if written + failed < plan.keys {
@@ -146,28 +132,18 @@ fn measure(plan: &Plan, cluster: &Cluster) -> Result<Seen, CliError> {
     let window = Window { start, measured_from, end: measured_from + plan.measured };
     let crew = Crew::start(plan, window, cluster, || Keys::Drawn)?;
     let mut progress = Progress::time(plan.warm_up + plan.measured);
-    let mut before = 0;
-    let mut last_answer = start;
-    while !crew.is_finished() {
-        thread::sleep(PROGRESS_INTERVAL);
+    let last_answer = crew.follow(plan.timeout, |_, more| {
         progress.set(start.elapsed().as_millis() as u64);
-        let done = crew.done();
-        let rate = (done - before) as f64 / PROGRESS_INTERVAL.as_secs_f64();
+        let rate = more as f64 / PROGRESS_INTERVAL.as_secs_f64();
         let phase = if Instant::now() < measured_from { "  warming up" } else { "" };
         progress.say(format!("{} ops/s{phase}", output::count(rate as u64)));
-        if done > before {
-            last_answer = Instant::now();
-        } else if last_answer.elapsed() > plan.timeout {
-            crew.stop();
-        }
-        before = done;
-    }
+    });
     progress.clear();
     let silence = window.end.min(Instant::now()).saturating_duration_since(last_answer);
-    let seen = crew.join()?;
+    let (done, seen) = (crew.done(), crew.join()?);
     // A change of leader takes less time, and is part of the measurement.
-    if before > 0 && !seen.errors.is_empty() && silence > MAX_SILENCE.min(plan.timeout) {
-        return Err(fell_silent(before, last_answer - start, &seen));
+    if done > 0 && !seen.errors.is_empty() && silence > MAX_SILENCE.min(plan.timeout) {
+        return Err(fell_silent(done, last_answer - start, &seen));
     }
     Ok(seen)
 }
@@ -201,17 +177,8 @@ impl Crew {
         for number in 0..plan.threads {
             let connections =
                 plan.clients / plan.threads + u16::from(number < plan.clients % plan.threads);
-            let targets = cluster.targets(plan);
-            let load = Load::new(
-                plan,
-                window,
-                keys(),
-                targets,
-                connections,
-                &cluster.access,
-                watch.clone(),
-            )
-            .map_err(|error| failed(&error))?;
+            let load = Load::new(plan, window, keys(), cluster, connections, watch.clone())
+                .map_err(|error| failed(&error))?;
             let spawned = thread::Builder::new().name(format!("load {number}"));
             let thread = spawned.spawn(move || load.run()).map_err(|error| failed(&error))?;
             threads.push(thread);
@@ -219,16 +186,25 @@ impl Crew {
         Ok(Crew { threads, watch })
     }
 
-    fn is_finished(&self) -> bool {
-        self.threads.iter().all(JoinHandle::is_finished)
+    /// Waits for the threads, and stops them if nothing is answered for `timeout`. `show` regularly gets
+    /// how many requests are done, and how many of them are new. Returns the time of the last answer.
+    fn follow(&self, timeout: Duration, mut show: impl FnMut(u64, u64)) -> Instant {
+        let (mut before, mut last_answer) = (0, Instant::now());
+        while !self.threads.iter().all(JoinHandle::is_finished) {
+            thread::sleep(PROGRESS_INTERVAL);
+            let done = self.done();
+            show(done, done - before);
+            if done > before {
+                (before, last_answer) = (done, Instant::now());
+            } else if last_answer.elapsed() > timeout {
+                self.watch.stop.store(true, Ordering::Relaxed);
+            }
+        }
+        last_answer
     }
 
     fn done(&self) -> u64 {
         self.watch.done.load(Ordering::Relaxed)
-    }
-
-    fn stop(&self) {
-        self.watch.stop.store(true, Ordering::Relaxed);
     }
 
     /// Waits for all threads, and combines their results.

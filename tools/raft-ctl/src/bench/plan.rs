@@ -164,7 +164,7 @@ impl Maker {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use clap::Parser;
 
@@ -174,7 +174,7 @@ mod tests {
         args: BenchArgs,
     }
 
-    fn plan(arguments: &str) -> Result<Plan, CliError> {
+    pub(in crate::bench) fn plan(arguments: &str) -> Result<Plan, CliError> {
         let arguments = std::iter::once("bench").chain(arguments.split_whitespace());
         let args = Only::try_parse_from(arguments).unwrap().args;
         Plan::new(&args, Consistency::Linearizable, Duration::from_secs(5))

@@ -13,29 +13,20 @@ use raft_node::wire::LeaderHint;
 const LOOK_UP_TIME: Duration = Duration::from_secs(1);
 
 /// The nodes to connect to.
+#[derive(Clone, Default)]
 pub(super) struct Targets {
-    endpoints: Vec<Endpoint>,
-    /// Whether all connections go to the leader.
-    to_leader: bool,
-    leader: Option<(Term, Endpoint)>,
+    pub(super) endpoints: Vec<Endpoint>,
+    pub(super) leader: Option<(Term, Endpoint)>,
     /// The next node in turn.
     turn: usize,
     resolved: HashMap<Endpoint, SocketAddr>,
 }
 
 impl Targets {
-    pub(super) fn new(
-        endpoints: Vec<Endpoint>,
-        leader: Option<(Term, Endpoint)>,
-        to_leader: bool,
-    ) -> Targets {
-        Targets { endpoints, to_leader, leader, turn: 0, resolved: HashMap::new() }
-    }
-
     /// The address and node for the next connection.
-    pub(super) fn next(&mut self) -> io::Result<(SocketAddr, Option<NodeId>)> {
+    pub(super) fn next(&mut self, to_leader: bool) -> io::Result<(SocketAddr, Option<NodeId>)> {
         let endpoint = match &self.leader {
-            Some((_, leader)) if self.to_leader => leader.clone(),
+            Some((_, leader)) if to_leader => leader.clone(),
             _ => {
                 self.turn += 1;
                 self.endpoints[self.turn % self.endpoints.len()].clone()
@@ -53,11 +44,6 @@ impl Targets {
         if let Ok(endpoint) = Endpoint::parse(&hint.address) {
             self.leader = Some((hint.term, Endpoint { node: Some(hint.id), ..endpoint }));
         }
-    }
-
-    /// Handles a failed connection: another node may lead by now.
-    pub(super) fn failed(&mut self) {
-        self.leader = None;
     }
 
     fn address(&mut self, endpoint: Endpoint) -> io::Result<SocketAddr> {
