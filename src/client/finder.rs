@@ -189,54 +189,6 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_node_is_asked_again_after_pauses_that_double() {
-        let mut finder = finder();
-        assert_eq!(asked(&mut finder), 1);
-        let mut longest = FIRST_PAUSE;
-        for _ in 0..10 {
-            let pause = finder.busy(&endpoint(1));
-            assert!((longest / 2..=longest).contains(&pause), "{pause:?} of {longest:?}");
-            assert_eq!(asked(&mut finder), 1);
-            longest = (longest * 2).min(MAX_PAUSE);
-        }
-    }
-
-    #[test]
-    fn a_hint_is_followed_once_for_each_term() {
-        let mut finder = finder();
-        assert_eq!(asked(&mut finder), 1);
-        finder.redirected(Some((Term(5), endpoint(3))));
-        assert_eq!(asked(&mut finder), 3);
-        // The hint names the first node again, for the same term: the client doesn't go in circles.
-        finder.redirected(Some((Term(5), endpoint(1))));
-        assert_eq!(asked(&mut finder), 2);
-        // A hint from a node that is behind.
-        finder.redirected(Some((Term(4), endpoint(1))));
-        assert_eq!(asked(&mut finder), 3);
-        // A hint to a newer leader.
-        finder.redirected(Some((Term(6), endpoint(9))));
-        assert_eq!(asked(&mut finder), 9);
-        assert!(matches!(finder.step(), Step::Pause(_)));
-    }
-
-    #[test]
-    fn nodes_that_name_each_other_for_ever_end_in_pauses() {
-        let mut finder = finder();
-        let mut pauses = 0;
-        for _ in 0..1000 {
-            match finder.step() {
-                Step::Ask(asked) => {
-                    let other = if asked.address.port == 1 { 2 } else { 1 };
-                    finder.redirected(Some((Term(7), endpoint(other))));
-                }
-                Step::Pause(_) => pauses += 1,
-            }
-        }
-        // Three nodes in turn and the one that is named, then a pause.
-        assert!(pauses >= 1000 / 5, "{pauses} pauses");
-    }
-
-    #[test]
     fn the_one_that_was_found_is_asked_first() {
         let mut finder = finder();
         asked(&mut finder);

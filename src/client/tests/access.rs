@@ -3,29 +3,21 @@
 use std::io;
 use std::net::IpAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use tempfile::TempDir;
 
 use super::certificates::{Authority, DAY, Issued};
 use super::fake::FakeNode;
-use super::parts::{done, options};
+use super::parts::{LONG, PUT, done, reason};
 use crate::client::rules::{Connection, Greeting};
 use crate::client::{
     Access, AccessFiles, Client, Failure, Lock, Options, Pipeline, Reason, Watch, survey_with,
 };
 use crate::config::{Tls, TlsMode};
-use crate::kv::Answer;
 use crate::model::{NodeId, StartNumber};
 use crate::tls::{Credentials, Files, Stream};
 use crate::wire::{Authentication, HelloRefusal};
-
-const PUT: Answer<'static> = Answer::Put { version: 1 };
-
-/// A timeout for what succeeds, and one for what never does.
-const LONG: Duration = Duration::from_secs(60);
-const SHORT: Duration = Duration::from_millis(200);
 
 /// The files of a CA and of what it has issued.
 fn files(authority: &Authority, issued: Option<&Issued>) -> (TempDir, Files) {
@@ -58,15 +50,16 @@ pub(super) fn node_of(authority: &Authority) -> FakeNode {
     encrypted(credentials(authority, Some(&authority.issue("node-1.raft.raft.internal", 1))))
 }
 
+/// Makes one attempt to put a key.
+fn put(options: Options, access: &Access) -> Result<(), Failure> {
+    Client::with(Options { patient: false, ..options }.with(access)).put(b"k", b"v").map(drop)
+}
+
 /// Why the only node wasn't accepted, or didn't accept the client.
-fn refusal(options: Options, access: &Access) -> (HelloRefusal, String) {
-    let mut client = Client::with(Options { patient: false, ..options }.with(access));
-    match client.put(b"k", b"v").unwrap_err() {
-        Failure::Refused(refused) => match refused.reason {
-            Reason::Door { code, text } => (code, text),
-            other => panic!("{other:?}"),
-        },
-        Failure::Unknown(unknown) => panic!("{unknown}"),
+fn refusal(options: Options, access: &Access) -> String {
+    match reason(put(options, access).unwrap_err()) {
+        Reason::Door { code: HelloRefusal::AUTHENTICATION, text } => text,
+        other => panic!("{other:?}"),
     }
 }
 
@@ -86,7 +79,7 @@ fn a_client_with_a_certificate_uses_tls() {
     let node = node_of(&authority);
     let alice = authority.issue("user-alice.raft.raft.internal", 2);
     let access = Access::new().tls(credentials(&authority, Some(&alice)));
-    let mut client = Client::with(options(&[&node], LONG).with(&access));
+    let mut client = Client::with(node.options(LONG).with(&access));
     // The second value needs many records, which arrive one by one.
     for value in [&b"v"[..], &vec![7; 900_000]] {
         assert_eq!(client.put(b"k", value).unwrap().answer, 1);
@@ -109,10 +102,9 @@ fn only_the_right_node_of_the_right_cluster_is_accepted() {
     ] {
         let signer = if expected == "none of the CAs" { &other } else { &authority };
         let node = encrypted(credentials(signer, Some(&issued)));
-        let mut options = options(&[&node], SHORT);
+        let mut options = node.options(LONG);
         options.endpoints[0].node = NodeId::new(1);
-        let (code, text) = refusal(options, &access);
-        assert_eq!(code, HelloRefusal::AUTHENTICATION);
+        let text = refusal(options, &access);
         assert!(text.contains(expected), "{expected}: {text}");
         assert_eq!(node.hellos(), []);
     }
@@ -123,11 +115,10 @@ fn a_side_without_tls_is_told_from_a_node_that_is_down() {
     let authority = Authority::new("CA");
     let access = Access::new().tls(credentials(&authority, None));
     let plain = FakeNode::start(|_| done(7, &PUT));
-    let options = Options { patient: false, ..options(&[&plain], LONG) };
-    let failure = Client::with(options.with(&access)).put(b"k", b"v").unwrap_err();
+    let failure = put(plain.options(LONG), &access).unwrap_err();
     let text = failure.tried()[0].result.to_string();
     assert!(text.contains("doesn't answer with TLS"), "{text}");
-    assert!(matches!(failure, Failure::Refused(it) if it.reason == Reason::CannotConnect));
+    assert_eq!(reason(failure), Reason::CannotConnect);
     assert_eq!(plain.count(), 0);
 }
 
@@ -140,8 +131,7 @@ fn a_client_learns_why_its_certificate_is_refused() {
     let both = authority.pem() + &other.pem();
     super::certificates::write(&directory.path().join("ca.pem"), &both);
     let access = Access::new().tls(Credentials::load(&files).unwrap());
-    let (code, text) = refusal(options(&[&node_of(&authority)], SHORT), &access);
-    assert_eq!(code, HelloRefusal::AUTHENTICATION);
+    let text = refusal(node_of(&authority).options(LONG), &access);
     assert!(text.contains("refuses this side's certificate"), "{text}");
 }
 
@@ -150,7 +140,7 @@ fn a_token_is_sent_only_where_nobody_else_can_read_it() {
     let access = Access::new().token(b"secret").unwrap();
     let proof = Authentication { method: 1, proof: b"secret".to_vec() };
     let local = FakeNode::start(|_| done(7, &PUT));
-    Client::with(options(&[&local], LONG).with(&access)).put(b"k", b"v").unwrap();
+    put(local.options(LONG), &access).unwrap();
     assert_eq!(local.hellos()[0].authentication, proof);
 
     let greeting = Greeting::new(None, StartNumber(1)).with(&access);
@@ -163,7 +153,7 @@ fn a_token_is_sent_only_where_nobody_else_can_read_it() {
     let authority = Authority::new("CA");
     let node = node_of(&authority);
     let access = access.tls(credentials(&authority, None));
-    Client::with(options(&[&node], LONG).with(&access)).put(b"k", b"v").unwrap();
+    put(node.options(LONG), &access).unwrap();
     assert_eq!(node.hellos()[0].authentication, proof);
     assert!(!format!("{access:?}").contains("secret"));
 }
@@ -173,11 +163,7 @@ fn new_connections_use_the_certificates_that_the_files_have_now() {
     let (old, new) = (Authority::new("CA"), Authority::new("next CA"));
     let (directory, files) = files(&old, None);
     let access = Access::new().tls_files(files).unwrap();
-    let answers = |authority: &Authority| {
-        let node = node_of(authority);
-        let options = Options { patient: false, ..options(&[&node], LONG) };
-        Client::with(options.with(&access)).put(b"k", b"v").is_ok()
-    };
+    let answers = |authority| put(node_of(authority).options(LONG), &access).is_ok();
     assert_eq!([answers(&old), answers(&new)], [true, false]);
     let write = |text: &str| super::certificates::write(&directory.path().join("ca.pem"), text);
     write(&(old.pem() + &new.pem()));
@@ -194,13 +180,8 @@ fn all_nodes_are_asked_with_the_access() {
     let access = Access::new().tls(credentials(&authority, None));
     let node = node_of(&authority);
     // The answer isn't a status, but it has arrived.
-    let answers = survey_with(&options(&[&node], SHORT), &access);
+    let answers = survey_with(&node.options(LONG), &access);
     assert_eq!((answers.len(), node.count()), (1, 1));
-}
-
-/// The settings of a raft.ini whose files are in this directory.
-fn settings(directory: &Path, mode: TlsMode) -> Tls {
-    Tls { mode, directory: directory.to_owned(), ..Tls::default() }
 }
 
 #[test]
@@ -211,9 +192,8 @@ fn raft_ini_says_whether_clients_use_tls_and_options_override_it() {
     authority.issue("user-alice.raft.raft.internal", 2).write(path, "client");
     let node = node_of(&authority);
     let works = |files: &AccessFiles, mode| {
-        let access = files.load(Some(&settings(path, mode))).unwrap();
-        let options = Options { patient: false, ..options(&[&node], LONG) };
-        Client::with(options.with(&access)).put(b"k", b"v").is_ok()
+        let settings = Tls { mode, directory: path.to_owned(), ..Tls::default() };
+        put(node.options(LONG), &files.load(Some(&settings)).unwrap()).is_ok()
     };
     let none = AccessFiles::default();
     assert!(!works(&none, TlsMode::Allow));

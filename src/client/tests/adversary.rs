@@ -6,11 +6,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::asked::{Asked, connection_refused, cut, numbered_write, read, write};
-use super::parts::{encoded, endpoint};
-use crate::client::{Ask, Call, Event, Failure, Finder, Lost, Next, Options, Unopened};
+use super::parts::{PUT, applied, endpoint, refusal};
+use crate::client::{Ask, Event, Failure, Lost, Next, Options, Unopened};
 use crate::kv::{Answer, Refusal};
-use crate::model::{Index, LogId, LogTime, NodeId, Term, Time};
-use crate::wire::{HelloRefusal, LeaderHint, RefusalCode, ReplyBody};
+use crate::model::{LogTime, Time};
+use crate::wire::{HelloRefusal, RefusalCode, ReplyBody};
 
 #[derive(Clone, Copy, Debug)]
 struct Whim {
@@ -48,7 +48,7 @@ fn answers(whim: Whim) -> Answer<'static> {
     ];
     match refusals.get(usize::from(whim.code % 8)) {
         Some(refusal) => Answer::Refused(*refusal),
-        None => Answer::Put { version: 1 },
+        None => PUT,
     }
 }
 
@@ -66,23 +66,15 @@ struct Truth {
 impl Truth {
     /// An answer to the request.
     fn reply(&mut self, ask: &Ask, whim: Whim) -> Event {
-        let refused = |code| {
-            let leader = (whim.port < 5).then(|| LeaderHint {
-                id: NodeId::new(2).unwrap(),
-                term: Term(whim.term),
-                address: format!("127.0.0.1:{}", whim.port),
-            });
-            Event::Replied(ReplyBody::Refused { code, leader, text: String::new() })
-        };
         match whim.what % 16 {
             0..8 => {
-                let codes = RefusalCode::ALL;
-                return refused(codes[usize::from(whim.code) % codes.len()]);
+                let code = RefusalCode::ALL[usize::from(whim.code) % RefusalCode::ALL.len()];
+                let leader = (whim.port < 5).then_some((whim.term, whim.port));
+                return Event::Replied(refusal(code, leader));
             }
             8 => {
                 let answer = answers(whim);
-                let at = LogId::new(Term(1), Index(1));
-                let body = ReplyBody::Done { at, answer: encoded(&answer) };
+                let body = applied(1, &answer);
                 match answer {
                     // Nobody knows what a node did that gives such an answer.
                     _ if !ask.is_answered_by(&body) => self.may_have += 1,
@@ -173,10 +165,6 @@ proptest! {
             fixed,
             ..Options::new(vec![endpoint(1)])
         };
-        let mut finder = Finder::new(options.endpoints.clone(), fixed, seed);
-        let now = Time::from_nanos(seed >> 8);
-        let (call, next) = Call::begin(ask.0.clone(), &options, &mut finder, now);
-        let deadline = now + options.timeout;
-        run(&ask, Asked { deadline, options, finder, now, call, next }, &whims);
+        run(&ask, Asked::begin(ask.0.clone(), options, seed, Time::from_nanos(seed >> 8)), &whims);
     }
 }

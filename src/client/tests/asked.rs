@@ -3,16 +3,16 @@
 use std::io;
 use std::time::Duration;
 
-use super::parts::{encoded, endpoint};
+use super::parts::{PUT, applied, doubt, endpoint, reason, refusal};
 use crate::client::{
     Ask, Call, Doubt, Event, Failure, Finder, Lost, Next, Numbering, Options, Reason, Session,
     Unopened,
 };
 use crate::kv::{Answer, Operation, Query};
-use crate::model::{Index, LogId, LogTime, NodeId, Term, Time};
-use crate::wire::{Consistency, LeaderHint, RefusalCode, ReplyBody};
+use crate::model::{LogTime, Time};
+use crate::wire::{Consistency, RefusalCode, ReplyBody};
 
-pub(super) const PUT: Operation<'static> = Operation::Put { key: b"k", value: b"v" };
+pub(super) const CHANGE: Operation<'static> = Operation::Put { key: b"k", value: b"v" };
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Nodes at the ports 1 to 3, asked in this order, and a request to them.
@@ -32,13 +32,23 @@ pub(super) fn asked(ask: Ask) -> Asked {
 pub(super) fn asked_with(ask: Ask, change: impl FnOnce(&mut Options)) -> Asked {
     let mut options = Options { timeout: TIMEOUT, ..Options::new((1..=3).map(endpoint).collect()) };
     change(&mut options);
-    let mut finder = Finder::new(options.endpoints.clone(), options.fixed, 0);
-    let now = Time::from_nanos(1_000_000);
-    let (call, next) = Call::begin(ask, &options, &mut finder, now);
-    Asked { deadline: now + options.timeout, options, finder, now, call, next }
+    Asked::begin(ask, options, 0, Time::from_nanos(1_000_000))
+}
+
+/// A request that was sent to the first node.
+pub(super) fn sent(ask: Ask) -> Asked {
+    let mut asked = asked(ask);
+    assert_eq!(asked.sends_to(), 1);
+    asked
 }
 
 impl Asked {
+    pub(super) fn begin(ask: Ask, options: Options, seed: u64, now: Time) -> Asked {
+        let mut finder = Finder::new(options.endpoints.clone(), options.fixed, seed);
+        let (call, next) = Call::begin(ask, &options, &mut finder, now);
+        Asked { deadline: now + options.timeout, options, finder, now, call, next }
+    }
+
     pub(super) fn happens(&mut self, event: Event) {
         self.next = self.call.handle(&mut self.finder, self.now, event);
     }
@@ -62,23 +72,16 @@ impl Asked {
     }
 
     pub(super) fn is_refused(&mut self, code: RefusalCode) {
-        self.is_referred(code, None);
+        self.happens(Event::Replied(refusal(code, None)));
     }
 
-    /// A node refuses the request and names the leader of a term.
-    pub(super) fn is_referred(&mut self, code: RefusalCode, leader: Option<(u64, u16)>) {
-        let leader = leader.map(|(term, port)| LeaderHint {
-            id: NodeId::new(2).unwrap(),
-            term: Term(term),
-            address: format!("127.0.0.1:{port}"),
-        });
-        let text = code.meaning().to_owned();
-        self.happens(Event::Replied(ReplyBody::Refused { code, leader, text }));
+    /// A follower names the leader of a term.
+    pub(super) fn is_referred(&mut self, term: u64, port: u16) {
+        self.happens(Event::Replied(refusal(RefusalCode::NotLeader, Some((term, port)))));
     }
 
     pub(super) fn is_answered(&mut self, answer: &Answer<'_>) {
-        let at = LogId::new(Term(3), Index(5));
-        self.happens(Event::Replied(ReplyBody::Done { at, answer: encoded(answer) }));
+        self.happens(Event::Replied(applied(5, answer)));
     }
 
     pub(super) fn until(&self) -> Option<Time> {
@@ -100,47 +103,38 @@ impl Asked {
         waited
     }
 
+    /// The node that was asked carries out the put, which ends the request.
     #[track_caller]
-    pub(super) fn done(self) -> ReplyBody {
-        match self.next {
-            Next::End(Ok(body)) => body,
-            other => panic!("not done: {other:?}"),
-        }
+    pub(super) fn is_done(&mut self) {
+        self.is_answered(&PUT);
+        assert!(matches!(self.next, Next::End(Ok(ReplyBody::Done { .. }))), "{:?}", self.next);
     }
 
     #[track_caller]
     pub(super) fn failure(self) -> Failure {
-        match self.next {
-            Next::End(Err(failure)) => failure,
-            other => panic!("no failure: {other:?}"),
-        }
+        let Next::End(Err(failure)) = self.next else { panic!("no failure: {:?}", self.next) };
+        failure
     }
 
     #[track_caller]
     pub(super) fn reason(self) -> Reason {
-        match self.failure() {
-            Failure::Refused(refused) => refused.reason,
-            Failure::Unknown(unknown) => panic!("not known: {unknown}"),
-        }
+        reason(self.failure())
     }
 
     #[track_caller]
     pub(super) fn doubt(self) -> Doubt {
-        match self.failure() {
-            Failure::Unknown(unknown) => unknown.doubt,
-            Failure::Refused(refused) => panic!("refused: {refused}"),
-        }
+        doubt(self.failure())
     }
 }
 
 pub(super) fn write() -> Ask {
-    Numbering::default().change(PUT).unwrap()
+    Numbering::default().change(CHANGE).unwrap()
 }
 
 pub(super) fn numbered_write() -> Ask {
     let mut numbering = Numbering::default();
     numbering.begin(Session::new(b"s", LogTime(77)));
-    numbering.change(PUT).unwrap()
+    numbering.change(CHANGE).unwrap()
 }
 
 pub(super) fn read() -> Ask {

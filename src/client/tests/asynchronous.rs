@@ -8,13 +8,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{done, number, options, refused, seen, session_reaction};
+use super::parts::{LONG, PUT, by_number, done, numbers, reason, referred, seen};
 use crate::client::{AsyncClient, Failure, Reason};
-use crate::kv::{Answer, Command, SESSION_WINDOW};
-use crate::wire::{HelloRefusal, RefusalCode, RequestBody};
-
-const PUT: Answer<'static> = Answer::Put { version: 1 };
-const LONG: Duration = Duration::from_secs(60);
+use crate::kv::{Answer, SESSION_WINDOW};
+use crate::wire::{HelloRefusal, RequestBody};
 
 /// The outcomes of so many puts at once.
 async fn put_many(client: &AsyncClient, count: u64) -> Vec<Result<(), Failure>> {
@@ -31,7 +28,7 @@ async fn without_a_session_a_lost_write_is_unknown_and_a_lost_read_is_repeated()
         }
         _ => Reaction::Cut,
     });
-    let client = AsyncClient::new(options(&[&node], LONG));
+    let client = AsyncClient::new(node.options(LONG));
     assert!(matches!(client.put(b"k", b"v").await, Err(Failure::Unknown(_))));
     assert_eq!(client.get_one(b"k").await.unwrap().answer, None);
     assert_eq!(node.count(), 3);
@@ -41,8 +38,8 @@ async fn without_a_session_a_lost_write_is_unknown_and_a_lost_read_is_repeated()
 async fn writes_that_a_follower_refuses_reach_the_leader_once_and_without_doubt() {
     let leader = FakeNode::start(|_| done(5, &PUT));
     let port = leader.port();
-    let follower = FakeNode::start(move |_| refused(RefusalCode::NotLeader, Some((3, port))));
-    let client = AsyncClient::new(options(&[&follower], LONG));
+    let follower = FakeNode::start(move |_| referred(port));
+    let client = AsyncClient::new(follower.options(LONG));
     assert!(put_many(&client, 3000).await.iter().all(Result::is_ok));
     assert_eq!((leader.count(), leader.hellos().len()), (3000, 1));
 }
@@ -50,10 +47,9 @@ async fn writes_that_a_follower_refuses_reach_the_leader_once_and_without_doubt(
 #[tokio::test]
 async fn every_waiting_task_learns_why_no_node_accepts_the_client() {
     let node = FakeNode::refusing(HelloRefusal::WRONG_NAME);
-    let options = crate::client::Options { patient: false, ..options(&[&node], LONG) };
+    let options = crate::client::Options { patient: false, ..node.options(LONG) };
     for result in put_many(&AsyncClient::new(options), 20).await {
-        let Err(Failure::Refused(refused)) = result else { panic!("{result:?}") };
-        assert!(matches!(refused.reason, Reason::Door { .. }), "{refused}");
+        assert!(matches!(reason(result.unwrap_err()), Reason::Door { .. }));
     }
 }
 
@@ -63,7 +59,7 @@ async fn a_silent_node_leaves_each_write_unknown_at_its_deadline() {
         RequestBody::Read { .. } => seen(1, &Answer::Values(vec![None])),
         _ => Reaction::Silence,
     });
-    let client = AsyncClient::new(options(&[&node], Duration::from_secs(2)));
+    let client = AsyncClient::new(node.options(Duration::from_secs(2)));
     while client.get_one(b"k").await.is_err() {}
     let results = put_many(&client, 20).await;
     assert!(results.iter().all(|it| matches!(it, Err(Failure::Unknown(_)))), "{results:?}");
@@ -74,37 +70,32 @@ async fn a_silent_node_leaves_each_write_unknown_at_its_deadline() {
 async fn a_dropped_write_keeps_its_number_and_holds_the_window_until_it_is_answered() {
     let (arrived, arrival) = tokio::sync::oneshot::channel();
     let (mut arrived, mut is_cut) = (Some(arrived), false);
-    let node = FakeNode::start(move |request| match number(request) {
-        Some(1) if arrived.take().is_some_and(|it| it.send(()).is_ok()) => Reaction::Silence,
-        Some(SESSION_WINDOW) if !std::mem::replace(&mut is_cut, true) => Reaction::Cut,
-        Some(number) => done(number, &PUT),
-        None => session_reaction(request),
+    let node = by_number(move |number| match number {
+        1 if arrived.take().is_some_and(|it| it.send(()).is_ok()) => Reaction::Silence,
+        SESSION_WINDOW if !std::mem::replace(&mut is_cut, true) => Reaction::Cut,
+        _ => done(number, &PUT),
     });
-    let client = AsyncClient::new(options(&[&node], LONG));
+    let client = AsyncClient::new(node.options(LONG));
     client.open_session(b"s").await.unwrap();
     tokio::select! {
         result = client.put(b"k", b"v") => panic!("{result:?}"),
         _ = arrival => {}
     }
     assert!(put_many(&client, 2 * SESSION_WINDOW).await.iter().all(Result::is_ok));
-    let (mut numbers, mut attempts_of_first) = (BTreeSet::new(), 0);
-    for request in node.requests() {
-        let RequestBody::Write(command) = &request.body else { continue };
-        let Ok(Command::Change { session: Some(part), .. }) = Command::decode(command) else {
-            continue;
-        };
-        attempts_of_first += u32::from(part.number == 1);
-        assert!(part.lowest == 1 || attempts_of_first == 2, "{part:?}");
-        assert!(part.number < part.lowest + SESSION_WINDOW, "{part:?}");
-        numbers.insert(part.number);
+    let (mut used, mut attempts_of_first) = (BTreeSet::new(), 0);
+    for (number, lowest, _) in node.requests().iter().filter_map(numbers) {
+        attempts_of_first += u32::from(number == 1);
+        assert!(lowest == 1 || attempts_of_first == 2, "{number} with {lowest}");
+        assert!(number < lowest + SESSION_WINDOW, "{number} with {lowest}");
+        used.insert(number);
     }
-    assert!(numbers.into_iter().eq(1..=2 * SESSION_WINDOW + 1));
+    assert!(used.into_iter().eq(1..=2 * SESSION_WINDOW + 1));
 }
 
 #[tokio::test]
 async fn a_write_that_is_dropped_while_it_is_queued_is_never_sent() {
     let node = FakeNode::start(|_| done(5, &PUT));
-    let client = AsyncClient::new(options(&[&node], LONG));
+    let client = AsyncClient::new(node.options(LONG));
     let mut context = Context::from_waker(Waker::noop());
     assert!(pin!(client.put(b"k", b"dropped")).poll(&mut context).is_pending());
     client.put(b"k", b"v").await.unwrap();
@@ -116,7 +107,7 @@ fn a_write_in_flight_is_unknown_when_the_runtime_shuts_down() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (first, second) = (runtime(), runtime());
     let node = FakeNode::start(|_| Reaction::Silence);
-    let client = first.block_on(async { AsyncClient::new(options(&[&node], LONG)) });
+    let client = first.block_on(async { AsyncClient::new(node.options(LONG)) });
     second.block_on(async {
         let mut put = pin!(client.put(b"k", b"v"));
         assert!(put.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
@@ -134,7 +125,7 @@ async fn tls_and_a_token_work_as_in_the_blocking_client() {
     let authority = super::certificates::Authority::new("CA");
     let node = node_of(&authority);
     let access = crate::client::Access::new().tls(credentials(&authority, None));
-    let client = AsyncClient::with(options(&[&node], LONG).with(&access.token(b"secret").unwrap()));
+    let client = AsyncClient::with(node.options(LONG).with(&access.token(b"secret").unwrap()));
     // Together these are more than the socket takes at once.
     let put = |client: AsyncClient| async move { client.put(b"k", &vec![7; 900_000]).await };
     let puts: JoinSet<_> = (0..12).map(|_| put(client.clone())).collect();
@@ -148,8 +139,8 @@ async fn tls_and_a_token_work_as_in_the_blocking_client() {
 async fn another_machine_gets_commands_and_queries() {
     use super::proposals::{Echo, echo};
 
-    let (_node, options) = echo();
-    let client = AsyncClient::new(options);
+    let node = echo();
+    let client = AsyncClient::new(node.options(LONG));
     // A task takes only futures that are `Send`.
     let task = tokio::spawn(async move {
         client.open_session(b"s").await.unwrap();

@@ -1,3 +1,5 @@
+//! What the blocking loop adds to the rules: sockets, the clock, and the calls of `Client`.
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::thread;
@@ -6,61 +8,35 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{done, encoded, endpoint, idle, options, refused, seen, session_reaction};
-use crate::client::finder::Step;
+use super::parts::{
+    LONG, OPEN, PUT, SHORT, applied, by_number, code, done, doubt, endpoint, idle, numbers, reason,
+    referred, refusal, refused, seen, session_reaction,
+};
 use crate::client::{
-    AttemptResult, Client, Doubt, Failure, Options, Reason, Swap, Value, Watch, survey,
+    AttemptResult, Client, Doubt, Endpoint, Finder, Options, Reason, Swap, Value, Watch, survey,
 };
 use crate::kv::{
     Answer, Command, Expected, Found, InspectedKey, InspectedPage, InspectedPart, Item, KeyEnd,
-    KeyRange, MAX_KEY_BYTES, Query, RangeQuery, Refusal, Scan, SessionState,
+    KeyRange, MAX_KEY_BYTES, Query, RangeQuery, Refusal, Scan,
 };
 use crate::model::{Configuration, Index, LogId, LogTime, SnapshotId, Term};
-use crate::wire::{Consistency, HelloRefusal, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
-
-const PUT: Answer<'static> = Answer::Put { version: 1 };
-
-fn short() -> Duration {
-    Duration::from_secs(1)
-}
+use crate::wire::{HelloRefusal, KeptSnapshot, RefusalCode, ReplyBody, RequestBody};
 
 /// Longer than anything takes that doesn't wait for a timeout, however busy the machine is.
 const LATE: Duration = Duration::from_secs(30);
 
-/// A timeout that no test may reach: it is longer than [`LATE`].
-const LONG: Duration = Duration::from_secs(60);
-
-fn reason(failure: Failure) -> Reason {
-    match failure {
-        Failure::Refused(refused) => refused.reason,
-        Failure::Unknown(unknown) => panic!("not known: {unknown}"),
-    }
-}
-
-fn doubt(failure: Failure) -> Doubt {
-    match failure {
-        Failure::Unknown(unknown) => unknown.doubt,
-        Failure::Refused(refused) => panic!("refused: {refused}"),
-    }
-}
-
-/// A client that asks the first of the nodes first.
-fn client(nodes: &[&FakeNode], timeout: Duration) -> Client {
-    // The first node is chosen at random, so that clients spread over all nodes.
-    loop {
-        let client = Client::new(options(nodes, timeout));
-        if client.dispatcher.finder.clone().step() == Step::Ask(nodes[0].endpoint()) {
-            return client;
-        }
-    }
+fn listen() -> (TcpListener, Endpoint) {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let endpoint = endpoint(listener.local_addr().unwrap().port());
+    (listener, endpoint)
 }
 
 #[test]
 fn a_hint_leads_to_the_leader_and_the_leader_is_asked_first_from_then_on() {
     let leader = FakeNode::start(|_| done(5, &PUT));
     let port = leader.port();
-    let follower = FakeNode::start(move |_| refused(RefusalCode::NotLeader, Some((3, port))));
-    let mut client = client(&[&follower], Duration::from_secs(5));
+    let follower = FakeNode::start(move |_| referred(port));
+    let mut client = follower.client(LONG);
     for _ in 0..3 {
         let done = client.put(b"k", b"v").unwrap();
         assert_eq!(done.id, LogId::new(Term(3), Index(5)));
@@ -70,32 +46,9 @@ fn a_hint_leads_to_the_leader_and_the_leader_is_asked_first_from_then_on() {
 }
 
 #[test]
-fn nodes_that_name_each_other_are_asked_a_bounded_number_of_times() {
-    let spare = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let second_port = spare.local_addr().unwrap().port();
-    drop(spare);
-    let first = FakeNode::start(move |_| refused(RefusalCode::NotLeader, Some((3, second_port))));
-    let first_port = first.port();
-    let second = FakeNode::start_at(second_port, None, move |_| {
-        refused(RefusalCode::NotLeader, Some((3, first_port)))
-    });
-    let mut client = client(&[&first, &second], Duration::from_secs(1));
-    let begun = Instant::now();
-    let failure = client.put(b"k", b"v").unwrap_err();
-    assert!(begun.elapsed() < LATE, "{:?}", begun.elapsed());
-    assert_eq!(failure.tried().len(), 2);
-    assert_eq!(reason(failure), Reason::NoLeader);
-    let asked = first.count() + second.count();
-    assert!((2..60).contains(&asked), "{asked} requests");
-}
-
-#[test]
 fn a_write_that_was_cut_in_its_reply_is_unknown_and_sent_once() {
-    let node = FakeNode::start(|_| {
-        let at = LogId::new(Term(3), Index(5));
-        Reaction::CutIn(ReplyBody::Done { at, answer: encoded(&PUT) })
-    });
-    let mut client = client(&[&node], LONG);
+    let node = FakeNode::start(|_| Reaction::CutIn(applied(5, &PUT)));
+    let mut client = node.client(LONG);
     let begun = Instant::now();
     let failure = client.put(b"k", b"v").unwrap_err();
     assert_eq!(doubt(failure), Doubt::Cut(node.endpoint()));
@@ -106,98 +59,45 @@ fn a_write_that_was_cut_in_its_reply_is_unknown_and_sent_once() {
 #[test]
 fn a_write_in_a_session_is_sent_again_with_its_number_until_it_is_done() {
     let mut cuts = 2;
-    let node = FakeNode::start(move |request| match &request.body {
-        RequestBody::Read { .. } => seen(77, &Answer::Session(None)),
-        RequestBody::Write(command) => match Command::decode(command).unwrap() {
-            Command::OpenSession { .. } => done(4, &Answer::SessionOpened),
-            Command::CloseSession(_) => done(9, &Answer::SessionClosed),
-            Command::Change { .. } if cuts > 0 => {
-                cuts -= 1;
-                Reaction::Cut
-            }
-            Command::Change { .. } | Command::Transact { .. } => done(5, &PUT),
-        },
-        _ => Reaction::Silence,
+    let node = by_number(move |_| {
+        cuts -= 1;
+        if cuts >= 0 { Reaction::Cut } else { done(5, &PUT) }
     });
-    let mut client = client(&[&node], Duration::from_secs(5));
+    let mut client = node.client(LONG);
     client.open_session(b"s").unwrap();
     client.put(b"a", b"1").unwrap();
     client.put(b"b", b"2").unwrap();
     client.close_session().unwrap();
-    let requests = node.requests();
-    let numbers: Vec<(u64, u64, LogTime)> = requests
-        .iter()
-        .filter_map(|request| match &request.body {
-            RequestBody::Write(command) => match Command::decode(command).unwrap() {
-                Command::Change { session, .. } => {
-                    session.map(|part| (part.number, part.lowest, part.id.opened_at))
-                }
-                _ => None,
-            },
-            _ => None,
-        })
-        .collect();
+    let numbers: Vec<_> = node.requests().iter().filter_map(numbers).collect();
     let time = LogTime(77);
     assert_eq!(numbers, [(1, 1, time), (1, 1, time), (1, 1, time), (2, 2, time)]);
 }
 
 #[test]
-fn a_busy_leader_is_asked_again() {
-    let mut refusals = 3;
-    let node = FakeNode::start(move |_| {
-        refusals -= 1;
-        if refusals >= 0 { refused(RefusalCode::Busy, None) } else { done(5, &PUT) }
-    });
-    let mut client = client(&[&node], Duration::from_secs(5));
-    client.put(b"k", b"v").unwrap();
-    assert_eq!(node.count(), 4);
-}
-
-#[test]
 fn a_node_that_refuses_and_hangs_up_leaves_no_doubt() {
-    let node = FakeNode::start(|_| {
-        let Reaction::Reply(refusal) = refused(RefusalCode::Busy, None) else { unreachable!() };
-        Reaction::Last(refusal)
-    });
-    let failure = client(&[&node], short()).put(b"k", b"v").unwrap_err();
-    assert!(matches!(reason(failure), Reason::Node { code: RefusalCode::Busy, .. }));
-    assert!(node.count() > 1, "it is asked again");
+    let node = FakeNode::start(|_| Reaction::Last(refusal(RefusalCode::Busy, None)));
+    assert_eq!(code(node.client(SHORT).put(b"k", b"v").unwrap_err()), RefusalCode::Busy);
+    assert!((2..60).contains(&node.count()), "it is asked again, after pauses: {}", node.count());
 }
 
 #[test]
-fn what_can_never_be_done_is_not_sent_again() {
-    let node = FakeNode::start(|_| refused(RefusalCode::TooLarge, None));
-    let mut client = client(&[&node], Duration::from_secs(5));
-    let failure = client.put(b"k", b"v").unwrap_err();
-    assert!(matches!(reason(failure), Reason::Node { code: RefusalCode::TooLarge, .. }));
-    assert_eq!(node.count(), 1);
-}
-
-#[test]
-fn a_write_without_an_answer_is_unknown_at_the_deadline() {
+fn without_an_answer_a_write_is_unknown_and_a_read_refused_at_the_deadline() {
     let node = FakeNode::start(|_| Reaction::Silence);
-    let mut client = client(&[&node], short());
+    let mut client = node.client(SHORT);
     let begun = Instant::now();
-    assert_eq!(doubt(client.put(b"k", b"v").unwrap_err()), Doubt::TimedOut(short()));
-    assert!(begun.elapsed() >= short() && begun.elapsed() < LATE);
+    assert_eq!(doubt(client.put(b"k", b"v").unwrap_err()), Doubt::TimedOut(SHORT));
+    assert!(begun.elapsed() >= SHORT && begun.elapsed() < LATE);
     assert_eq!(node.count(), 1);
-}
-
-#[test]
-fn a_node_that_does_not_know_leaves_a_write_unknown() {
-    let text = "lost its leadership".to_owned();
-    let node = FakeNode::start(move |_| Reaction::Reply(ReplyBody::Unknown { text: text.clone() }));
-    let mut client = client(&[&node], Duration::from_secs(5));
-    let failure = client.increment(b"n", 1).unwrap_err();
-    assert_eq!(doubt(failure), Doubt::Node("lost its leadership".to_owned()));
-    assert_eq!(node.count(), 1);
+    assert_eq!(reason(client.get(&[b"k"]).unwrap_err()), Reason::TimedOut(SHORT));
 }
 
 #[test]
 fn a_read_moves_to_the_next_node_when_one_is_silent() {
     let silent = FakeNode::start(|_| Reaction::Silence);
     let other = FakeNode::start(|_| seen(1, &Answer::Values(vec![None])));
-    let mut client = client(&[&silent, &other], Duration::from_secs(4));
+    let mut client = silent.client(Duration::from_secs(4));
+    // With this seed, the first node is asked first.
+    client.dispatcher.finder = Finder::new(vec![silent.endpoint(), other.endpoint()], false, 0);
     let seen = client.get(&[b"k"]).unwrap();
     assert_eq!(seen.answer, [None]);
     assert_eq!(seen.read_index, Index(9));
@@ -205,21 +105,9 @@ fn a_read_moves_to_the_next_node_when_one_is_silent() {
 }
 
 #[test]
-fn a_read_without_an_answer_is_refused_since_it_changes_nothing() {
-    let node = FakeNode::start(|_| Reaction::Silence);
-    let mut client = client(&[&node], short());
-    assert_eq!(reason(client.get(&[b"k"]).unwrap_err()), Reason::TimedOut(short()));
-}
-
-#[test]
 fn without_a_listening_node_nothing_was_changed_and_every_node_is_named() {
-    let mut ports = Vec::new();
-    for _ in 0..2 {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        ports.push(listener.local_addr().unwrap().port());
-    }
-    let endpoints = ports.iter().map(|port| endpoint(*port)).collect();
-    let mut client = Client::new(Options { timeout: short(), ..Options::new(endpoints) });
+    let endpoints = [listen(), listen()].map(|(_, endpoint)| endpoint).to_vec();
+    let mut client = Client::new(Options { timeout: SHORT, ..Options::new(endpoints) });
     let failure = client.put(b"k", b"v").unwrap_err();
     assert_eq!(failure.tried().len(), 2);
     for attempt in failure.tried() {
@@ -230,14 +118,13 @@ fn without_a_listening_node_nothing_was_changed_and_every_node_is_named() {
 
 #[test]
 fn a_port_that_speaks_something_else_is_told_from_a_node() {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let (listener, endpoint) = listen();
     thread::spawn(move || {
         for stream in listener.incoming() {
             let _ = stream.unwrap().write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
         }
     });
-    let options = Options { timeout: short(), ..Options::new(vec![endpoint(port)]) };
+    let options = Options { timeout: SHORT, ..Options::new(vec![endpoint]) };
     let failure = Client::new(options).put(b"k", b"v").unwrap_err();
     let Reason::Door { code, text } = reason(failure) else {
         panic!("the connection wasn't refused")
@@ -249,7 +136,7 @@ fn a_port_that_speaks_something_else_is_told_from_a_node() {
 #[test]
 fn a_node_of_another_cluster_says_so() {
     let node = FakeNode::refusing(HelloRefusal::WRONG_NAME);
-    let mut client = client(&[&node], short());
+    let mut client = node.client(SHORT);
     let failure = client.put(b"k", b"v").unwrap_err();
     assert!(matches!(failure.tried()[0].result, AttemptResult::Unwelcome(_)));
     assert!(matches!(reason(failure), Reason::Door { code: HelloRefusal::WRONG_NAME, .. }));
@@ -257,20 +144,11 @@ fn a_node_of_another_cluster_says_so() {
 }
 
 #[test]
-fn a_fixed_node_that_does_not_lead_is_not_left_for_another() {
-    let node = FakeNode::start(|_| refused(RefusalCode::NotLeader, Some((3, 1))));
-    let fixed = Options { fixed: true, ..options(&[&node], Duration::from_secs(5)) };
-    let failure = Client::new(fixed).put(b"k", b"v").unwrap_err();
-    assert!(matches!(reason(failure), Reason::Node { code: RefusalCode::NotLeader, .. }));
-    assert_eq!(node.count(), 1);
-}
-
-#[test]
 fn a_connection_that_was_closed_meanwhile_leaves_no_doubt() {
     for stop in [FakeNode::stop, FakeNode::leave] {
         let first = FakeNode::start(|_| done(5, &PUT));
         let port = first.port();
-        let mut client = client(&[&first], Duration::from_secs(5));
+        let mut client = first.client(LONG);
         client.put(b"k", b"1").unwrap();
         stop(&first);
         // The client checks a connection before it sends only if the connection was idle for a
@@ -288,11 +166,11 @@ fn a_session_that_could_not_be_closed_is_open_until_it_is_closed() {
     let node = FakeNode::start(move |request| match session_reaction(request) {
         Reaction::Reply(ReplyBody::Done { at, .. }) if at.index == Index(9) && refusals > 0 => {
             refusals -= 1;
-            refused(RefusalCode::TooLarge, None)
+            refused(RefusalCode::TooLarge)
         }
         reaction => reaction,
     });
-    let mut client = client(&[&node], Duration::from_secs(5));
+    let mut client = node.client(LONG);
     client.open_session(b"s").unwrap();
     client.close_session().unwrap_err();
     let count = node.count();
@@ -309,9 +187,9 @@ fn the_requests_of_one_call_share_its_time() {
         thread::sleep(moment);
         session_reaction(request)
     });
-    let mut client = client(&[&node], short());
+    let mut client = node.client(SHORT);
     client.open_session(b"s").unwrap();
-    let left = short() - moment;
+    let left = SHORT - moment;
     let second = node.requests()[1].timeout_ms;
     assert!(u128::from(second) <= left.as_millis(), "{second} ms, though only {left:?} are left");
 }
@@ -319,49 +197,13 @@ fn the_requests_of_one_call_share_its_time() {
 #[test]
 fn a_number_of_another_process_is_sent_with_the_time_its_session_was_opened() {
     let node = FakeNode::start(|request| match &request.body {
-        RequestBody::Read { .. } => {
-            let state = SessionState {
-                opened_at: LogTime(40),
-                active_at: LogTime(50),
-                lowest: 3,
-                answers: 2,
-                timeout: None,
-            };
-            seen(90, &Answer::Session(Some(state)))
-        }
+        RequestBody::Read { .. } => seen(90, &Answer::Session(Some(OPEN))),
         _ => done(5, &PUT),
     });
-    let mut client = client(&[&node], Duration::from_secs(5));
+    let mut client = node.client(LONG);
     client.number_next(b"job", 7).unwrap();
     client.put(b"k", b"v").unwrap();
-    client.put(b"k", b"v").unwrap();
-    let sessions: Vec<_> = node
-        .requests()
-        .iter()
-        .filter_map(|request| match &request.body {
-            RequestBody::Write(command) => match Command::decode(command).unwrap() {
-                Command::Change { session, .. } => {
-                    Some(session.map(|part| (part.number, part.lowest, part.id.opened_at)))
-                }
-                _ => None,
-            },
-            _ => None,
-        })
-        .collect();
-    assert_eq!(sessions, [Some((7, 3, LogTime(40))), None]);
-}
-
-#[test]
-fn number_one_opens_a_session_and_a_higher_one_of_none_is_unknown() {
-    let node = FakeNode::start(|request| match &request.body {
-        RequestBody::Read { .. } => seen(90, &Answer::Session(None)),
-        _ => done(5, &PUT),
-    });
-    let mut client = client(&[&node], Duration::from_secs(5));
-    client.number_next(b"job", 1).unwrap();
-    client.put(b"k", b"v").unwrap();
-    let failure = client.number_next(b"job", 2).unwrap_err();
-    assert_eq!(doubt(failure), Doubt::Forgotten(Refusal::SessionForgotten));
+    assert_eq!(numbers(&node.requests()[1]), Some((7, 3, LogTime(40))));
 }
 
 #[test]
@@ -385,7 +227,7 @@ fn answers_of_every_kind_are_read() {
             "incr" => done(4, &Answer::Incremented { value: -7, version: 2 }),
             _ => done(5, &Answer::Refused(Refusal::NotANumber)),
         },
-        RequestBody::Transfer(_) => refused(RefusalCode::NoTarget, None),
+        RequestBody::Transfer(_) => refused(RefusalCode::NoTarget),
         RequestBody::Ping => Reaction::Reply(ReplyBody::Pong),
         RequestBody::TakeSnapshot | RequestBody::Snapshots => {
             Reaction::Reply(ReplyBody::Snapshots(vec![kept]))
@@ -399,7 +241,7 @@ fn answers_of_every_kind_are_read() {
         RequestBody::Status | RequestBody::Log(_) => Reaction::Silence,
         RequestBody::Scan { .. } | RequestBody::Watch { .. } => Reaction::Silence,
     });
-    let mut client = client(&[&node], Duration::from_secs(5));
+    let mut client = node.client(LONG);
     let members = Configuration::default();
     assert_eq!(client.change_members(Index(7), members).unwrap(), Index(8));
     let values = client.get(&[b"a", b"b"]).unwrap().answer;
@@ -421,20 +263,16 @@ fn answers_of_every_kind_are_read() {
 #[test]
 fn an_answer_to_another_question_is_no_answer() {
     let node = FakeNode::start(|_| done(5, &Answer::Deleted { existed: true }));
-    let mut client = client(&[&node], Duration::from_secs(5));
+    let mut client = node.client(LONG);
     assert!(matches!(doubt(client.put(b"k", b"v").unwrap_err()), Doubt::Answer(_)));
     assert!(matches!(reason(client.get(&[b"k"]).unwrap_err()), Reason::Answer(_)));
 }
 
 #[test]
 fn a_survey_asks_each_node_once_and_waits_for_none_that_is_down() {
-    let up = FakeNode::start(|_| refused(RefusalCode::BadRequest, None));
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let down = endpoint(listener.local_addr().unwrap().port());
-    drop(listener);
-    let mut options = options(&[&up], LONG);
-    options.endpoints.push(down);
-    options.consistency = Consistency::Stale;
+    let up = FakeNode::start(|_| refused(RefusalCode::BadRequest));
+    let mut options = up.options(LONG);
+    options.endpoints.push(listen().1);
     let begun = Instant::now();
     let answers = survey(&options);
     assert!(begun.elapsed() < LATE, "{:?}", begun.elapsed());
@@ -446,7 +284,7 @@ fn a_survey_asks_each_node_once_and_waits_for_none_that_is_down() {
 #[test]
 fn what_no_frame_can_hold_is_refused_before_anything_is_sent() {
     let node = FakeNode::start(|_| done(5, &PUT));
-    let mut client = client(&[&node], Duration::from_secs(5));
+    let mut client = node.client(LONG);
     let large = vec![0; 6 << 20];
     let failure = client.compare_and_swap(b"k", Expected::Value(&large), &large).unwrap_err();
     assert!(matches!(reason(failure), Reason::TooLarge { .. }));
@@ -457,10 +295,9 @@ fn what_no_frame_can_hold_is_refused_before_anything_is_sent() {
     assert_eq!(node.count(), 0);
 }
 
-/// A port that leads to the node over a slow link, which carries a few bytes at a time.
-fn far_away(node: &FakeNode) -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let (port, target) = (listener.local_addr().unwrap().port(), node.port());
+/// An endpoint that leads to the node over a slow link, which carries a few bytes at a time.
+fn far_away(node: &FakeNode) -> Endpoint {
+    let ((listener, endpoint), target) = (listen(), node.port());
     thread::spawn(move || {
         while let Ok((caller, _)) = listener.accept() {
             let Ok(node) = TcpStream::connect((Ipv4Addr::LOCALHOST, target)) else { return };
@@ -480,24 +317,29 @@ fn far_away(node: &FakeNode) -> u16 {
             }
         }
     });
-    port
+    endpoint
 }
 
-#[test]
-fn a_watch_reconnects_however_short_the_callers_patience_is() {
+/// A watch whose connection to a distant node was cut. Its next index is 6 until it is served again.
+fn cut_watch(timeout: Duration) -> (FakeNode, Watch) {
     let mut through = 4;
     let node = FakeNode::start(move |request| {
         let RequestBody::Watch { .. } = request.body else { return Reaction::Silence };
         through += 1;
         Reaction::Reply(ReplyBody::Events { through: Index(through), events: Bytes::new() })
     });
-    let options = Options { timeout: LONG, ..Options::new(vec![endpoint(far_away(&node))]) };
-    let mut watch = Watch::open(options, KeyRange::all(), None).unwrap();
+    let options = Options { timeout, ..Options::new(vec![far_away(&node)]) };
+    let watch = Watch::open(options, KeyRange::all(), None).unwrap();
     assert_eq!(watch.next_index(), Index(6));
     node.cut();
+    (node, watch)
+}
+
+#[test]
+fn a_watch_reconnects_however_short_the_callers_patience_is() {
+    let (_node, mut watch) = cut_watch(LONG);
     let begun = Instant::now();
     while watch.next_index() == Index(6) {
-        // The index shows whether the watch has found the node yet.
         let _ = watch.next(Duration::from_millis(1));
         assert!(begun.elapsed() < LATE, "it never finds it");
     }
@@ -505,19 +347,10 @@ fn a_watch_reconnects_however_short_the_callers_patience_is() {
 
 #[test]
 fn a_watch_misses_nothing_however_rarely_it_is_read() {
-    let mut through = 4;
-    let node = FakeNode::start(move |request| {
-        let RequestBody::Watch { .. } = request.body else { return Reaction::Silence };
-        through += 1;
-        Reaction::Reply(ReplyBody::Events { through: Index(through), events: Bytes::new() })
-    });
-    let options = Options { timeout: short(), ..Options::new(vec![endpoint(far_away(&node))]) };
-    let mut watch = Watch::open(options, KeyRange::all(), None).unwrap();
-    node.cut();
+    let (_node, mut watch) = cut_watch(SHORT);
     for _ in 0..3 {
-        // The index shows whether the watch has found the node again.
         let _ = watch.next(Duration::ZERO);
-        idle(short() * 5 / 4);
+        idle(SHORT * 5 / 4);
     }
     assert!(watch.next_index() > Index(6), "it takes the node for silent each time");
 }
@@ -540,7 +373,7 @@ fn an_interrupted_inspection_says_where_to_continue_with_a_key_that_is_allowed()
         let page = InspectedPage {
             id: LogId::new(Term(3), Index(9)),
             log_time: LogTime(1),
-            session_timeout: short(),
+            session_timeout: SHORT,
             parts: vec![InspectedPart::Key(told)],
         };
         let mut answer = Vec::new();
@@ -552,7 +385,7 @@ fn an_interrupted_inspection_says_where_to_continue_with_a_key_that_is_allowed()
             answer: answer.into(),
         };
         let node = FakeNode::start(move |_| Reaction::Last(part.clone()));
-        let mut client = Client::new(options(&[&node], LONG));
+        let mut client = node.client(LONG);
         let mut pages = client.inspected_pages(&RangeQuery::new(b"", b"")).unwrap();
         assert_eq!(pages.next().unwrap().unwrap().answer.len(), 1);
         assert_eq!(pages.next().unwrap().unwrap_err().next, next);

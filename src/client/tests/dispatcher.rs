@@ -5,7 +5,6 @@ use std::thread;
 use std::time::Duration;
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::options;
 use crate::client::{Ask, Dispatcher, Greeting};
 use crate::model::{StartNumber, Time};
 use crate::wire::{ReplyBody, RequestBody};
@@ -23,7 +22,7 @@ fn two_requests(ping_at: Time) -> (FakeNode, Dispatcher<TcpStream, &'static str>
         _ => Reaction::Silence,
     });
     let greeting = Greeting::new(None, StartNumber(1));
-    let mut dispatcher = Dispatcher::new(options(&[&node], TIMEOUT), greeting, 0);
+    let mut dispatcher = Dispatcher::new(node.options(TIMEOUT), greeting, 0);
     dispatcher.submit(Ask::status(), "status", Time::ZERO, TIMEOUT);
     dispatcher.submit(Ask::ping(), "ping", ping_at, TIMEOUT);
     (node, dispatcher)

@@ -1,7 +1,6 @@
 //! A node that does what a test says. The tests of raft-ctl use it, too.
 
-use std::collections::VecDeque;
-use std::io::{Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,8 +10,8 @@ use bytes::BytesMut;
 
 use super::model::{Boot, Epoch, Incarnation, Index, LogId, Member, NodeId, StartNumber, Term};
 use super::wire::{
-    FillEnd, FrameReader, Hello, HelloAnswer, HelloRefusal, Incoming, PROTOCOL, Party, Reply,
-    ReplyBody, Request, Verdict, encode_goodbye,
+    FrameReader, Hello, HelloAnswer, HelloRefusal, Incoming, PROTOCOL, Party, Reply, ReplyBody,
+    Request, Verdict, encode_goodbye,
 };
 
 /// What the node does with a request.
@@ -31,23 +30,24 @@ pub(super) enum Reaction {
     CutIn(ReplyBody),
 }
 
-type Handler = dyn FnMut(&Request) -> Reaction + Send;
-
 /// An accepted connection: its socket, or a TLS session over it.
 pub(super) trait Stream: Read + Write {}
 
 impl<S: Read + Write> Stream for S {}
 
-/// Makes the stream of an accepted connection.
-pub(super) type Accept = dyn Fn(TcpStream) -> Box<dyn Stream> + Send + Sync;
-
 /// A node that does what a test says.
 pub(super) struct FakeNode {
     port: u16,
-    hellos: Arc<Mutex<Vec<Hello>>>,
-    requests: Arc<Mutex<Vec<Request>>>,
-    stop: Arc<AtomicBool>,
-    streams: Arc<Mutex<Vec<TcpStream>>>,
+    shared: Arc<Shared>,
+}
+
+/// What the test and the node's threads share.
+#[derive(Default)]
+struct Shared {
+    hellos: Mutex<Vec<Hello>>,
+    requests: Mutex<Vec<Request>>,
+    stop: AtomicBool,
+    streams: Mutex<Vec<TcpStream>>,
 }
 
 impl FakeNode {
@@ -76,32 +76,19 @@ impl FakeNode {
         handler: impl FnMut(&Request) -> Reaction + Send + 'static,
     ) -> FakeNode {
         crate::deadline::start();
-        let accept: Arc<Accept> = Arc::new(accept);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
-        let node = FakeNode {
-            port: listener.local_addr().unwrap().port(),
-            hellos: Arc::default(),
-            requests: Arc::default(),
-            stop: Arc::default(),
-            streams: Arc::default(),
-        };
-        let handler: Arc<Mutex<Box<Handler>>> = Arc::new(Mutex::new(Box::new(handler)));
-        let (requests, stop) = (Arc::clone(&node.requests), Arc::clone(&node.stop));
-        let hellos = Arc::clone(&node.hellos);
-        let streams = Arc::clone(&node.streams);
+        let node = FakeNode { port: listener.local_addr().unwrap().port(), shared: Arc::default() };
+        let parts = Arc::new((Arc::clone(&node.shared), accept, Mutex::new(handler)));
         thread::spawn(move || {
-            for stream in listener.incoming() {
-                let stream = stream.unwrap();
-                if stop.load(Ordering::SeqCst) {
+            for socket in listener.incoming() {
+                let (socket, parts) = (socket.unwrap(), Arc::clone(&parts));
+                if parts.0.stop.load(Ordering::SeqCst) {
                     return;
                 }
-                streams.lock().unwrap().push(stream.try_clone().unwrap());
-                let (requests, handler) = (Arc::clone(&requests), Arc::clone(&handler));
-                let (accept, hellos) = (Arc::clone(&accept), Arc::clone(&hellos));
+                parts.0.streams.lock().unwrap().push(socket.try_clone().unwrap());
                 thread::spawn(move || {
-                    let socket = stream.try_clone().unwrap();
-                    let mut stream = accept(stream);
-                    serve(&mut *stream, refusal, (&hellos, &requests), &handler);
+                    let (shared, accept, handler) = &*parts;
+                    let _ = serve(accept(socket.try_clone().unwrap()), refusal, shared, handler);
                     let _ = socket.shutdown(Shutdown::Both);
                 });
             }
@@ -115,21 +102,21 @@ impl FakeNode {
 
     /// How many requests have arrived.
     pub(super) fn count(&self) -> usize {
-        self.requests.lock().unwrap().len()
+        self.shared.requests.lock().unwrap().len()
     }
 
     /// The hellos that have arrived.
     pub(super) fn hellos(&self) -> Vec<Hello> {
-        self.hellos.lock().unwrap().clone()
+        self.shared.hellos.lock().unwrap().clone()
     }
 
     pub(super) fn requests(&self) -> Vec<Request> {
-        self.requests.lock().unwrap().clone()
+        self.shared.requests.lock().unwrap().clone()
     }
 
     /// Closes every connection, and the port.
     pub(super) fn stop(&self) {
-        self.stop.store(true, Ordering::SeqCst);
+        self.shared.stop.store(true, Ordering::SeqCst);
         // The accepting thread checks the flag when it wakes up.
         drop(TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)));
         self.cut();
@@ -139,7 +126,7 @@ impl FakeNode {
     pub(super) fn leave(&self) {
         let mut goodbye = BytesMut::new();
         encode_goodbye("the node has stopped", &mut goodbye);
-        for mut stream in self.streams.lock().unwrap().iter() {
+        for mut stream in self.shared.streams.lock().unwrap().iter() {
             let _ = stream.write_all(&goodbye);
         }
         self.stop();
@@ -147,7 +134,7 @@ impl FakeNode {
 
     /// Closes every connection.
     pub(super) fn cut(&self) {
-        for stream in self.streams.lock().unwrap().drain(..) {
+        for stream in self.shared.streams.lock().unwrap().drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
@@ -161,76 +148,52 @@ impl Drop for FakeNode {
 
 /// Serves a connection until the node closes it or it is lost.
 fn serve(
-    stream: &mut dyn Stream,
+    stream: Box<dyn Stream>,
     refusal: Option<HelloRefusal>,
-    (hellos, requests): (&Mutex<Vec<Hello>>, &Mutex<Vec<Request>>),
-    handler: &Mutex<Box<Handler>>,
-) {
-    let mut reader = FrameReader::accepting();
-    let mut later = VecDeque::new();
-    let mut greeted = false;
-    loop {
-        let mut once = Once(&mut *stream, false);
-        match reader.fill(&mut once, 64 << 10) {
-            Ok(filled) if filled.end != FillEnd::Closed => {}
-            _ => return,
-        }
+    shared: &Shared,
+    handler: &Mutex<impl FnMut(&Request) -> Reaction>,
+) -> io::Result<()> {
+    let mut stream = BufReader::with_capacity(64 << 10, stream);
+    let (mut reader, mut later, mut greeted) = (FrameReader::accepting(), BytesMut::new(), false);
+    // The reader takes only what has arrived, since a further read might wait for nothing.
+    while let arrived @ 1.. = stream.fill_buf()?.len() {
+        reader.fill(&mut stream, arrived)?;
         if !greeted {
             // Like a node, it closes a connection that begins with something else.
-            let Ok(hello) = reader.hello() else { return };
-            let Some(hello) = hello else { continue };
+            let Some(hello) = reader.hello().map_err(io::Error::other)? else { continue };
             let mut out = BytesMut::new();
             answer(&hello, refusal).encode(&mut out);
-            hellos.lock().unwrap().push(hello);
-            if stream.write_all(&out).is_err() {
-                return;
-            }
+            shared.hellos.lock().unwrap().push(hello);
+            stream.get_mut().write_all(&out)?;
             greeted = true;
         }
         while let Some(frame) = reader.frame().unwrap() {
             let Incoming::Request(request) = frame.decode().unwrap() else { panic!("no request") };
-            requests.lock().unwrap().push(request.clone());
+            shared.requests.lock().unwrap().push(request.clone());
             let reaction = (handler.lock().unwrap())(&request);
-            let mut out = BytesMut::new();
+            let (id, mut out) = (request.id, BytesMut::new());
             match reaction {
                 Reaction::Reply(body) => {
-                    Reply { id: request.id, body }.encode(&mut out);
-                    for reply in later.drain(..) {
-                        let reply: Reply = reply;
-                        reply.encode(&mut out);
-                    }
+                    Reply { id, body }.encode(&mut out);
+                    out.unsplit(later.split());
+                    stream.get_mut().write_all(&out)?;
                 }
-                Reaction::ReplyLater(body) => later.push_back(Reply { id: request.id, body }),
+                Reaction::ReplyLater(body) => Reply { id, body }.encode(&mut later),
                 Reaction::Silence => {}
                 Reaction::Last(body) => {
-                    Reply { id: request.id, body }.encode(&mut out);
+                    Reply { id, body }.encode(&mut out);
                     encode_goodbye("it has too many clients", &mut out);
-                    let _ = stream.write_all(&out);
-                    return;
+                    return stream.get_mut().write_all(&out);
                 }
-                Reaction::Cut => return,
+                Reaction::Cut => return Ok(()),
                 Reaction::CutIn(body) => {
-                    Reply { id: request.id, body }.encode(&mut out);
-                    let _ = stream.write_all(&out[..out.len() / 2]);
-                    return;
+                    Reply { id, body }.encode(&mut out);
+                    return stream.get_mut().write_all(&out[..out.len() / 2]);
                 }
             }
-            if stream.write_all(&out).is_err() {
-                return;
-            }
         }
     }
-}
-
-struct Once<'a, S: ?Sized>(&'a mut S, bool);
-
-impl<S: Read + ?Sized> Read for Once<'_, S> {
-    fn read(&mut self, room: &mut [u8]) -> std::io::Result<usize> {
-        if std::mem::replace(&mut self.1, true) {
-            return Err(std::io::Error::from(std::io::ErrorKind::WouldBlock));
-        }
-        self.0.read(room)
-    }
+    Ok(())
 }
 
 fn answer(hello: &Hello, refusal: Option<HelloRefusal>) -> HelloAnswer {

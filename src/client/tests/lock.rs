@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{done, options, seen};
+use super::parts::{LONG, OPEN, command, done, seen, session_reaction};
 use crate::client::Lock;
-use crate::kv::{Answer, Command, PageItem, Query, SessionState};
-use crate::model::{Index, LogTime};
+use crate::kv::{Answer, Command, PageItem, Query};
+use crate::model::Index;
 use crate::wire::{ReplyBody, Request, RequestBody};
 
 /// The session of the place that entry 4 wrote, and the end of its key.
@@ -22,25 +22,13 @@ const OTHER: &[u8] = b"lock-0123456789abcdef";
 fn react(request: &Request, others: bool) -> Reaction {
     match &request.body {
         RequestBody::Write(command) => match Command::decode(command).unwrap() {
-            Command::OpenSession { .. } => done(4, &Answer::SessionOpened),
-            Command::CloseSession(_) => done(9, &Answer::SessionClosed),
             Command::Transact { .. } => {
                 done(8, &Answer::Transacted { matched: true, answers: Vec::new() })
             }
-            _ => done(5, &Answer::Put { version: 1 }),
+            _ => session_reaction(request),
         },
         RequestBody::Read { query, .. } => match Query::decode(query).unwrap() {
-            Query::Session { name } if name == OTHER => {
-                let state = SessionState {
-                    opened_at: LogTime(3),
-                    active_at: LogTime(3),
-                    timeout: None,
-                    lowest: 1,
-                    answers: 1,
-                };
-                seen(77, &Answer::Session(Some(state)))
-            }
-            Query::Session { .. } => seen(77, &Answer::Session(None)),
+            Query::Session { name } => seen(77, &Answer::Session((name == OTHER).then_some(OPEN))),
             _ => {
                 let key = [b"l/", OTHER].concat();
                 let place = |index| PageItem {
@@ -60,31 +48,21 @@ fn react(request: &Request, others: bool) -> Reaction {
     }
 }
 
-/// The names of the commands that arrived, without queries.
-fn commands(node: &FakeNode) -> Vec<&'static str> {
-    let name = |request: &Request| match &request.body {
-        RequestBody::Write(command) => Some(Command::decode(command).unwrap().name()),
-        _ => None,
-    };
-    node.requests().iter().filter_map(name).collect()
-}
-
 #[test]
 fn a_place_without_an_answer_is_given_up() {
     let node = FakeNode::start(|request| match react(request, false) {
         Reaction::Reply(ReplyBody::Done { at, .. }) if at.index == Index(5) => Reaction::Silence,
         reaction => reaction,
     });
-    let options = options(&[&node], Duration::from_secs(2));
-    Lock::queue_up(options, b"l", b"", Duration::from_secs(600)).unwrap_err();
-    assert_eq!(commands(&node).last(), Some(&"session_close"));
+    Lock::queue_up(node.options(Duration::from_secs(2)), b"l", b"", Duration::from_secs(600))
+        .unwrap_err();
+    assert_eq!(node.commands().last(), Some(&"session_close"));
 }
 
 #[test]
 fn a_place_is_kept_alive_before_the_one_before_it_is_checked() {
     let node = FakeNode::start(|request| react(request, false));
-    let options = options(&[&node], Duration::from_secs(5));
-    let mut lock = Lock::queue_up(options, b"l", b"", Duration::from_secs(3)).unwrap();
+    let mut lock = Lock::queue_up(node.options(LONG), b"l", b"", Duration::from_secs(3)).unwrap();
     while !lock.wants_to_be_kept() {
         thread::yield_now();
     }
@@ -98,8 +76,7 @@ fn a_client_that_waited_in_vain_learns_that_the_lock_is_free() {
     let others = Arc::new(AtomicBool::new(true));
     let seen = Arc::clone(&others);
     let node = FakeNode::start(move |request| react(request, seen.load(Ordering::Relaxed)));
-    let options = options(&[&node], Duration::from_secs(5));
-    let mut lock = Lock::queue_up(options, b"l", b"", Duration::from_secs(600)).unwrap();
+    let mut lock = Lock::queue_up(node.options(LONG), b"l", b"", Duration::from_secs(600)).unwrap();
     assert!(!lock.acquire(Duration::from_millis(50)).unwrap());
     others.store(false, Ordering::Relaxed);
     assert!(lock.acquire(Duration::ZERO).unwrap());
@@ -107,14 +84,13 @@ fn a_client_that_waited_in_vain_learns_that_the_lock_is_free() {
 
 #[test]
 fn keeping_a_place_fails_where_its_key_was_deleted_or_overwritten() {
-    let node = FakeNode::start(|request| match &request.body {
-        RequestBody::Write(command) if Command::decode(command).unwrap().name() == "txn" => {
+    let node = FakeNode::start(|request| match command(request) {
+        Some(Command::Transact { .. }) => {
             done(8, &Answer::Transacted { matched: false, answers: Vec::new() })
         }
         _ => react(request, false),
     });
-    let options = options(&[&node], Duration::from_secs(5));
-    let mut lock = Lock::queue_up(options, b"l", b"", Duration::from_secs(600)).unwrap();
+    let mut lock = Lock::queue_up(node.options(LONG), b"l", b"", Duration::from_secs(600)).unwrap();
     assert!(lock.acquire(Duration::ZERO).unwrap());
     assert!(lock.keep().unwrap_err().is_by_end_of_session());
 }

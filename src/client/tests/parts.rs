@@ -6,14 +6,45 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::fake::{FakeNode, Reaction};
-use crate::client::{Endpoint, Options};
-use crate::kv::{Answer, Command};
+use crate::client::{Client, Doubt, Endpoint, Failure, Options, Reason};
+use crate::kv::{Answer, Command, SessionState};
 use crate::model::{Index, LogId, LogTime, NodeId, Term};
 use crate::wire::{LeaderHint, RefusalCode, ReplyBody, Request, RequestBody};
+
+pub(super) const PUT: Answer<'static> = Answer::Put { version: 1 };
+
+/// A timeout that no test may reach.
+pub(super) const LONG: Duration = Duration::from_secs(60);
+
+/// A timeout for what is never answered.
+pub(super) const SHORT: Duration = Duration::from_secs(1);
+
+/// What the cluster remembers of an open session.
+pub(super) const OPEN: SessionState = SessionState {
+    opened_at: LogTime(40),
+    active_at: LogTime(50),
+    lowest: 3,
+    answers: 2,
+    timeout: None,
+};
 
 impl FakeNode {
     pub(super) fn endpoint(&self) -> Endpoint {
         endpoint(self.port())
+    }
+
+    /// Options for this node alone.
+    pub(super) fn options(&self, timeout: Duration) -> Options {
+        Options { timeout, ..Options::new(vec![self.endpoint()]) }
+    }
+
+    pub(super) fn client(&self, timeout: Duration) -> Client {
+        Client::new(self.options(timeout))
+    }
+
+    /// The names of the commands that have arrived.
+    pub(super) fn commands(&self) -> Vec<&'static str> {
+        self.requests().iter().filter_map(|request| Some(command(request)?.name())).collect()
     }
 }
 
@@ -21,10 +52,25 @@ pub(super) fn endpoint(port: u16) -> Endpoint {
     Endpoint::parse(&format!("127.0.0.1:{port}")).unwrap()
 }
 
-/// Options for these nodes, in this order, with this timeout.
-pub(super) fn options(nodes: &[&FakeNode], timeout: Duration) -> Options {
-    let endpoints = nodes.iter().map(|node| node.endpoint()).collect();
-    Options { timeout, ..Options::new(endpoints) }
+#[track_caller]
+pub(super) fn reason(failure: Failure) -> Reason {
+    let Failure::Refused(refused) = failure else { panic!("not known: {failure}") };
+    refused.reason
+}
+
+/// The code with which a node has refused the request.
+#[track_caller]
+pub(super) fn code(failure: Failure) -> RefusalCode {
+    match reason(failure) {
+        Reason::Node { code, .. } => code,
+        other => panic!("not refused by a node: {other:?}"),
+    }
+}
+
+#[track_caller]
+pub(super) fn doubt(failure: Failure) -> Doubt {
+    let Failure::Unknown(unknown) = failure else { panic!("refused: {failure}") };
+    unknown.doubt
 }
 
 pub(super) fn encoded(answer: &Answer<'_>) -> Bytes {
@@ -33,9 +79,12 @@ pub(super) fn encoded(answer: &Answer<'_>) -> Bytes {
     bytes.into()
 }
 
+pub(super) fn applied(index: u64, answer: &Answer<'_>) -> ReplyBody {
+    ReplyBody::Done { at: LogId::new(Term(3), Index(index)), answer: encoded(answer) }
+}
+
 pub(super) fn done(index: u64, answer: &Answer<'_>) -> Reaction {
-    let at = LogId::new(Term(3), Index(index));
-    Reaction::Reply(ReplyBody::Done { at, answer: encoded(answer) })
+    Reaction::Reply(applied(index, answer))
 }
 
 pub(super) fn seen(log_time: u64, answer: &Answer<'_>) -> Reaction {
@@ -47,34 +96,52 @@ pub(super) fn seen(log_time: u64, answer: &Answer<'_>) -> Reaction {
     })
 }
 
-pub(super) fn refused(code: RefusalCode, leader: Option<(u64, u16)>) -> Reaction {
+/// A refusal, which may name the term and the port of the leader.
+pub(super) fn refusal(code: RefusalCode, leader: Option<(u64, u16)>) -> ReplyBody {
     let leader = leader.map(|(term, port)| LeaderHint {
         id: NodeId::new(2).unwrap(),
         term: Term(term),
         address: format!("127.0.0.1:{port}"),
     });
-    Reaction::Reply(ReplyBody::Refused { code, leader, text: code.meaning().to_owned() })
+    ReplyBody::Refused { code, leader, text: code.meaning().to_owned() }
 }
 
-/// The number of a change in its session.
-pub(super) fn number(request: &Request) -> Option<u64> {
+pub(super) fn refused(code: RefusalCode) -> Reaction {
+    Reaction::Reply(refusal(code, None))
+}
+
+/// The reply of a follower that names the leader at this port.
+pub(super) fn referred(port: u16) -> Reaction {
+    Reaction::Reply(refusal(RefusalCode::NotLeader, Some((3, port))))
+}
+
+pub(super) fn command(request: &Request) -> Option<Command<'_>> {
     let RequestBody::Write(command) = &request.body else { return None };
-    match Command::decode(command).unwrap() {
-        Command::Change { session, .. } => session.map(|part| part.number),
-        _ => None,
-    }
+    Some(Command::decode(command).unwrap())
+}
+
+/// The session part of a change: its number, the lowest number, and when the session was opened.
+pub(super) fn numbers(request: &Request) -> Option<(u64, u64, LogTime)> {
+    let Command::Change { session, .. } = command(request)? else { return None };
+    session.map(|part| (part.number, part.lowest, part.id.opened_at))
 }
 
 /// The answers of a node without sessions. Every change is a put.
 pub(super) fn session_reaction(request: &Request) -> Reaction {
-    let RequestBody::Write(command) = &request.body else {
-        return seen(77, &Answer::Session(None));
-    };
-    match Command::decode(command).unwrap() {
-        Command::CloseSession(_) => done(9, &Answer::SessionClosed),
-        Command::OpenSession { .. } => done(4, &Answer::SessionOpened),
-        _ => done(5, &Answer::Put { version: 1 }),
+    match command(request) {
+        None => seen(77, &Answer::Session(None)),
+        Some(Command::CloseSession(_)) => done(9, &Answer::SessionClosed),
+        Some(Command::OpenSession { .. }) => done(4, &Answer::SessionOpened),
+        Some(_) => done(5, &PUT),
     }
+}
+
+/// A node that opens and closes sessions, and reacts to a change by its number.
+pub(super) fn by_number(mut react: impl FnMut(u64) -> Reaction + Send + 'static) -> FakeNode {
+    FakeNode::start(move |request| match numbers(request) {
+        Some((number, ..)) => react(number),
+        None => session_reaction(request),
+    })
 }
 
 /// Waits for this long without sending a request.

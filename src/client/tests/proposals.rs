@@ -1,14 +1,13 @@
 //! Commands and queries of another machine than the store.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{done, options, session_reaction};
-use crate::client::{Client, Doubt, Failure, Options};
-use crate::kv::{Answer, Refusal};
+use super::parts::{LONG, done, doubt, encoded, seen, session_reaction};
+use crate::client::{Doubt, Failure, NumberOutcome, Pipeline};
+use crate::kv::{self, Answer, Query, Refusal};
 use crate::machine::{Context, SerdeMachine, own};
+use crate::model::LogId;
 use crate::wire::{ReplyBody, RequestBody};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -32,9 +31,9 @@ impl SerdeMachine for Echo {
 
 /// A node that replies with the bytes of each command and query. It loses the first reply to number 1,
 /// and refuses the command `end` as if the session had ended.
-pub(super) fn echo() -> (FakeNode, Options) {
+pub(super) fn echo() -> FakeNode {
     let mut is_cut = false;
-    let node = FakeNode::start(move |request| {
+    FakeNode::start(move |request| {
         let (RequestBody::Write(bytes) | RequestBody::Read { query: bytes, .. }) = &request.body
         else {
             return Reaction::Silence;
@@ -59,15 +58,13 @@ pub(super) fn echo() -> (FakeNode, Options) {
             *answer = [&[own::OWN], bytes].concat().into();
         }
         reaction
-    });
-    let options = options(&[&node], Duration::from_secs(60));
-    (node, options)
+    })
 }
 
 #[test]
 fn a_command_in_a_session_is_sent_again_unchanged_and_its_reply_decoded() {
-    let (node, options) = echo();
-    let mut client = Client::new(options);
+    let node = echo();
+    let mut client = node.client(LONG);
     client.open_session(b"s").unwrap();
     assert_eq!(client.propose::<Echo>(&Some(7)).unwrap().answer, 7);
     let requests = node.requests();
@@ -81,22 +78,55 @@ fn a_command_in_a_session_is_sent_again_unchanged_and_its_reply_decoded() {
 #[test]
 fn a_command_without_a_session_is_sent_once() {
     let node = FakeNode::start(|_| Reaction::Cut);
-    let mut client = Client::new(options(&[&node], Duration::from_secs(60)));
+    let mut client = node.client(LONG);
     assert!(matches!(client.propose::<Echo>(&Some(7)), Err(Failure::Unknown(_))));
     assert_eq!(node.count(), 1);
 }
 
 #[test]
 fn a_reply_that_cannot_be_decoded_is_no_refusal() {
-    let (_node, options) = echo();
-    let failure = Client::new(options).propose::<Echo>(&None).unwrap_err();
-    assert!(matches!(failure, Failure::Unknown(it) if matches!(it.doubt, Doubt::Answer(_))));
+    let failure = echo().client(LONG).propose::<Echo>(&None).unwrap_err();
+    assert!(matches!(doubt(failure), Doubt::Answer(_)));
+}
+
+#[test]
+fn a_pipeline_sends_commands_again_and_decodes_their_replies() {
+    let node = echo();
+    let mut pipeline = Pipeline::open(node.options(LONG), b"p").unwrap();
+    let ticket = pipeline.propose::<Echo>(&Some(7)).unwrap();
+    let (received, result) = pipeline.receive_reply::<Echo>().unwrap().unwrap();
+    assert_eq!((received, result.unwrap().answer), (ticket, 7));
+    pipeline.propose_bytes("echo", b"a").unwrap();
+    pipeline.propose_bytes("echo", b"b").unwrap();
+    assert_eq!(pipeline.receive_bytes().unwrap().unwrap().1.unwrap().answer, b"a");
+    pipeline.close().unwrap();
+}
+
+#[test]
+fn a_session_tells_the_reply_that_it_remembers() {
+    let too_long = encoded(&Answer::Refused(Refusal::NumberForgotten { lowest: 3 }));
+    let node = FakeNode::start(move |request| {
+        let RequestBody::Read { query, .. } = &request.body else { return Reaction::Silence };
+        let done = |answer| kv::NumberOutcome::Done { id: LogId::ORIGIN, answer };
+        let outcome = match Query::decode(query).unwrap() {
+            Query::Outcome { name: b"s", number: 1 } => done(&[own::OWN, 7]),
+            Query::Outcome { name: b"s", number: 2 } => done(&too_long),
+            _ => kv::NumberOutcome::NotDone,
+        };
+        seen(1, &Answer::Outcome(outcome))
+    });
+    let mut client = node.client(LONG);
+    let reply =
+        |number| client.remembered::<Echo>(b"s", number).unwrap().answer.map(|it| it.answer);
+    let expected = [Ok(7), Err(NumberOutcome::Forgotten), Err(NumberOutcome::NotDone)];
+    assert_eq!([1, 2, 3].map(reply), expected);
+    assert_eq!(client.remembered_bytes(b"s", 1).unwrap().answer.unwrap().answer, [7]);
 }
 
 #[test]
 fn a_name_that_no_machine_can_have_is_refused_before_anything_is_sent() {
-    let (node, options) = echo();
-    let mut client = Client::new(options);
+    let node = echo();
+    let mut client = node.client(LONG);
     for name in [String::new(), "x".repeat(300)] {
         assert!(matches!(client.propose_bytes(&name, b""), Err(Failure::Refused(_))));
         assert!(matches!(client.query_bytes(&name, b""), Err(Failure::Refused(_))));

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::fake::{FakeNode, Reaction};
-use super::parts::{done, options, seen};
-use crate::client::Client;
+use super::parts::{LONG, OPEN, done, seen};
 use crate::kv::{Answer, Command, InspectedPage, Inspection, SessionState};
 use crate::model::{Index, LogId, LogTime, Term};
 use crate::wire::{ReplyBody, RequestBody};
@@ -28,10 +27,6 @@ fn node(open: Option<SessionState>) -> FakeNode {
     })
 }
 
-fn client(node: &FakeNode) -> Client {
-    Client::new(options(&[node], MINUTE))
-}
-
 /// With which opening time and timeout the session was opened.
 fn opened(node: &FakeNode) -> Option<(LogTime, Option<Duration>)> {
     node.requests().iter().find_map(|request| match &request.body {
@@ -52,17 +47,15 @@ fn opened(node: &FakeNode) -> Option<(LogTime, Option<Duration>)> {
 fn to_create_or_renew_a_session_a_client_need_not_read_its_keys() {
     for (wished, granted) in [(SECOND, SECOND), (2 * MINUTE, MINUTE)] {
         let node = node(None);
-        let created = client(&node).create_session(b"s", wished).unwrap();
+        let created = node.client(LONG).create_session(b"s", wished).unwrap();
         assert_eq!(created.unwrap().answer, granted);
         assert_eq!(opened(&node), Some((LogTime(77), Some(granted))));
     }
     for (own, kept) in [(Some(SECOND), SECOND), (Some(2 * MINUTE), MINUTE), (None, MINUTE)] {
-        let (opened_at, active_at) = (LogTime(40), LogTime(50));
-        let state = SessionState { opened_at, active_at, lowest: 1, answers: 0, timeout: own };
-        let node = node(Some(state));
-        assert_eq!(client(&node).create_session(b"s", MINUTE).unwrap(), None);
-        let renewed = client(&node).renew_session(b"s").unwrap();
+        let node = node(Some(SessionState { timeout: own, ..OPEN }));
+        assert_eq!(node.client(LONG).create_session(b"s", MINUTE).unwrap(), None);
+        let renewed = node.client(LONG).renew_session(b"s").unwrap();
         assert_eq!(renewed.unwrap().answer, kept);
-        assert_eq!(opened(&node), Some((opened_at, Some(kept))));
+        assert_eq!(opened(&node), Some((OPEN.opened_at, Some(kept))));
     }
 }

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
 use super::asked::{connection_refused, cut};
-use super::parts::endpoint;
+use super::parts::{endpoint, refusal};
 use crate::client::{Event, Finder, Options, Told, WatchEnd, WatchNext, Watching};
 use crate::kv::{self, EventKind, KeyRange};
 use crate::model::{ClusterId, Epoch, Index, Time};
@@ -113,90 +113,104 @@ proptest! {
     }
 }
 
-/// Lets a watch that looks for a node connect to it and send its request.
-fn ask(watching: &mut Watching, finder: &mut Finder, next: &WatchNext) {
-    assert!(matches!(next, WatchNext::Connect { .. }), "{next:?}");
-    let next = watching.connected(finder, Time::ZERO, CLUSTER);
-    assert!(matches!(next, WatchNext::Send { .. }), "{next:?}");
+/// A watch for which no time passes.
+struct Watched {
+    rules: Watching,
+    finder: Finder,
+}
+
+impl Watched {
+    /// A watch that has sent its request to the first node.
+    fn begin(from: Option<u64>) -> Watched {
+        let (mut watching, mut finder) = watching(from);
+        let next = watching.begin(&mut finder, Time::ZERO);
+        let mut watched = Watched { rules: watching, finder };
+        watched.asks(&next);
+        watched
+    }
+
+    /// Lets a watch that looks for a node connect to it and send its request.
+    fn asks(&mut self, next: &WatchNext) {
+        assert!(matches!(next, WatchNext::Connect { .. }), "{next:?}");
+        let next = self.rules.connected(&mut self.finder, Time::ZERO, CLUSTER);
+        assert!(matches!(next, WatchNext::Send { .. }), "{next:?}");
+    }
+
+    fn handles(&mut self, event: Event) -> WatchNext {
+        self.rules.handle(&mut self.finder, Time::ZERO, event)
+    }
+
+    /// Reports a reply after which the watch listens.
+    fn listens_after(&mut self, reply: ReplyBody) {
+        let next = self.handles(Event::Replied(reply));
+        assert!(matches!(next, WatchNext::Wait { .. }), "{next:?}");
+    }
+
+    /// Reports an event after which the watch asks another node.
+    fn moves_after(&mut self, event: Event) {
+        let next = self.handles(event);
+        self.asks(&next);
+    }
+}
+
+fn gone(first: u64) -> Event {
+    Event::Replied(ReplyBody::Gone { first: Index(first) })
 }
 
 #[test]
 fn a_watch_is_over_only_when_no_node_remembers() {
-    let (mut watching, mut finder) = watching(Some(5));
-    let mut next = watching.begin(&mut finder, Time::ZERO);
-    for first in [90, 70, 80] {
-        ask(&mut watching, &mut finder, &next);
-        let gone = Event::Replied(ReplyBody::Gone { first: Index(first) });
-        next = watching.handle(&mut finder, Time::ZERO, gone);
-    }
+    let mut watch = Watched::begin(Some(5));
+    watch.moves_after(gone(90));
+    watch.moves_after(gone(70));
+    let next = watch.handles(gone(80));
     let WatchNext::End(WatchEnd::Gone { next, first }) = next else { panic!("{next:?}") };
     assert_eq!((next, first), (Index(5), Index(70)));
 }
 
 #[test]
 fn a_node_that_remembers_more_is_found() {
-    let (mut watching, mut finder) = watching(Some(5));
-    let next = watching.begin(&mut finder, Time::ZERO);
-    ask(&mut watching, &mut finder, &next);
-    let gone = Event::Replied(ReplyBody::Gone { first: Index(90) });
-    let next = watching.handle(&mut finder, Time::ZERO, gone);
-    ask(&mut watching, &mut finder, &next);
-    let next = watching.handle(&mut finder, Time::ZERO, Event::Replied(reply(7, &[(6, 0)])));
+    let mut watch = Watched::begin(Some(5));
+    watch.moves_after(gone(90));
+    let next = watch.handles(Event::Replied(reply(7, &[(6, 0)])));
     assert!(matches!(next, WatchNext::Told { .. }), "{next:?}");
 }
 
 #[test]
 fn a_silent_node_is_asked_whether_it_is_there_and_then_left() {
-    let (mut watching, mut finder) = watching(None);
-    let next = watching.begin(&mut finder, Time::ZERO);
-    ask(&mut watching, &mut finder, &next);
-    let next = watching.handle(&mut finder, Time::ZERO, Event::Replied(reply(7, &[])));
-    assert!(matches!(next, WatchNext::Wait { .. }), "{next:?}");
-    let next = watching.handle(&mut finder, Time::ZERO, Event::TimePassed);
-    assert!(matches!(next, WatchNext::Send { .. }), "{next:?}");
-    let next = watching.handle(&mut finder, Time::ZERO, Event::Replied(ReplyBody::Pong));
-    assert!(matches!(next, WatchNext::Wait { .. }), "{next:?}");
-    watching.handle(&mut finder, Time::ZERO, Event::TimePassed);
-    let next = watching.handle(&mut finder, Time::ZERO, Event::TimePassed);
-    assert!(matches!(next, WatchNext::Connect { .. }), "{next:?}");
-    assert_eq!(watching.next_index(), Some(Index(8)));
+    let mut watch = Watched::begin(None);
+    for reply in [reply(7, &[]), ReplyBody::Pong] {
+        watch.listens_after(reply);
+        let next = watch.handles(Event::TimePassed);
+        assert!(matches!(next, WatchNext::Send { .. }), "{next:?}");
+    }
+    watch.moves_after(Event::TimePassed);
+    assert_eq!(watch.rules.next_index(), Some(Index(8)));
 }
 
 #[test]
 fn another_cluster_or_a_restored_one_is_not_taken_for_the_same() {
-    let (mut watching, mut finder) = watching(None);
-    let next = watching.begin(&mut finder, Time::ZERO);
-    ask(&mut watching, &mut finder, &next);
-    watching.handle(&mut finder, Time::ZERO, Event::Replied(reply(7, &[])));
-    let next = watching.handle(&mut finder, Time::ZERO, cut());
+    let mut watch = Watched::begin(None);
+    watch.listens_after(reply(7, &[]));
+    let next = watch.handles(cut());
     assert!(matches!(next, WatchNext::Connect { .. }), "{next:?}");
-    let later = Some((ClusterId(7), Epoch(2)));
-    let next = watching.connected(&mut finder, Time::ZERO, later);
+    let next = watch.rules.connected(&mut watch.finder, Time::ZERO, Some((ClusterId(7), Epoch(2))));
     assert!(matches!(next, WatchNext::End(WatchEnd::Anew)), "{next:?}");
 }
 
 #[test]
 fn a_node_that_leaves_or_hears_no_leader_is_left() {
-    let (mut watching, mut finder) = watching(None);
-    let next = watching.begin(&mut finder, Time::ZERO);
-    ask(&mut watching, &mut finder, &next);
-    watching.handle(&mut finder, Time::ZERO, Event::Replied(reply(7, &[])));
+    let mut watch = Watched::begin(None);
+    watch.listens_after(reply(7, &[]));
     for code in [RefusalCode::Stopping, RefusalCode::NoLeader] {
-        let refused = ReplyBody::Refused { code, leader: None, text: String::new() };
-        let next = watching.handle(&mut finder, Time::ZERO, Event::Replied(refused));
-        ask(&mut watching, &mut finder, &next);
-        let next = watching.handle(&mut finder, Time::ZERO, Event::Replied(reply(7, &[])));
-        assert!(matches!(next, WatchNext::Wait { .. }), "{next:?}");
+        watch.moves_after(Event::Replied(refusal(code, None)));
+        watch.listens_after(reply(7, &[]));
     }
 }
 
 #[test]
 fn a_reply_that_cannot_be_read_ends_a_watch() {
-    let (mut watching, mut finder) = watching(None);
-    let next = watching.begin(&mut finder, Time::ZERO);
-    ask(&mut watching, &mut finder, &next);
     let garbage = ReplyBody::Events { through: Index(7), events: Bytes::from_static(b"\xff") };
-    let next = watching.handle(&mut finder, Time::ZERO, Event::Replied(garbage));
+    let next = Watched::begin(None).handles(Event::Replied(garbage));
     let WatchNext::End(WatchEnd::Failed(failure)) = next else { panic!("{next:?}") };
     assert!(failure.is_unreadable(), "{failure}");
 }
