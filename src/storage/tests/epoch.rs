@@ -1,41 +1,13 @@
 //! Begins a new epoch in a directory, with crashes and errors at every operation.
 
-use std::path::Path;
-
-use super::crash::{Bits, outcomes};
-use super::harness::{
-    ROOT, all_entries, append, append_in_term, bootstrap, bootstrapped, commands, configuration,
-    entry_id, id, node, options, root, start, vote,
-};
-use super::images::{file, head, id_of, path, payload, put, put_file, sink};
-use super::losable::{LosableDisk, Trouble};
-use crate::model::{
-    Batch, BatchBuilder, ClusterId, Configuration, EntryHeader, EntryKind, Epoch, HardState,
-    Incarnation, Index, LogId, LogTime, Member, Term, WriteSeq,
-};
-use crate::storage::{
-    Directory, Disk, EpochBegun, FileReport, FileWork, Inspection, Integrity, LogWork, NewEpoch,
-    Opened, Recovered, SnapshotHead, StorageError,
-};
+use super::*;
 
 const CLUSTER: ClusterId = ClusterId(5);
 const OLD: Epoch = Epoch(0);
 const NEW: Epoch = Epoch(1);
 const RECORD: &[u8] = b"{\"why\":\"a majority is lost\"}\n";
 
-fn new_configuration() -> Configuration {
-    configuration("10.0.0.9:3111")
-}
-
-/// The first entry of the epoch, which follows `last`.
-fn first_entry(last: LogId, term: Term) -> Batch {
-    let mut payload = Vec::new();
-    new_configuration().encode(&mut payload);
-    let id = LogId::new(term, last.index + 1);
-    let mut builder = BatchBuilder::default();
-    builder.push(EntryHeader { kind: EntryKind::CONFIGURATION, id, time: LogTime(5000) }, &payload);
-    builder.take().unwrap()
-}
+const NEW_ADDRESS: &str = "10.0.0.9:3111";
 
 const LAST: LogId = LogId::new(Term(2), Index(9));
 const TERM: Term = Term(4);
@@ -48,7 +20,7 @@ fn order(first: bool) -> NewEpoch {
         to: NEW,
         last: LAST,
         term: TERM,
-        first: first.then(|| first_entry(LAST, TERM)),
+        first: first.then(|| configured(id(TERM.0, 10), LogTime(5000), NEW_ADDRESS)),
         record: RECORD.to_vec(),
         seed: 99,
     }
@@ -56,20 +28,14 @@ fn order(first: bool) -> NewEpoch {
 
 /// A directory whose log ends with `9@2`, and whose node has voted in term 3.
 fn before() -> LosableDisk {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 5, 900));
+    let (disk, mut node) = with_commands(5, 900);
     append(&mut node.writer, id(1, 6), commands(2, 7, 3, 900));
-    let seq = WriteSeq(9);
-    let hard_state = Some(vote(3, 2));
-    let work = LogWork::Write { seq, hard_state, keep: LAST, batches: Vec::new() };
-    node.writer.perform(work).unwrap();
-    drop(node);
+    node.writer.perform(save(vote(3, 2), LAST)).unwrap();
     disk.after_process_end()
 }
 
 fn begin(disk: &LosableDisk, order: &NewEpoch) -> Result<EpochBegun, StorageError> {
-    Directory::begin_epoch(disk.clone(), Path::new(ROOT), order)
+    Directory::begin_epoch(disk.clone(), &root(), order)
 }
 
 fn epoch_of(node: &Recovered<LosableDisk>) -> Epoch {
@@ -85,18 +51,15 @@ fn check(node: &mut Recovered<LosableDisk>, first: bool) -> Epoch {
     match (epoch, first) {
         (NEW, true) => {
             assert_eq!(last, LogId::new(TERM, LAST.index + 1));
-            assert_eq!(
-                node.restored.configurations.last(),
-                Some(&(last.index, new_configuration()))
-            );
+            let first = (last.index, configuration(NEW_ADDRESS));
+            assert_eq!(node.restored.configurations.last(), Some(&first));
         }
         _ => {
             assert_eq!(last, LAST);
             assert_eq!(node.restored.configurations.len(), 1);
         }
     }
-    let raised = HardState { term: TERM, vote: None, ..HardState::default() };
-    let is_raised = node.restored.hard_state == raised;
+    let is_raised = node.restored.hard_state == in_term(TERM.0);
     assert!(is_raised || (epoch == OLD && node.restored.hard_state == vote(3, 2)));
     epoch
 }
@@ -106,13 +69,9 @@ fn go_on(mut node: Recovered<LosableDisk>, disk: &LosableDisk) {
     let epoch = epoch_of(&node);
     let last = all_entries(&mut node.files, 1, node.restored.last).pop().unwrap();
     let last = entry_id(&last);
+    let end = last.index.0 + 30;
     append(&mut node.writer, last, commands(6, last.index.0 + 1, 30, 900));
-    append_in_term(
-        &mut node.writer,
-        id(6, last.index.0 + 30),
-        commands(6, last.index.0 + 31, 1, 9),
-    );
-    drop(node);
+    append_in_term(&mut node.writer, id(6, end), commands(6, end + 1, 1, 9));
     let mut node = start(&disk.after_power_cut(&mut || false)).unwrap();
     assert_eq!(epoch_of(&node), epoch);
     assert_eq!(node.restored.last, last.index + 31);
@@ -123,7 +82,7 @@ fn go_on(mut node: Recovered<LosableDisk>, disk: &LosableDisk) {
 fn the_log_is_kept_and_goes_on_in_the_new_epoch() {
     for first in [true, false] {
         let disk = before();
-        let inspection = Inspection::open(disk.clone(), &root()).unwrap();
+        let inspection = inspect(&disk);
         let survey = inspection.survey().unwrap();
         assert_eq!((survey.last, survey.last_time), (LAST, LogTime(1009)));
         assert_eq!(survey.cut_short, None);
@@ -131,10 +90,7 @@ fn the_log_is_kept_and_goes_on_in_the_new_epoch() {
         assert_eq!(inspection.verify().unwrap().verdict, Integrity::Ok);
         let survey = inspection.survey().unwrap();
         assert_eq!(survey.meta.identity.cluster, Some((CLUSTER, NEW)));
-        assert_eq!(
-            survey.meta.hard_state,
-            HardState { term: TERM, vote: None, ..HardState::default() }
-        );
+        assert_eq!(survey.meta.hard_state, in_term(TERM.0));
         let mut node = start(&disk).unwrap();
         assert_eq!(check(&mut node, first), NEW);
         assert_eq!(node.report.notes, [] as [&str; 0]);
@@ -166,8 +122,7 @@ fn go_back_by_hand(disk: &LosableDisk, order: &NewEpoch) {
         disk.rename(&path.with_extension("epoch-0"), &path).unwrap();
         disk.sync_directory(&root()).unwrap();
     }
-    let segments = disk.files().into_iter().filter(|path| path.extension() == Some("seg".as_ref()));
-    disk.take_away(&segments.max().unwrap());
+    disk.take_away(&disk.files_with("seg").pop().unwrap());
     assert_eq!(check(), EpochBegun::Now);
 }
 
@@ -190,13 +145,9 @@ fn going_back_forgets_no_vote_that_was_given_since_an_earlier_attempt() {
         let path = root().join(name);
         put_file(&disk, &path, &disk.bytes(&path.with_extension("epoch-0")));
     }
-    let segments = disk.files().into_iter().filter(|path| path.extension() == Some("seg".as_ref()));
-    disk.take_away(&segments.max().unwrap());
+    disk.take_away(&disk.files_with("seg").pop().unwrap());
     let mut node = start(&disk).unwrap();
-    let (seq, hard_state) = (WriteSeq(9), Some(vote(7, 3)));
-    let work = LogWork::Write { seq, hard_state, keep: LAST, batches: Vec::new() };
-    node.writer.perform(work).unwrap();
-    drop(node);
+    node.writer.perform(save(vote(7, 3), LAST)).unwrap();
     let disk = disk.after_process_end();
     let again = NewEpoch { term: Term(8), ..order(false) };
     begin(&disk, &again).unwrap();
@@ -204,31 +155,14 @@ fn going_back_forgets_no_vote_that_was_given_since_an_earlier_attempt() {
     assert_eq!(start(&disk).unwrap().restored.hard_state, vote(7, 3));
 }
 
-/// Begins the new epoch with trouble. Returns the disk, and whether the trouble ended the attempt.
-fn run_into(before: &LosableDisk, trouble: Trouble, first: bool) -> (LosableDisk, bool) {
-    let disk = before.copy();
-    disk.set_trouble(Some(trouble));
-    let failed = begin(&disk, &order(first)).is_err();
-    (disk, failed)
-}
-
-fn operations(before: &LosableDisk, first: bool) -> u64 {
-    let disk = before.copy();
-    let begun = disk.operations();
-    begin(&disk, &order(first)).unwrap();
-    disk.operations() - begun
-}
-
 #[test]
 fn after_a_crash_at_every_operation_a_start_finds_the_old_epoch_or_the_new_one() {
     for first in [true, false] {
-        let before = before();
-        let (begun, count) = (before.operations(), operations(&before, first));
-        assert!(count > 30, "{count}");
+        let work = |disk: &LosableDisk| begin(disk, &order(first));
+        let crashes: Vec<_> = interrupted(&before(), Trouble::PowerGoes, work).collect();
+        assert!(crashes.len() > 30, "{}", crashes.len());
         let mut found = [0, 0];
-        for number in 1..=count {
-            let (disk, failed) = run_into(&before, Trouble::PowerGoes(begun + number), first);
-            assert!(failed, "operation {number}");
+        for (number, disk) in crashes {
             for after in outcomes(&disk, 0..12) {
                 let mut node =
                     start(&after).unwrap_or_else(|error| panic!("operation {number}: {error}"));
@@ -243,15 +177,11 @@ fn after_a_crash_at_every_operation_a_start_finds_the_old_epoch_or_the_new_one()
 #[test]
 fn after_a_crash_or_an_error_at_every_operation_the_same_order_finishes_it() {
     for first in [true, false] {
-        let before = before();
-        let begun = before.operations();
-        for number in 1..=operations(&before, first) {
-            for trouble in [Trouble::PowerGoes(begun + number), Trouble::Fails(begun + number)] {
-                let (disk, failed) = run_into(&before, trouble, first);
-                assert!(failed, "operation {number}");
+        let work = |disk: &LosableDisk| begin(disk, &order(first));
+        for trouble in [Trouble::PowerGoes, Trouble::Fails] {
+            for (number, disk) in interrupted(&before(), trouble, work) {
                 for after in outcomes(&disk, 0..6) {
-                    begin(&after, &order(first))
-                        .unwrap_or_else(|error| panic!("operation {number}: {error}"));
+                    work(&after).unwrap_or_else(|error| panic!("operation {number}: {error}"));
                     let mut node = start(&after.after_power_cut(&mut || false)).unwrap();
                     assert_eq!(check(&mut node, first), NEW);
                 }
@@ -262,17 +192,10 @@ fn after_a_crash_or_an_error_at_every_operation_the_same_order_finishes_it() {
 
 #[test]
 fn a_crash_at_every_operation_of_the_start_that_follows_a_crash_changes_nothing() {
-    let before = before();
-    let begun = before.operations();
-    for number in (1..=operations(&before, true)).step_by(3) {
-        let (disk, _) = run_into(&before, Trouble::PowerGoes(begun + number), true);
+    let work = |disk: &LosableDisk| begin(disk, &order(true));
+    for (number, disk) in interrupted(&before(), Trouble::PowerGoes, work).step_by(3) {
         for crashed in outcomes(&disk, number % 5..number % 5 + 2) {
-            for second in 1.. {
-                let disk = crashed.copy();
-                disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + second)));
-                if start(&disk).is_ok() {
-                    break;
-                }
+            for (second, disk) in interrupted(&crashed, Trouble::PowerGoes, start) {
                 let after = disk.after_power_cut(&mut Bits::keeper(number + second));
                 check(&mut start(&after).unwrap(), true);
             }
@@ -319,7 +242,7 @@ fn a_directory_in_use_is_neither_looked_at_nor_changed() {
     let node = start(&disk).unwrap();
     let error = begin(&disk, &order(true)).unwrap_err();
     assert!(matches!(error, StorageError::InUse { .. }), "{error}");
-    let error = Inspection::open(disk.clone(), &root()).unwrap().survey().unwrap_err();
+    let error = inspect(&disk).survey().unwrap_err();
     assert!(matches!(error, StorageError::InUse { .. }), "{error}");
     drop(node);
     assert_eq!(begin(&disk, &order(true)).unwrap(), EpochBegun::Now);
@@ -345,21 +268,14 @@ fn a_torn_end_is_cut_off_and_an_empty_last_segment_is_left_behind() {
     append(&mut node.writer, LAST, commands(4, 10, 1, 2000));
     drop(node);
     // The block of the last entry is torn, so the entry was never acknowledged.
-    let (path, offset) = last_block(&crashed);
-    crashed.damage(&path, |bytes| bytes[offset + 1000] ^= 1);
+    let segments = inspect(&crashed).verify().unwrap().segments;
+    let last = segments.iter().rfind(|segment| segment.blocks > 0).unwrap();
+    crashed.damage(&root().join("log").join(&last.name), |bytes| bytes[4096 + 1000] ^= 1);
     for disk in [disk.after_process_end(), crashed] {
         begin(&disk, &order(true)).unwrap();
         let mut node = start(&disk.after_power_cut(&mut || false)).unwrap();
         assert_eq!(check(&mut node, true), NEW);
     }
-}
-
-/// The last segment with a block, and the offset of its first block.
-fn last_block(disk: &LosableDisk) -> (std::path::PathBuf, usize) {
-    let inspection = Inspection::open(disk.clone(), &root()).unwrap();
-    let segments = inspection.verify().unwrap().segments;
-    let last = segments.iter().rfind(|segment| segment.blocks > 0).unwrap();
-    (root().join("log").join(&last.name), 4096)
 }
 
 #[test]
@@ -370,16 +286,12 @@ fn snapshots_of_the_epoch_before_go_on_counting_and_those_of_a_later_one_do_not(
     let mut node = start(&disk).unwrap();
     assert_eq!(node.snapshot.take().map(|loaded| loaded.id.last), Some(id(1, 5)));
     // A member that lags far behind may receive a snapshot of the old epoch, too.
-    let file = file(&head(id(3, 500)), &payload(id(3, 500), 100));
-    let snapshot = id_of(&head(id(3, 500)), &file);
-    let store = FileWork::StoreChunk { snapshot, offset: 0, bytes: file.into() };
-    let stored = node.files.perform(store).unwrap();
-    assert!(matches!(stored, FileReport::ChunkStored { has, .. } if has == snapshot.bytes));
-    drop(node);
+    let (snapshot, bytes) = snapshot_of(id(3, 500), 100);
+    assert_eq!(store(&mut node.files, snapshot, 0, &bytes), snapshot.bytes);
 
     let old = before();
     let later = SnapshotHead { epoch: NEW, ..head(id(1, 5)) };
-    put_file(&old, &path(id(1, 5)), &super::images::file(&later, &payload(id(1, 5), 100)));
+    put_file(&old, &path(id(1, 5)), &file(&later, &payload(id(1, 5), 100)));
     let error = start(&old).unwrap_err();
     assert!(error.to_string().contains("of another cluster"), "{error}");
 }
@@ -387,31 +299,23 @@ fn snapshots_of_the_epoch_before_go_on_counting_and_those_of_a_later_one_do_not(
 #[test]
 fn who_comes_in_later_begins_in_the_epoch_of_that_time_whatever_interrupts_it() {
     let later = Epoch(3);
-    let open = |disk: &LosableDisk| Directory::open(disk.clone(), &root(), options(), &mut sink);
-    let found = |disk: &LosableDisk| -> Result<(), StorageError> {
-        let Opened::Unformed(unformed) = open(disk)? else { panic!("the directory has a log") };
-        unformed.bootstrap_in(&bootstrap(5), later).map(drop)
-    };
-    let disk = LosableDisk::new();
-    found(&disk).unwrap();
-    for number in 1..=disk.operations() {
-        let disk = LosableDisk::new();
-        disk.set_trouble(Some(Trouble::PowerGoes(number)));
-        assert!(found(&disk).is_err(), "operation {number}");
+    let join = |disk: &LosableDisk| unformed(disk, options())?.bootstrap_in(&bootstrap(5), later);
+    for (_, disk, error) in attempts(&LosableDisk::new(), Trouble::PowerGoes, join) {
         for after in outcomes(&disk, 0..6) {
-            match open(&after).unwrap() {
-                Opened::Unformed(unformed) => assert_eq!(unformed.identity().cluster, None),
+            match open(&after, options()).unwrap() {
+                Opened::Unformed(node) => {
+                    assert!(error.is_some() && node.identity().cluster.is_none())
+                }
                 Opened::Formed(node) => assert_eq!(epoch_of(&node), later),
             }
         }
     }
-    assert_eq!(epoch_of(&start(&disk).unwrap()), later);
 }
 
 #[test]
 fn a_survey_tells_the_configuration_in_force_and_what_was_cut_short() {
     let disk = before();
-    let survey = |disk: &LosableDisk| Inspection::open(disk.clone(), &root()).unwrap().survey();
+    let survey = |disk: &LosableDisk| inspect(disk).survey();
     let found = survey(&disk).unwrap();
     assert_eq!(found.configuration, Some((Index(1), configuration("127.0.0.1:3111"))));
     assert_eq!(found.runs.len(), 3);
@@ -419,7 +323,7 @@ fn a_survey_tells_the_configuration_in_force_and_what_was_cut_short() {
     assert_eq!(survey(&disk).unwrap().snapshots, [snapshot]);
     begin(&disk, &order(true)).unwrap();
     let found = survey(&disk).unwrap();
-    assert_eq!(found.configuration, Some((LAST.index + 1, new_configuration())));
+    assert_eq!(found.configuration, Some((LAST.index + 1, configuration(NEW_ADDRESS))));
     assert_eq!((found.last, found.last_time), (LogId::new(TERM, Index(10)), LogTime(5000)));
     // A received snapshot goes beyond the log. A start would begin the log anew after it.
     put(&disk, id(5, 50), 100);

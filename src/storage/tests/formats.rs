@@ -1,16 +1,9 @@
 //! Compares the bytes on disk with the examples in docs/file-formats.md.
 
 use std::ops::Range;
-use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use super::harness::{append, bootstrapped, commands, id, options, root, vote};
-use super::images::{build, path};
-use super::losable::LosableDisk;
-use crate::model::{HardState, SnapshotId, WriteSeq};
-use crate::storage::{FileWork, LogWork};
+use super::*;
 
 const PAGE: &str = include_str!("../../../docs/file-formats.md");
 
@@ -53,22 +46,16 @@ fn print(lines: &[(usize, Vec<u8>)]) -> String {
 
 /// The record of another node that has received this snapshot but hasn't loaded it yet.
 fn record_of_receipt(file: &[u8], snapshot: SnapshotId) -> Vec<u8> {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let bytes = Bytes::copy_from_slice(file);
-    node.files.perform(FileWork::StoreChunk { snapshot, offset: 0, bytes }).unwrap();
+    let (disk, mut node) = fresh();
+    store(&mut node.files, snapshot, 0, file);
     disk.bytes(&root().join("snapshots/receipt"))
 }
 
 #[test]
 fn the_bytes_on_disk_are_those_that_the_page_shows() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 2, 5));
-    let (seq, keep) = (WriteSeq(2), id(1, 3));
+    let (disk, mut node) = with_commands(2, 5);
     let hard_state = HardState { pledge: Duration::from_millis(500), ..vote(7, 2) };
-    let work = LogWork::Write { seq, hard_state: Some(hard_state), keep, batches: Vec::new() };
-    node.writer.perform(work).unwrap();
+    node.writer.perform(save(hard_state, id(1, 3))).unwrap();
     node.writer.perform(LogWork::Stop).unwrap();
     let built = build(&mut node.files, id(1, 3), 20).unwrap();
     drop(node);

@@ -1,15 +1,8 @@
 //! Images of a state for snapshots, and files of snapshots that are encoded by hand.
 
-use std::path::Path;
-
 use bytes::{BufMut, BytesMut};
 
-use super::harness::{ROOT, bootstrap, configuration};
-use crate::model::{ClusterId, Epoch, Hash128, Index, LogId, LogTime, SnapshotId};
-use crate::storage::{
-    Access, Disk, DiskFile, FileReport, FileWork, FileWorker, PayloadError, SnapshotHead,
-    SnapshotSink, SnapshotSource, StorageError,
-};
+use super::*;
 
 /// A payload that differs between snapshots and between offsets.
 pub(super) fn payload(last: LogId, bytes: usize) -> Vec<u8> {
@@ -116,7 +109,7 @@ pub(super) fn file(head: &SnapshotHead, payload: &[u8]) -> Vec<u8> {
     bytes.resize(bytes.len().next_multiple_of(4096), 0);
     let length = bytes.len() as u32;
     bytes[16..20].copy_from_slice(&length.to_le_bytes());
-    seal_head(&mut bytes);
+    reseal(&mut bytes, 12);
     let chunks = payload.chunks(61_432);
     let count = chunks.len() as u64;
     for (number, chunk) in chunks.enumerate() {
@@ -141,31 +134,23 @@ pub(super) fn file(head: &SnapshotHead, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Puts the right checksum into the head of a snapshot.
-pub(super) fn seal_head(head: &mut [u8]) {
-    let mut covered = head[..12].to_vec();
-    covered.extend_from_slice(&head[16..]);
-    let crc = crc32fast::hash(&covered);
-    head[12..16].copy_from_slice(&crc.to_le_bytes());
-}
-
-pub(super) fn id_of(head: &SnapshotHead, file: &[u8]) -> SnapshotId {
-    let hash = &file[file.len() - 32..file.len() - 16];
-    let hash = u128::from_le_bytes(hash.try_into().unwrap());
-    SnapshotId { last: head.last, bytes: file.len() as u64, hash }
+/// The id and the file of the snapshot up to `last`, with this many bytes of payload.
+pub(super) fn snapshot_of(last: LogId, bytes: usize) -> (SnapshotId, Vec<u8>) {
+    let file = file(&head(last), &payload(last, bytes));
+    let hash = u128::from_le_bytes(*file[file.len() - 32..].first_chunk().unwrap());
+    (SnapshotId { last, bytes: file.len() as u64, hash }, file)
 }
 
 /// The path of the snapshot up to `last`.
-pub(super) fn path(last: LogId) -> std::path::PathBuf {
-    let name = format!("snapshots/{:020}-{}.snap", last.index.0, last.term.0);
-    Path::new(ROOT).join(name)
+pub(super) fn path(last: LogId) -> PathBuf {
+    root().join(format!("snapshots/{:020}-{}.snap", last.index.0, last.term.0))
 }
 
 /// Writes a snapshot up to `last` into the directory, durably.
 pub(super) fn put<D: Disk>(disk: &D, last: LogId, bytes: usize) -> SnapshotId {
-    let contents = file(&head(last), &payload(last, bytes));
-    put_file(disk, &path(last), &contents);
-    id_of(&head(last), &contents)
+    let (snapshot, file) = snapshot_of(last, bytes);
+    put_file(disk, &path(last), &file);
+    snapshot
 }
 
 pub(super) fn put_file<D: Disk>(disk: &D, path: &Path, contents: &[u8]) {
@@ -200,4 +185,57 @@ pub(super) fn build_from<D: Disk>(
         }
         report = files.perform(FileWork::ContinueSnapshot { budget: 100_000 })?;
     }
+}
+
+/// Gives the worker a chunk from a peer. Returns how much of the snapshot it has then.
+pub(super) fn try_store<D: Disk>(
+    files: &mut FileWorker<D>,
+    snapshot: SnapshotId,
+    offset: u64,
+    bytes: &[u8],
+) -> Result<u64, StorageError> {
+    let bytes = Bytes::copy_from_slice(bytes);
+    match files.perform(FileWork::StoreChunk { snapshot, offset, bytes })? {
+        FileReport::ChunkStored { snapshot: found, has } if found == snapshot => Ok(has),
+        other => panic!("{other:?}"),
+    }
+}
+
+pub(super) fn store<D: Disk>(
+    files: &mut FileWorker<D>,
+    snapshot: SnapshotId,
+    offset: u64,
+    bytes: &[u8],
+) -> u64 {
+    try_store(files, snapshot, offset, bytes).unwrap()
+}
+
+/// Stores `file` from the offset `has` on, in chunks of this length.
+pub(super) fn receive<D: Disk>(
+    files: &mut FileWorker<D>,
+    snapshot: SnapshotId,
+    file: &[u8],
+    mut has: u64,
+    length: usize,
+) -> Result<(), StorageError> {
+    for chunk in file[has as usize..].chunks(length) {
+        let end = has + chunk.len() as u64;
+        assert_eq!(try_store(files, snapshot, has, chunk)?, end);
+        has = end;
+    }
+    Ok(())
+}
+
+/// Lets the worker load a received snapshot, `budget` bytes at a time. Returns its last report.
+pub(super) fn load_into<D: Disk>(
+    files: &mut FileWorker<D>,
+    snapshot: SnapshotId,
+    sink: Box<dyn SnapshotSink>,
+    budget: u64,
+) -> Result<FileReport, StorageError> {
+    let mut report = files.perform(FileWork::LoadReceived { snapshot, sink })?;
+    while let FileReport::Loading { .. } = report {
+        report = files.perform(FileWork::ContinueLoad { budget })?;
+    }
+    Ok(report)
 }

@@ -1,17 +1,6 @@
 //! Inspection of a directory.
 
-use std::path::Path;
-
-use super::harness::{ROOT, all_entries, append, bootstrapped, commands, id, options, start, vote};
-use super::losable::{LosableDisk, Trouble};
-use crate::model::{EntryKind, Index, WriteSeq};
-use crate::storage::{
-    Disk, ErrorClass, Finding, Floor, Inspection, Integrity, LogWork, StorageError, StoredEntry,
-};
-
-fn look(disk: &LosableDisk) -> Inspection<LosableDisk> {
-    Inspection::open(disk.clone(), Path::new(ROOT)).unwrap()
-}
+use super::*;
 
 fn dump(inspection: &Inspection<LosableDisk>, first: u64, last: u64) -> Vec<StoredEntry> {
     let mut found = Vec::new();
@@ -26,21 +15,18 @@ fn dump(inspection: &Inspection<LosableDisk>, first: u64, last: u64) -> Vec<Stor
 
 #[test]
 fn entries_are_shown_where_they_lie() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
+    let (disk, mut node) = with_commands(3, 100);
     append(&mut node.writer, id(1, 3), commands(2, 4, 2, 4000));
     append(&mut node.writer, id(2, 5), commands(2, 6, 2, 4000));
     let expected = all_entries(&mut node.files, 1, Index(7));
-    drop(node);
     let disk = disk.after_process_end();
-    let inspection = look(&disk);
+    let inspection = inspect(&disk);
     assert!(!inspection.is_live());
     assert_eq!(inspection.range().unwrap(), Some((Index(1), Index(7))));
     let entries = dump(&inspection, 0, u64::MAX);
     assert_eq!(entries.len(), 7);
     for (entry, bytes) in entries.iter().zip(&expected) {
-        let path = Path::new(ROOT).join("log").join(&entry.segment);
+        let path = root().join("log").join(&entry.segment);
         let at = entry.offset as usize;
         let stored = &disk.bytes(&path)[at..at + entry.encoded_bytes as usize];
         assert_eq!(stored, bytes);
@@ -59,10 +45,8 @@ fn entries_are_shown_where_they_lie() {
 
 #[test]
 fn a_live_directory_is_read_to_its_last_whole_block_and_says_that_it_is_live() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
-    let inspection = look(&disk);
+    let (disk, mut node) = with_commands(3, 100);
+    let inspection = inspect(&disk);
     assert!(inspection.is_live());
     assert_eq!(dump(&inspection, 1, 100).len(), 4);
     append(&mut node.writer, id(1, 4), commands(1, 5, 3, 100));
@@ -73,13 +57,9 @@ fn a_live_directory_is_read_to_its_last_whole_block_and_says_that_it_is_live() {
 
 #[test]
 fn looking_changes_nothing() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
-    drop(node);
-    let disk = disk.after_process_end();
+    let disk = with_commands(3, 100).0.after_process_end();
     let operations = disk.operations();
-    let inspection = look(&disk);
+    let inspection = inspect(&disk);
     inspection.meta().unwrap();
     inspection.verify().unwrap();
     dump(&inspection, 1, 100);
@@ -88,67 +68,53 @@ fn looking_changes_nothing() {
 
 #[test]
 fn meta_tells_identity_hard_state_and_floor() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let (seq, keep) = (WriteSeq(1), id(0, 1));
-    let work = LogWork::Write { seq, hard_state: Some(vote(3, 2)), keep, batches: Vec::new() };
-    node.writer.perform(work).unwrap();
-    let meta = look(&disk).meta().unwrap();
+    let (disk, mut node) = fresh();
+    node.writer.perform(save(vote(3, 2), id(0, 1))).unwrap();
+    let meta = inspect(&disk).meta().unwrap();
     assert_eq!((meta.hard_state, meta.boot, meta.clean), (vote(3, 2), node.restored.boot, false));
     assert_eq!(meta.identity, node.identity);
-    let bootstrap_block = 64 + dump(&look(&disk), 1, 1)[0].encoded_bytes as u64;
+    let bootstrap_block = 64 + dump(&inspect(&disk), 1, 1)[0].encoded_bytes as u64;
     assert_eq!(meta.floor, Floor { ordinal: 1, offset: 4096 + bootstrap_block });
     assert_eq!((meta.hard_state_copies, meta.identity_copies), ([true, true], [true, true]));
-    disk.damage(&Path::new(ROOT).join("hardstate"), |bytes| bytes[50] ^= 1);
-    let meta = look(&disk).meta().unwrap();
+    disk.damage(&root().join("hardstate"), |bytes| bytes[50] ^= 1);
+    let meta = inspect(&disk).meta().unwrap();
     assert_eq!((meta.hard_state, meta.hard_state_copies), (vote(3, 2), [false, true]));
 }
 
 #[test]
 fn a_torn_end_is_told_from_damage() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
-    disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + 3)));
-    let batches = vec![commands(1, 5, 3, 1000)];
-    let seq = WriteSeq(2);
-    let work = LogWork::Write { seq, hard_state: None, keep: id(1, 4), batches };
-    node.writer.perform(work).unwrap_err();
+    let (disk, mut node) = with_commands(3, 100);
+    disk.set_trouble(Trouble::PowerGoes(3));
+    node.writer.perform(write(None, id(1, 4), vec![commands(1, 5, 3, 1000)])).unwrap_err();
     drop(node);
     let mut kept = 0;
     let torn = disk.after_power_cut(&mut || {
         kept += 1;
         kept < 4
     });
-    let verification = look(&torn).verify().unwrap();
+    let verification = inspect(&torn).verify().unwrap();
     assert_eq!(verification.verdict, Integrity::Torn);
     assert_eq!(verification.entries, Some((Index(1), Index(4))));
     let [Finding::Torn(tail)] = &verification.findings[..] else { panic!("{verification:?}") };
     assert_eq!(tail.entries, Some((Index(5), Index(7))));
-    let segment = Path::new(ROOT).join("log").join(&tail.segment);
-    let damaged = torn;
-    damaged.damage(&segment, |bytes| bytes[4096 + 80] ^= 1);
-    let verification = look(&damaged).verify().unwrap();
+    let segment = root().join("log").join(&tail.segment);
+    torn.damage(&segment, |bytes| bytes[4096 + 80] ^= 1);
+    let verification = inspect(&torn).verify().unwrap();
     assert_eq!(verification.verdict, Integrity::Corrupt);
     let [Finding::Damage(damage)] = &verification.findings[..] else { panic!("{verification:?}") };
     assert_eq!(damage.entries.map(|(first, _)| first), Some(Index(1)));
-    assert!(start(&damaged).is_err());
+    assert!(start(&torn).is_err());
 }
 
 #[test]
 fn entries_before_the_damage_are_shown_and_then_the_damage() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
-    append(&mut node.writer, id(1, 4), commands(1, 5, 3, 100));
-    append(&mut node.writer, id(1, 7), commands(1, 8, 3, 100));
-    let segment = dump(&look(&disk), 5, 5)[0].clone();
-    drop(node);
+    let (disk, _node) = with_blocks(3, 3, 100);
+    let segment = dump(&inspect(&disk), 5, 5)[0].clone();
     let disk = disk.after_process_end();
-    let path = Path::new(ROOT).join("log").join(&segment.segment);
+    let path = root().join("log").join(&segment.segment);
     disk.damage(&path, |bytes| bytes[segment.offset as usize + 40] ^= 1);
     let mut shown = Vec::new();
-    let error = look(&disk)
+    let error = inspect(&disk)
         .entries(Index(2), Index(100), &mut |entry| {
             shown.push(entry.header.id.index.0);
             true
@@ -162,37 +128,30 @@ fn entries_before_the_damage_are_shown_and_then_the_damage() {
 
 #[test]
 fn a_log_can_be_looked_at_without_its_hard_state() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 3, 100));
-    drop(node);
-    let disk = disk.after_process_end();
-    disk.take_away(&Path::new(ROOT).join("hardstate"));
-    let verification = look(&disk).verify().unwrap();
+    let disk = with_commands(3, 100).0.after_process_end();
+    disk.take_away(&root().join("hardstate"));
+    let verification = inspect(&disk).verify().unwrap();
     assert_eq!(verification.verdict, Integrity::Corrupt);
     assert_eq!(verification.entries, Some((Index(1), Index(4))));
-    assert_eq!(dump(&look(&disk), 1, 9).len(), 4);
+    assert_eq!(dump(&inspect(&disk), 1, 9).len(), 4);
 }
 
 #[test]
 fn a_directory_that_is_none_is_said_to_be_none() {
-    let error = Inspection::open(LosableDisk::new(), Path::new(ROOT)).unwrap_err();
+    let error = Inspection::open(LosableDisk::new(), &root()).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Configuration, "{error}");
 }
 
 #[test]
 fn a_gap_is_one_finding_however_many_numbers_it_spans() {
-    let mut disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
+    let (mut disk, mut node) = fresh();
     for term in 1..=3 {
         append(&mut node.writer, id(term - 1, term), commands(term, term + 1, 1, 100));
-        drop(node);
         disk = disk.after_process_end();
         node = start(&disk).unwrap();
     }
     drop(node);
-    let is_segment = |path: &std::path::PathBuf| path.to_str().unwrap().ends_with(".seg");
-    let segments: Vec<_> = disk.files().into_iter().filter(is_segment).collect();
+    let segments = disk.files_with("seg");
     assert_eq!(segments.len(), 4);
     // One damaged digit in each of two names.
     for (path, digit) in [(&segments[1], 5), (&segments[2], 7)] {
@@ -200,7 +159,7 @@ fn a_gap_is_one_finding_however_many_numbers_it_spans() {
         disk.rename(path, &path.with_file_name(format!("{digit}{}", &name[1..]))).unwrap();
     }
     disk.take_away(&segments[3]);
-    let verification = look(&disk).verify().unwrap();
+    let verification = inspect(&disk).verify().unwrap();
     assert_eq!(verification.verdict, Integrity::Corrupt);
     let told: Vec<&str> = verification
         .findings

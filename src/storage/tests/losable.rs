@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::storage::{Access, Disk, DiskFile, Region};
+use crate::storage::{Access, Disk, DiskFile, Region, StorageError};
 
 /// The unit that survives a power cut as a whole or not at all.
 pub(super) const SECTOR: usize = 512;
@@ -25,7 +25,7 @@ pub(super) struct LosableDisk {
     state: Arc<Mutex<State>>,
 }
 
-/// What happens to one operation.
+/// What happens to one operation. The first one after the trouble was set has the number 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Trouble {
     /// The power goes before the operation with this number.
@@ -47,8 +47,8 @@ struct State {
     directories: BTreeSet<PathBuf>,
     locked: BTreeSet<PathBuf>,
     operations: u64,
-    trouble: Option<Trouble>,
-    power_is_gone: bool,
+    /// With the number of operations before it was set.
+    trouble: Option<(u64, Trouble)>,
     /// The limit for the total length of all files, if there is one.
     room: Option<usize>,
     /// Whether reads can't bypass the cache, as on some file systems.
@@ -118,8 +118,16 @@ impl LosableDisk {
         LosableDisk { state: Arc::new(Mutex::new(self.state().clone())) }
     }
 
-    pub(super) fn set_trouble(&self, trouble: Option<Trouble>) {
-        self.state().trouble = trouble;
+    pub(super) fn set_trouble(&self, trouble: Trouble) {
+        let mut state = self.state();
+        state.trouble = Some((state.operations, trouble));
+    }
+
+    /// A copy that will run into this trouble.
+    pub(super) fn with_trouble(&self, trouble: Trouble) -> LosableDisk {
+        let disk = self.copy();
+        disk.set_trouble(trouble);
+        disk
     }
 
     /// From now on, there is space for this many more bytes, also after the end of the process or a
@@ -149,7 +157,6 @@ impl LosableDisk {
         let mut state = disk.state();
         state.locked.clear();
         state.trouble = None;
-        state.power_is_gone = false;
         drop(state);
         disk
     }
@@ -229,6 +236,16 @@ impl LosableDisk {
     pub(super) fn files(&self) -> Vec<PathBuf> {
         self.state().names.keys().cloned().collect()
     }
+
+    pub(super) fn files_with(&self, extension: &str) -> Vec<PathBuf> {
+        let is_wanted = |path: &PathBuf| path.extension().is_some_and(|end| end == extension);
+        self.files().into_iter().filter(is_wanted).collect()
+    }
+
+    /// The bytes of all files on the device.
+    pub(super) fn all_bytes(&self) -> Vec<Vec<u8>> {
+        self.files().iter().map(|path| self.bytes(path)).collect()
+    }
 }
 
 fn apply(names: &mut BTreeMap<PathBuf, usize>, change: &Change) {
@@ -244,15 +261,13 @@ impl State {
     /// Counts an operation that changes something. `true` if it has to report an error.
     fn operation(&mut self) -> io::Result<bool> {
         self.operations += 1;
-        if let Some(Trouble::PowerGoes(number)) = self.trouble
-            && self.operations >= number
-        {
-            self.power_is_gone = true;
+        match self.trouble {
+            Some((before, Trouble::PowerGoes(at))) if self.operations - before >= at => {
+                Err(broken())
+            }
+            Some((before, Trouble::Fails(at))) => Ok(self.operations - before == at),
+            _ => Ok(false),
         }
-        if self.power_is_gone {
-            return Err(broken());
-        }
-        Ok(matches!(self.trouble, Some(Trouble::Fails(number)) if number == self.operations))
     }
 
     /// Counts an operation that does nothing if it fails.
@@ -504,4 +519,63 @@ impl Region for LosableRegion {
         let (from, to) = (offset / 4096 * 4096, (offset + length).next_multiple_of(4096));
         state.files[self.file].sync(from, to, fails)
     }
+}
+
+/// A sequence of pseudo-random bits.
+pub(super) struct Bits(pub(super) u64);
+
+impl Bits {
+    pub(super) fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.0;
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    /// Decides for each change whether it survives. Seed 0 loses everything, seed 1 keeps
+    /// everything, other seeds choose.
+    pub(super) fn keeper(seed: u64) -> impl FnMut() -> bool {
+        let mut bits = Bits(seed);
+        move || match seed {
+            0 => false,
+            1 => true,
+            _ => bits.next() & 1 == 1,
+        }
+    }
+}
+
+/// The disk after the process has ended, and after several possible power cuts.
+pub(super) fn outcomes(disk: &LosableDisk, seeds: std::ops::Range<u64>) -> Vec<LosableDisk> {
+    let mut found = vec![disk.after_process_end()];
+    found.extend(seeds.map(|seed| disk.after_power_cut(&mut Bits::keeper(seed))));
+    found
+}
+
+/// Does `work` on copies of `before`, with trouble at its first operation, at its second, and so on.
+/// Each of these attempts must fail. In a last one, the work ends before the trouble.
+pub(super) fn attempts<T>(
+    before: &LosableDisk,
+    trouble: fn(u64) -> Trouble,
+    work: impl Fn(&LosableDisk) -> Result<T, StorageError>,
+) -> impl Iterator<Item = (u64, LosableDisk, Option<StorageError>)> {
+    let whole = before.copy();
+    work(&whole).unwrap();
+    let operations = whole.operations() - before.operations();
+    (1..=operations + 1).map(move |number| {
+        let disk = before.with_trouble(trouble(number));
+        let error = work(&disk).err();
+        assert_eq!(error.is_some(), number <= operations, "operation {number}: {error:?}");
+        (number, disk, error)
+    })
+}
+
+/// The [`attempts`] that fail.
+pub(super) fn interrupted<T>(
+    before: &LosableDisk,
+    trouble: fn(u64) -> Trouble,
+    work: impl Fn(&LosableDisk) -> Result<T, StorageError>,
+) -> impl Iterator<Item = (u64, LosableDisk)> {
+    attempts(before, trouble, work)
+        .filter_map(|(number, disk, error)| error.map(|_| (number, disk)))
 }

@@ -19,3 +19,13 @@ mod snapshot_rows;
 mod snapshots;
 mod space;
 mod work;
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use self::harness::*;
+use self::images::*;
+use self::losable::{Bits, LosableDisk, Trouble, attempts, interrupted, outcomes};
+use super::*;
+use crate::model::*;

@@ -4,15 +4,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::harness::{append, bootstrap, commands, id, options};
-use super::images::sink;
-use crate::model::Index;
-use crate::storage::{
-    Access, Directory, Disk, DiskFile, ErrorClass, FileReport, FileWork, Inspection, Integrity,
-    LogWork, Opened, RealDisk, Recovered, Region, end_on_bus_error,
-};
+use super::*;
 
-fn open(path: &std::path::Path) -> Recovered<RealDisk> {
+fn open_real(path: &Path) -> Recovered<RealDisk> {
     match Directory::open(RealDisk, path, options(), &mut sink).unwrap() {
         Opened::Formed(recovered) => *recovered,
         Opened::Unformed(unformed) => unformed.bootstrap(&bootstrap(5)).unwrap(),
@@ -23,14 +17,14 @@ fn open(path: &std::path::Path) -> Recovered<RealDisk> {
 fn a_log_on_the_real_disk_comes_back() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("some/where/1");
-    let mut node = open(&path);
+    let mut node = open_real(&path);
     append(&mut node.writer, id(0, 1), commands(1, 2, 20, 300));
     assert!(matches!(node.files.perform(FileWork::MakeSpare).unwrap(), FileReport::SpareReady));
     append(&mut node.writer, id(1, 21), commands(1, 22, 3, 4000));
     append(&mut node.writer, id(1, 24), commands(1, 25, 2, 30_000));
     append(&mut node.writer, id(1, 20), commands(2, 21, 1, 17));
     drop(node);
-    let mut node = open(&path);
+    let mut node = open_real(&path);
     assert_eq!(node.restored.last, Index(21));
     let read = FileWork::Read { ticket: 1, first: Index(2), last: Index(21), max_bytes: 1 << 20 };
     let FileReport::Entries { batch, .. } = node.files.perform(read).unwrap() else { panic!() };
@@ -47,19 +41,19 @@ fn a_log_on_the_real_disk_comes_back() {
 #[test]
 fn two_openers_of_one_directory_do_not_get_along() {
     let folder = tempfile::tempdir().unwrap();
-    let node = open(folder.path());
+    let node = open_real(folder.path());
     let error = Directory::open(RealDisk, folder.path(), options(), &mut sink).unwrap_err();
     assert_eq!(error.class(), ErrorClass::InUse);
     assert!(Inspection::open(RealDisk, folder.path()).unwrap().is_live());
     drop(node);
-    drop(open(folder.path()));
+    drop(open_real(folder.path()));
 }
 
 #[test]
 fn the_workers_can_go_to_threads_of_their_own() {
     fn can_be_sent<T: Send + 'static>(_: &T) {}
     let folder = tempfile::tempdir().unwrap();
-    let node = open(folder.path());
+    let node = open_real(folder.path());
     can_be_sent(&node.writer);
     can_be_sent(&node.files);
 }
@@ -68,7 +62,7 @@ fn the_workers_can_go_to_threads_of_their_own() {
 fn a_log_that_is_being_written_is_never_taken_for_damaged() {
     crate::deadline::start();
     let folder = tempfile::tempdir().unwrap();
-    let Recovered { mut writer, mut files, .. } = open(folder.path());
+    let Recovered { mut writer, mut files, .. } = open_real(folder.path());
     let path = folder.path().to_owned();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -131,7 +125,7 @@ fn what_is_stored_through_a_mapping_or_a_write_is_read_back_past_the_cache() {
 }
 
 /// How many bytes of the file are in the page cache.
-fn cached_bytes(path: &std::path::Path) -> u64 {
+fn cached_bytes(path: &Path) -> u64 {
     crate::deadline::start();
     let arguments = ["--bytes", "--noheadings", "--output", "RES"];
     let output = Command::new("fincore").args(arguments).arg(path).output();

@@ -1,63 +1,18 @@
 //! Repair of damaged logs with the help of other nodes.
 
-use std::path::{Path, PathBuf};
-
-use bytes::Bytes;
-
-use super::crash::outcomes;
-use super::harness::{
-    ROOT, all_entries, append, append_in_term, bootstrapped, commands, entry_id, id, options,
-    start, start_with, vote,
-};
-use super::images;
-use super::losable::{LosableDisk, Trouble};
-use crate::model::{Batch, HardState, Index, LogId, SnapshotId, Term, WriteSeq};
-use crate::storage::{
-    Attempt, Directory, ErrorClass, FileWork, HeldLog, Holder, Lack, LogWork, Looked, OpenOptions,
-    Recovered, Repair, StorageError,
-};
-
-/// The shortest possible segments, so that a test can damage every byte.
-fn small() -> OpenOptions {
-    OpenOptions { segment_bytes: 8192, ..options() }
-}
-
-/// The contents of a directory: term and vote, and the log, which other nodes hold as well.
-type Held = (HardState, Vec<Vec<u8>>);
+use super::damage::{Held, outcome, small, started_twice};
+use super::*;
 
 /// Segments of three starts. A suffix of the log was replaced, and the last block is a mark.
 fn directory() -> (LosableDisk, Held) {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, small());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 3, 500));
-    append(&mut node.writer, id(1, 4), commands(1, 5, 2, 800));
-    append(&mut node.writer, id(1, 3), commands(2, 4, 2, 600));
-    let hard_state = vote(3, 2);
-    let (seq, keep) = (WriteSeq(9), id(2, 5));
-    let work = LogWork::Write { seq, hard_state: Some(hard_state), keep, batches: Vec::new() };
-    node.writer.perform(work).unwrap();
-    drop(node);
-    let disk = disk.after_process_end();
-    let mut node = start_with(&disk, small()).unwrap();
-    append_in_term(&mut node.writer, id(2, 5), commands(3, 6, 2, 300));
-    append(&mut node.writer, id(3, 7), commands(3, 8, 2, 300));
+    let (disk, mut node) = started_twice();
     append(&mut node.writer, id(3, 9), commands(3, 10, 2, 2500));
     append(&mut node.writer, id(3, 11), commands(3, 12, 3, 400));
     node.writer.perform(LogWork::Mark).unwrap();
     append(&mut node.writer, id(3, 14), commands(3, 15, 1, 100));
     let log = all_entries(&mut node.files, 1, Index(15));
     node.writer.perform(LogWork::Stop).unwrap();
-    drop(node);
-    (disk.after_process_end(), (hard_state, log))
-}
-
-fn outcome(disk: &LosableDisk) -> Result<Held, ErrorClass> {
-    match start_with(disk, small()) {
-        Ok(Recovered { mut files, restored, .. }) => {
-            Ok((restored.hard_state, all_entries(&mut files, 1, restored.last)))
-        }
-        Err(error) => Err(error.class()),
-    }
+    (disk.after_process_end(), (vote(3, 2), log))
 }
 
 /// Checks that a start finds everything that the directory held before.
@@ -88,6 +43,8 @@ struct Peer<'a> {
     log: &'a [Vec<u8>],
     base: LogId,
     snapshot: Option<(SnapshotId, Vec<u8>)>,
+    /// How often it answers a question for its log before it is gone.
+    answers: u32,
 }
 
 impl Holder for Peer<'_> {
@@ -96,6 +53,7 @@ impl Holder for Peer<'_> {
     }
 
     fn log(&mut self, behind: &[LogId], until: Option<LogId>) -> Result<HeldLog, String> {
+        self.answers = self.answers.checked_sub(1).ok_or("it is gone")?;
         let last = entry_id(self.log.last().unwrap());
         let is_held = until.is_none_or(|until| holds(self.log, until));
         let is_there = |id: &LogId| id.index >= self.base.index && holds(self.log, *id);
@@ -104,13 +62,8 @@ impl Holder for Peer<'_> {
         let given = behind.and_then(|behind| {
             entries(self.log, behind, until.unwrap_or(last)).first().map(Batch::bytes)
         });
-        Ok(HeldLog {
-            term: self.term,
-            leads: true,
-            last,
-            behind,
-            entries: given.unwrap_or_default(),
-        })
+        let entries = given.unwrap_or_default();
+        Ok(HeldLog { term: self.term, leads: true, last, behind, entries })
     }
 
     fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String> {
@@ -130,11 +83,16 @@ impl Holder for Peer<'_> {
 }
 
 fn whole(term: Term, log: &[Vec<u8>]) -> Peer<'_> {
-    Peer { term, log, base: LogId::ORIGIN, snapshot: None }
+    Peer { term, log, base: LogId::ORIGIN, snapshot: None, answers: u32::MAX }
+}
+
+/// A leader whose log begins after `base`, with a snapshot of this many bytes up to there.
+fn compacted(term: Term, log: &[Vec<u8>], base: LogId, bytes: usize) -> Peer<'_> {
+    Peer { base, snapshot: Some(snapshot_of(base, bytes)), ..whole(term, log) }
 }
 
 fn look(disk: &LosableDisk) -> Result<Looked<LosableDisk>, StorageError> {
-    Repair::look(disk.clone(), Path::new(ROOT), &small(), images::sink)
+    Repair::look(disk.clone(), &root(), &small(), sink)
 }
 
 /// The directory, locked for a repair. Fails if there is nothing to repair.
@@ -167,18 +125,6 @@ fn repair(disk: &LosableDisk, log: &[Vec<u8>]) -> Result<Option<[u64; 2]>, Stora
     Ok((made != [0, 0]).then_some(made))
 }
 
-fn segments(disk: &LosableDisk) -> Vec<PathBuf> {
-    let is_segment = |path: &PathBuf| path.extension().is_some_and(|end| end == "seg");
-    disk.files().into_iter().filter(is_segment).collect()
-}
-
-fn kept(disk: &LosableDisk) -> Vec<PathBuf> {
-    disk.files()
-        .into_iter()
-        .filter(|path| path.extension().is_some_and(|end| end == "bad"))
-        .collect()
-}
-
 /// Damages a copy of a directory, repairs it and checks the result.
 fn damage_and_repair(
     (disk, held): &(LosableDisk, Held),
@@ -197,7 +143,7 @@ fn wherever_a_bit_of_a_segment_is_flipped_the_log_is_as_it_was_after_a_repair() 
     let directory = directory();
     assert_holds(&directory.0.copy(), &directory.1, "untouched");
     let mut made = [0, 0];
-    for path in segments(&directory.0) {
+    for path in directory.0.files_with("seg") {
         for at in (0..directory.0.bytes(&path).len()).step_by(3) {
             let flip = |disk: &LosableDisk| disk.damage(&path, |bytes| bytes[at] ^= 1 << (at % 8));
             let what = format!("{} byte {at}", path.display());
@@ -212,7 +158,7 @@ fn wherever_a_bit_of_a_segment_is_flipped_the_log_is_as_it_was_after_a_repair() 
 #[test]
 fn a_segment_that_is_missing_is_made_anew() {
     let directory = directory();
-    let segments = segments(&directory.0);
+    let segments = directory.0.files_with("seg");
     assert!(segments.len() >= 4, "{segments:?}");
     for path in &segments {
         let take = |disk: &LosableDisk| disk.take_away(path);
@@ -228,7 +174,7 @@ fn a_segment_that_is_missing_is_made_anew() {
 #[test]
 fn neighbouring_segments_with_bad_heads_are_made_anew() {
     let directory = directory();
-    let segments = segments(&directory.0);
+    let segments = directory.0.files_with("seg");
     for count in 2..=segments.len() {
         for bad in segments.windows(count) {
             for missing in [None, bad.first(), bad.last()] {
@@ -246,7 +192,7 @@ fn neighbouring_segments_with_bad_heads_are_made_anew() {
 #[test]
 fn several_holes_in_one_segment_are_filled_at_once() {
     let directory = directory();
-    let path = segments(&directory.0).pop().unwrap();
+    let path = directory.0.files_with("seg").pop().unwrap();
     let last = directory.0.bytes(&path);
     let flip = |disk: &LosableDisk| {
         disk.damage(&path, |bytes| {
@@ -260,7 +206,7 @@ fn several_holes_in_one_segment_are_filled_at_once() {
 #[test]
 fn a_range_of_zeros_anywhere_is_repaired() {
     let directory = directory();
-    for path in segments(&directory.0) {
+    for path in directory.0.files_with("seg") {
         let length = directory.0.bytes(&path).len();
         for from in (0..length).step_by(512) {
             for sectors in [1, 3, 8] {
@@ -278,12 +224,12 @@ fn a_range_of_zeros_anywhere_is_repaired() {
 #[test]
 fn the_damaged_segment_is_kept_and_so_is_one_of_that_name_from_before() {
     let (disk, held) = directory();
-    let path = segments(&disk).pop().unwrap();
+    let path = disk.files_with("seg").pop().unwrap();
     for number in 1..=2 {
         disk.damage(&path, |bytes| bytes[4096 + 70] ^= 1);
         let damaged = disk.bytes(&path);
         assert!(repair(&disk, &held.1).unwrap().is_some());
-        let kept = kept(&disk);
+        let kept = disk.files_with("bad");
         assert_eq!(kept.len(), number);
         assert!(kept.iter().any(|kept| disk.bytes(kept) == damaged), "{kept:?}");
         assert_holds(&disk.copy(), &held, "after a repair");
@@ -293,7 +239,7 @@ fn the_damaged_segment_is_kept_and_so_is_one_of_that_name_from_before() {
 #[test]
 fn a_crash_at_every_step_of_a_repair_leaves_what_can_be_repaired_or_is() {
     let (disk, held) = directory();
-    let paths = segments(&disk);
+    let paths = disk.files_with("seg");
     let flip = |path: &PathBuf, at: usize| {
         let (path, damaged) = (path.clone(), disk.copy());
         damaged.damage(&path, |bytes| bytes[at] ^= 1);
@@ -306,12 +252,8 @@ fn a_crash_at_every_step_of_a_repair_leaves_what_can_be_repaired_or_is() {
     let damaged = [flip(&paths[0], 4200), flip(paths.last().unwrap(), 4200), missing, end_is_lost];
     let mut steps = 0;
     for (case, damaged) in damaged.iter().enumerate() {
-        for number in 1.. {
-            let disk = damaged.copy();
-            disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + number)));
-            if repair(&disk, &held.1).is_ok() {
-                break;
-            }
+        for (number, disk) in interrupted(damaged, Trouble::PowerGoes, |disk| repair(disk, &held.1))
+        {
             steps += 1;
             for after in outcomes(&disk, 0..8) {
                 let what = format!("case {case}, step {number}");
@@ -327,15 +269,11 @@ fn a_crash_at_every_step_of_a_repair_leaves_what_can_be_repaired_or_is() {
 #[test]
 fn an_error_at_every_step_of_a_repair_is_reported_and_nothing_is_lost() {
     let (disk, held) = directory();
-    let path = segments(&disk)[0].clone();
+    let path = disk.files_with("seg")[0].clone();
     disk.damage(&path, |bytes| bytes[4200] ^= 1);
-    for number in 1.. {
-        let disk = disk.copy();
-        disk.set_trouble(Some(Trouble::Fails(disk.operations() + number)));
-        match repair(&disk, &held.1) {
-            Ok(_) => break,
-            Err(error) => assert_eq!(error.class(), ErrorClass::Disk, "step {number}: {error}"),
-        }
+    for (number, disk, error) in attempts(&disk, Trouble::Fails, |disk| repair(disk, &held.1)) {
+        let Some(error) = error else { break };
+        assert_eq!(error.class(), ErrorClass::Disk, "step {number}: {error}");
         let disk = disk.after_process_end();
         repair(&disk, &held.1).unwrap();
         assert_holds(&disk, &held, &format!("step {number}"));
@@ -345,7 +283,7 @@ fn an_error_at_every_step_of_a_repair_is_reported_and_nothing_is_lost() {
 #[test]
 fn what_others_give_is_taken_only_if_it_leads_from_what_is_left_to_what_follows() {
     let (disk, (_, log)) = directory();
-    let path = segments(&disk)[0].clone();
+    let path = disk.files_with("seg")[0].clone();
     disk.damage(&path, |bytes| bytes[4200] ^= 1);
     let Lack::Entries(lost) = damaged(&disk.copy()).lack() else { panic!("entries are lacking") };
     let (behind, until) = (lost.behind[0], lost.until);
@@ -364,37 +302,11 @@ fn what_others_give_is_taken_only_if_it_leads_from_what_is_left_to_what_follows(
     }
 }
 
-/// A node that returns a part of the entries and then nothing more.
-struct Fading<'a>(Peer<'a>, u32);
-
-impl Holder for Fading<'_> {
-    fn name(&self) -> String {
-        self.0.name()
-    }
-
-    fn log(&mut self, behind: &[LogId], until: Option<LogId>) -> Result<HeldLog, String> {
-        self.1 = self.1.checked_sub(1).ok_or("it is gone")?;
-        self.0.log(behind, until)
-    }
-
-    fn newest_snapshot(&mut self) -> Result<Option<SnapshotId>, String> {
-        self.0.newest_snapshot()
-    }
-
-    fn piece(&mut self, id: SnapshotId, offset: u64) -> Result<Bytes, String> {
-        self.0.piece(id, offset)
-    }
-
-    fn wait(&mut self) {
-        self.0.wait();
-    }
-}
-
 #[test]
 fn where_one_node_stops_to_give_entries_another_goes_on_at_once_or_later() {
     let (disk, held) = directory();
-    segments(&disk)[1..3].iter().for_each(|path| disk.take_away(path));
-    let fading = |answers| Fading(whole(Term(0), &held.1), answers);
+    disk.files_with("seg")[1..3].iter().for_each(|path| disk.take_away(path));
+    let fading = |answers| Peer { answers, ..whole(Term(0), &held.1) };
     for later in [false, true] {
         let disk = disk.copy();
         let mut begun = damaged(&disk);
@@ -415,11 +327,8 @@ fn where_one_node_stops_to_give_entries_another_goes_on_at_once_or_later() {
 fn a_log_that_says_more_than_its_hard_state_is_not_repaired() {
     // The hard state is older than the log. So the node has forgotten a term, and perhaps a vote.
     let (disk, _) = directory();
-    let older = LosableDisk::new();
-    drop(bootstrapped(&older, small()));
-    let forgotten = older.after_process_end();
-    let path = PathBuf::from(ROOT).join("hardstate");
-    let bytes = forgotten.bytes(&path);
+    let path = root().join("hardstate");
+    let bytes = fresh().0.bytes(&path);
     disk.damage(&path, |now| now.copy_from_slice(&bytes));
     assert_eq!(outcome(&disk.copy()).unwrap_err(), ErrorClass::Corrupt);
     assert!(matches!(look(&disk).unwrap(), Looked::BeyondRepair));
@@ -428,7 +337,7 @@ fn a_log_that_says_more_than_its_hard_state_is_not_repaired() {
 #[test]
 fn a_leader_of_an_earlier_term_is_not_believed() {
     let (disk, (_, log)) = directory();
-    disk.take_away(segments(&disk).last().unwrap());
+    disk.take_away(disk.files_with("seg").last().unwrap());
     let repair = damaged(&disk.copy());
     let before = Term(repair.term().0 - 1);
     let (mut said, mut peer) = (Vec::new(), [whole(before, &log)]);
@@ -441,19 +350,16 @@ fn a_leader_of_an_earlier_term_is_not_believed() {
 #[test]
 fn where_the_log_of_the_leader_begins_later_its_snapshot_is_taken_and_its_term() {
     let (disk, (hard_state, log)) = directory();
-    disk.take_away(segments(&disk).last().unwrap());
+    disk.take_away(disk.files_with("seg").last().unwrap());
     let last = entry_id(&log[11]);
-    let bytes = images::file(&images::head(last), &images::payload(last, 100_000));
-    let id = images::id_of(&images::head(last), &bytes);
-    let term = Term(hard_state.term.0 + 4);
-    for number in 1.. {
-        let disk = disk.copy();
-        disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + number)));
-        let peer = || [Peer { term, log: &log, base: last, snapshot: Some((id, bytes.clone())) }];
-        let done = look(&disk).and_then(|looked| {
-            let Looked::Damaged(repair) = looked else { panic!("it is damaged") };
-            repair.attempt(&mut peer(), &mut Vec::new())
-        });
+    let (id, _) = snapshot_of(last, 100_000);
+    let term = hard_state.term.0 + 4;
+    let peer = || [compacted(Term(term), &log, last, 100_000)];
+    let work = |disk: &LosableDisk| {
+        let Looked::Damaged(repair) = look(disk)? else { panic!("it is damaged") };
+        repair.attempt(&mut peer(), &mut Vec::new())
+    };
+    for (number, disk, _) in attempts(&disk, Trouble::PowerGoes, work) {
         for after in outcomes(&disk, 0..4) {
             if let Looked::Damaged(repair) = look(&after).unwrap() {
                 let again = repair.attempt(&mut peer(), &mut Vec::new()).unwrap();
@@ -462,71 +368,35 @@ fn where_the_log_of_the_leader_begins_later_its_snapshot_is_taken_and_its_term()
             let mut node = start_with(&after, small()).unwrap();
             let loaded = node.snapshot.take().expect("there is one");
             assert_eq!((loaded.id, node.restored.base, node.restored.last), (id, last, Index(15)));
-            assert_eq!(
-                node.restored.hard_state,
-                HardState { term, vote: None, ..HardState::default() }
-            );
-            assert!(images::contents(loaded.sink) == images::payload(last, 100_000));
+            assert_eq!(node.restored.hard_state, in_term(term));
+            assert!(contents(loaded.sink) == payload(last, 100_000));
             assert!(all_entries(&mut node.files, 13, node.restored.last) == log[12..]);
         }
-        if done.is_ok() {
-            break;
-        }
     }
-}
-
-/// A directory whose log begins after a snapshot, and all entries up to its last one.
-fn after_a_snapshot() -> (LosableDisk, Vec<Vec<u8>>) {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 10, 1000));
-    append(&mut node.writer, id(1, 11), commands(1, 12, 9, 1000));
-    append(&mut node.writer, id(1, 20), commands(1, 21, 10, 1000));
-    append(&mut node.writer, id(1, 30), commands(1, 31, 10, 1000));
-    let log = all_entries(&mut node.files, 1, Index(40));
-    for last in [id(1, 19), id(1, 25)] {
-        images::build(&mut node.files, last, 10).unwrap();
-    }
-    let (through, wanted) = (Index(19), Index(19));
-    let work = FileWork::RemoveThrough { through, wanted, max_bytes: u64::MAX };
-    node.files.perform(work).unwrap();
-    drop(node);
-    (disk.after_process_end(), log)
-}
-
-/// A leader whose log begins after entry 30, with a snapshot up to there.
-fn leader_after_30(term: Term, log: &[Vec<u8>]) -> Peer<'_> {
-    let last = id(1, 30);
-    let bytes = images::file(&images::head(last), &images::payload(last, 500));
-    let snapshot = Some((images::id_of(&images::head(last), &bytes), bytes));
-    Peer { term, log, base: last, snapshot }
 }
 
 #[test]
 fn whose_state_is_not_that_of_the_others_gets_it_from_them() {
     let (disk, log) = after_a_snapshot();
-    assert_eq!(Directory::set_snapshots_aside(&disk, Path::new(ROOT)).unwrap(), 2);
-    assert_eq!(kept(&disk).len(), 2);
+    assert_eq!(Directory::set_snapshots_aside(&disk, &root()).unwrap(), 2);
+    assert_eq!(disk.files_with("bad").len(), 2);
     assert!(matches!(start(&disk), Err(StorageError::Corrupt(_))));
     let mut repair = damaged(&disk);
     assert_eq!(repair.lack(), Lack::Everything);
-    let mut peer = [leader_after_30(repair.term(), &log)];
+    let mut peer = [compacted(repair.term(), &log, id(1, 30), 500)];
     let attempt = repair.attempt(&mut peer, &mut Vec::new()).unwrap();
     assert!(matches!(attempt, Attempt::Done(_)), "{attempt:?}");
-    let node = start(&disk).unwrap();
-    assert_eq!(
-        (node.restored.base, node.restored.last, node.restored.snapshots.len()),
-        (id(1, 30), Index(40), 1)
-    );
+    let Restored { base, last, snapshots, .. } = start(&disk).unwrap().restored;
+    assert_eq!((base, last, snapshots.len()), (id(1, 30), Index(40), 1));
 }
 
 #[test]
 fn where_only_the_state_was_lost_the_snapshot_of_a_leader_that_is_gone_then_is_enough() {
     let (disk, log) = after_a_snapshot();
-    Directory::set_snapshots_aside(&disk, Path::new(ROOT)).unwrap();
+    Directory::set_snapshots_aside(&disk, &root()).unwrap();
     let repair = damaged(&disk);
-    let leader = leader_after_30(repair.term(), &log);
-    let attempt = repair.attempt(&mut [Fading(leader, 2)], &mut Vec::new()).unwrap();
+    let leader = Peer { answers: 2, ..compacted(repair.term(), &log, id(1, 30), 500) };
+    let attempt = repair.attempt(&mut [leader], &mut Vec::new()).unwrap();
     assert!(matches!(attempt, Attempt::Waits(None)), "{attempt:?}");
     assert!(matches!(look(&disk).unwrap(), Looked::Whole));
     let mut node = start(&disk).unwrap();
@@ -536,10 +406,9 @@ fn where_only_the_state_was_lost_the_snapshot_of_a_leader_that_is_gone_then_is_e
 #[test]
 fn a_snapshot_that_cannot_be_loaded_is_damaged_whatever_its_checksums_say() {
     let (disk, _) = after_a_snapshot();
-    let look =
-        |sinks: fn() -> _| Repair::look(disk.clone(), Path::new(ROOT), &options(), sinks).unwrap();
-    assert!(matches!(look(images::sink), Looked::Whole));
-    let refusing = || Box::new(images::Loaded { refuses: true, ..Default::default() }) as _;
+    let look = |sinks: fn() -> _| Repair::look(disk.clone(), &root(), &options(), sinks).unwrap();
+    assert!(matches!(look(sink), Looked::Whole));
+    let refusing = || Box::new(Loaded { refuses: true, ..Default::default() }) as _;
     let Looked::Damaged(repair) = look(refusing) else { panic!("it is damaged") };
     assert!(repair.snapshots().unwrap().is_empty());
 }

@@ -1,10 +1,6 @@
 //! Logs that don't begin at the first entry.
 
-use super::harness::{all_entries, append, bootstrap, bootstrapped, commands, id, options, start};
-use super::images::{build, head, path, put};
-use super::losable::{LosableDisk, Trouble};
-use crate::model::{HardState, Index, LogId, LogTime, Term, WriteSeq};
-use crate::storage::{ErrorClass, FileReport, FileWork, LogDone, LogWork, Recovered, StorageError};
+use super::*;
 
 /// Starts with a durable snapshot up to `last` in the directory.
 fn start_after(disk: &LosableDisk, last: LogId) -> Result<Recovered<LosableDisk>, StorageError> {
@@ -12,16 +8,9 @@ fn start_after(disk: &LosableDisk, last: LogId) -> Result<Recovered<LosableDisk>
     start(disk)
 }
 
-/// Removes the segments that contain only entries up to this one.
-fn remove_through(through: u64) -> FileWork {
-    FileWork::RemoveThrough { through: Index(through), wanted: Index(u64::MAX), max_bytes: 0 }
-}
-
 fn reset(node: &mut Recovered<LosableDisk>, base: LogId) -> Result<(), StorageError> {
-    let hard_state = Some(HardState { term: base.term, vote: None, ..HardState::default() });
-    let keep = LogId::new(node.restored.runs[0].term, node.restored.last);
-    let seq = WriteSeq(1);
-    node.writer.perform(LogWork::Write { seq, hard_state, keep, batches: Vec::new() })?;
+    let last = LogId::new(node.restored.runs[0].term, node.restored.last);
+    node.writer.perform(save(in_term(base.term.0), last))?;
     let report =
         node.writer.perform(LogWork::Reset { seq: WriteSeq(2), hard_state: None, base })?;
     assert!(matches!(report.done, LogDone::Written { seq: WriteSeq(2), .. }));
@@ -30,22 +19,19 @@ fn reset(node: &mut Recovered<LosableDisk>, base: LogId) -> Result<(), StorageEr
 
 #[test]
 fn a_reset_voids_what_was_before_and_the_log_goes_on_after_its_base() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
+    let (disk, mut node) = fresh();
     reset(&mut node, id(4, 500)).unwrap();
     let gone = FileWork::Read { ticket: 1, first: Index(1), last: Index(1), max_bytes: 10 };
     assert!(matches!(node.files.perform(gone).unwrap(), FileReport::NotHeld { ticket: 1 }));
     append(&mut node.writer, id(4, 500), commands(4, 501, 3, 100));
     let removed = node.files.perform(remove_through(500)).unwrap();
     assert!(matches!(removed, FileReport::Removed { segments: 1, more: false, .. }));
-    drop(node);
     let disk = disk.after_power_cut(&mut || false);
     let mut node = start_after(&disk, id(4, 500)).unwrap();
     assert_eq!((node.restored.base, node.restored.last), (id(4, 500), Index(503)));
     assert_eq!(node.restored.configurations, [head(id(4, 500)).configuration]);
     assert_eq!(node.restored.last_time, LogTime(1503));
     assert_eq!(all_entries(&mut node.files, 501, Index(503)).len(), 3);
-    drop(node);
     let disk = disk.after_process_end();
     disk.take_away(&path(id(4, 500)));
     let error = start(&disk).unwrap_err();
@@ -54,39 +40,29 @@ fn a_reset_voids_what_was_before_and_the_log_goes_on_after_its_base() {
 
 #[test]
 fn a_reset_without_entries_is_kept_by_later_starts() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
+    let (disk, mut node) = fresh();
     reset(&mut node, id(4, 500)).unwrap();
     drop(node);
     for _ in 0..3 {
         let disk = disk.after_process_end();
         let node = start_after(&disk, id(4, 500)).unwrap();
-        assert_eq!(
-            (node.restored.base, node.restored.last, node.segments),
-            (id(4, 500), Index(500), 1)
-        );
+        assert_eq!((node.restored.base, node.restored.last), (id(4, 500), Index(500)));
+        assert_eq!(node.segments, 1);
         assert_eq!(node.restored.last_time, LogTime(1500));
     }
 }
 
 #[test]
 fn a_crash_at_every_operation_of_the_start_after_a_reset_keeps_the_reset() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
+    let (disk, mut node) = fresh();
     reset(&mut node, id(4, 500)).unwrap();
     drop(node);
     put(&disk, id(4, 500), 100);
-    for number in 1.. {
-        let disk = disk.after_process_end();
-        disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + number)));
-        let done = start(&disk).is_ok();
+    for (_, disk, _) in attempts(&disk, Trouble::PowerGoes, start) {
         for keep in [false, true] {
             let after = disk.after_power_cut(&mut || keep);
             let node = start(&after).unwrap();
             assert_eq!((node.restored.base, node.restored.last), (id(4, 500), Index(500)));
-        }
-        if done {
-            break;
         }
     }
 }
@@ -94,13 +70,8 @@ fn a_crash_at_every_operation_of_the_start_after_a_reset_keeps_the_reset() {
 #[test]
 fn a_snapshot_that_the_log_does_not_hold_makes_a_start_reset_the_log() {
     for snapshot in [id(1, 40), id(3, 5), id(2, 9)] {
-        let disk = LosableDisk::new();
-        let mut node = bootstrapped(&disk, options());
-        append(&mut node.writer, id(0, 1), commands(1, 2, 8, 100));
-        let hard_state = Some(HardState { term: Term(3), vote: None, ..HardState::default() });
-        let (seq, keep) = (WriteSeq(1), id(1, 9));
-        node.writer.perform(LogWork::Write { seq, hard_state, keep, batches: Vec::new() }).unwrap();
-        drop(node);
+        let (disk, mut node) = with_commands(8, 100);
+        node.writer.perform(save(in_term(3), id(1, 9))).unwrap();
         let disk = disk.after_process_end();
         let node = start_after(&disk, snapshot).unwrap();
         assert_eq!((node.restored.base, node.restored.last), (snapshot, snapshot.index));
@@ -110,19 +81,14 @@ fn a_snapshot_that_the_log_does_not_hold_makes_a_start_reset_the_log() {
 
 #[test]
 fn a_snapshot_that_the_log_holds_changes_nothing() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 8, 100));
-    drop(node);
+    let (disk, _) = with_commands(8, 100);
     let node = start_after(&disk.after_process_end(), id(1, 5)).unwrap();
     assert_eq!((node.restored.base, node.restored.last), (LogId::ORIGIN, Index(9)));
 }
 
 /// A log of several segments. One of its blocks replaces entries of an earlier segment.
 fn reaching_back() -> (LosableDisk, Recovered<LosableDisk>) {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 10, 1000));
+    let (disk, mut node) = with_commands(10, 1000);
     append(&mut node.writer, id(1, 11), commands(1, 12, 5, 1000));
     append(&mut node.writer, id(1, 12), commands(2, 13, 2, 1000));
     append(&mut node.writer, id(2, 14), commands(2, 15, 9, 1000));
@@ -149,13 +115,9 @@ fn segments_are_removed_in_order_and_only_when_nothing_builds_on_them() {
         let mut again = start(&after).unwrap();
         assert_eq!((again.restored.base, again.restored.snapshots.len()), (base, 2));
         assert_eq!(again.log_bytes - 4096, log_bytes, "a start adds the head of a segment");
-        assert!(
-            again.restored.base.index <= Index(through),
-            "{:?} through {through}",
-            again.restored.base
-        );
+        assert!(base.index <= Index(through), "{base} through {through}");
         assert_eq!(again.restored.last, Index(38));
-        let kept = all_entries(&mut again.files, again.restored.base.index.0 + 1, Index(38));
+        let kept = whole_log(&mut again);
         assert_eq!(kept, before[before.len() - kept.len()..]);
     }
     assert!(removed >= 3, "{removed}");
@@ -167,9 +129,7 @@ fn segments_are_removed_in_order_and_only_when_nothing_builds_on_them() {
 /// A log in which the head of a segment names a later entry than the next head does, because a
 /// block between them has removed entries.
 fn shrinking() -> (LosableDisk, Recovered<LosableDisk>) {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 10, 1000));
+    let (disk, mut node) = with_commands(10, 1000);
     append(&mut node.writer, id(1, 11), commands(1, 12, 10, 1000));
     append(&mut node.writer, id(1, 5), commands(2, 6, 10, 1000));
     append(&mut node.writer, id(2, 15), commands(2, 16, 10, 1000));
@@ -185,7 +145,6 @@ fn the_terms_of_what_stays_are_known_when_several_segments_are_removed() {
     }
     node.files.perform(remove_through(16)).unwrap();
     append(&mut node.writer, id(2, 18), commands(3, 19, 5, 100));
-    drop(node);
     let node = start(&disk.after_power_cut(&mut || false)).unwrap();
     assert_eq!((node.restored.base, node.restored.last), (id(2, 15), Index(23)));
 }
@@ -217,13 +176,7 @@ fn what_is_wanted_stays_while_the_log_is_short_enough() {
 
 #[test]
 fn many_segments_are_removed_in_several_steps() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let mut keep = id(0, 1);
-    for block in 0..9 {
-        append(&mut node.writer, keep, commands(1, 2 + block * 10, 10, 1000));
-        keep = id(1, 11 + block * 10);
-    }
+    let (_, mut node) = with_blocks(9, 10, 1000);
     for last in [id(1, 90), id(1, 91)] {
         build(&mut node.files, last, 100).unwrap();
     }
@@ -241,14 +194,8 @@ fn many_segments_are_removed_in_several_steps() {
 
 #[test]
 fn a_log_that_was_voided_is_removed_in_several_steps() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let mut keep = id(0, 1);
-    for block in 0..8 {
-        append(&mut node.writer, keep, commands(1, 2 + block * 10, 10, 1000));
-        keep = id(1, 11 + block * 10);
-    }
-    let hard_state = Some(HardState { term: Term(4), vote: None, ..HardState::default() });
+    let (disk, mut node) = with_blocks(8, 10, 1000);
+    let hard_state = Some(in_term(4));
     let base = id(4, 500);
     node.writer.perform(LogWork::Reset { seq: WriteSeq(9), hard_state, base }).unwrap();
     let mut steps = Vec::new();
@@ -290,7 +237,7 @@ fn a_crash_while_segments_are_removed_leaves_a_log_that_starts() {
 /// Removes segments until the power goes before the operation with this number.
 fn remove_into(disk: &LosableDisk, mut node: Recovered<LosableDisk>, number: u64) -> bool {
     let before = all_entries(&mut node.files, 1, Index(38));
-    disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + number)));
+    disk.set_trouble(Trouble::PowerGoes(number));
     let done = node.files.perform(remove_through(37)).is_ok();
     drop(node);
     for pattern in 0..8_u32 {
@@ -301,7 +248,7 @@ fn remove_into(disk: &LosableDisk, mut node: Recovered<LosableDisk>, number: u64
         });
         let mut again = start(&after).unwrap();
         assert_eq!(again.restored.last, Index(38));
-        let kept = all_entries(&mut again.files, again.restored.base.index.0 + 1, Index(38));
+        let kept = whole_log(&mut again);
         assert_eq!(kept, before[before.len() - kept.len()..]);
     }
     done
@@ -311,10 +258,8 @@ fn remove_into(disk: &LosableDisk, mut node: Recovered<LosableDisk>, number: u64
 fn a_crash_at_every_operation_of_a_reset_gives_the_old_log_or_the_new_one() {
     let base = id(4, 500);
     for number in 1.. {
-        let disk = LosableDisk::new();
-        let mut node = bootstrapped(&disk, options());
-        let first = disk.operations();
-        disk.set_trouble(Some(Trouble::PowerGoes(first + number)));
+        let (disk, mut node) = fresh();
+        disk.set_trouble(Trouble::PowerGoes(number));
         let done = reset(&mut node, base).is_ok();
         drop(node);
         for keep in [false, true] {
@@ -325,8 +270,7 @@ fn a_crash_at_every_operation_of_a_reset_gives_the_old_log_or_the_new_one() {
                 let log = all_entries(&mut old.files, 1, old.restored.last);
                 assert_eq!(log, [bootstrap(5).batch().bytes().to_vec()]);
             }
-            let after = start_after(&after, base);
-            match after {
+            match start_after(&after, base) {
                 Ok(new) => assert_eq!((new.restored.base, new.restored.last), (base, Index(500))),
                 Err(error) => panic!("operation {number}: {error}"),
             }

@@ -1,16 +1,6 @@
 //! Directories that begin with the state of a restored cluster.
 
-use std::path::Path;
-
-use super::crash::{Bits, outcomes};
-use super::harness::{ROOT, all_entries, append, bootstrap_that, commands, node, options, start};
-use super::images::{Image, contents, file, path, payload, sink};
-use super::losable::{LosableDisk, Trouble};
-use crate::model::{ClusterId, HardState, Incarnation, Index, LogId, LogTime, SnapshotId, Term};
-use crate::storage::{
-    Beginning, Directory, ErrorClass, OpenOptions, Opened, Recovered, SnapshotHead, StorageError,
-    Unformed,
-};
+use super::*;
 
 const BYTES: usize = 150_000;
 
@@ -29,20 +19,9 @@ fn beginning() -> Beginning {
     Beginning { last: LAST, time: LogTime(1500), source: Image::new(LAST, BYTES), sink }
 }
 
-fn open(disk: &LosableDisk, options: OpenOptions) -> Result<Opened<LosableDisk>, StorageError> {
-    Directory::open(disk.clone(), Path::new(ROOT), options, &mut sink)
-}
-
-fn unformed(disk: &LosableDisk) -> Result<Box<Unformed<LosableDisk>>, StorageError> {
-    match open(disk, options())? {
-        Opened::Unformed(unformed) => Ok(unformed),
-        Opened::Formed(_) => panic!("the directory has a log"),
-    }
-}
-
-/// Opens an empty directory and restores it as a part of the cluster with this id.
-fn restore(disk: &LosableDisk, cluster: u128) -> Result<Recovered<LosableDisk>, StorageError> {
-    unformed(disk)?.restore(beginning(), &bootstrap_that(cluster, Some(saved())))
+/// Opens an empty directory and restores it as a part of cluster 5.
+fn restore(disk: &LosableDisk) -> Result<Recovered<LosableDisk>, StorageError> {
+    unformed(disk, options())?.restore(beginning(), &bootstrap_that(5, Some(saved())))
 }
 
 /// The head of the snapshot that the cluster with this id begins with.
@@ -56,20 +35,12 @@ fn head(cluster: u128) -> SnapshotHead {
 
 /// Checks that a restored directory is complete and that the node can write.
 fn check(mut found: Recovered<LosableDisk>, cluster: u128) {
-    assert_eq!((found.cluster, found.identity.cluster), {
-        let id = ClusterId(cluster);
-        (id, Some((id, found.epoch)))
-    });
+    assert_eq!(found.cluster, ClusterId(cluster));
+    assert_eq!(found.identity.cluster, Some((found.cluster, found.epoch)));
     assert_eq!(found.bootstrap, bootstrap_that(cluster, Some(saved())));
-    assert_eq!(
-        (found.restored.base, found.restored.last, found.restored.runs.len()),
-        (LAST, LAST.index, 0)
-    );
-    assert_eq!(
-        found.restored.hard_state,
-        HardState { term: LAST.term, vote: None, ..HardState::default() }
-    );
-    assert_eq!(found.restored.last_time, LogTime(1500));
+    let Restored { base, last, runs, hard_state, last_time, .. } = &found.restored;
+    assert_eq!((*base, *last, runs.len()), (LAST, LAST.index, 0));
+    assert_eq!((*hard_state, *last_time), (in_term(LAST.term.0), LogTime(1500)));
     assert_eq!(found.restored.configurations, [head(cluster).configuration]);
     let loaded = found.snapshot.take().expect("the cluster begins with a snapshot");
     assert_eq!((loaded.id, &loaded.head), (found.restored.snapshots[0], &head(cluster)));
@@ -80,14 +51,12 @@ fn check(mut found: Recovered<LosableDisk>, cluster: u128) {
 #[test]
 fn a_restored_directory_has_the_state_and_goes_on_after_it() {
     let disk = LosableDisk::new();
-    check(restore(&disk, 5).unwrap(), 5);
+    check(restore(&disk).unwrap(), 5);
     let disk = disk.after_power_cut(&mut || false);
     assert!(disk.bytes(&path(LAST)) == file(&head(5), &payload(LAST, BYTES)));
     let mut node = start(&disk).unwrap();
-    assert_eq!(
-        (node.restored.base, node.restored.last, node.restored.snapshots.len()),
-        (LAST, Index(503), 1)
-    );
+    assert_eq!((node.restored.base, node.restored.last), (LAST, Index(503)));
+    assert_eq!(node.restored.snapshots.len(), 1);
     assert_eq!(all_entries(&mut node.files, 501, Index(503)).len(), 3);
 }
 
@@ -97,25 +66,11 @@ fn all_nodes_of_a_restored_cluster_have_the_same_bytes_of_its_snapshot() {
         let disk = LosableDisk::new();
         let (id, incarnation) = (node(number), Incarnation(number.into()));
         let options = OpenOptions { node: id, incarnation, seed: number.into(), ..options() };
-        let Opened::Unformed(unformed) = open(&disk, options).unwrap() else { panic!("a log") };
+        let unformed = unformed(&disk, options).unwrap();
         unformed.restore(beginning(), &bootstrap_that(5, Some(saved()))).unwrap();
         disk.bytes(&path(LAST))
     };
     assert!(of_node(1) == of_node(2));
-}
-
-/// Restores with trouble. Returns the disk, and whether the trouble ended the restore.
-fn run_into(trouble: Trouble) -> (LosableDisk, bool) {
-    let disk = LosableDisk::new();
-    disk.set_trouble(Some(trouble));
-    let failed = restore(&disk, 5).is_err();
-    (disk, failed)
-}
-
-fn operations() -> u64 {
-    let disk = LosableDisk::new();
-    restore(&disk, 5).unwrap();
-    disk.operations()
 }
 
 /// After a crash, the directory is empty and can be restored again, or it is already restored.
@@ -140,9 +95,7 @@ fn go_on(after: &LosableDisk, what: &str) -> bool {
 #[test]
 fn a_crash_at_every_operation_leaves_an_empty_directory_or_a_restored_one() {
     let (mut empty, mut formed) = (0, 0);
-    for number in 1..=operations() {
-        let (disk, failed) = run_into(Trouble::PowerGoes(number));
-        assert!(failed, "operation {number}");
+    for (number, disk) in interrupted(&LosableDisk::new(), Trouble::PowerGoes, restore) {
         for after in outcomes(&disk, 0..8) {
             match go_on(&after, &format!("operation {number}")) {
                 true => formed += 1,
@@ -155,9 +108,7 @@ fn a_crash_at_every_operation_leaves_an_empty_directory_or_a_restored_one() {
 
 #[test]
 fn an_error_of_any_operation_is_reported_and_leaves_an_empty_directory_or_a_restored_one() {
-    for number in 1..=operations() {
-        let (disk, failed) = run_into(Trouble::Fails(number));
-        assert!(failed, "operation {number} failed, and nobody noticed");
+    for (number, disk) in interrupted(&LosableDisk::new(), Trouble::Fails, restore) {
         for after in outcomes(&disk, 0..3) {
             go_on(&after, &format!("operation {number}"));
         }
@@ -166,15 +117,10 @@ fn an_error_of_any_operation_is_reported_and_leaves_an_empty_directory_or_a_rest
 
 #[test]
 fn a_crash_at_every_operation_of_the_start_that_finishes_a_restore_changes_nothing() {
-    for number in 1..=operations() {
-        let (disk, _) = run_into(Trouble::PowerGoes(number));
+    let reopen = |disk: &LosableDisk| open(disk, options());
+    for (number, disk) in interrupted(&LosableDisk::new(), Trouble::PowerGoes, restore) {
         for crashed in outcomes(&disk, number % 5..number % 5 + 1) {
-            for second in 1.. {
-                let disk = crashed.copy();
-                disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + second)));
-                if open(&disk, options()).is_ok() {
-                    break;
-                }
+            for (second, disk) in interrupted(&crashed, Trouble::PowerGoes, reopen) {
                 let after = disk.after_power_cut(&mut Bits::keeper(number + second));
                 go_on(&after, &format!("operations {number} and {second}"));
             }
@@ -184,14 +130,10 @@ fn a_crash_at_every_operation_of_the_start_that_finishes_a_restore_changes_nothi
 
 /// A directory whose restore was interrupted after the snapshot got its final name.
 fn cut_short() -> LosableDisk {
-    let found = (1..=operations()).find_map(|number| {
-        let (disk, _) = run_into(Trouble::PowerGoes(number));
-        let after = disk.after_power_cut(&mut || true);
-        let names = after.files();
-        let has = |end: &str| names.iter().any(|path| path.to_string_lossy().ends_with(end));
-        (has(".snap") && !has(".seg")).then_some(after)
-    });
-    found.expect("the snapshot is there before the log")
+    interrupted(&LosableDisk::new(), Trouble::PowerGoes, restore)
+        .map(|(_, disk)| disk.after_power_cut(&mut || true))
+        .find(|disk| !disk.files_with("snap").is_empty() && disk.files_with("seg").is_empty())
+        .expect("the snapshot is there before the log")
 }
 
 #[test]
@@ -217,7 +159,7 @@ fn a_damaged_snapshot_of_a_restore_that_was_cut_short_is_refused() {
 fn a_disk_without_room_for_the_state_leaves_an_empty_directory() {
     let disk = LosableDisk::new();
     disk.leave_free(150_000);
-    let Err(error) = restore(&disk, 5) else { panic!("there was room") };
+    let Err(error) = restore(&disk) else { panic!("there was room") };
     assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");
     disk.make_room();
     let after = disk.after_process_end();

@@ -1,49 +1,18 @@
 //! The rows of the decision table in docs/file-formats.md.
 
-use std::path::{Path, PathBuf};
-
-use super::harness::{
-    ROOT, all_entries, append, bootstrap, bootstrapped, commands, id, node, options, start,
-    start_with, vote,
-};
-use super::images::sink;
-use super::losable::{LosableDisk, Trouble};
-use crate::model::{HardState, Incarnation, Index, LogId, Term, WriteSeq};
-use crate::storage::{
-    Corruption, Directory, Disk, ErrorClass, LogWork, OpenOptions, Recovered, StorageError,
-    TornTail,
-};
-
-fn segments(disk: &LosableDisk) -> Vec<PathBuf> {
-    let is_segment = |path: &PathBuf| path.extension().is_some_and(|end| end == "seg");
-    disk.files().into_iter().filter(is_segment).collect()
-}
+use super::*;
 
 fn path(name: &str) -> PathBuf {
-    PathBuf::from(ROOT).join(name)
+    root().join(name)
 }
 
 /// A log of 9 entries in blocks of 2. The last block is acknowledged, but no mark follows it.
 fn crashed() -> LosableDisk {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    for block in 0..4 {
-        let keep = if block == 0 { id(0, 1) } else { id(1, 1 + 2 * block) };
-        append(&mut node.writer, keep, commands(1, 2 + 2 * block, 2, 100));
-    }
-    drop(node);
-    disk.after_process_end()
+    with_blocks(4, 2, 100).0.after_process_end()
 }
 
 /// The offsets of the blocks in the last segment.
 const BLOCKS: [usize; 5] = [4096, 4608, 5120, 5632, 6144];
-
-fn refusal(disk: &LosableDisk) -> Corruption {
-    match start(disk) {
-        Err(StorageError::Corrupt(damage)) => *damage,
-        other => panic!("{other:?}"),
-    }
-}
 
 fn last_of(recovered: &mut Recovered<LosableDisk>) -> Index {
     let all = all_entries(&mut recovered.files, 1, recovered.restored.last);
@@ -55,10 +24,15 @@ fn flip(disk: &LosableDisk, path: &Path, at: usize) {
     disk.damage(path, |bytes| bytes[at] ^= 0x10);
 }
 
+/// Gives a file the bytes that it has on another disk.
+fn replace(disk: &LosableDisk, path: &Path, from: &LosableDisk) {
+    disk.damage(path, |bytes| *bytes = from.bytes(path));
+}
+
 #[test]
 fn a_bad_last_block_with_nothing_after_it_is_a_torn_end_and_is_cut() {
     let disk = crashed();
-    let segment = segments(&disk)[0].clone();
+    let segment = disk.files_with("seg")[0].clone();
     flip(&disk, &segment, BLOCKS[4] + 70);
     let mut recovered = start(&disk).unwrap();
     assert_eq!(last_of(&mut recovered), Index(7));
@@ -76,17 +50,13 @@ fn a_bad_last_block_with_nothing_after_it_is_a_torn_end_and_is_cut() {
 
 #[test]
 fn a_bad_last_block_with_a_mark_after_it_is_damage() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
-    append(&mut node.writer, id(1, 3), commands(1, 4, 2, 100));
+    let (disk, mut node) = with_blocks(2, 2, 100);
     node.writer.perform(LogWork::Mark).unwrap();
-    drop(node);
     let disk = disk.after_process_end();
-    let segment = segments(&disk)[0].clone();
+    let segment = disk.files_with("seg")[0].clone();
     flip(&disk, &segment, BLOCKS[2] + 64 + 140);
     let damage = refusal(&disk);
-    assert_eq!(PathBuf::from(ROOT).join(&damage.file), segment);
+    assert_eq!(root().join(&damage.file), segment);
     assert_eq!(damage.offset as usize, BLOCKS[2] + 64 + 136, "where the bad entry begins");
     assert_eq!(damage.entries, Some((Index(4), Some(Index(5)))));
     assert_eq!(damage.command(), "raft-ctl log verify /data/1");
@@ -97,7 +67,7 @@ fn a_bad_last_block_with_a_mark_after_it_is_damage() {
 #[test]
 fn a_bad_block_between_good_ones_is_damage_whichever_of_its_bytes_is_bad() {
     let disk = crashed();
-    let segment = segments(&disk)[0].clone();
+    let segment = disk.files_with("seg")[0].clone();
     for at in [0, 8, 13, 20, 40, 50, 64, 110, 64 + 140] {
         let damaged = disk.copy();
         flip(&damaged, &segment, BLOCKS[2] + at);
@@ -108,13 +78,10 @@ fn a_bad_block_between_good_ones_is_damage_whichever_of_its_bytes_is_bad() {
 
 #[test]
 fn damage_below_the_floor_is_never_cut() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
+    let (disk, mut node) = with_commands(2, 100);
     node.writer.perform(LogWork::Stop).unwrap();
-    drop(node);
     let disk = disk.after_process_end();
-    let segment = segments(&disk)[0].clone();
+    let segment = disk.files_with("seg")[0].clone();
     // The block and the mark after it are gone, so nothing in the log refers to them.
     disk.damage(&segment, |bytes| bytes[BLOCKS[1]..].fill(0));
     assert_eq!(refusal(&disk).entries, Some((Index(2), None)));
@@ -122,11 +89,8 @@ fn damage_below_the_floor_is_never_cut() {
 
 #[test]
 fn after_a_clean_stop_a_start_says_so() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
+    let (disk, mut node) = with_commands(2, 100);
     node.writer.perform(LogWork::Stop).unwrap();
-    drop(node);
     let disk = disk.after_process_end();
     assert!(start(&disk).unwrap().report.clean);
     assert!(!start(&disk.after_process_end()).unwrap().report.clean);
@@ -134,16 +98,8 @@ fn after_a_clean_stop_a_start_says_so() {
 
 /// A log with several segments. The last one contains entries.
 fn several_segments() -> (LosableDisk, Vec<PathBuf>) {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let mut keep = id(0, 1);
-    for block in 0..8 {
-        append(&mut node.writer, keep, commands(1, 2 + 2 * block, 2, 2500));
-        keep = id(1, 3 + 2 * block);
-    }
-    drop(node);
-    let disk = disk.after_process_end();
-    let segments = segments(&disk);
+    let disk = with_blocks(8, 2, 2500).0.after_process_end();
+    let segments = disk.files_with("seg");
     assert!(segments.len() >= 4, "{segments:?}");
     (disk, segments)
 }
@@ -156,7 +112,7 @@ fn damage_in_a_segment_before_the_last_is_named_up_to_what_the_next_head_names()
     let last_byte = disk.bytes(&segments[1]).iter().rposition(|&byte| byte != 0).unwrap();
     flip(&disk, &segments[1], last_byte);
     let damage = refusal(&disk);
-    assert_eq!(PathBuf::from(ROOT).join(&damage.file), segments[1]);
+    assert_eq!(root().join(&damage.file), segments[1]);
     let (first, last) = damage.entries.unwrap();
     let next = segments[2].file_name().unwrap().to_str().unwrap();
     let named: u64 = next[17..37].parse().unwrap();
@@ -192,7 +148,7 @@ fn a_bad_head_is_damage_from_the_entry_after_the_last_good_one() {
         let damaged = disk.copy();
         flip(&damaged, segment, 70);
         let damage = refusal(&damaged);
-        assert_eq!(PathBuf::from(ROOT).join(&damage.file), *segment);
+        assert_eq!(root().join(&damage.file), *segment);
         assert!(damage.what.contains("head is bad"), "{damage}");
         let first: u64 = segment.file_name().unwrap().to_str().unwrap()[17..37].parse().unwrap();
         assert_eq!(damage.entries, Some((Index(first), None)), "segment {at}");
@@ -212,13 +168,11 @@ fn a_segment_under_another_name_is_damage() {
 
 /// A log with a second bootstrap entry. The voided segment still exists.
 fn bootstrapped_anew() -> (LosableDisk, Vec<PathBuf>) {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
+    let (disk, mut node) = fresh();
     node.writer.perform(LogWork::Rebootstrap { bootstrap: bootstrap(6) }).unwrap();
     append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
-    drop(node);
     let disk = disk.after_process_end();
-    let segments = segments(&disk);
+    let segments = disk.files_with("seg");
     assert_eq!(segments.len(), 2);
     (disk, segments)
 }
@@ -237,14 +191,10 @@ fn a_log_of_another_cluster_than_the_identitys_is_damage() {
     disk.take_away(&segments[1]);
     // The floor is in the missing segment. With an older hard state, the cluster id shows the loss.
     assert!(refusal(&disk).what.contains("missing"));
-    let older = LosableDisk::new();
-    let mut node = bootstrapped(&older, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 2, 100));
-    drop(node);
+    let (older, _) = with_commands(2, 100);
     let (newer, segments) = bootstrapped_anew();
     for name in [path("hardstate"), segments[0].clone()] {
-        let bytes = older.bytes(&name);
-        newer.damage(&name, |old| *old = bytes);
+        replace(&newer, &name, &older);
     }
     newer.take_away(&segments[1]);
     let damage = refusal(&newer);
@@ -254,7 +204,7 @@ fn a_log_of_another_cluster_than_the_identitys_is_damage() {
 #[test]
 fn a_last_segment_that_was_cut_is_damage() {
     let disk = crashed();
-    let segment = segments(&disk)[0].clone();
+    let segment = disk.files_with("seg")[0].clone();
     disk.damage(&segment, |bytes| bytes.truncate(BLOCKS[4]));
     let damage = refusal(&disk);
     assert_eq!((damage.offset as usize, damage.entries), (BLOCKS[4], Some((Index(8), None))));
@@ -263,19 +213,8 @@ fn a_last_segment_that_was_cut_is_damage() {
 #[test]
 fn a_block_of_a_term_above_the_hard_states_is_damage() {
     let disk = crashed();
-    let fresh = LosableDisk::new();
-    let mut node = bootstrapped(&fresh, options());
-    let (seq, keep) = (WriteSeq(1), id(0, 1));
-    let hard_state = Some(HardState { term: Term(1), vote: None, ..HardState::default() });
-    let work = LogWork::Write { seq, hard_state, keep, batches: Vec::new() };
-    node.writer.perform(work).unwrap();
-    drop(node);
     // The hard state of a node that has never reached term 1.
-    let older = LosableDisk::new();
-    drop(bootstrapped(&older, options()));
-    let (from, to) = (path("hardstate"), path("hardstate"));
-    let bytes = older.bytes(&from);
-    disk.damage(&to, |old| *old = bytes);
+    replace(&disk, &path("hardstate"), &fresh().0);
     let damage = refusal(&disk);
     assert!(damage.what.contains("term 1"), "{damage}");
 }
@@ -283,13 +222,8 @@ fn a_block_of_a_term_above_the_hard_states_is_damage() {
 #[test]
 fn one_bad_copy_of_the_hard_state_is_written_anew_and_loses_nothing() {
     for copy in [0, 32_768] {
-        let disk = LosableDisk::new();
-        let mut node = bootstrapped(&disk, options());
-        let (seq, keep) = (WriteSeq(1), id(0, 1));
-        let hard_state = Some(vote(7, 3));
-        let work = LogWork::Write { seq, hard_state, keep, batches: Vec::new() };
-        node.writer.perform(work).unwrap();
-        drop(node);
+        let (disk, mut node) = fresh();
+        node.writer.perform(save(vote(7, 3), id(0, 1))).unwrap();
         let disk = disk.after_process_end();
         flip(&disk, &path("hardstate"), copy + 90);
         let recovered = start(&disk).unwrap();
@@ -316,36 +250,24 @@ fn without_a_good_copy_of_the_hard_state_nothing_starts() {
 fn the_copy_of_the_hard_state_that_is_bad_is_put_right_before_the_good_one_is_touched() {
     let disk = crashed();
     flip(&disk, &path("hardstate"), 32_768 + 90);
-    let (good, bad) = {
-        let bytes = disk.bytes(&path("hardstate"));
-        (bytes[..4096].to_vec(), bytes[32_768..36_864].to_vec())
-    };
-    for number in 1.. {
-        let cut = disk.copy();
-        cut.set_trouble(Some(Trouble::PowerGoes(cut.operations() + number)));
-        let done = start(&cut).is_ok();
+    let before = disk.bytes(&path("hardstate"));
+    let (good, bad) = (&before[..4096], &before[32_768..36_864]);
+    for (number, cut, _) in attempts(&disk, Trouble::PowerGoes, start) {
         let bytes = cut.after_power_cut(&mut || true).bytes(&path("hardstate"));
-        assert!(bytes[..4096] == good || bytes[32_768..36_864] != bad, "operation {number}");
-        if done {
-            break;
-        }
+        assert!(bytes[..4096] == *good || bytes[32_768..36_864] != *bad, "operation {number}");
     }
 }
 
 #[test]
 fn a_last_block_that_says_what_no_torn_write_can_say_is_damage() {
     let disk = crashed();
-    let segment = segments(&disk)[0].clone();
+    let segment = disk.files_with("seg")[0].clone();
     for (field, value) in [(12, 1), (12, 3), (32, 6), (48, 136)] {
         let damaged = disk.copy();
         damaged.damage(&segment, |bytes| {
             let head = &mut bytes[BLOCKS[4]..BLOCKS[4] + 64];
             head[field] = value;
-            let mut hasher = crc32fast::Hasher::new();
-            hasher.update(&head[..8]);
-            hasher.update(&head[12..]);
-            let crc = hasher.finalize();
-            head[8..12].copy_from_slice(&crc.to_le_bytes());
+            reseal(head, 8);
         });
         let damage = refusal(&damaged);
         assert!(damage.offset as usize >= BLOCKS[4], "{damage}");
@@ -358,7 +280,6 @@ fn one_bad_copy_of_the_identity_is_written_anew_and_two_are_refused() {
     flip(&disk, &path("identity"), 40);
     let recovered = start(&disk).unwrap();
     assert!(recovered.report.notes[0].contains("identity was bad"), "{:?}", recovered.report);
-    drop(recovered);
     let disk = disk.after_process_end();
     assert!(start(&disk).unwrap().report.notes.is_empty());
     let disk = disk.after_process_end();
@@ -372,7 +293,7 @@ fn a_log_or_a_used_hard_state_without_an_identity_is_never_formatted_over() {
     let disk = crashed();
     disk.take_away(&path("identity"));
     assert!(refusal(&disk).what.contains("there is a log"));
-    for segment in segments(&disk) {
+    for segment in disk.files_with("seg") {
         disk.take_away(&segment);
     }
     assert!(refusal(&disk).what.contains("a node that has run"));
@@ -394,31 +315,26 @@ fn files_of_two_lives_are_never_mixed() {
     drop(bootstrapped(&other, OpenOptions { incarnation, ..options() }));
     for name in ["hardstate", "identity"] {
         let mixed = disk.copy();
-        let bytes = other.bytes(&path(name));
-        mixed.damage(&path(name), |old| *old = bytes);
+        replace(&mixed, &path(name), &other);
         assert!(refusal(&mixed).what.contains("another incarnation"));
     }
-    let segment = segments(&disk)[0].clone();
-    let bytes = other.bytes(&segments(&other)[0]);
-    disk.damage(&segment, |old| *old = bytes);
+    replace(&disk, &disk.files_with("seg")[0], &other);
     assert!(refusal(&disk).what.contains("another incarnation"));
 }
 
 #[test]
 fn a_directory_that_holds_something_else_is_not_formatted() {
     let disk = LosableDisk::new();
-    disk.create_directory(&PathBuf::from(ROOT)).unwrap();
-    disk.open(&path("letters.txt"), crate::storage::Access::Create).unwrap();
-    let error =
-        Directory::open(disk.clone(), &PathBuf::from(ROOT), options(), &mut sink).unwrap_err();
+    disk.create_directory(&root()).unwrap();
+    disk.open(&path("letters.txt"), Access::Create).unwrap();
+    let error = open(&disk, options()).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Configuration);
     assert_eq!(disk.files(), [path("letters.txt")]);
 }
 
 #[test]
 fn a_second_opener_is_refused_until_the_first_is_gone() {
-    let disk = LosableDisk::new();
-    let node = bootstrapped(&disk, options());
+    let (disk, node) = fresh();
     let error = start(&disk).unwrap_err();
     assert_eq!(error.class(), ErrorClass::InUse);
     let Recovered { writer, files, .. } = node;
@@ -431,25 +347,18 @@ fn a_second_opener_is_refused_until_the_first_is_gone() {
 #[test]
 fn newer_formats_are_named_and_nothing_is_touched() {
     let disk = crashed();
-    let segment = segments(&disk)[0].clone();
-    let reseal = |bytes: &mut Vec<u8>, at: usize| {
-        let page = &mut bytes[at..at + 4096];
-        page[8] = 2;
-        let mut hasher = crc32fast::Hasher::new();
-        hasher.update(&page[..12]);
-        hasher.update(&page[16..]);
-        let crc = hasher.finalize();
-        page[12..16].copy_from_slice(&crc.to_le_bytes());
-    };
+    let segment = disk.files_with("seg")[0].clone();
     for (file, at) in [(path("identity"), 0), (path("hardstate"), 32_768), (segment.clone(), 0)] {
         let newer = disk.copy();
-        newer.damage(&file, |bytes| reseal(bytes, at));
-        let before: Vec<_> = newer.files().iter().map(|path| newer.bytes(path)).collect();
+        newer.damage(&file, |bytes| {
+            bytes[at + 8] = 2;
+            reseal(&mut bytes[at..at + 4096], 12);
+        });
+        let before = newer.all_bytes();
         let error = start(&newer).unwrap_err();
         assert_eq!(error.class(), ErrorClass::Configuration, "{error}");
         assert!(error.to_string().contains("format 2"), "{error}");
-        let after: Vec<_> = newer.files().iter().map(|path| newer.bytes(path)).collect();
-        assert_eq!(before, after);
+        assert_eq!(before, newer.all_bytes());
     }
     disk.damage(&segment, |bytes| {
         let entry = &mut bytes[BLOCKS[1] + 64..][..136];
@@ -468,19 +377,19 @@ fn starts_without_work_between_them_do_not_pile_up_segments() {
         let recovered = start(&disk).unwrap();
         assert_eq!(recovered.restored.last, Index(9));
         drop(recovered);
-        let now = segments(&disk).len();
+        let now = disk.files_with("seg").len();
         assert!(count == 0 || now == count, "{now} segments after {count}");
         count = now;
     }
     assert_eq!(count, 2);
-    let longest = disk.bytes(&segments(&disk)[0]).len();
+    let longest = disk.bytes(&disk.files_with("seg")[0]).len();
     assert!(longest < 16_384, "the unused end of the one that was left is given back");
 }
 
 #[test]
 fn what_stands_after_the_entry_that_the_next_head_names_does_not_count() {
     let disk = crashed();
-    let first = segments(&disk)[0].clone();
+    let first = disk.files_with("seg")[0].clone();
     let full = disk.bytes(&first);
     drop(start(&disk).unwrap());
     let disk = disk.after_process_end();
@@ -495,7 +404,7 @@ fn what_stands_after_the_entry_that_the_next_head_names_does_not_count() {
 #[test]
 fn a_strange_file_in_the_log_is_told_of_and_left_alone() {
     let disk = crashed();
-    disk.open(&path("log/notes.txt"), crate::storage::Access::Create).unwrap();
+    disk.open(&path("log/notes.txt"), Access::Create).unwrap();
     let recovered = start(&disk).unwrap();
     assert!(recovered.report.notes[0].contains("log/notes.txt"), "{:?}", recovered.report);
     assert!(disk.files().contains(&path("log/notes.txt")));

@@ -1,17 +1,6 @@
 //! Crashes and errors at every operation on snapshots.
 
-use bytes::Bytes;
-
-use super::crash::{Bits, outcomes};
-use super::harness::{
-    all_entries, append, append_in_term, bootstrapped, commands, id, options, start,
-};
-use super::images::{build, contents, file, head, id_of, path, payload, put, sink};
-use super::losable::{LosableDisk, Trouble};
-use crate::model::{HardState, Index, LogId, Restored, SnapshotId, Term, WriteSeq};
-use crate::storage::{
-    FileReport, FileWork, FileWorker, LogWork, LogWriter, Recovered, StorageError,
-};
+use super::*;
 
 const BYTES: usize = 100_000;
 
@@ -23,14 +12,11 @@ fn stages() -> [LogId; 4] {
 
 /// A directory with the first snapshot and a log of several segments up to 2@30.
 fn before() -> LosableDisk {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 12, 1000));
+    let (disk, mut node) = with_commands(12, 1000);
     append(&mut node.writer, id(1, 13), commands(1, 14, 8, 1000));
     append(&mut node.writer, id(1, 18), commands(2, 19, 3, 1000));
     append(&mut node.writer, id(1, 18), commands(2, 19, 12, 1000));
     node.writer.perform(LogWork::Mark).unwrap();
-    drop(node);
     let disk = disk.after_process_end();
     put(&disk, stages()[0], BYTES);
     disk
@@ -58,26 +44,21 @@ fn go_through(node: Recovered<LosableDisk>, told: &mut Told) -> Result<(), Stora
         compact(&mut files, snapshots[1].last.index)?;
     }
     let base = stages()[3];
-    let snapshot = receive(&mut files, base, 0)?;
+    let snapshot = fetch(&mut files, base, 0)?;
     told.stage = 3;
-    let (seq, keep) = (WriteSeq(1), told.last);
-    let hard_state = Some(HardState { term: Term(3), vote: None, ..HardState::default() });
-    writer.perform(LogWork::Write { seq, hard_state, keep, batches: Vec::new() })?;
-    writer.perform(LogWork::Reset { seq, hard_state: None, base })?;
+    writer.perform(save(in_term(3), told.last))?;
+    writer.perform(LogWork::Reset { seq: WriteSeq(1), hard_state: None, base })?;
     (told.last, told.is_reset) = (base, true);
     files.perform(FileWork::DropSnapshots { keep: vec![snapshot] })?;
     compact(&mut files, base.index)?;
-    let batches = vec![commands(3, 501, 3, 1000)];
-    writer.perform(LogWork::Write { seq, hard_state: None, keep: base, batches })?;
+    writer.perform(write(None, base, vec![commands(3, 501, 3, 1000)]))?;
     told.last = id(3, 503);
     Ok(())
 }
 
 fn compact(files: &mut FileWorker<LosableDisk>, through: Index) -> Result<(), StorageError> {
-    let wanted = Index(u64::MAX);
     loop {
-        let work = FileWork::RemoveThrough { through, wanted, max_bytes: 0 };
-        match files.perform(work)? {
+        match files.perform(remove_through(through.0))? {
             FileReport::Removed { more: true, .. } => {}
             FileReport::Removed { .. } => return Ok(()),
             other => panic!("{other:?}"),
@@ -86,35 +67,17 @@ fn compact(files: &mut FileWorker<LosableDisk>, through: Index) -> Result<(), St
 }
 
 /// Receives and loads the snapshot up to `last`, beginning at the offset `from`.
-fn receive(
+fn fetch(
     files: &mut FileWorker<LosableDisk>,
     last: LogId,
     from: u64,
 ) -> Result<SnapshotId, StorageError> {
-    let file = file(&head(last), &payload(last, BYTES));
-    let snapshot = id_of(&head(last), &file);
-    let mut has = from;
-    while has < snapshot.bytes {
-        let end = (has as usize + 40_000).min(file.len());
-        let bytes = Bytes::copy_from_slice(&file[has as usize..end]);
-        match files.perform(FileWork::StoreChunk { snapshot, offset: has, bytes })? {
-            FileReport::ChunkStored { has: now, .. } => assert_eq!(now, end as u64),
-            other => panic!("{other:?}"),
-        }
-        has = end as u64;
-    }
-    let mut report = files.perform(FileWork::LoadReceived { snapshot, sink: sink() })?;
-    loop {
-        match report {
-            FileReport::Loading { .. } => {}
-            FileReport::Received { sink, .. } => {
-                assert!(contents(sink) == payload(last, BYTES));
-                return Ok(snapshot);
-            }
-            other => panic!("{other:?}"),
-        }
-        report = files.perform(FileWork::ContinueLoad { budget: 70_000 })?;
-    }
+    let (snapshot, file) = snapshot_of(last, BYTES);
+    receive(files, snapshot, &file, from, 40_000)?;
+    let report = load_into(files, snapshot, sink(), 70_000)?;
+    let FileReport::Received { sink, .. } = report else { panic!("{report:?}") };
+    assert!(contents(sink) == payload(last, BYTES));
+    Ok(snapshot)
 }
 
 /// Checks that a start finds what was reported, perhaps with the operation in progress. Returns the
@@ -125,33 +88,22 @@ fn check(node: &mut Recovered<LosableDisk>, told: &Told) -> LogId {
     assert!((told.stage..=told.stage + 1).contains(&stage), "{stage} after {told:?}");
     assert_eq!(loaded.head, head(loaded.id.last));
     assert!(contents(loaded.sink) == payload(loaded.id.last, BYTES));
-    assert_eq!(node.restored.configurations, [head(loaded.id.last).configuration]);
-    assert_eq!(node.restored.snapshots[0], loaded.id);
-    for older in &node.restored.snapshots {
-        assert!(node.restored.base.index <= older.last.index, "{} {older}", node.restored.base);
+    let Restored { base, last, runs, configurations, snapshots, .. } = &node.restored;
+    assert_eq!(*configurations, [head(loaded.id.last).configuration]);
+    assert_eq!(snapshots[0], loaded.id);
+    for older in snapshots {
+        assert!(base.index <= older.last.index, "{base} {older}");
     }
-    let last = LogId::new(
-        node.restored.runs.last().map_or(node.restored.base.term, |run| run.term),
-        node.restored.last,
-    );
+    let last = LogId::new(runs.last().map_or(base.term, |run| run.term), *last);
     if stage == 3 {
-        assert_eq!(node.restored.base, stages()[3]);
-        assert!(node.restored.last >= told.last.index || !told.is_reset, "{last} {told:?}");
+        assert_eq!(*base, stages()[3]);
+        assert!(last.index >= told.last.index || !told.is_reset, "{last} {told:?}");
     } else {
         let covered = stages()[stage.saturating_sub(1)].index;
-        assert!(
-            node.restored.base.index <= covered,
-            "{:?} {stage} {told:?} {:?}",
-            node.restored.base,
-            node.restored.snapshots
-        );
+        assert!(base.index <= covered, "{base} {stage} {told:?} {snapshots:?}");
         assert_eq!(last, told.last);
     }
-    if node.restored.last > node.restored.base.index {
-        let entries =
-            all_entries(&mut node.files, node.restored.base.index.0 + 1, node.restored.last);
-        assert_eq!(entries.len() as u64, node.restored.last.0 - node.restored.base.index.0);
-    }
+    whole_log(node);
     last
 }
 
@@ -162,43 +114,31 @@ fn go_on(mut node: Recovered<LosableDisk>, told: &Told, disk: &LosableDisk) {
     let built = build(&mut node.files, last, BYTES).unwrap();
     if let Some((snapshot, has)) = node.restored.receiving {
         assert!(has <= snapshot.bytes && last.index < snapshot.last.index);
-        assert_eq!(receive(&mut node.files, snapshot.last, has).unwrap(), snapshot);
-        let (seq, keep) = (WriteSeq(1), last);
-        let hard_state = Some(HardState { term: Term(3), vote: None, ..HardState::default() });
-        let work = LogWork::Write { seq, hard_state, keep, batches: Vec::new() };
-        node.writer.perform(work).unwrap();
+        assert_eq!(fetch(&mut node.files, snapshot.last, has).unwrap(), snapshot);
+        node.writer.perform(save(in_term(3), last)).unwrap();
         last = snapshot.last;
-        node.writer.perform(LogWork::Reset { seq, hard_state: None, base: last }).unwrap();
+        let reset = LogWork::Reset { seq: WriteSeq(1), hard_state: None, base: last };
+        node.writer.perform(reset).unwrap();
         append_in_term(&mut node.writer, last, commands(3, last.index.0 + 1, 2, 100));
     } else {
-        append_next(&mut node.writer, last);
+        append(&mut node.writer, last, commands(4, last.index.0 + 1, 2, 100));
     }
-    drop(node);
     let mut node = start(&disk.after_power_cut(&mut || false)).unwrap();
     assert_eq!(node.restored.last, last.index + 2);
     assert_eq!(node.restored.receiving, None);
     let newest = node.restored.snapshots[0];
     assert!(newest == built || newest.last == stages()[3], "{newest} {built}");
-    all_entries(&mut node.files, node.restored.base.index.0 + 1, node.restored.last);
-}
-
-fn append_next(writer: &mut LogWriter<LosableDisk>, last: LogId) {
-    let hard_state = Some(HardState { term: Term(4), vote: None, ..HardState::default() });
-    let batches = vec![commands(4, last.index.0 + 1, 2, 100)];
-    let work = LogWork::Write { seq: WriteSeq(7), hard_state, keep: last, batches };
-    writer.perform(work).unwrap();
+    whole_log(&mut node);
 }
 
 const AT_FIRST: Told = Told { stage: 0, last: LogId::new(Term(2), Index(30)), is_reset: false };
 
-/// Goes through all stages with trouble. Returns the disk, what was reported until then, and
-/// whether the trouble ended the run.
-fn run_into(disk: &LosableDisk, trouble: Trouble) -> (LosableDisk, Told, bool) {
-    let disk = disk.copy();
-    disk.set_trouble(Some(trouble));
-    let mut told = AT_FIRST;
+/// Goes through the stages until the trouble ends it. Returns the disk, and what was reported.
+fn run_into(disk: &LosableDisk, trouble: Trouble) -> (LosableDisk, Told) {
+    let (disk, mut told) = (disk.with_trouble(trouble), AT_FIRST);
     let done = start(&disk).and_then(|node| go_through(node, &mut told));
-    (disk, told, done.is_err())
+    assert!(done.is_err(), "nobody noticed {trouble:?}");
+    (disk, told)
 }
 
 /// The number of operations from the start to the end.
@@ -209,15 +149,13 @@ fn operations(disk: &LosableDisk) -> u64 {
     disk.operations() - first
 }
 
-#[test]
-fn what_counts_after_a_crash_at_every_operation_is_the_old_or_the_new() {
+fn go_on_after_each(trouble: fn(u64) -> Trouble, power_cuts: u64) {
     let before = before();
-    let (first, count) = (before.operations(), operations(&before));
+    let count = operations(&before);
     assert!(count > 80, "{count}");
     for number in 1..=count {
-        let (disk, told, failed) = run_into(&before, Trouble::PowerGoes(first + number));
-        assert!(failed, "operation {number}");
-        for after in outcomes(&disk, 0..6) {
+        let (disk, told) = run_into(&before, trouble(number));
+        for after in outcomes(&disk, 0..power_cuts) {
             let node = start(&after).unwrap_or_else(|error| panic!("operation {number}: {error}"));
             go_on(node, &told, &after);
         }
@@ -225,35 +163,24 @@ fn what_counts_after_a_crash_at_every_operation_is_the_old_or_the_new() {
 }
 
 #[test]
+fn what_counts_after_a_crash_at_every_operation_is_the_old_or_the_new() {
+    go_on_after_each(Trouble::PowerGoes, 6);
+}
+
+#[test]
 fn an_error_of_any_operation_is_reported_and_what_counts_is_the_old_or_the_new() {
-    let before = before();
-    let (first, count) = (before.operations(), operations(&before));
-    for number in 1..=count {
-        let (disk, told, failed) = run_into(&before, Trouble::Fails(first + number));
-        assert!(failed, "operation {number} failed, and nobody noticed");
-        for after in outcomes(&disk, 0..3) {
-            let node = start(&after).unwrap_or_else(|error| panic!("operation {number}: {error}"));
-            go_on(node, &told, &after);
-        }
-    }
+    go_on_after_each(Trouble::Fails, 3);
 }
 
 #[test]
 fn a_crash_at_every_operation_of_the_start_that_follows_changes_nothing() {
     let before = before();
-    let first = before.operations();
     for number in (1..=operations(&before)).step_by(3) {
-        let (disk, told, _) = run_into(&before, Trouble::PowerGoes(first + number));
+        let (disk, told) = run_into(&before, Trouble::PowerGoes(number));
         for crashed in outcomes(&disk, number % 5..number % 5 + 1) {
-            for second in 1.. {
-                let disk = crashed.copy();
-                disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + second)));
-                if start(&disk).is_ok() {
-                    break;
-                }
+            for (second, disk) in interrupted(&crashed, Trouble::PowerGoes, start) {
                 let after = disk.after_power_cut(&mut Bits::keeper(number + second));
-                let mut node = start(&after).unwrap();
-                check(&mut node, &told);
+                check(&mut start(&after).unwrap(), &told);
             }
         }
     }
@@ -264,17 +191,11 @@ fn a_crash_while_a_damaged_snapshot_is_set_aside_leaves_one_to_start_from() {
     let before = before();
     put(&before, stages()[1], BYTES);
     before.damage(&path(stages()[1]), |bytes| bytes[5000] ^= 1);
-    for number in 1.. {
-        let disk = before.copy();
-        disk.set_trouble(Some(Trouble::PowerGoes(disk.operations() + number)));
-        let done = start(&disk).is_ok();
+    for (_, disk, _) in attempts(&before, Trouble::PowerGoes, start) {
         for after in outcomes(&disk, 0..6) {
             let node = start(&after).unwrap();
             assert_eq!(node.restored.snapshots.len(), 1);
             go_on(node, &AT_FIRST, &after);
-        }
-        if done {
-            break;
         }
     }
 }
@@ -282,22 +203,15 @@ fn a_crash_while_a_damaged_snapshot_is_set_aside_leaves_one_to_start_from() {
 #[test]
 fn a_long_receipt_never_comes_back_with_bytes_that_it_did_not_get() {
     let last = id(3, 500);
-    let file = file(&head(last), &payload(last, 2_500_000));
-    let snapshot = id_of(&head(last), &file);
+    let (snapshot, file) = snapshot_of(last, 2_500_000);
     let before = before();
-    let first = before.operations();
     for number in (20..110).step_by(3) {
-        let disk = before.copy();
-        disk.set_trouble(Some(Trouble::PowerGoes(first + number)));
+        let disk = before.with_trouble(Trouble::PowerGoes(number));
         let Ok(mut node) = start(&disk) else { continue };
         let mut has = 0;
-        while has < snapshot.bytes {
-            let end = (has as usize + 61_440).min(file.len());
-            let bytes = Bytes::copy_from_slice(&file[has as usize..end]);
-            match node.files.perform(FileWork::StoreChunk { snapshot, offset: has, bytes }) {
-                Ok(FileReport::ChunkStored { has: now, .. }) => has = now,
-                _ => break,
-            }
+        for chunk in file.chunks(61_440) {
+            let Ok(now) = try_store(&mut node.files, snapshot, has, chunk) else { break };
+            has = now;
         }
         drop(node);
         for after in outcomes(&disk, number..number + 3) {

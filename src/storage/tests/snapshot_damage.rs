@@ -1,26 +1,19 @@
 //! Snapshots whose bytes change on the device.
 
-use super::harness::{append, bootstrapped, commands, id, options, start};
-use super::images::{build, contents, path, payload};
-use super::losable::LosableDisk;
-use crate::model::{Index, LogId};
-use crate::storage::{ErrorClass, FileWork, SnapshotFile};
+use super::*;
 
-const OLDER: LogId = LogId::new(crate::model::Term(1), Index(14));
-const NEWEST: LogId = LogId::new(crate::model::Term(1), Index(25));
+const OLDER: LogId = LogId::new(Term(1), Index(14));
+const NEWEST: LogId = LogId::new(Term(1), Index(25));
 
 /// Two snapshots, and a log that begins before the older one and ends after the newest one.
 fn directory(bytes: usize) -> LosableDisk {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 11, 1000));
+    let (disk, mut node) = with_commands(11, 1000);
     append(&mut node.writer, id(1, 12), commands(1, 13, 11, 1000));
     append(&mut node.writer, id(1, 23), commands(1, 24, 5, 1000));
     build(&mut node.files, OLDER, bytes).unwrap();
     build(&mut node.files, NEWEST, bytes).unwrap();
     let (through, wanted) = (OLDER.index, OLDER.index);
     node.files.perform(FileWork::RemoveThrough { through, wanted, max_bytes: 0 }).unwrap();
-    drop(node);
     disk.after_process_end()
 }
 
@@ -129,7 +122,7 @@ fn absurd_numbers_with_right_checksums_end_in_an_answer() {
             let absurd = disk.copy();
             absurd.damage(&path(NEWEST), |file| {
                 file[field..field + 8].copy_from_slice(&value.to_le_bytes());
-                super::images::seal_head(&mut file[..4096]);
+                reseal(&mut file[..4096], 12);
             });
             let _ = looks_damaged(&absurd);
             let found = start(&absurd).map(|node| node.restored.snapshots[0].last);

@@ -1,62 +1,19 @@
 //! The rows about snapshots in the decision table of docs/file-formats.md.
 
-use std::path::{Path, PathBuf};
-
-use bytes::Bytes;
-
-use super::harness::{
-    ROOT, all_entries, append, bootstrap, bootstrapped, commands, configuration, id, options,
-    start, start_with,
-};
-use super::images::{
-    Loaded, contents, file, head, id_of, path, payload, put, put_file, seal_head, sink,
-};
-use super::losable::LosableDisk;
-use crate::model::{
-    BatchBuilder, ClusterId, EntryHeader, EntryKind, HardState, Index, LogId, LogTime, SnapshotId,
-    Term,
-};
-use crate::storage::{
-    Corruption, Directory, ErrorClass, FileWork, Inspection, Opened, Recovered, SnapshotFault,
-    SnapshotFile, StorageError,
-};
+use super::*;
 
 /// A log with the entries up to 1@9 that begins at the origin.
 fn crashed() -> LosableDisk {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 8, 100));
-    drop(node);
-    disk.after_process_end()
+    with_commands(8, 100).0.after_process_end()
 }
 
 /// A log that begins after 1@11 and ends with 1@40.
 fn compacted() -> LosableDisk {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 10, 1000));
-    append(&mut node.writer, id(1, 11), commands(1, 12, 9, 1000));
-    append(&mut node.writer, id(1, 20), commands(1, 21, 10, 1000));
-    append(&mut node.writer, id(1, 30), commands(1, 31, 10, 1000));
-    for last in [id(1, 19), id(1, 25)] {
-        super::images::build(&mut node.files, last, 10).unwrap();
-    }
-    let (through, wanted) = (Index(19), Index(19));
-    let work = FileWork::RemoveThrough { through, wanted, max_bytes: u64::MAX };
-    node.files.perform(work).unwrap();
-    drop(node);
-    let disk = disk.after_process_end();
+    let (disk, _) = after_a_snapshot();
     for last in [id(1, 19), id(1, 25)] {
         disk.take_away(&path(last));
     }
     disk
-}
-
-fn refusal(disk: &LosableDisk) -> Corruption {
-    match start(disk) {
-        Err(StorageError::Corrupt(damage)) => *damage,
-        other => panic!("{other:?}"),
-    }
 }
 
 fn damage(disk: &LosableDisk, last: LogId) {
@@ -65,16 +22,14 @@ fn damage(disk: &LosableDisk, last: LogId) {
 
 /// The last entry of the snapshot that a start has loaded. Also checks that the log is complete.
 fn loaded(node: &mut Recovered<LosableDisk>) -> Option<LogId> {
-    let last = node.restored.last;
-    let entries = all_entries(&mut node.files, node.restored.base.index.0 + 1, last);
-    assert_eq!(entries.len() as u64, last.0 - node.restored.base.index.0);
+    whole_log(node);
     let loaded = node.snapshot.take()?;
     assert!(contents(loaded.sink) == payload(loaded.id.last, 100));
     Some(loaded.id.last)
 }
 
 fn snapshot_files(disk: &LosableDisk) -> Vec<PathBuf> {
-    let below = Path::new(ROOT).join("snapshots");
+    let below = root().join("snapshots");
     disk.files().into_iter().filter(|path| path.starts_with(&below)).collect()
 }
 
@@ -91,10 +46,8 @@ fn the_newest_whole_snapshot_is_loaded_and_one_before_it_is_kept() {
         [id(1, 14), id(1, 22), id(1, 33)].map(|last| put(&disk, last, 100)).into();
     let mut node = start(&disk).unwrap();
     assert_eq!(node.restored.snapshots, [ids[2], ids[1]]);
-    assert_eq!(
-        (loaded(&mut node), node.restored.base, node.restored.last),
-        (Some(id(1, 33)), id(1, 11), Index(40))
-    );
+    assert_eq!(loaded(&mut node), Some(id(1, 33)));
+    assert_eq!((node.restored.base, node.restored.last), (id(1, 11), Index(40)));
     assert_eq!(node.restored.last_time, LogTime(1040));
     assert_eq!(snapshot_files(&disk), [path(id(1, 22)), path(id(1, 33))]);
 }
@@ -108,15 +61,12 @@ fn a_damaged_newest_one_is_set_aside_where_the_log_reaches_from_an_older_one_to_
         put(&disk, newest, 100);
         damage(&disk, newest);
         let mut node = start(&disk).unwrap();
-        assert_eq!(
-            (loaded(&mut node), &node.restored.snapshots[..]),
-            (Some(id(1, 14)), &[older][..])
-        );
+        assert_eq!(loaded(&mut node), Some(id(1, 14)));
+        assert_eq!(node.restored.snapshots, [older]);
         let note = &node.report.notes[0];
         assert!(note.contains("offset 0x1000") && note.contains("14@1 was loaded"), "{note}");
         let bad = path(newest).with_extension("bad");
         assert_eq!(snapshot_files(&disk), [path(id(1, 14)), bad]);
-        drop(node);
         let again = start(&disk.after_process_end()).unwrap();
         assert_eq!((&again.restored.snapshots[..], again.report.notes.len()), (&[older][..], 0));
     }
@@ -128,13 +78,12 @@ fn a_damaged_newest_one_is_refused_where_the_log_does_not_reach_to_it() {
     put(&disk, id(1, 14), 100);
     put(&disk, id(1, 41), 100);
     damage(&disk, id(1, 41));
-    let before: Vec<_> = disk.files().iter().map(|path| disk.bytes(path)).collect();
+    let before = disk.all_bytes();
     let damage = refusal(&disk);
-    assert_eq!(Path::new(ROOT).join(&damage.file), path(id(1, 41)));
+    assert_eq!(root().join(&damage.file), path(id(1, 41)));
     assert_eq!(damage.offset, 4096);
     assert!(damage.command().starts_with("raft-ctl snapshot verify "), "{damage}");
-    let after: Vec<_> = disk.files().iter().map(|path| disk.bytes(path)).collect();
-    assert_eq!(before, after, "nothing was changed");
+    assert_eq!(before, disk.all_bytes(), "nothing was changed");
 }
 
 #[test]
@@ -144,7 +93,7 @@ fn a_damaged_newest_one_is_refused_where_the_log_does_not_hold_the_older_one() {
         put(&disk, older, 100);
         put(&disk, id(1, 22), 100);
         damage(&disk, id(1, 22));
-        assert_eq!(Path::new(ROOT).join(refusal(&disk).file), path(id(1, 22)));
+        assert_eq!(root().join(refusal(&disk).file), path(id(1, 22)));
     }
 }
 
@@ -155,7 +104,7 @@ fn two_damaged_ones_are_refused_where_the_log_does_not_begin_at_its_first_entry(
         put(&disk, last, 100);
         damage(&disk, last);
     }
-    assert_eq!(Path::new(ROOT).join(refusal(&disk).file), path(id(1, 22)));
+    assert_eq!(root().join(refusal(&disk).file), path(id(1, 22)));
 }
 
 #[test]
@@ -181,10 +130,8 @@ fn an_older_one_with_a_bad_head_or_foot_is_set_aside() {
         let disk = disk.copy();
         disk.damage(&path(id(1, 14)), |bytes| bytes[at] ^= 4);
         let mut node = start(&disk).unwrap();
-        assert_eq!(
-            (loaded(&mut node), &node.restored.snapshots[..]),
-            (Some(id(1, 22)), &[newest][..])
-        );
+        assert_eq!(loaded(&mut node), Some(id(1, 22)));
+        assert_eq!(node.restored.snapshots, [newest]);
         assert!(node.report.notes[0].contains("is damaged"), "{:?}", node.report.notes);
     }
 }
@@ -205,8 +152,7 @@ fn older_ones_that_the_log_can_not_be_gone_on_with_are_removed() {
 fn a_snapshot_under_the_name_of_another_is_a_damaged_one() {
     let disk = compacted();
     put(&disk, id(1, 14), 100);
-    let other = file(&head(id(1, 21)), &payload(id(1, 21), 100));
-    put_file(&disk, &path(id(1, 22)), &other);
+    put_file(&disk, &path(id(1, 22)), &snapshot_of(id(1, 21), 100).1);
     let node = start(&disk).unwrap();
     assert!(node.report.notes[0].contains("it is the snapshot up to"), "{:?}", node.report.notes);
 }
@@ -215,9 +161,7 @@ fn a_snapshot_under_the_name_of_another_is_a_damaged_one() {
 fn a_snapshot_of_another_cluster_is_refused() {
     let disk = crashed();
     put(&disk, id(1, 4), 100);
-    let other = super::images::head(id(1, 7));
-    let other =
-        crate::storage::SnapshotHead { cluster: ClusterId(6), founding: bootstrap(6), ..other };
+    let other = SnapshotHead { cluster: ClusterId(6), founding: bootstrap(6), ..head(id(1, 7)) };
     put_file(&disk, &path(id(1, 7)), &file(&other, &payload(id(1, 7), 100)));
     let damage = refusal(&disk);
     assert!(damage.what.contains("another cluster"), "{damage}");
@@ -233,10 +177,8 @@ fn a_log_that_does_not_hold_the_snapshots_last_entry_is_begun_anew_after_it() {
         assert_eq!((node.restored.base, node.restored.last), (last, last.index));
         assert_eq!(loaded(&mut node), Some(last));
         assert_eq!(node.restored.last_time, LogTime(1000 + last.index.0));
-        assert_eq!(
-            (&node.restored.snapshots[..], snapshot_files(&disk)),
-            (&[kept][..], vec![path(last)])
-        );
+        assert_eq!(node.restored.snapshots, [kept]);
+        assert_eq!(snapshot_files(&disk), [path(last)]);
         assert!(node.report.notes.iter().any(|note| note.contains("begins anew")));
     }
 }
@@ -246,35 +188,26 @@ fn a_snapshot_of_a_term_above_the_hard_states_raises_the_term() {
     let disk = crashed();
     put(&disk, id(9, 40), 100);
     let node = start(&disk).unwrap();
-    assert_eq!(
-        node.restored.hard_state,
-        HardState { term: Term(9), vote: None, ..HardState::default() }
-    );
+    assert_eq!(node.restored.hard_state, in_term(9));
     assert!(node.report.notes.iter().any(|note| note.contains("the term was raised")));
-    drop(node);
-    assert_eq!(
-        start(&disk.after_power_cut(&mut || false)).unwrap().restored.hard_state.term,
-        Term(9)
-    );
+    let again = start(&disk.after_power_cut(&mut || false)).unwrap();
+    assert_eq!(again.restored.hard_state.term, Term(9));
 }
 
 #[test]
 fn a_snapshot_without_a_log_is_refused() {
     let disk = crashed();
     put(&disk, id(1, 4), 100);
-    let segments = disk.files();
-    for segment in segments.iter().filter(|path| path.extension().is_some_and(|end| end == "seg")) {
-        disk.take_away(segment);
-    }
+    disk.files_with("seg").iter().for_each(|segment| disk.take_away(segment));
     assert!(refusal(&disk).what.contains("missing"));
     let fresh = LosableDisk::new();
-    drop(Directory::open(fresh.clone(), Path::new(ROOT), options(), &mut sink).unwrap());
+    drop(open(&fresh, options()).unwrap());
     let fresh = fresh.after_process_end();
     put(&fresh, id(1, 4), 100);
     let error = start(&fresh).unwrap_err();
     assert!(error.to_string().contains("part of no cluster"), "{error}");
-    fresh.take_away(&Path::new(ROOT).join("identity"));
-    fresh.take_away(&Path::new(ROOT).join("hardstate"));
+    fresh.take_away(&root().join("identity"));
+    fresh.take_away(&root().join("hardstate"));
     let error = start(&fresh).unwrap_err();
     assert!(error.to_string().contains("there is a snapshot"), "{error}");
 }
@@ -289,20 +222,11 @@ fn a_newest_one_that_is_gone_is_missed_where_the_log_begins_after_the_older_one(
 
 #[test]
 fn configurations_are_those_of_the_snapshot_and_of_what_follows_it() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let configured = |index: u64, address: &str| {
-        let mut payload = Vec::new();
-        configuration(address).encode(&mut payload);
-        let mut builder = BatchBuilder::default();
-        let (kind, id) = (EntryKind::CONFIGURATION, id(1, index));
-        builder.push(EntryHeader { kind, id, time: LogTime(1) }, &payload);
-        builder.take().unwrap()
-    };
+    let (disk, mut node) = fresh();
+    let configured = |index, address| configured(id(1, index), LogTime(1), address);
     append(&mut node.writer, id(0, 1), configured(2, "one:1"));
     append(&mut node.writer, id(1, 2), configured(3, "two:2"));
     append(&mut node.writer, id(1, 3), configured(4, "three:3"));
-    drop(node);
     let disk = disk.after_process_end();
     let mut head = head(id(1, 3));
     head.configuration = (Index(3), configuration("two:2"));
@@ -319,13 +243,12 @@ fn newer_snapshots_are_named_and_nothing_is_touched() {
     put(&disk, id(1, 7), 100);
     disk.damage(&path(id(1, 7)), |bytes| {
         bytes[8] = 2;
-        seal_head(&mut bytes[..4096]);
+        reseal(&mut bytes[..4096], 12);
     });
-    let before: Vec<_> = disk.files().iter().map(|path| disk.bytes(path)).collect();
+    let before = disk.all_bytes();
     let error = start(&disk).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Configuration, "{error}");
-    let after: Vec<_> = disk.files().iter().map(|path| disk.bytes(path)).collect();
-    assert_eq!(before, after);
+    assert_eq!(before, disk.all_bytes());
 }
 
 #[test]
@@ -334,10 +257,10 @@ fn a_state_that_can_not_be_understood_is_a_damaged_snapshot() {
     put(&disk, id(1, 4), 100);
     put(&disk, id(1, 7), 100);
     let mut first = true;
-    let mut sinks = || -> Box<dyn crate::storage::SnapshotSink> {
+    let mut sinks = || -> Box<dyn SnapshotSink> {
         Box::new(Loaded { refuses: std::mem::take(&mut first), ..Loaded::default() })
     };
-    let opened = Directory::open(disk.clone(), Path::new(ROOT), options(), &mut sinks).unwrap();
+    let opened = Directory::open(disk.clone(), &root(), options(), &mut sinks).unwrap();
     let Opened::Formed(mut node) = opened else { panic!("it has a log") };
     assert_eq!(loaded(&mut node), Some(id(1, 4)));
     assert!(node.report.notes[0].contains("a key is missing"), "{:?}", node.report.notes);
@@ -346,15 +269,8 @@ fn a_state_that_can_not_be_understood_is_a_damaged_snapshot() {
 /// Begins to receive a snapshot and stores this many bytes of it.
 fn receiving(disk: &LosableDisk, last: LogId, bytes: usize) -> SnapshotId {
     let mut node = start(disk).unwrap();
-    let file = file(&head(last), &payload(last, 200_000));
-    let snapshot = id_of(&head(last), &file);
-    let mut has = 0;
-    while has < bytes {
-        let end = (has + 60_000).min(bytes);
-        let bytes = Bytes::copy_from_slice(&file[has..end]);
-        node.files.perform(FileWork::StoreChunk { snapshot, offset: has as u64, bytes }).unwrap();
-        has = end;
-    }
+    let (snapshot, file) = snapshot_of(last, 200_000);
+    receive(&mut node.files, snapshot, &file[..bytes], 0, 60_000).unwrap();
     snapshot
 }
 
@@ -380,7 +296,7 @@ fn what_is_left_of_a_receipt_is_removed() {
     receiving(&disk, id(1, 500), 100_000);
     let disk = disk.after_process_end();
     let part = path(id(1, 500)).with_extension("part");
-    let record = Path::new(ROOT).join("snapshots/receipt");
+    let record = root().join("snapshots/receipt");
     for gone in [&part, &record] {
         let disk = disk.copy();
         disk.take_away(gone);
@@ -402,7 +318,7 @@ fn what_is_left_of_a_receipt_is_removed() {
 #[test]
 fn unfinished_files_are_removed_and_strange_ones_are_told_of() {
     let disk = crashed();
-    let below = Path::new(ROOT).join("snapshots");
+    let below = root().join("snapshots");
     put_file(&disk, &below.join("00000000000000000004-1.snap.tmp"), b"RAFTSNAP");
     put_file(&disk, &below.join("notes.txt"), b"hello");
     let node = start(&disk).unwrap();
@@ -415,8 +331,8 @@ fn snapshots_can_be_looked_at_and_verified_while_their_node_runs() {
     let disk = crashed();
     let snapshot = put(&disk, id(1, 4), 100);
     put(&disk, id(1, 7), 100);
-    let node = start(&disk).unwrap();
-    let inspection = Inspection::open(disk.clone(), Path::new(ROOT)).unwrap();
+    let _running = start(&disk).unwrap();
+    let inspection = inspect(&disk);
     assert!(inspection.is_live());
     let operations = disk.operations();
     let stored = inspection.snapshots().unwrap();
@@ -430,6 +346,5 @@ fn snapshots_can_be_looked_at_and_verified_while_their_node_runs() {
     assert_eq!(faults(id(1, 7)), []);
     let damaged = faults(id(1, 4));
     assert!(matches!(damaged[..], [SnapshotFault::Damaged { offset: 4096, .. }]), "{damaged:?}");
-    drop(node);
     drop(start_with(&disk.after_process_end(), options()).unwrap());
 }

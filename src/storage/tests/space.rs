@@ -1,29 +1,20 @@
 //! A full disk.
 
-use super::harness::{all_entries, append, bootstrapped, commands, id, options, start, vote};
-use super::images::sink;
-use super::losable::LosableDisk;
-use crate::model::{HardState, Index, LogId, Term, WriteSeq};
-use crate::storage::{
-    Directory, ErrorClass, FileReport, FileWork, LogDone, LogWork, OpenOptions, Rotated,
-};
+use super::*;
 
-fn write(hard_state: HardState, keep: LogId, first: u64, bytes: usize) -> LogWork {
-    let batches = vec![commands(1, first, 1, bytes)];
-    LogWork::Write { seq: WriteSeq(first), hard_state: Some(hard_state), keep, batches }
+fn write_one(hard_state: HardState, keep: LogId, first: u64, bytes: usize) -> LogWork {
+    write(Some(hard_state), keep, vec![commands(1, first, 1, bytes)])
 }
 
 #[test]
 fn a_full_disk_refuses_entries_but_no_vote_and_takes_them_when_there_is_room() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 1, 9000));
+    let (disk, mut node) = with_commands(1, 9000);
     disk.leave_free(10_000);
     let before = disk.files();
-    let mut hard_state = HardState { term: Term(1), vote: None, ..HardState::default() };
+    let mut hard_state = in_term(1);
     for _ in 0..3 {
         hard_state.term = hard_state.term.next();
-        let error = node.writer.perform(write(hard_state, id(1, 2), 3, 9000)).unwrap_err();
+        let error = node.writer.perform(write_one(hard_state, id(1, 2), 3, 9000)).unwrap_err();
         assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");
         assert!(error.to_string().contains("nothing is lost"), "{error}");
     }
@@ -31,9 +22,9 @@ fn a_full_disk_refuses_entries_but_no_vote_and_takes_them_when_there_is_room() {
     let started = start(&disk.after_power_cut(&mut || false)).unwrap();
     assert_eq!((started.restored.last, started.restored.hard_state.term), (Index(2), Term(4)));
     // An entry that fits into the open segment can still be written.
-    node.writer.perform(write(hard_state, id(1, 2), 3, 100)).unwrap();
+    node.writer.perform(write_one(hard_state, id(1, 2), 3, 100)).unwrap();
     disk.make_room();
-    let report = node.writer.perform(write(hard_state, id(1, 3), 4, 9000)).unwrap();
+    let report = node.writer.perform(write_one(hard_state, id(1, 3), 4, 9000)).unwrap();
     let LogDone::Written { rotated, .. } = report.done else { panic!("{report:?}") };
     assert_eq!(rotated, Rotated::WithoutSpare);
     assert_eq!(all_entries(&mut node.files, 2, Index(4)).len(), 3);
@@ -44,14 +35,14 @@ fn the_log_grows_only_while_enough_stays_free() {
     let disk = LosableDisk::new();
     let mut node = bootstrapped(&disk, OpenOptions { min_free_bytes: 50_000, ..options() });
     append(&mut node.writer, id(0, 1), commands(1, 2, 1, 9000));
-    let hard_state = HardState { term: Term(1), vote: None, ..HardState::default() };
+    let hard_state = in_term(1);
     disk.leave_free(60_000);
     let report = node.files.perform(FileWork::MakeSpare).unwrap();
     assert!(matches!(report, FileReport::NoRoomForSpare(_)), "{report:?}");
-    let error = node.writer.perform(write(hard_state, id(1, 2), 3, 9000)).unwrap_err();
+    let error = node.writer.perform(write_one(hard_state, id(1, 2), 3, 9000)).unwrap_err();
     assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");
     disk.leave_free(70_000);
-    node.writer.perform(write(hard_state, id(1, 2), 3, 9000)).unwrap();
+    node.writer.perform(write_one(hard_state, id(1, 2), 3, 9000)).unwrap();
     disk.leave_free(70_000);
     let report = node.files.perform(FileWork::MakeSpare).unwrap();
     assert!(matches!(report, FileReport::SpareReady), "{report:?}");
@@ -59,30 +50,24 @@ fn the_log_grows_only_while_enough_stays_free() {
 
 #[test]
 fn a_node_starts_on_a_full_disk_as_often_as_it_must_votes_and_takes_entries_when_there_is_room() {
-    let mut disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 1, 10));
-    drop(node);
-    disk = disk.after_process_end();
+    let mut disk = with_commands(1, 10).0.after_process_end();
     disk.leave_free(0);
     for term in 2..6 {
         let mut node = start(&disk).unwrap();
         assert_eq!(node.restored.last, Index(2));
         assert!(node.report.notes.concat().contains("until there is room"), "{:?}", node.report);
-        let error = node.writer.perform(write(vote(term, 2), id(1, 2), 3, 10)).unwrap_err();
+        let error = node.writer.perform(write_one(vote(term, 2), id(1, 2), 3, 10)).unwrap_err();
         assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");
         node.writer.perform(LogWork::Mark).unwrap();
         if term == 4 {
             node.writer.perform(LogWork::Stop).unwrap();
         }
-        drop(node);
         disk = disk.after_power_cut(&mut || false);
     }
     let mut node = start(&disk).unwrap();
     assert_eq!(node.restored.hard_state, vote(5, 2));
     disk.make_room();
-    node.writer.perform(write(vote(5, 2), id(1, 2), 3, 10)).unwrap();
-    drop(node);
+    node.writer.perform(write_one(vote(5, 2), id(1, 2), 3, 10)).unwrap();
     let mut node = start(&disk.after_power_cut(&mut || false)).unwrap();
     assert_eq!(all_entries(&mut node.files, 2, Index(3)).len(), 2);
 }
@@ -91,8 +76,7 @@ fn a_node_starts_on_a_full_disk_as_often_as_it_must_votes_and_takes_entries_when
 fn a_fresh_directory_on_a_full_disk_is_formatted_when_there_is_room() {
     let disk = LosableDisk::new();
     disk.leave_free(10_000);
-    let root = super::harness::root();
-    let error = Directory::open(disk.clone(), &root, options(), &mut sink).unwrap_err();
+    let error = open(&disk, options()).unwrap_err();
     assert_eq!(error.class(), ErrorClass::NoSpace, "{error}");
     disk.make_room();
     drop(bootstrapped(&disk, options()));

@@ -1,30 +1,10 @@
 //! The workers with a healthy disk.
 
-use super::harness::{
-    all_entries, append, append_in_term, bootstrap, bootstrapped, commands, id, options, root,
-    start, start_with, vote,
-};
-use super::losable::LosableDisk;
-use crate::model::{
-    Batch, BatchBuilder, ClusterId, EntryHeader, EntryKind, HardState, Index, LogTime, Term,
-    WriteSeq,
-};
-use crate::storage::{
-    Access, Disk, DiskFile, FileReport, FileWork, FileWorker, LogDone, LogWork, MemoryDisk,
-    OpenOptions, Rotated, SyncMode,
-};
-
-use super::harness::configuration;
-
-fn entries_of(batch: &Batch) -> Vec<Vec<u8>> {
-    batch.iter().map(|entry| entry.bytes().to_vec()).collect()
-}
+use super::*;
 
 #[test]
 fn a_write_is_one_block_and_one_sync() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 1, 100));
+    let (disk, mut node) = with_commands(1, 100);
     let before = disk.operations();
     append(&mut node.writer, id(1, 2), commands(1, 3, 5, 100));
     assert_eq!(disk.operations() - before, 3, "the head, the batch, the sync");
@@ -33,8 +13,7 @@ fn a_write_is_one_block_and_one_sync() {
 
 #[test]
 fn a_vote_is_durable_when_it_is_reported() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
+    let (disk, mut node) = fresh();
     let (seq, keep) = (WriteSeq(12), id(0, 1));
     let work = LogWork::Write { seq, hard_state: Some(vote(9, 2)), keep, batches: Vec::new() };
     let report = node.writer.perform(work).unwrap();
@@ -77,9 +56,7 @@ fn reads_give_what_was_asked_for_within_the_bounds() {
 
 #[test]
 fn a_replaced_suffix_is_gone_also_where_the_block_begins_a_segment() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 10, 300));
+    let (disk, mut node) = with_commands(10, 300);
     append(&mut node.writer, id(1, 11), commands(1, 12, 10, 300));
     let new = commands(2, 6, 15, 600);
     append(&mut node.writer, id(1, 5), new.clone());
@@ -87,7 +64,6 @@ fn a_replaced_suffix_is_gone_also_where_the_block_begins_a_segment() {
     expected.extend(entries_of(&commands(1, 2, 4, 300)));
     expected.extend(entries_of(&new));
     assert_eq!(all_entries(&mut node.files, 1, Index(20)), expected);
-    drop(node);
     let disk = disk.after_process_end();
     let mut node = start(&disk).unwrap();
     assert_eq!(node.restored.last, Index(20));
@@ -98,49 +74,28 @@ fn a_replaced_suffix_is_gone_also_where_the_block_begins_a_segment() {
 
 #[test]
 fn a_suffix_can_be_removed_without_anything_in_its_place() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 10, 30));
-    let (seq, keep) = (WriteSeq(2), id(1, 4));
-    let work = LogWork::Write { seq, hard_state: None, keep, batches: Vec::new() };
-    node.writer.perform(work).unwrap();
-    drop(node);
+    let (disk, mut node) = with_commands(10, 30);
+    node.writer.perform(write(None, id(1, 4), Vec::new())).unwrap();
     let recovered = start(&disk.after_power_cut(&mut || false)).unwrap();
     assert_eq!((recovered.restored.last, recovered.restored.last_time), (Index(4), LogTime(1004)));
 }
 
 #[test]
 fn configurations_come_back_and_those_of_a_replaced_suffix_do_not() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let configured = |term: u64, index: u64, address: &str| {
-        let mut payload = Vec::new();
-        configuration(address).encode(&mut payload);
-        let mut builder = BatchBuilder::default();
-        let (kind, id) = (EntryKind::CONFIGURATION, id(term, index));
-        builder.push(EntryHeader { kind, id, time: LogTime(1) }, &payload);
-        builder.take().unwrap()
-    };
+    let (disk, mut node) = fresh();
+    let configured = |term, index, address| configured(id(term, index), LogTime(1), address);
     append(&mut node.writer, id(0, 1), configured(1, 2, "one:1"));
     append(&mut node.writer, id(1, 2), configured(1, 3, "two:2"));
     append(&mut node.writer, id(1, 2), configured(2, 3, "three:3"));
-    drop(node);
     let recovered = start(&disk.after_process_end()).unwrap();
-    let found: Vec<_> = recovered
-        .restored
-        .configurations
-        .iter()
-        .map(|(index, found)| (index.0, found.members()[0].address.clone()))
-        .collect();
     let expected = [(1, "127.0.0.1:3111"), (2, "one:1"), (3, "three:3")];
-    assert_eq!(found, expected.map(|(index, address)| (index, address.to_owned())));
+    let expected = expected.map(|(index, address)| (Index(index), configuration(address)));
+    assert_eq!(recovered.restored.configurations, expected);
 }
 
 #[test]
 fn a_mark_is_written_once_and_an_idle_log_does_not_grow() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 1, 100));
+    let (disk, mut node) = with_commands(1, 100);
     node.writer.perform(LogWork::Mark).unwrap();
     let before = disk.operations();
     for _ in 0..3 {
@@ -151,27 +106,19 @@ fn a_mark_is_written_once_and_an_idle_log_does_not_grow() {
 
 #[test]
 fn what_is_reported_of_each_work_adds_up_to_what_the_log_takes() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let nothing = || FileWork::RemoveThrough {
-        through: Index::ZERO,
-        wanted: Index::ZERO,
-        max_bytes: u64::MAX,
-    };
-    let mut log_bytes = || match node.files.perform(nothing()).unwrap() {
+    let (_, mut node) = fresh();
+    let mut log_bytes = || match node.files.perform(remove_through(0)).unwrap() {
         FileReport::Removed { log_bytes, .. } => log_bytes,
         other => panic!("{other:?}"),
     };
     let (before, mut reported) = (log_bytes(), 0);
-    let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
+    let hard_state = Some(in_term(1));
     let (mut keep, mut entries) = (id(0, 1), 0);
     for bytes in [1, 10_000, 1, 10_000, 500] {
         let batch = commands(1, keep.index.0 + 1, 1, bytes);
         let last = batch.last();
         entries += batch.bytes_len() as u64;
-        let write =
-            LogWork::Write { seq: WriteSeq(last.index.0), hard_state, keep, batches: vec![batch] };
-        for work in [write, LogWork::Mark] {
+        for work in [write(hard_state, keep, vec![batch]), LogWork::Mark] {
             reported += node.writer.perform(work).unwrap().overhead;
         }
         keep = last;
@@ -181,12 +128,10 @@ fn what_is_reported_of_each_work_adds_up_to_what_the_log_takes() {
 
 #[test]
 fn a_write_longer_than_a_segment_gets_one_of_its_own_length() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
+    let (disk, mut node) = fresh();
     let long = commands(1, 2, 3, 100_000);
     append(&mut node.writer, id(0, 1), long.clone());
     append(&mut node.writer, id(1, 4), commands(1, 5, 1, 10));
-    drop(node);
     let mut node = start(&disk.after_power_cut(&mut || false)).unwrap();
     assert_eq!(node.restored.last, Index(5));
     assert_eq!(all_entries(&mut node.files, 2, Index(4)), entries_of(&long));
@@ -194,13 +139,8 @@ fn a_write_longer_than_a_segment_gets_one_of_its_own_length() {
 
 #[test]
 fn a_rotation_takes_a_spare_and_asks_for_another() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    let write = |keep, batch| {
-        let hard_state =
-            Some(crate::model::HardState { term: Term(1), vote: None, ..Default::default() });
-        LogWork::Write { seq: WriteSeq(1), hard_state, keep, batches: vec![batch] }
-    };
+    let (_, mut node) = fresh();
+    let write = |keep, batch| write(Some(in_term(1)), keep, vec![batch]);
     let report = node.writer.perform(write(id(0, 1), commands(1, 2, 1, 100))).unwrap();
     assert_eq!(report.spares_wanted, 2);
     for _ in 0..3 {
@@ -288,9 +228,7 @@ fn spares_that_are_too_short_for_a_block_give_way_to_longer_ones() {
         }
         let term = if index == 2 { 0 } else { 1 };
         let batch = commands(1, index, 1, 5 << 20);
-        let keep = id(term, index - 1);
-        let hard_state = Some(crate::model::HardState { term: Term(1), ..Default::default() });
-        let work = LogWork::Write { seq: WriteSeq(1), hard_state, keep, batches: vec![batch] };
+        let work = write(Some(in_term(1)), id(term, index - 1), vec![batch]);
         let report = node.writer.perform(work).unwrap();
         let LogDone::Written { rotated, .. } = report.done else { panic!("{report:?}") };
         // The log must have grown first: the spares are no longer than it is.
@@ -336,18 +274,13 @@ fn without_syncs_a_new_segment_still_stands_on_a_durable_one() {
 
 #[test]
 fn a_bootstrap_can_be_given_up_for_another_while_only_elections_follow_it() {
-    let disk = LosableDisk::new();
-    let mut node = bootstrapped(&disk, options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 1, 10));
+    let (disk, mut node) = with_commands(1, 10);
     append(&mut node.writer, id(1, 2), commands(3, 3, 1, 10));
-    let (seq, keep) = (WriteSeq(12), id(3, 3));
-    let work = LogWork::Write { seq, hard_state: Some(vote(9, 2)), keep, batches: Vec::new() };
-    node.writer.perform(work).unwrap();
+    node.writer.perform(save(vote(9, 2), id(3, 3))).unwrap();
     let work = LogWork::Rebootstrap { bootstrap: bootstrap(3) };
     assert_eq!(node.writer.perform(work).unwrap().done, LogDone::Rebootstrapped);
     assert_eq!(all_entries(&mut node.files, 1, Index(1)), entries_of(bootstrap(3).batch()));
     append_in_term(&mut node.writer, id(0, 1), commands(9, 2, 1, 10));
-    drop(node);
     let recovered = start(&disk.after_power_cut(&mut || false)).unwrap();
     assert_eq!(recovered.cluster, ClusterId(3));
     assert_eq!((recovered.restored.hard_state, recovered.restored.last), (vote(9, 2), Index(2)));
@@ -356,16 +289,14 @@ fn a_bootstrap_can_be_given_up_for_another_while_only_elections_follow_it() {
 #[test]
 #[should_panic(expected = "can't be given up")]
 fn a_bootstrap_that_something_follows_is_not_given_up() {
-    let mut node = bootstrapped(&LosableDisk::new(), options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 2, 10));
+    let (_, mut node) = with_commands(2, 10);
     let _ = node.writer.perform(LogWork::Rebootstrap { bootstrap: bootstrap(3) });
 }
 
 #[test]
 #[should_panic(expected = "isn't in the log")]
 fn a_kept_entry_must_be_one_of_the_log() {
-    let mut node = bootstrapped(&LosableDisk::new(), options());
-    append(&mut node.writer, id(0, 1), commands(1, 2, 3, 10));
+    let (_, mut node) = with_commands(3, 10);
     append(&mut node.writer, id(2, 3), commands(2, 4, 1, 10));
 }
 
