@@ -1,42 +1,14 @@
 //! Actions: the steps of transactions that need feature level 3.
 
-use std::time::Duration;
-
 use super::*;
-
-pub(super) fn built(build: impl FnOnce(&mut TransactionBuilder)) -> TransactionBuilder {
-    let mut builder = TransactionBuilder::default();
-    build(&mut builder);
-    builder
-}
-
-/// A nested transaction with these steps.
-fn nested(then: &[Action<'_>]) -> Action<'static> {
-    let builder = built(|it| then.iter().for_each(|action| _ = it.then_do(action)));
-    Action::Nested(Box::leak(Box::new(builder)).transaction().unwrap())
-}
-
-fn command(builder: &TransactionBuilder) -> Command<'_> {
-    Command::Transact { session: None, transaction: builder.transaction().unwrap() }
-}
 
 /// Carries out these steps in one transaction. Returns the answer to each, or the refusal of all.
 fn answers(fed: &mut Fed, then: &[Action<'_>]) -> Result<Vec<Answer<'static>>, Refusal> {
-    let builder = built(|it| then.iter().for_each(|action| _ = it.then_do(action)));
-    let answer = fed.command(&command(&builder)).1.leak();
-    match Answer::decode(answer).unwrap() {
+    match fed.transact(|it| then.iter().for_each(|action| _ = it.then_do(action))) {
         Answer::Transacted { matched: true, answers } => Ok(answers),
         Answer::Refused(refusal) => Err(refusal),
         other => panic!("{other:?}"),
     }
-}
-
-const fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Action<'a> {
-    Action::Change(Operation::Put { key, value })
-}
-
-const fn increment(key: &[u8]) -> Action<'_> {
-    Action::Change(Operation::Increment { key, by: 1 })
 }
 
 #[test]
@@ -85,14 +57,12 @@ fn an_attempt_that_is_refused_leaves_the_other_steps_as_they_are() {
 #[test]
 fn a_nested_transaction_compares_what_the_steps_before_it_have_left() {
     let mut fed = Fed::default();
-    let absent = built(|it| {
+    let put_new = Action::Nested(transaction(|it| {
         it.require(&Condition::absent(b"k")).then_do(&put(b"k", b"new"));
         it.otherwise_do(&Action::Get { key: b"k" });
-    });
-    let put_new = Action::Nested(absent.transaction().unwrap());
+    }));
     let number = Condition { key: b"k", sign: Sign::Equal, operand: Comparand::Number(1) };
-    let is_one = built(|it| _ = it.require(&number));
-    let refused = Action::Nested(is_one.transaction().unwrap());
+    let refused = Action::Nested(transaction(|it| _ = it.require(&number)));
     let found =
         Answer::Found(Found::Value(Item { value: b"new", version: 1, mod_index: Index(1) }));
     let expected = vec![
@@ -105,12 +75,8 @@ fn a_nested_transaction_compares_what_the_steps_before_it_have_left() {
 
 #[test]
 fn a_replaced_value_leaves_when_its_key_expires_as_it_is() {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
-    let lifetime = Lifetime::TimeToLive(Duration::from_secs(5));
-    fed.command(&Command::Change {
-        session: None,
-        operation: Operation::PutFor { key: b"k", value: b"old", lifetime },
-    });
+    let mut fed = Fed::at(10 * SECOND);
+    fed.apply(Operation::PutFor { key: b"k", value: b"old", lifetime: seconds(5) });
     let replace = |key| Action::Replace { key, value: b"new" };
     let versions = answers(&mut fed, &[replace(b"k"), replace(b"absent")]);
     assert_eq!(versions, Ok(vec![Answer::Put { version: 2 }, Answer::Put { version: 1 }]));
@@ -148,14 +114,12 @@ fn copies(action: &Action<'_>, count: usize) -> TransactionBuilder {
 #[test]
 fn the_steps_of_nested_transactions_count_in_the_list_that_has_them() {
     let get = Action::Get { key: b"k" };
-    let empty = built(|_| ());
-    let empty = Action::Nested(empty.transaction().unwrap());
+    let empty = nested(&[]);
     // Its longer list has three steps.
-    let three = built(|it| {
+    let three = Action::Nested(transaction(|it| {
         it.then_do(&get);
         it.otherwise_do(&get).otherwise_do(&get).otherwise_do(&get);
-    });
-    let three = Action::Nested(three.transaction().unwrap());
+    }));
     let fits = |builder: &TransactionBuilder| match builder.transaction() {
         Ok(_) => true,
         Err(Malformed::TooLarge { field: "steps", bound: 128, .. }) => false,
@@ -174,8 +138,7 @@ fn the_steps_of_nested_transactions_count_in_the_list_that_has_them() {
 #[test]
 fn the_comparisons_of_all_nested_transactions_count_together() {
     let condition = Condition::absent(b"k");
-    let one = built(|it| _ = it.require(&condition));
-    let one = Action::Nested(one.transaction().unwrap());
+    let one = Action::Nested(transaction(|it| _ = it.require(&condition)));
     let mut builder = copies(&one, 100);
     (0..20).for_each(|_| _ = builder.otherwise_do(&one));
     (0..8).for_each(|_| _ = builder.require(&condition));
@@ -186,9 +149,7 @@ fn the_comparisons_of_all_nested_transactions_count_together() {
 
 #[test]
 fn a_nested_transaction_has_no_further_one() {
-    let inner = built(|it| _ = it.then_do(&Action::Get { key: b"k" }));
-    let outer = built(|it| _ = it.then_do(&Action::Nested(inner.transaction().unwrap())));
-    let too_deep = built(|it| _ = it.then_do(&Action::Nested(outer.transaction().unwrap())));
+    let too_deep = copies(&nested(&[nested(&[Action::Get { key: b"k" }])]), 1);
     let error = too_deep.transaction().unwrap_err();
     // Behind the lengths of two lists, the step's kind, and again the lengths of two lists.
     assert_eq!(
@@ -206,8 +167,7 @@ pub(super) fn give_the_longest_answer(fed: &mut Fed) -> Vec<u8> {
     let swap = Operation::CompareAndSwap { key: b"long", expected, value: b"" };
     let mut builder = copies(&nested(&[Action::Change(swap)]), 127);
     builder.then_do(&nested(&[Action::Get { key: b"told" }]));
-    let id = SessionId { name: b"s", opened_at: LogTime(SECOND) };
-    let session = Some(SessionPart { id, number: 1, lowest: 1 });
+    let session = Some(SessionPart { id: session("s", 1), number: 1, lowest: 1 });
     let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
     let first = fed.command(&command);
     assert_eq!(fed.command(&command), first, "it is remembered");
@@ -223,8 +183,8 @@ fn the_longest_answer_is_that_of_128_nested_transactions() {
 #[test]
 fn what_a_level_lacks_needs_a_higher_one_wherever_it_is() {
     let level = |build: &dyn Fn(&mut TransactionBuilder)| {
-        let builder = built(build);
-        level_of_command(&encoded(&command(&builder)), 3)
+        let transaction = transaction(build);
+        level_of_command(&encoded(&Command::Transact { session: None, transaction }), 3)
     };
     let (mod_index, expires_at) = (Index(1), LogTime(2));
     let operand = Comparand::State { mod_index, expires_at };
@@ -244,17 +204,14 @@ fn what_a_level_lacks_needs_a_higher_one_wherever_it_is() {
 #[test]
 fn a_key_of_a_nested_transaction_belongs_to_the_session_of_the_command() {
     let put = Operation::PutFor { key: b"k", value: b"", lifetime: Lifetime::Session };
-    let nested = nested(&[Action::Change(put)]);
-    let builder = built(|it| _ = it.then_do(&nested));
-    let transaction = builder.transaction().unwrap();
+    let transaction = transaction(|it| _ = it.then_do(&nested(&[Action::Change(put)])));
     let without = Command::Transact { session: None, transaction };
     assert!(matches!(
         Command::decode(&encoded(&without)),
         Err(Malformed::Invalid { field: "lifetime", .. })
     ));
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
-    let id = SessionId { name: b"s", opened_at: LogTime(SECOND) };
-    let session = Some(SessionPart { id, number: 1, lowest: 1 });
+    let mut fed = Fed::at(SECOND);
+    let session = Some(SessionPart { id: session("s", 1), number: 1, lowest: 1 });
     fed.command(&Command::Transact { session, transaction });
     assert_eq!(fed.machine.key_end(b"k"), Some(KeyEnd::WithSession(b"s")));
 }
@@ -262,27 +219,22 @@ fn a_key_of_a_nested_transaction_belongs_to_the_session_of_the_command() {
 #[test]
 fn the_work_of_an_entry_contains_that_of_nested_transactions() {
     let mut fed = Fed::default();
-    let inner = built(|it| {
+    let inner = Action::Nested(transaction(|it| {
         it.require(&Condition::absent(b"k")).then_do(&put(b"k", b""));
         it.otherwise_do(&put(b"k", b""));
-    });
-    let inner = Action::Nested(inner.transaction().unwrap());
+    }));
     answers(&mut fed, &[inner, inner, put(b"a", b"")]).unwrap();
     assert_eq!(fed.machine.steps(), 1 + 2 * 3 + 1);
 }
 
 #[test]
 fn a_state_is_compared_as_a_pair() {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(10 * SECOND);
     fed.put(b"permanent", b"");
-    let lifetime = Lifetime::TimeToLive(Duration::from_secs(5));
-    let operation = Operation::PutFor { key: b"k", value: b"", lifetime };
-    fed.command(&Command::Change { session: None, operation });
+    fed.apply(Operation::PutFor { key: b"k", value: b"", lifetime: seconds(5) });
     let mut holds = |key, sign, (index, time)| {
         let operand = Comparand::State { mod_index: Index(index), expires_at: LogTime(time) };
-        let condition = built(|it| _ = it.require(&Condition { key, sign, operand }));
-        let answer = fed.command(&command(&condition)).1;
-        matches!(Answer::decode(&answer), Ok(Answer::Transacted { matched: true, .. }))
+        fed.holds(&Condition { key, sign, operand })
     };
     let end = 15 * SECOND;
     for (state, is_less, is_greater) in [
@@ -302,8 +254,6 @@ fn a_state_is_compared_as_a_pair() {
 
 #[test]
 fn deletions_lifetimes_and_sessions_set_no_values() {
-    use crate::kv::{SessionId, TransactionBuilder, sets_values};
-    use crate::model::LogTime;
     let change = |operation| sets_values(&encoded(&Command::Change { session: None, operation }));
     assert!(change(Operation::Put { key: b"k", value: b"" }));
     assert!(change(Operation::Increment { key: b"k", by: -1 }));
@@ -312,15 +262,12 @@ fn deletions_lifetimes_and_sessions_set_no_values() {
     let id = SessionId { name: b"s", opened_at: LogTime(1) };
     assert!(!sets_values(&encoded(&Command::OpenSession { id, timeout: None })));
     let list = |action: Action<'_>| {
-        let mut builder = TransactionBuilder::default();
-        builder.then_do(&Action::Get { key: b"k" }).otherwise_do(&action);
-        let transaction = builder.transaction().unwrap();
+        let get = Action::Get { key: b"k" };
+        let transaction = transaction(|it| _ = it.then_do(&get).otherwise_do(&action));
         sets_values(&encoded(&Command::Transact { session: None, transaction }))
     };
     assert!(!list(Action::DeleteRange { from: b"a", to: b"b", most: 5 }));
     assert!(list(Action::Replace { key: b"k", value: b"" }));
     assert!(list(Action::Attempt(Operation::Increment { key: b"k", by: 1 })));
-    let mut inner = TransactionBuilder::default();
-    inner.then_do(&Action::Change(Operation::Put { key: b"k", value: b"" }));
-    assert!(list(Action::Nested(inner.transaction().unwrap())));
+    assert!(list(nested(&[put(b"k", b"")])));
 }

@@ -12,45 +12,40 @@ fn the_hash_of_a_known_state_is_this_number() {
 
 #[test]
 fn the_hash_tells_the_state_not_the_way_to_it() {
-    let put = |fed: &mut Fed, key: &[u8], value: &[u8]| fed.put(key, value);
     let mut straight = Fed::default();
-    put(&mut straight, b"a", b"other");
-    put(&mut straight, b"b", b"");
-    put(&mut straight, b"c", b"");
+    straight.put(b"a", b"other");
+    straight.put(b"b", b"");
+    straight.put(b"c", b"");
     straight.change(Operation::Delete { key: b"b" }, &Answer::Deleted { existed: true });
     straight.change(Operation::Delete { key: b"c" }, &Answer::Deleted { existed: true });
-    put(&mut straight, b"a", b"one");
+    straight.put(b"a", b"one");
     let mut winding = Fed::default();
-    put(&mut winding, b"a", b"");
+    winding.put(b"a", b"");
     for _ in 0..4 {
         winding.change(Operation::Delete { key: b"b" }, &Answer::Deleted { existed: false });
     }
-    put(&mut winding, b"a", b"one");
+    winding.put(b"a", b"one");
     assert_eq!(straight.machine.state_hash(), winding.machine.state_hash());
-    put(&mut winding, b"a", b"one");
+    winding.put(b"a", b"one");
     straight.entry(EntryKind::NOOP, b"").unwrap();
     assert_ne!(straight.machine.state_hash(), winding.machine.state_hash(), "a version differs");
 }
 
 #[test]
 fn everything_that_is_state_is_in_the_hash() {
-    let id = |seconds| SessionId { name: b"s", opened_at: LogTime(seconds * SECOND) };
-    let part = |number, lowest| SessionPart { id: id(5), number, lowest };
+    let id = session("s", 5);
+    let part = |number, lowest| SessionPart { id, number, lowest };
     let operation = Operation::Delete { key: b"none" };
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(10 * SECOND);
     let mut hashes = vec![fed.machine.state_hash()];
     let changes: [&dyn Fn(&mut Fed); 8] = [
-        &|fed| drop(fed.command(&Command::OpenSession { id: id(5), timeout: None })),
-        &|fed| drop(fed.command(&Command::OpenSession { id: id(5), timeout: None })),
+        &|fed| drop(fed.command(&Command::OpenSession { id, timeout: None })),
+        &|fed| drop(fed.command(&Command::OpenSession { id, timeout: None })),
         &|fed| drop(fed.command(&Command::Change { session: Some(part(2, 1)), operation })),
         &|fed| drop(fed.command(&Command::Change { session: Some(part(2, 2)), operation })),
-        &|fed| drop(fed.command(&Command::CloseSession(id(5)))),
+        &|fed| drop(fed.command(&Command::CloseSession(id))),
         &|fed| fed.set(Settings { max_sessions: 7, ..Settings::default() }),
-        &|fed| {
-            let mut raised = Vec::new();
-            FeatureLevel { level: 1, version: "0.1.0" }.encode(&mut raised);
-            fed.entry(EntryKind::FEATURE_LEVEL, &raised).unwrap();
-        },
+        &|fed| _ = fed.raise(1),
         &|fed| {
             fed.time += 3600 * SECOND;
             fed.entry(EntryKind::NOOP, b"").unwrap();
@@ -84,8 +79,7 @@ fn a_checkpoint_reports_the_hash_and_says_whether_a_snapshot_is_due() {
     let mut fed = Fed::default();
     fed.put(b"k", b"v");
     for snapshot in [false, true] {
-        let mut payload = Vec::new();
-        Checkpoint { snapshot }.encode(&mut payload);
+        let payload = written(|out| Checkpoint { snapshot }.encode(out));
         let (applied, answer) = fed.entry(EntryKind::CHECKPOINT, &payload).unwrap();
         let report =
             CheckpointReport { index: fed.machine.applied().index, hash: fed.machine.state_hash() };

@@ -5,7 +5,7 @@ use super::snapshots::{content, load};
 use super::*;
 
 /// A machine of this feature level with a key that was written three times.
-fn written(level: u32) -> Fed {
+fn rewritten(level: u32) -> Fed {
     let mut fed = Fed::default();
     fed.entry(EntryKind::NOOP, b"").unwrap();
     fed.raise(level);
@@ -15,7 +15,7 @@ fn written(level: u32) -> Fed {
 
 #[test]
 fn a_key_keeps_its_creation_index_until_it_is_deleted() {
-    let mut fed = written(5);
+    let mut fed = rewritten(5);
     let of_key = |fed: &Fed| created(&fed.machine).get(&b"k"[..]).copied();
     assert_eq!(of_key(&fed), Some(3));
     let hash = fed.machine.state_hash();
@@ -28,7 +28,7 @@ fn a_key_keeps_its_creation_index_until_it_is_deleted() {
 
 #[test]
 fn what_was_written_again_before_level_5_has_no_known_creation_index() {
-    let mut fed = written(4);
+    let mut fed = rewritten(4);
     fed.put(b"once", b"");
     fed.raise(5);
     fed.put(b"k", b"");
@@ -39,7 +39,7 @@ fn what_was_written_again_before_level_5_has_no_known_creation_index() {
 
 #[test]
 fn a_snapshot_has_the_creation_index_of_keys_that_were_written_again() {
-    let [old, new] = [4, 5].map(written);
+    let [old, new] = [4, 5].map(rewritten);
     let [before, after] = [&old, &new].map(|fed| content(&fed.machine));
     assert_eq!(after.len(), before.len() + 8);
     let mut loaded = Fed { machine: load(&after, 10).unwrap(), time: 0 };
@@ -51,7 +51,7 @@ fn a_snapshot_has_the_creation_index_of_keys_that_were_written_again() {
 
 #[test]
 fn a_creation_index_that_no_key_can_have_is_refused() {
-    let good = content(&written(5).machine);
+    let good = content(&rewritten(5).machine);
     let key = good.len() - 41 - (1 + 3 * 8 + 4 + 1 + 4 + 5);
     let changed = |at: usize, byte: u8| {
         let mut content = good.clone();

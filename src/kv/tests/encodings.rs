@@ -1,6 +1,6 @@
 //! Encodings: exactly these bytes, and no input causes a panic.
 
-use std::time::Duration;
+use std::fmt::Debug;
 
 use proptest::prelude::*;
 
@@ -9,34 +9,23 @@ use super::*;
 fn sample_commands() -> Vec<Command<'static>> {
     let id = SessionId { name: b"ann", opened_at: LogTime(0x0102) };
     let session = Some(SessionPart { id, number: 7, lowest: 5 });
+    let alone = |operation| Command::Change { session: None, operation };
+    let put_for = |lifetime| Operation::PutFor { key: b"k", value: b"v", lifetime };
     let swap = |expected| Operation::CompareAndSwap { key: b"k", expected, value: b"new" };
     vec![
-        Command::Change { session: None, operation: Operation::Put { key: b"k", value: b"v" } },
+        alone(Operation::Put { key: b"k", value: b"v" }),
         Command::Change { session, operation: Operation::Delete { key: b"k" } },
-        Command::Change { session: None, operation: swap(Expected::Absent) },
-        Command::Change { session: None, operation: swap(Expected::Value(b"old")) },
-        Command::Change { session: None, operation: swap(Expected::Version(9)) },
+        alone(swap(Expected::Absent)),
+        alone(swap(Expected::Value(b"old"))),
+        alone(swap(Expected::Version(9))),
         Command::Change { session, operation: Operation::Increment { key: b"k", by: -2 } },
         Command::OpenSession { id, timeout: None },
         Command::OpenSession { id, timeout: Some(Duration::from_secs(10)) },
         Command::CloseSession(id),
-        Command::Change {
-            session: None,
-            operation: Operation::PutFor {
-                key: b"k",
-                value: b"v",
-                lifetime: Lifetime::TimeToLive(Duration::from_nanos(0x0304)),
-            },
-        },
-        Command::Change {
-            session,
-            operation: Operation::PutFor { key: b"k", value: b"v", lifetime: Lifetime::Session },
-        },
-        Command::Change {
-            session: None,
-            operation: Operation::SetLifetime { key: b"k", lifetime: Lifetime::Permanent },
-        },
-        Command::Transact { session: None, transaction: transaction() },
+        alone(put_for(Lifetime::TimeToLive(Duration::from_nanos(0x0304)))),
+        Command::Change { session, operation: put_for(Lifetime::Session) },
+        alone(Operation::SetLifetime { key: b"k", lifetime: Lifetime::Permanent }),
+        Command::Transact { session: None, transaction: plain() },
         Command::Transact { session: None, transaction: with_numbers() },
         Command::Transact { session: None, transaction: with_actions() },
         Command::Transact { session: None, transaction: with_ranges_and_sessions() },
@@ -47,26 +36,27 @@ fn sample_commands() -> Vec<Command<'static>> {
 fn with_ranges_and_sessions() -> Transaction<'static> {
     let range = Comparand::Range { to: b"l", keys: 3, newest: Index(9) };
     let opened = Comparand::SessionOpened(LogTime(0x0304));
-    let mut builder = TransactionBuilder::default();
-    builder.require(&Condition { key: b"k", sign: Sign::Equal, operand: range });
-    builder.require(&Condition { key: b"ann", sign: Sign::NotEqual, operand: opened });
-    builder.then_do(&Action::PutWithSession { key: b"k", value: b"v", session: b"ann" });
-    builder.otherwise_do(&Action::DeleteRange { from: b"k", to: b"l", most: 3 });
-    Box::leak(Box::new(builder)).transaction().unwrap()
+    transaction(|it| {
+        it.require(&Condition { key: b"k", sign: Sign::Equal, operand: range });
+        it.require(&Condition { key: b"ann", sign: Sign::NotEqual, operand: opened });
+        it.then_do(&Action::PutWithSession { key: b"k", value: b"v", session: b"ann" });
+        it.otherwise_do(&Action::DeleteRange { from: b"k", to: b"l", most: 3 });
+    })
 }
 
 /// What needs feature level 3.
 fn with_actions() -> Transaction<'static> {
-    let mut nested = TransactionBuilder::default();
-    nested.require(&Condition::present(b"k")).then_do(&Action::Get { key: b"l" });
-    nested.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
-    let mut builder = TransactionBuilder::default();
+    let nested = transaction(|it| {
+        it.require(&Condition::present(b"k")).then_do(&Action::Get { key: b"l" });
+        it.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
+    });
     let operand = Comparand::State { mod_index: Index(9), expires_at: LogTime(0x0304) };
-    builder.require(&Condition { key: b"k", sign: Sign::Equal, operand });
-    builder.then_do(&Action::Replace { key: b"k", value: b"w" });
-    builder.then_do(&Action::Attempt(Operation::Increment { key: b"k", by: -2 }));
-    builder.then_do(&Action::Nested(nested.transaction().unwrap()));
-    Box::leak(Box::new(builder)).transaction().unwrap()
+    transaction(|it| {
+        it.require(&Condition { key: b"k", sign: Sign::Equal, operand });
+        it.then_do(&Action::Replace { key: b"k", value: b"w" });
+        it.then_do(&Action::Attempt(Operation::Increment { key: b"k", by: -2 }));
+        it.then_do(&Action::Nested(nested));
+    })
 }
 
 /// Conditions that need feature level 2.
@@ -74,21 +64,19 @@ fn with_numbers() -> Transaction<'static> {
     let number = Condition { key: b"k", sign: Sign::Less, operand: Comparand::Number(-2) };
     let at_most = Condition { key: b"k", sign: Sign::AtMost, operand: Comparand::Value(b"v") };
     let at_least = Condition { key: b"k", sign: Sign::AtLeast, operand: Comparand::Version(9) };
-    let mut builder = TransactionBuilder::default();
-    builder.require(&number).require(&at_most).require(&at_least);
-    Box::leak(Box::new(builder)).transaction().unwrap()
+    transaction(|it| _ = it.require(&number).require(&at_most).require(&at_least))
 }
 
-fn transaction() -> Transaction<'static> {
+fn plain() -> Transaction<'static> {
     let value = Condition { key: b"k", sign: Sign::Less, operand: Comparand::Value(b"v") };
     let index =
         Condition { key: b"k", sign: Sign::Greater, operand: Comparand::ModIndex(Index(9)) };
-    let mut builder = TransactionBuilder::default();
-    builder.require(&Condition::present(b"k")).require(&value).require(&index);
-    builder.then_do(&Action::Change(Operation::Put { key: b"k", value: b"w" }));
-    builder.then_do(&Action::Get { key: b"l" });
-    builder.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
-    Box::leak(Box::new(builder)).transaction().unwrap()
+    transaction(|it| {
+        it.require(&Condition::present(b"k")).require(&value).require(&index);
+        it.then_do(&Action::Change(Operation::Put { key: b"k", value: b"w" }));
+        it.then_do(&Action::Get { key: b"l" });
+        it.otherwise_do(&Action::Change(Operation::Delete { key: b"k" }));
+    })
 }
 
 fn sample_queries() -> Vec<Query<'static>> {
@@ -239,25 +227,17 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Compares encodings with the expected bytes, which contain spaces for readability.
-fn assert_golden(found: Vec<(String, Vec<u8>)>, golden: &[&str]) {
-    let lines: Vec<String> =
-        found.iter().map(|(what, bytes)| format!("{} {what}", hex(bytes))).collect();
-    let expected: Vec<String> = golden.iter().map(|line| line.replace(' ', "")).collect();
-    let stripped: Vec<String> = found.iter().map(|(_, bytes)| hex(bytes)).collect();
-    assert_eq!(stripped, expected, "\n{}", lines.join("\n"));
+/// Compares the encodings of the values with the expected bytes, which contain spaces for
+/// readability.
+fn assert_golden<T: Debug>(values: &[T], encode: impl Fn(&T, &mut Vec<u8>), golden: &[&str]) {
+    assert_eq!(values.len(), golden.len());
+    for (value, golden) in values.iter().zip(golden) {
+        assert_eq!(hex(&written(|out| encode(value, out))), golden.replace(' ', ""), "{value:?}");
+    }
 }
 
-fn with_bytes<T: std::fmt::Debug>(
-    values: Vec<T>,
-    encode: impl Fn(&T, &mut Vec<u8>),
-) -> Vec<(String, Vec<u8>)> {
-    let encoded = |value: &T| {
-        let mut bytes = Vec::new();
-        encode(value, &mut bytes);
-        (format!("{value:?}"), bytes)
-    };
-    values.iter().map(encoded).collect()
+fn with_bytes<T>(values: Vec<T>, encode: impl Fn(&T, &mut Vec<u8>)) -> Vec<Vec<u8>> {
+    values.iter().map(|value| written(|out| encode(value, out))).collect()
 }
 
 #[test]
@@ -306,7 +286,7 @@ fn commands_are_these_bytes() {
          0f000000 0a 01000000 6b 03 616e6e 01000000 76 \
          0f000000 0b 01000000 6b 01000000 6c 03000000",
     ];
-    assert_golden(with_bytes(sample_commands(), |command, out| command.encode(out)), &golden);
+    assert_golden(&sample_commands(), |command, out| command.encode(out), &golden);
 }
 
 #[test]
@@ -320,19 +300,18 @@ fn queries_are_these_bytes() {
         "05 03 616e6e 0700000000000000",
         "06 01000000 6b",
     ];
-    assert_golden(with_bytes(sample_queries(), |query, out| query.encode(out)), &golden);
+    assert_golden(&sample_queries(), |query, out| query.encode(out), &golden);
 }
 
 #[test]
 fn a_lookup_and_its_answer_are_these_bytes() {
     let golden = ["07 01 02000000 01000000 61 02000000 6263"];
-    assert_golden(with_bytes(vec![sample_lookup()], |lookup, out| lookup.encode(out)), &golden);
+    assert_golden(&[sample_lookup()], |lookup, out| lookup.encode(out), &golden);
     let golden = ["26 04000000 00 \
          01 0200000000000000 0300000000000000 00 05000000 \
          02 0200000000000000 0300000000000000 01 0900000000000000 01000000 76 \
          02 0200000000000000 0300000000000000 02 03 616e6e 00000000"];
-    let states = vec![sample_states()];
-    assert_golden(with_bytes(states, |states, out| KeyState::encode_all(states, out)), &golden);
+    assert_golden(&[sample_states()], |states, out| KeyState::encode_all(states, out), &golden);
 }
 
 #[test]
@@ -341,7 +320,7 @@ fn an_inspection_and_its_answer_are_these_bytes() {
          00 01000000 6b 01000000 6c ffffffff ffffffff \
          03 00000000 00000000 03000000 ffffffff \
          01000000 03 616e6e"];
-    assert_golden(with_bytes(vec![sample_inspection()], |it, out| it.encode(out)), &golden);
+    assert_golden(&[sample_inspection()], |it, out| it.encode(out), &golden);
     let golden = ["28 0900000000000000 0300000000000000 0500000000000000 00e40b5402000000 \
          01 01000000 6b 0200000000000000 0300000000000000 0400000000000000 02 03 616e6e 05000000 \
          02 01000000 6b 0200000000000000 0300000000000000 0400000000000000 02 03 616e6e \
@@ -350,7 +329,7 @@ fn an_inspection_and_its_answer_are_these_bytes() {
          04 01000000 6b \
          06 0600000000000000 0700000000000000 00e40b5402000000 \
          05"];
-    assert_golden(with_bytes(vec![sample_page()], |it, out| it.encode(out)), &golden);
+    assert_golden(&[sample_page()], |it, out| it.encode(out), &golden);
 }
 
 #[test]
@@ -394,7 +373,7 @@ fn answers_are_these_bytes() {
         "00 07 0900000000000000",
         "00 08 0000000000000000",
     ];
-    assert_golden(with_bytes(sample_answers(), |answer, out| answer.encode(out)), &golden);
+    assert_golden(&sample_answers(), |answer, out| answer.encode(out), &golden);
 }
 
 #[test]
@@ -409,35 +388,29 @@ fn settings_checkpoints_and_levels_are_these_bytes() {
 
 #[test]
 fn everything_reads_back_and_no_cut_or_longer_form_of_it_does() {
-    for (command, (_, bytes)) in sample_commands()
-        .iter()
-        .zip(with_bytes(sample_commands(), |command, out| command.encode(out)))
-    {
-        assert_eq!(Command::decode(&bytes).as_ref(), Ok(command));
+    for command in sample_commands() {
+        let bytes = written(|out| command.encode(out));
+        assert_eq!(Command::decode(&bytes), Ok(command));
         assert_no_other(&bytes, |bytes| Command::decode(bytes).is_ok());
     }
-    for (query, (_, bytes)) in
-        sample_queries().iter().zip(with_bytes(sample_queries(), |query, out| query.encode(out)))
-    {
-        assert_eq!(Query::decode(&bytes).as_ref(), Ok(query));
+    for query in sample_queries() {
+        let bytes = written(|out| query.encode(out));
+        assert_eq!(Query::decode(&bytes), Ok(query));
         assert_no_other(&bytes, |bytes| Query::decode(bytes).is_ok());
     }
-    for (answer, (_, bytes)) in
-        sample_answers().iter().zip(with_bytes(sample_answers(), |answer, out| answer.encode(out)))
-    {
-        assert_eq!(Answer::decode(&bytes).as_ref(), Ok(answer));
+    for answer in sample_answers() {
+        let bytes = written(|out| answer.encode(out));
+        assert_eq!(Answer::decode(&bytes), Ok(answer));
         assert_no_other(&bytes, |bytes| Answer::decode(bytes).is_ok());
     }
-    let (mut lookup, mut states) = (Vec::new(), Vec::new());
-    sample_lookup().encode(&mut lookup);
-    KeyState::encode_all(&sample_states(), &mut states);
+    let lookup = written(|out| sample_lookup().encode(out));
+    let states = written(|out| KeyState::encode_all(&sample_states(), out));
     assert_eq!(Lookup::decode(&lookup), Ok(sample_lookup()));
     assert_eq!(KeyState::decode_all(&states), Ok(sample_states()));
     assert_no_other(&lookup, |bytes| Lookup::decode(bytes).is_ok());
     assert_no_other(&states, |bytes| KeyState::decode_all(bytes).is_ok());
-    let (mut inspection, mut page) = (Vec::new(), Vec::new());
-    sample_inspection().encode(&mut inspection);
-    sample_page().encode(&mut page);
+    let inspection = written(|out| sample_inspection().encode(out));
+    let page = written(|out| sample_page().encode(out));
     assert_eq!(Inspection::decode(&inspection), Ok(sample_inspection()));
     assert_eq!(InspectedPage::decode(&page), Ok(sample_page()));
     assert_no_other(&inspection, |bytes| Inspection::decode(bytes).is_ok());
@@ -467,9 +440,7 @@ fn every_refusal_has_a_name_of_its_own() {
 type Again = fn(&[u8]) -> Option<Vec<u8>>;
 
 fn again<T>(read: Result<T, Malformed>, encode: impl Fn(&T, &mut Vec<u8>)) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    encode(&read.ok()?, &mut bytes);
-    Some(bytes)
+    read.ok().map(|value| written(|out| encode(&value, out)))
 }
 
 const COMMAND: Again = |bytes| again(Command::decode(bytes), |it, out| it.encode(out));
@@ -493,7 +464,7 @@ fn samples() -> Vec<(Vec<u8>, Again)> {
         (with_bytes(vec![sample_page()], |it, out| it.encode(out)), INSPECTED),
     ];
     all.into_iter()
-        .flat_map(|(samples, read)| samples.into_iter().map(move |(_, bytes)| (bytes, read)))
+        .flat_map(|(samples, read)| samples.into_iter().map(move |bytes| (bytes, read)))
         .collect()
 }
 

@@ -40,12 +40,7 @@ fn a_feature_level_above_ours_names_the_version_that_knows_it() {
 #[test]
 fn the_feature_level_is_raised_and_never_lowered() {
     let mut fed = Fed::default();
-    let mut raise = |level| {
-        let mut payload = Vec::new();
-        FeatureLevel { level, version: "0.1.0" }.encode(&mut payload);
-        let (applied, _) = fed.entry(EntryKind::FEATURE_LEVEL, &payload).unwrap();
-        (applied, fed.machine.feature_level())
-    };
+    let mut raise = |level| (fed.raise(level), fed.machine.feature_level());
     assert_eq!(raise(1), (Applied::FeatureLevel(1), 1));
     assert_eq!(raise(1), (Applied::Nothing, 1));
     assert_eq!(raise(0), (Applied::Nothing, 1));
@@ -92,10 +87,7 @@ fn what_has_no_meaning_for_the_machine_passes_without_a_trace() {
 #[should_panic(expected = "one by one, in order")]
 fn an_entry_out_of_order_is_a_bug_of_ours() {
     let mut fed = Fed::default();
-    let id = LogId::new(Term(1), Index(2));
-    let header = EntryHeader { kind: EntryKind::NOOP, id, time: LogTime(0) };
-    let mut bytes = BytesMut::new();
-    header.encode(b"", &mut bytes);
+    let bytes = entry(EntryKind::NOOP, LogId::new(Term(1), Index(2)), LogTime(0), b"");
     let _ = fed.machine.apply(EntryRef::read(&bytes).unwrap(), &mut BytesMut::new());
 }
 
@@ -112,8 +104,7 @@ fn the_bootstrap_brings_the_first_settings() {
         settings: settings.encode(),
         restored: None,
     };
-    let mut payload = Vec::new();
-    bootstrap.encode(&mut payload);
+    let payload = written(|out| bootstrap.encode(out));
     let mut fed = Fed::default();
     assert_eq!(fed.entry(EntryKind::BOOTSTRAP, &payload).unwrap().0, Applied::Nothing);
     assert_eq!(fed.machine.settings(), settings);
@@ -192,7 +183,6 @@ fn numbers_and_names_of_sessions_are_checked_at_the_door() {
 
 #[test]
 fn settings_out_of_their_range_are_stopped_at_the_door() {
-    use std::time::Duration;
     let ok = Settings::default();
     let bad = [
         Settings { session_timeout: Duration::from_millis(999), ..ok },

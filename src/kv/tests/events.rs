@@ -1,11 +1,9 @@
 //! Compares the events with the changes of the state.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::actions::built;
 use super::inspections::created;
 use super::properties::{Seen, contents, run, steps};
 use super::*;
@@ -28,14 +26,7 @@ fn follow(map: &mut Contents, events: &[Event<'_>]) {
 
 /// The last entry again: a command that was applied.
 fn entry_of(fed: &Fed, command: &Command<'_>) -> BytesMut {
-    let header = EntryHeader {
-        kind: EntryKind::COMMAND,
-        id: fed.machine.applied(),
-        time: fed.machine.log_time(),
-    };
-    let mut entry = BytesMut::new();
-    header.encode(&encoded(command), &mut entry);
-    entry
+    entry(EntryKind::COMMAND, fed.machine.applied(), fed.machine.log_time(), &encoded(command))
 }
 
 /// What the last entry has changed.
@@ -45,6 +36,22 @@ fn details<'a>(fed: &'a Fed, entry: &'a [u8], answer: &'a [u8]) -> Vec<DetailedE
     DetailedEvent::add(entry, answer, &mut rewritten, &mut swept, &mut events);
     assert_eq!((rewritten.next(), swept.next()), (None, None), "each belongs to a change");
     events
+}
+
+/// Whether a command only writes keys, and leaves when they expire to these writes.
+fn only_writes(command: &Command<'_>) -> bool {
+    let sets = |operation: &Operation<'_>| matches!(operation, Operation::SetLifetime { .. });
+    match command {
+        Command::Change { operation, .. } => !sets(operation),
+        Command::Transact { transaction, .. } => {
+            let mut actions = transaction.actions(true).chain(transaction.actions(false));
+            actions.all(|action| match action {
+                Action::Change(operation) | Action::Attempt(operation) => !sets(&operation),
+                action => !matches!(action, Action::Nested(_)),
+            })
+        }
+        _ => true,
+    }
 }
 
 proptest! {
@@ -67,26 +74,6 @@ proptest! {
             assert_eq!(map, contents(&fed.machine.view()));
         });
     }
-}
-
-/// Whether a command only writes keys, and leaves when they expire to these writes.
-fn only_writes(command: &Command<'_>) -> bool {
-    let sets = |operation: &Operation<'_>| matches!(operation, Operation::SetLifetime { .. });
-    match command {
-        Command::Change { operation, .. } => !sets(operation),
-        Command::Transact { transaction, .. } => {
-            let mut actions = transaction.actions(true).chain(transaction.actions(false));
-            actions.all(|action| match action {
-                Action::Change(operation) | Action::Attempt(operation) => !sets(&operation),
-                action => !matches!(action, Action::Nested(_)),
-            })
-        }
-        _ => true,
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
     fn the_details_of_an_event_are_those_of_the_key(steps in steps()) {
@@ -112,6 +99,17 @@ proptest! {
     }
 }
 
+/// Checks that the events have these lengths, and that no bytes are read that end within one.
+fn assert_whole_events_only(
+    bytes: &[u8],
+    lengths: impl Iterator<Item = usize>,
+    reads: fn(&[u8]) -> bool,
+) {
+    let ends: Vec<usize> = (0..=bytes.len()).filter(|end| reads(&bytes[..*end])).collect();
+    assert_eq!(ends[0], 0);
+    assert!(ends.windows(2).map(|pair| pair[1] - pair[0]).eq(lengths), "{ends:?}");
+}
+
 #[test]
 fn details_read_back_as_they_were_written() {
     let put = EventKind::Put { version: 9, value: Cow::Borrowed(&b"value"[..]) };
@@ -124,20 +122,11 @@ fn details_read_back_as_they_were_written() {
         .into();
     let event = Event { index: Index(8), key: b"a", kind: EventKind::Deleted };
     events.push(DetailedEvent { event, written: None });
-    let mut bytes = Vec::new();
-    let mut ends = vec![0];
-    for event in &events {
-        event.encode(&mut bytes);
-        assert_eq!(bytes.len() - ends[ends.len() - 1], event.encoded_bytes());
-        ends.push(bytes.len());
-    }
+    let bytes = written(|out| events.iter().for_each(|event| event.encode(out)));
     assert_eq!(DetailedEvent::decode_all(&bytes).as_deref(), Ok(&events[..]));
-    for length in 0..bytes.len() {
-        let reads = DetailedEvent::decode_all(&bytes[..length]).is_ok();
-        assert_eq!(reads, ends.contains(&length), "{length}");
-    }
-    let mut plain = Vec::new();
-    Event { index: Index(7), key: b"a", kind: put }.encode(&mut plain);
+    let lengths = events.iter().map(DetailedEvent::encoded_bytes);
+    assert_whole_events_only(&bytes, lengths, |cut| DetailedEvent::decode_all(cut).is_ok());
+    let plain = written(|out| Event { index: Index(7), key: b"a", kind: put }.encode(out));
     assert!(DetailedEvent::decode_all(&plain).is_err());
 }
 
@@ -145,18 +134,15 @@ fn details_read_back_as_they_were_written() {
 fn the_events_of_nested_transactions_come_in_the_order_of_their_steps() {
     let mut fed = Fed::default();
     fed.put(b"text", b"not a number");
-    let put = |key| Action::Change(Operation::Put { key, value: b"v" });
-    let increment = Action::Change(Operation::Increment { key: b"text", by: 1 });
-    let refused = built(|it| _ = it.then_do(&put(b"refused")).then_do(&increment));
     let delete = Action::Change(Operation::Delete { key: b"a" });
-    let other = built(|it| _ = it.require(&Condition::absent(b"a")).otherwise_do(&delete));
-    let builder = built(|it| {
-        it.then_do(&put(b"a"));
-        it.then_do(&Action::Nested(refused.transaction().unwrap()));
-        it.then_do(&Action::Nested(other.transaction().unwrap()));
+    let other = transaction(|it| _ = it.require(&Condition::absent(b"a")).otherwise_do(&delete));
+    let transaction = transaction(|it| {
+        it.then_do(&put(b"a", b"v"));
+        it.then_do(&nested(&[put(b"refused", b"v"), increment(b"text")]));
+        it.then_do(&Action::Nested(other));
         it.then_do(&Action::Replace { key: b"b", value: b"w" });
     });
-    let command = Command::Transact { session: None, transaction: builder.transaction().unwrap() };
+    let command = Command::Transact { session: None, transaction };
     let answer = fed.command(&command).1;
     let entry = entry_of(&fed, &command);
     let mut events = Vec::new();
@@ -177,16 +163,9 @@ fn events_read_back_as_they_were_written() {
         Event { index: Index(8), key: b"a", kind: EventKind::Deleted },
         Event { index: Index(10), key: b"b", kind: EventKind::Expired },
     ];
-    let mut bytes = Vec::new();
-    let mut ends = vec![0];
-    for event in &events {
-        event.encode(&mut bytes);
-        assert_eq!(bytes.len() - ends[ends.len() - 1], event.encoded_bytes());
-        ends.push(bytes.len());
-    }
+    let bytes = written(|out| events.iter().for_each(|event| event.encode(out)));
     assert_eq!(Event::decode_all(&bytes).as_deref(), Ok(&events[..]));
-    for length in 0..bytes.len() {
-        assert_eq!(Event::decode_all(&bytes[..length]).is_ok(), ends.contains(&length), "{length}");
-    }
+    let lengths = events.iter().map(Event::encoded_bytes);
+    assert_whole_events_only(&bytes, lengths, |cut| Event::decode_all(cut).is_ok());
     assert!(Event::decode_all(&[9; 40]).is_err());
 }

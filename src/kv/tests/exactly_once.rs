@@ -2,8 +2,6 @@
 //!
 //! Times are seconds of log time; the sessions time out after 60.
 
-use std::time::Duration;
-
 use super::*;
 
 /// The next entry. Each numbered command adds 1 to a counter.
@@ -374,36 +372,12 @@ const EXPIRIES: &[(&str, &[Turn])] = &[
 ];
 
 #[test]
-fn retries_and_numbers() {
-    NUMBERS.iter().for_each(run);
-}
-
-#[test]
-fn openings() {
-    OPENINGS.iter().for_each(run);
-}
-
-#[test]
-fn closings() {
-    CLOSINGS.iter().for_each(run);
-}
-
-#[test]
-fn evictions() {
-    EVICTIONS.iter().for_each(run);
-}
-
-#[test]
-fn expiries() {
-    EXPIRIES.iter().for_each(run);
-}
-
-const fn session(name: &str, seconds: u64) -> SessionId<'_> {
-    SessionId { name: name.as_bytes(), opened_at: LogTime(seconds * SECOND) }
+fn each_case_has_its_results() {
+    [NUMBERS, OPENINGS, CLOSINGS, EVICTIONS, EXPIRIES].concat().iter().for_each(run);
 }
 
 fn run((case, steps): &(&str, &[Turn])) {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(10 * SECOND);
     let mut settings = Settings { session_timeout: Duration::from_secs(60), ..Settings::default() };
     fed.set(settings);
     let mut ran_at = vec![Index(0)];
@@ -455,24 +429,21 @@ fn run((case, steps): &(&str, &[Turn])) {
 
 #[test]
 fn a_refusal_that_the_state_decided_is_remembered() {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(10 * SECOND);
     fed.put(b"counter", b"9223372036854775807");
-    let increment = |number| Command::Change {
-        session: Some(SessionPart { id: session("s", 5), number, lowest: 1 }),
-        operation: Operation::Increment { key: b"counter", by: 1 },
-    };
+    let operation = Operation::Increment { key: b"counter", by: 1 };
+    let increment = |number| numbered(session("s", 5), number, operation);
     let (first, answer) = fed.command(&increment(1));
     assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(CommandRefusal::Overflow)));
     fed.put(b"counter", b"1");
     assert_eq!(fed.command(&increment(1)), (first, answer));
     assert_eq!(fed.value(b"counter").unwrap(), b"1");
-    let (_, answer) = fed.command(&increment(2));
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Incremented { value: 2, version: 3 }));
+    assert_eq!(fed.answer(&increment(2)), Answer::Incremented { value: 2, version: 3 });
 }
 
 /// A machine that remembers 8 MiB of answers, about 2,000 of those that [`fill`] makes.
 fn small() -> Fed {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(10 * SECOND);
     fed.set(Settings { max_answer_bytes: 8 << 20, ..Settings::default() });
     fed.put(b"k", &[b'x'; TOLD_VALUE_BYTES as usize]);
     fed

@@ -1,22 +1,17 @@
 //! Which queries would show a key that has expired and isn't deleted yet.
 
-use std::time::Duration;
-
 use super::*;
 
 #[test]
 fn only_queries_that_can_show_an_expired_key_have_to_wait_for_its_deletion() {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
-    let lifetime = Lifetime::TimeToLive(Duration::from_secs(5));
-    let operation = Operation::PutFor { key: b"short", value: b"v", lifetime };
+    let mut fed = Fed::at(10 * SECOND);
+    let operation = Operation::PutFor { key: b"short", value: b"v", lifetime: seconds(5) };
     fed.change(operation, &Answer::Put { version: 1 });
     fed.put(b"long", b"v");
     let end = LogTime(15 * SECOND);
     assert_eq!(fed.machine.next_expiry(), Some(end));
     let waits = |query: &Query<'_>, now| {
-        let mut bytes = Vec::new();
-        query.encode(&mut bytes);
-        fed.machine.might_show_expired(&bytes, now)
+        fed.machine.might_show_expired(&written(|out| query.encode(out)), now)
     };
     let get = |keys: &[&'static [u8]]| Query::Get { keys: keys.to_vec() };
     let showing = [
@@ -41,8 +36,7 @@ fn only_queries_that_can_show_an_expired_key_have_to_wait_for_its_deletion() {
     }
     assert!(!fed.machine.might_show_expired(&Permissions::query(), end));
     for (key, waits) in [(&b"short"[..], true), (b"long", false)] {
-        let mut bytes = Vec::new();
-        Lookup { keys: vec![key], with_values: false }.encode(&mut bytes);
+        let bytes = written(|out| Lookup { keys: vec![key], with_values: false }.encode(out));
         assert_eq!(fed.machine.might_show_expired(&bytes, end), waits);
     }
     let long = RangeQuery::new(b"long", b"long\0");
@@ -55,8 +49,7 @@ fn only_queries_that_can_show_an_expired_key_have_to_wait_for_its_deletion() {
         (vec![RangeQuery::new(b"", b"")], true),
     ] {
         let inspection = Inspection { ranges, sessions: vec![b"short"] };
-        let mut bytes = Vec::new();
-        inspection.encode(&mut bytes);
+        let bytes = written(|out| inspection.encode(out));
         assert_eq!(fed.machine.might_show_expired(&bytes, end), waits, "{inspection:?}");
     }
     fed.time = end.0;

@@ -1,9 +1,5 @@
 //! Inspections: everything about ranges of keys and sessions, page by page.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use super::actions::built;
 use super::*;
 
 /// The parts of the answer, and how many pages it took. They are leaked, so that tests need no
@@ -21,8 +17,7 @@ fn inspect(
         assert_eq!(page.id, state.applied());
         assert_eq!(page.session_timeout, state.settings().session_timeout);
         let is_alone = page.parts.len() == 1;
-        let mut again = Vec::new();
-        page.encode(&mut again);
+        let again = written(|out| page.encode(out));
         assert!(is_alone || again.len() <= max_bytes.max(100), "a page of {} bytes", again.len());
         parts.extend(page.parts);
         if done.is_last {
@@ -48,26 +43,22 @@ pub(super) fn created(state: &State) -> BTreeMap<Vec<u8>, u64> {
     all_keys(state).iter().map(|key| (key.key.to_vec(), key.created.0)).collect()
 }
 
-const LEASE: SessionId<'_> = SessionId { name: b"lease", opened_at: LogTime(SECOND) };
+const LEASE: SessionId<'_> = session("lease", 1);
 
 /// Keys from `a` to `j`, of which `d` and `e` belong to a session and `f` expires.
 fn example() -> Fed {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     fed.command(&Command::OpenSession { id: LEASE, timeout: Some(Duration::from_secs(10)) });
     for key in b'a'..=b'j' {
         fed.put(&[key], &[key; 5]);
     }
-    let builder = built(|it| {
+    fed.transact(|it| {
         for key in [b"d", b"e"] {
             it.then_do(&Action::PutWithSession { key, value: b"", session: b"lease" });
         }
     });
-    fed.command(&Command::Transact { session: None, transaction: builder.transaction().unwrap() });
-    let lifetime = Lifetime::TimeToLive(Duration::from_secs(5));
-    fed.change(
-        Operation::SetLifetime { key: b"f", lifetime },
-        &Answer::LifetimeSet { existed: true },
-    );
+    let expires = Operation::SetLifetime { key: b"f", lifetime: seconds(5) };
+    fed.change(expires, &Answer::LifetimeSet { existed: true });
     fed
 }
 

@@ -1,19 +1,9 @@
 //! Keys that expire, at the same index on every node.
 
-use std::time::Duration;
-
 use super::*;
 
 const fn put_for<'a>(key: &'a [u8], lifetime: Lifetime) -> Operation<'a> {
     Operation::PutFor { key, value: b"v", lifetime }
-}
-
-const fn seconds(seconds: u64) -> Lifetime {
-    Lifetime::TimeToLive(Duration::from_secs(seconds))
-}
-
-fn without_session(operation: Operation<'_>) -> Command<'_> {
-    Command::Change { session: None, operation }
 }
 
 /// All sessions open at second 1.
@@ -22,8 +12,7 @@ const fn id(name: &[u8]) -> SessionId<'_> {
 }
 
 fn in_session<'a>(name: &'a [u8], number: u64, operation: Operation<'a>) -> Command<'a> {
-    let part = SessionPart { id: id(name), number, lowest: 1 };
-    Command::Change { session: Some(part), operation }
+    numbered(id(name), number, operation)
 }
 
 /// Advances log time with an entry that does nothing else, and returns the keys that have expired.
@@ -40,8 +29,8 @@ fn expired(fed: &Fed) -> Vec<String> {
 
 #[test]
 fn a_key_goes_at_the_first_entry_at_which_its_time_is_over() {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
-    fed.command(&without_session(put_for(b"k", seconds(5))));
+    let mut fed = Fed::at(10 * SECOND);
+    fed.apply(put_for(b"k", seconds(5)));
     assert_eq!(fed.machine.due(), Some(LogTime(15 * SECOND)));
     assert_eq!(fed.machine.key_end(b"k"), Some(KeyEnd::At(LogTime(15 * SECOND))));
     fed.time = 15 * SECOND - 1;
@@ -55,26 +44,26 @@ fn a_key_goes_at_the_first_entry_at_which_its_time_is_over() {
 
 #[test]
 fn a_write_without_a_time_makes_a_key_stay_and_an_increment_leaves_its_time_as_it_is() {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(10 * SECOND);
     for key in [&b"put"[..], b"cas", b"for good"] {
-        fed.command(&without_session(put_for(key, seconds(5))));
+        fed.apply(put_for(key, seconds(5)));
     }
     let number = Operation::PutFor { key: b"incr", value: b"1", lifetime: seconds(5) };
-    fed.command(&without_session(number));
+    fed.apply(number);
     fed.put(b"put", b"");
     let swap =
         Operation::CompareAndSwap { key: b"cas", expected: Expected::Version(1), value: b"" };
-    fed.command(&without_session(swap));
+    fed.apply(swap);
     let stays = Operation::SetLifetime { key: b"for good", lifetime: Lifetime::Permanent };
     fed.change(stays, &Answer::LifetimeSet { existed: true });
-    fed.command(&without_session(Operation::Increment { key: b"incr", by: 1 }));
+    fed.apply(Operation::Increment { key: b"incr", by: 1 });
     assert_eq!(wait_until(&mut fed, 100), ["incr"]);
 }
 
 #[test]
 fn a_longer_time_for_a_key_is_no_write() {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
-    fed.command(&without_session(put_for(b"k", seconds(5))));
+    let mut fed = Fed::at(10 * SECOND);
+    fed.apply(put_for(b"k", seconds(5)));
     fed.time = 14 * SECOND;
     let longer = |key| Operation::SetLifetime { key, lifetime: seconds(5) };
     fed.change(longer(b"k"), &Answer::LifetimeSet { existed: true });
@@ -89,7 +78,7 @@ fn a_longer_time_for_a_key_is_no_write() {
 #[test]
 fn the_keys_of_a_session_go_with_it_however_it_ends() {
     let start = || {
-        let mut fed = Fed { time: SECOND, ..Fed::default() };
+        let mut fed = Fed::at(SECOND);
         let timeout = Some(Duration::from_secs(10));
         fed.command(&Command::OpenSession { id: id(b"s"), timeout });
         fed.command(&in_session(b"s", 1, put_for(b"one", Lifetime::Session)));
@@ -112,7 +101,7 @@ fn the_keys_of_a_session_go_with_it_however_it_ends() {
 
     let mut replaced = start();
     replaced.time = 2 * SECOND;
-    let newer = SessionId { name: b"s", opened_at: LogTime(2 * SECOND) };
+    let newer = session("s", 2);
     replaced.command(&Command::OpenSession { id: newer, timeout: None });
     assert_eq!(expired(&replaced), ["one", "two"]);
 
@@ -125,22 +114,19 @@ fn the_keys_of_a_session_go_with_it_however_it_ends() {
 
 #[test]
 fn a_session_of_the_same_name_as_a_closed_one_keeps_its_first_key() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     fed.command(&in_session(b"s", 1, put_for(b"old", Lifetime::Session)));
     fed.command(&Command::CloseSession(id(b"s")));
     fed.time = 2 * SECOND;
-    let newer = SessionId { name: b"s", opened_at: LogTime(2 * SECOND) };
-    let session = Some(SessionPart { id: newer, number: 1, lowest: 1 });
-    let operation = put_for(b"new", Lifetime::Session);
-    fed.command(&Command::Change { session, operation });
+    fed.command(&numbered(session("s", 2), 1, put_for(b"new", Lifetime::Session)));
     assert_eq!((expired(&fed), fed.value(b"old")), (vec![], None));
     assert_eq!(fed.value(b"new").unwrap(), b"v");
 }
 
 #[test]
 fn a_key_is_bound_to_a_session_only_by_that_session() {
-    let mut bytes = Vec::new();
-    without_session(put_for(b"k", Lifetime::Session)).encode(&mut bytes);
+    let operation = put_for(b"k", Lifetime::Session);
+    let bytes = encoded(&Command::Change { session: None, operation });
     assert!(matches!(
         check_command(&bytes, 100),
         Err(Rejected::Malformed(Malformed::Invalid { field: "lifetime", .. }))
@@ -149,32 +135,27 @@ fn a_key_is_bound_to_a_session_only_by_that_session() {
 
 #[test]
 fn no_more_keys_go_with_a_session_than_one_entry_can_remove() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
-    let key = |number: u32| format!("{number}").into_bytes();
-    for number in 0..MAX_SESSION_KEYS {
-        fed.command(&in_session(
-            b"s",
-            1 + u64::from(number),
-            put_for(&key(number), Lifetime::Session),
-        ));
+    let mut fed = Fed::at(SECOND);
+    for number in 0..u64::from(MAX_SESSION_KEYS) {
+        let key = number.to_string();
+        fed.command(&in_session(b"s", 1 + number, put_for(key.as_bytes(), Lifetime::Session)));
     }
     let part = SessionPart { id: id(b"s"), number: 2000, lowest: 2000 };
     let session = Some(part);
     let one_more = Command::Change { session, operation: put_for(b"more", Lifetime::Session) };
-    let (_, answer) = fed.command(&one_more);
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(CommandRefusal::TooManyKeys)));
+    assert_eq!(fed.answer(&one_more), Answer::Refused(CommandRefusal::TooManyKeys));
     assert_eq!(fed.value(b"more"), None);
     let part = SessionPart { number: 2001, ..part };
     let again = put_for(b"7", Lifetime::Session);
-    let (_, answer) = fed.command(&Command::Change { session: Some(part), operation: again });
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Put { version: 2 }), "it is one of them");
+    let answer = fed.answer(&Command::Change { session: Some(part), operation: again });
+    assert_eq!(answer, Answer::Put { version: 2 }, "it is one of them");
 }
 
 #[test]
 fn many_keys_whose_time_is_over_go_at_several_entries() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     for number in 0..2500_u32 {
-        fed.command(&without_session(put_for(format!("{number:04}").as_bytes(), seconds(5))));
+        fed.apply(put_for(format!("{number:04}").as_bytes(), seconds(5)));
     }
     let counts: Vec<usize> = (0..4).map(|_| wait_until(&mut fed, 6).len()).collect();
     assert_eq!(counts, [1024, 1024, 452, 0]);
@@ -182,7 +163,7 @@ fn many_keys_whose_time_is_over_go_at_several_entries() {
 
 #[test]
 fn the_keys_of_many_sessions_whose_time_is_over_go_at_several_entries() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     for name in [b"a", b"b", b"c"] {
         let timeout = Some(Duration::from_secs(5));
         fed.command(&Command::OpenSession { id: id(name), timeout });
@@ -200,12 +181,8 @@ fn the_keys_of_many_sessions_whose_time_is_over_go_at_several_entries() {
 fn come(fed: &mut Fed, name: &str, has_key: bool) -> String {
     fed.time += SECOND;
     let id = SessionId { name: name.as_bytes(), opened_at: LogTime(fed.time) };
-    let part = SessionPart { id, number: 1, lowest: 1 };
     fed.command(&match has_key {
-        true => Command::Change {
-            session: Some(part),
-            operation: put_for(name.as_bytes(), Lifetime::Session),
-        },
+        true => numbered(id, 1, put_for(name.as_bytes(), Lifetime::Session)),
         false => Command::OpenSession { id, timeout: None },
     });
     (b'a'..=b'h').filter(|name| fed.machine.session(&[*name]).is_some()).map(char::from).collect()
@@ -213,7 +190,7 @@ fn come(fed: &mut Fed, name: &str, has_key: bool) -> String {
 
 #[test]
 fn sessions_with_keys_are_the_last_to_make_room() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     fed.set(Settings { max_sessions: 3, ..Settings::default() });
     come(&mut fed, "a", true);
     come(&mut fed, "b", false);
@@ -223,13 +200,13 @@ fn sessions_with_keys_are_the_last_to_make_room() {
     assert_eq!(come(&mut fed, "f", false), "def", "who comes isn't sent away");
     assert_eq!(expired(&fed), ["a"]);
     assert_eq!(come(&mut fed, "g", false), "deg");
-    fed.command(&without_session(Operation::Delete { key: b"d" }));
+    fed.apply(Operation::Delete { key: b"d" });
     assert_eq!(come(&mut fed, "h", false), "egh", "`d` has lost its key");
 }
 
 #[test]
 fn many_sessions_whose_time_is_over_are_forgotten_at_several_entries() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     for number in 0..2500_u32 {
         let name = number.to_le_bytes();
         fed.command(&Command::OpenSession { id: id(&name), timeout: None });

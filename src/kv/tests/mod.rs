@@ -22,6 +22,9 @@ mod snapshots;
 mod transactions;
 mod twin;
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use bytes::BytesMut;
 
 use super::*;
@@ -41,24 +44,25 @@ struct Fed {
 }
 
 impl Fed {
+    /// An empty machine whose entries have this log time.
+    fn at(time: u64) -> Fed {
+        Fed { time, ..Fed::default() }
+    }
+
     /// The example of docs/state-machine.md.
     fn example() -> Fed {
-        let mut fed = Fed { time: 1_700_000_000 * SECOND, ..Fed::default() };
+        let mut fed = Fed::at(1_700_000_000 * SECOND);
         fed.put(b"user:1", b"ann");
         fed.put(b"a key that is longer than one node of the tree holds", b"");
-        let id = SessionId { name: b"client", opened_at: LogTime(1_600_000_000 * SECOND) };
-        let part = SessionPart { id, number: 1, lowest: 1 };
         let operation = Operation::Increment { key: b"counter", by: 41 };
-        fed.command(&Command::Change { session: Some(part), operation });
+        fed.command(&numbered(session("client", 1_600_000_000), 1, operation));
         fed
     }
 
     /// Applies an entry of `kind` at the present time.
     fn entry(&mut self, kind: EntryKind, payload: &[u8]) -> Result<(Applied, Vec<u8>), ApplyError> {
         let id = LogId::new(Term(3), self.machine.applied().index.next());
-        let header = EntryHeader { kind, id, time: LogTime(self.time) };
-        let mut bytes = BytesMut::new();
-        header.encode(payload, &mut bytes);
+        let bytes = entry(kind, id, LogTime(self.time), payload);
         let mut answer = BytesMut::new();
         let applied = self.machine.apply(EntryRef::read(&bytes).unwrap(), &mut answer)?;
         Ok((applied, answer.to_vec()))
@@ -83,14 +87,35 @@ impl Fed {
         (id.index, answer)
     }
 
-    /// Applies a change without a session, and checks the answer.
+    /// Returns the answer to a command. It is leaked, so that tests need no lifetimes.
+    fn answer(&mut self, command: &Command<'_>) -> Answer<'static> {
+        Answer::decode(self.command(command).1.leak()).unwrap()
+    }
+
+    /// Applies a transaction without a session.
+    fn transact(&mut self, build: impl FnOnce(&mut TransactionBuilder)) -> Answer<'static> {
+        self.answer(&Command::Transact { session: None, transaction: transaction(build) })
+    }
+
+    fn holds(&mut self, condition: &Condition<'_>) -> bool {
+        matches!(
+            self.transact(|it| _ = it.require(condition)),
+            Answer::Transacted { matched: true, .. }
+        )
+    }
+
+    /// Applies a change without a session.
+    fn apply(&mut self, operation: Operation<'_>) -> Answer<'static> {
+        self.answer(&Command::Change { session: None, operation })
+    }
+
+    /// The same, and checks the answer.
     fn change(&mut self, operation: Operation<'_>, expected: &Answer<'_>) {
-        let (_, answer) = self.command(&Command::Change { session: None, operation });
-        assert_eq!(Answer::decode(&answer).as_ref(), Ok(expected), "{operation:?}");
+        assert_eq!(&self.apply(operation), expected, "{operation:?}");
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) {
-        self.command(&Command::Change { session: None, operation: Operation::Put { key, value } });
+        self.apply(Operation::Put { key, value });
     }
 
     fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
@@ -101,23 +126,73 @@ impl Fed {
         self.entry(EntryKind::SETTINGS, &settings.encode()).unwrap();
     }
 
-    fn raise(&mut self, level: u32) {
-        let mut payload = Vec::new();
-        FeatureLevel { level, version: "0.3.0" }.encode(&mut payload);
-        self.entry(EntryKind::FEATURE_LEVEL, &payload).unwrap();
+    fn raise(&mut self, level: u32) -> Applied {
+        let payload = written(|out| FeatureLevel { level, version: "0.3.0" }.encode(out));
+        self.entry(EntryKind::FEATURE_LEVEL, &payload).unwrap().0
     }
 
     fn query(&self, query: &Query<'_>) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        query.encode(&mut bytes);
+        self.ask(&written(|out| query.encode(out)))
+    }
+
+    /// The answer to an encoded query of any kind.
+    fn ask(&self, query: &[u8]) -> Vec<u8> {
         let mut out = BytesMut::new();
-        self.machine.query(&bytes, &mut out).unwrap();
+        self.machine.query(query, &mut out).unwrap();
         out.to_vec()
     }
 }
 
-fn encoded(command: &Command<'_>) -> Vec<u8> {
+fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = Vec::new();
-    command.encode(&mut bytes);
+    write(&mut bytes);
     bytes
+}
+
+fn encoded(command: &Command<'_>) -> Vec<u8> {
+    written(|out| command.encode(out))
+}
+
+fn entry(kind: EntryKind, id: LogId, time: LogTime, payload: &[u8]) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    EntryHeader { kind, id, time }.encode(payload, &mut bytes);
+    bytes
+}
+
+/// The session that was opened at this second of log time.
+const fn session(name: &str, second: u64) -> SessionId<'_> {
+    SessionId { name: name.as_bytes(), opened_at: LogTime(second * SECOND) }
+}
+
+/// A change in a session that still waits for all its answers.
+fn numbered<'a>(id: SessionId<'a>, number: u64, operation: Operation<'a>) -> Command<'a> {
+    Command::Change { session: Some(SessionPart { id, number, lowest: 1 }), operation }
+}
+
+const fn seconds(seconds: u64) -> Lifetime {
+    Lifetime::TimeToLive(Duration::from_secs(seconds))
+}
+
+const fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Action<'a> {
+    Action::Change(Operation::Put { key, value })
+}
+
+const fn increment(key: &[u8]) -> Action<'_> {
+    Action::Change(Operation::Increment { key, by: 1 })
+}
+
+fn built(build: impl FnOnce(&mut TransactionBuilder)) -> TransactionBuilder {
+    let mut builder = TransactionBuilder::default();
+    build(&mut builder);
+    builder
+}
+
+/// The builder is leaked, as answers are.
+fn transaction(build: impl FnOnce(&mut TransactionBuilder)) -> Transaction<'static> {
+    Box::leak(Box::new(built(build))).transaction().unwrap()
+}
+
+/// A nested transaction with these steps.
+fn nested(then: &[Action<'_>]) -> Action<'static> {
+    Action::Nested(transaction(|it| then.iter().for_each(|action| _ = it.then_do(action))))
 }

@@ -71,11 +71,8 @@ fn an_increment_that_would_leave_64_bits_is_refused_at_both_ends() {
         fed.change(Operation::Increment { key: b"n", by: leaves }, &overflow);
         let after = fed.machine.view().get(b"n").map(|item| (item.version, item.mod_index));
         assert_eq!(before, after);
-        let (_, answer) = fed.command(&Command::Change {
-            session: None,
-            operation: Operation::Increment { key: b"n", by: fits },
-        });
-        assert!(matches!(Answer::decode(&answer), Ok(Answer::Incremented { .. })));
+        let answer = fed.apply(Operation::Increment { key: b"n", by: fits });
+        assert!(matches!(answer, Answer::Incremented { .. }));
     }
 }
 
@@ -114,7 +111,7 @@ fn keys_and_bytes_are_counted() {
     fed.put(b"key", b"1");
     fed.put(&[b'k'; 100], b"");
     assert_eq!(counts(&fed), (2, 104));
-    fed.command(&Command::Change { session: None, operation: Operation::Delete { key: b"key" } });
+    fed.apply(Operation::Delete { key: b"key" });
     assert_eq!(counts(&fed), (1, 100));
 }
 

@@ -1,32 +1,24 @@
 //! Keys that belong to a session other than that of the command.
 
-use super::actions::built;
 use super::*;
 
-const LEASE: SessionId<'_> = SessionId { name: b"lease", opened_at: LogTime(SECOND) };
+const LEASE: SessionId<'_> = session("lease", 1);
 
 fn with_lease() -> Fed {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     fed.command(&Command::OpenSession { id: LEASE, timeout: None });
     fed
 }
 
 /// Puts these keys with the session `lease`, if it is open.
 fn put_with_lease(fed: &mut Fed, keys: &[&[u8]]) -> Answer<'static> {
-    let builder = built(|it| {
+    fed.transact(|it| {
         let operand = Comparand::SessionOpened(LogTime(0));
         it.require(&Condition { key: b"lease", sign: Sign::NotEqual, operand });
         for key in keys {
             it.then_do(&Action::PutWithSession { key, value: b"v", session: b"lease" });
         }
-    });
-    transact(fed, &builder)
-}
-
-fn transact(fed: &mut Fed, builder: &TransactionBuilder) -> Answer<'static> {
-    let transaction = builder.transaction().unwrap();
-    let answer = fed.command(&Command::Transact { session: None, transaction }).1;
-    Answer::decode(answer.leak()).unwrap()
+    })
 }
 
 #[test]
@@ -46,11 +38,11 @@ fn a_key_is_deleted_with_the_session_it_was_put_with() {
 #[test]
 fn without_such_a_session_the_whole_transaction_is_refused() {
     let mut fed = with_lease();
-    let builder = built(|it| {
-        it.then_do(&Action::Change(Operation::Put { key: b"a", value: b"" }));
+    let answer = fed.transact(|it| {
+        it.then_do(&put(b"a", b""));
         it.then_do(&Action::PutWithSession { key: b"b", value: b"", session: b"other" });
     });
-    assert_eq!(transact(&mut fed, &builder), Answer::Refused(Refusal::SessionForgotten));
+    assert_eq!(answer, Answer::Refused(Refusal::SessionForgotten));
     assert_eq!(fed.machine.keys(), 0);
 }
 
@@ -72,8 +64,7 @@ fn the_opening_time_of_a_session_tells_it_from_others_of_its_name() {
     let mut fed = with_lease();
     let mut opened = |name, sign, time| {
         let operand = Comparand::SessionOpened(LogTime(time));
-        let builder = built(|it| _ = it.require(&Condition { key: name, sign, operand }));
-        matches!(transact(&mut fed, &builder), Answer::Transacted { matched: true, .. })
+        fed.holds(&Condition { key: name, sign, operand })
     };
     assert!(opened(b"lease", Sign::Equal, SECOND));
     assert!(!opened(b"lease", Sign::Equal, SECOND + 1));

@@ -1,35 +1,31 @@
 //! Sessions that belong to the user who has opened them.
 
-use super::actions::built;
+use super::snapshots::{content, load};
 use super::*;
 
-const PAYMENTS: SessionId<'_> = SessionId { name: b"payments", opened_at: LogTime(SECOND) };
+const PAYMENTS: SessionId<'_> = session("payments", 1);
 const OPEN: Command<'_> = Command::OpenSession { id: PAYMENTS, timeout: None };
 
 fn at_level(level: u32) -> Fed {
-    let mut fed = Fed { time: 9 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(9 * SECOND);
     fed.raise(level);
     fed
 }
 
 fn increment(number: u64, key: &[u8]) -> Command<'_> {
-    let session = Some(SessionPart { id: PAYMENTS, number, lowest: 1 });
-    Command::Change { session, operation: Operation::Increment { key, by: 1 } }
+    numbered(PAYMENTS, number, Operation::Increment { key, by: 1 })
 }
 
 fn loaded(machine: &Machine) -> Result<Machine, LoadError> {
-    let (mut content, mut loader) = (BytesMut::new(), Loader::new());
-    machine.image().next(&mut content, 1 << 20);
-    loader.take(&content)?;
-    loader.finish()
+    load(&content(machine), 1 << 20)
 }
 
 #[test]
 fn no_command_of_another_user_changes_a_session_also_after_a_snapshot() {
-    let put = built(|it| {
+    let put = transaction(|it| {
         it.otherwise_do(&Action::PutWithSession { key: b"k", value: b"", session: b"payments" });
     });
-    let nested = built(|it| _ = it.then_do(&Action::Nested(put.transaction().unwrap())));
+    let nested = transaction(|it| _ = it.then_do(&Action::Nested(put)));
     let later = SessionId { opened_at: LogTime(2 * SECOND), ..PAYMENTS };
     let commands = [
         increment(1, b"k"),
@@ -37,8 +33,8 @@ fn no_command_of_another_user_changes_a_session_also_after_a_snapshot() {
         OPEN,
         Command::OpenSession { id: later, timeout: None },
         Command::CloseSession(PAYMENTS),
-        Command::Transact { session: None, transaction: put.transaction().unwrap() },
-        Command::Transact { session: None, transaction: nested.transaction().unwrap() },
+        Command::Transact { session: None, transaction: put },
+        Command::Transact { session: None, transaction: nested },
     ];
     for opening in [OPEN, increment(1, b"sum")] {
         let mut fed = at_level(6);

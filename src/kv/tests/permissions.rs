@@ -9,8 +9,7 @@ use super::*;
 const TOKEN: &[u8] = b"a token";
 
 fn change(fed: &mut Fed, change: &PermissionChange<'_>) -> Result<(), PermissionRefusal> {
-    let mut command = Vec::new();
-    change.encode(&mut command);
+    let command = written(|out| change.encode(out));
     assert_eq!(PermissionChange::decode(&command).as_ref(), Ok(change));
     let (applied, answer) = fed.entry(EntryKind::PERMISSIONS, &command).unwrap();
     assert!(matches!(applied, Applied::Answered { id } if id == fed.machine.applied()));
@@ -28,9 +27,7 @@ const fn add_token(user: &str, token: TokenHash) -> PermissionChange<'_> {
 /// A state at feature level 4 with a role `admin`, and a user `root` who has it and a token.
 fn with_root() -> Fed {
     let mut fed = Fed::default();
-    let mut level = Vec::new();
-    FeatureLevel { level: PERMISSIONS_LEVEL, version: "0.3.0" }.encode(&mut level);
-    fed.entry(EntryKind::FEATURE_LEVEL, &level).unwrap();
+    fed.raise(PERMISSIONS_LEVEL);
     let role = PermissionChange::SetRole { name: "admin", role: Role::admin() };
     for made in [role, set_user("root", &["admin"]), add_token("root", TokenHash::of(TOKEN))] {
         assert_eq!(change(&mut fed, &made), Ok(()));
@@ -43,12 +40,10 @@ fn a_token_tells_its_user() {
     let mut fed = with_root();
     let tokens = vec![TokenHash::of(b"another"), TokenHash::of(TOKEN)];
     let query = UserQuery { tokens };
-    let mut encoded = Vec::new();
-    query.encode(&mut encoded);
+    let encoded = written(|out| query.encode(out));
     assert_eq!(UserQuery::decode(&encoded).as_ref(), Ok(&query));
     let ask = |fed: &Fed, client| {
-        let mut answer = Vec::new();
-        query.answer(client, fed.machine.permissions(), &mut answer);
+        let answer = written(|out| query.answer(client, fed.machine.permissions(), out));
         KnownUsers::decode_answer(&answer).unwrap()
     };
     let root = Some("root".to_owned());
@@ -160,9 +155,7 @@ fn the_number_of_users_and_roles_is_limited() {
 fn without_users_and_roles_the_state_has_the_bytes_and_hash_that_it_always_had() {
     let mut fed = with_root();
     let mut plain = Fed::default();
-    let mut level = Vec::new();
-    FeatureLevel { level: PERMISSIONS_LEVEL, version: "0.3.0" }.encode(&mut level);
-    plain.entry(EntryKind::FEATURE_LEVEL, &level).unwrap();
+    plain.raise(PERMISSIONS_LEVEL);
     assert_ne!(fed.machine.state_hash(), plain.machine.state_hash());
     assert_eq!(change(&mut fed, &PermissionChange::RemoveUser { name: "root" }), Ok(()));
     assert_eq!(change(&mut fed, &PermissionChange::RemoveRole { name: "admin" }), Ok(()));
@@ -176,9 +169,7 @@ fn without_users_and_roles_the_state_has_the_bytes_and_hash_that_it_always_had()
 #[test]
 fn wrong_names_and_long_lists_cannot_be_read() {
     let decode = |change: &PermissionChange<'_>| {
-        let mut command = Vec::new();
-        change.encode(&mut command);
-        PermissionChange::decode(&command).is_ok()
+        PermissionChange::decode(&written(|out| change.encode(out))).is_ok()
     };
     let longest = "n".repeat(MAX_NAME_BYTES.into());
     for (name, is_right) in [
@@ -259,8 +250,7 @@ proptest! {
         let loaded = super::snapshots::load(&content, 7).unwrap();
         prop_assert_eq!(loaded.permissions(), fed.machine.permissions());
         prop_assert_eq!(loaded.state_hash(), fed.machine.state_hash());
-        let mut answer = BytesMut::new();
-        fed.machine.query(&Permissions::query(), &mut answer).unwrap();
+        let answer = fed.ask(&Permissions::query());
         prop_assert_eq!(&Permissions::decode_answer(&answer).unwrap(), &**loaded.permissions());
     }
 
@@ -270,8 +260,7 @@ proptest! {
         answer in prop::collection::vec(prop_oneof![Just(0), Just(1), Just(b'a')], 0..20),
     ) {
         if let Ok(read) = UserQuery::decode(&[&[15], &query[..]].concat()) {
-            let mut again = Vec::new();
-            read.encode(&mut again);
+            let again = written(|out| read.encode(out));
             prop_assert_eq!(&again[1..], &query[..]);
         }
         let _ = KnownUsers::decode_answer(&[&[47], &answer[..]].concat());

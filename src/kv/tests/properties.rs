@@ -1,8 +1,5 @@
 //! Any sequence of entries has the same effect on the machine and on its simple model.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use proptest::prelude::*;
 
 use super::inspections::created;
@@ -99,7 +96,7 @@ fn conditions() -> impl Strategy<Value = Condition<'static>> {
 /// Transactions with these actions and with nested transactions of them.
 fn transactions(
     operations: impl Strategy<Value = Operation<'static>> + Clone + 'static,
-) -> impl Strategy<Value = TransactionBuilder> {
+) -> impl Strategy<Value = Transaction<'static>> {
     let key = || prop::sample::select(&KEYS[..]);
     let replace = (key(), prop::sample::select(&VALUES[..]))
         .prop_map(|(key, value)| Action::Replace { key, value });
@@ -115,34 +112,27 @@ fn transactions(
         4 => operations.clone().prop_map(Action::Change),
         1 => operations.prop_map(Action::Attempt),
     ];
-    let nested = lists(plain.clone().boxed())
-        .prop_map(|builder| Action::Nested(Box::leak(Box::new(builder)).transaction().unwrap()));
+    let nested = lists(plain.clone().boxed()).prop_map(Action::Nested);
     lists(prop_oneof![3 => plain, 1 => nested].boxed())
 }
 
 fn lists(
     action: impl Strategy<Value = Action<'static>> + Clone,
-) -> impl Strategy<Value = TransactionBuilder> {
+) -> impl Strategy<Value = Transaction<'static>> {
     let actions = prop::collection::vec(action, 0..5);
     (prop::collection::vec(conditions(), 0..3), actions.clone(), actions).prop_map(
         |(conditions, then, otherwise)| {
-            let mut builder = TransactionBuilder::default();
-            for condition in conditions {
-                builder.require(&condition);
-            }
-            for action in then {
-                builder.then_do(&action);
-            }
-            for action in otherwise {
-                builder.otherwise_do(&action);
-            }
-            builder
+            transaction(|it| {
+                conditions.iter().for_each(|condition| _ = it.require(condition));
+                then.iter().for_each(|action| _ = it.then_do(action));
+                otherwise.iter().for_each(|action| _ = it.otherwise_do(action));
+            })
         },
     )
 }
 
-fn transact(session: Option<SessionPart<'_>>, builder: &TransactionBuilder) -> Vec<u8> {
-    encoded(&Command::Transact { session, transaction: builder.transaction().unwrap() })
+fn transact(session: Option<SessionPart<'_>>, transaction: Transaction<'_>) -> Vec<u8> {
+    encoded(&Command::Transact { session, transaction })
 }
 
 fn ids() -> impl Strategy<Value = SessionId<'static>> {
@@ -164,9 +154,9 @@ fn commands() -> impl Strategy<Value = Vec<u8>> {
         9 => (parts(), operations_in_a_session()).prop_map(|(part, operation)| {
             encoded(&Command::Change { session: Some(part), operation })
         }),
-        1 => transactions(operations().boxed()).prop_map(|builder| transact(None, &builder)),
+        1 => transactions(operations().boxed()).prop_map(|it| transact(None, it)),
         2 => (parts(), transactions(operations_in_a_session().boxed()))
-            .prop_map(|(part, builder)| transact(Some(part), &builder)),
+            .prop_map(|(part, it)| transact(Some(part), it)),
         1 => (ids(), prop::option::of(1..4_u64)).prop_map(|(id, seconds)| {
             encoded(&Command::OpenSession { id, timeout: seconds.map(Duration::from_secs) })
         }),
@@ -202,7 +192,7 @@ pub(super) enum Seen<'a> {
 
 /// Runs the steps on a new machine, and calls `each` after every entry.
 pub(super) fn run(steps: &[Turn], each: impl FnMut(&Fed, Seen<'_>)) -> Fed {
-    let mut fed = Fed { time: TICK, ..Fed::default() };
+    let mut fed = Fed::at(TICK);
     go_on(&mut fed, &mut Vec::new(), steps, each);
     fed
 }

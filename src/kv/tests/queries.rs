@@ -1,7 +1,5 @@
 //! Queries, and paging through their answers.
 
-use std::time::Duration;
-
 use super::*;
 
 fn filled() -> Fed {
@@ -49,26 +47,17 @@ fn a_get_of_more_than_fits_answers_the_first_keys() {
 }
 
 fn look_up(fed: &Fed, keys: &[&'static [u8]], with_values: bool) -> Vec<u8> {
-    let mut query = Vec::new();
-    Lookup { keys: keys.to_vec(), with_values }.encode(&mut query);
-    let mut out = BytesMut::new();
-    fed.machine.query(&query, &mut out).unwrap();
-    out.to_vec()
+    fed.ask(&written(|out| Lookup { keys: keys.to_vec(), with_values }.encode(out)))
 }
 
 #[test]
 fn a_lookup_tells_all_about_a_key_and_its_value_if_wanted() {
-    let mut fed = Fed { time: 10 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(10 * SECOND);
     fed.put(b"permanent", b"one");
     fed.put(b"permanent", b"four");
-    let id = SessionId { name: b"s", opened_at: LogTime(SECOND) };
-    let session = Some(SessionPart { id, number: 1, lowest: 1 });
-    let mut put_for = |session, key, lifetime| {
-        let operation = Operation::PutFor { key, value: b"", lifetime };
-        fed.command(&Command::Change { session, operation });
-    };
-    put_for(None, b"short", Lifetime::TimeToLive(Duration::from_secs(5)));
-    put_for(session, b"bound", Lifetime::Session);
+    let put_for = |key, lifetime| Operation::PutFor { key, value: b"", lifetime };
+    fed.apply(put_for(b"short", seconds(5)));
+    fed.command(&numbered(session("s", 1), 1, put_for(b"bound", Lifetime::Session)));
     let keys = [&b"permanent"[..], b"none", b"short", b"bound"];
     for with_values in [false, true] {
         let state = |version, index, end, value: &'static [u8]| {
@@ -131,19 +120,11 @@ fn pages_follow_each_other_by_their_cursors_whatever_bounds_them() {
     let bounds = [(1, u32::MAX), (2, u32::MAX), (5, u32::MAX), (u32::MAX, 0), (u32::MAX, 80)];
     for (limit, max_bytes) in bounds {
         for keys_only in [false, true] {
+            let scan = Scan { prefix: b"b", limit, max_bytes, keys_only, ..Scan::ALL };
             let mut found = Vec::new();
             let mut from = String::new();
             loop {
-                let from_bytes = from.as_bytes();
-                let scan = Scan {
-                    prefix: b"b",
-                    from: from_bytes,
-                    limit,
-                    max_bytes,
-                    keys_only,
-                    ..Scan::ALL
-                };
-                let (keys, cursor) = page(&fed, scan);
+                let (keys, cursor) = page(&fed, Scan { from: from.as_bytes(), ..scan });
                 assert!(!keys.is_empty() && keys.len() <= limit as usize);
                 found.extend(keys);
                 match cursor {
@@ -218,14 +199,14 @@ fn a_page_keeps_to_its_bytes_unless_one_item_is_longer() {
 
 #[test]
 fn a_session_tells_how_it_stands() {
-    let mut fed = Fed { time: 7 * SECOND, ..Fed::default() };
+    let mut fed = Fed::at(7 * SECOND);
     let state = |fed: &Fed| {
         let answer = fed.query(&Query::Session { name: b"s" });
         let Answer::Session(state) = Answer::decode(&answer).unwrap() else { panic!() };
         state
     };
     assert_eq!(state(&fed), None);
-    let id = SessionId { name: b"s", opened_at: LogTime(5 * SECOND) };
+    let id = session("s", 5);
     for (number, lowest) in [(1, 1), (2, 1), (4, 2)] {
         let operation = Operation::Increment { key: b"n", by: 1 };
         let part = SessionPart { id, number, lowest };

@@ -1,18 +1,11 @@
 //! Conditions on ranges: that nobody has written to the keys of a range.
 
-use super::actions::built;
+use super::snapshots::{content, load};
 use super::*;
 
 fn range<'a>(from: &'a [u8], to: &'a [u8], keys: u32, newest: u64) -> Condition<'a> {
     let operand = Comparand::Range { to, keys, newest: Index(newest) };
     Condition { key: from, sign: Sign::Equal, operand }
-}
-
-fn holds(fed: &mut Fed, condition: &Condition<'_>) -> bool {
-    let builder = built(|it| _ = it.require(condition));
-    let transaction = builder.transaction().unwrap();
-    let answer = fed.command(&Command::Transact { session: None, transaction }).1;
-    matches!(Answer::decode(&answer), Ok(Answer::Transacted { matched: true, .. }))
 }
 
 #[test]
@@ -23,29 +16,24 @@ fn every_write_to_a_range_ends_what_a_reader_has_seen() {
     }
     // `b` and `c`, written by the entries 2 and 3.
     let seen = range(b"b", b"d", 2, 3);
-    assert!(holds(&mut fed, &seen));
+    assert!(fed.holds(&seen));
     fed.put(b"a", b"");
     fed.put(b"d", b"");
-    assert!(holds(&mut fed, &seen), "these keys aren't in the range");
-    let mut deleted = Fed { machine: load_again(&fed), time: 0 };
+    assert!(fed.holds(&seen), "these keys aren't in the range");
+    let mut deleted = Fed { machine: load(&content(&fed.machine), 1000).unwrap(), time: 0 };
     deleted.change(Operation::Delete { key: b"b" }, &Answer::Deleted { existed: true });
-    assert!(!holds(&mut deleted, &seen));
+    assert!(!deleted.holds(&seen));
     deleted.put(b"bb", b"");
-    assert!(!holds(&mut deleted, &seen), "there are as many keys as before");
+    assert!(!deleted.holds(&seen), "there are as many keys as before");
     fed.put(b"b", b"");
-    assert!(!holds(&mut fed, &seen));
-    assert!(holds(&mut fed, &range(b"e", b"", 0, 0)));
-}
-
-fn load_again(fed: &Fed) -> Machine {
-    super::snapshots::load(&super::snapshots::content(&fed.machine), 1000).unwrap()
+    assert!(!fed.holds(&seen));
+    assert!(fed.holds(&range(b"e", b"", 0, 0)));
 }
 
 #[test]
 fn the_ranges_of_a_command_have_at_most_1024_keys() {
     let half = range(b"a", b"", 512, 0);
-    let nested = built(|it| _ = it.require(&half));
-    let nested = Action::Nested(nested.transaction().unwrap());
+    let nested = Action::Nested(transaction(|it| _ = it.require(&half)));
     let mut builder = built(|it| _ = it.require(&half).otherwise_do(&nested));
     assert!(builder.transaction().is_ok());
     let error = builder.require(&range(b"a", b"", 1, 0)).transaction().unwrap_err();
@@ -62,10 +50,9 @@ fn a_range_is_deleted_up_to_its_end_or_its_limit() {
         fed.put(key, b"");
     }
     let mut delete = |from, to, most| {
-        let builder = built(|it| _ = it.then_do(&Action::DeleteRange { from, to, most }));
-        let transaction = builder.transaction().unwrap();
-        let answer = fed.command(&Command::Transact { session: None, transaction }).1;
-        let existed = match Answer::decode(&answer).unwrap() {
+        let existed = match fed
+            .transact(|it| _ = it.then_do(&Action::DeleteRange { from, to, most }))
+        {
             Answer::Transacted { answers, .. } => answers[0] == Answer::Deleted { existed: true },
             other => panic!("{other:?}"),
         };
@@ -85,6 +72,6 @@ fn a_range_is_deleted_up_to_its_end_or_its_limit() {
 #[test]
 fn the_keys_of_ranges_are_work() {
     let mut fed = Fed::default();
-    holds(&mut fed, &range(b"a", b"", 100, 0));
+    fed.holds(&range(b"a", b"", 100, 0));
     assert_eq!(fed.machine.steps(), 1 + 1 + 100);
 }

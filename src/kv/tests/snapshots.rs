@@ -58,7 +58,7 @@ fn example_of_the_page() -> Vec<u8> {
 /// A state with many keys, some too long to be stored in a tree node, a value as long as a chunk,
 /// and sessions with several answers.
 fn large() -> Fed {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     for number in 0..3000_u32 {
         let key = match number % 7 {
             0 => format!("a key that isn't so short: {number}"),
@@ -70,9 +70,8 @@ fn large() -> Fed {
     for number in 1..200_u64 {
         let name = [b"one", b"two"][(number % 2) as usize];
         let id = SessionId { name, opened_at: LogTime(SECOND) };
-        let session = Some(SessionPart { id, number: number.div_ceil(2), lowest: 1 });
         let operation = Operation::Increment { key: b"counter", by: 3 };
-        fed.command(&Command::Change { session, operation });
+        fed.command(&numbered(id, number.div_ceil(2), operation));
     }
     fed
 }
@@ -128,7 +127,7 @@ fn an_image_stays_as_it_was_while_the_machine_goes_on() {
         fed.put(b"counter", b"");
         fed.put(format!("{number}").as_bytes(), b"new");
         let key = fed.machine.view().range(b"").nth(5).unwrap().0.to_vec();
-        fed.command(&Command::Change { session: None, operation: Operation::Delete { key: &key } });
+        fed.apply(Operation::Delete { key: &key });
     }
     assert!(found == before);
 }
@@ -150,8 +149,7 @@ fn the_way_to_a_state_leaves_no_trace_in_the_content() {
     }
     for number in (0..4000).filter(|&number| !keeps(number)) {
         let key = format!("{} goes", noise(number));
-        let operation = Operation::Delete { key: key.as_bytes() };
-        noisy.command(&Command::Change { session: None, operation });
+        noisy.apply(Operation::Delete { key: key.as_bytes() });
         quiet.entry(EntryKind::NOOP, b"").unwrap();
     }
     assert_eq!(noisy.machine.state_hash(), quiet.machine.state_hash());
@@ -160,7 +158,7 @@ fn the_way_to_a_state_leaves_no_trace_in_the_content() {
 
 #[test]
 fn a_loaded_machine_evicts_and_expires_the_sessions_that_the_first_one_does() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     fed.set(Settings { max_sessions: 3, ..Settings::default() });
     let id = |name| SessionId { name, opened_at: LogTime(SECOND) };
     for name in [b"b", b"a", b"c", b"b"] {
@@ -295,7 +293,7 @@ fn what_a_newer_version_wrote_says_that_a_newer_version_is_needed() {
 
 #[test]
 fn sessions_that_are_too_many_go_at_several_entries_of_a_loaded_machine_as_well() {
-    let mut first = Fed { time: SECOND, ..Fed::default() };
+    let mut first = Fed::at(SECOND);
     for number in 0..3000_u32 {
         let name = number.to_le_bytes();
         let id = SessionId { name: &name, opened_at: LogTime(SECOND) };
@@ -353,7 +351,7 @@ proptest! {
         written in 1..300_usize,
         read in 1..300_usize,
     ) {
-        let mut first = Fed { time: TICK, ..Fed::default() };
+        let mut first = Fed::at(TICK);
         let mut sent = Vec::new();
         go(&mut first, &mut sent, &before);
         let content_here = pieces(&first.machine, written).concat();
@@ -372,7 +370,7 @@ proptest! {
         damage in prop::collection::vec(damages(), 1..4),
         read in 1..300_usize,
     ) {
-        let mut fed = Fed { time: TICK, ..Fed::default() };
+        let mut fed = Fed::at(TICK);
         go(&mut fed, &mut Vec::new(), &before);
         let mut damaged = content(&fed.machine);
         for damage in damage {

@@ -2,41 +2,30 @@
 
 use super::*;
 
-fn transact(fed: &mut Fed, build: impl FnOnce(&mut TransactionBuilder)) -> Vec<u8> {
-    let mut builder = TransactionBuilder::default();
-    build(&mut builder);
-    let transaction = builder.transaction().unwrap();
-    fed.command(&Command::Transact { session: None, transaction }).1
-}
-
-const fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Action<'a> {
-    Action::Change(Operation::Put { key, value })
-}
-
 #[test]
 fn one_list_or_the_other_is_carried_out_at_one_index() {
     let mut fed = Fed::default();
     fed.put(b"balance:ann", b"70");
     let pay = |fed: &mut Fed| {
-        transact(fed, |builder| {
+        fed.transact(|it| {
             let operand = Comparand::Value(b"70");
-            builder.require(&Condition { key: b"balance:ann", sign: Sign::Equal, operand });
-            builder.then_do(&Action::Change(Operation::Increment { key: b"balance:ann", by: -50 }));
-            builder.then_do(&Action::Change(Operation::Increment { key: b"balance:bob", by: 50 }));
-            builder.otherwise_do(&Action::Get { key: b"balance:ann" });
+            it.require(&Condition { key: b"balance:ann", sign: Sign::Equal, operand });
+            it.then_do(&Action::Change(Operation::Increment { key: b"balance:ann", by: -50 }));
+            it.then_do(&Action::Change(Operation::Increment { key: b"balance:bob", by: 50 }));
+            it.otherwise_do(&Action::Get { key: b"balance:ann" });
         })
     };
     let answer = pay(&mut fed);
     let summed = |value, version| Answer::Incremented { value, version };
     let answers = vec![summed(20, 2), summed(50, 1)];
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Transacted { matched: true, answers }));
+    assert_eq!(answer, Answer::Transacted { matched: true, answers });
     let view = fed.machine.view();
     let written_at = |key: &[u8]| view.get(key).unwrap().mod_index;
     assert_eq!(written_at(b"balance:ann"), written_at(b"balance:bob"));
     let answer = pay(&mut fed);
     let found = Found::Value(Item { value: b"20", version: 2, mod_index: Index(2) });
     let answers = vec![Answer::Found(found)];
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Transacted { matched: false, answers }));
+    assert_eq!(answer, Answer::Transacted { matched: false, answers });
 }
 
 #[test]
@@ -45,23 +34,23 @@ fn a_step_that_is_refused_undoes_those_before_it() {
     fed.put(b"text", b"not a number");
     fed.put(b"a", b"old");
     let before = fed.machine.state_hash();
-    let answer = transact(&mut fed, |builder| {
-        builder.then_do(&put(b"a", b"new")).then_do(&put(b"b", b"new"));
-        builder.then_do(&Action::Change(Operation::Increment { key: b"text", by: 1 }));
+    let answer = fed.transact(|it| {
+        it.then_do(&put(b"a", b"new")).then_do(&put(b"b", b"new"));
+        it.then_do(&increment(b"text"));
     });
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(CommandRefusal::NotANumber)));
+    assert_eq!(answer, Answer::Refused(CommandRefusal::NotANumber));
     assert_eq!(fed.machine.state_hash(), before);
 }
 
 #[test]
 fn later_steps_see_what_earlier_ones_did() {
     let mut fed = Fed::default();
-    let answer = transact(&mut fed, |builder| {
-        builder.then_do(&put(b"k", b"1"));
-        builder.then_do(&Action::Change(Operation::Increment { key: b"k", by: 1 }));
-        builder.then_do(&Action::Get { key: b"k" });
-        builder.then_do(&Action::Change(Operation::Delete { key: b"k" }));
-        builder.then_do(&Action::Get { key: b"k" });
+    let answer = fed.transact(|it| {
+        it.then_do(&put(b"k", b"1"));
+        it.then_do(&increment(b"k"));
+        it.then_do(&Action::Get { key: b"k" });
+        it.then_do(&Action::Change(Operation::Delete { key: b"k" }));
+        it.then_do(&Action::Get { key: b"k" });
     });
     let answers = vec![
         Answer::Put { version: 1 },
@@ -70,7 +59,7 @@ fn later_steps_see_what_earlier_ones_did() {
         Answer::Deleted { existed: true },
         Answer::Found(Found::Absent),
     ];
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Transacted { matched: true, answers }));
+    assert_eq!(answer, Answer::Transacted { matched: true, answers });
 }
 
 #[test]
@@ -79,12 +68,12 @@ fn the_values_that_one_answer_tells_are_bounded_together() {
     fed.put(b"half", &[b'x'; 2048]);
     fed.put(b"more", &[b'x'; 2049]);
     fed.put(b"little", b"x");
-    let answer = transact(&mut fed, |builder| {
+    let answer = fed.transact(|it| {
         for key in [&b"half"[..], b"more", b"half", b"little"] {
-            builder.then_do(&Action::Get { key });
+            it.then_do(&Action::Get { key });
         }
     });
-    let Ok(Answer::Transacted { answers, .. }) = Answer::decode(&answer) else { panic!() };
+    let Answer::Transacted { answers, .. } = answer else { panic!() };
     let told: Vec<bool> =
         answers.iter().map(|answer| matches!(answer, Answer::Found(Found::Value(_)))).collect();
     assert_eq!(told, [true, false, true, false]);
@@ -92,7 +81,7 @@ fn the_values_that_one_answer_tells_are_bounded_together() {
 
 #[test]
 fn the_longest_answer_of_a_transaction_can_be_remembered() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     fed.put(b"long", &[b'x'; 5000]);
     fed.put(b"told", &[b'x'; TOLD_VALUE_BYTES as usize]);
     let mut builder = TransactionBuilder::default();
@@ -101,8 +90,7 @@ fn the_longest_answer_of_a_transaction_can_be_remembered() {
     for _ in 1..MAX_STEPS {
         builder.then_do(&Action::Change(swap));
     }
-    let id = SessionId { name: b"s", opened_at: LogTime(SECOND) };
-    let session = Some(SessionPart { id, number: 1, lowest: 1 });
+    let session = Some(SessionPart { id: session("s", 1), number: 1, lowest: 1 });
     let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
     let first = fed.command(&command);
     assert_eq!(fed.command(&command), first, "it is remembered");
@@ -116,12 +104,7 @@ fn conditions_hold_as_they_say() {
     fed.put(b"other", b"");
     fed.put(b"k", b"9");
     fed.put(b"k", b"9");
-    let mut holds = |key: &[u8], sign, operand| {
-        let answer = transact(&mut fed, |builder| {
-            builder.require(&Condition { key, sign, operand });
-        });
-        matches!(Answer::decode(&answer), Ok(Answer::Transacted { matched: true, .. }))
-    };
+    let mut holds = |key: &[u8], sign, operand| fed.holds(&Condition { key, sign, operand });
     for (sign, below, same, above) in [
         (Sign::Equal, false, true, false),
         (Sign::NotEqual, true, false, true),
@@ -159,23 +142,22 @@ fn a_number_that_is_none_is_refused_unless_an_earlier_condition_rules_it_out() {
     let mut fed = Fed::default();
     fed.put(b"text", b"9 apples");
     let number = Condition { key: b"text", sign: Sign::Less, operand: Comparand::Number(10) };
-    let answer = transact(&mut fed, |builder| {
-        builder.require(&number).then_do(&put(b"a", b"")).otherwise_do(&put(b"b", b""));
+    let answer = fed.transact(|it| {
+        it.require(&number).then_do(&put(b"a", b"")).otherwise_do(&put(b"b", b""));
     });
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(CommandRefusal::NotANumber)));
+    assert_eq!(answer, Answer::Refused(CommandRefusal::NotANumber));
     assert_eq!((fed.value(b"a"), fed.value(b"b")), (None, None));
-    let answer = transact(&mut fed, |builder| {
-        builder.require(&Condition::absent(b"text")).require(&number);
+    let answer = fed.transact(|it| {
+        it.require(&Condition::absent(b"text")).require(&number);
     });
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Transacted { matched: false, answers: vec![] }));
+    assert_eq!(answer, Answer::Transacted { matched: false, answers: vec![] });
 }
 
 #[test]
 fn what_older_members_could_not_read_names_its_feature_level() {
     let level = |condition: Condition<'_>| {
-        let mut builder = TransactionBuilder::default();
-        builder.require(&Condition::present(b"k")).require(&condition);
-        let transaction = builder.transaction().unwrap();
+        let present = Condition::present(b"k");
+        let transaction = transaction(|it| _ = it.require(&present).require(&condition));
         level_of_command(&encoded(&Command::Transact { session: None, transaction }), 100).unwrap()
     };
     let condition = |sign, operand| Condition { key: b"k", sign, operand };
@@ -186,15 +168,15 @@ fn what_older_members_could_not_read_names_its_feature_level() {
 
 #[test]
 fn the_machine_tells_how_much_an_entry_did() {
-    let mut fed = Fed { time: SECOND, ..Fed::default() };
+    let mut fed = Fed::at(SECOND);
     fed.put(b"k", b"v");
     assert_eq!(fed.machine.steps(), 1);
-    transact(&mut fed, |builder| {
-        builder.require(&Condition::present(b"k"));
-        builder.then_do(&put(b"a", b"")).then_do(&put(b"b", b"")).otherwise_do(&put(b"c", b""));
+    fed.transact(|it| {
+        it.require(&Condition::present(b"k"));
+        it.then_do(&put(b"a", b"")).then_do(&put(b"b", b"")).otherwise_do(&put(b"c", b""));
     });
     assert_eq!(fed.machine.steps(), 5);
-    let id = SessionId { name: b"s", opened_at: LogTime(SECOND) };
+    let id = session("s", 1);
     for (number, key) in [(1, b"x"), (2, b"y"), (3, b"z")] {
         let session = Some(SessionPart { id, number, lowest: number });
         let operation = Operation::PutFor { key, value: b"", lifetime: Lifetime::Session };

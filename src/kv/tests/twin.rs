@@ -2,8 +2,6 @@
 //! everything at each step.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::*;
 use crate::model::Hash128;
@@ -49,12 +47,7 @@ impl Twin {
         self.index += 1;
         self.time = self.time.max(time);
         self.expire();
-        let over = |end: &End| matches!(end, End::Time(at) if *at <= time);
-        let keys: Vec<Vec<u8>> =
-            self.ends.iter().filter(|(_, end)| over(end)).map(|(key, _)| key.clone()).collect();
-        for key in keys {
-            self.remove(&key);
-        }
+        self.remove_ending(|end| matches!(end, End::Time(at) if *at <= time));
     }
 
     fn expire(&mut self) {
@@ -131,12 +124,10 @@ impl Twin {
     ) -> (u64, Vec<u8>) {
         let refused = |refusal| bytes(&Answer::Refused(refusal));
         let id = &part.id;
-        if self.find(id).is_none()
-            && let Err(refusal) = self.may_begin(id, part.number == 1, false)
-        {
-            return (self.index, refused(refusal));
-        }
         if self.find(id).is_none() {
+            if let Err(refusal) = self.may_begin(id, part.number == 1, false) {
+                return (self.index, refused(refusal));
+            }
             self.begin(id, None);
         }
         let (index, time) = (self.index, self.time);
@@ -322,11 +313,12 @@ impl Twin {
 
     /// Deletes the keys that belong to the session of this name.
     fn remove_of(&mut self, name: &[u8]) {
-        let with = |end: &End| matches!(end, End::Session(session) if session == name);
-        let keys: Vec<Vec<u8>> =
-            self.ends.iter().filter(|(_, end)| with(end)).map(|(key, _)| key.clone()).collect();
-        for key in keys {
-            self.remove(&key);
+        self.remove_ending(|end| matches!(end, End::Session(session) if session == name));
+    }
+
+    fn remove_ending(&mut self, is_over: impl Fn(&End) -> bool) {
+        for (key, _) in self.ends.clone().iter().filter(|(_, end)| is_over(end)) {
+            self.remove(key);
         }
     }
 
@@ -591,7 +583,5 @@ fn found(is: Option<&(Vec<u8>, u64, u64)>, told: &mut usize) -> Found<'static> {
 }
 
 fn bytes(answer: &Answer<'_>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    answer.encode(&mut bytes);
-    bytes
+    written(|out| answer.encode(out))
 }
