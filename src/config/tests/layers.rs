@@ -2,7 +2,6 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
 use super::*;
 
@@ -63,7 +62,7 @@ fn a_label_with_punctuation_has_underscores_in_its_variables() {
     let loaded =
         with(&text, &set(&["Node.db-1.x.Role=learner"]), &[("RAFT_NODE_DB_1_X_PORT", "9")]);
     assert_eq!(loaded.config.node("1").unwrap().port, 9);
-    assert_eq!(loaded.config.node("1").unwrap().role, crate::config::Role::Learner);
+    assert_eq!(loaded.config.node("1").unwrap().role, Role::Learner);
 }
 
 #[test]
@@ -97,9 +96,8 @@ fn a_variable_that_names_no_key_is_warned_of() {
         ("RAFT_NODE_A_PROT", "1"),
     ];
     let loaded = with(&three_nodes(""), &Overrides::default(), &variables);
-    let warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     assert_eq!(
-        warnings,
+        warnings_of(&loaded),
         [
             "environment RAFT_CLUSTER_ELECTIONTIMOUT: warning: no key has this name, so it has \
              no effect; did you mean RAFT_CLUSTER_ELECTIONTIMEOUT?",
@@ -158,8 +156,7 @@ fn variables_of_services_are_ignored_with_one_warning_for_each_service() {
     ] {
         let loaded = with(&text, &Overrides::default(), variables);
         assert_eq!(loaded.config, config(&text));
-        let warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
-        assert_eq!(warnings, [expected]);
+        assert_eq!(warnings_of(&loaded), [expected]);
     }
 }
 

@@ -1,12 +1,6 @@
 //! Files that are right.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
 use super::*;
-use crate::config::{
-    Client, Cluster, Role, Snapshot, Storage, StorageClass, SyncPolicy, TlsMode, reference,
-};
 use crate::model::{ClusterId, NodeId};
 
 #[test]

@@ -1,14 +1,16 @@
 //! Files that are wrong, with the exact words for each.
 
-use std::path::Path;
-
 use super::*;
 
-/// One mistake in `[Cluster]` (or wherever `head` leads) gives exactly this text.
+/// A file that begins with `head` has one mistake, in this column of its second line, or of the
+/// first if that is all of `head`.
 #[track_caller]
-fn one(head: &str, expected: &str) {
-    let text = three_nodes(head);
-    assert_eq!(mistakes(&text), format!("{expected}\n1 error; nothing was started"), "{text}");
+fn one(head: &str, column: usize, message: &str) {
+    let number = head.lines().count().min(2);
+    let line = head.lines().nth(number - 1).unwrap();
+    let place = format!("raft.ini:{number}:{column}");
+    let expected = format!("{place}: error: {message}\n    {number} | {line}");
+    assert_eq!(mistakes(&three_nodes(head)), format!("{expected}\n1 error; nothing was started"));
 }
 
 /// Replacing `from` by `to` in a file of three nodes gives exactly these findings.
@@ -111,22 +113,20 @@ fn values_say_what_is_allowed() {
         ("NodeCount = 5", 13, "NodeCount = 5: must be 3, as [Nodes] lists"),
     ];
     for (line, column, message) in cases {
-        let expected = format!("raft.ini:2:{column}: error: {message}\n    2 | {line}");
-        one(&format!("[Cluster]\n{line}"), &expected);
+        one(&format!("[Cluster]\n{line}"), column, message);
     }
     one(
         "[Storage]\nSegmentSize = 17000000",
-        "raft.ini:2:15: error: SegmentSize = 17000000: must be a size of 16MiB..1GiB, a multiple \
-         of 4KiB, such as 64MiB; a bare number is bytes\n    2 | SegmentSize = 17000000",
+        15,
+        "SegmentSize = 17000000: must be a size of 16MiB..1GiB, a multiple of 4KiB, such as \
+         64MiB; a bare number is bytes",
     );
-    one(
-        "[Snapshot]\nLogRatio = 0",
-        "raft.ini:2:12: error: LogRatio = 0: must be 1..1000\n    2 | LogRatio = 0",
-    );
+    one("[Snapshot]\nLogRatio = 0", 12, "LogRatio = 0: must be 1..1000");
     one(
         "[Client]\nMaxValueSize = 5MiB",
-        "raft.ini:2:16: error: MaxValueSize = 5MiB: must be a size of 1KiB..4MiB, such as 64MiB; \
-         a bare number is bytes\n    2 | MaxValueSize = 5MiB",
+        16,
+        "MaxValueSize = 5MiB: must be a size of 1KiB..4MiB, such as 64MiB; a bare number is \
+         bytes",
     );
 }
 
@@ -135,9 +135,7 @@ fn values_say_what_is_allowed() {
 fn start(text: &str, node: Option<&str>, used: &[&str]) -> Result<String, String> {
     let holds_data = |path: &Path| used.iter().any(|used| path == Path::new(used));
     let started = load(text).and_then(|loaded| loaded.check_start(node, false, holds_data));
-    let loaded = started.map_err(|mistakes| mistakes.to_string())?;
-    let lines: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
-    Ok(lines.join("\n"))
+    Ok(warnings_of(&started.map_err(|mistakes| mistakes.to_string())?).join("\n"))
 }
 
 #[test]
@@ -241,23 +239,26 @@ fn every_key_says_what_to_do_about_quotation_marks() {
 fn values_that_do_not_fit_each_other_are_mistakes() {
     one(
         "[Cluster]\nElectionTimeout = 100\nHeartbeatInterval = 50",
-        "raft.ini:2:19: error: ElectionTimeout = 100ms with HeartbeatInterval = 50ms: must be at \
-         least 3 heartbeats, 150ms\n    2 | ElectionTimeout = 100",
+        19,
+        "ElectionTimeout = 100ms with HeartbeatInterval = 50ms: must be at least 3 heartbeats, \
+         150ms",
     );
     one(
         "[Cluster]\nLeaseReads = yes\nCheckQuorum = no",
-        "raft.ini:2:14: error: LeaseReads = True: needs CheckQuorum = True; without it, a leader \
-         that is cut off keeps its lease for ever\n    2 | LeaseReads = yes",
+        14,
+        "LeaseReads = True: needs CheckQuorum = True; without it, a leader that is cut off \
+         keeps its lease for ever",
     );
     one(
         "[Cluster]\nMaxBatchBytes = 60MiB",
-        "raft.ini:2:17: error: SegmentSize = 64MiB with MaxBatchBytes = 60MiB: must be at least \
-         69MiB, a batch and 9MiB\n    2 | MaxBatchBytes = 60MiB",
+        17,
+        "SegmentSize = 64MiB with MaxBatchBytes = 60MiB: must be at least 69MiB, a batch and \
+         9MiB",
     );
     one(
         "[Cluster]\nMaxUnpersistedBytes = 8MiB\nMaxBatchBytes = 16MiB",
-        "raft.ini:2:23: error: MaxUnpersistedBytes = 8MiB: must be at least MaxBatchBytes = \
-         16MiB\n    2 | MaxUnpersistedBytes = 8MiB",
+        23,
+        "MaxUnpersistedBytes = 8MiB: must be at least MaxBatchBytes = 16MiB",
     );
 }
 
@@ -265,13 +266,15 @@ fn values_that_do_not_fit_each_other_are_mistakes() {
 fn the_gate_listens_at_an_ip_address_with_a_port_or_nowhere() {
     one(
         "[Gate]\nRedis = localhost:6379",
-        "raft.ini:2:9: error: Redis = localhost:6379: must be an IP address with a port, such as \
-         127.0.0.1:6379 or [::1]:6379, or off\n    2 | Redis = localhost:6379",
+        9,
+        "Redis = localhost:6379: must be an IP address with a port, such as 127.0.0.1:6379 or \
+         [::1]:6379, or off",
     );
     one(
         "[Gate]\nEtcdUrls = 10.0.0.1:2379",
-        "raft.ini:2:12: error: EtcdUrls = 10.0.0.1:2379: must be URLs with commas between them, such \
-         as http://10.0.0.1:2379,http://10.0.0.2:2379\n    2 | EtcdUrls = 10.0.0.1:2379",
+        12,
+        "EtcdUrls = 10.0.0.1:2379: must be URLs with commas between them, such as \
+         http://10.0.0.1:2379,http://10.0.0.2:2379",
     );
 }
 
@@ -279,27 +282,26 @@ fn the_gate_listens_at_an_ip_address_with_a_port_or_nowhere() {
 fn names_that_are_not_known_find_the_one_that_was_meant() {
     one(
         "[Cluster]\nHeartBeatIntervall = 5",
-        "raft.ini:2:1: error: unknown key \"HeartBeatIntervall\" in [Cluster]; did you mean \
-         \"HeartbeatInterval\"?\n    2 | HeartBeatIntervall = 5",
+        1,
+        "unknown key \"HeartBeatIntervall\" in [Cluster]; did you mean \"HeartbeatInterval\"?",
     );
     one(
         "[Cluster]\nsegmentsize = 64MiB",
-        "raft.ini:2:1: error: unknown key \"segmentsize\" in [Cluster]; it belongs in [Storage]\n    \
-         2 | segmentsize = 64MiB",
+        1,
+        "unknown key \"segmentsize\" in [Cluster]; it belongs in [Storage]",
     );
     one(
         "[Snapshot]\nColour = red",
-        "raft.ini:2:1: error: unknown key \"Colour\" in [Snapshot]; known are MinLogSize, \
-         LogRatio, KeepEntries, MaxLagSize, MaxAge\n    2 | Colour = red",
+        1,
+        "unknown key \"Colour\" in [Snapshot]; known are MinLogSize, LogRatio, KeepEntries, \
+         MaxLagSize, MaxAge",
     );
-    one(
-        "[cluster]",
-        "raft.ini:1:1: error: unknown section [cluster]; did you mean [Cluster]?\n    1 | [cluster]",
-    );
+    one("[cluster]", 1, "unknown section [cluster]; did you mean [Cluster]?");
     one(
         "[Logging]",
-        "raft.ini:1:1: error: unknown section [Logging]; known are [Cluster], [Storage], \
-         [Snapshot], [Client], [Tls], [Gate], [Nodes] and [Node.X]\n    1 | [Logging]",
+        1,
+        "unknown section [Logging]; known are [Cluster], [Storage], [Snapshot], [Client], \
+         [Tls], [Gate], [Nodes] and [Node.X]",
     );
 }
 

@@ -5,7 +5,10 @@ mod layers;
 mod loading;
 mod mistakes;
 
-use super::{Config, Diagnostics, Loaded, Overrides, parse};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::*;
 
 /// The file of the small Python project from which this one grew.
 const ORIGINAL: &str = include_str!("original.ini");
@@ -33,9 +36,11 @@ fn mistakes(text: &str) -> String {
 
 /// The text of the warnings of a file without mistakes.
 fn warnings(text: &str) -> String {
-    let loaded = load(text).unwrap_or_else(|mistakes| panic!("{mistakes}"));
-    let lines: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
-    lines.join("\n")
+    warnings_of(&load(text).unwrap_or_else(|mistakes| panic!("{mistakes}"))).join("\n")
+}
+
+fn warnings_of(loaded: &Loaded) -> Vec<String> {
+    loaded.warnings.iter().map(ToString::to_string).collect()
 }
 
 /// A file of three nodes, with `head` above it.

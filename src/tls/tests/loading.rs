@@ -6,8 +6,6 @@ use std::os::unix::fs::PermissionsExt;
 use super::*;
 use crate::tls::files::{certificates, revocation_lists};
 
-const ONE: &str = "node-1.raft.raft.internal";
-
 /// Loads the files after `spoil` has changed something, and returns the error.
 fn error(spoil: impl FnOnce(&Path, &Authority)) -> String {
     let (directory, authority) = (TempDir::new().unwrap(), Authority::new("CA"));

@@ -16,10 +16,18 @@ use self::certificates::{Authority, Issued, write};
 use super::*;
 use crate::model::NodeId;
 
+const ONE: &str = "node-1.raft.raft.internal";
+const TWO: &str = "node-2.raft.raft.internal";
+
 /// The credentials of a side that trusts `authority` and identifies itself with `issued`.
 fn credentials(authority: &Authority, issued: Option<&Issued>) -> Credentials {
     let directory = TempDir::new().unwrap();
     Credentials::load(&files(directory.path(), authority, issued)).unwrap()
+}
+
+/// The credentials of nodes 1 and 2, whose certificates have these serial numbers, too.
+fn two_nodes(authority: &Authority) -> [Credentials; 2] {
+    [(ONE, 1), (TWO, 2)].map(|(name, id)| credentials(authority, Some(&authority.issue(name, id))))
 }
 
 fn files(directory: &Path, authority: &Authority, issued: Option<&Issued>) -> Files {
@@ -51,6 +59,11 @@ struct Pipe {
 impl Pipe {
     fn new(most: usize) -> Pipe {
         Pipe { bytes: VecDeque::new(), most, is_closed: false, is_full: false }
+    }
+
+    /// A pipe that ends after these bytes.
+    fn closed(most: usize, bytes: &[u8]) -> Pipe {
+        Pipe { bytes: bytes.to_vec().into(), is_closed: true, ..Pipe::new(most) }
     }
 }
 

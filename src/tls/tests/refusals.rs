@@ -8,9 +8,6 @@ use rustls::pki_types::pem::PemObject;
 use super::certificates::{DAY, self_signed};
 use super::*;
 
-const ONE: &str = "node-1.raft.raft.internal";
-const TWO: &str = "node-2.raft.raft.internal";
-
 /// Node 1 calls node 2. Returns what each side says about it.
 fn call(one: &Credentials, two: &Credentials) -> [Option<Failure>; 2] {
     let mut caller = Side::new(one.call(&expected(2)), b"hello");
@@ -39,12 +36,19 @@ fn stranger(authority: &Authority, issuer: &Authority, issued: &Issued) -> Crede
     Credentials::load(&files).unwrap()
 }
 
+/// Loads credentials with a list that revokes the certificate with this serial number.
+fn revoking(authority: &Authority, own: Option<&Issued>, serial: u64) -> Credentials {
+    let directory = TempDir::new().unwrap();
+    let files = files(directory.path(), authority, own);
+    write(files.revoked.as_ref().unwrap(), &authority.revoke(&[serial]));
+    Credentials::load(&files).unwrap()
+}
+
 #[test]
 fn an_expired_certificate_is_refused_by_either_side() {
     let authority = Authority::new("CA");
     let expired = |name| authority.issue_until(name, 7, SystemTime::now() - 3 * DAY);
-    let [one, two] =
-        [ONE, TWO].map(|name| credentials(&authority, Some(&authority.issue(name, 1))));
+    let [one, two] = two_nodes(&authority);
     let [old_one, old_two] = [ONE, TWO].map(|name| credentials(&authority, Some(&expired(name))));
     assert!(old_one.certificate().unwrap().has_ended(SystemTime::now()));
     let [caller, called] = call(&one, &old_two);
@@ -56,8 +60,7 @@ fn an_expired_certificate_is_refused_by_either_side() {
 #[test]
 fn a_certificate_of_another_ca_is_refused_by_either_side() {
     let (authority, other) = (Authority::new("CA"), Authority::new("other CA"));
-    let [one, two] =
-        [ONE, TWO].map(|name| credentials(&authority, Some(&authority.issue(name, 1))));
+    let [one, two] = two_nodes(&authority);
     let [stranger_one, stranger_two] =
         [ONE, TWO].map(|name| stranger(&authority, &other, &other.issue(name, 1)));
     let [caller, called] = call(&one, &stranger_two);
@@ -70,12 +73,7 @@ fn a_certificate_of_another_ca_is_refused_by_either_side() {
 fn a_revoked_certificate_is_refused_by_either_side() {
     let authority = Authority::new("CA");
     let [one, two] = [(ONE, 1), (TWO, 2)].map(|(name, serial)| authority.issue(name, serial));
-    let knowing = |own: &Issued, revoked: u64| {
-        let directory = TempDir::new().unwrap();
-        let files = files(directory.path(), &authority, Some(own));
-        write(files.revoked.as_ref().unwrap(), &authority.revoke(&[revoked]));
-        Credentials::load(&files).unwrap()
-    };
+    let knowing = |own, revoked| revoking(&authority, Some(own), revoked);
     let [caller, called] = call(&knowing(&one, 2), &credentials(&authority, Some(&two)));
     assert_refused(&caller, "was revoked", &called, "was revoked");
     let [caller, called] = call(&credentials(&authority, Some(&one)), &knowing(&two, 1));
@@ -90,11 +88,8 @@ fn a_session_is_verified_again_with_other_credentials() {
     let mut called = Side::new(old.accept(), b"");
     let errors = run(&mut Side::new(caller.call(&expected(2)), b""), &mut called, usize::MAX);
     assert_eq!((errors, old.verify_again(&called.session)), ([None, None], Ok(())));
-    let directory = TempDir::new().unwrap();
-    let files = files(directory.path(), &authority, Some(&two));
     for (revoked, is_accepted) in [(3, true), (1, false)] {
-        write(files.revoked.as_ref().unwrap(), &authority.revoke(&[revoked]));
-        let new = Credentials::load(&files).unwrap();
+        let new = revoking(&authority, Some(&two), revoked);
         assert_eq!(new.verify_again(&called.session).is_ok(), is_accepted);
     }
     let other = Authority::new("other CA");
@@ -107,12 +102,8 @@ fn a_certificate_can_be_withdrawn_also_after_it_has_expired() {
     let authority = Authority::new("CA");
     let expired = authority.issue_until(ONE, 7, SystemTime::now() - 3 * DAY).certificate;
     let certificates = [CertificateDer::from_pem_slice(expired.as_bytes()).unwrap()];
-    let directory = TempDir::new().unwrap();
-    let files = files(directory.path(), &authority, None);
     for (revoked, is_accepted) in [(3, true), (7, false)] {
-        write(files.revoked.as_ref().unwrap(), &authority.revoke(&[revoked]));
-        let present = Credentials::load(&files).unwrap();
-        assert_eq!(present.verify(&certificates).is_ok(), is_accepted);
+        assert_eq!(revoking(&authority, None, revoked).verify(&certificates).is_ok(), is_accepted);
     }
     let without_this_ca = credentials(&Authority::new("other CA"), None);
     assert!(without_this_ca.verify(&certificates).is_err());

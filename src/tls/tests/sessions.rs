@@ -7,17 +7,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn two_nodes() -> [Credentials; 2] {
-    let authority = Authority::new("CA");
-    [1, 2].map(|id| {
-        let issued = authority.issue(&format!("node-{id}.raft.raft.internal"), id);
-        credentials(&authority, Some(&issued))
-    })
-}
-
 #[test]
 fn both_sides_learn_who_the_other_is_and_read_what_it_sends() {
-    let [one, two] = two_nodes();
+    let [one, two] = two_nodes(&Authority::new("CA"));
     let (question, answer) = (vec![1; 100_000], vec![2; 300_000]);
     for most in [1, 7, 1000, usize::MAX] {
         let mut caller = Side::new(one.call(&expected(2)), &question);
@@ -35,7 +27,7 @@ fn both_sides_learn_who_the_other_is_and_read_what_it_sends() {
 #[test]
 fn a_stream_over_a_blocking_socket_works_alike() {
     crate::deadline::start();
-    let [one, two] = two_nodes();
+    let [one, two] = two_nodes(&Authority::new("CA"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let server = thread::spawn(move || {
@@ -58,7 +50,7 @@ fn a_stream_over_a_blocking_socket_works_alike() {
 #[test]
 fn a_client_may_have_no_certificate() {
     let authority = Authority::new("CA");
-    let node = authority.issue("node-1.raft.raft.internal", 1);
+    let node = authority.issue(ONE, 1);
     let (node, client) = (credentials(&authority, Some(&node)), credentials(&authority, None));
     let any_node = Expected::new(None, None).unwrap();
     let mut caller = Side::new(client.call(&any_node), b"hello");
@@ -69,26 +61,20 @@ fn a_client_may_have_no_certificate() {
 
 #[test]
 fn a_plain_peer_is_recognised() {
-    let [one, two] = two_nodes();
+    let [one, two] = two_nodes(&Authority::new("CA"));
     // A node without TLS closes the connection, or sends a message of its own protocol.
     for bytes in [&b""[..], b"\xf7RAFTPA\n"] {
         let mut session = one.call(&expected(2));
-        let mut source = Pipe::new(100);
-        source.bytes.extend(bytes);
-        source.is_closed = true;
-        let error = session.read(&mut source, &mut [0; 10]).unwrap_err();
+        let error = session.read(&mut Pipe::closed(100, bytes), &mut [0; 10]).unwrap_err();
         assert_eq!(Failure::of(&error), Some(&Failure::NoTls));
     }
-    let mut session = two.accept();
-    let mut source = Pipe::new(100);
-    source.is_closed = true;
-    let error = session.read(&mut source, &mut [0; 10]).unwrap_err();
+    let error = two.accept().read(&mut Pipe::closed(100, b""), &mut [0; 10]).unwrap_err();
     assert_eq!(Failure::of(&error), Some(&Failure::Closed));
 }
 
 #[test]
 fn a_session_is_resumed_and_the_other_side_is_still_known() {
-    let [one, two] = two_nodes();
+    let [one, two] = two_nodes(&Authority::new("CA"));
     for is_resumed in [false, true] {
         let mut caller = Side::new(one.call(&expected(2)), b"question");
         let mut called = Side::new(two.accept(), b"answer");
@@ -129,7 +115,7 @@ proptest! {
     ) {
         static NODES: std::sync::OnceLock<([Credentials; 2], Vec<u8>)> = std::sync::OnceLock::new();
         let ([_, two], hello) = NODES.get_or_init(|| {
-            let nodes = two_nodes();
+            let nodes = two_nodes(&Authority::new("CA"));
             let hello = recorded(&nodes[0], &nodes[1]);
             (nodes, hello)
         });
@@ -140,9 +126,7 @@ proptest! {
         }
         stream.truncate(cut);
         stream.extend(&bytes);
-        let mut source = Pipe::new(most);
-        source.bytes.extend(&stream);
-        source.is_closed = true;
+        let mut source = Pipe::closed(most, &stream);
         let mut session = two.accept();
         let error = session.read(&mut source, &mut [0; 100]).unwrap_err();
         prop_assert!(Failure::of(&error).is_some(), "{error}");
@@ -153,7 +137,7 @@ proptest! {
 
 #[test]
 fn a_peer_that_never_completes_the_handshake_costs_no_more_than_one_message() {
-    let [_, two] = two_nodes();
+    let [_, two] = two_nodes(&Authority::new("CA"));
     let mut session = two.accept();
     // The longest message of a handshake, and then records that only go on with it.
     let mut source = Pipe::new(usize::MAX);
@@ -173,7 +157,7 @@ fn a_peer_that_never_completes_the_handshake_costs_no_more_than_one_message() {
 
 #[test]
 fn records_without_data_keep_no_reader_busy() {
-    let [one, two] = two_nodes();
+    let [one, two] = two_nodes(&Authority::new("CA"));
     for (allowed, is_too_much) in [(50_000, false), (5000, true)] {
         let mut caller = Side::new(one.call(&expected(2)), b"");
         caller.session.allow_empty_bytes(allowed);
@@ -188,7 +172,7 @@ fn records_without_data_keep_no_reader_busy() {
 #[test]
 fn a_stream_reads_although_the_socket_takes_no_more() {
     crate::deadline::start();
-    let [one, two] = two_nodes();
+    let [one, two] = two_nodes(&Authority::new("CA"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let accepted = listener.accept().unwrap().0;

@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime};
 use super::certificates::DAY;
 use super::*;
 
-const ONE: &str = "node-1.raft.raft.internal";
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]

@@ -1,10 +1,7 @@
 //! Bytes that were cut off, changed or made up. The result must always be a clear error, never a
 //! panic.
 
-use proptest::prelude::*;
-
-use super::samples::{answers, encode_again, encoded, frame_by_hand, frames, hellos, read_one};
-use crate::wire::*;
+use super::*;
 
 const TRAFFICS: [Traffic; 4] =
     [Traffic::Nothing, Traffic::Peers, Traffic::Requests, Traffic::Replies];
@@ -13,8 +10,7 @@ const TRAFFICS: [Traffic; 4] =
 fn every_cut_of_the_stream_waits_for_the_rest_and_is_an_error_at_the_end() {
     for (name, traffic, bytes, _) in frames() {
         for length in 1..bytes.len() {
-            let mut reader = FrameReader::after_handshake(traffic);
-            reader.fill(&mut &bytes[..length], usize::MAX).unwrap();
+            let mut reader = filled(FrameReader::after_handshake(traffic), &bytes[..length]);
             assert_eq!(reader.frame(), Ok(None), "{name} cut at {length}");
             assert!(matches!(reader.at_end(), Err(WireError::Cut { .. })), "{name}");
         }
@@ -65,12 +61,19 @@ fn bytes_after_the_last_field_are_refused() {
     }
 }
 
+/// The bytes with each of their bits flipped in turn, and the number of that bit.
+fn flipped(bytes: &[u8]) -> impl Iterator<Item = (usize, Vec<u8>)> {
+    (0..bytes.len() * 8).map(|bit| {
+        let mut damaged = bytes.to_vec();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        (bit, damaged)
+    })
+}
+
 #[test]
 fn every_flipped_bit_of_a_frame_is_noticed() {
     for (name, traffic, bytes, _) in frames() {
-        for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
+        for (bit, mut damaged) in flipped(&bytes) {
             if bit < 32 {
                 // A length that has grown must not silently include what follows.
                 damaged.resize(bytes.len() + 70_000, 0);
@@ -85,17 +88,12 @@ fn every_flipped_bit_of_a_frame_is_noticed() {
 fn every_flipped_bit_and_every_cut_of_a_hello_is_noticed() {
     for (name, hello) in hellos() {
         let bytes = encoded(|out| hello.encode(out));
-        for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
+        for (bit, mut damaged) in flipped(&bytes) {
             damaged.resize(MAX_HELLO_BYTES, 0);
-            let mut reader = FrameReader::accepting();
-            reader.fill(&mut &damaged[..], usize::MAX).unwrap();
-            assert!(reader.hello().is_err(), "{name}, bit {bit}");
+            assert!(read_hello(&damaged).is_err(), "{name}, bit {bit}");
         }
         for length in 1..bytes.len() {
-            let mut reader = FrameReader::accepting();
-            reader.fill(&mut &bytes[..length], usize::MAX).unwrap();
+            let mut reader = filled(FrameReader::accepting(), &bytes[..length]);
             assert_eq!(reader.hello(), Ok(None), "{name} cut at {length}");
             assert!(matches!(reader.at_end(), Err(WireError::Cut { .. })));
         }
@@ -106,13 +104,9 @@ fn every_flipped_bit_and_every_cut_of_a_hello_is_noticed() {
 fn every_flipped_bit_of_an_answer_is_noticed() {
     for (name, answer) in answers() {
         let bytes = encoded(|out| answer.encode(out));
-        for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
+        for (bit, mut damaged) in flipped(&bytes) {
             damaged.resize(MAX_HELLO_BYTES, 0);
-            let mut reader = FrameReader::calling(Purpose::Client);
-            reader.fill(&mut &damaged[..], usize::MAX).unwrap();
-            assert!(reader.answer().is_err(), "{name}, bit {bit}");
+            assert!(read_answer(Purpose::Client, &damaged).is_err(), "{name}, bit {bit}");
         }
     }
 }
@@ -135,10 +129,8 @@ fn members_and_bootstraps_whose_texts_hold_control_characters_are_refused() {
         let (text, entry_at) = match incoming {
             Incoming::Founding(_) => (&b"raft"[..], Some(0)),
             Incoming::FoundingReply(BootstrapReply::Prefers(_)) => (&b"raft"[..], Some(1)),
-            Incoming::Request(Request { body: RequestBody::ChangeMembers { .. }, .. }) => {
-                (&b"10.0.0.1:3111"[..], None)
-            }
-            Incoming::Reply(Reply { body: ReplyBody::Status(_), .. }) => {
+            Incoming::Request(Request { body: RequestBody::ChangeMembers { .. }, .. })
+            | Incoming::Reply(Reply { body: ReplyBody::Status(_), .. }) => {
                 (&b"10.0.0.1:3111"[..], None)
             }
             _ => continue,
@@ -161,11 +153,9 @@ proptest! {
         for traffic in TRAFFICS {
             let _ = read_one(traffic, &bytes);
         }
-        let mut reader = FrameReader::accepting();
-        reader.fill(&mut &bytes[..], usize::MAX).unwrap();
+        let mut reader = filled(FrameReader::accepting(), &bytes);
         let _ = (reader.hello(), reader.at_end());
-        let mut reader = FrameReader::calling(Purpose::Client);
-        reader.fill(&mut &bytes[..], usize::MAX).unwrap();
+        let mut reader = filled(FrameReader::calling(Purpose::Client), &bytes);
         let _ = (reader.answer(), reader.at_end());
     }
 

@@ -1,21 +1,7 @@
 //! The handshake: what is accepted, how other protocols are recognised, and what a newer version
 //! may add.
 
-use super::samples::{answers, encoded, hellos, member, node, party};
-use crate::model::{Boot, Epoch, Index};
-use crate::wire::*;
-
-fn read_hello(stream: &[u8]) -> Result<Option<Hello>, WireError> {
-    let mut reader = FrameReader::accepting();
-    reader.fill(&mut &stream[..], usize::MAX).unwrap();
-    reader.hello()
-}
-
-fn read_answer(stream: &[u8]) -> Result<Option<HelloAnswer>, WireError> {
-    let mut reader = FrameReader::calling(Purpose::Peer);
-    reader.fill(&mut &stream[..], usize::MAX).unwrap();
-    reader.answer()
-}
+use super::*;
 
 /// Gives a changed hello or answer the right length and checksum, as docs/wire-protocol.md defines
 /// them.
@@ -43,15 +29,14 @@ fn other_protocols_are_recognised_by_their_first_bytes() {
         let error = read_hello(stream).unwrap_err();
         assert!(matches!(error, WireError::Foreign(_)), "{error:?}");
         assert!(error.to_string().contains(what), "{error}");
-        assert!(matches!(read_answer(stream), Err(WireError::Foreign(_))));
+        assert!(matches!(read_answer(Purpose::Peer, stream), Err(WireError::Foreign(_))));
     }
 }
 
 #[test]
 fn another_protocol_that_sends_little_is_recognised_at_its_end() {
     for (stream, what) in [(&b"GE"[..], "sends text"), (b"\r\n", "sends text"), (b"\0", "bytes")] {
-        let mut reader = FrameReader::accepting();
-        reader.fill(&mut &stream[..], usize::MAX).unwrap();
+        let mut reader = filled(FrameReader::accepting(), &stream);
         assert_eq!(reader.hello(), Ok(None));
         let error = reader.at_end().unwrap_err().to_string();
         assert!(error.contains(what), "{error}");
@@ -73,7 +58,7 @@ fn two_sides_that_both_send_a_hello_or_an_answer_are_told_so() {
     let hello = encoded(|out| hellos()[0].1.encode(out));
     let answer = encoded(|out| answers()[0].1.encode(out));
     assert_eq!(
-        read_answer(&hello).unwrap_err().to_string(),
+        read_answer(Purpose::Peer, &hello).unwrap_err().to_string(),
         "received a hello instead of an answer to the hello"
     );
     assert_eq!(
@@ -94,7 +79,7 @@ fn fields_that_a_newer_version_adds_at_the_end_are_skipped() {
     let mut bytes = encoded(|out| answer.encode(out)).to_vec();
     bytes.extend([0, 1, 1, 0, 0xff]);
     seal_by_hand(&mut bytes);
-    assert_eq!(read_answer(&bytes), Ok(Some(answer)));
+    assert_eq!(read_answer(Purpose::Peer, &bytes), Ok(Some(answer)));
 }
 
 #[test]
@@ -102,13 +87,11 @@ fn nodes_tell_each_other_how_much_memory_they_may_take() {
     let (_, hello) = hellos().remove(0);
     let (_, answer) = answers().remove(1);
     for limit in [None, Some(5 << 30)] {
-        let mut reader = FrameReader::accepting();
         let bytes = encoded(|out| hello.encode_with(limit, out));
-        reader.fill(&mut &bytes[..], usize::MAX).unwrap();
+        let mut reader = filled(FrameReader::accepting(), &bytes);
         assert_eq!((reader.hello(), reader.max_memory()), (Ok(Some(hello.clone())), limit));
-        let mut reader = FrameReader::calling(Purpose::Peer);
         let bytes = encoded(|out| answer.encode_with(limit, out));
-        reader.fill(&mut &bytes[..], usize::MAX).unwrap();
+        let mut reader = filled(FrameReader::calling(Purpose::Peer), &bytes);
         assert_eq!((reader.answer(), reader.max_memory()), (Ok(Some(answer.clone())), limit));
     }
 }
@@ -137,8 +120,7 @@ fn a_purpose_and_a_refusal_of_a_newer_version_can_still_be_read() {
     hello.purpose = Purpose::Unknown(77);
     hello.party.protocol = VersionRange { lowest: 5, highest: 6 };
     let bytes = encoded(|out| hello.encode(out));
-    let mut reader = FrameReader::accepting();
-    reader.fill(&mut &bytes[..], usize::MAX).unwrap();
+    let mut reader = filled(FrameReader::accepting(), &bytes);
     assert_eq!(reader.hello(), Ok(Some(hello.clone())));
     assert_eq!(reader.traffic(), Traffic::Nothing);
     assert_eq!(PROTOCOL.common(hello.party.protocol), None);
@@ -147,7 +129,7 @@ fn a_purpose_and_a_refusal_of_a_newer_version_can_still_be_read() {
     let (code, text) = (HelloRefusal(999), "because".to_owned());
     answer.verdict = HelloVerdict::Refused { code, index: Index(0), text };
     let bytes = encoded(|out| answer.encode(out));
-    assert_eq!(read_answer(&bytes), Ok(Some(answer)));
+    assert_eq!(read_answer(Purpose::Peer, &bytes), Ok(Some(answer)));
     assert_eq!((code.name(), code.is_guard()), (None, false));
 }
 
@@ -203,7 +185,7 @@ fn the_longest_hello_fits_into_its_bound() {
     answer.party.address = "a".repeat(255);
     let text = "t".repeat(MAX_TEXT_BYTES);
     answer.verdict = HelloVerdict::Refused { code: HelloRefusal::WIPED, index: Index(1), text };
-    assert_eq!(read_answer(&encoded(|out| answer.encode(out))), Ok(Some(answer)));
+    assert_eq!(read_answer(Purpose::Peer, &encoded(|out| answer.encode(out))), Ok(Some(answer)));
 }
 
 #[test]
@@ -212,7 +194,7 @@ fn a_text_that_is_too_long_is_cut_between_characters() {
     let text = format!("x{}", "\u{e4}".repeat(2_000));
     let code = HelloRefusal::WIPED;
     answer.verdict = HelloVerdict::Refused { code, index: Index(1), text: text.clone() };
-    let read = read_answer(&encoded(|out| answer.encode(out))).unwrap().unwrap();
+    let read = read_answer(Purpose::Peer, &encoded(|out| answer.encode(out))).unwrap().unwrap();
     let HelloVerdict::Refused { text: read, .. } = read.verdict else { panic!("accepted") };
     assert_eq!(read.len(), MAX_TEXT_BYTES - 1);
     assert!(text.starts_with(&read));

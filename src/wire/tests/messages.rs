@@ -1,18 +1,6 @@
 //! Rules between the fields of messages, and how entries are split into frames.
 
-use std::time::Duration;
-
-use bytes::{Bytes, BytesMut};
-use proptest::prelude::*;
-
-use super::samples::{
-    batch, bootstrap_entry, encoded, frame_by_hand, log_id, message_bytes, read_one, status,
-};
-use crate::model::{
-    Append, AppendReply, BatchBuilder, Body, BootstrapEntry, EntryHeader, EntryKind, Index, LogId,
-    LogTime, MAX_ENTRY_BYTES, Round, Term,
-};
-use crate::wire::*;
+use super::*;
 
 fn refusal(term: u64, body: &Body) -> String {
     let bytes = message_bytes(Term(term), body);
@@ -78,8 +66,7 @@ fn a_few_entries_do_not_keep_their_receive_buffer_in_memory() {
     for (count, is_shared) in [(1, false), (2000, true)] {
         let ids: Vec<(u64, u64)> = (0..count).map(|number| (6, 811 + number)).collect();
         let bytes = message_bytes(Term(7), &append(log_id(6, 810), &ids));
-        let mut reader = FrameReader::after_handshake(Traffic::Peers);
-        reader.fill(&mut &bytes[..], usize::MAX).unwrap();
+        let mut reader = filled(FrameReader::after_handshake(Traffic::Peers), &bytes);
         let frame = reader.frame().unwrap().unwrap();
         let places = [(); 2].map(|()| match frame.decode().unwrap() {
             Incoming::Message { body: Body::Append(Append { batch: Some(batch), .. }), .. } => {

@@ -8,3 +8,12 @@ mod page;
 mod round_trip;
 mod samples;
 mod stream;
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use proptest::prelude::*;
+
+use self::samples::*;
+use super::*;
+use crate::model::*;

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
-use super::samples::{answers, batch, encoded, frames, hellos};
-use crate::wire::*;
+use super::*;
 
 const PAGE: &str = include_str!("../../../docs/wire-protocol.md");
 const VECTORS: &str = include_str!("../../../tests/wire-vectors.md");
@@ -129,6 +126,6 @@ fn the_figures_of_the_page_are_those_of_the_code() {
     assert_eq!((MAX_TEXT_BYTES, MAX_HELLO_BYTES, MAX_BULK_FRAME_BYTES), (1_024, 8_192, 65_536));
     assert_eq!(MAX_COUNTER, 1 << 62);
     assert_eq!((PROTOCOL.lowest, PROTOCOL.highest), (1, 1));
-    assert_eq!(crate::model::MAX_ENTRY_BYTES, 8_388_608);
-    assert_eq!(crate::model::MAX_MEMBERS, 64);
+    assert_eq!(MAX_ENTRY_BYTES, 8_388_608);
+    assert_eq!(MAX_MEMBERS, 64);
 }

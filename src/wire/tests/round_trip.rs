@@ -1,20 +1,6 @@
 //! Everything that is written can be read back unchanged.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use proptest::prelude::*;
-
-use super::samples::{
-    answers, batch, bootstrap_entry, bootstrap_replies, encode_again, encoded, frames, hellos,
-    log_id, read_one, status,
-};
-use crate::model::{
-    Append, AppendReply, Body, Boot, Chunk, ChunkReply, ClusterId, Epoch, Incarnation, Index,
-    LogId, LogTime, Member, NodeId, PeerMatch, ReadQuestion, Receipt, Round, SnapshotId,
-    StartNumber, Term,
-};
-use crate::wire::*;
+use super::*;
 
 #[test]
 fn every_sort_of_frame_reads_back_as_it_was_written() {
@@ -22,14 +8,11 @@ fn every_sort_of_frame_reads_back_as_it_was_written() {
         assert_eq!(read_one(traffic, &bytes), Ok(Some(incoming)), "{name}");
     }
     for (name, hello) in hellos() {
-        let mut reader = FrameReader::accepting();
-        reader.fill(&mut &encoded(|out| hello.encode(out))[..], usize::MAX).unwrap();
-        assert_eq!(reader.hello(), Ok(Some(hello)), "{name}");
+        assert_eq!(read_hello(&encoded(|out| hello.encode(out))), Ok(Some(hello)), "{name}");
     }
     for (name, answer) in answers() {
-        let mut reader = FrameReader::calling(answer.purpose);
-        reader.fill(&mut &encoded(|out| answer.encode(out))[..], usize::MAX).unwrap();
-        assert_eq!(reader.answer(), Ok(Some(answer)), "{name}");
+        let bytes = encoded(|out| answer.encode(out));
+        assert_eq!(read_answer(answer.purpose, &bytes), Ok(Some(answer)), "{name}");
     }
 }
 
@@ -198,10 +181,7 @@ fn request() -> impl Strategy<Value = Request> {
         Just(RequestBody::Snapshots),
         (prop::collection::vec(id(), 0..=128), prop::option::of(id()))
             .prop_map(|(behind, until)| RequestBody::Log(LogQuestion { behind, until })),
-        index().prop_map(|expected| RequestBody::ChangeMembers {
-            expected,
-            members: super::samples::members()
-        }),
+        index().prop_map(|expected| RequestBody::ChangeMembers { expected, members: members() }),
         (any::<u32>(), term_and_id()).prop_flat_map(|(offset, (_, last))| snapshot(
             last,
             u64::from(offset) + 1
@@ -264,8 +244,6 @@ fn reply() -> impl Strategy<Value = Reply> {
             })
         ),
         index().prop_map(|index| ReplyBody::Members { index }),
-        prop::collection::vec(kept_snapshot(), 0..=64).prop_map(ReplyBody::Snapshots),
-        opaque().prop_map(ReplyBody::Piece),
         prop::collection::vec(kept_snapshot(), 0..=64).prop_map(ReplyBody::Snapshots),
         opaque().prop_map(ReplyBody::Piece),
     ];
@@ -433,25 +411,14 @@ proptest! {
         let number = if party.member.is_some() { number - 1 } else { number };
         let authentication = Authentication { method, proof };
         let hello = Hello { party, to, purpose: purpose(number), authentication };
-        let mut reader = FrameReader::accepting();
-        reader.fill(&mut &encoded(|out| hello.encode(out))[..], usize::MAX).unwrap();
-        prop_assert_eq!(reader.hello(), Ok(Some(hello)));
+        prop_assert_eq!(read_hello(&encoded(|out| hello.encode(out))), Ok(Some(hello)));
     }
 
     #[test]
     fn answers_read_back(party in party(), to in addressed(), verdict in verdict()) {
         let answer = HelloAnswer { party, to, purpose: Purpose::Peer, verdict };
-        let mut reader = FrameReader::calling(Purpose::Peer);
-        reader.fill(&mut &encoded(|out| answer.encode(out))[..], usize::MAX).unwrap();
-        prop_assert_eq!(reader.answer(), Ok(Some(answer)));
-    }
-}
-
-#[test]
-fn bootstraps_and_their_answers_read_back() {
-    check(Traffic::Peers, Incoming::Founding(bootstrap_entry()));
-    for (_, reply) in bootstrap_replies() {
-        check(Traffic::Peers, Incoming::FoundingReply(reply));
+        let bytes = encoded(|out| answer.encode(out));
+        prop_assert_eq!(read_answer(Purpose::Peer, &bytes), Ok(Some(answer)));
     }
 }
 

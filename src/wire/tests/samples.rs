@@ -1,16 +1,6 @@
 //! One message of each kind, under the name by which docs/wire-protocol.md shows its bytes.
 
-use std::time::Duration;
-
-use bytes::{Bytes, BytesMut};
-
-use crate::model::{
-    Append, AppendReply, Batch, BatchBuilder, Body, Boot, Bootstrap, BootstrapEntry, Chunk,
-    ChunkReply, ClusterId, Configuration, EntryHeader, EntryKind, Epoch, Incarnation, Index, LogId,
-    LogTime, Member, MemberInfo, MemberRole, NodeId, PeerMatch, ReadQuestion, Receipt, Round,
-    SnapshotId, StartNumber, Term,
-};
-use crate::wire::*;
+use super::*;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0x6f1d_2c00_0000_0000_0000_0000_0000_0001);
 
@@ -20,6 +10,11 @@ pub(super) fn node(number: u16) -> NodeId {
 
 pub(super) fn member(number: u16) -> Member {
     Member { id: node(number), incarnation: Incarnation(0xa0 + u128::from(number)) }
+}
+
+fn member_info(id: u16, standing: MemberRole) -> MemberInfo {
+    let (incarnation, address) = (Some(member(id).incarnation), format!("10.0.0.{id}:3111"));
+    MemberInfo { id: node(id), incarnation, standing, address }
 }
 
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
@@ -37,18 +32,12 @@ pub(super) fn batch(ids: &[(u64, u64)]) -> Batch {
 }
 
 pub(super) fn bootstrap_entry() -> BootstrapEntry {
-    let info = MemberInfo {
-        id: node(1),
-        incarnation: Some(member(1).incarnation),
-        standing: MemberRole::Voter,
-        address: "10.0.0.1:3111".to_owned(),
-    };
     let bootstrap = Bootstrap {
         cluster: CLUSTER,
         epoch: Epoch(0),
         founder: node(1),
         name: "raft".to_owned(),
-        configuration: Configuration::new(vec![info]),
+        configuration: Configuration::new(vec![member_info(1, MemberRole::Voter)]),
         settings: vec![1, 2, 3],
         restored: None,
     };
@@ -176,8 +165,7 @@ pub(super) fn bootstrap_replies() -> Vec<(&'static str, BootstrapReply)> {
     ]
 }
 
-pub(super) fn requests() -> Vec<(&'static str, Request)> {
-    let request = |body| Request { id: 1, timeout_ms: 5_000, body };
+fn requests() -> Vec<(&'static str, RequestBody)> {
     let command = Bytes::from_static(b"\x01\x00\x06\0\0\0user:1\x03\0\0\0ann");
     let query = Bytes::from_static(b"\x01\x01\0\0\0\x06\0\0\0user:1");
     let scan =
@@ -185,53 +173,37 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let keys = Bytes::from_static(b"\x05\0\0\0user:\x05\0\0\0user;");
     let all = Bytes::from_static(b"\0\0\0\0\0\0\0\0");
     vec![
-        ("request write", request(RequestBody::Write(command))),
-        (
-            "request read",
-            request(RequestBody::Read { consistency: Consistency::Linearizable, query }),
-        ),
-        ("request status", request(RequestBody::Status)),
-        ("request transfer", request(RequestBody::Transfer(Some(node(3))))),
-        ("request ping", request(RequestBody::Ping)),
-        ("request take_snapshot", request(RequestBody::TakeSnapshot)),
-        ("request snapshots", request(RequestBody::Snapshots)),
-        (
-            "request snapshot_piece",
-            request(RequestBody::SnapshotPiece { snapshot: snapshot(), offset: 90 }),
-        ),
+        ("request write", RequestBody::Write(command)),
+        ("request read", RequestBody::Read { consistency: Consistency::Linearizable, query }),
+        ("request status", RequestBody::Status),
+        ("request transfer", RequestBody::Transfer(Some(node(3)))),
+        ("request ping", RequestBody::Ping),
+        ("request take_snapshot", RequestBody::TakeSnapshot),
+        ("request snapshots", RequestBody::Snapshots),
+        ("request snapshot_piece", RequestBody::SnapshotPiece { snapshot: snapshot(), offset: 90 }),
         (
             "request change_members",
-            request(RequestBody::ChangeMembers { expected: Index(812), members: members() }),
+            RequestBody::ChangeMembers { expected: Index(812), members: members() },
         ),
         (
             "request log",
-            request(RequestBody::Log(LogQuestion {
+            RequestBody::Log(LogQuestion {
                 behind: vec![log_id(7, 805), log_id(6, 700)],
                 until: Some(log_id(7, 811)),
-            })),
+            }),
         ),
-        (
-            "request scan",
-            request(RequestBody::Scan { consistency: Consistency::Linearizable, query: scan }),
-        ),
-        ("request watch", request(RequestBody::Watch { from: Some(Index(901)), keys })),
-        ("request watch from now on", request(RequestBody::Watch { from: None, keys: all })),
+        ("request scan", RequestBody::Scan { consistency: Consistency::Linearizable, query: scan }),
+        ("request watch", RequestBody::Watch { from: Some(Index(901)), keys }),
+        ("request watch from now on", RequestBody::Watch { from: None, keys: all }),
     ]
 }
 
 /// A configuration with a voter and a learner.
 pub(super) fn members() -> Configuration {
-    let info = |id, standing| MemberInfo {
-        id: node(id),
-        incarnation: Some(member(id).incarnation),
-        standing,
-        address: format!("10.0.0.{id}:3111"),
-    };
-    Configuration::new(vec![info(1, MemberRole::Voter), info(4, MemberRole::Learner)])
+    Configuration::new(vec![member_info(1, MemberRole::Voter), member_info(4, MemberRole::Learner)])
 }
 
-pub(super) fn replies() -> Vec<(&'static str, Reply)> {
-    let reply = |body| Reply { id: 1, body };
+fn replies() -> Vec<(&'static str, ReplyBody)> {
     let put = Bytes::from_static(b"\x01\x03\0\0\0\0\0\0\0");
     let answer = Bytes::from_static(b"\x20\x01\0\0\0\0");
     let page = Bytes::from_static(
@@ -242,58 +214,35 @@ pub(super) fn replies() -> Vec<(&'static str, Reply)> {
           \x02\x87\x03\0\0\0\0\0\0\x06\0\0\0user:2",
     );
     let leader = LeaderHint { id: node(2), term: Term(7), address: "10.0.0.2:3111".to_owned() };
+    let (read_index, log_time) = (Index(900), LogTime(1_700_000_000_000_000_000));
+    let heard_ago = Some(Duration::from_millis(3));
     let refused = |code, leader, text: &str| ReplyBody::Refused { code, leader, text: text.into() };
     vec![
-        ("reply done", reply(ReplyBody::Done { at: log_id(7, 812), answer: put })),
-        (
-            "reply answer",
-            reply(ReplyBody::Answer {
-                read_index: Index(900),
-                log_time: LogTime(1_700_000_000_000_000_000),
-                heard_ago: Some(Duration::from_millis(3)),
-                answer,
-            }),
-        ),
-        (
-            "reply refused",
-            reply(refused(RefusalCode::NotLeader, Some(leader), "node 2 leads in term 7")),
-        ),
-        ("reply refused without leader", reply(refused(RefusalCode::Busy, None, "busy"))),
-        ("reply unknown", reply(ReplyBody::Unknown { text: "leadership was lost".to_owned() })),
-        ("reply status", reply(ReplyBody::Status(Box::new(status())))),
-        ("reply transferred", reply(ReplyBody::Transferred { leader: node(3), term: Term(8) })),
-        ("reply pong", reply(ReplyBody::Pong)),
-        (
-            "reply snapshots",
-            reply(ReplyBody::Snapshots(vec![KeptSnapshot {
-                id: snapshot(),
-                log_time: LogTime(1_700_000_000_000_000_000),
-            }])),
-        ),
-        ("reply piece", reply(ReplyBody::Piece(Bytes::from_static(b"state")))),
-        ("reply members", reply(ReplyBody::Members { index: Index(813) })),
+        ("reply done", ReplyBody::Done { at: log_id(7, 812), answer: put }),
+        ("reply answer", ReplyBody::Answer { read_index, log_time, heard_ago, answer }),
+        ("reply refused", refused(RefusalCode::NotLeader, Some(leader), "node 2 leads in term 7")),
+        ("reply refused without leader", refused(RefusalCode::Busy, None, "busy")),
+        ("reply unknown", ReplyBody::Unknown { text: "leadership was lost".to_owned() }),
+        ("reply status", ReplyBody::Status(Box::new(status()))),
+        ("reply transferred", ReplyBody::Transferred { leader: node(3), term: Term(8) }),
+        ("reply pong", ReplyBody::Pong),
+        ("reply snapshots", ReplyBody::Snapshots(vec![KeptSnapshot { id: snapshot(), log_time }])),
+        ("reply piece", ReplyBody::Piece(Bytes::from_static(b"state"))),
+        ("reply members", ReplyBody::Members { index: Index(813) }),
         (
             "reply log",
-            reply(ReplyBody::Log(LogPart {
+            ReplyBody::Log(LogPart {
                 term: Term(7),
                 leads: true,
                 base: log_id(6, 700),
                 last: log_id(7, 812),
                 behind: Some(log_id(6, 810)),
                 entries: batch(&[(6, 811)]).bytes(),
-            })),
-        ),
-        (
-            "reply part",
-            reply(ReplyBody::Part {
-                read_index: Index(900),
-                log_time: LogTime(1_700_000_000_000_000_000),
-                heard_ago: Some(Duration::from_millis(3)),
-                answer: page,
             }),
         ),
-        ("reply events", reply(ReplyBody::Events { through: Index(903), events })),
-        ("reply gone", reply(ReplyBody::Gone { first: Index(880) })),
+        ("reply part", ReplyBody::Part { read_index, log_time, heard_ago, answer: page }),
+        ("reply events", ReplyBody::Events { through: Index(903), events }),
+        ("reply gone", ReplyBody::Gone { first: Index(880) }),
     ]
 }
 
@@ -363,35 +312,27 @@ pub(super) fn status() -> StatusReply {
 /// A frame of each kind: name, frames that the receiver accepts, bytes, decoded content.
 pub(super) fn frames() -> Vec<(&'static str, Traffic, Bytes, Incoming)> {
     let mut frames = Vec::new();
+    let mut add =
+        |name, traffic, incoming| frames.push((name, traffic, encode_again(&incoming), incoming));
     for (name, body) in bodies() {
-        let bytes = message_bytes(Term(7), &body);
-        frames.push((name, Traffic::Peers, bytes, Incoming::Message { term: Term(7), body }));
+        add(name, Traffic::Peers, Incoming::Message { term: Term(7), body });
     }
     let (index, hash) = (Index(800), 0x0123_4567_89ab_cdef);
-    let bytes = encoded(|out| encode_checkpoint_report(index, hash, out));
-    frames.push(("point_report", Traffic::Peers, bytes, Incoming::PointReport { index, hash }));
-    let leader = Member { id: NodeId::new(2).unwrap(), incarnation: Incarnation(0x0f0e_0d0c) };
+    add("point_report", Traffic::Peers, Incoming::PointReport { index, hash });
+    let leader = Member { id: node(2), incarnation: Incarnation(0x0f0e_0d0c) };
     let address = "10.0.0.2:3111".to_owned();
-    let bytes = encoded(|out| encode_follows(leader, &address, out));
-    frames.push(("follows", Traffic::Peers, bytes, Incoming::Follows { leader, address }));
-    let offer = bootstrap_entry();
-    let bytes = encoded(|out| encode_bootstrap(&offer, out));
-    frames.push(("founding", Traffic::Peers, bytes, Incoming::Founding(offer)));
+    add("follows", Traffic::Peers, Incoming::Follows { leader, address });
+    add("founding", Traffic::Peers, Incoming::Founding(bootstrap_entry()));
     for (name, reply) in bootstrap_replies() {
-        let bytes = encoded(|out| reply.encode(out));
-        frames.push((name, Traffic::Peers, bytes, Incoming::FoundingReply(reply)));
+        add(name, Traffic::Peers, Incoming::FoundingReply(reply));
     }
-    for (name, request) in requests() {
-        let bytes = encoded(|out| request.encode(out));
-        frames.push((name, Traffic::Requests, bytes, Incoming::Request(request)));
+    for (name, body) in requests() {
+        add(name, Traffic::Requests, Incoming::Request(Request { id: 1, timeout_ms: 5_000, body }));
     }
-    for (name, reply) in replies() {
-        let bytes = encoded(|out| reply.encode(out));
-        frames.push((name, Traffic::Replies, bytes, Incoming::Reply(reply)));
+    for (name, body) in replies() {
+        add(name, Traffic::Replies, Incoming::Reply(Reply { id: 1, body }));
     }
-    let bytes = encoded(|out| encode_goodbye("frame at offset 312: ...", out));
-    let text = "frame at offset 312: ...".to_owned();
-    frames.push(("goodbye", Traffic::Peers, bytes, Incoming::Goodbye(text)));
+    add("goodbye", Traffic::Peers, Incoming::Goodbye("frame at offset 312: ...".to_owned()));
     frames
 }
 
@@ -445,10 +386,23 @@ pub(super) fn frame_by_hand(kind: u8, body: &[u8]) -> Vec<u8> {
 
 /// Reads the only frame of `stream` and decodes it. `Ok(None)`: the frame isn't complete.
 pub(super) fn read_one(traffic: Traffic, stream: &[u8]) -> Result<Option<Incoming>, WireError> {
-    let mut reader = FrameReader::after_handshake(traffic);
-    reader.fill(&mut &stream[..], usize::MAX).unwrap();
-    match reader.frame()? {
-        Some(frame) => frame.decode().map(Some),
-        None => Ok(None),
-    }
+    let mut reader = filled(FrameReader::after_handshake(traffic), stream);
+    reader.frame()?.map(|frame| frame.decode()).transpose()
+}
+
+pub(super) fn read_hello(stream: &[u8]) -> Result<Option<Hello>, WireError> {
+    filled(FrameReader::accepting(), stream).hello()
+}
+
+pub(super) fn read_answer(
+    purpose: Purpose,
+    stream: &[u8],
+) -> Result<Option<HelloAnswer>, WireError> {
+    filled(FrameReader::calling(purpose), stream).answer()
+}
+
+/// The reader after it has read all of `stream`.
+pub(super) fn filled(mut reader: FrameReader, mut stream: &[u8]) -> FrameReader {
+    reader.fill(&mut stream, usize::MAX).unwrap();
+    reader
 }

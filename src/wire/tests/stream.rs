@@ -3,11 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Read};
 
-use bytes::Bytes;
-use proptest::prelude::*;
-
-use super::samples::{encoded, frame_by_hand, frames, hellos};
-use crate::wire::*;
+use super::*;
 
 /// Returns the bytes in chunks of these lengths, then would block. Records the largest buffer that
 /// a read offered.
@@ -56,6 +52,11 @@ fn take_all(reader: &mut FrameReader) -> Vec<Incoming> {
     taken
 }
 
+/// The header of a frame of this length, without a checksum.
+fn header(kind: Kind, length: usize) -> Vec<u8> {
+    [&(length as u32).to_le_bytes()[..], &[0, 0, 0, 0, kind as u8, 0]].concat()
+}
+
 const TRAFFICS: [Traffic; 3] = [Traffic::Peers, Traffic::Requests, Traffic::Replies];
 
 #[test]
@@ -85,10 +86,10 @@ proptest! {
             let mut reader = FrameReader::after_handshake(traffic);
             let mut taken = Vec::new();
             loop {
-                let filled = reader.fill(&mut socket, budget).unwrap();
-                prop_assert!(filled.bytes <= budget);
+                let fill = reader.fill(&mut socket, budget).unwrap();
+                prop_assert!(fill.bytes <= budget);
                 taken.extend(take_all(&mut reader));
-                if filled.end == FillEnd::Blocked {
+                if fill.end == FillEnd::Blocked {
                     break;
                 }
             }
@@ -134,9 +135,7 @@ fn no_memory_is_allocated_for_a_length_alone() {
     for traffic in TRAFFICS {
         for kind in Kind::ALL.iter().filter(|kind| traffic.allows(**kind)) {
             let (_, most) = kind.bounds();
-            let mut header = (most as u32).to_le_bytes().to_vec();
-            header.extend([0, 0, 0, 0, *kind as u8, 0]);
-            let mut socket = Socket::new(header.into(), []);
+            let mut socket = Socket::new(header(*kind, most).into(), []);
             let mut reader = FrameReader::after_handshake(traffic);
             reader.fill(&mut socket, 1 << 20).unwrap();
             assert!(reader.frame().unwrap().is_none());
@@ -167,10 +166,8 @@ fn a_length_above_the_bound_of_its_kind_is_refused_when_the_header_is_there() {
         for kind in Kind::ALL.iter().filter(|kind| traffic.allows(**kind)) {
             let (least, most) = kind.bounds();
             for length in [0, least - 1, most + 1, u32::MAX as usize] {
-                let mut header = (length as u32).to_le_bytes().to_vec();
-                header.extend([0, 0, 0, 0, *kind as u8, 0]);
-                let mut reader = FrameReader::after_handshake(traffic);
-                reader.fill(&mut &header[..], 1 << 20).unwrap();
+                let mut reader =
+                    filled(FrameReader::after_handshake(traffic), &header(*kind, length));
                 let error = reader.frame().unwrap_err();
                 assert!(matches!(error, WireError::Length { .. }), "{kind} {length}: {error}");
             }
@@ -180,7 +177,7 @@ fn a_length_above_the_bound_of_its_kind_is_refused_when_the_header_is_there() {
 
 #[test]
 fn an_unexpected_kind_is_refused_by_name() {
-    let error = super::samples::read_one(Traffic::Requests, &frame_by_hand(9, &[0; 8]));
+    let error = read_one(Traffic::Requests, &frame_by_hand(9, &[0; 8]));
     assert_eq!(
         error.unwrap_err().to_string(),
         "frame at offset 0: unexpected timeout_now, this connection only takes requests"
@@ -188,7 +185,7 @@ fn an_unexpected_kind_is_refused_by_name() {
     for traffic in TRAFFICS {
         for kind in 0..=u8::MAX {
             let allowed = Kind::from_number(kind).is_some_and(|kind| traffic.allows(kind));
-            let read = super::samples::read_one(traffic, &frame_by_hand(kind, &[0; 40]));
+            let read = read_one(traffic, &frame_by_hand(kind, &[0; 40]));
             let refused =
                 matches!(read, Err(WireError::UnknownKind { .. } | WireError::Unexpected { .. }));
             assert_eq!(refused, !allowed, "{kind} {traffic}");
@@ -201,8 +198,7 @@ fn bodies_share_the_buffer_they_were_read_into() {
     let command = Bytes::from(vec![7; 3_000]);
     let body = RequestBody::Write(command.clone());
     let stream = encoded(|out| Request { id: 1, timeout_ms: 0, body }.encode(out));
-    let mut reader = FrameReader::after_handshake(Traffic::Requests);
-    reader.fill(&mut &stream[..], 1 << 20).unwrap();
+    let mut reader = filled(FrameReader::after_handshake(Traffic::Requests), &stream);
     let frame = reader.frame().unwrap().unwrap();
     let Incoming::Request(Request { body: RequestBody::Write(read), .. }) = frame.decode().unwrap()
     else {
@@ -216,8 +212,8 @@ fn bodies_share_the_buffer_they_were_read_into() {
 fn a_stream_that_ends_inside_a_frame_says_how_far_it_came() {
     let stream = encoded(|out| encode_goodbye("bye", out));
     let mut reader = FrameReader::after_handshake(Traffic::Replies);
-    let filled = reader.fill(&mut &stream[..7], 1 << 20).unwrap();
-    assert_eq!(filled, Filled { bytes: 7, end: FillEnd::Closed });
+    let fill = reader.fill(&mut &stream[..7], 1 << 20).unwrap();
+    assert_eq!(fill, Filled { bytes: 7, end: FillEnd::Closed });
     assert!(reader.frame().unwrap().is_none());
     assert_eq!(
         reader.at_end().unwrap_err().to_string(),
@@ -248,8 +244,8 @@ fn a_budget_is_never_exceeded_and_says_that_there_may_be_more() {
     let (stream, _) = long_request(10_000);
     let mut socket = Socket::new(stream.clone(), []);
     let mut reader = FrameReader::after_handshake(Traffic::Requests);
-    let filled = reader.fill(&mut socket, 6_000).unwrap();
-    assert_eq!(filled, Filled { bytes: 6_000, end: FillEnd::Budget });
+    let fill = reader.fill(&mut socket, 6_000).unwrap();
+    assert_eq!(fill, Filled { bytes: 6_000, end: FillEnd::Budget });
     assert_eq!(socket.bytes.len(), stream.len() - 6_000);
 }
 
