@@ -1,28 +1,18 @@
 //! Writes the effective configuration as a raft.ini.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
-
 use super::diagnostics::printable;
-use super::gate::{GATE, Gate};
+use super::gate::GATE;
 use super::keys::Key;
-use super::report::{Origin, Origins};
-use super::settings::{Address, Config};
+use super::load::Loaded;
+use super::report::Origin;
 use super::table::{self, NodeDraft, StorageDraft};
-use super::tls::{TLS, Tls};
-use crate::model::NodeId;
+use super::tls::TLS;
 
-/// The whole file. `source` is the name of the file that was read.
-pub(super) fn write(
-    config: &Config,
-    (max_memory, tls, gate): (Option<u64>, &Tls, &Gate),
-    http: &BTreeMap<NodeId, Address>,
-    source: &str,
-    origins: &Origins,
-) -> String {
-    let mut writer = Writer { text: String::new(), source, origins };
+pub(super) fn write(loaded: &Loaded) -> String {
+    let Loaded { config, max_memory, tls, gate, .. } = loaded;
+    let mut writer = Writer { text: String::new(), loaded };
     writer.section("Cluster", table::CLUSTER, &config.cluster);
-    let storage = StorageDraft { log: config.storage.clone(), max_memory };
+    let storage = StorageDraft { log: config.storage.clone(), max_memory: *max_memory };
     writer.section("Storage", table::STORAGE, &storage);
     writer.section("Snapshot", table::SNAPSHOT, &config.snapshot);
     writer.section("Client", table::CLIENT, &config.client);
@@ -33,7 +23,7 @@ pub(super) fn write(
         writer.line(&format!("Node{}", node.id), &node.label);
     }
     for node in &config.nodes {
-        let draft = NodeDraft::of(node, http.get(&node.id));
+        let draft = NodeDraft::of(node, loaded.http(node.id));
         writer.section(&format!("Node.{}", node.label), table::NODE, &draft);
     }
     writer.text
@@ -41,8 +31,7 @@ pub(super) fn write(
 
 struct Writer<'a> {
     text: String,
-    source: &'a str,
-    origins: &'a Origins,
+    loaded: &'a Loaded,
 }
 
 impl Writer<'_> {
@@ -50,7 +39,7 @@ impl Writer<'_> {
         self.header(name);
         for key in keys {
             let Some(value) = key.show(values) else { continue };
-            if let Some(origin) = self.origins.get(&(name.to_owned(), key.name)) {
+            if let Some(origin) = self.loaded.origins.get(&(name.to_owned(), key.name)) {
                 let origin = self.describe(origin);
                 self.push(&format!("; {origin}"));
             }
@@ -72,13 +61,13 @@ impl Writer<'_> {
     fn describe(&self, origin: &Origin) -> String {
         match origin {
             Origin::Default => "default".to_owned(),
-            Origin::File(at) => format!("{}:{}", printable(self.source), at.line),
+            Origin::File(at) => format!("{}:{}", printable(&self.loaded.file), at.line),
             Origin::Environment(name) => format!("environment {name}"),
             Origin::Flag(text) => printable(text),
         }
     }
 
     fn push(&mut self, line: &str) {
-        writeln!(self.text, "{line}").expect("a string takes any text");
+        self.text.extend([line, "\n"]);
     }
 }

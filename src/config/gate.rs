@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use super::ini::folded;
 use super::keys::{Fallback, Key, Kind};
-use super::table::with_defaults;
-use super::tls::{parse_file, shown};
+use super::table::{HOUR, millis, with_defaults};
 
 /// `[Gate]`: settings of `raft-gate`, which serves Redis and etcd clients from a cluster. The default has the
 /// default of each key.
@@ -75,11 +74,7 @@ pub(super) const GATE: &[Key<Gate>] = &[
     Key {
         name: "Certificate",
         default: Fallback::Absent("no TLS"),
-        kind: Kind::Text {
-            allowed: "the path of a file",
-            store: |gate, text| parse_file(text).map(|path| gate.certificate = Some(path)),
-            show: |gate| shown(gate.certificate.as_ref()),
-        },
+        kind: Kind::File(|gate| &mut gate.certificate),
         doc: "The certificate that the gate shows Redis and etcd clients, followed by those of \
               intermediate CAs, if there are any. With one, it serves [only clients that use \
               TLS](redis.md#tls).",
@@ -87,21 +82,13 @@ pub(super) const GATE: &[Key<Gate>] = &[
     Key {
         name: "Key",
         default: Fallback::Absent("the name of that file with the ending `.key`"),
-        kind: Kind::Text {
-            allowed: "the path of a file",
-            store: |gate, text| parse_file(text).map(|path| gate.key = Some(path)),
-            show: |gate| shown(gate.key.as_ref()),
-        },
+        kind: Kind::File(|gate| &mut gate.key),
         doc: "The private key of that certificate. Only its owner may read the file.",
     },
     Key {
         name: "Timeout",
         default: Fallback::Text("2800ms"),
-        kind: Kind::Duration {
-            field: |gate| &mut gate.timeout,
-            min: Duration::from_millis(100),
-            max: Duration::from_secs(3600),
-        },
+        kind: Kind::Duration(|gate| &mut gate.timeout, millis(100)..=HOUR),
         doc: "How long a command may take. Set it below the timeout of the clients, since many \
               send a command again that wasn't answered in time. That of go-redis is 3 seconds by \
               default, or 5 in newer versions.",
@@ -109,7 +96,7 @@ pub(super) const GATE: &[Key<Gate>] = &[
     Key {
         name: "MaxClients",
         default: Fallback::Text("10000"),
-        kind: Kind::Count { field: |gate| &mut gate.max_clients, min: 1, max: 1_000_000 },
+        kind: Kind::Count(|gate| &mut gate.max_clients, 1..=1_000_000),
         doc: "How many clients may be connected at a time. Each connection takes a file \
               descriptor.",
     },

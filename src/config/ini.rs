@@ -74,13 +74,13 @@ pub(crate) fn without_byte_order_mark(text: &[u8]) -> &[u8] {
 pub(super) fn read(bytes: &[u8]) -> Document {
     let mut reader = Reader::default();
     for (number, line) in (1..).zip(lines(without_byte_order_mark(bytes))) {
-        reader.lines.push(String::from_utf8_lossy(line).into_owned());
+        reader.document.lines.push(String::from_utf8_lossy(line).into_owned());
         match std::str::from_utf8(line) {
             Ok(text) => reader.line(number, text),
             Err(error) => reader.not_utf8(number, line, error.valid_up_to()),
         }
     }
-    reader.finish()
+    reader.document
 }
 
 /// The key in lower case, as keys are compared.
@@ -90,9 +90,7 @@ pub(super) fn folded(key: &str) -> String {
 
 #[derive(Default)]
 struct Reader {
-    sections: Vec<Section>,
-    mistakes: Vec<Mistake>,
-    lines: Vec<String>,
+    document: Document,
     /// The line of each section's first header, by name.
     headers: HashMap<String, u32>,
     /// The line of each key of the section being read, by folded name.
@@ -179,12 +177,12 @@ impl Reader {
     fn open(&mut self, name: &str, line: u32, column: u32, state: SectionState) {
         let at = Position { line, column };
         let name = name.to_owned();
-        self.sections.push(Section { name, at, entries: Vec::new(), state });
+        self.document.sections.push(Section { name, at, entries: Vec::new(), state });
     }
 
     fn entry(&mut self, number: u32, indent: usize, text: &str) {
         let column = column_after(indent);
-        if self.sections.is_empty() {
+        if self.document.sections.is_empty() {
             // This is reported once, since in a file of another format it is true of each line.
             if !self.orphan_seen {
                 self.orphan_seen = true;
@@ -219,7 +217,7 @@ impl Reader {
         let value = percent_folded(value.trim_matches(is_space))
             .map_err(|message| self.mistake(number, value_column, message.to_owned()))
             .ok();
-        if let Some(section) = self.sections.last_mut() {
+        if let Some(section) = self.document.sections.last_mut() {
             section.entries.push(Entry {
                 key: key.to_owned(),
                 key_at: Position { line: number, column },
@@ -237,11 +235,7 @@ impl Reader {
     }
 
     fn mistake(&mut self, line: u32, column: u32, message: String) {
-        self.mistakes.push(Mistake { at: Position { line, column }, message });
-    }
-
-    fn finish(self) -> Document {
-        Document { sections: self.sections, mistakes: self.mistakes, lines: self.lines }
+        self.document.mistakes.push(Mistake { at: Position { line, column }, message });
     }
 }
 

@@ -1,10 +1,14 @@
 //! The kinds of keys: how their values are parsed, shown and described.
 
 use std::fmt;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::suggest::nearest;
 use super::values;
+
+const PAGE_BYTES: u64 = 4096;
 
 /// One key of a section whose values are stored in a `T`.
 pub(super) struct Key<T> {
@@ -30,23 +34,14 @@ pub(super) enum Fallback {
 /// How a value in the file becomes a field of a `T`.
 pub(super) enum Kind<T> {
     Switch(fn(&mut T) -> &mut bool),
-    Count {
-        field: fn(&mut T) -> &mut u64,
-        min: u64,
-        max: u64,
-    },
-    Duration {
-        field: fn(&mut T) -> &mut Duration,
-        min: Duration,
-        max: Duration,
-    },
+    Count(fn(&mut T) -> &mut u64, RangeInclusive<u64>),
+    Duration(fn(&mut T) -> &mut Duration, RangeInclusive<Duration>),
     /// Bytes.
-    Size {
-        field: fn(&mut T) -> &mut u64,
-        min: u64,
-        max: u64,
-        multiple_of: u64,
-    },
+    Size(fn(&mut T) -> &mut u64, RangeInclusive<u64>),
+    /// Bytes that fill whole pages.
+    Pages(fn(&mut T) -> &mut u64, RangeInclusive<u64>),
+    Directory(fn(&mut T) -> &mut PathBuf),
+    File(fn(&mut T) -> &mut Option<PathBuf>),
     /// One of several words; functions get its position.
     Choice {
         words: &'static [&'static str],
@@ -71,22 +66,21 @@ impl<T: Clone> Key<T> {
             Kind::Switch(field) => {
                 *field(target) = values::parse_switch(text).ok_or_else(|| self.must_be())?;
             }
-            Kind::Count { field, min, max } => {
-                *field(target) = values::parse_count(text)
-                    .filter(|number| (*min..=*max).contains(number))
-                    .ok_or_else(|| self.must_be())?;
+            Kind::Count(field, range) => {
+                *field(target) = self.within(range, values::parse_count(text))?
             }
-            Kind::Duration { field, min, max } => {
-                *field(target) = values::parse_duration(text)
-                    .filter(|duration| (*min..=*max).contains(duration))
-                    .ok_or_else(|| self.must_be())?;
+            Kind::Duration(field, range) => {
+                *field(target) = self.within(range, values::parse_duration(text))?
             }
-            Kind::Size { field, min, max, multiple_of } => {
-                *field(target) = values::parse_size(text)
-                    .filter(|size| (*min..=*max).contains(size))
-                    .filter(|size| size.is_multiple_of(*multiple_of))
-                    .ok_or_else(|| self.must_be())?;
+            Kind::Size(field, range) => {
+                *field(target) = self.within(range, values::parse_size(text))?
             }
+            Kind::Pages(field, range) => {
+                let size = values::parse_size(text).filter(|size| size.is_multiple_of(PAGE_BYTES));
+                *field(target) = self.within(range, size)?;
+            }
+            Kind::Directory(field) => *field(target) = values::parse_directory(text)?,
+            Kind::File(field) => *field(target) = Some(values::parse_file(text)?),
             Kind::Choice { words, store, .. } => {
                 let found = words.iter().position(|word| word.eq_ignore_ascii_case(text));
                 store(target, found.ok_or_else(|| self.must_be_word(text, words))?);
@@ -102,18 +96,28 @@ impl<T: Clone> Key<T> {
         let mut copy = from.clone();
         Some(match &self.kind {
             Kind::Switch(field) => values::show_switch(*field(&mut copy)),
-            Kind::Count { field, .. } => field(&mut copy).to_string(),
-            Kind::Duration { field, .. } => values::show_duration(*field(&mut copy)),
-            Kind::Size { field, .. } => values::show_size(*field(&mut copy)),
+            Kind::Count(field, _) => field(&mut copy).to_string(),
+            Kind::Duration(field, _) => values::show_duration(*field(&mut copy)),
+            Kind::Size(field, _) | Kind::Pages(field, _) => values::show_size(*field(&mut copy)),
+            Kind::Directory(field) => field(&mut copy).display().to_string(),
+            Kind::File(field) => field(&mut copy).as_ref()?.display().to_string(),
             Kind::Choice { words, show, .. } => words[show(from)].to_owned(),
             Kind::Text { show, .. } => return show(from),
         })
     }
 
+    fn within<V: PartialOrd>(
+        &self,
+        range: &RangeInclusive<V>,
+        value: Option<V>,
+    ) -> Result<V, String> {
+        value.filter(|value| range.contains(value)).ok_or_else(|| self.must_be())
+    }
+
     fn must_be(&self) -> String {
         let example = match self.kind {
-            Kind::Duration { .. } => ", such as 150ms, 2s or 5m; a bare number is milliseconds",
-            Kind::Size { .. } => ", such as 64MiB; a bare number is bytes",
+            Kind::Duration(..) => ", such as 150ms, 2s or 5m; a bare number is milliseconds",
+            Kind::Size(..) | Kind::Pages(..) => ", such as 64MiB; a bare number is bytes",
             _ => "",
         };
         format!("must be {}{example}", self.kind)
@@ -132,21 +136,23 @@ impl<T> fmt::Display for Kind<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Kind::Switch(_) => f.write_str("True or False (or yes, no, on, off, 1, 0)"),
-            Kind::Count { min, max, .. } => write!(f, "{min}..{max}"),
-            Kind::Duration { min, max, .. } => {
-                let (min, max) = (values::show_duration(*min), values::show_duration(*max));
-                write!(f, "a duration of {min}..{max}")
+            Kind::Count(_, range) => write!(f, "{}..{}", range.start(), range.end()),
+            Kind::Duration(_, range) => {
+                write!(f, "a duration of {}", shown(range, values::show_duration))
             }
-            Kind::Size { min, max, multiple_of, .. } => {
-                let (min, max) = (values::show_size(*min), values::show_size(*max));
-                write!(f, "a size of {min}..{max}")?;
-                if *multiple_of > 1 {
-                    write!(f, ", a multiple of {}", values::show_size(*multiple_of))?;
-                }
-                Ok(())
+            Kind::Size(_, range) => write!(f, "a size of {}", shown(range, values::show_size)),
+            Kind::Pages(_, range) => {
+                let page = values::show_size(PAGE_BYTES);
+                write!(f, "a size of {}, a multiple of {page}", shown(range, values::show_size))
             }
+            Kind::Directory(_) => f.write_str("the path of a directory"),
+            Kind::File(_) => f.write_str("the path of a file"),
             Kind::Choice { words, .. } => f.write_str(&words.join(" or ")),
             Kind::Text { allowed, .. } => f.write_str(allowed),
         }
     }
+}
+
+fn shown<V: Copy>(range: &RangeInclusive<V>, show: fn(V) -> String) -> String {
+    format!("{}..{}", show(*range.start()), show(*range.end()))
 }

@@ -46,13 +46,14 @@ pub struct Loaded {
     pub warnings: Vec<Diagnostic>,
     /// Paths and names that were probably not meant as they are written.
     pub(super) literals: Vec<Literal>,
-    max_memory: Option<u64>,
-    tls: Tls,
-    gate: Gate,
+    pub(super) max_memory: Option<u64>,
+    pub(super) tls: Tls,
+    pub(super) gate: Gate,
     /// The HTTP addresses of the nodes that have one.
     http: BTreeMap<NodeId, Address>,
-    file: String,
-    origins: Origins,
+    /// The name of the file that was read.
+    pub(super) file: String,
+    pub(super) origins: Origins,
 }
 
 impl Loaded {
@@ -91,8 +92,7 @@ impl Loaded {
     /// configuration.
     #[must_use]
     pub fn effective(&self) -> String {
-        let parts = (self.max_memory, &self.tls, &self.gate);
-        effective::write(&self.config, parts, &self.http, &self.file, &self.origins)
+        effective::write(self)
     }
 }
 
@@ -302,7 +302,7 @@ impl Loader<'_> {
     /// overrides one takes its place.
     fn note_literal<T>(&mut self, section: &str, key: &Key<T>, text: &str, origin: &Origin) {
         self.literals.retain(|known| (known.section.as_str(), known.key) != (section, key.name));
-        if let Kind::Text { .. } = key.kind
+        if let Kind::Text { .. } | Kind::Directory(_) | Kind::File(_) = key.kind
             && let Some(remedy) = literal::remedy(text, origin)
         {
             self.literals.push(Literal {

@@ -17,7 +17,14 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const TIB: u64 = 1 << 40;
-const HOUR: Duration = Duration::from_secs(3600);
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+pub(super) const HOUR: Duration = Duration::from_secs(3600);
+const YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
+
+pub(super) const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
 
 /// Space in a segment in addition to one batch: one entry of the largest size, and the headers.
 pub(super) const SEGMENT_RESERVE: u64 = MAX_ENTRY_BYTES as u64 + MIB;
@@ -60,11 +67,7 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
     Key {
         name: "ElectionTimeout",
         default: Given("500ms"),
-        kind: Kind::Duration {
-            field: |cluster| &mut cluster.election_timeout,
-            min: Duration::from_millis(10),
-            max: HOUR,
-        },
+        kind: Kind::Duration(|cluster| &mut cluster.election_timeout, millis(10)..=HOUR),
         doc: "E: a follower that hears nothing from a leader for a random time between E and 2E \
               starts an election. So a failed leader is replaced after about that time. Must be \
               at least 3 times HeartbeatInterval; 10 times is good. Set it well above the \
@@ -73,11 +76,7 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
     Key {
         name: "HeartbeatInterval",
         default: Given("50ms"),
-        kind: Kind::Duration {
-            field: |cluster| &mut cluster.heartbeat_interval,
-            min: Duration::from_millis(1),
-            max: Duration::from_secs(60),
-        },
+        kind: Kind::Duration(|cluster| &mut cluster.heartbeat_interval, millis(1)..=MINUTE),
         doc: "The leader sends each follower a heartbeat at least this often.",
     },
     Key {
@@ -106,11 +105,7 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
     Key {
         name: "ShutdownTimeout",
         default: Given("5s"),
-        kind: Kind::Duration {
-            field: |cluster| &mut cluster.shutdown_timeout,
-            min: Duration::from_millis(100),
-            max: HOUR,
-        },
+        kind: Kind::Duration(|cluster| &mut cluster.shutdown_timeout, millis(100)..=HOUR),
         doc: "How long a node that is told to stop may take to transfer leadership and to \
               answer open requests.",
     },
@@ -130,25 +125,14 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
     Key {
         name: "DataDirectory",
         default: Given("./datasets/raft"),
-        kind: Kind::Text {
-            allowed: "the path of a directory",
-            store: |cluster, text| {
-                values::parse_directory(text).map(|path| cluster.data_directory = path)
-            },
-            show: |cluster| Some(cluster.data_directory.display().to_string()),
-        },
+        kind: Kind::Directory(|cluster| &mut cluster.data_directory),
         doc: "Node N keeps its files in the subdirectory N. A relative path is relative to the \
               working directory.",
     },
     Key {
         name: "MaxInflightBytes",
         default: Given("16MiB"),
-        kind: Kind::Size {
-            field: |cluster| &mut cluster.max_inflight_bytes,
-            min: 64 * KIB,
-            max: GIB,
-            multiple_of: 1,
-        },
+        kind: Kind::Size(|cluster| &mut cluster.max_inflight_bytes, 64 * KIB..=GIB),
         doc: "Bytes of entries that may be on the way to one follower. To use a link fully, set \
               at least its bandwidth times its round-trip time: 16MiB are enough for 10 Gbit/s \
               over 13 ms.",
@@ -156,36 +140,24 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
     Key {
         name: "MaxBatchBytes",
         default: Given("4MiB"),
-        kind: Kind::Size {
-            field: |cluster| &mut cluster.max_batch_bytes,
-            min: 64 * KIB,
-            max: 256 * MIB,
-            multiple_of: 1,
-        },
+        kind: Kind::Size(|cluster| &mut cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
         doc: "Bytes of entries that are written and synced together. SegmentSize must be at \
               least 9MiB larger.",
     },
     Key {
         name: "MaxUnpersistedBytes",
         default: Given("64MiB"),
-        kind: Kind::Size {
-            field: |cluster| &mut cluster.max_unpersisted_bytes,
-            min: MAX_ENTRY_BYTES as u64,
-            max: 16 * GIB,
-            multiple_of: 1,
-        },
+        kind: Kind::Size(
+            |cluster| &mut cluster.max_unpersisted_bytes,
+            MAX_ENTRY_BYTES as u64..=16 * GIB,
+        ),
         doc: "Bytes of entries that may wait for the disk. Above this, a leader answers `busy`. \
               Must be at least MaxBatchBytes.",
     },
     Key {
         name: "RecentBytes",
         default: Given("64MiB"),
-        kind: Kind::Size {
-            field: |cluster| &mut cluster.recent_bytes,
-            min: MIB,
-            max: 64 * GIB,
-            multiple_of: 1,
-        },
+        kind: Kind::Size(|cluster| &mut cluster.recent_bytes, MIB..=64 * GIB),
         doc: "Memory for recent entries, including some overhead for each. Followers that lag further \
               are served from disk, and watches can't begin further back. At most an eighth of MaxMemory.",
     },
@@ -194,12 +166,11 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
         default: Absent("the number of nodes isn't checked"),
         kind: Kind::Text {
             allowed: "the number of nodes in [Nodes]",
-            store: |cluster, text| match values::parse_count(text) {
-                Some(count) => {
-                    cluster.node_count = Some(count);
-                    Ok(())
-                }
-                None => Err("must be the number of nodes in [Nodes]".to_owned()),
+            store: |cluster, text| {
+                let count =
+                    values::parse_count(text).ok_or("must be the number of nodes in [Nodes]")?;
+                cluster.node_count = Some(count);
+                Ok(())
             },
             show: |cluster| cluster.node_count.map(|count| count.to_string()),
         },
@@ -219,12 +190,7 @@ pub(super) const STORAGE: &[Key<StorageDraft>] = &[
     Key {
         name: "SegmentSize",
         default: Given("64MiB"),
-        kind: Kind::Size {
-            field: |storage| &mut storage.log.segment_size,
-            min: 16 * MIB,
-            max: GIB,
-            multiple_of: 4 * KIB,
-        },
+        kind: Kind::Pages(|storage| &mut storage.log.segment_size, 16 * MIB..=GIB),
         doc: "The most bytes of one file of the log. Each node has one open file and two spare \
               ones, with their full size on disk. While the log is short, new files are smaller.",
     },
@@ -244,12 +210,7 @@ pub(super) const STORAGE: &[Key<StorageDraft>] = &[
     Key {
         name: "MinFreeSpace",
         default: Given("256MiB"),
-        kind: Kind::Size {
-            field: |storage| &mut storage.log.min_free_space,
-            min: 0,
-            max: TIB,
-            multiple_of: 1,
-        },
+        kind: Kind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
         doc: "The log and the snapshots leave this much of the file system free. Writes that \
               would need it are refused, and reads go on.",
     },
@@ -274,53 +235,35 @@ pub(super) const SNAPSHOT: &[Key<Snapshot>] = &[
     Key {
         name: "MinLogSize",
         default: Given("256MiB"),
-        kind: Kind::Size {
-            field: |snapshot| &mut snapshot.min_log_size,
-            min: MIB,
-            max: TIB,
-            multiple_of: 1,
-        },
+        kind: Kind::Size(|snapshot| &mut snapshot.min_log_size, MIB..=TIB),
         doc: "While the log is smaller than this, its size triggers no snapshot. With \
               `InMemoryStorage` the default is 64MiB.",
     },
     Key {
         name: "LogRatio",
         default: Given("4"),
-        kind: Kind::Count { field: |snapshot| &mut snapshot.log_ratio, min: 1, max: 1000 },
+        kind: Kind::Count(|snapshot| &mut snapshot.log_ratio, 1..=1000),
         doc: "A snapshot is taken when the log is this many times as large as the last \
               snapshot. A higher ratio writes the state less often and makes starts slower.",
     },
     Key {
         name: "KeepEntries",
         default: Given("10000"),
-        kind: Kind::Count {
-            field: |snapshot| &mut snapshot.keep_entries,
-            min: 0,
-            max: 1_000_000_000,
-        },
+        kind: Kind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
         doc: "Entries before a snapshot that stay in the log, so that a follower that lags a \
               little needs no snapshot.",
     },
     Key {
         name: "MaxLagSize",
         default: Given("1GiB"),
-        kind: Kind::Size {
-            field: |snapshot| &mut snapshot.max_lag_size,
-            min: 0,
-            max: TIB,
-            multiple_of: 1,
-        },
+        kind: Kind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
         doc: "At most this much log is kept for a follower that lags further. Beyond it, the \
               follower gets a snapshot.",
     },
     Key {
         name: "MaxAge",
         default: Given("24h"),
-        kind: Kind::Duration {
-            field: |snapshot| &mut snapshot.max_age,
-            min: Duration::from_secs(1),
-            max: Duration::from_secs(366 * 24 * 3600),
-        },
+        kind: Kind::Duration(|snapshot| &mut snapshot.max_age, SECOND..=YEAR),
         doc: "A snapshot is taken when the last one is this old, if anything has changed since.",
     },
 ];
@@ -329,7 +272,7 @@ pub(super) const CLIENT: &[Key<Client>] = &[
     Key {
         name: "MaxConnections",
         default: Given("1000"),
-        kind: Kind::Count { field: |client| &mut client.max_connections, min: 1, max: 1_000_000 },
+        kind: Kind::Count(|client| &mut client.max_connections, 1..=1_000_000),
         doc: "How many clients may be connected at a time. 16 more may inspect the cluster, but \
               neither read nor write; any others are refused with a reason. Each connection \
               takes a file descriptor.",
@@ -337,22 +280,13 @@ pub(super) const CLIENT: &[Key<Client>] = &[
     Key {
         name: "MaxValueSize",
         default: Given("1MiB"),
-        kind: Kind::Size {
-            field: |client| &mut client.max_value_size,
-            min: KIB,
-            max: LARGEST_VALUE,
-            multiple_of: 1,
-        },
+        kind: Kind::Size(|client| &mut client.max_value_size, KIB..=LARGEST_VALUE),
         doc: "Size of the largest value that is accepted.",
     },
     Key {
         name: "RequestTimeout",
         default: Given("5s"),
-        kind: Kind::Duration {
-            field: |client| &mut client.request_timeout,
-            min: Duration::from_millis(10),
-            max: HOUR,
-        },
+        kind: Kind::Duration(|client| &mut client.request_timeout, millis(10)..=HOUR),
         doc: "How long a request may take if it sets no deadline itself.",
     },
 ];

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use super::keys::Fallback::{Absent, Text as Given};
 use super::keys::{Key, Kind};
 use super::table::with_defaults;
-use super::values;
 use crate::model::NodeId;
 
 /// `[Tls]`: whether connections are encrypted, and the files that this takes. The default has the
@@ -69,11 +68,7 @@ pub(super) const TLS: &[Key<Tls>] = &[
     Key {
         name: "Directory",
         default: Given("./tls"),
-        kind: Kind::Text {
-            allowed: "the path of a directory",
-            store: |tls, text| values::parse_directory(text).map(|path| tls.directory = path),
-            show: |tls| Some(tls.directory.display().to_string()),
-        },
+        kind: Kind::Directory(|tls| &mut tls.directory),
         doc: "Where the files are: `ca.pem`, `node-N.pem` and `node-N.key` for node N, \
               `client.pem` and `client.key` for clients, and `revoked.pem`. A relative path is \
               relative to the working directory.",
@@ -81,43 +76,27 @@ pub(super) const TLS: &[Key<Tls>] = &[
     Key {
         name: "Ca",
         default: Absent("`ca.pem` in Directory"),
-        kind: Kind::Text {
-            allowed: "the path of a file",
-            store: |tls, text| parse_file(text).map(|path| tls.ca = Some(path)),
-            show: |tls| shown(tls.ca.as_ref()),
-        },
+        kind: Kind::File(|tls| &mut tls.ca),
         doc: "The certificates of one or several CAs. A certificate is valid if one of them has \
               issued it.",
     },
     Key {
         name: "Certificate",
         default: Absent("`node-N.pem` in Directory"),
-        kind: Kind::Text {
-            allowed: "the path of a file",
-            store: |tls, text| parse_file(text).map(|path| tls.certificate = Some(path)),
-            show: |tls| shown(tls.certificate.as_ref()),
-        },
+        kind: Kind::File(|tls| &mut tls.certificate),
         doc: "The certificate of the node that is started, followed by those of intermediate CAs, \
               if there are any.",
     },
     Key {
         name: "Key",
         default: Absent("`node-N.key` in Directory"),
-        kind: Kind::Text {
-            allowed: "the path of a file",
-            store: |tls, text| parse_file(text).map(|path| tls.key = Some(path)),
-            show: |tls| shown(tls.key.as_ref()),
-        },
+        kind: Kind::File(|tls| &mut tls.key),
         doc: "The private key of that certificate. Only its owner may read the file.",
     },
     Key {
         name: "Revoked",
         default: Absent("`revoked.pem` in Directory, if it exists"),
-        kind: Kind::Text {
-            allowed: "the path of a file",
-            store: |tls, text| parse_file(text).map(|path| tls.revoked = Some(path)),
-            show: |tls| shown(tls.revoked.as_ref()),
-        },
+        kind: Kind::File(|tls| &mut tls.revoked),
         doc: "Lists of revoked certificates (CRLs), signed by their CAs.",
     },
 ];
@@ -163,15 +142,4 @@ impl Default for Tls {
         };
         with_defaults(blank, TLS)
     }
-}
-
-pub(super) fn parse_file(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() || text.ends_with('/') || text.chars().any(char::is_control) {
-        return Err("must be the path of a file".to_owned());
-    }
-    values::parse_directory(text)
-}
-
-pub(super) fn shown(path: Option<&PathBuf>) -> Option<String> {
-    path.map(|path| path.display().to_string())
 }

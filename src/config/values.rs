@@ -209,6 +209,13 @@ pub(super) fn parse_directory(text: &str) -> Result<PathBuf, String> {
     Ok(PathBuf::from(text))
 }
 
+pub(super) fn parse_file(text: &str) -> Result<PathBuf, String> {
+    if text.is_empty() || text.ends_with('/') || text.chars().any(char::is_control) {
+        return Err("must be the path of a file".to_owned());
+    }
+    parse_directory(text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::settings::Address;
