@@ -143,6 +143,12 @@ impl<'a> ByteReader<'a> {
         Ok(LittleEndian::read_u64(self.take(field, 8)?))
     }
 
+    /// Eight bytes with a value of at most `bound`.
+    pub(crate) fn u64_up_to(&mut self, field: &'static str, bound: u64) -> Result<u64, Malformed> {
+        let found = self.u64(field)?;
+        self.bounded(field, 8, found, bound).map(|()| found)
+    }
+
     /// Sixteen bytes.
     pub fn u128(&mut self, field: &'static str) -> Result<u128, Malformed> {
         Ok(LittleEndian::read_u128(self.take(field, 16)?))

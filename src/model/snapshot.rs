@@ -34,19 +34,11 @@ impl SnapshotId {
 
     /// Reads what [`SnapshotId::encode`] wrote.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<SnapshotId, Malformed> {
-        let term = Term(counter(reader, "snapshot term")?);
-        let index = Index(counter(reader, "snapshot index")?);
-        let bytes = counter(reader, "snapshot length")?;
+        let term = Term(reader.u64_up_to("snapshot term", MAX_COUNTER)?);
+        let index = Index(reader.u64_up_to("snapshot index", MAX_COUNTER)?);
+        let bytes = reader.u64_up_to("snapshot length", MAX_COUNTER)?;
         let hash = reader.u128("snapshot hash")?;
         Ok(SnapshotId { last: LogId { term, index }, bytes, hash })
-    }
-}
-
-fn counter(reader: &mut ByteReader<'_>, field: &'static str) -> Result<u64, Malformed> {
-    let offset = reader.offset();
-    match reader.u64(field)? {
-        found if found <= MAX_COUNTER => Ok(found),
-        found => Err(Malformed::TooLarge { field, offset, found, bound: MAX_COUNTER }),
     }
 }
 

@@ -4,7 +4,7 @@ use byteorder::{ByteOrder, LittleEndian};
 
 use crate::model::{Index, LogId, Term};
 
-use super::page::MAX_COUNTER;
+use super::page::{MAX_COUNTER, checksum};
 
 /// The length of a block's head. The block's entries follow directly.
 pub(super) const BLOCK_HEAD_BYTES: usize = 64;
@@ -35,7 +35,7 @@ impl BlockHead {
         LittleEndian::write_u64(&mut head[32..40], self.before.index.0);
         LittleEndian::write_u64(&mut head[40..48], self.before.term.0);
         LittleEndian::write_u32(&mut head[48..52], self.length);
-        let crc = checksum(&head);
+        let crc = checksum(&head, 8);
         LittleEndian::write_u32(&mut head[8..12], crc);
         head
     }
@@ -45,7 +45,7 @@ impl BlockHead {
     pub(super) fn decode(bytes: &[u8], salt: u64, offset: u64) -> Option<BlockHead> {
         let head = bytes.get(..BLOCK_HEAD_BYTES)?;
         if LittleEndian::read_u64(&head[0..8]) != MARK ^ salt
-            || LittleEndian::read_u32(&head[8..12]) != checksum(head)
+            || LittleEndian::read_u32(&head[8..12]) != checksum(head, 8)
             || LittleEndian::read_u64(&head[16..24]) != offset
         {
             return None;
@@ -76,11 +76,4 @@ impl BlockHead {
     pub(super) fn last_index(&self) -> Index {
         self.before.index + u64::from(self.count)
     }
-}
-
-fn checksum(head: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&head[..8]);
-    hasher.update(&head[12..BLOCK_HEAD_BYTES]);
-    hasher.finalize()
 }

@@ -112,3 +112,11 @@ pub trait Region: fmt::Debug + Send + 'static {
     /// read them back.
     fn sync(&self, offset: usize, length: usize) -> io::Result<()>;
 }
+
+/// `None` if the operation has failed because the file or directory doesn't exist.
+pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -9,10 +9,11 @@ use bytes::BufMut;
 
 use crate::model::{Boot, ByteReader, HardState, Incarnation, Member, NodeId, Term};
 
+use super::disk::if_found;
 use super::identity::{Identity, replace_file};
 use super::layout::Layout;
-use super::page::{MAX_COUNTER, PAGE_BYTES, PageFault, PageKind, bounded, counter};
-use super::{Access, Corruption, Disk, DiskFile, StorageError};
+use super::page::{MAX_COUNTER, PAGE_BYTES, PageFault, PageKind, counter};
+use super::{Access, Disk, DiskFile, StorageError};
 
 pub(super) const PAGE: PageKind = PageKind { magic: "RAFTHARD", format: 1 };
 
@@ -82,8 +83,8 @@ impl Record {
         let (flags, body) = PAGE.open(page)?;
         let mut reader = ByteReader::new(body);
         let identity = Identity::take(flags, &mut reader)?;
-        let sequence = bounded(&mut reader, "sequence", MAX_RAISED)?;
-        let boot = Boot(bounded(&mut reader, "boot", MAX_RAISED)?);
+        let sequence = reader.u64_up_to("sequence", MAX_RAISED)?;
+        let boot = Boot(reader.u64_up_to("boot", MAX_RAISED)?);
         let term = Term(counter(&mut reader, "term")?);
         let incarnation = Incarnation(reader.u128("vote's incarnation")?);
         let vote = NodeId::new(reader.u16("vote's node")?).map(|id| Member { id, incarnation });
@@ -118,13 +119,8 @@ pub(super) fn read<D: Disk>(
     access: Access,
 ) -> Result<RecordFound, StorageError> {
     let path = &layout.hard_state;
-    let file = match disk.open(path, access) {
-        Ok(file) => file,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(damaged(layout, 0, "it is missing".to_owned()));
-        }
-        Err(source) => return Err(StorageError::disk("open", path)(source)),
-    };
+    let file = if_found(disk.open(path, access)).map_err(StorageError::disk("open", path))?;
+    let file = file.ok_or_else(|| damaged(layout, 0, "it is missing".to_owned()))?;
     let length = file.length().map_err(StorageError::disk("read the length of", path))?;
     if length < FILE_BYTES as u64 {
         return Err(damaged(layout, length, "it is too short".to_owned()));
@@ -165,8 +161,7 @@ fn choose(
 }
 
 fn damaged(layout: &Layout, offset: u64, what: String) -> StorageError {
-    let file = "hardstate".into();
-    Corruption { directory: layout.root.clone(), file, offset, what, entries: None }.into()
+    layout.damage(&layout.hard_state, offset, what).into()
 }
 
 /// Creates the file with two equal copies, durably.

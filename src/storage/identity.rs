@@ -4,9 +4,10 @@ use std::path::Path;
 
 use crate::model::{BootstrapEntry, ByteReader, ClusterId, Epoch, Incarnation, NodeId, PutBytes};
 
+use super::disk::if_found;
 use super::layout::Layout;
 use super::page::{PAGE_BYTES, PageFault, PageKind};
-use super::{Access, Corruption, Disk, DiskFile, StorageError};
+use super::{Access, Disk, DiskFile, StorageError};
 
 pub(super) const PAGE: PageKind = PageKind { magic: "RAFTIDEN", format: 1 };
 
@@ -86,14 +87,12 @@ pub(super) fn read<D: Disk>(
     access: Access,
 ) -> Result<Option<IdentityFound>, StorageError> {
     let path = &layout.identity;
-    let file = match disk.open(path, access) {
-        Ok(file) => file,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(StorageError::disk("open", path)(source)),
-    };
+    let damaged = |offset, what| Err(layout.damage(path, offset, what).into());
+    let file = if_found(disk.open(path, access)).map_err(StorageError::disk("open", path))?;
+    let Some(file) = file else { return Ok(None) };
     let length = file.length().map_err(StorageError::disk("read the length of", path))?;
     if length < FILE_BYTES as u64 {
-        return Err(damaged(layout, length, "it is too short".to_owned()));
+        return damaged(length, "it is too short".to_owned());
     }
     let mut bytes = vec![0; FILE_BYTES];
     file.read_at(0, &mut bytes).map_err(StorageError::disk("read", path))?;
@@ -107,17 +106,11 @@ pub(super) fn read<D: Disk>(
     let good = copies.map(|copy| copy.is_ok());
     match copies {
         [Ok(first), Ok(second)] if first != second => {
-            let what = "its two copies differ".to_owned();
-            Err(damaged(layout, PAGE_BYTES as u64, what))
+            damaged(PAGE_BYTES as u64, "its two copies differ".to_owned())
         }
         [Ok(identity), _] | [_, Ok(identity)] => Ok(Some(IdentityFound { identity, copies: good })),
-        [Err(fault), Err(_)] => Err(damaged(layout, 0, format!("both copies are bad: {fault}"))),
+        [Err(fault), Err(_)] => damaged(0, format!("both copies are bad: {fault}")),
     }
-}
-
-fn damaged(layout: &Layout, offset: u64, what: String) -> StorageError {
-    let file = "identity".into();
-    Corruption { directory: layout.root.clone(), file, offset, what, entries: None }.into()
 }
 
 /// Replaces the file durably.
@@ -138,12 +131,9 @@ pub(super) fn replace_file<D: Disk>(
 ) -> Result<(), StorageError> {
     let unfinished = Layout::unfinished(path);
     let bytes = contents.len() as u64;
-    let file = disk.open(&unfinished, Access::Create).map_err(StorageError::room(
-        "create",
-        &unfinished,
-        bytes,
-    ))?;
-    file.allocate(bytes).map_err(StorageError::room("reserve space for", &unfinished, bytes))?;
+    let room = |action| StorageError::room(action, &unfinished, bytes);
+    let file = disk.open(&unfinished, Access::Create).map_err(room("create"))?;
+    file.allocate(bytes).map_err(room("reserve space for"))?;
     file.write_at(0, contents).map_err(StorageError::disk("write", &unfinished))?;
     file.sync().map_err(StorageError::disk("sync", &unfinished))?;
     disk.rename(&unfinished, path).map_err(StorageError::disk("rename", &unfinished))?;

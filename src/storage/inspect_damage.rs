@@ -1,13 +1,11 @@
 //! Finds all damage in a log, not only the first. Later segments can still be checked one by one.
 
-use std::path::Path;
-
-use crate::model::{Index, LogId};
+use crate::model::LogId;
 
 use super::hard_state::Record;
 use super::inspect::Inspection;
 use super::recover::{LogFound, SegmentFile, describe_missing, read_heads};
-use super::scan::{Fault, SegmentScan, Window, scan_past_damage};
+use super::scan::{Fault, Window, scan_past_damage};
 use super::segment::SegmentHead;
 use super::{Corruption, Disk, StorageError};
 
@@ -28,30 +26,20 @@ impl<D: Disk> Inspection<D> {
                 continue;
             }
             let next = heads.get(at + 1);
-            let damage = |offset, what: String, entries| Corruption {
-                directory: self.layout.root.clone(),
-                file: Path::new("log").join(&segment.name),
-                offset,
-                what,
-                entries,
-            };
             // A gap before the first of these segments is the first damage, which is in the list.
             let missing = expected.unwrap_or(segment.ordinal)..segment.ordinal;
             if !missing.is_empty() {
-                let what = describe_missing(&missing);
-                found.push(Corruption { file: "log".into(), ..damage(0, what, None) });
+                found.push(self.layout.damage(&self.layout.log, 0, describe_missing(&missing)));
             }
             expected = segment.ordinal.checked_add(1);
             match segment.head {
                 Ok(head) => {
                     let reaches = next.and_then(|next| next.head.ok()).map(|next| next.before);
-                    let holes = self.holes(segment, &head, reaches, next.is_none(), record)?;
-                    found.extend(
-                        holes.into_iter().map(|hole| damage(hole.offset, hole.what, hole.entries)),
-                    );
+                    found.extend(self.holes(segment, &head, reaches, next.is_none(), record)?);
                 }
                 Err(fault) => {
-                    found.push(damage(0, format!("the segment's head is bad: {fault}"), None));
+                    let what = format!("the segment's head is bad: {fault}");
+                    found.push(self.layout.damage(&self.layout.log.join(&segment.name), 0, what));
                 }
             }
         }
@@ -72,11 +60,11 @@ impl<D: Disk> Inspection<D> {
         reaches: Option<LogId>,
         is_last: bool,
         record: &Record,
-    ) -> Result<Vec<HoleSeen>, StorageError> {
+    ) -> Result<Vec<Corruption>, StorageError> {
         let path = self.layout.log.join(&segment.name);
         let file = self.disk.open(&path, self.access());
         let file = file.map_err(StorageError::disk("open", &path))?;
-        let mut window = Window::new(&file, path)?;
+        let mut window = Window::new(&file, path.clone())?;
         let (mut holes, mut last) = (Vec::new(), head.before);
         for scan in scan_past_damage(&mut window, head)? {
             // Blocks after the end that the next head names don't count.
@@ -93,25 +81,15 @@ impl<D: Disk> Inspection<D> {
                 }
             };
             if is_hole {
-                holes.push(seen(head, &scan, last, until));
+                let (offset, what) = match scan.fault {
+                    Fault::NoHead => (head.aligned(scan.end), "a block is missing here".to_owned()),
+                    Fault::Entries { offset, what, .. } => (offset, what),
+                };
+                let first = last.index + 1;
+                let entries = Some((first, until.filter(|until| *until >= first)));
+                holes.push(Corruption { entries, ..self.layout.damage(&path, offset, what) });
             }
         }
         Ok(holes)
     }
-}
-
-/// A damaged place in a segment.
-struct HoleSeen {
-    offset: u64,
-    what: String,
-    entries: Option<(Index, Option<Index>)>,
-}
-
-fn seen(head: &SegmentHead, scan: &SegmentScan, last: LogId, until: Option<Index>) -> HoleSeen {
-    let first = last.index + 1;
-    let (offset, what) = match &scan.fault {
-        Fault::NoHead => (head.aligned(scan.end), "a block is missing here".to_owned()),
-        Fault::Entries { offset, what, .. } => (*offset, what.clone()),
-    };
-    HoleSeen { offset, what, entries: Some((first, until.filter(|until| *until >= first))) }
 }

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use crate::model::{Epoch, Index, LogId, Term};
 
+use super::Corruption;
+
 /// The paths of one node's files.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
@@ -78,9 +80,10 @@ impl Layout {
         self.root.join(format!("recovery-{epoch}.json"))
     }
 
-    /// `path` relative to the root.
-    pub(super) fn below_root(&self, path: &Path) -> PathBuf {
-        path.strip_prefix(&self.root).unwrap_or(path).to_owned()
+    /// Damage in the file at `path`, which is one of this directory. It names no entries.
+    pub(super) fn damage(&self, path: &Path, offset: u64, what: String) -> Corruption {
+        let file = path.strip_prefix(&self.root).unwrap_or(path).to_owned();
+        Corruption { directory: self.root.clone(), file, offset, what, entries: None }
     }
 
     /// The name under which a damaged segment is kept. The number distinguishes several such files.

@@ -69,8 +69,8 @@ pub(super) struct BlockPlace {
     pub(super) extents: Vec<Extent>,
 }
 
-/// The places of all entries and segments.
-#[derive(Clone, Debug)]
+/// The places of all entries and segments. The default is an empty log that begins at the origin.
+#[derive(Clone, Debug, Default)]
 pub(super) struct LogMap {
     base: LogId,
     last: LogId,
@@ -81,14 +81,8 @@ pub(super) struct LogMap {
 
 impl LogMap {
     /// An empty log that begins after `base`.
-    pub(super) const fn new(base: LogId) -> LogMap {
-        LogMap {
-            base,
-            last: base,
-            runs: Vec::new(),
-            extents: VecDeque::new(),
-            segments: VecDeque::new(),
-        }
+    pub(super) fn new(base: LogId) -> LogMap {
+        LogMap { base, last: base, ..LogMap::default() }
     }
 
     pub(super) fn base(&self) -> LogId {

@@ -34,20 +34,7 @@ pub(super) const MAX_COUNTER: u64 = 1 << 62;
 
 /// Reads a counter, which is at most [`MAX_COUNTER`].
 pub(super) fn counter(reader: &mut ByteReader<'_>, field: &'static str) -> Result<u64, Malformed> {
-    bounded(reader, field, MAX_COUNTER)
-}
-
-/// Reads a number that is at most `bound`.
-pub(super) fn bounded(
-    reader: &mut ByteReader<'_>,
-    field: &'static str,
-    bound: u64,
-) -> Result<u64, Malformed> {
-    let offset = reader.offset();
-    match reader.u64(field)? {
-        found if found > bound => Err(Malformed::TooLarge { field, offset, found, bound }),
-        found => Ok(found),
-    }
+    reader.u64_up_to(field, MAX_COUNTER)
 }
 
 /// One kind of page, such as the hard state.
@@ -68,7 +55,7 @@ impl PageKind {
         page[8..10].copy_from_slice(&self.format.to_le_bytes());
         page[10..12].copy_from_slice(&flags.to_le_bytes());
         page[PAGE_BODY..PAGE_BODY + body.len()].copy_from_slice(body);
-        let crc = checksum(&page);
+        let crc = checksum(&page, 12);
         page[12..16].copy_from_slice(&crc.to_le_bytes());
         page
     }
@@ -84,7 +71,7 @@ impl PageKind {
             return Err(PageFault::Magic { expected: self.magic });
         }
         let found = u32::from_le_bytes([page[12], page[13], page[14], page[15]]);
-        let computed = checksum(page);
+        let computed = checksum(page, 12);
         if found != computed {
             return Err(PageFault::Checksum { found, computed });
         }
@@ -96,10 +83,11 @@ impl PageKind {
     }
 }
 
-/// The checksum of a page covers all its bytes except the checksum itself.
-fn checksum(page: &[u8]) -> u32 {
+/// The checksum of a page, of the head of a block or of the foot of a snapshot. It covers all bytes
+/// except the four at `at`, where it is stored.
+pub(super) fn checksum(bytes: &[u8], at: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&page[..12]);
-    hasher.update(&page[PAGE_BODY..]);
+    hasher.update(&bytes[..at]);
+    hasher.update(&bytes[at + 4..]);
     hasher.finalize()
 }

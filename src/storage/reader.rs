@@ -54,8 +54,8 @@ impl<D: Disk> EntryReader<D> {
         bytes.resize((extent.end - extent.offset) as usize, 0);
         let file = self.file(disk, &path, head)?;
         file.read_at(extent.offset, &mut bytes).map_err(StorageError::disk("read", &path))?;
-        let flow = read_entries(head, extent, &bytes, each)
-            .map_err(|fault| fault.report(layout, head, &path));
+        let flow =
+            read_entries(head, extent, &bytes, each).map_err(|fault| fault.report(layout, &path));
         self.bytes = bytes;
         flow
     }
@@ -88,21 +88,15 @@ struct ReadFault {
 }
 
 impl ReadFault {
-    fn report(self, layout: &Layout, head: &SegmentHead, path: &Path) -> StorageError {
+    fn report(self, layout: &Layout, path: &Path) -> StorageError {
         if let Some(format) = self.newer {
             let (found, supported) = (u16::from(format), u16::from(ENTRY_FORMAT));
             let (path, what) = (path.to_owned(), "an entry");
             return StorageError::Newer { path, what, found, supported };
         }
         let (first, last) = self.entries;
-        Corruption {
-            directory: layout.root.clone(),
-            file: Path::new("log").join(head.file_name()),
-            offset: self.offset,
-            what: self.what,
-            entries: Some((first, Some(last))),
-        }
-        .into()
+        let entries = Some((first, Some(last)));
+        Corruption { entries, ..layout.damage(path, self.offset, self.what) }.into()
     }
 }
 

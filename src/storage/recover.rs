@@ -2,12 +2,12 @@
 //!
 //! The decision table is in `docs/file-formats.md`, under "What a start finds".
 
-use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use crate::model::{BootstrapEntry, Configuration, Index, LogId, LogTime, PermissionEntries};
 
+use super::disk::if_found;
 use super::hard_state::Record;
 use super::layout::{BAD, Layout, UNFINISHED, parse_segment_name};
 use super::log_map::LogMap;
@@ -17,7 +17,7 @@ use super::segment::SegmentHead;
 use super::{Access, Corruption, Disk, DiskFile, StorageError, TornTail};
 
 /// The contents of the log, up to the first damage.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LogFound {
     pub(super) map: LogMap,
     /// The log time of the last entry, if it was read.
@@ -50,27 +50,6 @@ pub(super) struct Hole {
     /// The name of the file, if it exists.
     pub(super) name: Option<String>,
     pub(super) head: Option<SegmentHead>,
-}
-
-impl LogFound {
-    const fn nothing() -> LogFound {
-        LogFound {
-            map: LogMap::new(LogId::ORIGIN),
-            last_time: None,
-            configurations: Vec::new(),
-            permissions: PermissionEntries { last: Index::ZERO, last_enabling: Index::ZERO },
-            bootstrap: None,
-            segments: Vec::new(),
-            void: Vec::new(),
-            unfinished: Vec::new(),
-            unknown: Vec::new(),
-            torn: None,
-            damage: None,
-            hole: None,
-            kept: Vec::new(),
-            bytes_read: 0,
-        }
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -113,7 +92,7 @@ pub(super) fn read_log_while<D: Disk>(
     record: &Record,
     meanwhile: &Meanwhile<'_>,
 ) -> Result<LogFound, StorageError> {
-    let found = LogFound::nothing();
+    let found = LogFound::default();
     let mut reader = LogReader { disk, layout, access, record, meanwhile, found };
     let mut segments = reader.heads()?;
     let begin =
@@ -133,7 +112,7 @@ pub(super) fn read_heads<D: Disk>(
     access: Access,
     record: &Record,
 ) -> Result<Vec<SegmentFile>, StorageError> {
-    let (meanwhile, found) = (NOTHING, LogFound::nothing());
+    let (meanwhile, found) = (NOTHING, LogFound::default());
     LogReader { disk, layout, access, record, meanwhile, found }.heads()
 }
 
@@ -174,13 +153,9 @@ impl<D: Disk> LogReader<'_, D> {
     /// The names and heads of all segments, in the order of their ordinals.
     fn heads(&mut self) -> Result<Vec<SegmentFile>, StorageError> {
         let log = &self.layout.log;
-        let names = match self.disk.list(log) {
-            Ok(names) => names,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(source) => return Err(StorageError::disk("list", log)(source)),
-        };
+        let names = if_found(self.disk.list(log)).map_err(StorageError::disk("list", log))?;
         let mut segments = Vec::new();
-        for name in names {
+        for name in names.unwrap_or_default() {
             if let Some((ordinal, first)) = parse_segment_name(&name) {
                 let head = self.head(&name)?;
                 segments.push(SegmentFile { name, ordinal, first, head });
@@ -268,15 +243,8 @@ impl<D: Disk> LogReader<'_, D> {
         segment: &SegmentFile,
         first: bool,
     ) -> Result<SegmentHead, Corruption> {
-        let file = Path::new("log").join(&segment.name);
         let entries = Some((self.found.map.last().index + 1, None));
-        let damage = |what: String| Corruption {
-            directory: self.layout.root.clone(),
-            file: file.clone(),
-            offset: 0,
-            what,
-            entries,
-        };
+        let damage = |what| self.damage(&segment.name, 0, what, entries);
         let head = match segment.head {
             Ok(head) => head,
             Err(fault) => return Err(damage(format!("the segment's head is bad: {fault}"))),
@@ -287,13 +255,13 @@ impl<D: Disk> LogReader<'_, D> {
             let what = format!("the segment belongs to node {node}, or to another incarnation");
             return Err(damage(what));
         }
-        let map = &mut self.found.map;
+        let before = self.found.map.segments().back();
         if first {
-            *map = LogMap::new(head.before);
-        } else if map.segments().back().is_some_and(|last| !is_same_cluster(&last.head, &head)) {
+            self.found.map = LogMap::new(head.before);
+        } else if before.is_some_and(|last| !is_same_cluster(&last.head, &head)) {
             return Err(damage("the segment belongs to another cluster or epoch".to_owned()));
         }
-        map.add_segment(head);
+        self.found.map.add_segment(head);
         Ok(head)
     }
 
@@ -473,9 +441,8 @@ impl<D: Disk> LogReader<'_, D> {
     fn missing(&self, ordinals: Range<u64>, until: Option<Index>) -> Corruption {
         let what = describe_missing(&ordinals);
         let first = self.found.map.last().index + 1;
-        let file = PathBuf::from("log");
         let entries = Some((first, until.filter(|last| *last >= first)));
-        Corruption { directory: self.layout.root.clone(), file, offset: 0, what, entries }
+        Corruption { entries, ..self.layout.damage(&self.layout.log, 0, what) }
     }
 
     fn damage(
@@ -485,8 +452,7 @@ impl<D: Disk> LogReader<'_, D> {
         what: String,
         entries: Option<(Index, Option<Index>)>,
     ) -> Corruption {
-        let file = Path::new("log").join(name);
-        Corruption { directory: self.layout.root.clone(), file, offset, what, entries }
+        Corruption { entries, ..self.layout.damage(&self.layout.log.join(name), offset, what) }
     }
 }
 

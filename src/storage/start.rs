@@ -13,11 +13,10 @@ use crate::model::{
     Boot, BootstrapEntry, ClusterId, Configuration, Epoch, HardState, Index, LogId, LogTime,
 };
 
+use super::disk::if_found;
 use super::hard_state::{self, Floor, HardStateFile, Record, RecordFound};
 use super::identity::{self, Identity, IdentityFound};
-use super::layout::{
-    Layout, RECEIPT, RECEIVED, SNAPSHOT, UNFINISHED, parse_segment_name, snapshot_name,
-};
+use super::layout::{Layout, RECEIPT, RECEIVED, SNAPSHOT, UNFINISHED, parse_segment_name};
 use super::log_map::LogMap;
 use super::open_segment::OpenSegment;
 use super::reader::EntryReader;
@@ -136,11 +135,9 @@ pub(super) fn make_durable<D: Disk>(disk: &D, layout: &Layout) -> Result<(), Sto
 
 /// The snapshots, finished or being received, that a start may continue with.
 fn snapshot_names<D: Disk>(disk: &D, layout: &Layout) -> Result<Vec<String>, StorageError> {
-    let mut names = match disk.list(&layout.snapshots) {
-        Ok(names) => names,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(source) => return Err(StorageError::disk("list", &layout.snapshots)(source)),
-    };
+    let directory = &layout.snapshots;
+    let names = if_found(disk.list(directory)).map_err(StorageError::disk("list", directory))?;
+    let mut names = names.unwrap_or_default();
     names.retain(|name| name == RECEIPT || name.ends_with(SNAPSHOT) || name.ends_with(RECEIVED));
     Ok(names)
 }
@@ -157,21 +154,10 @@ fn format<D: Disk>(
         let (path, name) = (layout.root.clone(), name.clone());
         return Err(StorageError::Foreign { path, name });
     }
-    let lost = |what: &str| Corruption {
-        directory: layout.root.clone(),
-        file: "identity".into(),
-        offset: 0,
-        what: format!("it is missing, but {what}"),
-        entries: None,
-    };
-    match disk.list(&layout.log) {
-        Ok(names) if names.iter().any(|name| !name.ends_with(UNFINISHED)) => {
-            return Err(lost("there is a log").into());
-        }
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(StorageError::disk("list", &layout.log)(error));
-        }
-        _ => {}
+    let lost = |what| layout.damage(&layout.identity, 0, format!("it is missing, but {what}"));
+    let log = if_found(disk.list(&layout.log)).map_err(StorageError::disk("list", &layout.log))?;
+    if log.iter().flatten().any(|name| !name.ends_with(UNFINISHED)) {
+        return Err(lost("there is a log").into());
     }
     if !snapshot_names(disk, layout)?.is_empty() {
         return Err(lost("there is a snapshot").into());
@@ -204,8 +190,7 @@ pub(super) fn check_owner(
     }
     let node = of_hard_state.node;
     let what = format!("it belongs to node {node}, or to another incarnation than the identity");
-    let (directory, file) = (layout.root.clone(), "hardstate".into());
-    Err(Corruption { directory, file, offset: 0, what, entries: None }.into())
+    Err(layout.damage(&layout.hard_state, 0, what).into())
 }
 
 /// Checks that identity, hard state and log belong to the same cluster and epoch. They may differ
@@ -242,8 +227,7 @@ fn check_cluster(
         show(record.identity.cluster),
         show(of_log)
     );
-    let (directory, file) = (layout.root.clone(), "identity".into());
-    Err(Corruption { directory, file, offset: 0, what, entries: None }.into())
+    Err(layout.damage(&layout.identity, 0, what).into())
 }
 
 fn show(cluster: Option<(ClusterId, Epoch)>) -> String {
@@ -286,9 +270,7 @@ fn find_restored<D: Disk>(
         return Ok(Some((file.head().cluster, file.head().epoch)));
     }
     let what = "there is a snapshot but no log, and the node is part of no cluster".to_owned();
-    let file = Path::new("snapshots").join(snapshot_name(*last, SNAPSHOT));
-    let directory = layout.root.clone();
-    Err(Corruption { directory, file, offset: 0, what, entries: None }.into())
+    Err(layout.damage(&layout.snapshot(*last), 0, what).into())
 }
 
 /// Checks that the log begins at the origin, or at an entry that the loaded snapshot covers.
@@ -300,9 +282,8 @@ pub(super) fn check_reach(
     let base = log.map.base();
     let Some(first) = log.segments.first() else { return Ok(()) };
     let damage = |what: String, last| {
-        let file = Path::new("log").join(&first.name);
-        let (directory, entries) = (layout.root.clone(), Some((Index(1), last)));
-        Err(Corruption { directory, file, offset: 0, what, entries }.into())
+        let damage = layout.damage(&layout.log.join(&first.name), 0, what);
+        Err(Corruption { entries: Some((Index(1), last)), ..damage }.into())
     };
     if base == LogId::ORIGIN && log.bootstrap.is_none() {
         return damage("the founding entry is missing".to_owned(), None);

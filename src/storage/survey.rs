@@ -1,14 +1,11 @@
 //! What the directory of one survivor says after a majority was lost for good.
 
-use std::path::Path;
-
 use crate::model::{Configuration, Index, LogId, LogTime, SnapshotId, TermRun};
 
 use super::inspect::{Inspection, Meta};
-use super::layout::{SNAPSHOT, snapshot_name};
 use super::recover::LogFound;
 use super::start::cluster_of;
-use super::{Corruption, Disk, SnapshotFault, SnapshotHead, StorageError, TornTail};
+use super::{Disk, SnapshotFault, SnapshotHead, StorageError, TornTail};
 
 /// Everything that the plan for a new epoch needs to know about one directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -70,11 +67,8 @@ impl<D: Disk> Inspection<D> {
     ) -> Result<Vec<(SnapshotId, SnapshotHead)>, StorageError> {
         let mut found = Vec::new();
         for stored in self.snapshots()? {
-            let damage = |offset, what| {
-                let file = Path::new("snapshots").join(snapshot_name(stored.last, SNAPSHOT));
-                let directory = self.layout.root.clone();
-                StorageError::from(Corruption { directory, file, offset, what, entries: None })
-            };
+            let path = self.layout.snapshot(stored.last);
+            let damage = |offset, what| StorageError::from(self.layout.damage(&path, offset, what));
             let fault = |fault| match fault {
                 SnapshotFault::Damaged { offset, what } => damage(offset, what),
                 SnapshotFault::Refused(refusal) => damage(0, refusal.to_string()),

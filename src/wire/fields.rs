@@ -12,11 +12,7 @@ use crate::model::{
 
 /// A term, index, round or boot number: eight bytes, at most [`MAX_COUNTER`].
 pub(super) fn counter(reader: &mut ByteReader<'_>, field: &'static str) -> Result<u64, Malformed> {
-    let offset = reader.offset();
-    match reader.u64(field)? {
-        found if found <= MAX_COUNTER => Ok(found),
-        found => Err(Malformed::TooLarge { field, offset, found, bound: MAX_COUNTER }),
-    }
+    reader.u64_up_to(field, MAX_COUNTER)
 }
 
 pub(super) fn term(reader: &mut ByteReader<'_>, field: &'static str) -> Result<Term, Malformed> {

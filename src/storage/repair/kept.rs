@@ -1,7 +1,5 @@
 //! Keeps a copy of a damaged segment, as far as it can be read.
 
-use std::io;
-
 use crate::storage::layout::Layout;
 use crate::storage::{Access, Disk, DiskFile, StorageError};
 
@@ -38,12 +36,11 @@ pub(super) fn keep<D: Disk>(disk: &D, layout: &Layout, name: &str) -> Result<Str
 }
 
 fn read_what_can_be_read<F: DiskFile>(file: &F, offset: u64, bytes: &mut [u8]) {
-    let read = |offset: u64, bytes: &mut [u8]| -> io::Result<()> { file.read_at(offset, bytes) };
-    if read(offset, bytes).is_ok() {
+    if file.read_at(offset, bytes).is_ok() {
         return;
     }
     for (number, page) in bytes.chunks_mut(PAGE_BYTES as usize).enumerate() {
-        if read(offset + number as u64 * PAGE_BYTES, page).is_err() {
+        if file.read_at(offset + number as u64 * PAGE_BYTES, page).is_err() {
             page.fill(0);
         }
     }

@@ -1,10 +1,10 @@
 //! Sets aside snapshots that don't count any more: damaged ones, and those of a node whose state
 //! differs from that of the others.
 
-use std::io;
 use std::path::Path;
 
 use crate::model::LogId;
+use crate::storage::disk::if_found;
 use crate::storage::layout::{BAD, Layout, snapshot_name};
 use crate::storage::{Access, Disk, StorageError};
 
@@ -16,10 +16,7 @@ pub(in crate::storage) fn set_aside<D: Disk>(disk: &D, path: &Path) -> Result<us
     // The file thread may be about to rename an unfinished file. It then fails, or was just faster.
     for name in find(disk, &layout, Access::Read)?.unfinished {
         let path = layout.snapshots.join(name);
-        match disk.remove(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            removed => removed.map_err(StorageError::disk("remove", &path))?,
-        }
+        if_found(disk.remove(&path)).map_err(StorageError::disk("remove", &path))?;
     }
     let found = find(disk, &layout, Access::Read)?;
     for last in &found.files {

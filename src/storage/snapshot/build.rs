@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use crate::model::{Hash128, SnapshotId};
 use crate::storage::layout::Layout;
 use crate::storage::shared::Shared;
-use crate::storage::{Access, Corruption, Disk, DiskFile, StorageError};
+use crate::storage::{Access, Disk, DiskFile, StorageError};
 
 use super::format::{CHUNK_PAYLOAD, Foot, SnapshotHead, put_chunk};
 use super::read::{SnapshotFile, SnapshotReader};
@@ -230,19 +230,8 @@ impl<D: Disk> Build<D> {
     /// The error of a device that returns other bytes than were synced. Nothing on it can be
     /// trusted.
     fn read_back_error(&self, shared: &Shared<D>, fault: SnapshotFault) -> StorageError {
-        let offset = match fault {
-            SnapshotFault::Damaged { offset, .. } => offset,
-            SnapshotFault::Refused(_) => 0,
-        };
         let what = format!("the device doesn't return the bytes that were synced: {fault}");
-        Corruption {
-            directory: shared.layout.root.clone(),
-            file: shared.layout.below_root(&self.unfinished),
-            offset,
-            what,
-            entries: None,
-        }
-        .into()
+        shared.layout.damage(&self.unfinished, fault.offset(), what).into()
     }
 
     /// Gives the file its final name, durably.

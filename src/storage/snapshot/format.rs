@@ -9,7 +9,7 @@ use crate::model::{
     Batch, BootstrapEntry, ByteReader, ClusterId, Configuration, Epoch, Index, LogId, LogTime,
     MAX_CHUNK_BYTES, Term,
 };
-use crate::storage::page::{PAGE_BODY, PAGE_BYTES, PageFault, PageKind, counter};
+use crate::storage::page::{PAGE_BODY, PAGE_BYTES, PageFault, PageKind, checksum, counter};
 
 pub(in crate::storage) const PAGE: PageKind = PageKind { magic: "RAFTSNAP", format: 1 };
 
@@ -191,7 +191,7 @@ impl Foot {
         LittleEndian::write_u64(&mut foot[16..24], self.chunks);
         LittleEndian::write_u64(&mut foot[24..32], self.payload_bytes);
         LittleEndian::write_u128(&mut foot[32..48], self.hash);
-        let checksum = foot_checksum(&foot);
+        let checksum = checksum(&foot, 8);
         LittleEndian::write_u32(&mut foot[8..12], checksum);
         foot
     }
@@ -201,7 +201,7 @@ impl Foot {
         if foot.len() != FOOT_BYTES || &foot[..8] != FOOT_MAGIC {
             return Err("the foot is missing: the file is cut off, or damaged".to_owned());
         }
-        let (found, computed) = (LittleEndian::read_u32(&foot[8..12]), foot_checksum(foot));
+        let (found, computed) = (LittleEndian::read_u32(&foot[8..12]), checksum(foot, 8));
         if found != computed {
             return Err(format!("the foot is bad: checksum {found:08x}, {computed:08x} computed"));
         }
@@ -221,13 +221,6 @@ impl Foot {
         }
         Ok(foot)
     }
-}
-
-fn foot_checksum(foot: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&foot[..8]);
-    hasher.update(&foot[12..]);
-    hasher.finalize()
 }
 
 /// Appends the chunk with this number.

@@ -275,10 +275,7 @@ impl<D: Disk> SnapshotWorker<D> {
         self.load = None;
         let mut receipt = self.receipt.take().expect("what is loaded was received");
         let id = receipt.id();
-        let has = match fault {
-            SnapshotFault::Damaged { offset, .. } => offset,
-            SnapshotFault::Refused(_) => 0,
-        };
+        let has = fault.offset();
         if has == 0 || has >= id.bytes {
             receipt.discard(&self.shared)?;
         } else {

@@ -6,7 +6,7 @@
 //! - `read`: reads a file forward into a [`SnapshotSink`];
 //! - `examine`: finds everything that is wrong with a file;
 //! - `kept`: the work of the file thread on snapshots;
-//! - `opening`: chooses the snapshots that a start loads and keeps;
+//! - `selection`: chooses the snapshots that a start loads and keeps;
 //! - `aside`: renames snapshots that don't count any more.
 
 mod aside;
@@ -99,4 +99,14 @@ pub enum SnapshotFault {
     /// Its bytes are good, but the sink refuses the payload.
     #[error(transparent)]
     Refused(#[from] PayloadError),
+}
+
+impl SnapshotFault {
+    /// Where the damage begins; 0 if that isn't known.
+    fn offset(&self) -> u64 {
+        match self {
+            SnapshotFault::Damaged { offset, .. } => *offset,
+            SnapshotFault::Refused(_) => 0,
+        }
+    }
 }

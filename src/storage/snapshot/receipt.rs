@@ -1,19 +1,19 @@
 //! Receives a snapshot from a peer, chunk by chunk. It verifies each part, syncs in steps, and
 //! continues after a restart.
 
-use std::io;
 use std::path::PathBuf;
 
 use bytes::BufMut;
 
 use crate::model::{ByteReader, Index, LogId, SnapshotId, Term};
+use crate::storage::disk::if_found;
 use crate::storage::layout::Layout;
 use crate::storage::page::{PAGE_BYTES, PageFault, PageKind, counter};
 use crate::storage::shared::Shared;
 use crate::storage::{Access, Disk, DiskFile, StorageError};
 
 use super::format::{Foot, Part, Shape, SnapshotHead, head_length, read_chunk};
-use super::read::{Judged, read, read_head};
+use super::read::{read, read_head};
 
 pub(in crate::storage) const PAGE: PageKind = PageKind { magic: "RAFTRCPT", format: 1 };
 
@@ -76,11 +76,8 @@ pub(super) fn find<D: Disk>(
     access: Access,
 ) -> Result<Option<ReceiptFound>, StorageError> {
     let path = layout.receipt();
-    let file = match disk.open(&path, access) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(StorageError::disk("open", &path)(source)),
-    };
+    let file = if_found(disk.open(&path, access)).map_err(StorageError::disk("open", &path))?;
+    let Some(file) = file else { return Ok(None) };
     let mut newest: Option<Progress> = None;
     for copy in 0..2 {
         let mut page = vec![0; PAGE_BYTES];
@@ -114,11 +111,8 @@ fn verified<D: Disk>(
     durable: u64,
 ) -> Result<Option<u64>, StorageError> {
     let path = layout.received(id.last);
-    let file = match disk.open(&path, access) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(StorageError::disk("open", &path)(source)),
-    };
+    let file = if_found(disk.open(&path, access)).map_err(StorageError::disk("open", &path))?;
+    let Some(file) = file else { return Ok(None) };
     let length =
         file.length().map_err(StorageError::disk("read the length of", &path))?.min(id.bytes);
     let Ok((head, head_bytes)) = read_head(&file, &path, length)? else { return Ok(Some(0)) };
@@ -131,25 +125,16 @@ fn verified<D: Disk>(
         if place.end > length {
             break;
         }
-        if place.end > durable && !is_good(&file, &path, part, &place, &shape, &id)? {
-            break;
+        if place.end > durable {
+            let mut bytes = vec![0; (place.end - place.start) as usize];
+            let is_read = read(&file, &path, place.start, &mut bytes)?.is_ok();
+            if !is_read || verify(part, &bytes, &shape, &id).is_err() {
+                break;
+            }
         }
         good = place.end;
     }
     Ok(Some(good))
-}
-
-fn is_good<F: DiskFile>(
-    file: &F,
-    path: &std::path::Path,
-    part: Part,
-    place: &std::ops::Range<u64>,
-    shape: &Shape,
-    id: &SnapshotId,
-) -> Result<bool, StorageError> {
-    let mut bytes = vec![0; (place.end - place.start) as usize];
-    let found: Judged<()> = read(file, path, place.start, &mut bytes);
-    Ok(found?.is_ok() && verify(part, &bytes, shape, id).is_ok())
 }
 
 /// Verifies a part after the head.
@@ -192,10 +177,7 @@ impl<D: Disk> Receipt<D> {
         if matches!(made, Err(StorageError::NoSpace { .. })) {
             let record = shared.layout.receipt();
             for path in [Layout::unfinished(&record), shared.layout.received(id.last)] {
-                match shared.disk.remove(&path) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    other => other.map_err(StorageError::disk("remove", &path))?,
-                }
+                if_found(shared.disk.remove(&path)).map_err(StorageError::disk("remove", &path))?;
             }
         }
         made

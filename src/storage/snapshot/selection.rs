@@ -1,9 +1,8 @@
 //! Chooses the snapshots for a start: one to load, others to keep or remove. Everything is checked
 //! before anything is changed.
 
-use std::io;
-
 use crate::model::{ClusterId, Epoch, LogId, LogTime, SnapshotId};
+use crate::storage::disk::if_found;
 use crate::storage::layout::{
     BAD, Layout, RECEIPT, RECEIVED, SNAPSHOT, UNFINISHED, parse_snapshot_name, snapshot_name,
 };
@@ -34,13 +33,10 @@ pub(in crate::storage) fn find<D: Disk>(
     layout: &Layout,
     access: Access,
 ) -> Result<SnapshotsFound, StorageError> {
-    let names = match disk.list(&layout.snapshots) {
-        Ok(names) => names,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(source) => return Err(StorageError::disk("list", &layout.snapshots)(source)),
-    };
+    let directory = &layout.snapshots;
+    let names = if_found(disk.list(directory)).map_err(StorageError::disk("list", directory))?;
     let mut found = SnapshotsFound::default();
-    for name in names {
+    for name in names.unwrap_or_default() {
         if let Some(last) = parse_snapshot_name(&name, SNAPSHOT) {
             found.files.push(last);
         } else if name == RECEIPT {
@@ -154,18 +150,13 @@ pub(in crate::storage) fn choose<D: Disk>(
 }
 
 fn damage(layout: &Layout, newest: LogId, fault: &SnapshotFault, log: &LogMap) -> Corruption {
-    let offset = match fault {
-        SnapshotFault::Damaged { offset, .. } => *offset,
-        SnapshotFault::Refused(_) => 0,
-    };
     let what = format!(
         "the newest snapshot is damaged ({fault}), and there is no good older one from which the \
          log reaches as far (the log holds the entries after {}, up to {})",
         log.base(),
         log.last()
     );
-    let (directory, file) = (layout.root.clone(), layout.below_root(&layout.snapshot(newest)));
-    Corruption { directory, file, offset, what, entries: None }
+    layout.damage(&layout.snapshot(newest), fault.offset(), what)
 }
 
 /// Opens the snapshot with this name. A file that contains another snapshot is damaged.
@@ -252,9 +243,7 @@ impl<D: Disk> Loading<D> {
         if !head.is_of(cluster) {
             let (cluster, epoch) = (head.cluster, head.epoch);
             let what = format!("it is a snapshot of another cluster, {cluster} (epoch {epoch})");
-            let path = layout.below_root(&layout.snapshot(id.last));
-            let directory = layout.root.clone();
-            return Err(Corruption { directory, file: path, offset: 0, what, entries: None }.into());
+            return Err(layout.damage(&layout.snapshot(id.last), 0, what).into());
         }
         let read = loop {
             match self.end.take() {
