@@ -43,9 +43,9 @@ pub(super) const GATE: &[Key<Gate>] = &[
             store: |gate, text| parse_listener(text).map(|address| gate.redis = address),
             show: |gate| Some(show_listener(gate.redis)),
         },
-        doc: "Where it listens for Redis clients. Unless `RequireLogin` is on, whoever reaches this \
-              address can read and change all keys that the gate's own user may. With port 0 the \
-              system chooses a free port, which the log names.",
+        doc: "Where the gate listens for Redis clients. Unless `RequireLogin` is on, any client \
+              that reaches this address has the permissions of the gate's own user. With port 0 \
+              the system chooses a free port, which the log names.",
     },
     Key {
         name: "Etcd",
@@ -55,21 +55,21 @@ pub(super) const GATE: &[Key<Gate>] = &[
             store: |gate, text| parse_listener(text).map(|address| gate.etcd = address),
             show: |gate| Some(show_listener(gate.etcd)),
         },
-        doc: "Where it listens for clients of [etcd's JSON API](etcd.md). As with Redis, they needn't \
-              log in unless `RequireLogin` is on. If neither this key nor `--etcd` is given and the \
-              port is in use, the gate serves only Redis clients.",
+        doc: "Where the gate listens for clients of [etcd's JSON API](etcd.md). As with Redis, \
+              they needn't log in unless `RequireLogin` is on. If neither this key nor `--etcd` is \
+              given and the port is in use, the gate serves only Redis clients.",
     },
     Key {
         name: "EtcdUrls",
-        default: Fallback::Absent("the URL that a client uses"),
+        default: Fallback::Absent("the URL at which the client has reached the gate"),
         kind: Kind::Text {
             allowed: "URLs, with commas between them",
             store: |gate, text| parse_urls(text).map(|urls| gate.etcd_urls = urls),
             show: |gate| Some(gate.etcd_urls.join(",")).filter(|urls| !urls.is_empty()),
         },
         doc: "The URLs at which etcd clients reach the gates, such as \
-              `http://10.0.0.1:2379,http://10.0.0.2:2379`. Clients ask for them, and use another \
-              one when a gate fails. With a `Certificate`, they begin with `https`.",
+              `http://10.0.0.1:2379,http://10.0.0.2:2379`. Clients ask for this list, and switch \
+              to another gate when one fails. With a `Certificate`, the URLs begin with `https`.",
     },
     Key {
         name: "Certificate",
@@ -81,7 +81,7 @@ pub(super) const GATE: &[Key<Gate>] = &[
     },
     Key {
         name: "Key",
-        default: Fallback::Absent("the name of that file with the ending `.key`"),
+        default: Fallback::Absent("the path of Certificate with the extension `.key`"),
         kind: Kind::File(|gate| &mut gate.key),
         doc: "The private key of that certificate. Only its owner may read the file.",
     },
@@ -90,8 +90,8 @@ pub(super) const GATE: &[Key<Gate>] = &[
         default: Fallback::Text("2800ms"),
         kind: Kind::Duration(|gate| &mut gate.timeout, millis(100)..=HOUR),
         doc: "How long a command may take. Set it below the timeout of the clients, since many \
-              send a command again that wasn't answered in time. That of go-redis is 3 seconds by \
-              default, or 5 in newer versions.",
+              retry a command that times out. The default timeout of go-redis is 3 seconds, or 5 \
+              in newer versions.",
     },
     Key {
         name: "MaxClients",
@@ -110,9 +110,10 @@ pub(super) const GATE: &[Key<Gate>] = &[
         name: "RequireLogin",
         default: Fallback::Text("False"),
         kind: Kind::Switch(|gate| &mut gate.require_login),
-        doc: "Serve only clients that log in as [users of the cluster](permissions.md): those of Redis \
-              with `AUTH` or `HELLO`, those of etcd with a [name and password](etcd.md#users). Others \
-              act as the gate's own user if this is off.",
+        doc: "Serve only clients that log in as [users of the cluster](permissions.md): Redis \
+              clients with `AUTH` or `HELLO`, etcd clients with a [name and \
+              password](etcd.md#users). If this is off, a client that doesn't log in acts as the \
+              gate's own user.",
     },
 ];
 

@@ -13,18 +13,8 @@ use super::tls::TLS;
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
     section(&mut page, "[Cluster]", "Settings that all nodes share.", table::CLUSTER);
-    section(
-        &mut page,
-        "[Storage]",
-        "How much disk and memory the data may take, and how.",
-        table::STORAGE,
-    );
-    section(
-        &mut page,
-        "[Snapshot]",
-        "When a snapshot replaces the beginning of the log.",
-        table::SNAPSHOT,
-    );
+    section(&mut page, "[Storage]", "Disk space, syncing and memory.", table::STORAGE);
+    section(&mut page, "[Snapshot]", "When the log is compacted into a snapshot.", table::SNAPSHOT);
     section(&mut page, "[Client]", "Limits for clients.", table::CLIENT);
     let tls = "Encrypted connections ([security.md](security.md)).";
     section(&mut page, "[Tls]", tls, TLS);
@@ -58,8 +48,8 @@ the configuration in its log says who is a member. The file then only gives addr
 settings below.
 
 `raft -c raft.ini --check-config` prints the effective configuration and where each value comes
-from, or every mistake with its place. It also loads the files of `[Tls]` as a node does: those of the
-nodes on this machine, or of the one that `-n` names. This page is generated from the same tables.
+from, or every error with its location. It also checks the `[Tls]` files of the nodes on this
+machine, or of the node that `-n` names. This page is generated from `src/config/`.
 
 ## Format
 
@@ -70,7 +60,7 @@ The format of Python's `configparser`:
 - A line that begins with `#` or `;` is a comment. A comment can't follow a value on the same line.
 - Values are taken as they are written: quotation marks are part of them, and `~` and `$HOME` aren't
   replaced. A path that begins with `~` is an error. So is a path or a cluster name with quotation
-  marks, a variable or a comment, unless a node has data with it already.
+  marks, a variable or a comment, unless a node already stores data under that path or name.
 - `%%` is a percent sign. References such as `%(name)s`, the section `[DEFAULT]` and values that
   continue on indented lines are errors.
 - The file is UTF-8, with or without a byte order mark, and at most 256 KiB long. Lines may end in
@@ -93,10 +83,10 @@ Flags override the environment, which overrides the file, which overrides the de
   `--data` (its `DataDirectory`). If a key is given several times, the last one counts.
 - Environment: `RAFT_`, then section and key in capitals, with `_` for each character that isn't a
   letter or digit: `RAFT_CLUSTER_ELECTIONTIMEOUT`, `RAFT_NODE_A_PORT`. A variable of this form that
-  names no key has no effect and causes a warning. `RAFT_CLIENT_ID` is a flag of `raft-ctl`.
-- Kubernetes and Docker links set variables for services. Those of a service named `raft-node-a`
-  would look like keys of node A, such as `RAFT_NODE_A_PORT=tcp://10.96.0.7:3111`. They are ignored,
-  with one warning for each service.
+  names no key has no effect and causes a warning. `RAFT_CLIENT_ID` is no key: `raft-ctl` reads it.
+- Kubernetes and Docker links set variables for each service. For a service named `raft-node-a`, they
+  look like keys of node A, such as `RAFT_NODE_A_PORT=tcp://10.96.0.7:3111`. Such variables are
+  ignored, with one warning for each service.
 
 Only the file can list nodes.
 ";

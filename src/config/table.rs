@@ -68,9 +68,9 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
         name: "ElectionTimeout",
         default: Given("500ms"),
         kind: Kind::Duration(|cluster| &mut cluster.election_timeout, millis(10)..=HOUR),
-        doc: "E: a follower that hears nothing from a leader for a random time between E and 2E \
-              starts an election. So a failed leader is replaced after about that time. Must be \
-              at least 3 times HeartbeatInterval; 10 times is good. Set it well above the \
+        doc: "A follower starts an election when it hears no leader for a random time between 1 \
+              and 2 times this timeout. So a failed leader is replaced after about that time. Must \
+              be at least 3 times HeartbeatInterval; 10 times is good. Set it well above the \
               round-trip time between the hosts and the longest sync of their disks.",
     },
     Key {
@@ -96,11 +96,11 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
         name: "LeaseReads",
         default: Given("False"),
         kind: Kind::Switch(|cluster| &mut cluster.lease_reads),
-        doc: "The leader answers `--consistency lease` reads, and those of `raft-gate`, without \
-              asking a majority, while its lease rules out another leader. This relies on the clocks: those of two nodes \
-              may differ in speed by a tenth at most, and none may stand still, as the clock of \
-              a virtual machine may while it is paused or moved. Set it on all nodes. A node \
-              then votes only an election timeout after its start. Needs CheckQuorum.",
+        doc: "While the leader holds a lease, it answers `--consistency lease` reads and those of \
+              `raft-gate` without asking a majority. This relies on clocks: their speeds may \
+              differ by at most 10 % between nodes, and none may stop, as in a paused or migrated \
+              virtual machine. Set it on all nodes. After a start, a node then waits one election \
+              timeout before it votes. Needs CheckQuorum.",
     },
     Key {
         name: "ShutdownTimeout",
@@ -133,16 +133,16 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
         name: "MaxInflightBytes",
         default: Given("16MiB"),
         kind: Kind::Size(|cluster| &mut cluster.max_inflight_bytes, 64 * KIB..=GIB),
-        doc: "Bytes of entries that may be on the way to one follower. To use a link fully, set \
-              at least its bandwidth times its round-trip time: 16MiB are enough for 10 Gbit/s \
-              over 13 ms.",
+        doc: "The most bytes of entries that are sent to one follower and not yet acknowledged. To \
+              use a link fully, set at least its bandwidth times its round-trip time: 16MiB are \
+              enough for 10 Gbit/s over 13 ms.",
     },
     Key {
         name: "MaxBatchBytes",
         default: Given("4MiB"),
         kind: Kind::Size(|cluster| &mut cluster.max_batch_bytes, 64 * KIB..=256 * MIB),
-        doc: "Bytes of entries that are written and synced together. SegmentSize must be at \
-              least 9MiB larger.",
+        doc: "The most bytes of entries that are written and synced together. SegmentSize must be \
+              at least 9MiB larger.",
     },
     Key {
         name: "MaxUnpersistedBytes",
@@ -158,8 +158,9 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
         name: "RecentBytes",
         default: Given("64MiB"),
         kind: Kind::Size(|cluster| &mut cluster.recent_bytes, MIB..=64 * GIB),
-        doc: "Memory for recent entries, including some overhead for each. Followers that lag further \
-              are served from disk, and watches can't begin further back. At most an eighth of MaxMemory.",
+        doc: "The size of the cache of recent entries, including some overhead for each. A \
+              follower that needs older entries is served from disk, and a watch can't start at \
+              them. The cache takes at most an eighth of MaxMemory.",
     },
     Key {
         name: "NodeCount",
@@ -191,8 +192,9 @@ pub(super) const STORAGE: &[Key<StorageDraft>] = &[
         name: "SegmentSize",
         default: Given("64MiB"),
         kind: Kind::Pages(|storage| &mut storage.log.segment_size, 16 * MIB..=GIB),
-        doc: "The most bytes of one file of the log. Each node has one open file and two spare \
-              ones, with their full size on disk. While the log is short, new files are smaller.",
+        doc: "The maximum size of a segment, one file of the log. Each node has one open segment \
+              and two spare ones, all preallocated. While the log is short, new segments are \
+              smaller.",
     },
     Key {
         name: "Sync",
@@ -211,8 +213,8 @@ pub(super) const STORAGE: &[Key<StorageDraft>] = &[
         name: "MinFreeSpace",
         default: Given("256MiB"),
         kind: Kind::Size(|storage| &mut storage.log.min_free_space, 0..=TIB),
-        doc: "The log and the snapshots leave this much of the file system free. Writes that \
-              would need it are refused, and reads go on.",
+        doc: "The log and the snapshots leave this much of the file system free. Writes that would \
+              need this space are refused; reads still work.",
     },
     Key {
         name: "MaxMemory",
@@ -224,10 +226,10 @@ pub(super) const STORAGE: &[Key<StorageDraft>] = &[
             },
             show: |storage| storage.max_memory.map(values::show_size),
         },
-        doc: "The most memory that a node [may need](limits.md#memory). When the data of one node \
-              comes to its limit, the leader refuses writes that add data; reads and deletions go \
-              on. Nodes that `--all` starts share the default. Set it if other programs need much \
-              of the memory.",
+        doc: "The [memory limit](limits.md#memory) of a node. When any node reaches its limit, the \
+              leader refuses writes that add data; reads and deletions still work. Nodes that \
+              `--all` starts divide the default among them. Set it if other programs need much of \
+              the memory.",
     },
 ];
 
@@ -250,15 +252,15 @@ pub(super) const SNAPSHOT: &[Key<Snapshot>] = &[
         name: "KeepEntries",
         default: Given("10000"),
         kind: Kind::Count(|snapshot| &mut snapshot.keep_entries, 0..=1_000_000_000),
-        doc: "Entries before a snapshot that stay in the log, so that a follower that lags a \
-              little needs no snapshot.",
+        doc: "How many of the entries that a snapshot covers stay in the log, so that a follower \
+              that lags a little needs no snapshot.",
     },
     Key {
         name: "MaxLagSize",
         default: Given("1GiB"),
         kind: Kind::Size(|snapshot| &mut snapshot.max_lag_size, 0..=TIB),
-        doc: "At most this much log is kept for a follower that lags further. Beyond it, the \
-              follower gets a snapshot.",
+        doc: "At most this much log is kept for a follower that lags by more than KeepEntries. A \
+              follower that needs more gets a snapshot.",
     },
     Key {
         name: "MaxAge",
@@ -349,7 +351,7 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
             },
             show: |node| Some(node.label.clone()),
         },
-        doc: "The name of the node. The section gives it; repeating it is allowed.",
+        doc: "The name of the node. Optional: the name of the section already gives it.",
     },
     Key {
         name: "Id",
@@ -359,7 +361,7 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
             store: |node, text| values::parse_node_id(text).map(|id| node.id = Some(id)),
             show: |node| node.id.map(|id| id.to_string()),
         },
-        doc: "The number of the node. [Nodes] gives it; repeating it is allowed.",
+        doc: "The number of the node. Optional: [Nodes] already gives it.",
     },
     Key {
         name: "Host",
@@ -402,7 +404,7 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
             },
             show: |node| node.data_directory.as_ref().map(|path| path.display().to_string()),
         },
-        doc: "The data directory of this node alone.",
+        doc: "The data directory of this node.",
     },
     Key {
         name: "Listen",

@@ -60,10 +60,11 @@ pub(super) const TLS: &[Key<Tls>] = &[
             store: |tls, word| tls.mode = TlsMode::ALL[word],
             show: |tls| tls.mode as usize,
         },
-        doc: "`off`: no connection uses TLS. `allow`: the node accepts both kinds of connections, \
-              and calls other nodes without TLS. `prefer`: it accepts both, and calls other nodes \
-              with TLS if they speak it. `require`: only TLS. A reload can change it, so a running \
-              cluster [changes to TLS](security.md#change-a-running-cluster) node by node.",
+        doc: "`off`: no connection uses TLS. `allow`: the node accepts connections with and \
+              without TLS, and connects to other nodes without it. `prefer`: it accepts both, and \
+              connects with TLS to nodes that support it. `require`: only TLS. A reload can change \
+              the mode, so a running cluster can [switch to \
+              TLS](security.md#change-a-running-cluster) node by node.",
     },
     Key {
         name: "Directory",
