@@ -260,7 +260,7 @@ impl Configuration {
 
     /// Reads what [`Configuration::encode`] wrote.
     pub fn decode(reader: &mut ByteReader<'_>) -> Result<Configuration, Malformed> {
-        let count = bounded(reader, "seats", MAX_MEMBERS)?;
+        let count = bounded(reader, "members", MAX_MEMBERS)?;
         let removed = bounded(reader, "removed members", MAX_REMOVED)?;
         let mut members: Vec<MemberInfo> = Vec::with_capacity(count);
         for _ in 0..count {
@@ -268,7 +268,7 @@ impl Configuration {
             if let Some(last) = members.last()
                 && (last.id, last.incarnation) >= (member.id, member.incarnation)
             {
-                return Err(reader.invalid("seat order", 0, u64::from(member.id.number())));
+                return Err(reader.invalid("member order", 0, u64::from(member.id.number())));
             }
             members.push(member);
         }
@@ -300,10 +300,10 @@ fn decode_id(reader: &mut ByteReader<'_>, field: &'static str) -> Result<NodeId,
 }
 
 fn decode_member(reader: &mut ByteReader<'_>) -> Result<MemberInfo, Malformed> {
-    let id = decode_id(reader, "seat id")?;
-    let number = reader.u8("standing")?;
+    let id = decode_id(reader, "member id")?;
+    let number = reader.u8("role")?;
     let standing = MemberRole::from_number(number)
-        .ok_or_else(|| reader.invalid("standing", 1, u64::from(number)))?;
+        .ok_or_else(|| reader.invalid("role", 1, u64::from(number)))?;
     let present = reader.bool("incarnation present")?;
     let incarnation = reader.u128("incarnation")?;
     if !present && incarnation != 0 {
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn more_members_or_removed_members_than_there_may_be_are_refused_before_they_are_read() {
-        for (members, removed, field) in [(65, 0, "seats"), (0, 65, "removed members")] {
+        for (members, removed, field) in [(65, 0, "members"), (0, 65, "removed members")] {
             let mut bytes = Vec::new();
             bytes.put_u16_le(members);
             bytes.put_u16_le(removed);
@@ -422,6 +422,6 @@ mod tests {
             bytes.put_short_bytes(b"");
         }
         let error = Configuration::decode(&mut ByteReader::new(&bytes)).unwrap_err();
-        assert!(matches!(error, Malformed::Invalid { field: "seat order", .. }));
+        assert!(matches!(error, Malformed::Invalid { field: "member order", .. }));
     }
 }

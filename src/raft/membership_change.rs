@@ -71,7 +71,7 @@ pub enum ChangeRefusal {
     UsedBefore(Member),
     /// A node id may be listed twice only as a voter and a learner, with different incarnations.
     #[error(
-        "node {0} may have two seats only as a voter and a learner with different data directories"
+        "node {0} may be listed twice only as a voter and a learner with different data directories"
     )]
     ListedTwice(NodeId),
     /// Two node ids have the same address.
@@ -87,7 +87,7 @@ pub enum ChangeRefusal {
     #[error("node {0} would be neither a voter nor a learner")]
     NoGoal(NodeId),
     /// There would be too many members during the change, including those that are leaving.
-    #[error("the change needs {members} seats, and at most {MAX_MEMBERS} are allowed")]
+    #[error("the change needs {members} members, and at most {MAX_MEMBERS} are allowed")]
     TooManyMembers { members: usize },
 }
 

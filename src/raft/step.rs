@@ -171,7 +171,7 @@ fn malformed(message: &Message) -> Option<&'static str> {
             malformed_append(message.term, append).then_some("malformed append")
         }
         Body::Piece(chunk) => {
-            (ahead(chunk.snapshot.last) || malformed_chunk(chunk)).then_some("malformed piece")
+            (ahead(chunk.snapshot.last) || malformed_chunk(chunk)).then_some("malformed chunk")
         }
         _ => None,
     }

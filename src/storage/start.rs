@@ -286,7 +286,7 @@ pub(super) fn check_reach(
         Err(Corruption { entries: Some((Index(1), last)), ..damage }.into())
     };
     if base == LogId::ORIGIN && log.bootstrap.is_none() {
-        return damage("the founding entry is missing".to_owned(), None);
+        return damage("the bootstrap entry is missing".to_owned(), None);
     }
     let snapshot = chosen.loaded.as_ref().map(|loaded| loaded.id.last.index);
     if base.index > snapshot.unwrap_or(Index(0)) {
@@ -439,7 +439,7 @@ fn report(
             Some((before, _)) if before == cluster => {
                 format!("an interrupted change to epoch {epoch} was finished")
             }
-            _ => "an interrupted founding was finished".to_owned(),
+            _ => "an interrupted bootstrap was finished".to_owned(),
         });
     }
     for name in &log.unknown {

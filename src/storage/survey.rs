@@ -103,7 +103,7 @@ fn in_force(log: &LogFound, newest: Option<&SnapshotHead>) -> Option<(Index, Con
 
 fn cut_short(meta: &Meta, log: &LogFound, newest: Option<&SnapshotHead>) -> Option<&'static str> {
     if cluster_of(log) != meta.identity.cluster {
-        return Some("its founding, or its change to another epoch");
+        return Some("its bootstrap, or its change to another epoch");
     }
     if newest.is_some_and(|head| !log.map.holds(head.last)) {
         return Some("the installation of a snapshot from another node");

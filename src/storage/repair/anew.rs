@@ -71,7 +71,7 @@ impl<D: Disk> Repair<D> {
         while at < id.bytes {
             let bytes = match chunk(at) {
                 Ok(bytes) if !bytes.is_empty() => bytes,
-                Ok(_) => return Ok(Err("an empty piece arrived".to_owned())),
+                Ok(_) => return Ok(Err("an empty chunk arrived".to_owned())),
                 Err(why) => return Ok(Err(why)),
             };
             file.write_at(at, &bytes).map_err(full())?;

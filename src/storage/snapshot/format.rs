@@ -92,7 +92,7 @@ impl SnapshotHead {
         let bootstrap = read_bootstrap(&mut reader)?;
         if bootstrap.bootstrap().cluster != cluster {
             let found = bootstrap.bootstrap().cluster.0 as u64;
-            return Err(reader.invalid("cluster id of the founding entry", 0, found).into());
+            return Err(reader.invalid("cluster id of the bootstrap entry", 0, found).into());
         }
         let last = LogId { term, index };
         let configuration = (since, configuration);
@@ -101,7 +101,7 @@ impl SnapshotHead {
 }
 
 fn read_bootstrap(reader: &mut ByteReader<'_>) -> Result<BootstrapEntry, PageFault> {
-    const FIELD: &str = "founding entry";
+    const FIELD: &str = "bootstrap entry";
     // An entry begins with its own length.
     let length = reader.u32(FIELD)?;
     let rest = reader.take(FIELD, (length as usize).saturating_sub(4))?;

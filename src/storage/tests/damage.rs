@@ -227,7 +227,7 @@ fn with_a_changed_mark(change: impl FnOnce(&mut [u8])) -> Corruption {
 fn a_block_that_replaces_the_bootstrap_entry_by_nothing_is_damage() {
     // It now follows the origin.
     let damage = with_a_changed_mark(|mark| mark[32..48].fill(0));
-    assert!(damage.what.contains("founding"), "{damage}");
+    assert!(damage.what.contains("bootstrap entry"), "{damage}");
 }
 
 #[test]

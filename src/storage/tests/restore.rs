@@ -139,7 +139,7 @@ fn cut_short() -> LosableDisk {
 #[test]
 fn a_restore_that_was_cut_short_is_finished_and_said_so() {
     let node = start(&cut_short()).unwrap();
-    let says = |note: &String| note.contains("an interrupted founding was finished");
+    let says = |note: &String| note.contains("an interrupted bootstrap was finished");
     assert!(node.report.notes.iter().any(says), "{:?}", node.report.notes);
     check(node, 5);
 }
