@@ -68,6 +68,10 @@ impl Options {
 
     /// Logs which nodes a call without an answer is trying.
     pub(super) fn log_search(&self) {
+        // Such a call gets this late only if its process was paused, and it ends now.
+        if self.timeout <= LATE {
+            return;
+        }
         let nodes: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
         log::info!("no answer yet; trying {}", nodes.join(", "));
     }
