@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use machine::Ledger;
-use raft_node::client::{Client, Failure, Options};
+use raft_node::client::{Client, Failure, Options, Pipeline};
 use raft_node::embedded::{self, Node};
 use raft_node::machine::{BytesMut, Chunks, Context, Error, SerdeMachine, StateMachine};
 use raft_node::node::MachineType;
@@ -233,6 +233,11 @@ fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
     let mut client = nodes[0].client();
     wait_for("a session", || client.open_session(b"test").ok());
     assert_eq!(client.propose::<Ledger>(&open("ann")).unwrap().answer, Ok(()));
+    let remembered = wait_for("the reply", || client.remembered::<Ledger>(b"test", 1).ok());
+    assert_eq!(remembered.answer.unwrap().answer, Ok(()));
+    let mut pipeline = Pipeline::open(patient(&cluster).options().clone(), b"many").unwrap();
+    pipeline.propose::<Ledger>(&open("bob")).unwrap();
+    assert_eq!(pipeline.receive_reply::<Ledger>().unwrap().unwrap().1.unwrap().answer, Ok(()));
 
     nodes.remove(usize::from(first) - 1).shut_down().unwrap();
     while leaders.recv_timeout(PATIENCE).unwrap() == first {}
