@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mio::net::TcpStream;
 
-use super::request::{HEAD_BYTES, Parsed, Question, Response, is_head, parse};
+use super::request::{HEAD_BYTES, Page, Response, is_head, parse};
 use crate::model::Time;
 
 /// How long a connection may take from its beginning to its end.
@@ -37,13 +37,6 @@ enum Stage {
     Ending { dropped: usize },
 }
 
-/// Whether a connection goes on.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Progress {
-    Waits,
-    Ended,
-}
-
 impl Exchange {
     /// A connection that was accepted at `now`. Its request may have arrived already.
     pub(super) fn new(stream: TcpStream, now: Time) -> Exchange {
@@ -51,19 +44,11 @@ impl Exchange {
         Exchange { stream, until: now + PATIENCE, is_ready: true, stage }
     }
 
-    /// Reads and writes as much as the socket permits. `answer` is called once at most.
-    pub(super) fn advance(&mut self, answer: impl FnOnce(&Question) -> Response) -> Progress {
-        match self.try_to_advance(answer) {
-            Ok(()) => Progress::Ended,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Progress::Waits,
-            Err(_) => Progress::Ended,
-        }
-    }
-
-    fn try_to_advance(&mut self, answer: impl FnOnce(&Question) -> Response) -> io::Result<()> {
+    /// Reads and writes until the socket would block or the connection ends. `answer` is called once at most.
+    pub(super) fn advance(&mut self, answer: impl FnOnce(Page) -> Response) -> io::Result<()> {
         if let Stage::Reading(head) = &mut self.stage {
             let response = match read_head(&mut self.stream, head)? {
-                Ok(question) => answer(&question),
+                Ok(page) => answer(page),
                 Err(refusal) => refusal,
             };
             let response = response.encode(is_head(head));
@@ -93,9 +78,8 @@ impl Exchange {
     }
 }
 
-/// Reads until the head is complete. Returns the question in it, or the response to a request that
-/// can't be answered.
-fn read_head(stream: &mut TcpStream, head: &mut Vec<u8>) -> io::Result<Result<Question, Response>> {
+/// Reads until the head is complete. Returns the page that it asks for, or its refusal.
+fn read_head(stream: &mut TcpStream, head: &mut Vec<u8>) -> io::Result<Result<Page, Response>> {
     let mut scratch = [0; 1024];
     loop {
         let room = scratch.len().min(HEAD_BYTES - head.len());
@@ -103,10 +87,8 @@ fn read_head(stream: &mut TcpStream, head: &mut Vec<u8>) -> io::Result<Result<Qu
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => head.extend_from_slice(&scratch[..count]),
         }
-        match parse(head) {
-            Parsed::Question(question) => return Ok(Ok(question)),
-            Parsed::Refused(response) => return Ok(Err(response)),
-            Parsed::Incomplete => {}
+        if let Some(parsed) = parse(head) {
+            return Ok(parsed);
         }
     }
 }

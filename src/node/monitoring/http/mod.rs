@@ -20,12 +20,12 @@ use mio::event::Event;
 use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
 
-use self::exchange::{Exchange, Progress};
+use self::exchange::Exchange;
+use self::request::{Page, Response};
 use crate::model::Time;
 
 pub(crate) use self::pages::{View, answer};
 pub(crate) use self::process::lines as process_lines;
-pub(crate) use self::request::{Question, Response};
 
 /// The most connections. If another one arrives, the oldest is closed.
 pub(crate) const MAX_CONNECTIONS: usize = 16;
@@ -88,7 +88,7 @@ impl Http {
     }
 
     /// Does a round, if there is something to do and the last one is long enough ago.
-    pub(crate) fn turn(&mut self, now: Time, mut answer: impl FnMut(&Question) -> Response) {
+    pub(crate) fn turn(&mut self, now: Time, mut answer: impl FnMut(Page) -> Response) {
         if self.timeout(now) != Some(Duration::ZERO) {
             return;
         }
@@ -99,15 +99,16 @@ impl Http {
         let mut has_answered = false;
         for place in self.by_age() {
             let Some(exchange) = &mut self.connections[place] else { continue };
-            let mut progress = Progress::Waits;
+            let mut has_ended = false;
             if exchange.is_ready && !has_answered {
                 exchange.is_ready = false;
-                progress = exchange.advance(|question| {
+                let advanced = exchange.advance(|page| {
                     has_answered = true;
-                    answer(question)
+                    answer(page)
                 });
+                has_ended = !advanced.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
             }
-            if progress == Progress::Ended || exchange.until <= now {
+            if has_ended || exchange.until <= now {
                 // Closing a socket removes it from the poll.
                 self.connections[place] = None;
             }

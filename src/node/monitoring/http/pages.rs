@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::request::{Names, Page, Question, Response};
+use super::request::{Page, Response};
 use super::{etcd, process};
 use crate::metrics::{
     CERTIFICATE_END, Histogram, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample, UP, VERSION,
@@ -69,11 +69,12 @@ pub(crate) struct View<'a> {
 
 /// Answers a request. `unready` says why the node can't serve clients, if it can't.
 pub(crate) fn answer<'a>(
-    question: &Question,
+    page: Page,
     unready: impl FnOnce() -> Option<String>,
     view: impl FnOnce() -> View<'a>,
 ) -> Response {
-    match question.page {
+    let metrics = |body| Response { status: "200 OK", content_type: METRICS, body };
+    match page {
         // An event loop that stands still doesn't answer.
         Page::Live => Response::line("200 OK", "the node works"),
         Page::Ready => match unready() {
@@ -82,14 +83,8 @@ pub(crate) fn answer<'a>(
                 Response::line("503 Service Unavailable", &format!("not ready: {reason}"))
             }
         },
-        Page::Metrics(names) => {
-            let view = view();
-            let body = match names {
-                Names::Own => own(&view),
-                Names::Etcd => etcd::page(&view),
-            };
-            Response { status: "200 OK", content_type: METRICS, body }
-        }
+        Page::Metrics => metrics(own(&view())),
+        Page::EtcdMetrics => metrics(etcd::page(&view())),
     }
 }
 

@@ -1,8 +1,5 @@
 //! Requests and responses, as bytes and as what they mean.
 
-use std::fmt::Write;
-use std::str;
-
 use httparse::{EMPTY_HEADER, Error, Status};
 
 /// The longest head of a request. Scrapers send a few hundred bytes.
@@ -11,39 +8,18 @@ pub(super) const HEAD_BYTES: usize = 8 << 10;
 /// The most headers of a request.
 const HEADERS: usize = 64;
 
-/// What a request asks for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Question {
-    pub(super) page: Page,
-}
-
 /// A page that the node has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Page {
-    Metrics(Names),
+pub(crate) enum Page {
+    Metrics,
+    /// The metrics by the names of etcd, for its dashboards and alerts.
+    EtcdMetrics,
     /// Whether the process works.
     Live,
     /// Whether the node can serve clients.
     Ready,
 }
 
-/// Which names the metrics have.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Names {
-    Own,
-    /// Those of etcd, for its dashboards and alerts.
-    Etcd,
-}
-
-/// The beginning of a request, as far as it has arrived.
-#[derive(PartialEq, Eq, Debug)]
-pub(super) enum Parsed {
-    Incomplete,
-    Question(Question),
-    Refused(Response),
-}
-
-/// A response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Response {
     /// The status code and its name.
@@ -61,32 +37,25 @@ impl Response {
     /// The response as bytes, without the body if only the head is wanted.
     pub(super) fn encode(&self, is_head: bool) -> Vec<u8> {
         let Response { status, content_type, body } = self;
-        let mut text = String::with_capacity(256 + body.len());
         let length = body.len();
-        write!(
-            text,
+        let allow = if status.starts_with("405") { "Allow: GET, HEAD\r\n" } else { "" };
+        let body = if is_head { "" } else { body };
+        let text = format!(
             "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n\
-             Cache-Control: no-store\r\nConnection: close\r\n"
-        )
-        .expect("a string takes any text");
-        if status.starts_with("405") {
-            text.push_str("Allow: GET, HEAD\r\n");
-        }
-        text.push_str("\r\n");
-        if !is_head {
-            text.push_str(body);
-        }
+             Cache-Control: no-store\r\nConnection: close\r\n{allow}\r\n{body}"
+        );
         text.into_bytes()
     }
 }
 
-/// Reads the head of a request.
-pub(super) fn parse(head: &[u8]) -> Parsed {
+/// Reads the head of a request: the page that it asks for, or its refusal. `None` if it is incomplete.
+pub(super) fn parse(head: &[u8]) -> Option<Result<Page, Response>> {
+    let refused = |status, line: &str| Some(Err(Response::line(status, line)));
     let mut headers = [EMPTY_HEADER; HEADERS];
     let mut request = httparse::Request::new(&mut headers);
     match request.parse(head) {
         Ok(Status::Complete(_)) => {}
-        Ok(Status::Partial) if head.len() < HEAD_BYTES => return Parsed::Incomplete,
+        Ok(Status::Partial) if head.len() < HEAD_BYTES => return None,
         Ok(Status::Partial) | Err(Error::TooManyHeaders) => {
             let line = "the request's headers are too long";
             return refused("431 Request Header Fields Too Large", line);
@@ -96,19 +65,12 @@ pub(super) fn parse(head: &[u8]) -> Parsed {
     if !matches!(request.method, Some("GET" | "HEAD")) {
         return refused("405 Method Not Allowed", "only GET and HEAD are possible");
     }
-    match page(request.path.unwrap_or_default()) {
-        Ok(page) => Parsed::Question(Question { page }),
-        Err(response) => Parsed::Refused(response),
-    }
+    Some(page(request.path.unwrap_or_default()))
 }
 
 /// Whether a request that begins like this wants only the head of the response, even of a refusal.
 pub(super) fn is_head(request: &[u8]) -> bool {
     request.trim_ascii_start().starts_with(b"HEAD ")
-}
-
-fn refused(status: &'static str, line: &str) -> Parsed {
-    Parsed::Refused(Response::line(status, line))
 }
 
 /// The page at a target such as `/metrics?names=etcd`.
@@ -119,19 +81,13 @@ fn page(target: &str) -> Result<Page, Response> {
         Some((_, rest)) => rest.find('/').map_or("", |at| &rest[at..]),
         None => path,
     };
-    match path {
-        "/livez" => return Ok(Page::Live),
-        "/readyz" => return Ok(Page::Ready),
-        "/metrics" => {}
-        _ => {
-            let line = "the pages are /metrics, /livez and /readyz";
-            return Err(Response::line("404 Not Found", line));
-        }
-    }
-    match query.split('&').find_map(|pair| pair.strip_prefix("names=")) {
-        None | Some("raft") => Ok(Page::Metrics(Names::Own)),
-        Some("etcd") => Ok(Page::Metrics(Names::Etcd)),
-        Some(_) => Err(Response::line("400 Bad Request", "names must be raft or etcd")),
+    match (path, query.split('&').find_map(|pair| pair.strip_prefix("names="))) {
+        ("/livez", _) => Ok(Page::Live),
+        ("/readyz", _) => Ok(Page::Ready),
+        ("/metrics", None | Some("raft")) => Ok(Page::Metrics),
+        ("/metrics", Some("etcd")) => Ok(Page::EtcdMetrics),
+        ("/metrics", _) => Err(Response::line("400 Bad Request", "names must be raft or etcd")),
+        _ => Err(Response::line("404 Not Found", "the pages are /metrics, /livez and /readyz")),
     }
 }
 
@@ -141,35 +97,24 @@ mod tests {
 
     use super::*;
 
-    fn question(head: &str) -> Question {
-        match parse(head.as_bytes()) {
-            Parsed::Question(question) => question,
-            other => panic!("{head:?}: {other:?}"),
-        }
-    }
-
     fn status(head: &str) -> &'static str {
-        match parse(head.as_bytes()) {
-            Parsed::Refused(response) => &response.status[..3],
-            other => panic!("{head:?}: {other:?}"),
-        }
+        &parse(head.as_bytes()).expect(head).expect_err(head).status[..3]
     }
 
     #[test]
     fn scrapers_and_probes_get_their_pages() {
-        let own = Page::Metrics(Names::Own);
         for (target, page) in [
-            ("/metrics", own),
-            ("/metrics?names=etcd", Page::Metrics(Names::Etcd)),
-            ("/metrics?x=1&names=etcd", Page::Metrics(Names::Etcd)),
-            ("/metrics?names=raft", own),
-            ("http://10.0.0.1:3112/metrics?x", own),
+            ("/metrics", Page::Metrics),
+            ("/metrics?names=etcd", Page::EtcdMetrics),
+            ("/metrics?x=1&names=etcd", Page::EtcdMetrics),
+            ("/metrics?names=raft", Page::Metrics),
+            ("http://10.0.0.1:3112/metrics?x", Page::Metrics),
             ("HTTPS://10.0.0.1:3112/livez", Page::Live),
             ("/livez", Page::Live),
             ("/readyz?verbose", Page::Ready),
         ] {
             let head = format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n");
-            assert_eq!(question(&head), Question { page }, "{target}");
+            assert_eq!(parse(head.as_bytes()), Some(Ok(page)), "{target}");
         }
     }
 
@@ -185,7 +130,7 @@ mod tests {
         assert_eq!(status(&format!("GET /livez HTTP/1.1\r\n{headers}\r\n")), "431");
         let long = format!("GET /livez HTTP/1.1\r\nA: {}", "b".repeat(HEAD_BYTES));
         assert_eq!(status(&long[..HEAD_BYTES]), "431");
-        assert_eq!(parse(&long.as_bytes()[..HEAD_BYTES - 1]), Parsed::Incomplete);
+        assert_eq!(parse(&long.as_bytes()[..HEAD_BYTES - 1]), None);
     }
 
     proptest! {
@@ -197,9 +142,9 @@ mod tests {
         ) {
             let head = format!("GET {target}/ HTTP/1.1\r\nHost: a\r\n\r\n");
             for end in 0..head.len() {
-                prop_assert_eq!(parse(&head.as_bytes()[..end]), Parsed::Incomplete);
+                prop_assert_eq!(parse(&head.as_bytes()[..end]), None);
             }
-            prop_assert_ne!(parse(head.as_bytes()), Parsed::Incomplete);
+            prop_assert_ne!(parse(head.as_bytes()), None);
             parse(&noise);
         }
     }

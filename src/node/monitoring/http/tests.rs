@@ -46,9 +46,8 @@ impl Port {
         for event in &events {
             assert!(self.http.note(event));
         }
-        let answers = &mut self.answers;
         self.http.turn(self.now, |_| {
-            *answers += 1;
+            self.answers += 1;
             Response::line("200 OK", "the answer")
         });
     }
@@ -81,16 +80,10 @@ fn a_request_that_arrives_in_pieces_is_answered_once() {
     client.write_all(&REQUEST.as_bytes()[10..]).unwrap();
     let response = port.response(&mut client);
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
-    assert!(
-        response.ends_with(
-            "\r\nContent-Length: 11\r\nCache-Control: no-store\r\nConnection: \
-                                close\r\n\r\nthe answer\n"
-        ),
-        "{response}"
-    );
+    let end = "\r\nContent-Length: 11\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n";
+    assert!(response.ends_with(&format!("{end}the answer\n")), "{response}");
     assert_eq!(port.answers, 1);
-    let mut client = port.ask("HEAD /livez HTTP/1.1\r\n\r\n");
-    let response = port.response(&mut client);
+    let response = port.response(&mut port.ask("HEAD /livez HTTP/1.1\r\n\r\n"));
     assert!(response.ends_with("\r\nConnection: close\r\n\r\n"), "{response}");
 }
 
@@ -98,11 +91,9 @@ fn a_request_that_arrives_in_pieces_is_answered_once() {
 fn connections_that_say_nothing_keep_nobody_out_and_end() {
     let mut port = Port::open();
     let mut silent: Vec<TcpStream> = (0..2 * MAX_CONNECTIONS).map(|_| port.connect()).collect();
-    let mut client = port.ask(REQUEST);
-    assert!(port.response(&mut client).contains("the answer"));
+    assert!(port.response(&mut port.ask(REQUEST)).contains("the answer"));
     let second = Time::ZERO + Duration::from_secs(1);
     assert!(port.now < second, "it had to wait until {:?}", port.now);
-    drop(client);
     for client in &mut silent {
         assert_eq!(port.response(client), "");
     }
@@ -136,8 +127,8 @@ fn requests_take_turns_however_many_there_are() {
 #[test]
 fn a_request_that_has_no_end_is_refused() {
     let mut port = Port::open();
-    let mut client = port.ask(&format!("GET /livez HTTP/1.1\r\nA: {}", "b".repeat(20_000)));
-    let response = port.response(&mut client);
+    let response =
+        port.response(&mut port.ask(&format!("GET /livez HTTP/1.1\r\nA: {}", "b".repeat(20_000))));
     assert!(response.starts_with("HTTP/1.1 431 "), "{response}");
     assert_eq!(port.answers, 0);
 }
@@ -151,8 +142,7 @@ fn a_refusal_of_head_has_no_body() {
         ("HEAD /livez HTTP/1.1\r\nno header\r\n\r\n", "400"),
         (&format!("HEAD /livez HTTP/1.1\r\nA: {}", "b".repeat(20_000)), "431"),
     ] {
-        let mut client = port.ask(request);
-        let response = port.response(&mut client);
+        let response = port.response(&mut port.ask(request));
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
         assert!(response.ends_with("\r\nConnection: close\r\n\r\n"), "{response}");
     }
@@ -166,8 +156,7 @@ fn every_client_gets_one_response_and_is_told_that_the_connection_ends() {
         "HTTP/1.0\r\nConnection: keep-alive",
         "HTTP/1.0\r\nExpect: 100-continue",
     ] {
-        let mut client = port.ask(&format!("GET /livez {rest}\r\n\r\n"));
-        let response = port.response(&mut client);
+        let response = port.response(&mut port.ask(&format!("GET /livez {rest}\r\n\r\n")));
         assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
         assert!(response.ends_with("\r\nConnection: close\r\n\r\nthe answer\n"), "{response}");
     }
