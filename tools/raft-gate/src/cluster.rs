@@ -71,7 +71,7 @@ impl Cluster {
         let (mut told, mut answered) = (Told::Nothing, Instant::now());
         let mut anonymous = (!requires_login).then(Anonymous::default);
         loop {
-            match look(&mut client) {
+            match check_leader(&mut client).and_then(|()| client.status()) {
                 Ok(status) => {
                     answered = Instant::now();
                     told = self.answered(&status, expected.as_deref(), told);
@@ -182,16 +182,15 @@ const MUST_BE_UPGRADED: &str = concat!(
     " or later on every node, and have all of them up; `raft-ctl status` shows them"
 );
 
-/// Returns the status of a node that follows the cluster's leader.
-fn look(client: &mut Client) -> Result<Box<StatusReply>, Failure> {
+/// Succeeds if the cluster has a leader that a majority follows.
+pub(crate) fn check_leader(client: &mut Client) -> Result<(), Failure> {
     // Nodes may still name a leader that has just died. Only one that a majority follows answers a
     // linearizable read.
     match client.get(&[b"raft-gate"]) {
         // The gate's own user needs no permission if all clients log in.
-        Err(failure) if !failure.is_permission_denied() => return Err(failure),
-        _ => {}
+        Err(failure) if !failure.is_permission_denied() => Err(failure),
+        _ => Ok(()),
     }
-    client.status()
 }
 
 /// Closes these sessions, so that the cluster no longer remembers them. The result disconnects when

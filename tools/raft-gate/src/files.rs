@@ -38,11 +38,6 @@ impl Hangups {
         signal_hook::low_level::pipe::register(SIGHUP, sender)?;
         Ok(Hangups(receiver))
     }
-
-    /// Whether there is one before the next check is due.
-    fn wait(&mut self) -> bool {
-        self.0.read(&mut [0; 64]).is_ok()
-    }
 }
 
 /// The raft.ini with which the gate was started.
@@ -79,7 +74,8 @@ impl Files {
                     warn!(detail; "certificate_ends");
                 }
                 logged = warnings;
-                if hangups.wait() {
+                // The read times out when the next check is due.
+                if hangups.0.read(&mut [0; 64]).is_ok() {
                     files.reload(config.as_ref());
                 }
             }
@@ -130,12 +126,12 @@ pub(crate) fn certificate_metrics() -> Vec<Metric> {
     ];
     let ends = names.into_iter().zip(files.validities()).filter_map(|((name, help), validity)| {
         let end = validity?.end().duration_since(UNIX_EPOCH).ok()?;
-        Some((name, "gauge", help, end.as_secs()))
+        Some((name, help, end.as_secs()))
     });
     let mut metrics: Vec<Metric> = ends.collect();
     if !metrics.is_empty() {
         let help = "Certificates of the gate that end soon, or aren't valid.";
-        metrics.push(("ending_certificates", "gauge", help, files.warnings().len() as u64));
+        metrics.push(("ending_certificates", help, files.warnings().len() as u64));
     }
     metrics
 }

@@ -1,17 +1,14 @@
 //! Metrics, as both sides of the gate report them.
 
-use std::fmt::Write;
-
-/// Name, kind, explanation and value of a metric.
-pub(crate) type Metric = (&'static str, &'static str, &'static str, u64);
+/// Name, explanation and value of a metric. The names of counters end in `_total`.
+pub(crate) type Metric = (&'static str, &'static str, u64);
 
 /// Writes metrics in the text format of Prometheus.
 pub(crate) fn prometheus(metrics: &[Metric]) -> String {
-    let mut text = String::new();
-    for (name, kind, help, value) in metrics {
+    let lines = |(name, help, value): &Metric| {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         let name = format!("raft_gate_{name}");
-        writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}")
-            .expect("a text takes everything");
-    }
-    text
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+    };
+    metrics.iter().map(lines).collect()
 }

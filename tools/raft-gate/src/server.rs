@@ -65,7 +65,6 @@ const REPEAT: Duration = Duration::from_secs(10);
 /// How often signals are looked for while the sessions are closed, and clients while the gate stops.
 const GLANCE: Duration = Duration::from_millis(50);
 
-/// The event loop.
 pub(crate) struct Server {
     polls: Polls,
     signals: Signals,
@@ -108,7 +107,7 @@ impl Server {
     pub(crate) fn new(
         (listener, etcd): (Option<std::net::TcpListener>, Option<Etcd>),
         certificate: Option<ServerCertificate>,
-        signals: Signals,
+        mut signals: Signals,
         (options, access): (&Options, &Access),
         settings: Settings,
         max_clients: usize,
@@ -116,7 +115,6 @@ impl Server {
     ) -> io::Result<Server> {
         let polls = Polls::new()?;
         let registry = polls.main.registry();
-        let mut signals = signals;
         let listener = listener.map(|listener| {
             listener.set_nonblocking(true)?;
             let mut listener = TcpListener::from_std(listener);
@@ -160,8 +158,7 @@ impl Server {
         self.manager.ready();
         while !self.has_stopped() {
             self.manager.feed();
-            let timeouts = [self.timeout(), self.manager.patience()];
-            let timeout = timeouts.into_iter().flatten().min();
+            let timeout = self.manager.patience().into_iter().fold(self.timeout(), Duration::min);
             let waited = self.polls.wait(&mut events, timeout, self.upstreams.carry_many());
             waited.map_err(|error| Exit::System { what: "to wait for events", error })?;
             let now = now();
@@ -180,15 +177,14 @@ impl Server {
     }
 
     /// How long to wait for events.
-    fn timeout(&self) -> Option<Duration> {
+    fn timeout(&self) -> Duration {
         if self.has_arrivals || !self.busy.is_empty() || !self.gate.woken.is_empty() {
-            return Some(Duration::ZERO);
+            return Duration::ZERO;
         }
         let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
         let scripts = self.gate.has_programs().then_some(self.scripts_from);
-        let now = now().time;
-        let others = [self.gate.deadline(), self.stops_by(), scripts, Some(self.next_check)];
-        Some(upstreams.chain(others.into_iter().flatten()).min()?.since(now))
+        let others = [self.gate.deadline(), self.stops_by(), scripts].into_iter().flatten();
+        upstreams.chain(others).fold(self.next_check, Time::min).since(now().time)
     }
 
     fn take(&mut self, event: &Event, now: Now) -> Result<(), Exit> {
@@ -422,10 +418,8 @@ impl Server {
         while self.gate.clients.contains(place)
             && let Some(heaviest) = self.gate.weigh(place)
         {
-            self.expel(
-                heaviest,
-                "all clients together take too much memory, and this one the most",
-            );
+            let reason = "all clients together take too much memory, and this one the most";
+            self.expel(heaviest, reason);
         }
     }
 
@@ -446,12 +440,8 @@ impl Server {
             self.upstreams.close_idle(now.time);
         }
         for number in 0..UPSTREAMS {
-            if self
-                .upstreams
-                .get_mut(number)
-                .deadline()
-                .is_some_and(|deadline| deadline <= now.time)
-            {
+            let deadline = self.upstreams.get_mut(number).deadline();
+            if deadline.is_some_and(|deadline| deadline <= now.time) {
                 self.with_upstream(number, now, Upstream::time_passed);
             }
         }

@@ -66,7 +66,7 @@ pub(crate) struct Arguments {
         value_parser = value_of("Etcd"),
         env = "RAFT_GATE_ETCD"
     )]
-    etcd: Option<String>,
+    pub(crate) etcd: Option<String>,
 
     /// Tell etcd clients that the gates are at these URLs [default: the URL that a client uses]
     #[arg(
@@ -148,11 +148,6 @@ impl Arguments {
             key: self.cert_key.clone(),
             token: self.token_file.clone(),
         }
-    }
-
-    /// Whether an option or its variable says where to listen for etcd clients.
-    pub(crate) const fn names_etcd(&self) -> bool {
-        self.etcd.is_some()
     }
 
     /// Changes the settings of the file to those of the command line.

@@ -38,7 +38,6 @@ const MAX_HELD_BYTES: usize = 512 << 20;
 /// after a restart.
 const BACKLOG: i32 = 1024;
 
-/// Runs what the command line asks for.
 pub(crate) fn run() -> ExitCode {
     let arguments = Arguments::parse();
     daemon::run(arguments.log_format, |lines| {
@@ -129,7 +128,8 @@ fn serve(
     daemon::raise_file_limit();
     let certificate = certificate(&gate)?;
     let redis = gate.redis.map(|address| listen(address, "--redis")).transpose()?;
-    let wants_etcd = arguments.names_etcd() || loaded.is_some_and(|it| it.is_given("Gate", "Etcd"));
+    let wants_etcd =
+        arguments.etcd.is_some() || loaded.is_some_and(|it| it.is_given("Gate", "Etcd"));
     let etcd = listen_for_etcd(&gate, wants_etcd)?;
     let redis_address = redis.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
     let etcd_address = etcd.as_ref().map(TcpListener::local_addr).and_then(Result::ok);
@@ -181,13 +181,8 @@ fn serve(
 /// The certificate that clients are shown, if they must use TLS.
 fn certificate(gate: &Gate) -> Result<Option<ServerCertificate>, Exit> {
     let Some((certificate, key)) = gate.certificate_files() else {
-        return match gate.key {
-            Some(_) => {
-                let text = "there is a Key in [Gate], but no Certificate that it belongs to";
-                Err(Exit::Configuration(text.to_owned()))
-            }
-            None => Ok(None),
-        };
+        let text = "there is a Key in [Gate], but no Certificate that it belongs to";
+        return if gate.key.is_none() { Ok(None) } else { Err(Exit::Configuration(text.into())) };
     };
     if !gate.etcd_urls.is_empty() && gate.etcd_urls.iter().all(|url| url.starts_with("http:")) {
         let text = "EtcdUrls in [Gate] has only http URLs, and a gate with a Certificate serves only https";
@@ -211,14 +206,9 @@ fn listen(address: SocketAddr, option: &'static str) -> Result<TcpListener, Exit
 /// etcd, may have an etcd server on the same machine.
 fn listen_for_etcd(gate: &Gate, is_wanted: bool) -> Result<Option<TcpListener>, Exit> {
     let Some(address) = gate.etcd else {
-        return match gate.redis {
-            Some(_) => Ok(None),
-            None => {
-                let text = "there is nothing to serve: Redis and Etcd are off. Give an address \
-                            with --redis or --etcd";
-                Err(Exit::Configuration(text.to_owned()))
-            }
-        };
+        let text = "there is nothing to serve: Redis and Etcd are off. Give an address with --redis \
+                    or --etcd";
+        return if gate.redis.is_some() { Ok(None) } else { Err(Exit::Configuration(text.into())) };
     };
     match listen(address, "--etcd") {
         Err(Exit::Listen { error, .. }) if gate.redis.is_some() && !is_wanted => {

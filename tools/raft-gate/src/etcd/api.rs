@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use super::fields::Long;
 use super::header::Headers;
-use super::http::{Head, Method};
+use super::http::Head;
 use super::kv::Answered;
 use super::members::Members;
 use super::messages::{
@@ -17,6 +17,7 @@ use super::pool::{Pool, User};
 use super::problem::{AUTH_FAILED, AUTH_OFF, Code, NO_LEADER, Problem, USER_EMPTY};
 use super::store::Store;
 use super::{kv, lease};
+use crate::cluster::check_leader;
 
 /// The version of etcd whose API this is. From 3.4 on, clients use the paths that begin with `/v3`.
 const VERSION: &str = "3.5.0";
@@ -37,10 +38,10 @@ pub(super) struct Api {
 impl Api {
     /// The answer in JSON.
     pub(super) fn answer(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
-        match (head.method, head.path.as_str()) {
-            (Method::Get | Method::Head, "/version") => Ok(version()),
-            (Method::Get | Method::Head, "/health") => self.health(),
-            (Method::Post, path) => match path.strip_prefix("/v3/") {
+        match (head.method.as_str(), head.path.as_str()) {
+            ("GET" | "HEAD", "/version") => Ok(version()),
+            ("GET" | "HEAD", "/health") => self.health(),
+            ("POST", path) => match path.strip_prefix("/v3/") {
                 Some(path) => self.call(path, head, body),
                 None => Err(not_served(&head.path)),
             },
@@ -57,16 +58,14 @@ impl Api {
         }
         self.user(head)?;
         match path {
-            "kv/range" => self.with(head, body, |store, it| kv::range(store, &it)),
+            "kv/range" => self.with(head, body, kv::range),
             "kv/put" => self.with(head, body, kv::put),
             "kv/deleterange" => self.with(head, body, kv::delete_range),
-            "kv/txn" => self.with(head, body, |store, it| kv::txn(store, &it)),
-            "lease/grant" => self.with(head, body, |store, it| lease::grant(store, &it)),
-            "lease/revoke" | "kv/lease/revoke" => {
-                self.with(head, body, |store, it| lease::revoke(store, &it))
-            }
+            "kv/txn" => self.with(head, body, kv::txn),
+            "lease/grant" => self.with(head, body, lease::grant),
+            "lease/revoke" | "kv/lease/revoke" => self.with(head, body, lease::revoke),
             "lease/timetolive" | "kv/lease/timetolive" => {
-                self.with(head, body, |store, it| lease::time_to_live(store, &it))
+                self.with(head, body, lease::time_to_live)
             }
             "lease/keepalive" => self.keep_alive(head, body),
             "maintenance/status" => self.status(head, body),
@@ -84,8 +83,7 @@ impl Api {
 
     /// The password of a user is its token, which the client sends from then on.
     fn authenticate(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
-        let request: AuthenticateRequest = one(body)?;
-        let AuthenticateRequest { name, password: token } = request;
+        let AuthenticateRequest { name, password: token } = one(body)?;
         let (owner, has_permissions) = self.pool.with(&None, |store| store.owner(&token))?;
         if !has_permissions && !self.requires_login {
             return Err(AUTH_OFF);
@@ -94,25 +92,23 @@ impl Api {
             return Err(AUTH_FAILED);
         }
         let id = self.pool.with(&Some(token.as_str().into()), |store| store.now())?;
-        Ok(to_json(&self.headed(head, (id, AuthenticateResponse { header: None, token }))))
+        Ok(to_json(&self.headed(head, (id, AuthenticateResponse { token }))))
     }
 
     /// Reads a request, and carries it out with a connection to the cluster.
-    fn with<Q: DeserializeOwned + Default, A: Headed>(
+    fn with<Q: DeserializeOwned + Default, A: Serialize>(
         &self,
         head: &Head,
         body: &[u8],
         act: impl FnOnce(&mut Store<'_>, Q) -> Answered<A>,
     ) -> Result<Vec<u8>, Problem> {
         let request = one(body)?;
-        self.pool
-            .with(&head.token, |store| act(store, request))
-            .map(|answer| to_json(&self.headed(head, answer)))
+        let answer = self.pool.with(&head.token, |store| act(store, request))?;
+        Ok(to_json(&self.headed(head, answer)))
     }
 
-    fn headed<A: Headed>(&self, head: &Head, (id, mut answer): (LogId, A)) -> A {
-        answer.set_header(self.headers.of(self.members.own_id(head), id));
-        answer
+    fn headed<A>(&self, head: &Head, (id, body): (LogId, A)) -> Headed<A> {
+        Headed { header: self.headers.of(self.members.own_id(head), id), body }
     }
 
     /// Each object in the request has one in the answer.
@@ -120,7 +116,7 @@ impl Api {
         let mut answers = Vec::new();
         for request in requests::<LeaseRequest>(body)? {
             let request = request?;
-            let answer = self.pool.with(&head.token, |store| lease::keep_alive(store, &request))?;
+            let answer = self.pool.with(&head.token, |store| lease::keep_alive(store, request))?;
             answers.extend(to_json(&Streamed { result: self.headed(head, answer) }));
             answers.push(b'\n');
         }
@@ -128,7 +124,8 @@ impl Api {
     }
 
     fn health(&self) -> Result<Vec<u8>, Problem> {
-        self.pool.with(&None, |store| store.check()).map(|()| br#"{"health":"true"}"#.to_vec())
+        self.pool.with(&None, |store| Ok(check_leader(store.client)?))?;
+        Ok(br#"{"health":"true"}"#.to_vec())
     }
 
     /// Names the gates, also while the cluster has no leader. Clients ask another one of them when this one
@@ -140,12 +137,13 @@ impl Api {
         if head.requires_leader && header.raft_term == Long(0) {
             return Err(NO_LEADER);
         }
-        Ok(to_json(&MemberListResponse { header: Some(header), members: self.members.list(head) }))
+        let body = MemberListResponse { members: self.members.list(head) };
+        Ok(to_json(&Headed { header, body }))
     }
 
     fn status(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
         one::<EmptyRequest>(body)?;
-        let ask = |store: &mut Store<'_>| Ok((store.now()?, store.status()?));
+        let ask = |store: &mut Store<'_>| Ok((store.now()?, store.client.status()?));
         let (id, status) = self.pool.with(&head.token, ask)?;
         let header = self.headers.of(self.members.own_id(head), id);
         let leader = status.leader.map(|node| {
@@ -155,7 +153,6 @@ impl Api {
         let bytes = Long::of(status.state_bytes);
         let response = StatusResponse {
             raft_term: header.raft_term,
-            header: Some(header),
             version: VERSION.to_owned(),
             db_size: bytes,
             db_size_in_use: bytes,
@@ -163,7 +160,7 @@ impl Api {
             raft_index: Long::of(status.commit.0),
             raft_applied_index: Long::of(status.applied.0),
         };
-        Ok(to_json(&response))
+        Ok(to_json(&Headed { header, body: response }))
     }
 }
 

@@ -22,13 +22,11 @@ pub(super) fn check_range(key: &Bytes, range_end: &Bytes) -> Result<(), Problem>
 
 /// The same for a watch, whose key may be empty: then it begins with the first key.
 pub(super) fn check_length(key: &Bytes, range_end: &Bytes) -> Result<(), Problem> {
-    match key.0.len().max(range_end.0.len()) <= MAX_KEY_BYTES as usize {
-        true => Ok(()),
-        false => {
-            let text = format!("a key has at most {MAX_KEY_BYTES} bytes");
-            Err(Problem::new(Code::InvalidArgument, text))
-        }
+    if key.0.len().max(range_end.0.len()) > MAX_KEY_BYTES as usize {
+        let text = format!("a key has at most {MAX_KEY_BYTES} bytes");
+        return Err(Problem::new(Code::InvalidArgument, text));
     }
+    Ok(())
 }
 
 pub(super) fn check_put(put: &PutRequest) -> Result<(), Problem> {

@@ -1,5 +1,6 @@
 //! HTTP/1.1, as far as clients of etcd's JSON API need it: requests with a body, one after the other.
 
+use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use httparse::Status;
 
 use super::places::{Place, Places};
 use super::pool::Token;
+use super::problem::{BUSY, Code, Problem, TOO_LARGE};
 
 /// The most bytes of a request's first line and headers, and of the lines between chunks.
 const MAX_HEAD_BYTES: u64 = 16 << 10;
@@ -22,14 +24,6 @@ const SHORT_BODY_BYTES: u64 = 64 << 10;
 /// clients send everything before they read.
 const MAX_DROPPED_BYTES: u64 = 64 << 20;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Method {
-    Get,
-    Head,
-    Post,
-    Other,
-}
-
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) head: Head,
@@ -39,9 +33,9 @@ pub(super) struct Request {
 }
 
 /// What the first line and the headers say.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Head {
-    pub(super) method: Method,
+    pub(super) method: String,
     /// Without the query.
     pub(super) path: String,
     /// The address at which the client reaches the gate.
@@ -66,12 +60,12 @@ pub(super) struct Head {
 pub(super) enum Unread {
     #[error("the connection broke: {0}")]
     Cut(#[from] io::Error),
-    #[error("{0}")]
-    Malformed(&'static str),
-    #[error("the request is too large")]
-    TooLarge,
-    #[error("too many clients send long requests")]
-    Busy,
+    #[error("{}", .0.text)]
+    Refused(Problem),
+}
+
+const fn malformed(text: &'static str) -> Unread {
+    Unread::Refused(Problem { code: Code::InvalidArgument, text: Cow::Borrowed(text) })
 }
 
 #[derive(Debug)]
@@ -113,7 +107,7 @@ impl<S: Read + Write> Connection<S> {
         // A client of HTTP/1.0 would take the sign for the answer.
         if head.awaits_sign && !head.is_old {
             if head.length.is_some_and(|length| length > MAX_BODY_BYTES) {
-                return Err(Unread::TooLarge);
+                return Err(Unread::Refused(TOO_LARGE));
             }
             self.write(b"HTTP/1.1 100 Continue\r\n\r\n")?;
         }
@@ -151,7 +145,7 @@ impl<S: Read + Write> Connection<S> {
         match lines.last() {
             Some(b'\n') if length > 0 => Ok(()),
             _ if lines.len() as u64 >= MAX_HEAD_BYTES => {
-                Err(Unread::Malformed("the request's headers are too long"))
+                Err(malformed("the request's headers are too long"))
             }
             _ => Err(Unread::Cut(ErrorKind::UnexpectedEof.into())),
         }
@@ -173,7 +167,7 @@ impl<S: Read + Write> Connection<S> {
         if is_too_long || all > SHORT_BODY_BYTES && request.place.is_none() {
             let dropped = length.min(MAX_DROPPED_BYTES);
             io::copy(&mut self.stream.by_ref().take(dropped), &mut io::sink())?;
-            return Err(if is_too_long { Unread::TooLarge } else { Unread::Busy });
+            return Err(Unread::Refused(if is_too_long { TOO_LARGE } else { BUSY }));
         }
         self.stream.by_ref().take(length).read_to_end(&mut request.body)?;
         match request.body.len() as u64 == all {
@@ -183,7 +177,7 @@ impl<S: Read + Write> Connection<S> {
     }
 
     fn read_chunks(&mut self, request: &mut Request, places: &Arc<Places>) -> Result<(), Unread> {
-        const MALFORMED: Unread = Unread::Malformed("the body's chunks can't be read");
+        const MALFORMED: Unread = malformed("the body's chunks can't be read");
         let mut line = Vec::new();
         loop {
             line.clear();
@@ -298,29 +292,16 @@ impl Head {
         let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
         let mut request = httparse::Request::new(&mut headers);
         if !matches!(request.parse(lines), Ok(Status::Complete(_))) {
-            return Err(Unread::Malformed(
-                "this isn't a request of HTTP/1.1 with at most 64 headers",
-            ));
+            return Err(malformed("this isn't a request of HTTP/1.1 with at most 64 headers"));
         }
-        let is_old = request.version == Some(0);
         let (host, path) = split_target(request.path.unwrap_or_default());
         let mut head = Head {
-            method: match request.method {
-                Some("GET") => Method::Get,
-                Some("HEAD") => Method::Head,
-                Some("POST") => Method::Post,
-                _ => Method::Other,
-            },
+            method: request.method.unwrap_or_default().to_owned(),
             path: path.to_owned(),
             host: host.map(str::to_owned),
-            token: None,
-            is_from_page: false,
-            requires_leader: false,
-            asks_to_close: false,
-            asks_to_keep_alive: false,
-            is_old,
-            awaits_sign: false,
+            is_old: request.version == Some(0),
             length: Some(0),
+            ..Head::default()
         };
         let mut lengths = 0;
         for header in request.headers.iter() {
@@ -331,7 +312,7 @@ impl Head {
         match lengths {
             0 | 1 => Ok(head),
             // Proxies may understand another one of them.
-            _ => Err(Unread::Malformed("the request has several lengths")),
+            _ => Err(malformed("the request has several lengths")),
         }
     }
 
@@ -347,12 +328,11 @@ impl Head {
             "content-length" => {
                 let is_number = value.bytes().all(|byte| byte.is_ascii_digit());
                 let length = value.parse().ok().filter(|_| is_number);
-                self.length =
-                    Some(length.ok_or(Unread::Malformed("Content-Length isn't a number"))?);
+                self.length = Some(length.ok_or(malformed("Content-Length isn't a number"))?);
             }
             "transfer-encoding" if value.eq_ignore_ascii_case("chunked") => self.length = None,
             "transfer-encoding" => {
-                return Err(Unread::Malformed("the only Transfer-Encoding is chunked"));
+                return Err(malformed("the only Transfer-Encoding is chunked"));
             }
             // The host in a target counts more.
             "host" if self.host.is_none() => self.host = Some(value.to_owned()),
@@ -360,7 +340,7 @@ impl Head {
             "authorization" => self.token = (!value.is_empty()).then(|| Token::from(value)),
             "origin" => self.is_from_page = true,
             "expect" if value.eq_ignore_ascii_case("100-continue") => self.awaits_sign = true,
-            "expect" => return Err(Unread::Malformed("the only Expect is 100-continue")),
+            "expect" => return Err(malformed("the only Expect is 100-continue")),
             "connection" => {
                 let has =
                     |option| value.split(',').any(|it| it.trim().eq_ignore_ascii_case(option));

@@ -19,10 +19,10 @@ use super::txn::{Change, check_revision, evaluate, leases, ranges};
 /// What a request has done, and the entry as of which it was answered.
 pub(super) type Answered<T> = Result<(LogId, T), Problem>;
 
-pub(super) fn range(store: &mut Store<'_>, request: &RangeRequest) -> Answered<RangeResponse> {
+pub(super) fn range(store: &mut Store<'_>, request: RangeRequest) -> Answered<RangeResponse> {
     check_range(&request.key, &request.range_end)?;
     let limit = u32::try_from(request.limit.0).ok().filter(|limit| *limit > 0);
-    let limit = limit.filter(|_| needs_only_first(request)).unwrap_or(u32::MAX);
+    let limit = limit.filter(|_| needs_only_first(&request)).unwrap_or(u32::MAX);
     let (limit, keys_only) = match request.count_only {
         true => (0, true),
         false => (limit, request.keys_only && request.sort_target.0 != SortTarget::Value),
@@ -31,7 +31,7 @@ pub(super) fn range(store: &mut Store<'_>, request: &RangeRequest) -> Answered<R
     let query = RangeQuery { limit, keys_only, is_counted: true, ..query(&range) };
     let found = store.first_keys(&query)?;
     check_revision(request.revision, Long::of(found.id.index.0))?;
-    Ok((found.id, range::answer(request, found.keys.iter().collect(), found.count)))
+    Ok((found.id, range::answer(&request, found.keys.iter().collect(), found.count)))
 }
 
 pub(super) fn put(store: &mut Store<'_>, request: PutRequest) -> Answered<PutResponse> {
@@ -40,8 +40,8 @@ pub(super) fn put(store: &mut Store<'_>, request: PutRequest) -> Answered<PutRes
         let id = store.put(&request.key.0, &request.value.0, request.lease)?;
         return Ok((id, PutResponse::default()));
     }
-    match alone(store, RequestOp::from(request))? {
-        (id, ResponseOp::Put(response)) => Ok((id, response)),
+    match alone(store, RequestOp { request_put: Some(request.into()), ..RequestOp::default() })? {
+        (id, ResponseOp::Put(response)) => Ok((id, response.body)),
         (_, other) => unreachable!("the answer to a put, not {other:?}"),
     }
 }
@@ -54,28 +54,26 @@ pub(super) fn delete_range(
 ) -> Answered<DeleteRangeResponse> {
     check_range(&request.key, &request.range_end)?;
     if request.prev_kv {
-        return match alone(store, RequestOp::from(request))? {
-            (id, ResponseOp::DeleteRange(response)) => Ok((id, response)),
+        let delete = RequestOp { request_delete_range: Some(request.into()), ..Default::default() };
+        return match alone(store, delete)? {
+            (id, ResponseOp::DeleteRange(response)) => Ok((id, response.body)),
             (_, other) => unreachable!("the answer to a deletion, not {other:?}"),
         };
     }
     let range = range_of(&request.key, &request.range_end);
     let mut response = DeleteRangeResponse::default();
     if range == KeyRange::key(&request.key.0) {
-        let done = store.delete(&request.key.0)?;
+        let done = store.change(|client| client.delete(&request.key.0))?;
         response.deleted = Long(i64::from(done.answer));
         return Ok((done.id, response));
     }
     loop {
-        match delete_first(store, &range) {
-            Ok((count, None)) => response.deleted.0 += count as i64,
-            Ok((count, Some(id))) => {
-                response.deleted.0 += count as i64;
-                return Ok((id, response));
-            }
-            // Another error would say that nothing was done.
-            Err(_) if response.deleted.0 > 0 => return Err(TIMED_OUT),
-            Err(problem) => return Err(problem),
+        // After a deletion, another error would say that nothing was done.
+        let failed = |problem| if response.deleted.0 > 0 { TIMED_OUT } else { problem };
+        let (count, end) = delete_first(store, &range).map_err(failed)?;
+        response.deleted.0 += count as i64;
+        if let Some(id) = end {
+            return Ok((id, response));
         }
     }
 }
@@ -103,26 +101,26 @@ fn delete_first(
 /// Carries out an operation as a transaction of its own.
 fn alone(store: &mut Store<'_>, operation: RequestOp) -> Answered<ResponseOp> {
     let request = TxnRequest { success: vec![operation], ..TxnRequest::default() };
-    let (id, mut response) = txn(store, &request)?;
+    let (id, mut response) = txn(store, request)?;
     Ok((id, response.responses.pop().expect("each operation has an answer")))
 }
 
 /// Reads all that a transaction may look at, evaluates it, and commits its changes if nothing of that is
 /// different by then. Otherwise it begins anew.
-pub(super) fn txn(store: &mut Store<'_>, request: &TxnRequest) -> Answered<TxnResponse> {
-    check_txn(request)?;
-    let (ranges, leases) = (ranges(request), leases(request));
+pub(super) fn txn(store: &mut Store<'_>, request: TxnRequest) -> Answered<TxnResponse> {
+    check_txn(&request)?;
+    let (ranges, leases) = (ranges(&request), leases(&request));
     loop {
         let view = store.view(&ranges, &leases)?;
         let revision = Long::of(view.id.index.0);
-        let draft = evaluate(request, &view.keys, revision, Long(revision.0 + 1))?;
+        let draft = evaluate(&request, &view.keys, revision, Long(revision.0 + 1))?;
         if draft.changes.is_empty() {
-            return Ok((view.id, draft.response));
+            return Ok((view.id, draft.response.body));
         }
         if let Some(id) = store.commit(&view, &draft.seen, &draft.changes)? {
             // Only now it is known which revision the changes have.
-            let done = evaluate(request, &view.keys, revision, Long::of(id.index.0))?;
-            return Ok((id, done.response));
+            let done = evaluate(&request, &view.keys, revision, Long::of(id.index.0))?;
+            return Ok((id, done.response.body));
         }
     }
 }

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::fields::Long;
+use raft_node::kv::Inspection;
+
+use super::fields::{Bytes, Long};
 use super::kv::Answered;
-use super::messages::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRequest,
-    LeaseRevokeResponse, LeaseTimeToLiveResponse,
-};
-use super::problem::{LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, TIMED_OUT};
-use super::store::Store;
+use super::messages::{LeaseGrantRequest, LeaseRequest, LeaseResponse};
+use super::problem::{LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, Problem, TIMED_OUT};
+use super::store::{Store, session_name};
 
 /// The shortest and the longest lease of etcd, in seconds.
 const LEAST: i64 = 2;
@@ -18,10 +17,7 @@ const MAX_TTL_SECONDS: i64 = 9_000_000_000;
 /// The longest time for which the store may keep a session.
 const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 3600);
 
-pub(super) fn grant(
-    store: &mut Store<'_>,
-    request: &LeaseGrantRequest,
-) -> Answered<LeaseGrantResponse> {
+pub(super) fn grant(store: &mut Store<'_>, request: LeaseGrantRequest) -> Answered<LeaseResponse> {
     if request.ttl.0 > MAX_TTL_SECONDS {
         return Err(LEASE_TOO_LONG);
     }
@@ -33,47 +29,42 @@ pub(super) fn grant(
         chosen => chosen,
     };
     // The cluster may keep sessions for a shorter time.
-    let done = store.grant(id, time)?.ok_or(LEASE_EXISTS)?;
-    Ok((done.id, LeaseGrantResponse { header: None, id, ttl: seconds(done.answer) }))
+    let done = store.client.create_session(&session_name(id), time).map_err(Problem::of_grant)?;
+    let done = done.ok_or(LEASE_EXISTS)?;
+    Ok((done.id, LeaseResponse { id, ttl: seconds(done.answer), ..LeaseResponse::default() }))
 }
 
-pub(super) fn keep_alive(
-    store: &mut Store<'_>,
-    request: &LeaseRequest,
-) -> Answered<LeaseKeepAliveResponse> {
+pub(super) fn keep_alive(store: &mut Store<'_>, request: LeaseRequest) -> Answered<LeaseResponse> {
     // Without a time, the client knows that the lease has ended.
-    let (entry, ttl) = match store.keep(request.id)? {
+    let (entry, ttl) = match store.client.renew_session(&session_name(request.id))? {
         Some(done) => (done.id, seconds(done.answer)),
         None => (store.now()?, Long(0)),
     };
-    Ok((entry, LeaseKeepAliveResponse { header: None, id: request.id, ttl }))
+    Ok((entry, LeaseResponse { id: request.id, ttl, ..LeaseResponse::default() }))
 }
 
-pub(super) fn revoke(
-    store: &mut Store<'_>,
-    request: &LeaseRequest,
-) -> Answered<LeaseRevokeResponse> {
-    if !store.revoke(request.id)? {
+pub(super) fn revoke(store: &mut Store<'_>, request: LeaseRequest) -> Answered<LeaseResponse> {
+    if !store.client.end_session(&session_name(request.id))? {
         return Err(LEASE_NOT_FOUND);
     }
     // Another error would say that nothing was done.
-    Ok((store.now().map_err(|_| TIMED_OUT)?, LeaseRevokeResponse::default()))
+    Ok((store.now().map_err(|_| TIMED_OUT)?, LeaseResponse::default()))
 }
 
 pub(super) fn time_to_live(
     store: &mut Store<'_>,
-    request: &LeaseRequest,
-) -> Answered<LeaseTimeToLiveResponse> {
-    let (entry, lease) = store.lease(request.id)?;
-    let absent = LeaseTimeToLiveResponse { id: request.id, ttl: Long(-1), ..Default::default() };
-    let Some(lease) = lease else { return Ok((entry, absent)) };
-    let response = LeaseTimeToLiveResponse {
-        ttl: seconds(lease.left),
-        granted_ttl: seconds(lease.granted),
-        keys: if request.keys { lease.keys } else { Vec::new() },
-        ..absent
-    };
-    Ok((entry, response))
+    request: LeaseRequest,
+) -> Answered<LeaseResponse> {
+    let name = session_name(request.id);
+    let found = store.client.inspect(&Inspection { ranges: Vec::new(), sessions: vec![&name] })?;
+    let mut response = LeaseResponse { id: request.id, ttl: Long(-1), ..LeaseResponse::default() };
+    if let Some(session) = found.answer.sessions.into_iter().flatten().next() {
+        let left = session.expires_at.0.saturating_sub(found.log_time.0);
+        response.ttl = seconds(Duration::from_nanos(left));
+        response.granted_ttl = seconds(session.timeout);
+        response.keys = session.keys.into_iter().filter(|_| request.keys).map(Bytes).collect();
+    }
+    Ok((found.answer.id, response))
 }
 
 fn seconds(time: Duration) -> Long {

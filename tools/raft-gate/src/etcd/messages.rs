@@ -31,18 +31,11 @@ macro_rules! requests {
 }
 
 /// An answer that says as of which entry it was given.
-pub(super) trait Headed: Serialize {
-    fn set_header(&mut self, header: Header);
-}
-
-macro_rules! headed {
-    ($($name:ident)*) => {$(
-        impl Headed for $name {
-            fn set_header(&mut self, header: Header) {
-                self.header = Some(header);
-            }
-        }
-    )*};
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub(super) struct Headed<T> {
+    pub(super) header: Header,
+    #[serde(flatten)]
+    pub(super) body: T,
 }
 
 /// Declares answers. Empty fields are left out.
@@ -193,51 +186,27 @@ answers! {
     }
 
     RangeResponse {
-        header: Option<Header>,
         kvs: Vec<KeyValue>,
         more: bool,
         count: Long,
     }
 
     PutResponse {
-        header: Option<Header>,
         prev_kv: Option<KeyValue>,
     }
 
     DeleteRangeResponse {
-        header: Option<Header>,
         deleted: Long,
         prev_kvs: Vec<KeyValue>,
     }
 
     TxnResponse {
-        header: Option<Header>,
         succeeded: bool,
         responses: Vec<ResponseOp>,
     }
 
-    LeaseGrantResponse {
-        header: Option<Header>,
-        #[serde(rename = "ID")]
-        id: Long,
-        #[serde(rename = "TTL")]
-        ttl: Long,
-    }
-
-    LeaseKeepAliveResponse {
-        header: Option<Header>,
-        #[serde(rename = "ID")]
-        id: Long,
-        #[serde(rename = "TTL")]
-        ttl: Long,
-    }
-
-    LeaseRevokeResponse {
-        header: Option<Header>,
-    }
-
-    LeaseTimeToLiveResponse {
-        header: Option<Header>,
+    // Each request about a lease is answered with some of these fields.
+    LeaseResponse {
         #[serde(rename = "ID")]
         id: Long,
         #[serde(rename = "TTL")]
@@ -248,12 +217,10 @@ answers! {
     }
 
     AuthenticateResponse {
-        header: Option<Header>,
         token: String,
     }
 
     MemberListResponse {
-        header: Option<Header>,
         members: Vec<Member>,
     }
 
@@ -268,7 +235,6 @@ answers! {
     }
 
     StatusResponse {
-        header: Option<Header>,
         version: String,
         #[serde(rename = "dbSize")]
         db_size: Long,
@@ -284,7 +250,6 @@ answers! {
     }
 
     WatchResponse {
-        header: Option<Header>,
         watch_id: Long,
         created: bool,
         canceled: bool,
@@ -300,35 +265,17 @@ answers! {
     }
 }
 
-headed! {
-    RangeResponse PutResponse DeleteRangeResponse TxnResponse
-    LeaseGrantResponse LeaseKeepAliveResponse LeaseRevokeResponse LeaseTimeToLiveResponse
-    AuthenticateResponse
-}
-
-impl From<PutRequest> for RequestOp {
-    fn from(put: PutRequest) -> RequestOp {
-        RequestOp { request_put: Some(Box::new(put)), ..RequestOp::default() }
-    }
-}
-
-impl From<DeleteRangeRequest> for RequestOp {
-    fn from(delete: DeleteRangeRequest) -> RequestOp {
-        RequestOp { request_delete_range: Some(Box::new(delete)), ..RequestOp::default() }
-    }
-}
-
 /// The answer to one operation of a transaction.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(super) enum ResponseOp {
     #[serde(rename = "response_range")]
-    Range(RangeResponse),
+    Range(Headed<RangeResponse>),
     #[serde(rename = "response_put")]
-    Put(PutResponse),
+    Put(Headed<PutResponse>),
     #[serde(rename = "response_delete_range")]
-    DeleteRange(DeleteRangeResponse),
+    DeleteRange(Headed<DeleteRangeResponse>),
     #[serde(rename = "response_txn")]
-    Txn(TxnResponse),
+    Txn(Headed<TxnResponse>),
 }
 
 /// One of the messages in an answer that has several.

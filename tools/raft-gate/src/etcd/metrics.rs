@@ -26,31 +26,28 @@ impl Metrics {
 
     /// The lines of `INFO`.
     pub(crate) fn lines(&self) -> String {
-        self.list().iter().map(|(name, _, _, value)| format!("{name}:{value}\r\n")).collect()
+        self.list().iter().map(|(name, _, value)| format!("{name}:{value}\r\n")).collect()
     }
 
     pub(crate) fn list(&self) -> [Metric; 6] {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (connections, watches) = (self.connections.taken(), self.watches.taken());
         [
-            ("etcd_connections", "gauge", "Open connections of etcd clients.", connections as u64),
-            ("etcd_watches", "gauge", "Watches of etcd clients.", watches as u64),
+            ("etcd_connections", "Open connections of etcd clients.", connections as u64),
+            ("etcd_watches", "Watches of etcd clients.", watches as u64),
             (
                 "etcd_connections_total",
-                "counter",
                 "Connections of etcd clients that were accepted.",
                 count(&self.accepted),
             ),
             (
                 "etcd_refused_connections_total",
-                "counter",
                 "Connections of etcd clients that were refused because there were too many.",
                 count(&self.refused),
             ),
-            ("etcd_requests_total", "counter", "Requests of etcd clients.", count(&self.requests)),
+            ("etcd_requests_total", "Requests of etcd clients.", count(&self.requests)),
             (
                 "etcd_errors_total",
-                "counter",
                 "Requests of etcd clients that were answered with an error.",
                 count(&self.errors),
             ),

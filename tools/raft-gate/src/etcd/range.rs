@@ -37,14 +37,10 @@ pub(super) fn answer(
     let is_within = |number: Long, least: Long, most: Long| {
         number >= least && (most == Long(0) || number <= most)
     };
-    found.retain(|it| {
-        is_within(it.mod_revision, request.min_mod_revision, request.max_mod_revision)
-            && is_within(
-                it.create_revision,
-                request.min_create_revision,
-                request.max_create_revision,
-            )
-    });
+    let RangeRequest { min_create_revision, max_create_revision, .. } = *request;
+    let RangeRequest { min_mod_revision, max_mod_revision, .. } = *request;
+    found.retain(|it| is_within(it.create_revision, min_create_revision, max_create_revision));
+    found.retain(|it| is_within(it.mod_revision, min_mod_revision, max_mod_revision));
     let (order, target) = (request.sort_order.0, request.sort_target.0);
     if order == SortOrder::Descend || target != SortTarget::Key {
         // Equal ones stay in the order of their keys.
@@ -71,5 +67,5 @@ pub(super) fn answer(
         true => KeyValue { key: it.key.clone(), value: Bytes::default(), ..*it },
         false => it.clone(),
     });
-    RangeResponse { header: None, kvs: shown.collect(), more, count: Long::of(count as u64) }
+    RangeResponse { kvs: shown.collect(), more, count: Long::of(count as u64) }
 }

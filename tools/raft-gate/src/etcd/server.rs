@@ -15,12 +15,12 @@ use socket2::SockRef;
 
 use super::api::Api;
 use super::header::Headers;
-use super::http::{Connection, JSON, Method, Request, TEXT, Unread};
+use super::http::{Connection, JSON, Request, TEXT, Unread};
 use super::members::Members;
 use super::metrics::Metrics;
 use super::places::{Place, Places};
 use super::pool::Pool;
-use super::problem::{BUSY, Code, Problem, TIMED_OUT, TOO_LARGE};
+use super::problem::{BUSY, Code, Problem, TIMED_OUT};
 use super::socket::Socket;
 use super::watch::Watched;
 use crate::cluster::Cluster;
@@ -157,10 +157,8 @@ impl Shared {
         counter.fetch_add(1, Ordering::Relaxed);
         // If there are too many even for a refusal, the connection just ends.
         let Some(place) = place.or_else(|| self.refusals.take()) else { return Ok(()) };
-        let mut connection = Connection::new(Socket::new(
-            stream,
-            self.certificate.as_ref().map(ServerCertificate::accept),
-        )?);
+        let session = self.certificate.as_ref().map(ServerCertificate::accept);
+        let mut connection = Connection::new(Socket::new(stream, session)?);
         let shared = Arc::clone(self);
         let serve = move || {
             let _place = place;
@@ -180,7 +178,7 @@ impl Shared {
             connection.stream().allow(PATIENCE);
             let answer = match connection.read(&self.long_requests) {
                 Err(Unread::Cut(error)) => return Err(error),
-                Err(unread) => Err(unread.into()),
+                Err(Unread::Refused(problem)) => Err(problem),
                 Ok(_) if is_refused => {
                     connection.is_last = true;
                     Err(BUSY)
@@ -188,8 +186,7 @@ impl Shared {
                 // A gate that stood still finds requests that were sent to another one since. Carried out so
                 // late, one of Patroni's could delete the key of a leader that goes on.
                 Ok(request)
-                    if request.head.method == Method::Post
-                        && connection.stream_mut().is_closed() =>
+                    if request.head.method == "POST" && connection.stream_mut().is_closed() =>
                 {
                     return Ok(());
                 }
@@ -212,8 +209,8 @@ impl Shared {
     }
 
     fn answer(&self, request: &Request) -> Result<(&'static str, Vec<u8>), Problem> {
-        match (request.head.method, request.head.path.as_str()) {
-            (Method::Get | Method::Head, "/metrics") => {
+        match (request.head.method.as_str(), request.head.path.as_str()) {
+            ("GET" | "HEAD", "/metrics") => {
                 let metrics = [&self.metrics.list()[..], &certificate_metrics()].concat();
                 Ok((TEXT, prometheus(&metrics).into_bytes()))
             }
@@ -248,17 +245,5 @@ impl Shared {
 }
 
 fn is_watch(request: &Request) -> bool {
-    request.head.path == "/v3/watch" && request.head.method == Method::Post
-}
-
-impl From<Unread> for Problem {
-    fn from(unread: Unread) -> Problem {
-        match unread {
-            Unread::TooLarge => TOO_LARGE,
-            Unread::Busy => BUSY,
-            Unread::Cut(_) | Unread::Malformed(_) => {
-                Problem::new(Code::InvalidArgument, unread.to_string())
-            }
-        }
-    }
+    request.head.path == "/v3/watch" && request.head.method == "POST"
 }

@@ -3,13 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Client, Done, Failure, InspectedKey, InspectedSession, KeyLife};
+use raft_node::client::{Client, Failure, InspectedKey, KeyLife};
 use raft_node::kv::{
     Action, Comparand, Condition, Inspection, KeyRange, MAX_KEYS, Operation, RangeQuery, Sign,
     TokenHash, TransactionBuilder,
 };
 use raft_node::model::{Index, LogId, LogTime, Term};
-use raft_node::wire::StatusReply;
 
 use super::fields::{Bytes, Long};
 use super::messages::KeyValue;
@@ -84,13 +83,6 @@ pub(super) struct FirstKeys {
     pub(super) count: usize,
 }
 
-#[derive(Debug)]
-pub(super) struct Lease {
-    pub(super) granted: Duration,
-    pub(super) left: Duration,
-    pub(super) keys: Vec<Bytes>,
-}
-
 impl Store<'_> {
     /// Reads these ranges and leases at one index.
     pub(super) fn view(
@@ -103,17 +95,9 @@ impl Store<'_> {
         }
         let share = u32::try_from(ranges.len().max(1)).unwrap_or(u32::MAX);
         let names: Vec<Vec<u8>> = leases.iter().copied().map(session_name).collect();
-        let inspection = Inspection {
-            ranges: ranges
-                .iter()
-                .map(|range| RangeQuery {
-                    limit: MAX_ANSWER_KEYS / share,
-                    max_bytes: MAX_ANSWER_BYTES / share,
-                    ..query(range)
-                })
-                .collect(),
-            sessions: names.iter().map(Vec::as_slice).collect(),
-        };
+        let (limit, max_bytes) = (MAX_ANSWER_KEYS / share, MAX_ANSWER_BYTES / share);
+        let ranges = ranges.iter().map(|it| RangeQuery { limit, max_bytes, ..query(it) }).collect();
+        let inspection = Inspection { ranges, sessions: names.iter().map(Vec::as_slice).collect() };
         let found = self.client.inspect(&inspection)?.answer;
         if found.ranges.iter().any(|range| range.has_more) {
             return Err(too_much());
@@ -143,26 +127,13 @@ impl Store<'_> {
         Ok((known.owners.into_iter().next().flatten(), known.is_enabled))
     }
 
-    pub(super) fn status(&mut self) -> Result<Box<StatusReply>, Problem> {
-        Ok(self.client.status()?)
-    }
-
     /// The term of the leader that a majority follows. Unlike [`Store::now`], this needs no permission.
     pub(super) fn term(&mut self) -> Result<Term, Problem> {
         let confirmed = self.client.known_users(&[])?.read_index;
-        let status = self.status()?;
+        let status = self.client.status()?;
         // Another node may have answered, which lags. And the term of a candidate may never get a leader.
         let is_current = status.applied >= confirmed && status.leader.is_some();
         is_current.then_some(status.term).ok_or(NO_LEADER)
-    }
-
-    /// Succeeds if the cluster has a leader that a majority follows.
-    pub(super) fn check(&mut self) -> Result<(), Problem> {
-        match self.client.get(&[b"raft-gate"]) {
-            // That is an answer, too.
-            Err(failure) if !failure.is_permission_denied() => Err(failure.into()),
-            _ => Ok(()),
-        }
     }
 
     /// The last entry of the store.
@@ -182,12 +153,8 @@ impl Store<'_> {
             return Err(too_much());
         }
         let count = usize::try_from(range.count).unwrap_or(usize::MAX);
-        Ok(FirstKeys {
-            id: found.id,
-            keys: range.keys.into_iter().map(Into::into).collect(),
-            has_more: range.has_more,
-            count,
-        })
+        let keys = range.keys.into_iter().map(KeyValue::from).collect();
+        Ok(FirstKeys { id: found.id, keys, has_more: range.has_more, count })
     }
 
     /// Makes the changes if all that they depend on is as it was seen. Otherwise nothing is done, and
@@ -233,8 +200,7 @@ impl Store<'_> {
             let (key, operand) = (&session_name(lease), Comparand::SessionOpened(*opened_at));
             builder.require(&Condition { key, sign: Sign::Equal, operand });
         }
-        let done = self.transact(&builder)?;
-        Ok(done.answer.then_some(done.id))
+        self.transact(&builder)
     }
 
     /// Sets the value of a key, whatever it is now.
@@ -245,57 +211,18 @@ impl Store<'_> {
             builder.require(&Condition { key, sign: Sign::NotEqual, operand });
         }
         put(&mut builder, key, value, lease);
-        let done = self.transact(&builder)?;
-        if done.answer { Ok(done.id) } else { Err(LEASE_NOT_FOUND) }
+        self.transact(&builder)?.ok_or(LEASE_NOT_FOUND)
     }
 
-    /// Deletes a key. The answer says whether it existed.
-    pub(super) fn delete(&mut self, key: &[u8]) -> Result<Done<bool>, Problem> {
-        Ok(self.change(|client| client.delete(key))?)
-    }
-
-    /// Grants a lease. Returns for how long; `None` if there is one with this number.
-    pub(super) fn grant(
-        &mut self,
-        lease: Long,
-        time: Duration,
-    ) -> Result<Option<Done<Duration>>, Problem> {
-        self.client.create_session(&session_name(lease), time).map_err(Problem::of_grant)
-    }
-
-    /// Keeps a lease alive. Returns for how long; `None` if there is no such lease.
-    pub(super) fn keep(&mut self, lease: Long) -> Result<Option<Done<Duration>>, Problem> {
-        Ok(self.client.renew_session(&session_name(lease))?)
-    }
-
-    /// Ends a lease, which deletes its keys. Returns whether there was one.
-    pub(super) fn revoke(&mut self, lease: Long) -> Result<bool, Problem> {
-        Ok(self.client.end_session(&session_name(lease))?)
-    }
-
-    /// Reads what is known of a lease.
-    pub(super) fn lease(&mut self, lease: Long) -> Result<(LogId, Option<Lease>), Problem> {
-        let name = session_name(lease);
-        let inspection = Inspection { ranges: Vec::new(), sessions: vec![&name] };
-        let found = self.client.inspect(&inspection)?;
-        let now = found.log_time;
-        let lease = found.answer.sessions.into_iter().flatten().next().map(|session| {
-            let InspectedSession { timeout, expires_at, keys, .. } = session;
-            let left = Duration::from_nanos(expires_at.0.saturating_sub(now.0));
-            Lease { granted: timeout, left, keys: keys.into_iter().map(Bytes).collect() }
-        });
-        Ok((found.answer.id, lease))
-    }
-
-    /// Makes changes. Returns whether the conditions held.
-    fn transact(&mut self, builder: &TransactionBuilder) -> Result<Done<bool>, Problem> {
+    /// Makes changes, and returns their entry; `None` if the conditions didn't hold.
+    fn transact(&mut self, builder: &TransactionBuilder) -> Result<Option<LogId>, Problem> {
         let transaction = builder.transaction().map_err(|_| TOO_MANY_OPS)?;
         let done = self.change(|client| client.transact(&transaction))?;
-        Ok(Done { id: done.id, answer: done.answer.matched })
+        Ok(done.answer.matched.then_some(done.id))
     }
 
     /// Makes a change that takes effect once, even if its answer is lost and it is sent again.
-    fn change<T>(
+    pub(super) fn change<T>(
         &mut self,
         change: impl Fn(&mut Client) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
@@ -324,10 +251,7 @@ impl Store<'_> {
 fn put(builder: &mut TransactionBuilder, key: &[u8], value: &[u8], lease: Long) {
     match lease {
         Long(0) => builder.then_do(&Action::Change(Operation::Put { key, value })),
-        lease => {
-            let session = &session_name(lease);
-            builder.then_do(&Action::PutWithSession { key, value, session })
-        }
+        _ => builder.then_do(&Action::PutWithSession { key, value, session: &session_name(lease) }),
     };
 }
 
@@ -362,7 +286,7 @@ fn too_much() -> Problem {
 /// How the names of the sessions begin that are leases.
 const LEASE: &str = "etcd-lease-";
 
-fn session_name(lease: Long) -> Vec<u8> {
+pub(super) fn session_name(lease: Long) -> Vec<u8> {
     format!("{LEASE}{:016x}", lease.0).into_bytes()
 }
 

@@ -9,7 +9,7 @@ use raft_node::kv::KeyRange;
 
 use super::fields::Long;
 use super::messages::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Header,
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Headed, Header,
     KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp,
     TxnRequest, TxnResponse,
 };
@@ -22,7 +22,6 @@ pub(super) type Keys = BTreeMap<Vec<u8>, KeyValue>;
 /// What happens to each key that changes.
 pub(super) type Changes = BTreeMap<Vec<u8>, Change>;
 
-/// What happens to a key.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Change {
     /// It is written, and belongs to the lease in its new state, if there is one.
@@ -45,7 +44,7 @@ impl Change {
 /// What a transaction does.
 #[derive(Debug)]
 pub(super) struct Evaluated {
-    pub(super) response: TxnResponse,
+    pub(super) response: Headed<TxnResponse>,
     pub(super) changes: Changes,
     /// The ranges on which the response and the changes depend.
     pub(super) seen: HashSet<KeyRange>,
@@ -62,8 +61,7 @@ pub(super) fn evaluate(
     let mut draft = Draft { keys, revision, next, changes: BTreeMap::new(), seen: HashSet::new() };
     // All comparisons are made before the first change, as in etcd.
     let plan = draft.plan(txn);
-    let mut response = draft.carry_out(&plan)?;
-    response.header = Some(draft.header());
+    let response = draft.carry_out(&plan).map(|body| draft.headed(body))?;
     Ok(Evaluated { response, changes: draft.changes, seen: draft.seen })
 }
 
@@ -118,7 +116,7 @@ struct Draft<'a> {
     seen: HashSet<KeyRange>,
 }
 
-impl<'a> Draft<'a> {
+impl Draft<'_> {
     fn plan<'t>(&mut self, txn: &'t TxnRequest) -> Plan<'t> {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let operations = if succeeded { &txn.success } else { &txn.failure };
@@ -130,15 +128,13 @@ impl<'a> Draft<'a> {
     fn holds(&mut self, compare: &Compare) -> bool {
         let range = range_of(&compare.key, &compare.range_end);
         let found = within(self.keys, &range);
-        let holds = match found.is_empty() {
-            // An absent key has no value, not an empty one.
-            true => {
-                compare.target.0 != CompareTarget::Value && relates(compare, &KeyValue::default())
-            }
-            false => found.iter().all(|it| relates(compare, it)),
-        };
         self.seen.insert(range);
-        holds
+        match &found[..] {
+            // An absent key has no value, not an empty one.
+            [] if compare.target.0 == CompareTarget::Value => false,
+            [] => relates(compare, &KeyValue::default()),
+            found => found.iter().all(|it| relates(compare, it)),
+        }
     }
 
     fn carry_out(&mut self, plan: &Plan<'_>) -> Result<TxnResponse, Problem> {
@@ -153,25 +149,24 @@ impl<'a> Draft<'a> {
                 ResponseOp::DeleteRange(self.delete(delete))
             } else {
                 let plan = nested.next().expect("every other operation is a transaction");
-                ResponseOp::Txn(self.carry_out(plan)?)
+                // Nested answers have an empty header.
+                ResponseOp::Txn(Headed { header: Header::default(), body: self.carry_out(plan)? })
             });
         }
-        // Nested answers have an empty header.
-        let header = Some(Header::default());
-        Ok(TxnResponse { header, succeeded: plan.succeeded, responses })
+        Ok(TxnResponse { succeeded: plan.succeeded, responses })
     }
 
-    fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Problem> {
+    fn range(&mut self, request: &RangeRequest) -> Result<Headed<RangeResponse>, Problem> {
         check_revision(request.revision, self.revision)?;
         let range = range_of(&request.key, &request.range_end);
         let found = self.present(&range);
         let count = found.len();
         let answer = range::answer(request, found, count);
         self.seen.insert(range);
-        Ok(RangeResponse { header: Some(self.header()), ..answer })
+        Ok(self.headed(answer))
     }
 
-    fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Problem> {
+    fn put(&mut self, request: &PutRequest) -> Result<Headed<PutResponse>, Problem> {
         let previous = self.keys.get(&request.key.0);
         let depends = request.prev_kv || request.ignore_value || request.ignore_lease;
         if depends {
@@ -192,19 +187,17 @@ impl<'a> Draft<'a> {
         let change = if request.ignore_lease { Change::Replace } else { Change::Put };
         self.changes.insert(request.key.0.clone(), change(now));
         let prev_kv = previous.filter(|_| request.prev_kv).cloned();
-        Ok(PutResponse { header: Some(self.header()), prev_kv })
+        Ok(self.headed(PutResponse { prev_kv }))
     }
 
-    fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+    fn delete(&mut self, request: &DeleteRangeRequest) -> Headed<DeleteRangeResponse> {
         let range = range_of(&request.key, &request.range_end);
         let found: Vec<KeyValue> = self.present(&range).into_iter().cloned().collect();
         self.seen.insert(range);
         self.changes.extend(found.iter().map(|it| (it.key.0.clone(), Change::Delete)));
-        DeleteRangeResponse {
-            header: Some(self.header()),
-            deleted: Long::of(found.len() as u64),
-            prev_kvs: if request.prev_kv { found } else { Vec::new() },
-        }
+        let deleted = Long::of(found.len() as u64);
+        let prev_kvs = if request.prev_kv { found } else { Vec::new() };
+        self.headed(DeleteRangeResponse { deleted, prev_kvs })
     }
 
     /// The keys of a range after the changes so far, in order.
@@ -218,9 +211,9 @@ impl<'a> Draft<'a> {
         present
     }
 
-    fn header(&self) -> Header {
+    fn headed<T>(&self, body: T) -> Headed<T> {
         let revision = if self.changes.is_empty() { self.revision } else { self.next };
-        Header { revision, ..Header::default() }
+        Headed { header: Header { revision, ..Header::default() }, body }
     }
 }
 

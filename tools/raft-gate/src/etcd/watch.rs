@@ -17,7 +17,7 @@ use super::check::check_length;
 use super::fields::{Bytes, Choice, Long};
 use super::http::{Connection, JSON, Request};
 use super::messages::{
-    Event, EventType, Filter, Header, KeyValue, Streamed, WatchCreateRequest, WatchRequest,
+    Event, EventType, Filter, Headed, Header, KeyValue, Streamed, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
 use super::pool::User;
@@ -66,12 +66,6 @@ enum End {
     LeaderLost,
     Canceled(WatchResponse),
     Cut(io::Error),
-}
-
-impl From<io::Error> for End {
-    fn from(error: io::Error) -> End {
-        End::Cut(error)
-    }
 }
 
 impl Watched {
@@ -165,14 +159,14 @@ impl Stream<'_> {
         // A client without a revision takes the head of the answer as the beginning of its watch, so it
         // must wait for that, too. Patroni has one, and can't abandon a watch without the head.
         if request.start_revision.0 != 0 {
-            self.begin()?;
+            self.begin().map_err(End::Cut)?;
         }
         let opened = match opened {
             Some(opened) => opened,
             None => self.retry(|| open(api, user, request))?,
         };
         let created = WatchResponse { created: true, ..WatchResponse::default() };
-        self.tell(api.headers.of(*member, opened.began), created)?;
+        self.tell(api.headers.of(*member, opened.began), created).map_err(End::Cut)?;
         Ok(opened)
     }
 
@@ -197,7 +191,7 @@ impl Stream<'_> {
             let events = take_whole(&mut arrived, through);
             if !events.is_empty() || request.progress_notify && told.elapsed() >= PROGRESS {
                 let response = WatchResponse { events, ..WatchResponse::default() };
-                self.tell(self.header(through), response)?;
+                self.tell(self.header(through), response).map_err(End::Cut)?;
                 told = Instant::now();
             } else if self.connection.stream_mut().is_closed() {
                 return Err(End::Unwanted);
@@ -230,7 +224,7 @@ impl Stream<'_> {
 
     fn tell(&mut self, header: Header, response: WatchResponse) -> io::Result<()> {
         let watch_id = self.watched.request.watch_id;
-        let result = WatchResponse { header: Some(header), watch_id, ..response };
+        let result = Headed { header, body: WatchResponse { watch_id, ..response } };
         let mut message = to_json(&Streamed { result });
         message.push(b'\n');
         self.send(&message)

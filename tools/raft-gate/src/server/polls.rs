@@ -29,18 +29,13 @@ impl Polls {
     pub(crate) fn wait(
         &mut self,
         events: &mut [Events; 2],
-        timeout: Option<Duration>,
+        timeout: Duration,
         busy: bool,
     ) -> io::Result<()> {
         let fds = [&self.main, &self.clients];
         let mut fds = fds.map(|poll| PollFd::new(poll.registry(), PollFlags::IN));
-        let (fds, timeout) = if busy {
-            (&mut fds[..1], Some(timeout.unwrap_or(CLIENTS_INTERVAL).min(CLIENTS_INTERVAL)))
-        } else {
-            (&mut fds[..], timeout)
-        };
-        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
-        match poll(fds, timeout.as_ref()) {
+        let (count, timeout) = if busy { (1, timeout.min(CLIENTS_INTERVAL)) } else { (2, timeout) };
+        match poll(&mut fds[..count], Timespec::try_from(timeout).ok().as_ref()) {
             // A signal is an event, too.
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -72,7 +67,7 @@ mod tests {
             let registry = polls.clients.registry();
             registry.register(&mut gate, Token(number), Interest::READABLE).unwrap();
             client.write_all(b"PING\r\n").unwrap();
-            polls.wait(&mut events, None, busy).unwrap();
+            polls.wait(&mut events, Duration::from_secs(60), busy).unwrap();
             let heard: Vec<Token> = events.iter().flatten().map(|event| event.token()).collect();
             assert_eq!(heard, [Token(number)]);
         }

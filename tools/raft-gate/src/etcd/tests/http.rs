@@ -1,13 +1,13 @@
 //! Requests as they arrive: whole, in pieces, wrong, or too long.
 
 use std::io::{self, Read, Write};
-use std::sync::Arc;
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-use crate::etcd::http::{Connection, JSON, MAX_BODY_BYTES, Method, Request, Unread};
+use crate::etcd::http::{Connection, JSON, MAX_BODY_BYTES, Request, Unread};
 use crate::etcd::places::Places;
+use crate::etcd::problem::{BUSY, Code, TOO_LARGE};
+use crate::repeatable;
 
 /// A client that has sent everything already, in pieces of this length, and remembers the answers.
 struct Client {
@@ -47,6 +47,14 @@ fn first(input: &[u8]) -> Result<Request, Unread> {
     read(&mut client(input, usize::MAX))
 }
 
+/// Answers a request with this head. Returns what the client gets, and whether the connection ends.
+fn answered(head: &str, answer: fn(&mut Connection<Client>) -> io::Result<()>) -> (String, bool) {
+    let mut connection = client(format!("{head}\r\n\r\n").as_bytes(), usize::MAX);
+    read(&mut connection).unwrap();
+    answer(&mut connection).unwrap();
+    (String::from_utf8(connection.stream().output.clone()).unwrap(), connection.is_last)
+}
+
 #[test]
 fn a_body_has_a_length_or_comes_in_chunks() {
     let stream = b"POST /v3/kv/put?x=y HTTP/1.1\r\nHost: gate:2379\r\nContent-Length: 5\r\n\r\nhello\
@@ -56,12 +64,12 @@ fn a_body_has_a_length_or_comes_in_chunks() {
         let mut connection = client(stream, piece);
         for _ in 0..2 {
             let request = read(&mut connection).unwrap();
-            assert_eq!((request.head.method, &request.body[..]), (Method::Post, &b"hello"[..]));
+            assert_eq!((&*request.head.method, &request.body[..]), ("POST", &b"hello"[..]));
             assert_eq!(request.head.path, "/v3/kv/put");
             assert!(!connection.is_last);
         }
         let request = read(&mut connection).unwrap();
-        assert_eq!((request.head.method, request.body.len()), (Method::Get, 0));
+        assert_eq!((&*request.head.method, request.body.len()), ("GET", 0));
         assert!(connection.is_last && !connection.has_more().unwrap());
     }
 }
@@ -85,7 +93,7 @@ fn a_client_that_waits_for_a_sign_gets_one_unless_its_body_is_too_long() {
     assert_eq!(read(&mut connection).unwrap().body, b"body");
     assert_eq!(connection.stream().output, b"HTTP/1.1 100 Continue\r\n\r\n");
     let mut connection = client(request(MAX_BODY_BYTES + 1).as_bytes(), usize::MAX);
-    assert!(matches!(read(&mut connection), Err(Unread::TooLarge)));
+    assert!(matches!(read(&mut connection), Err(Unread::Refused(it)) if it == TOO_LARGE));
     assert!(connection.stream().output.is_empty());
 }
 
@@ -109,7 +117,7 @@ fn a_body_has_a_most_length() {
         assert_eq!(first(&stream).unwrap().body.len(), length);
     }
     for stream in [whole(length + 1), chunked(length + 1)] {
-        assert!(matches!(first(&stream), Err(Unread::TooLarge)));
+        assert!(matches!(first(&stream), Err(Unread::Refused(it)) if it == TOO_LARGE));
     }
 }
 
@@ -119,7 +127,7 @@ fn only_so_many_long_requests_are_held_at_a_time() {
     let long = format!("POST / HTTP/1.1\r\nContent-Length: 70000\r\n\r\n{}", "x".repeat(70_000));
     let read = || client(long.as_bytes(), usize::MAX).read(&places);
     let held = read().unwrap();
-    assert!(matches!(read(), Err(Unread::Busy)));
+    assert!(matches!(read(), Err(Unread::Refused(it)) if it == BUSY));
     drop(held);
     assert!(read().is_ok());
 }
@@ -139,8 +147,8 @@ fn what_is_no_request_is_refused() {
         &long,
     ] {
         let mut connection = client(stream.as_bytes(), usize::MAX);
-        let result = read(&mut connection);
-        assert!(matches!(result, Err(Unread::Malformed(_))), "{stream:?}: {result:?}");
+        let Err(Unread::Refused(problem)) = read(&mut connection) else { panic!("{stream:?}") };
+        assert!(problem.code == Code::InvalidArgument && problem != TOO_LARGE, "{stream:?}");
         assert!(connection.is_last);
     }
     for stream in ["", "GET / HT", "POST / HTTP/1.1\r\nContent-Length: 5\r\n\r\nhell"] {
@@ -150,12 +158,7 @@ fn what_is_no_request_is_refused() {
 
 #[test]
 fn answers_suit_the_request() {
-    let answer = |head: &str| {
-        let mut connection = client(format!("{head}\r\n\r\n").as_bytes(), usize::MAX);
-        read(&mut connection).unwrap();
-        connection.answer(200, JSON, b"{}").unwrap();
-        String::from_utf8(connection.stream().output.clone()).unwrap()
-    };
+    let answer = |head| answered(head, |it| it.answer(200, JSON, b"{}")).0;
     let head = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n";
     assert_eq!(answer("GET / HTTP/1.1"), format!("{head}\r\n{{}}"));
     assert_eq!(answer("HEAD / HTTP/1.1"), format!("{head}\r\n"));
@@ -176,12 +179,9 @@ fn the_connection_stays_open_as_the_version_and_the_options_say() {
             Some("close"),
         ),
     ] {
-        let mut connection = client(format!("POST / {head}\r\n\r\n").as_bytes(), usize::MAX);
-        read(&mut connection).unwrap();
-        connection.answer(200, JSON, b"{}").unwrap();
-        let answer = String::from_utf8(connection.stream().output.clone()).unwrap();
+        let (answer, is_last) = answered(&format!("PUT / {head}"), |it| it.answer(200, JSON, b""));
         assert_eq!(answer.lines().find_map(|it| it.strip_prefix("Connection: ")), told, "{head}");
-        assert_eq!(connection.is_last, told == Some("close"), "{head}");
+        assert_eq!(is_last, told == Some("close"), "{head}");
     }
 }
 
@@ -224,13 +224,10 @@ fn a_refusal_has_a_body_unless_its_own_request_is_head() {
 #[test]
 fn parts_are_chunks_unless_the_client_is_too_old() {
     let answer = |version: &str| {
-        let mut connection = client(format!("POST / {version}\r\n\r\n").as_bytes(), usize::MAX);
-        read(&mut connection).unwrap();
-        connection.begin_parts().unwrap();
-        connection.part(b"0123456789").unwrap();
-        connection.end_parts().unwrap();
-        assert!(connection.is_last);
-        let output = String::from_utf8(connection.stream().output.clone()).unwrap();
+        let (output, is_last) = answered(&format!("POST / {version}"), |it| {
+            it.begin_parts().and_then(|()| it.part(b"0123456789")).and_then(|()| it.end_parts())
+        });
+        assert!(is_last);
         let (head, body) = output.split_once("\r\n\r\n").unwrap();
         // Patroni needs the socket, which Python's http.client gives up after this header.
         assert_eq!(head.contains("Connection: close"), version == "HTTP/1.0");
@@ -256,23 +253,17 @@ fn streams() -> impl Strategy<Value = Vec<u8>> {
 
 #[test]
 fn any_bytes_give_the_same_requests_however_they_are_cut() {
-    let random = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
-    let config = Config { cases: 5_000, failure_persistence: None, ..Config::default() };
     let requests = |stream: &[u8], piece| {
         let mut connection = client(stream, piece);
-        let places: Arc<Places> = Places::new(1);
         let mut requests = Vec::new();
         loop {
-            match connection.read(&places) {
+            match read(&mut connection) {
                 Ok(request) => requests.push(format!("{request:?}")),
                 Err(end) => return (requests, end.to_string()),
             }
         }
     };
-    TestRunner::new_with_rng(config, random)
-        .run(&(streams(), 1..9_usize), |(stream, piece)| {
-            prop_assert_eq!(requests(&stream, piece), requests(&stream, usize::MAX));
-            Ok(())
-        })
-        .unwrap();
+    proptest!(repeatable(5_000), |(stream in streams(), piece in 1..9_usize)| {
+        prop_assert_eq!(requests(&stream, piece), requests(&stream, usize::MAX));
+    });
 }

@@ -1,7 +1,6 @@
 //! Messages in JSON, as clients write them.
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use crate::etcd::api::{requests, to_json};
 use crate::etcd::check::check_txn;
@@ -9,6 +8,7 @@ use crate::etcd::fields::{Bytes, Long};
 use crate::etcd::messages::{KeyValue, RangeRequest, SortOrder, SortTarget, TxnRequest};
 use crate::etcd::problem::Problem;
 use crate::etcd::txn::{Keys, evaluate};
+use crate::repeatable;
 
 fn range(json: &str) -> Result<RangeRequest, Problem> {
     requests(json.as_bytes())?.next().expect("there is a request")
@@ -105,22 +105,16 @@ fn transactions() -> impl Strategy<Value = String> {
 
 #[test]
 fn any_transaction_is_refused_or_evaluated() {
-    let random = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
-    let config = Config { cases: 5_000, failure_persistence: None, ..Config::default() };
     let keys: Keys = [b"a", b"b"]
         .into_iter()
         .map(|key| (key.to_vec(), KeyValue { key: Bytes(key.to_vec()), ..KeyValue::default() }))
         .collect();
-    TestRunner::new_with_rng(config, random)
-        .run(&transactions(), |json| {
-            let request = requests::<TxnRequest>(json.as_bytes()).unwrap().next().transpose();
-            let Ok(Some(request)) = request else { return Ok(()) };
-            if check_txn(&request).is_ok()
-                && let Ok(done) = evaluate(&request, &keys, Long(7), Long(9))
-            {
-                prop_assert_eq!(done.response.responses.len(), request.success.len());
-            }
-            Ok(())
-        })
-        .unwrap();
+    proptest!(repeatable(5_000), |(json in transactions())| {
+        if let Some(Ok(request)) = requests::<TxnRequest>(json.as_bytes()).unwrap().next()
+            && check_txn(&request).is_ok()
+            && let Ok(done) = evaluate(&request, &keys, Long(7), Long(9))
+        {
+            prop_assert_eq!(done.response.body.responses.len(), request.success.len());
+        }
+    });
 }

@@ -2,6 +2,7 @@
 
 use raft_node::kv::KeyRange;
 
+use super::key;
 use crate::etcd::api::requests;
 use crate::etcd::fields::{Bytes, Long};
 use crate::etcd::messages::{KeyValue, RangeRequest};
@@ -9,14 +10,6 @@ use crate::etcd::range::{answer, needs_only_first, range_of};
 
 /// Four keys: name, creation, modification, version, value.
 fn keys() -> Vec<KeyValue> {
-    let key = |name: &str, created, written, version, value: &str| KeyValue {
-        key: Bytes(name.into()),
-        create_revision: Long(created),
-        mod_revision: Long(written),
-        version: Long(version),
-        value: Bytes(value.into()),
-        lease: Long(0),
-    };
     vec![
         key("a", 4, 4, 1, "y"),
         key("b", 1, 6, 2, "x"),

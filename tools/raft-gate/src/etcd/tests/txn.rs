@@ -4,24 +4,17 @@ use std::collections::HashSet;
 
 use raft_node::kv::KeyRange;
 
+use super::key;
 use crate::etcd::api::{requests, to_json};
 use crate::etcd::check::check_txn;
-use crate::etcd::fields::{Bytes, Long};
-use crate::etcd::messages::{KeyValue, TxnRequest};
+use crate::etcd::fields::Long;
+use crate::etcd::messages::TxnRequest;
 use crate::etcd::problem::{Code, Problem};
 use crate::etcd::txn::{Change, Evaluated, Keys, evaluate, leases, ranges};
 
 /// The keys a, b and c, written by the entries 1, 2 and 3, and c again by 4.
 fn keys() -> Keys {
-    let key = |name: &str, created, written, version| KeyValue {
-        key: Bytes(name.into()),
-        create_revision: Long(created),
-        mod_revision: Long(written),
-        version: Long(version),
-        value: Bytes(name.to_uppercase().into_bytes()),
-        lease: Long(0),
-    };
-    let keys = [key("a", 1, 1, 1), key("b", 2, 2, 1), key("c", 3, 4, 2)];
+    let keys = [key("a", 1, 1, 1, "A"), key("b", 2, 2, 1, "B"), key("c", 3, 4, 2, "C")];
     keys.into_iter().map(|it| (it.key.0.clone(), it)).collect()
 }
 
@@ -66,7 +59,7 @@ fn comparisons_relate_what_the_store_has_to_what_the_client_expects() {
         (r#""key":'d',"range_end":"AA==","target":"VERSION","version":0"#, true),
     ] {
         let succeeded = run(&format!(r#"{{"compare":[{{{compare}}}]}}"#)).unwrap();
-        assert_eq!(succeeded.response.succeeded, expected, "{compare}");
+        assert_eq!(succeeded.response.body.succeeded, expected, "{compare}");
     }
 }
 

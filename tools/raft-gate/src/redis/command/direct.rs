@@ -1,7 +1,5 @@
 //! Commands that the cluster can decide by itself, each as one or several steps of a transaction.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use raft_node::kv::{
     Action, Answer, Comparand, Condition as When, Lifetime, Operation, Refusal, Sign,
@@ -19,6 +17,7 @@ use crate::redis::resp::Reply;
 pub(crate) type Told = fn(&[Answer<'_>]) -> Reply;
 
 /// A command as steps of a transaction.
+#[derive(Debug)]
 pub(crate) struct Direct {
     pub(crate) steps: usize,
     pub(crate) told: Told,
@@ -87,7 +86,9 @@ fn put(set: &Set, wall: i64, out: &mut TransactionBuilder) -> Result<Option<Dire
     let action = match expiry.left(wall) {
         Left::Unlimited => Action::Change(Operation::Put { key, value }),
         Left::Kept => Action::Replace { key, value },
-        Left::Time(time) => put_for(key, value, time),
+        Left::Time(time) => {
+            Action::Change(Operation::PutFor { key, value, lifetime: Lifetime::TimeToLive(time) })
+        }
         Left::Nothing => Action::Change(Operation::Delete { key }),
     };
     add_if(key, condition, &action, out)?;
@@ -96,11 +97,6 @@ fn put(set: &Set, wall: i64, out: &mut TransactionBuilder) -> Result<Option<Dire
         _ => |answers| if is_done(answers) { Reply::OK } else { Reply::Null },
     };
     Ok(Some(Direct { steps: 1, told }))
-}
-
-fn put_for<'a>(key: &'a Bytes, value: &'a Bytes, time: Duration) -> Action<'a> {
-    let lifetime = Lifetime::TimeToLive(time);
-    Action::Change(Operation::PutFor { key, value, lifetime })
 }
 
 /// Adds a step that is carried out if the condition holds.
@@ -155,13 +151,6 @@ fn incremented(answers: &[Answer<'_>]) -> Reply {
         [Answer::Incremented { value, .. }] => Reply::Integer(*value),
         [Answer::Refused(Refusal::NotANumber)] => Mistake::NotAnInteger.into(),
         [Answer::Refused(Refusal::Overflow)] => Reply::error(OVERFLOW),
-        _ => unexpected(),
+        _ => Reply::UNREADABLE,
     }
-}
-
-/// The cluster has answered something that doesn't belong to the step.
-fn unexpected() -> Reply {
-    Reply::Error(
-        "UNKNOWN the cluster's answer can't be read; the command may have been done".into(),
-    )
 }

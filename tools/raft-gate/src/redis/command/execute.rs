@@ -20,8 +20,14 @@ pub(crate) fn execute(command: &Command, view: &mut View<'_>) -> Result<Reply, M
             Reply::Array(values.collect::<Result<_, _>>()?)
         }
         Command::Set(command) => set(command, view)?,
-        Command::GetDelete { key } => get_and_delete(key, view)?,
-        Command::GetExpire { key, expiry } => get_and_expire(key, *expiry, view)?,
+        Command::GetDelete { key } => value(delete_if(key, &Condition::None, view)?),
+        Command::GetExpire { key, expiry } => {
+            let found = view.get(key)?;
+            if let (Some(expiry), Some(_)) = (expiry, &found) {
+                view.set_time_left(key, expiry.left(wall))?;
+            }
+            value(found)
+        }
         Command::MultiSet { pairs } => put_all(pairs, view)?,
         Command::MultiSetAbsent { pairs } => put_all_if_absent(pairs, view)?,
         Command::Append { key, value } => {
@@ -40,12 +46,12 @@ pub(crate) fn execute(command: &Command, view: &mut View<'_>) -> Result<Reply, M
         Command::Delete { keys } => {
             let mut count = 0;
             for key in keys {
-                count += i64::from(delete_if(key, &Condition::None, view)?);
+                count += i64::from(delete_if(key, &Condition::None, view)?.is_some());
             }
             Reply::Integer(count)
         }
         Command::DeleteIf { key, condition } => {
-            Reply::Integer(i64::from(delete_if(key, condition, view)?))
+            Reply::Integer(i64::from(delete_if(key, condition, view)?.is_some()))
         }
         Command::Exists { keys } => {
             let mut count = 0;
@@ -88,7 +94,7 @@ pub(crate) fn execute(command: &Command, view: &mut View<'_>) -> Result<Reply, M
     })
 }
 
-pub(super) fn value(found: Option<Bytes>) -> Reply {
+fn value(found: Option<Bytes>) -> Reply {
     found.map_or(Reply::Null, Reply::Bulk)
 }
 
@@ -112,34 +118,13 @@ fn set(command: &Set, view: &mut View<'_>) -> Result<Reply, Missing> {
     })
 }
 
-fn get_and_delete(key: &Bytes, view: &mut View<'_>) -> Result<Reply, Missing> {
-    let old = view.get(key)?;
-    if old.is_some() {
+/// Returns the value of the key if it existed and was deleted.
+fn delete_if(key: &Bytes, when: &Condition, view: &mut View<'_>) -> Result<Option<Bytes>, Missing> {
+    let deleted = view.get(key)?.filter(|found| when.holds(Some(found)));
+    if deleted.is_some() {
         view.remove(key);
     }
-    Ok(value(old))
-}
-
-fn get_and_expire(
-    key: &Bytes,
-    expiry: Option<Expiry>,
-    view: &mut View<'_>,
-) -> Result<Reply, Missing> {
-    let found = view.get(key)?;
-    if let (Some(expiry), true) = (expiry, found.is_some()) {
-        view.set_time_left(key, expiry.left(view.wall))?;
-    }
-    Ok(value(found))
-}
-
-/// Returns whether the key existed and was deleted.
-fn delete_if(key: &Bytes, condition: &Condition, view: &mut View<'_>) -> Result<bool, Missing> {
-    let found = view.get(key)?;
-    let is_deleted = found.is_some() && condition.holds(found.as_ref());
-    if is_deleted {
-        view.remove(key);
-    }
-    Ok(is_deleted)
+    Ok(deleted)
 }
 
 fn put_all_if_absent(pairs: &[(Bytes, Bytes)], view: &mut View<'_>) -> Result<Reply, Missing> {
@@ -230,7 +215,7 @@ fn expire(key: &Bytes, expiry: Expiry, only: Only, view: &mut View<'_>) -> Resul
 fn time_to_live(exists: bool, left: Option<Duration>, unit: Unit, wall: Option<i64>) -> Reply {
     let Some(left) = left else { return Reply::Integer(if exists { -1 } else { -2 }) };
     let milliseconds = match wall {
-        // The clock has gone on since the key was read, so the date is rather too late.
+        // The clock has gone on since the key was read, so the expiry may be overestimated.
         Some(wall) => left.as_millis() as i64 + wall,
         // What is left of a millisecond counts as a whole one: the key is still there.
         None => left.as_nanos().div_ceil(1_000_000) as i64,

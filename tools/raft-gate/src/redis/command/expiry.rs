@@ -10,7 +10,6 @@ use super::words::Mistake;
 /// When a key is to expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Expiry {
-    /// Never.
     Never,
     /// As before.
     Kept,
@@ -23,11 +22,9 @@ pub(crate) enum Expiry {
 /// The time that a key still has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Left {
-    /// No limit.
     Unlimited,
     /// What it had before.
     Kept,
-    /// This long.
     Time(Duration),
     /// None: the key is to be deleted.
     Nothing,

@@ -214,9 +214,7 @@ impl Command {
             | Command::Token { key, .. } => vec![key.clone()],
         }
     }
-}
 
-impl Command {
     /// How many steps or comparisons the command needs in a transaction, whichever are more, and
     /// about how many bytes.
     pub(crate) fn size(&self) -> (usize, usize) {

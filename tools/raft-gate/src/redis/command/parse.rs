@@ -8,13 +8,15 @@ use super::words::{Database, Mistake, Words, integer, quoted};
 use super::{Command, Condition, Only, Set, SetAnswer, Unit};
 use crate::redis::resp::Reply;
 
+type Parsed<T = Command> = Result<T, Mistake>;
+
 /// Reads a command that [`Command`] has. `None` if it is of another kind. `rest` are the words
 /// after its name.
 pub(crate) fn parse(
     entry: &'static Entry,
     rest: &[Bytes],
     database: Database,
-) -> Result<Option<Command>, Mistake> {
+) -> Parsed<Option<Command>> {
     let mut words = Words::new(rest, database);
     let name = entry.name;
     let command = match name {
@@ -25,18 +27,10 @@ pub(crate) fn parse(
         "decr" => Command::Increment { key: words.key()?, by: -1 },
         "incrby" => Command::Increment { key: words.key()?, by: words.integer()? },
         "decrby" => decrement(&mut words)?,
-        "setnx" => {
-            let (key, value) = (words.key()?, words.next()?);
-            let (condition, answer) = (Condition::Absent, SetAnswer::Number);
-            Command::Set(Set { key, value, condition, expiry: Expiry::Never, answer })
-        }
+        "setnx" => set_plainly(&mut words, Condition::Absent, SetAnswer::Number)?,
         "setex" => set_for(&mut words, Unit::Seconds, name)?,
         "psetex" => set_for(&mut words, Unit::Milliseconds, name)?,
-        "getset" => {
-            let (key, value) = (words.key()?, words.next()?);
-            let (condition, answer) = (Condition::None, SetAnswer::Old);
-            Command::Set(Set { key, value, condition, expiry: Expiry::Never, answer })
-        }
+        "getset" => set_plainly(&mut words, Condition::None, SetAnswer::Old)?,
         "getdel" => Command::GetDelete { key: words.key()? },
         "getex" => get_expire(&mut words)?,
         "mset" => Command::MultiSet { pairs: pairs(&mut words, name)? },
@@ -77,7 +71,7 @@ pub(crate) fn parse(
     if words.is_empty() { Ok(Some(command)) } else { Err(Mistake::Syntax) }
 }
 
-fn set(words: &mut Words<'_>) -> Result<Command, Mistake> {
+fn set(words: &mut Words<'_>) -> Parsed {
     let (key, value) = (words.key()?, words.next()?);
     let (mut condition, mut answer) = (Condition::None, SetAnswer::Done);
     let mut expiry = ExpiryOption::default();
@@ -99,7 +93,7 @@ fn set(words: &mut Words<'_>) -> Result<Command, Mistake> {
 }
 
 /// Takes `NX`, `XX`, `IFEQ` or `IFNE`, if the next word is one of them.
-fn condition_option(words: &mut Words<'_>) -> Result<Option<Condition>, Mistake> {
+fn condition_option(words: &mut Words<'_>) -> Parsed<Option<Condition>> {
     Ok(Some(match () {
         () if words.takes("NX") => Condition::Absent,
         () if words.takes("XX") => Condition::Present,
@@ -119,7 +113,7 @@ struct ExpiryOption {
 
 impl ExpiryOption {
     /// Takes an option with a time, or this one, which has none.
-    fn take(&mut self, words: &mut Words<'_>, timeless: &'static str) -> Result<(), Mistake> {
+    fn take(&mut self, words: &mut Words<'_>, timeless: &'static str) -> Parsed<()> {
         let names = [timeless, "EX", "PX", "EXAT", "PXAT"];
         let name = names.into_iter().find(|name| words.takes(name)).ok_or(Mistake::Syntax)?;
         if self.name.is_some_and(|before| before != name) {
@@ -133,7 +127,7 @@ impl ExpiryOption {
     }
 
     /// When the key expires, if there was an option.
-    fn read(&self, command: &'static str) -> Result<Option<Expiry>, Mistake> {
+    fn read(&self, command: &'static str) -> Parsed<Option<Expiry>> {
         let Some(name) = self.name else { return Ok(None) };
         let (unit, is_date) = match name {
             "KEEPTTL" => return Ok(Some(Expiry::Kept)),
@@ -148,26 +142,26 @@ impl ExpiryOption {
     }
 }
 
-fn positive_expiry(
-    time: i64,
-    unit: Unit,
-    is_date: bool,
-    command: &'static str,
-) -> Result<Expiry, Mistake> {
+fn positive_expiry(time: i64, unit: Unit, is_date: bool, command: &'static str) -> Parsed<Expiry> {
     match time {
         ..=0 => Err(Mistake::ExpireTime(command)),
         time => Expiry::read(time, unit, is_date, command),
     }
 }
 
-fn set_for(words: &mut Words<'_>, unit: Unit, name: &'static str) -> Result<Command, Mistake> {
+fn set_plainly(words: &mut Words<'_>, condition: Condition, answer: SetAnswer) -> Parsed {
+    let (key, value) = (words.key()?, words.next()?);
+    Ok(Command::Set(Set { key, value, condition, expiry: Expiry::Never, answer }))
+}
+
+fn set_for(words: &mut Words<'_>, unit: Unit, name: &'static str) -> Parsed {
     let key = words.key()?;
     let expiry = positive_expiry(words.integer()?, unit, false, name)?;
     let (condition, answer) = (Condition::None, SetAnswer::Done);
     Ok(Command::Set(Set { key, value: words.next()?, condition, expiry, answer }))
 }
 
-fn get_expire(words: &mut Words<'_>) -> Result<Command, Mistake> {
+fn get_expire(words: &mut Words<'_>) -> Parsed {
     let key = words.key()?;
     let mut expiry = ExpiryOption::default();
     while !words.is_empty() {
@@ -176,13 +170,13 @@ fn get_expire(words: &mut Words<'_>) -> Result<Command, Mistake> {
     Ok(Command::GetExpire { key, expiry: expiry.read("getex")? })
 }
 
-fn decrement(words: &mut Words<'_>) -> Result<Command, Mistake> {
+fn decrement(words: &mut Words<'_>) -> Parsed {
     let key = words.key()?;
     let by = words.integer()?.checked_neg();
     Ok(Command::Increment { key, by: by.ok_or(Mistake::Other("decrement would overflow"))? })
 }
 
-fn pairs(words: &mut Words<'_>, name: &'static str) -> Result<Vec<(Bytes, Bytes)>, Mistake> {
+fn pairs(words: &mut Words<'_>, name: &'static str) -> Parsed<Vec<(Bytes, Bytes)>> {
     if !words.len().is_multiple_of(2) {
         return Err(Mistake::Count(name));
     }
@@ -193,13 +187,13 @@ fn pairs(words: &mut Words<'_>, name: &'static str) -> Result<Vec<(Bytes, Bytes)
     Ok(pairs)
 }
 
-fn set_range(words: &mut Words<'_>) -> Result<Command, Mistake> {
+fn set_range(words: &mut Words<'_>) -> Parsed {
     let (key, offset, value) = (words.key()?, words.integer()?, words.next()?);
-    let offset = usize::try_from(offset).map_err(|_| Mistake::Offset)?;
+    let offset = usize::try_from(offset).map_err(|_| Mistake::Other("offset is out of range"))?;
     Ok(Command::SetRange { key, offset, value })
 }
 
-fn delete_if(words: &mut Words<'_>) -> Result<Command, Mistake> {
+fn delete_if(words: &mut Words<'_>) -> Parsed {
     let key = words.key()?;
     let condition = match words.len() {
         0 => Condition::None,
@@ -211,12 +205,7 @@ fn delete_if(words: &mut Words<'_>) -> Result<Command, Mistake> {
     Ok(Command::DeleteIf { key, condition })
 }
 
-fn expire(
-    words: &mut Words<'_>,
-    unit: Unit,
-    is_date: bool,
-    name: &'static str,
-) -> Result<Command, Mistake> {
+fn expire(words: &mut Words<'_>, unit: Unit, is_date: bool, name: &'static str) -> Parsed {
     let key = words.key()?;
     let expiry = Expiry::read(words.integer()?, unit, is_date, name)?;
     let mut only = Only::default();
@@ -226,21 +215,19 @@ fn expire(
             () if words.takes("XX") => only.if_expiring = true,
             () if words.takes("GT") => only.if_later = true,
             () if words.takes("LT") => only.if_earlier = true,
-            () => {
-                let option = words.next()?;
-                return Err(Mistake::Option(quoted(&option)));
-            }
+            () => return Err(Mistake::Option(quoted(&words.next()?))),
         }
     }
     if only.if_permanent && (only.if_expiring || only.if_later || only.if_earlier) {
-        return Err(Mistake::NotTogether);
+        let text = "NX and XX, GT or LT options at the same time are not compatible";
+        return Err(Mistake::Other(text));
     }
     if only.if_later && only.if_earlier {
-        return Err(Mistake::NotBoth);
+        return Err(Mistake::Other("GT and LT options at the same time are not compatible"));
     }
     Ok(Command::Expire { key, expiry, only })
 }
 
-fn time_to_live(words: &mut Words<'_>, unit: Unit, is_date: bool) -> Result<Command, Mistake> {
+fn time_to_live(words: &mut Words<'_>, unit: Unit, is_date: bool) -> Parsed {
     Ok(Command::TimeToLive { key: words.key()?, unit, is_date })
 }

@@ -9,22 +9,23 @@ pub(super) struct Subcommand {
     pub(super) name: &'static str,
     /// How many words a request has, as in [`Entry::arity`](super::Entry::arity).
     arity: i8,
-    /// What follows its name, and what it does.
-    pub(super) help: (&'static str, &'static str),
+    /// What follows its name.
+    pub(super) usage: &'static str,
+    pub(super) summary: &'static str,
 }
 
 const fn new(
     name: &'static str,
     arity: i8,
-    arguments: &'static str,
+    usage: &'static str,
     summary: &'static str,
 ) -> Subcommand {
-    Subcommand { name, arity, help: (arguments, summary) }
+    Subcommand { name, arity, usage, summary }
 }
 
 const PRINT_HELP: &str = "Print this help.";
 
-pub(super) const SUBCOMMANDS: &[Subcommand] = &[
+const SUBCOMMANDS: &[Subcommand] = &[
     new("acl|whoami", 2, "", "Return the user of the current connection."),
     new("acl|help", 2, "", PRINT_HELP),
     new("client|getname", 2, "", "Return the name of the current connection."),
@@ -51,7 +52,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 /// The subcommands of a command, with their own names.
-fn of(command: &str) -> impl Iterator<Item = (&'static str, &'static Subcommand)> {
+pub(super) fn of(command: &str) -> impl Iterator<Item = (&'static str, &'static Subcommand)> {
     SUBCOMMANDS.iter().filter_map(move |subcommand| {
         let own = subcommand.name.strip_prefix(command)?.strip_prefix('|')?;
         Some((own, subcommand))
@@ -77,8 +78,8 @@ pub(crate) fn subcommand(
 pub(crate) fn help(command: &str) -> Reply {
     let title = command.to_uppercase();
     let title = format!("{title} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-    let lines = of(command).flat_map(|(own, Subcommand { help: (arguments, summary), .. })| {
-        [format!("{}{arguments}", own.to_uppercase()), format!("    {summary}")]
+    let lines = of(command).flat_map(|(own, Subcommand { usage, summary, .. })| {
+        [format!("{}{usage}", own.to_uppercase()), format!("    {summary}")]
     });
     let lines = [title].into_iter().chain(lines);
     Reply::Array(lines.map(|line| Reply::Status(line.into())).collect())

@@ -26,18 +26,10 @@ pub(crate) enum Mistake {
     Hello(String),
     #[error("invalid expire time in '{0}' command")]
     ExpireTime(&'static str),
-    #[error("offset is out of range")]
-    Offset,
     #[error("a key has 1 to {MAX_KEY_BYTES} bytes, with those that its database adds")]
     Key,
     #[error("a key can't begin with the byte 0xff: it marks the keys of other databases")]
     MarkedKey,
-    #[error("DB index is out of range")]
-    Database,
-    #[error("NX and XX, GT or LT options at the same time are not compatible")]
-    NotTogether,
-    #[error("GT and LT options at the same time are not compatible")]
-    NotBoth,
     #[error("Unsupported option {0}")]
     Option(String),
     #[error("Unrecognized option '{0}'")]
@@ -70,7 +62,7 @@ impl Database {
     /// The database of this number.
     pub(crate) fn new(number: i64) -> Result<Database, Mistake> {
         let number = u8::try_from(number).ok().filter(|number| *number < DATABASES);
-        number.map(Database).ok_or(Mistake::Database)
+        number.map(Database).ok_or(Mistake::Other("DB index is out of range"))
     }
 
     pub(crate) const fn number(self) -> u8 {
@@ -142,8 +134,7 @@ impl<'a> Words<'a> {
 
     /// The next word, which is a key.
     pub(crate) fn key(&mut self) -> Result<Bytes, Mistake> {
-        let database = self.database;
-        database.key(&self.next()?)
+        self.database.key(&self.next()?)
     }
 
     /// All words that are left, which are keys.

@@ -54,7 +54,7 @@ impl Gate {
                 let error = failed(&failure, work.user());
                 self.fail(work, &error);
             }
-            (work, Ok(_)) => self.fail(work, &unreadable()),
+            (work, Ok(_)) => self.fail(work, &Reply::UNREADABLE),
         }
         self.look_up_again(now);
     }
@@ -63,8 +63,7 @@ impl Gate {
     pub(super) fn fail(&mut self, work: Work, error: &Reply) {
         match work {
             Work::Changes(batch) => {
-                let programs = &batch.commit.clients;
-                programs.iter().for_each(|client| self.finish_failed(*client, error));
+                batch.commit.clients.iter().for_each(|client| self.finish_failed(*client, error));
                 for slot in &batch.slots {
                     match &slot.then {
                         AfterChange::Say(reply) => self.finish(slot.client, reply),
@@ -107,7 +106,7 @@ impl Gate {
     /// Replies to the client, and lets its next commands begin.
     pub(super) fn finish(&mut self, id: ClientId, reply: &Reply) {
         // Each later command would wait as long, until the client times out and sends everything again.
-        if matches!(reply, Reply::Error(text) if text.starts_with("UNKNOWN "))
+        if let Some(("UNKNOWN", _)) = reply.code()
             && let Some(client) = self.client(id)
         {
             client.refuse_rest(not_ready());
@@ -141,7 +140,7 @@ impl Gate {
 
     fn changed(&mut self, mut batch: Changes, answer: &Bytes, now: Now) {
         let Ok(Answer::Transacted { matched, answers }) = Answer::decode(answer) else {
-            return self.fail(Work::Changes(batch), &unreadable());
+            return self.fail(Work::Changes(batch), &Reply::UNREADABLE);
         };
         let mut rest = &answers[..];
         for ChangeSlot { client, steps, then } in std::mem::take(&mut batch.slots) {
@@ -188,7 +187,7 @@ impl Gate {
 
     fn found(&mut self, mut batch: Lookups, answer: &Bytes, log_time: LogTime, now: Now) {
         let Ok(states) = KeyState::decode_all(answer) else {
-            return self.fail(Work::Lookups(batch), &unreadable());
+            return self.fail(Work::Lookups(batch), &Reply::UNREADABLE);
         };
         batch.answered += states.len();
         batch.most = MAX_KEYS as usize;
@@ -295,7 +294,9 @@ impl Gate {
             let is_torn = std::mem::take(&mut batch.is_torn);
             if is_torn && let Some(client) = self.client(slot.client) {
                 client.found_bytes = 0;
-                client.stage.tear();
+                if let Stage::Program(program) = &mut client.stage {
+                    program.tear();
+                }
             }
             self.finish_lookup(slot, keys, found, log_time, now);
         }
@@ -339,7 +340,7 @@ impl Gate {
     /// A client's page of keys has arrived.
     fn paged(&mut self, id: ClientId, answer: &Bytes, now: Now) {
         let Ok(Answer::Page { items, cursor }) = Answer::decode(answer) else {
-            return self.finish(id, &unreadable());
+            return self.finish(id, &Reply::UNREADABLE);
         };
         let keys: Vec<Bytes> = items.iter().map(|item| answer.slice_ref(item.key)).collect();
         let cursor = cursor.map(Bytes::copy_from_slice);
@@ -352,14 +353,6 @@ impl Gate {
     }
 }
 
-/// The value of a key as a reply.
 fn value(found: Option<Record>) -> Reply {
     found.map_or(Reply::Null, |record| Reply::Bulk(record.value))
-}
-
-/// The reply if a node's answer doesn't belong to the question.
-pub(super) fn unreadable() -> Reply {
-    Reply::Error(
-        "UNKNOWN the cluster's answer can't be read; the command may have been done".into(),
-    )
 }

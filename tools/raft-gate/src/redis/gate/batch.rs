@@ -13,7 +13,7 @@ use raft_node::model::Time;
 use super::clients::ClientId;
 use super::commit::Commit;
 use super::users::UserId;
-use crate::redis::command::{Command, Record, Told};
+use crate::redis::command::{Command, Direct, Record, Told};
 use crate::redis::resp::Reply;
 
 /// The most bytes of changes that go together. A single command may be longer.
@@ -24,8 +24,9 @@ const MAX_LOOKUPS: usize = 1024;
 
 /// Which programs are committed together. They wait for the outcome of those with the same keys in their
 /// own class and in those before it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) enum Class {
+    #[default]
     Fresh,
     /// Somebody else has changed their keys before a commit. They may lose again, and hold up no others.
     Beaten,
@@ -34,7 +35,7 @@ pub(super) enum Class {
 }
 
 /// Changes for one entry of the log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) number: u64,
     pub(super) user: UserId,
@@ -74,9 +75,9 @@ pub(super) enum AfterChange {
     /// This is the reply, whatever the answers are.
     Say(Reply),
     /// These commands were carried out together, if the conditions of all held.
-    TellAll(Vec<(usize, Told)>),
+    TellAll(Vec<Direct>),
     /// The same, as a single step.
-    TellStep(Vec<(usize, Told)>),
+    TellStep(Vec<Direct>),
     /// The client deletes more keys.
     Continue,
     /// The programs of this client and of these others continue.
@@ -84,7 +85,7 @@ pub(super) enum AfterChange {
 }
 
 /// Keys that are looked up at one index.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Lookups {
     pub(crate) number: u64,
     pub(super) user: UserId,
@@ -132,21 +133,7 @@ pub(super) enum AfterLookup {
 
 impl Changes {
     pub(super) fn new(number: u64, user: UserId, since: Time) -> Changes {
-        Changes {
-            number,
-            user,
-            since,
-            transaction: TransactionBuilder::default(),
-            slots: Vec::new(),
-            commit: Commit::default(),
-            is_closed: false,
-            is_full: false,
-            class: Class::Fresh,
-            rest: None,
-            steps: 0,
-            bytes: 0,
-            programs: 0,
-        }
+        Changes { number, user, since, ..Changes::default() }
     }
 
     /// How many commands it holds, when it is sent.
@@ -269,20 +256,7 @@ impl ChangeSlot {
 
 impl Lookups {
     pub(super) fn new(number: u64, user: UserId, since: Time, with_values: bool) -> Lookups {
-        Lookups {
-            number,
-            user,
-            since,
-            keys: Vec::new(),
-            with_values,
-            answered: 0,
-            most: MAX_KEYS as usize,
-            is_rest: false,
-            slots: VecDeque::new(),
-            first: 0,
-            is_torn: false,
-            found: Vec::new(),
-        }
+        Lookups { number, user, since, with_values, most: MAX_KEYS as usize, ..Lookups::default() }
     }
 
     pub(super) fn has_room(&self, keys: usize) -> bool {
@@ -317,12 +291,12 @@ pub(super) fn record(state: &KeyState<'_>, answer: &Bytes) -> Record {
 
 /// The reply to commands that were carried out together, given the answers to their steps. If the
 /// conditions didn't hold, a watched key has changed.
-pub(super) fn tell_all(commands: &[(usize, Told)], matched: bool, answers: &[Answer<'_>]) -> Reply {
+pub(super) fn tell_all(commands: &[Direct], matched: bool, answers: &[Answer<'_>]) -> Reply {
     if !matched {
         return Reply::NullArray;
     }
     let mut rest = answers;
-    let replies = commands.iter().map(|(steps, told)| {
+    let replies = commands.iter().map(|Direct { steps, told }| {
         let (own, after) = rest.split_at((*steps).min(rest.len()));
         rest = after;
         told(own)

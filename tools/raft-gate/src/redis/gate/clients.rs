@@ -1,7 +1,6 @@
 //! What the gate knows of each connection.
 
 use std::collections::VecDeque;
-use std::fmt;
 
 use bytes::Bytes;
 use raft_node::model::Time;
@@ -16,20 +15,14 @@ use crate::redis::command::{Database, Record};
 use crate::redis::resp::{Buffer, Reader, Reply, Request, Version};
 
 /// A connection. Its place may be used again, but never its number.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct ClientId {
     pub(crate) place: usize,
     pub(crate) number: u64,
 }
 
-impl fmt::Display for ClientId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.number.fmt(f)
-    }
-}
-
 /// A connection, without its socket.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Client {
     pub(crate) id: ClientId,
     pub(crate) address: String,
@@ -77,9 +70,10 @@ pub(crate) struct Client {
 }
 
 /// What has arrived from a connection and wasn't begun.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Backlog {
     /// Nothing, or a part of a request.
+    #[default]
     Empty,
     /// Perhaps more requests. The client has had its turn, or must read its replies first.
     NextTurn,
@@ -88,9 +82,10 @@ pub(crate) enum Backlog {
 }
 
 /// What a connection does.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) enum Stage {
     /// Nothing: the next request can begin.
+    #[default]
     Free,
     /// Its commands are in the batch of this number. More may be added before that is sent.
     InBatch(u64),
@@ -106,6 +101,41 @@ pub(super) enum Stage {
     Login(Box<Login>),
 }
 
+/// Each of these takes what a stage of its kind holds, and frees the connection. Other stages stay.
+impl Stage {
+    pub(super) fn program(&mut self) -> Option<Box<Program>> {
+        match std::mem::take(self) {
+            Stage::Program(taken) => return Some(taken),
+            other => *self = other,
+        }
+        None
+    }
+
+    pub(super) fn unread(&mut self) -> Option<Box<Lookups>> {
+        match std::mem::take(self) {
+            Stage::Unread(taken) => return Some(taken),
+            other => *self = other,
+        }
+        None
+    }
+
+    pub(super) fn login(&mut self) -> Option<Box<Login>> {
+        match std::mem::take(self) {
+            Stage::Login(taken) => return Some(taken),
+            other => *self = other,
+        }
+        None
+    }
+
+    pub(super) fn walk(&mut self) -> Option<Box<Walk>> {
+        match std::mem::take(self) {
+            Stage::Walk(taken) => return Some(taken),
+            other => *self = other,
+        }
+        None
+    }
+}
+
 /// The commands after `MULTI`.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -117,33 +147,8 @@ pub(super) struct Queue {
 
 impl Client {
     pub(super) fn new(id: ClientId, address: String, needs_login: bool) -> Client {
-        Client {
-            id,
-            address,
-            user: UserId::GATE,
-            needs_login,
-            input: Reader::default(),
-            output: Buffer::default(),
-            version: Version::Two,
-            database: Database::default(),
-            name: Bytes::new(),
-            library: (Bytes::new(), Bytes::new()),
-            last_command: "NULL",
-            queue: None,
-            watched: Vec::new(),
-            stage: Stage::Free,
-            held: VecDeque::new(),
-            singles: 0,
-            backlog: Backlog::Empty,
-            pipeline: Pipeline::default(),
-            dropped: None,
-            was_denied: false,
-            begun_bytes: 0,
-            found_bytes: 0,
-            held_bytes: 0,
-            socket_bytes: 0,
-            is_ending: false,
-        }
+        let (user, last_command) = (UserId::GATE, "NULL");
+        Client { id, address, user, needs_login, last_command, ..Client::default() }
     }
 
     pub(super) fn reply(&mut self, reply: &Reply) {
@@ -194,14 +199,5 @@ impl Client {
         let held = self.held.iter().map(Request::held_bytes).sum::<usize>();
         let buffers = self.input.held_bytes() + self.output.held_bytes() + self.socket_bytes;
         buffers + held + self.begun_bytes + self.found_bytes + queue + watched + stage
-    }
-
-    /// Puts the connection into the state of a new one, as `RESET` asks.
-    pub(super) fn reset(&mut self) {
-        self.version = Version::Two;
-        self.database = Database::default();
-        self.name = Bytes::new();
-        self.queue = None;
-        self.watched.clear();
     }
 }

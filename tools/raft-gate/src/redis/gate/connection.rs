@@ -43,15 +43,19 @@ impl Gate {
                 Ok(Reply::Status("RESET".into()).into())
             }
             "hello" => self.hello(place, words, now),
-            "auth" => self.authenticate(place, words, now),
+            "auth" => match words.rest() {
+                [token] => self.log_in(place, None, token, None, now),
+                [name, token] => self.log_in(place, Some(name), token, None, now),
+                _ => Err(Mistake::Syntax),
+            },
             "acl" => match subcommand("acl", words)? {
                 "acl|help" => Ok(help("acl").into()),
-                _ => Ok(self.whoami(place).into()),
+                _ => Ok(Reply::bulk(self.users[client.user].name.clone()).into()),
             },
             "client" => self.about_client(place, words),
             "command" => about_commands(words),
             "config" => about_settings(words),
-            "info" => Ok(self.info(words, now)?.into()),
+            "info" => Ok(self.info(words.rest(), now).into()),
             "raft.metrics" => Ok(Reply::text(self.metrics(now)).into()),
             "multi" => self.multi(place),
             "exec" => self.exec(place, now),
@@ -61,7 +65,10 @@ impl Gate {
                 client.watched.clear();
                 Ok(Reply::OK.into())
             }
-            "eval" | "evalsha" => self.evaluate(place, name == "eval", words),
+            "eval" | "evalsha" => match self.invocation(place, name == "eval", words)? {
+                Ok(script) => Ok(self.program(place, Source::Script(script))),
+                Err(reply) => Ok(reply.into()),
+            },
             "script" => self.about_scripts(place, words),
             "raft.once" => self.once(place, words, now),
             "scan" => self.scan(place, words, now),
@@ -81,21 +88,13 @@ impl Gate {
 
     fn hello(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
         let client = &mut self.clients[place];
-        let version = match words.is_empty() {
-            true => client.version,
-            false => match words.integer() {
-                Ok(2) => Version::Two,
-                Ok(3) => Version::Three,
-                Ok(_) => {
-                    let text = "NOPROTO unsupported protocol version";
-                    return Ok(Reply::Error(text.into()).into());
-                }
-                Err(_) => {
-                    return Err(Mistake::Other(
-                        "Protocol version is not an integer or out of range",
-                    ));
-                }
-            },
+        let no_number = Mistake::Other("Protocol version is not an integer or out of range");
+        let asked = (!words.is_empty()).then(|| words.integer().map_err(|_| no_number));
+        let version = match asked.transpose()? {
+            None => client.version,
+            Some(2) => Version::Two,
+            Some(3) => Version::Three,
+            _ => return Ok(Reply::Error("NOPROTO unsupported protocol version".into()).into()),
         };
         let (mut name, mut login) = (None, None);
         while !words.is_empty() {
@@ -103,14 +102,14 @@ impl Gate {
             if option.eq_ignore_ascii_case(b"AUTH") && words.len() >= 2 {
                 login = Some((words.next()?, words.next()?));
             } else if option.eq_ignore_ascii_case(b"SETNAME") && !words.is_empty() {
-                name = Some(client_name(words)?);
+                name = Some(plain_name(words, "Client names")?);
             } else {
                 return Err(Mistake::Hello(quoted(&option)));
             }
         }
         let hello = Hello { version, name };
         match login {
-            Some((user, token)) => self.log_in(place, Some(user), &token, Some(hello), now),
+            Some((user, token)) => self.log_in(place, Some(&user), &token, Some(hello), now),
             None if client.needs_login => Ok(Reply::Error(HELLO_NEEDS_LOGIN.into()).into()),
             None => Ok(client.greet(hello).into()),
         }
@@ -129,7 +128,7 @@ impl Gate {
             }
             "client|list" => return self.list_clients(words),
             "client|help" => return Ok(help("client").into()),
-            "client|setname" => client.name = client_name(words)?,
+            "client|setname" => client.name = plain_name(words, "Client names")?,
             "client|setinfo" => set_library(client, words)?,
             // They are about memory that the gate doesn't have: `NO-EVICT` and `NO-TOUCH`.
             _ if !words.takes("ON") && !words.takes("OFF") => return Err(Mistake::Syntax),
@@ -142,10 +141,7 @@ impl Gate {
         let (mut has_normal, mut ids) = (true, None);
         if words.takes("TYPE") {
             let kind = words.next()?.to_ascii_lowercase();
-            if !["normal", "master", "replica", "slave", "pubsub"]
-                .map(str::as_bytes)
-                .contains(&&kind[..])
-            {
+            if !matches!(&kind[..], b"normal" | b"master" | b"replica" | b"slave" | b"pubsub") {
                 return Err(Mistake::Other("Unknown client type"));
             }
             has_normal = kind == b"normal";
@@ -168,13 +164,6 @@ impl Gate {
         Ok(Reply::text(lines.collect::<String>()).into())
     }
 
-    fn evaluate(&mut self, place: usize, has_text: bool, words: &mut Words<'_>) -> Handled {
-        match self.invocation(place, has_text, words)? {
-            Ok(script) => Ok(self.program(place, Source::Script(script))),
-            Err(reply) => Ok(reply.into()),
-        }
-    }
-
     /// Reads `EVAL` or `EVALSHA`. The inner error is the reply if there is no such script.
     pub(super) fn invocation(
         &mut self,
@@ -186,21 +175,12 @@ impl Gate {
         let count = words.integer()?;
         let count = usize::try_from(count)
             .map_err(|_| Mistake::Other("Number of keys can't be negative"))?;
-        if count > words.len() {
+        let Some((names, arguments)) = words.rest().split_at_checked(count) else {
             return Err(Mistake::Other("Number of keys can't be greater than number of args"));
-        }
+        };
         let database = self.clients[place].database;
-        let mut names = Vec::with_capacity(count);
-        let mut keys = Vec::with_capacity(count);
-        for _ in 0..count {
-            let name = words.next()?;
-            keys.push(database.key(&name)?);
-            names.push(name);
-        }
-        let mut arguments = Vec::with_capacity(words.len());
-        while !words.is_empty() {
-            arguments.push(words.next()?);
-        }
+        let keys = Words::new(names, database).keys()?;
+        let (names, arguments) = (names.to_vec(), arguments.to_vec());
         let script = match has_text {
             true => self.scripts.add(&script),
             false => self.scripts.find(&script).ok_or_else(|| {
@@ -223,14 +203,11 @@ impl Gate {
                 Reply::Array(found.collect())
             }
             "script|help" => help("script"),
-            _ => {
-                if !takes_mode(words) {
-                    let text = "SCRIPT FLUSH only support SYNC|ASYNC option";
-                    return Err(Mistake::Other(text));
-                }
+            _ if takes_mode(words) => {
                 self.scripts.flush();
                 Reply::OK
             }
+            _ => return Err(Mistake::Other("SCRIPT FLUSH only support SYNC|ASYNC option")),
         };
         Ok(reply.into())
     }
@@ -258,8 +235,9 @@ impl Gate {
         if has_other_type {
             return Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]).into());
         }
-        let area = Area::new(self.clients[place].database, wanted);
-        Ok(self.walk_from(place, Task::Scan { count, page }, area, from, now))
+        let mut area = Area::new(self.clients[place].database, wanted);
+        area.from = from;
+        Ok(self.walk(place, Task::Scan { count, page }, area, now))
     }
 
     fn flush(&mut self, place: usize, all: bool, words: &mut Words<'_>, now: Now) -> Handled {
@@ -272,7 +250,7 @@ impl Gate {
             return Err(Mistake::Other(text));
         }
         let database = self.clients[place].database;
-        let area = if all { Area::everything() } else { Area::new(database, None) };
+        let area = if all { Area::default() } else { Area::new(database, None) };
         Ok(self.walk(place, Task::Flush, area, now))
     }
 }
@@ -337,13 +315,7 @@ fn about_settings(words: &mut Words<'_>) -> Handled {
     }
     let is_wanted = |name: &str| patterns.iter().any(|it| glob::matches(it, name.as_bytes()));
     let found = SETTINGS.into_iter().filter(|(name, _)| is_wanted(name));
-    let found = found.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value)));
-    Ok(Reply::Map(found.collect()).into())
-}
-
-/// A name that a client gives itself.
-fn client_name(words: &mut Words<'_>) -> Result<Bytes, Mistake> {
-    plain_name(words, "Client names")
+    Ok(Reply::map(found.map(|(name, value)| (name, Reply::bulk(value)))).into())
 }
 
 /// A name that can be part of a line of `CLIENT LIST`. `what` it names is for the error.
@@ -375,15 +347,14 @@ impl Client {
     pub(super) fn greet(&mut self, hello: Hello) -> Reply {
         self.version = hello.version;
         self.name = hello.name.unwrap_or(std::mem::take(&mut self.name));
-        let text = |text: &'static str| Reply::bulk(text);
-        Reply::Map(vec![
-            (text("server"), text("redis")),
-            (text("version"), text(VERSION)),
-            (text("proto"), Reply::Integer(self.version as i64)),
-            (text("id"), Reply::Integer(self.id.number.cast_signed())),
-            (text("mode"), text("standalone")),
-            (text("role"), text("master")),
-            (text("modules"), Reply::Array(Vec::new())),
+        Reply::map([
+            ("server", Reply::bulk("redis")),
+            ("version", Reply::bulk(VERSION)),
+            ("proto", Reply::Integer(self.version as i64)),
+            ("id", Reply::Integer(self.id.number.cast_signed())),
+            ("mode", Reply::bulk("standalone")),
+            ("role", Reply::bulk("master")),
+            ("modules", Reply::Array(Vec::new())),
         ])
     }
 }

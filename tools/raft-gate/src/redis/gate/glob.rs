@@ -45,28 +45,17 @@ fn class(set: &[u8], byte: u8) -> Option<&[u8]> {
     };
     let mut is_in = false;
     loop {
-        match rest {
+        let (first, last, after) = match rest {
             // Without a closing bracket, the set ends with the pattern.
-            [] => break,
-            [b']', after @ ..] => {
-                rest = after;
-                break;
-            }
-            [b'\\', literal, after @ ..] => {
-                is_in |= *literal == byte;
-                rest = after;
-            }
-            [first, b'-', last, after @ ..] => {
-                is_in |= (*first.min(last)..=*first.max(last)).contains(&byte);
-                rest = after;
-            }
-            [literal, after @ ..] => {
-                is_in |= *literal == byte;
-                rest = after;
-            }
-        }
+            [] => return (is_in != is_negated).then_some(rest),
+            [b']', after @ ..] => return (is_in != is_negated).then_some(after),
+            [b'\\', literal, after @ ..] => (literal, literal, after),
+            [first, b'-', last, after @ ..] => (first, last, after),
+            [literal, after @ ..] => (literal, literal, after),
+        };
+        is_in |= (*first.min(last)..=*first.max(last)).contains(&byte);
+        rest = after;
     }
-    (is_in != is_negated).then_some(rest)
 }
 
 /// What every text of this form begins with.

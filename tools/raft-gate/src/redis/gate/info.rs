@@ -1,12 +1,13 @@
 //! What the gate says of itself: `INFO`, its metrics, and the list of its commands.
 
+use bytes::Bytes;
 use raft_node::daemon;
 
 use super::clients::Client;
 use super::{Gate, Now};
 use crate::files::certificate_metrics;
 use crate::metrics::prometheus;
-use crate::redis::command::{Entry, Mistake, VERSION, Words};
+use crate::redis::command::{Entry, VERSION};
 use crate::redis::resp::Reply;
 
 /// What the gate has done since it started.
@@ -25,16 +26,11 @@ pub(crate) struct Counters {
 
 impl Gate {
     /// The answer to `INFO`. Clients look for some of its lines.
-    pub(super) fn info(&self, words: &mut Words<'_>, now: Now) -> Result<Reply, Mistake> {
-        let mut wanted = Vec::new();
-        while !words.is_empty() {
-            wanted.push(words.next()?.to_ascii_lowercase());
-        }
-        let is_wanted = |section: &str| {
-            let names = [section, "all", "default", "everything"];
-            wanted.is_empty()
-                || wanted.iter().any(|word| names.iter().any(|it| word == it.as_bytes()))
-        };
+    pub(super) fn info(&self, wanted: &[Bytes], now: Now) -> Reply {
+        let is_named =
+            |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        let wants_all =
+            wanted.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
         let Counters { connections, commands, errors, input_bytes, output_bytes, .. } =
             self.counters;
         let seconds = now.time.since(self.started).as_secs();
@@ -66,52 +62,35 @@ impl Gate {
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
             ("Etcd", self.settings.etcd.as_ref().map_or_else(String::new, |it| it.lines())),
         ];
-        let mut text = String::new();
-        for (name, lines) in sections {
-            if is_wanted(&name.to_lowercase()) {
-                text.push_str(if text.is_empty() { "" } else { "\r\n" });
-                text.push_str(&format!("# {name}\r\n{lines}"));
-            }
-        }
-        Ok(Reply::text(text))
+        let sections = sections.iter().filter(|(name, _)| wants_all || is_named(name));
+        let texts: Vec<_> = sections.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect();
+        Reply::text(texts.join("\r\n"))
     }
 
     /// The metrics, in the text format of Prometheus.
     pub(crate) fn metrics(&self, now: Now) -> String {
-        let Counters {
-            connections,
-            refused_connections,
-            refused_logins,
-            commands,
-            errors,
-            changes,
-            reads,
-            input_bytes,
-            output_bytes,
-        } = self.counters;
+        let counted = self.counters;
         let uptime = now.time.since(self.started).as_secs();
         let mut metrics = vec![
-            ("connected_clients", "gauge", "Open connections.", self.clients.len() as u64),
-            ("uptime_seconds", "gauge", "Time since the start.", uptime),
-            ("connections_total", "counter", "Connections that were accepted.", connections),
+            ("connected_clients", "Open connections.", self.clients.len() as u64),
+            ("uptime_seconds", "Time since the start.", uptime),
+            ("connections_total", "Connections that were accepted.", counted.connections),
             (
                 "refused_connections_total",
-                "counter",
                 "Connections that were refused because there were too many.",
-                refused_connections,
+                counted.refused_connections,
             ),
             (
                 "refused_logins_total",
-                "counter",
                 "Logins that were refused because the token was wrong.",
-                refused_logins,
+                counted.refused_logins,
             ),
-            ("commands_total", "counter", "Commands of clients.", commands),
-            ("errors_total", "counter", "Commands that were answered with an error.", errors),
-            ("changes_total", "counter", "Entries of the log, each with many changes.", changes),
-            ("reads_total", "counter", "Questions to the cluster, each for many keys.", reads),
-            ("input_bytes_total", "counter", "Bytes that clients have sent.", input_bytes),
-            ("output_bytes_total", "counter", "Bytes that clients were sent.", output_bytes),
+            ("commands_total", "Commands of clients.", counted.commands),
+            ("errors_total", "Commands that were answered with an error.", counted.errors),
+            ("changes_total", "Entries of the log, each with many changes.", counted.changes),
+            ("reads_total", "Questions to the cluster, each for many keys.", counted.reads),
+            ("input_bytes_total", "Bytes that clients have sent.", counted.input_bytes),
+            ("output_bytes_total", "Bytes that clients were sent.", counted.output_bytes),
         ];
         metrics.extend(self.settings.etcd.iter().flat_map(|etcd| etcd.list()));
         prometheus(&[metrics, certificate_metrics()].concat())
@@ -142,7 +121,7 @@ pub(super) fn about(client: &Client, user: &str) -> String {
     format!(
         "id={} addr={} name={} flags={} db={} sub=0 psub=0 ssub=0 multi={multi} watch={} cmd={} \
          user={user} redir=-1 resp={} lib-name={} lib-ver={}\n",
-        client.id,
+        client.id.number,
         client.address,
         text(&client.name),
         if multi < 0 { "N" } else { "x" },

@@ -5,12 +5,11 @@ use raft_node::client::Access;
 use raft_node::kv::{KnownUsers, MAX_KEYS, TokenHash, UserQuery};
 use raft_node::model::Time;
 
-use super::answers::unreadable;
 use super::clients::{ClientId, Stage};
 use super::requests::{Handled, Outcome};
 use super::users::UserId;
 use super::{Gate, Now, Work};
-use crate::redis::command::{Mistake, Words};
+use crate::redis::command::Database;
 use crate::redis::resp::{Reply, Version};
 
 /// The name that clients send if they have only a password.
@@ -45,36 +44,18 @@ pub(crate) struct Logins {
 }
 
 impl Gate {
-    pub(super) fn authenticate(
-        &mut self,
-        place: usize,
-        words: &mut Words<'_>,
-        now: Now,
-    ) -> Handled {
-        let first = words.next()?;
-        let (name, token) = match words.is_empty() {
-            true => (None, first),
-            false => (Some(first), words.next()?),
-        };
-        if words.is_empty() {
-            self.log_in(place, name, &token, None, now)
-        } else {
-            Err(Mistake::Syntax)
-        }
-    }
-
     /// Begins to log a client in.
     pub(super) fn log_in(
         &mut self,
         place: usize,
-        name: Option<Bytes>,
+        name: Option<&[u8]>,
         token: &[u8],
         hello: Option<Hello>,
         now: Now,
     ) -> Handled {
         let access = self.settings.access.clone().token(token).ok();
         let token = TokenHash::of(if access.is_some() { token } else { b"" });
-        let name = name.map(|name| Bytes::copy_from_slice(&name));
+        let name = name.map(Bytes::copy_from_slice);
         let client = &mut self.clients[place];
         client.stage = Stage::Login(Box::new(Login { name, token, access, hello }));
         self.logins.push_back((client.id, now.time));
@@ -112,7 +93,7 @@ impl Gate {
                 }
                 self.checks_logins = false;
             }
-            _ => self.fail_logins(&logins, &unreadable()),
+            _ => self.fail_logins(&logins, &Reply::UNREADABLE),
         }
     }
 
@@ -158,12 +139,11 @@ impl Gate {
         self.act_as(place, UserId::GATE);
         let client = &mut self.clients[place];
         client.needs_login = self.settings.requires_login;
-        client.reset();
-    }
-
-    /// `ACL WHOAMI`
-    pub(super) fn whoami(&self, place: usize) -> Reply {
-        Reply::bulk(self.users[self.clients[place].user].name.clone())
+        client.version = Version::Two;
+        client.database = Database::default();
+        client.name = Bytes::new();
+        client.queue = None;
+        client.watched.clear();
     }
 }
 

@@ -43,11 +43,9 @@ use raft_node::wire::{FOREIGN_SESSION, HelloRefusal};
 pub(crate) use users::{UserId, Users};
 
 use self::clients::Stage;
-use self::login::Login;
 use self::outbox::Outbox;
-use self::program::Program;
+use self::walk::Cursors;
 pub(crate) use self::walk::Page;
-use self::walk::{Cursors, Walk};
 use crate::etcd::Metrics;
 use crate::redis::resp::Reply;
 use crate::redis::script::Scripts;
@@ -117,7 +115,6 @@ impl Work {
     }
 }
 
-/// The gate without sockets.
 #[derive(Debug)]
 pub(crate) struct Gate {
     settings: Settings,
@@ -330,52 +327,3 @@ const MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxmemory
 /// The reply if the user may not do that, in the words of Redis.
 const NOT_PERMITTED: &str =
     "NOPERM this user has no permissions to access one of the keys used as arguments";
-
-impl Stage {
-    fn program(&mut self) -> Option<Box<Program>> {
-        match std::mem::replace(self, Stage::Free) {
-            Stage::Program(program) => Some(program),
-            other => {
-                *self = other;
-                None
-            }
-        }
-    }
-
-    /// The keys that a program gets next were read at several moments.
-    fn tear(&mut self) {
-        if let Stage::Program(program) = self {
-            program.tear();
-        }
-    }
-
-    fn unread(&mut self) -> Option<Box<Lookups>> {
-        match std::mem::replace(self, Stage::Free) {
-            Stage::Unread(lookups) => Some(lookups),
-            other => {
-                *self = other;
-                None
-            }
-        }
-    }
-
-    fn login(&mut self) -> Option<Box<Login>> {
-        match std::mem::replace(self, Stage::Free) {
-            Stage::Login(login) => Some(login),
-            other => {
-                *self = other;
-                None
-            }
-        }
-    }
-
-    fn walk(&mut self) -> Option<Box<Walk>> {
-        match std::mem::replace(self, Stage::Free) {
-            Stage::Walk(walk) => Some(walk),
-            other => {
-                *self = other;
-                None
-            }
-        }
-    }
-}

@@ -9,7 +9,7 @@ use super::requests::{Handled, Outcome, check_steps};
 use super::users::UserId;
 use super::{Gate, Now};
 use crate::redis::command::{
-    Command, Condition, Direct, Expiry, Mistake, Set, Told, Words, direct, find, parse,
+    Command, Condition, Direct, Expiry, Mistake, Set, Words, direct, find, parse,
 };
 use crate::redis::resp::Reply;
 
@@ -23,8 +23,7 @@ pub(crate) struct Once {
     pub(crate) number: u64,
     pub(crate) transaction: TransactionBuilder,
     command: Command,
-    steps: usize,
-    told: Told,
+    direct: Direct,
 }
 
 impl Gate {
@@ -50,9 +49,8 @@ impl Gate {
             Ok(direct) => direct.ok_or(UNFIT)?,
             Err(error) => return Ok(Reply::error(error).into()),
         };
-        let (client, user) = (client.id, client.user);
-        let (since, Direct { steps, told }) = (now.time, direct);
-        let once = Once { client, user, since, session, number, transaction, command, steps, told };
+        let (client, user, since) = (client.id, client.user, now.time);
+        let once = Once { client, user, since, session, number, transaction, command, direct };
         self.outbox(place).once.push_back(once);
         // No batch has this number, so nothing joins the command.
         self.clients[place].stage = Stage::InBatch(self.number_batch());
@@ -63,11 +61,11 @@ impl Gate {
     pub(super) fn once_done(&mut self, once: Once, answer: &Bytes) {
         let reply = match Answer::decode(answer) {
             Ok(Answer::Transacted { answers, .. })
-                if answers.len() == once.steps && is_of(&once.command, &answers) =>
+                if answers.len() == once.direct.steps && is_of(&once.command, &answers) =>
             {
-                (once.told)(&answers)
+                (once.direct.told)(&answers)
             }
-            Ok(Answer::Refused(_)) | Err(_) => super::answers::unreadable(),
+            Ok(Answer::Refused(_)) | Err(_) => Reply::UNREADABLE,
             Ok(_) => Reply::error(format_args!(
                 "number {} of this session belongs to another command; nothing was done",
                 once.number

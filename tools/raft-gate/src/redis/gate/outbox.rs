@@ -16,7 +16,6 @@ use crate::redis::command::ReadSet;
 /// script can write megabytes, so the size of the requests doesn't bound this.
 const MAX_WRITTEN_BYTES: usize = 16 << 20;
 
-/// What waits to be sent to the cluster for the clients of one user.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// Changes that wait to be sent. More may be added to the last one.

@@ -13,9 +13,6 @@ use super::clients::Client;
 use super::{Gate, not_ready};
 use crate::redis::resp::Reply;
 
-const LOADING: &str = "LOADING ";
-const NOAUTH: &str = "NOAUTH ";
-
 /// A pipeline that is shorter fits into one packet, so it arrives at once.
 const PACKET_BYTES: usize = 1024;
 
@@ -79,12 +76,11 @@ impl Pipeline {
 
 /// The same reply, with a code that no client retries.
 fn without_retry(reply: &Reply) -> Cow<'_, Reply> {
-    let Reply::Error(text) = reply else { return Cow::Borrowed(reply) };
-    let codes = [(LOADING, "NOTREADY "), (NOAUTH, "NOPERM ")];
-    let replaced = codes.iter().find_map(|(code, other)| {
-        Some(Reply::Error(format!("{other}{}", text.strip_prefix(code)?).into()))
-    });
-    replaced.map_or(Cow::Borrowed(reply), Cow::Owned)
+    match reply.code() {
+        Some(("LOADING", rest)) => Cow::Owned(Reply::Error(format!("NOTREADY {rest}").into())),
+        Some(("NOAUTH", rest)) => Cow::Owned(Reply::Error(format!("NOPERM {rest}").into())),
+        _ => Cow::Borrowed(reply),
+    }
 }
 
 impl Client {
@@ -126,8 +122,7 @@ impl Client {
 impl Gate {
     /// Gives a client the reply to a command that went to the cluster.
     pub(super) fn deliver(&mut self, place: usize, reply: &Reply) {
-        let has_code = |code| matches!(reply, Reply::Error(text) if text.starts_with(code));
-        if has_code(LOADING) {
+        if let Some(("LOADING", _)) = reply.code() {
             let is_safe = self.has_whole_pipeline(place);
             let screen = |reply| if is_safe { Cow::Borrowed(reply) } else { without_retry(reply) };
             let (client, rest) = (&mut self.clients[place], not_ready());
@@ -136,7 +131,7 @@ impl Gate {
         }
         let client = &mut self.clients[place];
         // Another node may know the token already, and carry out the next command.
-        if has_code(NOAUTH) {
+        if let Some(("NOAUTH", _)) = reply.code() {
             client.refuse_rest(reply.clone());
         }
         client.reply(reply);

@@ -14,12 +14,8 @@ use crate::redis::command::{
 };
 use crate::redis::resp::{MAX_REQUEST_BYTES, MAX_WORDS, Reply, Request};
 
-/// Whether a request was begun.
-pub(super) enum Begun {
-    Yes,
-    /// It must wait until the commands before it are done.
-    Not(Request),
-}
+/// The error is a request that must wait until the commands before it are done.
+type Begun = Result<(), Request>;
 
 /// What a command with words of its own returns.
 pub(super) type Handled = Result<Outcome, Mistake>;
@@ -41,7 +37,7 @@ impl From<Reply> for Outcome {
 }
 
 impl Gate {
-    /// Begins a request, unless the client's earlier commands must be done first.
+    /// Begins a request, or gives it back if the client's earlier commands must be done first.
     pub(super) fn begin(&mut self, place: usize, request: Request, now: Now) -> Begun {
         let outcome = match &request {
             Request::Words(words) => self.carry_out(place, words, now),
@@ -57,7 +53,7 @@ impl Gate {
         let reply = match outcome {
             Ok(Outcome::Reply(reply)) => reply,
             Ok(Outcome::Begun) => return self.begun(place, request),
-            Ok(Outcome::Wait) => return Begun::Not(request),
+            Ok(Outcome::Wait) => return Err(request),
             Err(mistake) => {
                 self.give_up_transaction(place);
                 mistake.into()
@@ -77,21 +73,21 @@ impl Gate {
             client.pipeline.has_failed_watch |= is_watch && client.queue.is_none();
         }
         client.reply(&reply);
-        Begun::Yes
+        Ok(())
     }
 
     /// Replies once the client's earlier commands are done: together with them, if these are changes.
     fn reply_later(&mut self, place: usize, request: Request, reply: Reply) -> Begun {
         let id = self.clients[place].id;
         if matches!(request, Request::Malformed(_)) {
-            return Begun::Not(request);
+            return Err(request);
         }
         if let Stage::Gathering(gathered) = &mut self.clients[place].stage {
             gathered.push(Source::One(Command::Answer(reply)));
         } else if let Some(batch) = self.open_changes(place) {
             batch.say(id, reply);
         } else {
-            return Begun::Not(request);
+            return Err(request);
         }
         self.begun(place, request)
     }
@@ -102,7 +98,7 @@ impl Gate {
         if let Stage::Gathering(gathered) = &mut client.stage {
             gathered.requests.push(request);
         }
-        Begun::Yes
+        Ok(())
     }
 
     /// The changes that have the client's earlier commands and weren't sent yet.
@@ -204,7 +200,7 @@ impl Gate {
                 self.look_up(place, command.keys(), false, AfterLookup::Execute(command), now)
             }
             Command::Delete { keys } if keys.len() > MAX_STEPS => {
-                self.walk(place, Task::Delete { keys, existed: 0 }, Area::everything(), now)
+                self.walk(place, Task::Delete { keys, existed: 0 }, Area::default(), now)
             }
             command => self.change(place, command, now),
         }
@@ -339,22 +335,10 @@ impl Gate {
 
     /// Begins to go through many keys, once the client's earlier commands are done.
     pub(super) fn walk(&mut self, place: usize, task: Task, area: Area, now: Now) -> Outcome {
-        self.walk_from(place, task, area, Bytes::new(), now)
-    }
-
-    /// The same, from a key on.
-    pub(super) fn walk_from(
-        &mut self,
-        place: usize,
-        task: Task,
-        area: Area,
-        from: Bytes,
-        now: Now,
-    ) -> Outcome {
         if !self.clients[place].is_free() {
             return Outcome::Wait;
         }
-        let mut walk = Box::new(Walk { task, area, from, since: now.time, has_deleted: false });
+        let mut walk = Box::new(Walk { task, area, since: now.time, has_deleted: false });
         let next = walk.begin();
         self.advance_walk(place, walk, next, now);
         Outcome::Begun
@@ -410,13 +394,8 @@ pub(super) fn check_steps(steps: usize) -> Option<Reply> {
 
 /// The reply to a client that must log in before it uses this command.
 fn login_needed(name: &str) -> Reply {
-    match name {
-        "exec" => {
-            let text = format!("EXECABORT Transaction discarded because of: {NOT_LOGGED_IN}");
-            Reply::Error(text.into())
-        }
-        _ => Reply::Error(NOT_LOGGED_IN.into()),
-    }
+    let abort = if name == "exec" { "EXECABORT Transaction discarded because of: " } else { "" };
+    Reply::Error(format!("{abort}{NOT_LOGGED_IN}").into())
 }
 
 /// The error for the requests of a client that has sent too much without reading.

@@ -12,7 +12,7 @@ use super::program::{Queued, Source};
 use super::requests::{Handled, Outcome};
 use super::{Gate, Now};
 use crate::redis::command::{
-    Command, Entry, Mistake, Record, Told, Words, check_offset, direct, parse,
+    Command, Direct, Entry, Mistake, Record, Words, check_offset, direct, parse,
 };
 use crate::redis::resp::Reply;
 
@@ -126,12 +126,12 @@ impl Gate {
         if queue.commands.is_empty() && client.watched.is_empty() {
             return Ok(Reply::Array(Vec::new()).into());
         }
-        let direct = match client.is_gathering() {
-            false => Direct::new(&client.watched, &queue.commands, now.wall),
+        let whole = match client.is_gathering() {
+            false => Whole::new(&client.watched, &queue.commands, now.wall),
             true => Ok(None),
         };
-        let is_begun = match direct {
-            Ok(Some(direct)) => self.exec_directly(place, direct, now),
+        let is_begun = match whole {
+            Ok(Some(whole)) => self.exec_directly(place, whole, now),
             Ok(None) => {
                 let keys = queue.commands.iter().map(|command| command.keys().len()).sum();
                 if self.takes_program(place, keys) {
@@ -149,8 +149,8 @@ impl Gate {
     }
 
     /// Sends a transaction as it is. Returns false if it must wait for the client's earlier commands.
-    fn exec_directly(&mut self, place: usize, direct: Direct, now: Now) -> bool {
-        let Direct { transaction, nests, commands, size, bytes } = direct;
+    fn exec_directly(&mut self, place: usize, whole: Whole, now: Now) -> bool {
+        let Whole { transaction, nests, commands, size, bytes } = whole;
         let client = self.clients[place].id;
         let number = if nests {
             // A step of an entry can't have steps that have steps.
@@ -165,14 +165,11 @@ impl Gate {
         } else {
             let Some(at) = self.changes_for(place, size, bytes, now) else { return false };
             let batch = &mut self.outbox(place).changes[at];
-            let whole = transaction.transaction().expect("it was checked");
-            batch.transaction.then_do(&Action::Nested(whole));
+            let nested = transaction.transaction().expect("it was checked");
+            batch.transaction.then_do(&Action::Nested(nested));
             batch.use_room(size, bytes);
-            batch.slots.push(ChangeSlot {
-                client,
-                steps: 1,
-                then: AfterChange::TellStep(commands),
-            });
+            let then = AfterChange::TellStep(commands);
+            batch.slots.push(ChangeSlot { client, steps: 1, then });
             batch.number
         };
         let client = &mut self.clients[place];
@@ -183,24 +180,23 @@ impl Gate {
 }
 
 /// A transaction that the cluster can carry out as it is.
-struct Direct {
+struct Whole {
     transaction: TransactionBuilder,
     /// Whether some of its steps have steps themselves.
     nests: bool,
-    /// How many steps each command has, and how their answers become its reply.
-    commands: Vec<(usize, Told)>,
+    commands: Vec<Direct>,
     /// How much room it needs in an entry.
     size: usize,
     bytes: usize,
 }
 
-impl Direct {
+impl Whole {
     /// `None` if a command must see keys first, or there are too many of them.
     fn new(
         watched: &[(Bytes, Option<Record>)],
         queued: &[Queued],
         wall: i64,
-    ) -> Result<Option<Direct>, Malformed> {
+    ) -> Result<Option<Whole>, Malformed> {
         let mut transaction = TransactionBuilder::default();
         for (key, record) in watched {
             transaction.require(&Record::unchanged(key, record.as_ref()));
@@ -214,13 +210,11 @@ impl Direct {
             if size > MAX_STEPS {
                 return Ok(None);
             }
-            match direct(command, wall, &mut transaction)? {
-                Some(direct) => commands.push((direct.steps, direct.told)),
-                None => return Ok(None),
-            }
+            let Some(direct) = direct(command, wall, &mut transaction)? else { return Ok(None) };
+            commands.push(direct);
         }
         let has_steps = |action| matches!(action, Action::Nested(_));
         let nests = transaction.transaction()?.actions(true).any(has_steps);
-        Ok(Some(Direct { transaction, nests, commands, size, bytes }))
+        Ok(Some(Whole { transaction, nests, commands, size, bytes }))
     }
 }

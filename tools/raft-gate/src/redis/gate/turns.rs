@@ -4,7 +4,6 @@ use std::io::{self, Read};
 
 use super::batch::Changes;
 use super::clients::{Backlog, Stage};
-use super::requests::Begun;
 use super::{Gate, Now};
 use crate::redis::resp::{Filled, Request};
 
@@ -82,16 +81,12 @@ impl Gate {
                 return Backlog::Waits;
             }
             let Some(request) = self.next_request(place) else { return Backlog::Empty };
-            match self.begin(place, request, now) {
-                Begun::Yes => {
-                    let client = &mut self.clients[place];
-                    client.singles = client.singles.saturating_sub(1);
-                }
-                Begun::Not(request) => {
-                    self.clients[place].held.push_front(request);
-                    return Backlog::Waits;
-                }
+            if let Err(request) = self.begin(place, request, now) {
+                self.clients[place].held.push_front(request);
+                return Backlog::Waits;
             }
+            let client = &mut self.clients[place];
+            client.singles = client.singles.saturating_sub(1);
         }
         Backlog::NextTurn
     }

@@ -11,7 +11,7 @@ use slab::Slab;
 use super::outbox::Outbox;
 
 /// A user for whom the gate acts. Its place may be used again, but never its number.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct UserId {
     place: usize,
     number: u64,
@@ -63,14 +63,9 @@ impl Users {
 
     /// Lets one more client act as the user with this token.
     pub(super) fn log_in(&mut self, name: String, access: Access, token: TokenHash) -> UserId {
-        let id = match self.by_token.get(&token) {
-            Some(id) => *id,
-            None => {
-                let id = self.add(name, access, Some(token));
-                self.by_token.insert(token, id);
-                id
-            }
-        };
+        let known = self.by_token.get(&token).copied();
+        let id = known.unwrap_or_else(|| self.add(name, access, Some(token)));
+        self.by_token.insert(token, id);
         self[id].clients += 1;
         id
     }

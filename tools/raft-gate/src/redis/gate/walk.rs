@@ -31,8 +31,6 @@ const MAX_CURSORS: usize = 4096;
 pub(super) struct Walk {
     pub(super) task: Task,
     pub(super) area: Area,
-    /// The first key of the next page; empty at the beginning.
-    pub(super) from: Bytes,
     /// When its present step began.
     pub(super) since: Time,
     /// Whether keys were deleted already.
@@ -45,30 +43,24 @@ pub(crate) struct Page {
     pub(super) client: ClientId,
     pub(super) user: UserId,
     pub(super) since: Time,
-    prefix: Vec<u8>,
-    from: Bytes,
-    end: Vec<u8>,
+    area: Area,
     limit: u32,
 }
 
 impl Page {
     pub(crate) fn scan(&self) -> Scan<'_> {
-        Scan {
-            prefix: &self.prefix,
-            from: &self.from,
-            to: &self.end,
-            limit: self.limit,
-            keys_only: true,
-            ..Scan::ALL
-        }
+        let Area { prefix, from, end, .. } = &self.area;
+        Scan { prefix, from, to: end, limit: self.limit, keys_only: true, ..Scan::ALL }
     }
 }
 
-/// Which keys are meant.
-#[derive(Clone, Debug)]
+/// The keys that are left to go through; by default, those of all databases.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Area {
     /// What they begin with in the cluster.
     prefix: Vec<u8>,
+    /// The first key of the next page; empty at the beginning.
+    pub(super) from: Bytes,
     /// The end, excluded; empty if there is none.
     end: Vec<u8>,
     /// How much of a key its database has added.
@@ -111,12 +103,7 @@ impl Area {
         let mut prefix = database.prefix();
         let added = prefix.len();
         prefix.extend(pattern.as_deref().map_or(&[][..], glob::prefix));
-        Area { prefix, end: database.end(), added, pattern }
-    }
-
-    /// The keys of all databases.
-    pub(super) const fn everything() -> Area {
-        Area { prefix: Vec::new(), end: Vec::new(), added: 0, pattern: None }
+        Area { prefix, from: Bytes::new(), end: database.end(), added, pattern }
     }
 
     /// How many of these keys can be compared with the pattern in one turn, at least one.
@@ -147,8 +134,7 @@ impl Walk {
             Task::Flush => MAX_STEPS as u32,
             _ => PAGE_KEYS,
         };
-        let (prefix, end) = (self.area.prefix.clone(), self.area.end.clone());
-        Page { client, user, since: self.since, prefix, from: self.from.clone(), end, limit }
+        Page { client, user, since: self.since, area: self.area.clone(), limit }
     }
 
     /// About how much memory its result takes so far.
@@ -178,12 +164,9 @@ impl Walk {
         let is_last = cursor.is_none();
         let reply = match &mut self.task {
             Task::Scan { page, .. } => {
-                let names = names.map(Reply::Bulk).collect();
+                let names = Reply::Array(names.map(Reply::Bulk).collect());
                 let number = cursor.map_or(0, |key| cursors.add(key, *page));
-                return Next::Done(Reply::Array(vec![
-                    Reply::bulk(number.to_string()),
-                    Reply::Array(names),
-                ]));
+                return Next::Done(Reply::Array(vec![Reply::bulk(number.to_string()), names]));
             }
             Task::Keys { count, found } => {
                 for name in names {
@@ -202,12 +185,12 @@ impl Walk {
             }
             Task::Flush if page.is_empty() => Some(Reply::OK),
             Task::Flush => {
-                self.from = cursor.unwrap_or_default();
+                self.area.from = cursor.unwrap_or_default();
                 return Next::Delete(page.to_vec());
             }
             Task::Delete { .. } => Some(Reply::OK),
         };
-        self.from = cursor.unwrap_or_default();
+        self.area.from = cursor.unwrap_or_default();
         reply.map_or(Next::Page, Next::Done)
     }
 
@@ -216,7 +199,7 @@ impl Walk {
         self.has_deleted |= count > 0;
         let Task::Delete { keys, existed } = &mut self.task else {
             // If it began with the first key again, it wouldn't end while others write new ones.
-            return if self.from.is_empty() { Next::Done(Reply::OK) } else { Next::Page };
+            return if self.area.from.is_empty() { Next::Done(Reply::OK) } else { Next::Page };
         };
         *existed += count;
         if keys.is_empty() {
@@ -259,8 +242,7 @@ impl Cursors {
     /// Adds the page that follows the one of this number. A client can ask for a page again, but once
     /// it has the next one, it needs none before.
     fn add(&mut self, key: Bytes, after: u64) -> u64 {
-        if let Some((_, before)) = self.pages.get(&after) {
-            let before = *before;
+        if let Some(&(_, before)) = self.pages.get(&after) {
             self.pages.remove(&before);
         }
         self.last += 1;

@@ -41,26 +41,18 @@ fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 /// Reads up to the closing quote, and returns what follows it.
 fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        match rest {
+        let (byte, after) = match rest {
             [] => return None,
             [byte, after @ ..] if *byte == quote => return Some(after),
-            [b'\\', b'\'', after @ ..] if quote == b'\'' => {
-                word.push(b'\'');
-                rest = after;
-            }
+            [b'\\', b'\'', after @ ..] if quote == b'\'' => (b'\'', after),
             [b'\\', b'x', high, low, after @ ..] if quote == b'"' && are_hex([*high, *low]) => {
-                word.push(hex(*high) << 4 | hex(*low));
-                rest = after;
+                (hex(*high) << 4 | hex(*low), after)
             }
-            [b'\\', escaped, after @ ..] if quote == b'"' => {
-                word.push(unescaped(*escaped));
-                rest = after;
-            }
-            [byte, after @ ..] => {
-                word.push(*byte);
-                rest = after;
-            }
-        }
+            [b'\\', escaped, after @ ..] if quote == b'"' => (unescaped(*escaped), after),
+            [byte, after @ ..] => (*byte, after),
+        };
+        word.push(byte);
+        rest = after;
     }
 }
 

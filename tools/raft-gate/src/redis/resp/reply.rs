@@ -52,6 +52,11 @@ pub(crate) enum Reply {
 impl Reply {
     pub(crate) const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
 
+    /// The reply if a node's answer doesn't belong to the question.
+    pub(crate) const UNREADABLE: Reply = Reply::Error(Cow::Borrowed(
+        "UNKNOWN the cluster's answer can't be read; the command may have been done",
+    ));
+
     /// An error with the code that Redis has for most errors.
     pub(crate) fn error(text: impl std::fmt::Display) -> Reply {
         Reply::Error(format!("ERR {text}").into())
@@ -64,6 +69,16 @@ impl Reply {
     /// Text for people, without a format.
     pub(crate) fn text(text: impl Into<Bytes>) -> Reply {
         Reply::Text(*b"txt", text.into())
+    }
+
+    pub(crate) fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
+        Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
+    }
+
+    /// The code of an error, and the text after it. Clients react to the code alone, also where a script
+    /// has made the error, so no type can stand in for it.
+    pub(crate) fn code(&self) -> Option<(&str, &str)> {
+        if let Reply::Error(text) = self { text.split_once(' ') } else { None }
     }
 
     /// How many bytes of texts and values it has.
@@ -91,12 +106,9 @@ impl Reply {
             Reply::Error(text) => line(b'-', text, out),
             Reply::Integer(number) => head(b':', *number, out),
             Reply::Bulk(bytes) => encode_bulk(bytes, out),
-            Reply::Null => {
-                out.put_slice(if version == Version::Two { b"$-1\r\n" } else { b"_\r\n" })
-            }
-            Reply::NullArray => {
-                out.put_slice(if version == Version::Two { b"*-1\r\n" } else { b"_\r\n" });
-            }
+            Reply::Null if version == Version::Two => out.put_slice(b"$-1\r\n"),
+            Reply::NullArray if version == Version::Two => out.put_slice(b"*-1\r\n"),
+            Reply::Null | Reply::NullArray => out.put_slice(b"_\r\n"),
             Reply::Array(items) | Reply::Set(items) => {
                 // Growing in steps would copy long values several times.
                 out.reserve(self.bytes() + (items.len() + 1) * FRAMING_BYTES);

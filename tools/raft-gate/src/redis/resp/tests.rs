@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::request::{MAX_REQUEST_BYTES, MAX_WORDS, ProtocolError, Reader, Request};
+use crate::repeatable;
 
 /// Gives the reader some bytes, and returns the requests that are then complete.
 fn read(reader: &mut Reader, mut bytes: &[u8]) -> Vec<Request> {
@@ -167,31 +167,26 @@ fn array(words: Vec<Vec<u8>>) -> Vec<u8> {
 
 #[test]
 fn any_bytes_give_the_same_requests_however_they_are_cut() {
-    let random = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
-    let config = Config { cases: 2_000, failure_persistence: None, ..Config::default() };
     let pieces = prop::collection::vec(1..9_usize, 1..9);
-    TestRunner::new_with_rng(config, random)
-        .run(&(streams(), pieces), |(bytes, lengths)| {
-            let mut reader = Reader::default();
-            let (mut requests, mut rest) = (Vec::new(), &bytes[..]);
-            for length in lengths.iter().cycle() {
-                let (piece, after) = rest.split_at(rest.len().min(*length));
-                requests.extend(read(&mut reader, piece));
-                // What is kept is what has arrived, and never what a length announces.
-                prop_assert!(reader.capacity() <= 64 + 4 * bytes.len());
-                // The gate ends the connection.
-                if after.is_empty() || matches!(requests.last(), Some(Request::Malformed(_))) {
-                    break;
-                }
-                rest = after;
+    proptest!(repeatable(2_000), |(bytes in streams(), lengths in pieces)| {
+        let mut reader = Reader::default();
+        let (mut requests, mut rest) = (Vec::new(), &bytes[..]);
+        for length in lengths.iter().cycle() {
+            let (piece, after) = rest.split_at(rest.len().min(*length));
+            requests.extend(read(&mut reader, piece));
+            // What is kept is what has arrived, and never what a length announces.
+            prop_assert!(reader.capacity() <= 64 + 4 * bytes.len());
+            // The gate ends the connection.
+            if after.is_empty() || matches!(requests.last(), Some(Request::Malformed(_))) {
+                break;
             }
-            let mut expected = all(&bytes);
-            let is_end = |request: &Request| matches!(request, Request::Malformed(_));
-            if let Some(end) = expected.iter().position(is_end) {
-                expected.truncate(end + 1);
-            }
-            prop_assert_eq!(requests, expected);
-            Ok(())
-        })
-        .unwrap();
+            rest = after;
+        }
+        let mut expected = all(&bytes);
+        let is_end = |request: &Request| matches!(request, Request::Malformed(_));
+        if let Some(end) = expected.iter().position(is_end) {
+            expected.truncate(end + 1);
+        }
+        prop_assert_eq!(requests, expected);
+    });
 }

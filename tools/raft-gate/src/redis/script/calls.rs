@@ -43,12 +43,10 @@ impl Calls<'_, '_> {
                 Ok(Reply::error("Write commands are not allowed from read-only scripts."))
             }
             Ok(Some(command)) => self.execute(&command, entry.writes),
-            Ok(None) if is_about_all_keys(entry.name) => {
-                Ok(self.refuse(Reply::error(format_args!(
-                    "unlike in Redis, a script can't use {}: it would need all keys",
-                    entry.name.to_uppercase()
-                ))))
-            }
+            Ok(None) if entry.uses_all_keys() => Ok(self.refuse(Reply::error(format_args!(
+                "unlike in Redis, a script can't use {}: it would need all keys",
+                entry.name.to_uppercase()
+            )))),
             Ok(None) => Ok(Reply::error("This Redis command is not allowed from script")),
             Err(mistake) if mistake.is_limit() => Ok(self.refuse(mistake.into())),
             Err(mistake) => Ok(mistake.into()),
@@ -85,10 +83,6 @@ impl Calls<'_, '_> {
         }
         reply.map_err(|_| End::Missing)
     }
-}
-
-fn is_about_all_keys(name: &str) -> bool {
-    matches!(name, "keys" | "scan" | "dbsize" | "flushdb" | "flushall")
 }
 
 /// The words of a command as the script gives them; `None` if one is neither a string nor a number.

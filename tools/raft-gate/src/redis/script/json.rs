@@ -78,8 +78,7 @@ impl Writer<'_> {
         self.shared.state.check(self.lua)?;
         self.check_room(0)?;
         match value {
-            Value::Nil => self.text.extend_from_slice(b"null"),
-            value if value.is_null() => self.text.extend_from_slice(b"null"),
+            value if value.is_nil() || value.is_null() => self.text.extend_from_slice(b"null"),
             Value::Boolean(true) => self.text.extend_from_slice(b"true"),
             Value::Boolean(false) => self.text.extend_from_slice(b"false"),
             Value::Integer(_) | Value::Number(_) => self.number(value)?,
@@ -241,6 +240,13 @@ impl Reader<'_> {
         self.text.get(self.at).copied()
     }
 
+    /// Reads the next character that isn't a space, if it is this one.
+    fn takes(&mut self, character: u8) -> bool {
+        let is_next = self.next() == Some(character);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
     fn expected(&self, what: &str) -> Error {
         let found = if self.at < self.text.len() { "invalid token" } else { "T_END" };
         let place = self.at + 1;
@@ -265,10 +271,9 @@ impl Reader<'_> {
             return Err(Error::runtime(format!("{text} ({nesting}) at character {}", self.at)));
         }
         if nesting > MAX_JSON_NESTING {
-            Err(Limit::Nesting.into())
-        } else {
-            self.lua.create_table()
+            return Err(Limit::Nesting.into());
         }
+        self.lua.create_table()
     }
 
     /// Reads a constant or a number.
@@ -327,45 +332,33 @@ impl Reader<'_> {
         if let Some(mark) = &self.array_mark {
             table.set_metatable(Some(mark.clone()))?;
         }
-        if self.next() == Some(b']') {
-            self.at += 1;
-            return Ok(Value::Table(table));
-        }
-        for at in 1_usize.. {
-            table.raw_set(at, self.value(nesting)?)?;
-            match self.next() {
-                Some(b',') => self.at += 1,
-                Some(b']') => break,
-                _ => return Err(self.expected("comma or array end")),
+        let mut length = 0_usize;
+        while !self.takes(b']') {
+            if length > 0 && !self.takes(b',') {
+                return Err(self.expected("comma or array end"));
             }
+            length += 1;
+            table.raw_set(length, self.value(nesting)?)?;
         }
-        self.at += 1;
         Ok(Value::Table(table))
     }
 
     fn object(&mut self, nesting: usize) -> Result<Value> {
         let table = self.open(nesting)?;
-        if self.next() == Some(b'}') {
-            self.at += 1;
-            return Ok(Value::Table(table));
-        }
-        loop {
+        let mut is_first = true;
+        while !self.takes(b'}') {
+            if !std::mem::take(&mut is_first) && !self.takes(b',') {
+                return Err(self.expected("comma or object end"));
+            }
             if self.next() != Some(b'"') {
                 return Err(self.expected("object key string"));
             }
             let name = self.string()?;
-            if self.next() != Some(b':') {
+            if !self.takes(b':') {
                 return Err(self.expected("colon"));
             }
-            self.at += 1;
             table.raw_set(name, self.value(nesting)?)?;
-            match self.next() {
-                Some(b',') => self.at += 1,
-                Some(b'}') => break,
-                _ => return Err(self.expected("comma or object end")),
-            }
         }
-        self.at += 1;
         Ok(Value::Table(table))
     }
 

@@ -20,40 +20,32 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     native.set("redis", redis(lua, state)?)?;
     add_errors(&native, lua, state)?;
     add_limits(&native, lua, state)?;
-    let own = Rc::clone(state);
-    let random = move |_: &Lua, (low, high)| random(&own, low, high);
-    native.set("random", lua.create_function(random)?)?;
-    let own = Rc::clone(state);
-    let seed = move |_: &Lua, seed: f64| {
-        own.seed(seed as i64 as u32);
+    native.set("random", state.function(lua, random)?)?;
+    let seed = |_: &Lua, state: &State, seed: f64| {
+        state.seed(seed as i64 as u32);
         Ok(())
     };
-    native.set("randomseed", lua.create_function(seed)?)?;
-    let own = Rc::clone(state);
-    native.set("clock", lua.create_function(move |_, ()| Ok(own.clock()))?)?;
+    native.set("randomseed", state.function(lua, seed)?)?;
+    native.set("clock", state.function(lua, |_, state, ()| Ok(state.clock()))?)?;
     Ok(native)
 }
 
 /// Every error passes `caught` or `fatal` before the script can go on. They end it if a limit is the cause.
 fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
-    let own = Rc::clone(state);
-    let caught = move |lua: &Lua, problem: Value| match limit(lua, &problem) {
-        Some(limit) => Err(own.end(lua, End::Limit(limit))),
+    let caught = |lua: &Lua, state: &State, problem: Value| match limit(lua, &problem) {
+        Some(limit) => Err(state.end(lua, End::Limit(limit))),
         None => caught(lua, problem),
     };
-    native.set("caught", lua.create_function(caught)?)?;
-    let own = Rc::clone(state);
-    let fatal = move |lua: &Lua, problem: Value| {
-        own.end.set(own.end.get().or(limit(lua, &problem).map(End::Limit)));
-        if own.end.get().is_none() {
-            own.failure.replace(Some(fatal(lua, &problem)));
+    native.set("caught", state.function(lua, caught)?)?;
+    let fatal = |lua: &Lua, state: &State, problem: Value| {
+        state.end.set(state.end.get().or(limit(lua, &problem).map(End::Limit)));
+        if state.end.get().is_none() {
+            state.failure.replace(Some(fatal(lua, &problem)));
         }
         Ok(())
     };
-    native.set("fatal", lua.create_function(fatal)?)?;
-    let own = Rc::clone(state);
-    let has_ended = move |_: &Lua, ()| Ok(own.end.get().is_some());
-    native.set("has_ended", lua.create_function(has_ended)?)
+    native.set("fatal", state.function(lua, fatal)?)?;
+    native.set("has_ended", state.function(lua, |_, state, ()| Ok(state.end.get().is_some()))?)
 }
 
 /// The limits that the prelude checks: each is a number of bytes, and a function that fails.
@@ -68,12 +60,11 @@ fn add_limits(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
         let fail = lua.create_function(move |_, ()| Err::<(), _>(limit.into()))?;
         native.set(format!("refuse_{name}"), fail)?;
     }
-    let own = Rc::clone(state);
-    let note_refusal = move |_: &Lua, ()| {
-        own.was_refused.set(true);
+    let note_refusal = |_: &Lua, state: &State, ()| {
+        state.was_refused.set(true);
         Ok(())
     };
-    native.set("note_refusal", lua.create_function(note_refusal)?)
+    native.set("note_refusal", state.function(lua, note_refusal)?)
 }
 
 /// The library `redis`, without what depends on the keys of a script.
@@ -86,9 +77,8 @@ fn redis(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     for (level, name) in LEVELS.iter().enumerate() {
         redis.set(*name, level)?;
     }
-    let own = Rc::clone(state);
-    let set_version = move |_: &Lua, version: Option<f64>| {
-        own.version.set(match version {
+    let set_version = |_: &Lua, state: &State, version: Option<f64>| {
+        state.version.set(match version {
             Some(2.0) => Version::Two,
             Some(3.0) => Version::Three,
             Some(_) => return Err(coded("RESP version must be 2 or 3.")),
@@ -96,7 +86,7 @@ fn redis(lua: &Lua, state: &Rc<State>) -> Result<Table> {
         });
         Ok(())
     };
-    redis.set("setresp", lua.create_function(set_version)?)?;
+    redis.set("setresp", state.function(lua, set_version)?)?;
     Ok(redis)
 }
 
@@ -108,9 +98,9 @@ fn sha1hex(_: &Lua, texts: Variadic<LuaString>) -> Result<String> {
 }
 
 /// `math.random`: a number from 0 to 1, or a whole one up to a limit, or between two.
-fn random(state: &State, low: Option<f64>, high: Option<f64>) -> Result<f64> {
+fn random(_: &Lua, state: &State, limits: (Option<f64>, Option<f64>)) -> Result<f64> {
     let part = state.random();
-    let (low, high) = match (low, high) {
+    let (low, high) = match limits {
         (None, _) => return Ok(part),
         (Some(high), None) => (1.0, high.trunc()),
         (Some(low), Some(high)) => (low.trunc(), high.trunc()),

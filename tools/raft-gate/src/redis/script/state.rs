@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use mlua::{Error, HookTriggers, Lua, Result, VmState};
+use mlua::{Error, FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, Result, VmState};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::json::Settings;
@@ -70,6 +70,16 @@ impl State {
         }
     }
 
+    /// Makes a function for Lua that uses this state.
+    pub(super) fn function<A: FromLuaMulti, R: IntoLuaMulti>(
+        self: &Rc<State>,
+        lua: &Lua,
+        function: impl Fn(&Lua, &State, A) -> Result<R> + 'static,
+    ) -> Result<Function> {
+        let state = Rc::clone(self);
+        lua.create_function(move |lua, arguments| function(lua, &state, arguments))
+    }
+
     /// Begins a script, which is ended when it has computed for too long.
     pub(super) fn begin(self: &Rc<State>, lua: &Lua, start: Start) -> Result<()> {
         self.start.set(start);
@@ -123,7 +133,7 @@ fn fail_always(lua: &Lua) -> Error {
     is_set.err().unwrap_or_else(|| Error::runtime("the script was ended"))
 }
 
-pub(super) fn processor_time() -> Duration {
+fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

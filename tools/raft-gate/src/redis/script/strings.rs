@@ -21,44 +21,30 @@ type Arguments = (LuaString, LuaString, Option<f64>, bool);
 type Ends = [[u8; size_of::<usize>()]; 2];
 
 pub(super) fn add_to(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
-    let own = Rc::clone(state);
-    native.set("find", lua.create_function(move |lua, arguments| find(lua, arguments, &own))?)?;
-    let own = Rc::clone(state);
-    let matched = move |lua: &Lua, (text, pattern, start, _): Arguments| {
-        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-        match search(lua, &text, split_anchor(&pattern), place(start, text.len()), &own)? {
-            Some(found) => values(lua, &text, &or_whole(found)),
-            None => Ok(nil()),
-        }
+    native.set("find", state.function(lua, find)?)?;
+    native.set("match", state.function(lua, first_match)?)?;
+    let replace = |lua: &Lua, state: &State, (text, pattern, with, most): (_, _, LuaString, _)| {
+        replace(&Matches { lua, state, text, pattern, from: None, most }, &with.as_bytes())
     };
-    native.set("match", lua.create_function(matched)?)?;
-    add_gsub(native, lua, state)
+    native.set("replace", state.function(lua, replace)?)?;
+    let captures = |lua: &Lua, state: &State, (text, pattern, from, most)| {
+        captures(&Matches { lua, state, text, pattern, from, most })
+    };
+    native.set("captures", state.function(lua, captures)?)?;
+    native.set("splice", state.function(lua, splice)?)
 }
 
-fn add_gsub(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
-    let own = Rc::clone(state);
-    let replace = move |lua: &Lua, (text, pattern, template, most): (_, _, LuaString, _)| {
-        replace(
-            &Matches { lua, state: &own, text, pattern, from: None, most },
-            &template.as_bytes(),
-        )
-    };
-    native.set("replace", lua.create_function(replace)?)?;
-    let own = Rc::clone(state);
-    let captures = move |lua: &Lua, (text, pattern, from, most)| {
-        captures(&Matches { lua, state: &own, text, pattern, from, most })
-    };
-    native.set("captures", lua.create_function(captures)?)?;
-    let own = Rc::clone(state);
-    native.set("splice", lua.create_function(move |lua, arguments| splice(lua, arguments, &own))?)
+/// `string.match`.
+fn first_match(lua: &Lua, state: &State, arguments: Arguments) -> Result<MultiValue> {
+    let (text, pattern, start, _) = arguments;
+    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let found = search(lua, &text, split_anchor(&pattern), place(start, text.len()), state)?;
+    found.map_or_else(|| Ok(nil()), |found| values(lua, &text, &or_whole(found)))
 }
 
 /// `string.find`.
-fn find(
-    lua: &Lua,
-    (text, pattern, start, is_plain): Arguments,
-    state: &State,
-) -> Result<MultiValue> {
+fn find(lua: &Lua, state: &State, arguments: Arguments) -> Result<MultiValue> {
+    let (text, pattern, start, is_plain) = arguments;
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let start = place(start, text.len());
     let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
@@ -164,8 +150,8 @@ fn captures(matches: &Matches<'_>) -> Result<(Table, usize, usize, LuaString, us
 /// Replaces the matches that have these [`Ends`] with the values of a list.
 fn splice(
     lua: &Lua,
-    (text, ends, list): (LuaString, LuaString, Table),
     state: &State,
+    (text, ends, list): (LuaString, LuaString, Table),
 ) -> Result<LuaString> {
     let (text, ends) = (text.as_bytes(), ends.as_bytes());
     let ends: &[Ends] = ends.as_chunks().0.as_chunks().0;

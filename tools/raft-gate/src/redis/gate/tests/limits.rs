@@ -454,7 +454,7 @@ fn scripts_wait_while_what_others_have_written_piles_up() {
     let script = "local v = ('x'):rep(1e6) for i = 1, 7 do redis.call('SET', ARGV[1] .. i, v) end";
     let clients: Vec<ClientId> = (0..8).map(|_| store.connect()).collect();
     for client in &clients {
-        store.give(*client, &encode(&["EVAL", script, "0", &client.to_string()]));
+        store.give(*client, &encode(&["EVAL", script, "0", &client.number.to_string()]));
     }
     let sent: Vec<Work> = std::iter::from_fn(|| store.next_work()).collect();
     assert_eq!(sent.len(), 3);
