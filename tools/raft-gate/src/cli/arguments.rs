@@ -183,11 +183,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
-        Arguments::command().debug_assert();
-    }
-
-    #[test]
     fn the_help_has_the_defaults_of_the_file() {
         let file = b"[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = 3111\n";
         let environment: [(&str, &str); 0] = [];

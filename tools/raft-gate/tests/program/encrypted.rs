@@ -1,10 +1,10 @@
 //! Clients that use TLS, and others that should.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 
-use raft_node::client::{Client, Endpoint, Options};
+use raft_node::client::Client;
 use raft_node::model::NodeId;
 use raft_node::tls::{Credentials, Expected, Files, Stream};
 use rustix::process::Signal;
@@ -14,16 +14,16 @@ use tempfile::TempDir;
 #[path = "../../../../tests/certificates/mod.rs"]
 mod certificates;
 
-use crate::support::lone_node::{Begin, free_port, start_from};
-use crate::support::{Gate, PATIENCE};
+use crate::support::{Gate, PATIENCE, PUT, cluster, post};
 use certificates::Authority;
 
 /// The client of this project knows only servers by such names.
 const NAME: &str = "node-1.test.raft.internal";
 
-/// What a client needs that trusts this CA.
-fn trust(authority: &Authority, directory: &Path) -> Credentials {
-    let ca = directory.join("ca.pem");
+/// Gives the gate a certificate of a new CA, `gate.pem`. Returns what a client needs that trusts this CA.
+fn certify(authority: &str, serial: u64, directory: &Path) -> Credentials {
+    let (authority, ca) = (Authority::new(authority), directory.join("ca.pem"));
+    authority.issue(NAME, serial).write(directory, "gate");
     certificates::write(&ca, &authority.pem());
     let files = Files { ca, own: None, revoked: None, revoked_may_be_missing: true };
     Credentials::load(&files).unwrap()
@@ -46,26 +46,18 @@ fn ask(mut stream: Stream<TcpStream>, question: &[u8]) -> String {
     String::from_utf8(answer).unwrap()
 }
 
-/// A raft.ini of a cluster with one voter, which has started, and where that listens.
-fn cluster() -> (String, SocketAddr) {
-    let port = free_port();
-    let file = format!(
-        "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
-         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = {port}\n"
-    );
-    let (node, _) = start_from(&file, Begin::Together);
-    (file, node)
+/// A gate for Redis clients that must use TLS, what such a client needs, and where the files are.
+fn gate_for_redis() -> (Gate, Credentials, TempDir) {
+    let directory = TempDir::new().unwrap();
+    let credentials = certify("CA", 1, directory.path());
+    let certificate = directory.path().join("gate.pem");
+    let gate = Gate::start(&cluster().0, &["--server-cert", certificate.to_str().unwrap()]);
+    (gate.serving(), credentials, directory)
 }
 
 #[test]
 fn redis_clients_use_tls_if_there_is_a_certificate_and_need_no_restart_when_it_changes() {
-    let directory = TempDir::new().unwrap();
-    let authority = Authority::new("one");
-    authority.issue(NAME, 1).write(directory.path(), "gate");
-    let certificate = directory.path().join("gate.pem");
-    let mut gate = Gate::start(&cluster().0, &["--server-cert", certificate.to_str().unwrap()]);
-    gate.wait_for_output("cluster_serves");
-    let credentials = trust(&authority, directory.path());
+    let (mut gate, credentials, directory) = gate_for_redis();
     // Longer than a TLS record, and than what a session takes at a time.
     let value = "v".repeat(300_000);
     let question = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$300000\r\n{value}\r\nGET k\r\nQUIT\r\n");
@@ -74,23 +66,14 @@ fn redis_clients_use_tls_if_there_is_a_certificate_and_need_no_restart_when_it_c
     let refused = gate.connect().ask("GET k");
     assert_eq!(refused, "-ERR this gate serves only clients that use TLS");
 
-    let other = Authority::new("another");
-    other.issue(NAME, 2).write(directory.path(), "gate");
-    let credentials = trust(&other, directory.path());
-    assert_eq!(
-        ask(connect(&mut gate, &credentials), b"STRLEN k\r\nQUIT\r\n"),
-        ":300000\r\n+OK\r\n"
-    );
+    let credentials = certify("another", 2, directory.path());
+    let answer = ask(connect(&mut gate, &credentials), b"STRLEN k\r\nQUIT\r\n");
+    assert_eq!(answer, ":300000\r\n+OK\r\n");
 }
 
 #[test]
 fn a_connection_with_tls_ends_when_its_client_or_an_error_ends_it() {
-    let directory = TempDir::new().unwrap();
-    let authority = Authority::new("CA");
-    authority.issue(NAME, 1).write(directory.path(), "gate");
-    let certificate = directory.path().join("gate.pem");
-    let mut gate = Gate::start(&cluster().0, &["--server-cert", certificate.to_str().unwrap()]);
-    let credentials = trust(&authority, directory.path());
+    let (mut gate, credentials, _directory) = gate_for_redis();
     // More than a session decrypts at a time.
     let pings = "PING\r\n".repeat(2000);
     let mut stream = connect(&mut gate, &credentials);
@@ -108,45 +91,38 @@ fn a_connection_with_tls_ends_when_its_client_or_an_error_ends_it() {
     assert!(socket.read_to_end(&mut rest).is_ok(), "the gate has closed it");
 }
 
-/// A gate for etcd clients that must use TLS, and what such a client needs.
-fn gate_for_etcd() -> (Gate, Credentials, SocketAddr) {
+/// A gate for etcd clients that must use TLS, what such a client needs, and a client of the cluster.
+fn gate_for_etcd() -> (Gate, Credentials, Client) {
     let directory = TempDir::new().unwrap();
-    let authority = Authority::new("CA");
-    authority.issue(NAME, 1).write(directory.path(), "gate");
-    let (file, node) = cluster();
+    let credentials = certify("CA", 1, directory.path());
+    let (file, cluster) = cluster();
     let section = format!("[Gate]\nCertificate = {}/gate.pem\n", directory.path().display());
-    let mut gate = Gate::start_for_etcd(&(file + &section));
-    gate.wait_for_output("cluster_serves");
-    (gate, trust(&authority, directory.path()), node)
+    (Gate::start_for_etcd(&(file + &section)).serving(), credentials, cluster)
 }
 
-/// A request of an etcd client whose connection ends after it.
-fn post(path: &str, body: &str) -> Vec<u8> {
-    let head = "Host: gate:2379\r\nConnection: close\r\nContent-Length:";
-    format!("POST /v3/{path} HTTP/1.1\r\n{head} {}\r\n\r\n{body}", body.len()).into_bytes()
-}
+/// The headers of an etcd client whose connection ends after its request.
+const HEADERS: &str = "Host: gate:2379\r\nConnection: close\r\n";
 
 #[test]
 fn etcd_clients_use_tls_if_there_is_a_certificate() {
     let (mut gate, credentials, _) = gate_for_etcd();
-    let answer = ask(connect(&mut gate, &credentials), &post("cluster/member/list", "{}"));
+    let request = post("cluster/member/list", HEADERS, "{}");
+    let answer = ask(connect(&mut gate, &credentials), request.as_bytes());
     assert!(answer.contains("\"clientURLs\":[\"https://gate:2379\"]"), "{answer}");
 }
 
 /// The end of a TLS connection is a record, which the gate must tell from a further request.
 #[test]
 fn after_it_stood_still_it_does_not_do_what_clients_with_tls_have_given_up() {
-    let (mut gate, credentials, node) = gate_for_etcd();
+    let (mut gate, credentials, mut cluster) = gate_for_etcd();
     let mut stream = connect(&mut gate, &credentials);
     stream.establish().unwrap();
     gate.pause();
-    stream.write_all(&post("kv/put", r#"{"key":"YQ==","value":"YQ=="}"#)).unwrap();
+    stream.write_all(post("kv/put", HEADERS, PUT).as_bytes()).unwrap();
     let (session, socket) = stream.parts();
     session.close(socket).unwrap();
     gate.signal(Signal::CONT);
     // Only the gate's end of the connection tells that it has looked at the request.
     assert_eq!(ask(stream, b""), "");
-    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-    let found = Client::new(Options::new(vec![endpoint])).get_one(b"a").unwrap().answer;
-    assert_eq!(found, None);
+    assert_eq!(cluster.get_one(b"a").unwrap().answer, None);
 }

@@ -2,21 +2,12 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::lone_node::{Begin, free_port, start_from};
-use crate::support::{Client, Gate, refusing_port, wait_for};
+use crate::support::{Client, Gate, cluster, wait_for};
 
 /// A gate with a cluster of one node.
 fn serving() -> Gate {
-    let file = format!(
-        "[Cluster]\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
-         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n[Node.A]\nHost = 127.0.0.1\nPort = {}\n",
-        free_port()
-    );
-    start_from(&file, Begin::Together);
     // Other tests take their share of the processors.
-    let mut gate = Gate::start(&file, &["--timeout", "20s"]);
-    gate.wait_for_output("cluster_serves");
-    gate
+    Gate::start(&cluster().0, &["--timeout", "20s"]).serving()
 }
 
 #[test]
@@ -67,8 +58,7 @@ fn half_a_command_keeps_nobody_waiting_and_half_a_transaction_does_nothing() {
 
 #[test]
 fn lengths_beyond_all_bounds_are_refused_in_words() {
-    let (_socket, port) = refusing_port();
-    let mut gate = Gate::start("", &["-e", &format!("127.0.0.1:{port}")]);
+    let (mut gate, _socket) = Gate::without_cluster("true", &[]);
     let mut client = gate.connect();
     client.send("*2\r\n$4\r\nECHO\r\n$20000000\r\n");
     client.send(&"x".repeat(20_000_000));
@@ -108,9 +98,7 @@ fn others_are_served_as_soon_as_an_endless_script_is_ended() {
 
 #[test]
 fn a_client_that_never_reads_is_disconnected() {
-    let (_socket, port) = refusing_port();
-    let arguments = ["-e", &format!("127.0.0.1:{port}"), "--timeout", "100ms"];
-    let mut gate = Gate::start("", &arguments);
+    let (mut gate, _socket) = Gate::without_cluster("true", &["--timeout", "100ms"]);
     let mut client = gate.connect();
     // Their replies have far more bytes than any socket takes.
     client.send(&"COMMAND\n".repeat(10_000));
@@ -163,8 +151,7 @@ fn five_thousand_connections_work_and_idle_ones_take_little_memory() {
 /// Otherwise the connections of hosts that were switched off would stay for ever.
 #[test]
 fn the_system_checks_whether_silent_clients_are_still_there() {
-    let (_socket, port) = refusing_port();
-    let mut gate = Gate::start("", &["-e", &format!("127.0.0.1:{port}")]);
+    let (mut gate, _socket) = Gate::without_cluster("true", &[]);
     let mut client = gate.connect();
     assert_eq!(client.ask("PING"), "+PONG");
     let ends = format!("{:04X} 0100007F:{:04X} 01 ", gate.address().port(), client.port());
@@ -178,8 +165,7 @@ fn the_system_checks_whether_silent_clients_are_still_there() {
 
 #[test]
 fn clients_that_fill_the_memory_with_half_requests_are_disconnected() {
-    let (_socket, port) = refusing_port();
-    let mut gate = Gate::start("", &["-e", &format!("127.0.0.1:{port}")]);
+    let (mut gate, _socket) = Gate::without_cluster("true", &[]);
     let mut others = gate.connect();
     let piece = "x".repeat(1 << 20);
     // Each may hold 16 MiB, and all together 512.
@@ -198,9 +184,7 @@ fn clients_that_fill_the_memory_with_half_requests_are_disconnected() {
 
 #[test]
 fn a_client_too_many_is_refused_until_another_one_leaves() {
-    let (_socket, port) = refusing_port();
-    let arguments = ["-e", &format!("127.0.0.1:{port}"), "--max-clients", "1"];
-    let mut gate = Gate::start("", &arguments);
+    let (mut gate, _socket) = Gate::without_cluster("true", &["--max-clients", "1"]);
     let mut first = gate.connect();
     assert_eq!(first.ask("PING"), "+PONG");
     assert_eq!(gate.connect().line(), "-ERR max number of clients reached");

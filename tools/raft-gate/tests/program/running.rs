@@ -5,22 +5,12 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;
 
 use bytes::BytesMut;
-use raft_node::client::{Client, Endpoint, Options};
 use raft_node::model::{Incarnation, Member, NodeId};
 use raft_node::wire::{Addressed, FrameReader, HelloAnswer, Party, Verdict, VersionRange};
 use rustix::process::Signal;
 
 use crate::support::lone_node::{Begin, free_port, start_from};
-use crate::support::{Gate, PATIENCE, refusing_port, wait_for};
-
-/// A raft.ini with one voter at this port, and further lines in `[Nodes]` and after it.
-pub(crate) fn file(port: u16, nodes: &str, sections: &str) -> String {
-    format!(
-        "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
-         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{nodes}[Node.A]\nHost = 127.0.0.1\n\
-         Port = {port}\n{sections}"
-    )
-}
+use crate::support::{Gate, PATIENCE, PUT, cluster, file, post, wait_for};
 
 #[test]
 fn it_serves_before_the_cluster_is_there_and_says_when_it_is() {
@@ -42,10 +32,8 @@ fn it_serves_before_the_cluster_is_there_and_says_when_it_is() {
 
 #[test]
 fn it_logs_events_as_json_objects() {
-    let (_socket, port) = refusing_port();
-    let endpoint = format!("127.0.0.1:{port}");
-    let arguments = ["-e", &endpoint, "--timeout", "100ms", "--log-format", "json"];
-    let mut gate = Gate::start("", &arguments);
+    let arguments = ["--timeout", "100ms", "--log-format", "json"];
+    let (mut gate, _socket) = Gate::without_cluster("true", &arguments);
     gate.wait_for_output("\"event\":\"cluster_waits\",\"reason\":");
     gate.signal(Signal::TERM);
     assert_eq!(gate.wait(), 0);
@@ -94,10 +82,8 @@ fn a_cluster_of_a_lower_feature_level_must_be_upgraded() {
 
 #[test]
 fn what_was_sent_before_the_signal_is_answered_and_the_sessions_are_closed() {
-    let file = file(free_port(), "", "");
-    let (node, _) = start_from(&file, Begin::Together);
-    let mut gate = Gate::start(&file, &[]);
-    gate.wait_for_output("cluster_serves");
+    let (file, mut cluster) = cluster();
+    let mut gate = Gate::start(&file, &[]).serving();
     let mut first = gate.connect();
     assert_eq!(first.ask("INCR counter"), ":1");
     let mut idle = gate.connect();
@@ -113,8 +99,7 @@ fn what_was_sent_before_the_signal_is_answered_and_the_sessions_are_closed() {
     assert_eq!([second.line(), second.line()], ["+PONG", ""]);
     assert_eq!(idle.line(), "");
     assert_eq!(gate.wait(), 0, "{}", gate.output());
-    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-    let sessions = Client::new(Options::new(vec![endpoint])).sessions(b"").unwrap().answer;
+    let sessions = cluster.sessions(b"").unwrap().answer;
     assert!(sessions.iter().all(|(_, state)| state.is_closed()), "{sessions:?}");
     assert!(!sessions.is_empty(), "the cluster remembers closed sessions for a while");
 }
@@ -122,10 +107,7 @@ fn what_was_sent_before_the_signal_is_answered_and_the_sessions_are_closed() {
 /// redis-py would send all of it again to the next gate.
 #[test]
 fn a_pipeline_that_is_half_sent_at_the_signal_is_answered_to_its_end() {
-    let file = file(free_port(), "", "");
-    let _node = start_from(&file, Begin::Together);
-    let mut gate = Gate::start(&file, &["--timeout", "50s"]);
-    gate.wait_for_output("cluster_serves");
+    let mut gate = Gate::start(&cluster().0, &["--timeout", "50s"]).serving();
     let (mut long, mut cut, mut idle) = (gate.connect(), gate.connect(), gate.connect());
     long.send(&format!("INCR counter\nEXISTS {}\n", "key ".repeat(500)));
     assert_eq!([long.line(), long.line()], [":1", ":0"]);
@@ -140,42 +122,31 @@ fn a_pipeline_that_is_half_sent_at_the_signal_is_answered_to_its_end() {
     assert_eq!(gate.wait(), 0, "{}", gate.output());
 }
 
-/// A request of an etcd client.
-pub(crate) fn post(path: &str, body: &str) -> String {
-    let length = body.len();
-    format!("POST /v3/{path} HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{body}")
-}
-
 #[test]
 fn etcd_clients_alone_are_served_until_the_signal_and_their_watches_end() {
-    let file = file(free_port(), "", "");
-    let (node, _) = start_from(&file, Begin::Together);
-    let mut gate = Gate::start_for_etcd(&file);
-    gate.wait_for_output("cluster_serves");
+    let (file, mut cluster) = cluster();
+    let mut gate = Gate::start_for_etcd(&file).serving();
     let mut client = gate.connect();
-    client.send(&post("kv/put", r#"{"key":"YQ==","value":"YQ=="}"#));
+    client.send(&post("kv/put", "", PUT));
     assert_eq!(client.line(), "HTTP/1.1 200 OK");
     let mut watch = gate.connect();
-    watch.send(&post("watch", r#"{"create_request":{"key":"YQ=="}}"#));
+    watch.send(&post("watch", "", r#"{"create_request":{"key":"YQ=="}}"#));
     wait_for("the watch to begin", || watch.line().contains("\"created\":true").then_some(()));
     gate.signal(Signal::TERM);
     wait_for("the last chunk", || (watch.line() == "0").then_some(()));
     assert_eq!(gate.wait(), 0, "{}", gate.output());
-    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-    let sessions = Client::new(Options::new(vec![endpoint])).sessions(b"").unwrap().answer;
+    let sessions = cluster.sessions(b"").unwrap().answer;
     assert!(!sessions.is_empty() && sessions.iter().all(|(_, state)| state.is_closed()));
 }
 
 /// They have asked another gate since, and may rely on what that one has done.
 #[test]
 fn after_it_stood_still_it_does_not_do_what_etcd_clients_have_given_up() {
-    let file = file(free_port(), "", "");
-    let (node, _) = start_from(&file, Begin::Together);
-    let mut gate = Gate::start_for_etcd(&file);
-    gate.wait_for_output("cluster_serves");
+    let (file, mut cluster) = cluster();
+    let mut gate = Gate::start_for_etcd(&file).serving();
     let mut client = gate.connect();
     gate.pause();
-    client.send(&post("kv/put", r#"{"key":"YQ==","value":"YQ=="}"#));
+    client.send(&post("kv/put", "", PUT));
     drop(client);
     gate.signal(Signal::CONT);
     wait_for("the end of the connection", || {
@@ -184,9 +155,7 @@ fn after_it_stood_still_it_does_not_do_what_etcd_clients_have_given_up() {
         let metrics = String::from_utf8(other.finish()).unwrap();
         metrics.contains("\nraft_gate_etcd_connections 1\n").then_some(())
     });
-    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-    let found = Client::new(Options::new(vec![endpoint])).get_one(b"a").unwrap().answer;
-    assert_eq!(found, None);
+    assert_eq!(cluster.get_one(b"a").unwrap().answer, None);
 }
 
 #[test]
@@ -212,9 +181,7 @@ fn a_second_signal_stops_it_at_once() {
 
 #[test]
 fn it_says_how_many_clients_fit_into_the_limit_of_open_files() {
-    let (_socket, port) = refusing_port();
-    let endpoint = format!("127.0.0.1:{port}");
-    let mut gate = Gate::start_after("ulimit -n 200", "", &["-e", &endpoint]);
+    let (mut gate, _socket) = Gate::without_cluster("ulimit -n 200", &[]);
     gate.wait_for_output("few_descriptors");
     let output = gate.output();
     assert!(output.contains("136 clients may connect, not 10000 as MaxClients says"), "{output}");
@@ -231,9 +198,8 @@ fn it_reports_to_systemd_when_it_serves_and_when_it_stops() {
         let length = manager.recv(&mut buffer).unwrap();
         String::from_utf8(buffer[..length].to_vec()).unwrap()
     };
-    let (_socket, port) = refusing_port();
     let variables = format!("export NOTIFY_SOCKET={} WATCHDOG_USEC=100000", path.display());
-    let mut gate = Gate::start_after(&variables, "", &["-e", &format!("127.0.0.1:{port}")]);
+    let (mut gate, _socket) = Gate::without_cluster(&variables, &[]);
     assert_eq!([hear(), hear(), hear()], ["READY=1\n", "WATCHDOG=1\n", "WATCHDOG=1\n"]);
     gate.signal(Signal::TERM);
     wait_for("the report", || (hear() == "STOPPING=1\n").then_some(()));

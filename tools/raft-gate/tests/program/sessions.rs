@@ -4,36 +4,21 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use raft_node::client::{Client, Endpoint, Options};
 use raft_node::kv::{PermissionChange, TokenHash};
 use rustix::process::Signal;
 
-use crate::running::{file, post};
-use crate::support::Gate;
-use crate::support::lone_node::{Begin, free_port, start_from};
-
-const PUT: &str = r#"{"key":"YQ==","value":"YQ=="}"#;
-
-/// A node, and a raft.ini with it.
-fn start() -> (String, Client) {
-    let file = file(free_port(), "", "");
-    let (node, _) = start_from(&file, Begin::Together);
-    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
-    (file, Client::new(Options::new(vec![endpoint])))
-}
+use crate::support::{Gate, PUT, cluster, post};
 
 #[test]
 fn changes_are_made_although_the_cluster_has_ended_the_sessions_of_the_gate() {
-    let (file, mut cluster) = start();
-    let mut redis = Gate::start(&file, &[]);
-    let mut etcd = Gate::start_for_etcd(&file);
-    redis.wait_for_output("cluster_serves");
-    etcd.wait_for_output("cluster_serves");
+    let (file, mut cluster) = cluster();
+    let mut redis = Gate::start(&file, &[]).serving();
+    let mut etcd = Gate::start_for_etcd(&file).serving();
     let mut client = redis.connect();
     for expected in [":1", ":2"] {
         assert_eq!(client.ask("INCR counter"), expected);
         let mut other = etcd.connect();
-        other.send(&post("kv/put", PUT));
+        other.send(&post("kv/put", "", PUT));
         assert_eq!(other.line(), "HTTP/1.1 200 OK");
         let sessions = cluster.sessions(b"").unwrap().answer;
         let open = sessions.iter().filter(|(_, state)| !state.is_closed());
@@ -44,9 +29,8 @@ fn changes_are_made_although_the_cluster_has_ended_the_sessions_of_the_gate() {
 
 #[test]
 fn etcd_users_that_take_turns_share_the_sessions_of_the_gate() {
-    let (file, mut cluster) = start();
-    let mut gate = Gate::start_for_etcd(&file);
-    gate.wait_for_output("cluster_serves");
+    let (file, mut cluster) = cluster();
+    let mut gate = Gate::start_for_etcd(&file).serving();
     let users: Vec<String> = (0..24).map(|number| format!("user{number}")).collect();
     for name in &users {
         let token = TokenHash::of(name.as_bytes());
@@ -59,10 +43,7 @@ fn etcd_users_that_take_turns_share_the_sessions_of_the_gate() {
     }
     for name in users.iter().chain(&users) {
         let mut client = gate.connect();
-        let length = PUT.len();
-        client.send(&format!(
-            "POST /v3/kv/put HTTP/1.1\r\nAuthorization: {name}\r\nContent-Length: {length}\r\n\r\n{PUT}"
-        ));
+        client.send(&post("kv/put", &format!("Authorization: {name}\r\n"), PUT));
         assert_eq!(client.line(), "HTTP/1.1 200 OK");
     }
     let sessions = cluster.sessions(b"").unwrap().answer;
@@ -72,9 +53,8 @@ fn etcd_users_that_take_turns_share_the_sessions_of_the_gate() {
 /// Clients send a command again if the connection has ended without its reply.
 #[test]
 fn a_client_that_goes_on_sending_gets_the_reply_to_every_command_that_was_carried_out() {
-    let (file, mut cluster) = start();
-    let mut gate = Gate::start(&file, &[]);
-    gate.wait_for_output("cluster_serves");
+    let (file, mut cluster) = cluster();
+    let mut gate = Gate::start(&file, &[]).serving();
     let mut client = gate.connect();
     let mut writer = client.another();
     let has_ended = AtomicBool::new(false);

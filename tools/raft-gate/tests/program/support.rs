@@ -8,6 +8,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raft_node::client::{self, Endpoint, Options};
 use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
@@ -19,7 +20,7 @@ pub(crate) mod lone_node;
 #[path = "../../../../tests/processes/bench/process.rs"]
 mod process;
 
-use lone_node::deadline;
+use lone_node::{Begin, deadline, free_port, start_from};
 use process::Process;
 
 /// How long a test waits for something before it fails.
@@ -46,6 +47,31 @@ pub(crate) fn raft_gate(arguments: &[&str]) -> Command {
     command
 }
 
+/// A raft.ini with one voter at this port, and further lines in `[Nodes]` and after it.
+pub(crate) fn file(port: u16, nodes: &str, sections: &str) -> String {
+    format!(
+        "[Cluster]\nName = test\nStorageClass = InMemoryStorage\nElectionTimeout = 100ms\n\
+         HeartbeatInterval = 20ms\n[Nodes]\nNode1 = A\n{nodes}[Node.A]\nHost = 127.0.0.1\n\
+         Port = {port}\n{sections}"
+    )
+}
+
+/// Starts a cluster of one node. Returns its raft.ini, and a client.
+pub(crate) fn cluster() -> (String, client::Client) {
+    let file = file(free_port(), "", "");
+    let (node, _) = start_from(&file, Begin::Together);
+    let endpoint = Endpoint::parse(&node.to_string()).unwrap();
+    (file, client::Client::new(Options::new(vec![endpoint])))
+}
+
+/// The body of an etcd client's request that sets the key `a`.
+pub(crate) const PUT: &str = r#"{"key":"YQ==","value":"YQ=="}"#;
+
+/// A request of an etcd client. Each of the `headers` ends its line.
+pub(crate) fn post(path: &str, headers: &str, body: &str) -> String {
+    format!("POST /v3/{path} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len())
+}
+
 /// A running gate. Dropping it kills the process.
 pub(crate) struct Gate {
     process: Process,
@@ -59,14 +85,28 @@ impl Gate {
     }
 
     /// Starts the gate from a shell that has run this command.
-    pub(crate) fn start_after(shell: &str, file: &str, arguments: &[&str]) -> Gate {
+    fn start_after(shell: &str, file: &str, arguments: &[&str]) -> Gate {
         let for_redis = ["--redis", "127.0.0.1:0", "--etcd", "off"];
         Gate::run(shell, file, &[&for_redis[..], arguments].concat())
+    }
+
+    /// The same without a file, for a node whose port refuses connections as long as the socket exists.
+    pub(crate) fn without_cluster(shell: &str, arguments: &[&str]) -> (Gate, Socket) {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        let node = socket.local_addr().unwrap().as_socket().unwrap().to_string();
+        (Gate::start_after(shell, "", &[&["-e", &node], arguments].concat()), socket)
     }
 
     /// Starts the gate for etcd clients alone.
     pub(crate) fn start_for_etcd(file: &str) -> Gate {
         Gate::run("true", file, &["--redis", "off", "--etcd", "127.0.0.1:0"])
+    }
+
+    /// Waits until it has reached the cluster.
+    pub(crate) fn serving(mut self) -> Gate {
+        self.wait_for_output("cluster_serves");
+        self
     }
 
     fn run(shell: &str, file: &str, arguments: &[&str]) -> Gate {
@@ -165,13 +205,4 @@ impl Client {
         self.send(&format!("{command}\n"));
         self.line()
     }
-}
-
-/// A port that refuses connections for as long as the socket exists.
-pub(crate) fn refusing_port() -> (Socket, u16) {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    let address: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    socket.bind(&address.into()).unwrap();
-    let port = socket.local_addr().unwrap().as_socket().unwrap().port();
-    (socket, port)
 }

@@ -179,7 +179,8 @@ fn the_connection_stays_open_as_the_version_and_the_options_say() {
             Some("close"),
         ),
     ] {
-        let (answer, is_last) = answered(&format!("PUT / {head}"), |it| it.answer(200, JSON, b""));
+        let (answer, is_last) =
+            answered(&format!("POST / {head}"), |it| it.answer(200, JSON, b"{}"));
         assert_eq!(answer.lines().find_map(|it| it.strip_prefix("Connection: ")), told, "{head}");
         assert_eq!(is_last, told == Some("close"), "{head}");
     }

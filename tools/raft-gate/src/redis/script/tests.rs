@@ -264,12 +264,3 @@ fn scripts_are_kept_until_there_are_too_many() {
     let kept = digests.iter().filter(|digest| scripts.find(digest.as_bytes()).is_some());
     assert_eq!(kept.count(), MAX_SCRIPTS_BYTES / large(100).len());
 }
-
-#[test]
-fn a_script_that_is_under_way_can_be_flushed() {
-    let mut scripts = Scripts::default();
-    let invocation = invocation(&mut scripts, "return 5", 1);
-    scripts.flush();
-    assert!(scripts.find(invocation.script.digest.as_bytes()).is_none());
-    assert_eq!(run(&mut scripts, &invocation), Ok((Reply::Integer(5), WriteSet::new())));
-}

@@ -1,22 +1,18 @@
 //! Commands and their replies, as clients see them.
 
-use std::time::Duration;
-
 use super::*;
 
-/// Sends each command on a connection of its own kind, and compares the replies.
+/// Sends each command, and compares the replies.
 fn check(store: &mut Store, client: ClientId, cases: &[(&str, &str)]) {
     for (command, expected) in cases {
-        let words: Vec<&str> = command.split(' ').collect();
-        let found = store.call(client, &words).trim_end().replace("\r\n", " ");
+        let found = store.send(client, &requests(command)).trim_end().replace("\r\n", " ");
         assert_eq!(found, *expected, "{command}");
     }
 }
 
 #[test]
 fn a_key_is_absent_from_the_very_moment_at_which_it_expires() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     check(&mut store, client, &[("SET k v PX 1000", "+OK"), ("PTTL k", ":1000")]);
     store.pass(Duration::from_millis(999));
     check(&mut store, client, &[("GET k", "$1 v"), ("PTTL k", ":1"), ("SET k w NX", "$-1")]);
@@ -43,8 +39,7 @@ fn a_transaction_does_nothing_if_a_watched_key_has_changed() {
 /// Redis has this command since version 8.4, which the tests don't install.
 #[test]
 fn a_key_is_deleted_only_under_a_complete_condition() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let count = "-ERR wrong number of arguments for 'delex' command";
     let condition = "-ERR Invalid condition. Use IFEQ or IFNE";
     check(&mut store, client, &[("SET k v", "+OK"), ("DELEX k IFEQ", count)]);
@@ -54,8 +49,7 @@ fn a_key_is_deleted_only_under_a_complete_condition() {
 
 #[test]
 fn a_failing_command_of_a_transaction_leaves_the_others_alone() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let refused = "-ERR value is not an integer or out of range";
     check(&mut store, client, &[("SET text x", "+OK"), ("MULTI", "+OK"), ("INCR n", "+QUEUED")]);
     check(&mut store, client, &[("INCR text", "+QUEUED"), ("INCR n", "+QUEUED")]);
@@ -64,20 +58,10 @@ fn a_failing_command_of_a_transaction_leaves_the_others_alone() {
 
 #[test]
 fn pipelined_commands_take_effect_in_their_order() {
-    let mut store = Store::new();
-    let client = store.connect();
-    let mut all = Vec::new();
-    let mut expected = String::new();
-    for number in 1..=1000 {
-        all.extend(encode(&["INCR", "n"]));
-        all.extend(encode(&["GET", "n"]));
-        let digits = number.to_string();
-        expected.push_str(&format!(":{number}\r\n${}\r\n{number}\r\n", digits.len()));
-    }
-    all.extend(encode(&["PING"]));
-    expected.push_str("+PONG\r\n");
-    let found = store.send(client, &all);
-    assert_eq!(String::from_utf8_lossy(&found), expected);
+    let (mut store, client) = Store::with_client();
+    let all = [requests("INCR n; GET n").repeat(1000), requests("PING")].concat();
+    let both = |number: u32| format!(":{number}\r\n${}\r\n{number}\r\n", number.to_string().len());
+    assert_eq!(store.send(client, &all), (1..=1000).map(both).collect::<String>() + "+PONG\r\n");
 }
 
 #[test]
@@ -90,23 +74,16 @@ fn the_commands_of_many_clients_share_an_entry() {
     assert!(store.step());
     assert_eq!(store.machine.applied().index, Index(1));
     assert!(!store.step());
-    let mut replies: Vec<u64> = clients
-        .iter()
-        .map(|client| {
-            let reply = store.gate.clients[client.place].output.split();
-            String::from_utf8_lossy(&reply[1..]).trim_end().parse().unwrap()
-        })
-        .collect();
+    let number = |client: &ClientId| store.output(*client)[1..].trim_end().parse().unwrap();
+    let mut replies: Vec<u64> = clients.iter().map(number).collect();
     replies.sort_unstable();
     assert!(replies.into_iter().eq(1..=64));
 }
 
 #[test]
 fn transactions_that_come_together_share_an_entry() {
-    let mut store = Store::new();
-    let client = store.connect();
-    let commands = [&["MULTI"][..], &["INCR", "n"], &["SET", "k", "v"], &["EXEC"]].map(encode);
-    let commands = commands.concat().repeat(50);
+    let (mut store, client) = Store::with_client();
+    let commands = requests("MULTI; INCR n; SET k v; EXEC").repeat(50);
     let replies = store.send(client, &commands);
     let reply = |n| format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{n}\r\n+OK\r\n");
     assert_eq!(replies, (1..=50).map(reply).collect::<String>());
@@ -114,17 +91,15 @@ fn transactions_that_come_together_share_an_entry() {
     // Without a leader, only the last of the replies is an error.
     let client = store.connect();
     store.give(client, &commands[..commands.len() / 50]);
-    store.pass(Duration::from_secs(3));
-    store.gate.expire(store.now);
-    let replies = store.gate.clients[client.place].output.split();
-    let expected = b"+OK\r\n+QUEUED\r\n+QUEUED\r\n-LOADING ";
+    store.wait(Duration::from_secs(3));
+    let replies = store.output(client);
+    let expected = "+OK\r\n+QUEUED\r\n+QUEUED\r\n-LOADING ";
     assert!(replies.starts_with(expected), "{replies:?}");
 }
 
 #[test]
 fn databases_are_apart_and_scans_see_only_their_own_keys() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     check(&mut store, client, &[("SET k zero", "+OK"), ("SELECT 3", "+OK"), ("GET k", "$-1")]);
     check(&mut store, client, &[("MSET k three l three", "+OK"), ("KEYS *", "*2 $1 k $1 l")]);
     check(&mut store, client, &[("SELECT 0", "+OK"), ("KEYS *", "*1 $1 k"), ("DBSIZE", ":1")]);
@@ -135,8 +110,7 @@ fn databases_are_apart_and_scans_see_only_their_own_keys() {
 
 #[test]
 fn thousands_of_keys_are_deleted_counted_and_scanned_in_steps() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let names: Vec<String> = (0..1000).map(|number| format!("key:{number:04}")).collect();
     for some in names.chunks(100) {
         let pairs = some.iter().flat_map(|name| [name.as_str(), "v"]);
@@ -155,8 +129,8 @@ fn thousands_of_keys_are_deleted_counted_and_scanned_in_steps() {
         }
     }
     assert_eq!(seen, 1000);
-    let all = ["DEL"].into_iter().chain(names.iter().map(String::as_str)).chain(["none"]);
-    assert_eq!(store.call(client, &all.collect::<Vec<_>>()), ":1000\r\n");
+    let all = with_many(&["DEL", "none"], &names);
+    assert_eq!(store.call(client, &all), ":1000\r\n");
     assert_eq!(store.call(client, &["DBSIZE"]), ":0\r\n");
 }
 
@@ -179,8 +153,7 @@ fn clients_are_listed_with_what_they_say_of_themselves() {
 
 #[test]
 fn clients_hear_what_is_wrong_with_their_library_and_where_help_is() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     check(&mut store, client, &[("CLIENT SETINFO foo bar", "-ERR Unrecognized option 'foo'")]);
     let refused = "-ERR lib-name cannot contain spaces, newlines or special characters.\r\n";
     assert_eq!(store.call(client, &["CLIENT", "SETINFO", "lib-name", "a b"]), refused);
@@ -201,8 +174,7 @@ fn clients_hear_what_is_wrong_with_their_library_and_where_help_is() {
 
 #[test]
 fn commands_say_what_they_take_and_do() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let docs = store.call(client, &["COMMAND", "DOCS", "Incr", "nonsense"]);
     assert!(docs.starts_with("*2\r\n$4\r\nincr\r\n*6\r\n"), "{docs}");
     assert!(docs.contains("$7\r\nsummary\r\n$19\r\nAdds 1 to a number.\r\n"), "{docs}");
@@ -214,8 +186,7 @@ fn commands_say_what_they_take_and_do() {
 
 #[test]
 fn the_settings_that_clients_look_for_are_told() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let save = store.call(client, &["CONFIG", "GET", "save"]);
     assert_eq!(save, "*2\r\n$4\r\nsave\r\n$0\r\n\r\n");
     let several = store.call(client, &["config", "get", "APPEND*", "data*"]);
@@ -227,8 +198,7 @@ fn the_settings_that_clients_look_for_are_told() {
 
 #[test]
 fn info_has_what_clients_look_for_when_they_connect() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let info = store.call(client, &["INFO"]);
     // ioredis waits until nothing is being loaded; the tests of redis-py need the others.
     for line in
@@ -245,30 +215,18 @@ fn info_has_what_clients_look_for_when_they_connect() {
 }
 
 #[test]
-fn a_transaction_whose_replies_are_too_long_does_nothing() {
-    let mut store = Store::new();
-    let client = store.connect();
-    store.call(client, &["SET", "long", &"x".repeat(1 << 20)]);
-    store.call(client, &["MULTI"]);
-    store.call(client, &["SET", "k", "v"]);
-    for _ in 0..65 {
-        store.call(client, &["GET", "long"]);
-    }
-    let refused = "-ERR the transaction answers or writes too many bytes; nothing was done";
-    check(&mut store, client, &[("EXEC", refused), ("GET k", "$-1")]);
-}
-
-#[test]
 fn what_a_transaction_keeps_until_it_is_carried_out_is_bounded() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let long = "x".repeat(1 << 20);
-    for command in [&["ECHO", &long][..], &["EVAL", "return 1", "0", &long], &["SET", "k", &long]] {
+    let (script, mistake) = (["EVAL", "return 1", "0", &long], ["EXPIRE", "k", "1", &long]);
+    for command in [&["ECHO", &long][..], &script, &["SET", "k", &long], &mistake] {
         store.call(client, &["MULTI"]);
         for _ in 0..7 {
             assert_eq!(store.call(client, command), "+QUEUED\r\n");
         }
-        assert_eq!(store.call(client, command), "-ERR the transaction is too long\r\n");
+        for _ in 0..2 {
+            assert_eq!(store.call(client, command), "-ERR the transaction is too long\r\n");
+        }
         let reply = store.call(client, &["EXEC"]);
         assert!(reply.starts_with("-EXECABORT "), "{reply}");
     }
@@ -286,14 +244,13 @@ fn a_transaction_that_only_reads_sees_one_moment_even_if_the_values_come_in_part
     assert!(store.step());
     assert_eq!(store.call(writer, &["MSET", "a", &new, "b", &new]), "+OK\r\n");
     while store.step() {}
-    let replies = store.gate.clients[reader.place].output.split();
-    assert_eq!(replies.iter().filter(|byte| **byte == b'n').count(), 2 * new.len());
+    let replies = store.output(reader);
+    assert_eq!(replies.matches('n').count(), 2 * new.len());
 }
 
 #[test]
 fn a_cursor_from_before_a_restart_does_not_continue_the_scan_of_another_client() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     assert_eq!(store.call(client, &["MSET", "a", "", "b", "", "c", ""]), "+OK\r\n");
     let scan = |store: &mut Store, client, count| {
         let reply = store.call(client, &["SCAN", "0", "COUNT", count]);
@@ -312,8 +269,7 @@ fn a_cursor_from_before_a_restart_does_not_continue_the_scan_of_another_client()
 
 #[test]
 fn a_fencing_token_belongs_to_the_entry_that_has_set_the_lock() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     check(&mut store, client, &[("SET other x", "+OK"), ("SET lock a NX", "+OK")]);
     check(&mut store, client, &[("RAFT.TOKEN lock a", ":2"), ("RAFT.TOKEN lock b", "$-1")]);
     let refused = "-ERR RAFT.TOKEN can't follow a change of its key in the same transaction";
@@ -334,24 +290,21 @@ fn values_that_come_after_those_of_others_are_read_at_one_moment() {
     assert!(store.step());
     assert_eq!(store.call(writer, &["MSET", "a", &new, "b", &new]), "+OK\r\n");
     while store.step() {}
-    let values = store.gate.clients[reader.place].output.split();
-    assert_eq!(values.iter().filter(|byte| **byte == b'n').count(), 400);
+    let values = store.output(reader);
+    assert_eq!(values.matches('n').count(), 400);
 }
 
 #[test]
 fn a_command_with_too_many_keys_is_refused_also_if_it_can_be_repeated() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let keys: Vec<String> = (0..129).map(|number| format!("key:{number}")).collect();
-    let words = ["RAFT.ONCE", "session", "1", "DEL"].into_iter();
-    let words: Vec<&str> = words.chain(keys.iter().map(String::as_str)).collect();
+    let words = with_many(&["RAFT.ONCE", "session", "1", "DEL"], &keys);
     assert_eq!(store.call(client, &words), "-ERR a command can change at most 128 keys\r\n");
 }
 
 #[test]
 fn a_number_that_belongs_to_another_command_is_refused() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     // Commands, their replies, and others that come with the same number.
     let cases = [
         ("SET k v", "+OK", ["INCR k", "DEL k", "MSET k v l w"]),

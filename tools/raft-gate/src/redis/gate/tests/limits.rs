@@ -10,8 +10,7 @@ const VALUE: usize = 1 << 20;
 
 /// A store with the longest possible value at `k`.
 fn with_long_value() -> (Store, ClientId) {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     assert_eq!(store.call(client, &["SET", "k", &"v".repeat(VALUE)]), "+OK\r\n");
     (store, client)
 }
@@ -26,7 +25,7 @@ fn replies_keep_their_order_when_an_answer_comes_in_parts() {
     let (mut store, client) = with_long_value();
     let commands = [many(&["GET", "k"], 5), encode(&["PING"]), encode(&["GET", "none"])].concat();
     let replies = store.send(client, &commands);
-    assert!(replies.ends_with(b"v\r\n+PONG\r\n$-1\r\n"));
+    assert!(replies.ends_with("v\r\n+PONG\r\n$-1\r\n"));
     assert_eq!(replies.len(), 5 * (VALUE + 12) + 7 + 5);
 }
 
@@ -58,7 +57,7 @@ fn a_client_that_reads_long_values_lets_others_read_in_between() {
     assert!(store.step());
     store.give(other, &encode(&["GET", "none"]));
     assert!(store.step() && store.step());
-    assert_eq!(store.gate.clients[other.place].output.split(), "$-1\r\n");
+    assert_eq!(store.output(other), "$-1\r\n");
     assert!(store.gate.clients[client.place].output.len() < 3 * (VALUE + 12));
     while store.step() {}
     assert_eq!(store.gate.clients[client.place].output.len(), 10 * (VALUE + 12));
@@ -69,41 +68,25 @@ fn a_transaction_cannot_answer_or_write_one_long_value_many_times() {
     let (mut store, client) = with_long_value();
     let refused = "-ERR the transaction answers or writes too many bytes; nothing was done\r\n";
     for command in [&["GET", "k"][..], &["APPEND", "k", ""], &["SETRANGE", "k", "0", "x"]] {
-        let commands = [encode(&["MULTI"]), many(command, 100), encode(&["EXEC"])].concat();
-        let replies = String::from_utf8_lossy(&store.send(client, &commands)).into_owned();
-        assert_eq!(replies.replacen("+QUEUED\r\n", "", 100), format!("+OK\r\n{refused}"));
+        let commands = [requests("MULTI; SET l v"), many(command, 65), requests("EXEC")].concat();
+        let replies = store.send(client, &commands);
+        assert_eq!(replies.replacen("+QUEUED\r\n", "", 66), format!("+OK\r\n{refused}"));
     }
+    assert_eq!(store.call(client, &["GET", "l"]), "$-1\r\n");
     assert_eq!(store.call(client, &["GETRANGE", "k", "0", "0"]), "$1\r\nv\r\n");
 }
 
 #[test]
-fn a_connection_keeps_no_more_than_its_transaction_needs() {
-    let mut store = Store::new();
-    let client = store.connect();
+fn a_connection_watches_at_most_128_keys() {
+    let (mut store, client) = Store::with_client();
     let keys: Vec<String> = (0..129).map(|number| number.to_string()).collect();
-    let watch = |keys: &[String]| -> Vec<u8> {
-        encode(&["WATCH"].into_iter().chain(keys.iter().map(String::as_str)).collect::<Vec<_>>())
-    };
+    let watch = |keys: &[String]| encode(&with_many(&["WATCH"], keys));
     for _ in 0..3 {
         assert_eq!(store.send(client, &watch(&keys[..128])), "+OK\r\n");
     }
     assert_eq!(store.gate.clients[client.place].watched.len(), 128);
     let refused = "-ERR a connection can watch at most 128 keys\r\n";
     assert_eq!(store.send(client, &watch(&keys[128..])), refused);
-    // Also mistakes are kept until EXEC.
-    assert_eq!(store.call(client, &["MULTI"]), "+OK\r\n");
-    let option = "x".repeat(1 << 20);
-    let replies: Vec<String> =
-        (0..9).map(|_| store.call(client, &["EXPIRE", "k", "1", &option])).collect();
-    assert_eq!(
-        replies[6..],
-        [
-            "+QUEUED\r\n",
-            "-ERR the transaction is too long\r\n",
-            "-ERR the transaction is too long\r\n"
-        ]
-    );
-    assert!(store.call(client, &["EXEC"]).starts_with("-EXECABORT"));
 }
 
 #[test]
@@ -128,8 +111,7 @@ fn the_heaviest_client_is_named_once_all_together_take_too_much() {
 
 #[test]
 fn what_a_client_has_sent_counts_until_it_is_answered() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let weigh = |store: &mut Store| {
         store.gate.weigh(client.place);
         store.gate.held_bytes
@@ -173,36 +155,29 @@ fn what_a_client_has_asked_for_is_dropped_with_it_unless_others_depend_on_it() {
     store.give(other, &encode(&["GET", "n"]));
     store.gate.disconnect(one.place);
     while store.step() {}
-    assert_eq!(store.gate.clients[other.place].output.split(), "$-1\r\n");
+    assert_eq!(store.output(other), "$-1\r\n");
 }
 
 #[test]
 fn a_client_begins_a_thousand_commands_in_one_turn_and_the_rest_in_the_next_ones() {
-    let mut store = Store::new();
-    let client = store.connect();
-    let mut turns = Vec::new();
-    let commands = many(&["PING"], 2500);
-    store.gate.clients[client.place].input.fill(&mut &commands[..], &mut [0; 1 << 16]).unwrap();
+    let (mut store, client) = Store::with_client();
+    let (mut turns, mut commands) = (Vec::new(), many(&["PING"], 2500));
     while store.gate.clients[client.place].backlog != Backlog::Empty || turns.is_empty() {
-        store.gate.serve(client.place, store.now);
-        turns.push(store.gate.clients[client.place].output.split().len() / "+PONG\r\n".len());
+        store.turn(client, &std::mem::take(&mut commands));
+        turns.push(store.output(client).len() / "+PONG\r\n".len());
     }
     assert_eq!(turns, [1024, 1024, 452]);
 }
 
 #[test]
 fn a_transaction_changes_at_most_128_keys_and_reads_more() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let mut transaction = |command: &str, count: usize| {
-        let commands = (0..count).flat_map(|number| {
-            let command = command.replace("KEY", &format!("key{number}"));
-            encode(&command.split(' ').collect::<Vec<&str>>())
-        });
-        let request = [encode(&["MULTI"]), commands.collect(), encode(&["EXEC"])].concat();
-        let reply = store.send(client, &request);
-        let (_, reply) = reply.split_at("+OK\r\n".len() + count * "+QUEUED\r\n".len());
-        String::from_utf8_lossy(reply).into_owned()
+        let commands =
+            (0..count).map(|number| command.replace("KEY", &format!("key{number}")) + "; ");
+        let mut reply =
+            store.send(client, &requests(&format!("MULTI; {}EXEC", String::from_iter(commands))));
+        reply.split_off("+OK\r\n".len() + count * "+QUEUED\r\n".len())
     };
     assert!(transaction("SET KEY v", 128).starts_with("*128\r\n+OK\r\n"));
     let refused = transaction("SET KEY w", 129);
@@ -235,7 +210,7 @@ fn a_script_that_only_reads_can_read_1024_keys_that_it_does_not_name() {
         assert!(store.step());
     }
     assert_eq!(store.call(other, &["MSET", "key1", "5", "key1024", "5"]), "+OK\r\n");
-    assert_eq!(store.gate.clients[client.place].output.split(), ":10\r\n");
+    assert_eq!(store.output(client), ":10\r\n");
     for refused in [&["EVAL", script, "0", "1025"][..], &["EVAL", script, "0", "129", "write"]] {
         let reply = store.call(client, refused);
         let expected = "-ERR a script can change at most 128 keys, ";
@@ -252,11 +227,8 @@ fn a_script_that_only_reads_can_read_1024_keys_that_it_does_not_name() {
 
 #[test]
 fn long_replies_end_a_turn_early() {
-    let mut store = Store::new();
-    let client = store.connect();
-    let commands = many(&["COMMAND"], 1000);
-    store.gate.clients[client.place].input.fill(&mut &commands[..], &mut [0; 1 << 16]).unwrap();
-    store.gate.serve(client.place, store.now);
+    let (mut store, client) = Store::with_client();
+    store.turn(client, &many(&["COMMAND"], 1000));
     let client = &store.gate.clients[client.place];
     assert_eq!(client.backlog, Backlog::NextTurn);
     assert!((1 << 20..2 << 20).contains(&client.output.len()), "{}", client.output.len());
@@ -268,15 +240,13 @@ fn slow_scripts_take_turns() {
     let clients = [store.connect(), store.connect()];
     let slow = "while os.clock() < 0.01 do end return 1";
     for client in clients {
-        let commands = many(&["EVAL", slow, "0"], 3);
-        store.gate.clients[client.place].input.fill(&mut &commands[..], &mut [0; 1 << 16]).unwrap();
-        store.gate.serve(client.place, store.now);
+        store.turn(client, &many(&["EVAL", slow, "0"], 3));
     }
     let mut replies = [0, 0];
     while replies != [12, 12] {
         assert!(store.gate.run_program(store.now) && store.gate.run_program(store.now));
         for (client, replies) in clients.iter().zip(&mut replies) {
-            *replies += store.gate.clients[client.place].output.split().len();
+            *replies += store.output(*client).len();
             store.gate.serve(client.place, store.now);
         }
         assert_eq!(replies[0], replies[1]);
@@ -300,35 +270,27 @@ fn what_has_waited_longest_is_asked_first() {
 #[test]
 fn nothing_waits_for_the_cluster_longer_than_the_timeout() {
     let mut store = Store::new();
-    let once = ["RAFT.ONCE", "s", "1", "INCR", "n"];
-    let commands = [&["KEYS", "*"][..], &["GET", "k"], &["INCR", "n"], &once];
-    let clients = commands.map(|command| {
+    let clients = ["KEYS *", "GET k", "INCR n", "RAFT.ONCE s 1 INCR n"].map(|command| {
         let client = store.connect();
-        store.give(client, &encode(command));
+        store.give(client, &requests(command));
         client
     });
     assert_eq!(store.gate.deadline(), Some(store.now.time + Duration::from_secs(3)));
-    store.pass(Duration::from_secs(3));
-    store.gate.expire(store.now);
+    store.wait(Duration::from_secs(3));
     for client in clients {
-        let reply = store.gate.clients[client.place].output.split();
-        assert!(reply.starts_with(b"-LOADING "), "{reply:?}");
+        let reply = store.output(client);
+        assert!(reply.starts_with("-LOADING "), "{reply:?}");
     }
     assert_eq!(store.gate.deadline(), None);
 }
 
 #[test]
 fn commands_that_were_sent_together_wait_only_once_for_a_leader() {
-    let mut store = Store::new();
-    let client = store.connect();
-    let transaction = [&["MULTI"][..], &["INCR", "n"], &["EXEC"]].map(encode).concat();
-    let commands = [encode(&["GET", "n"]), encode(&["INCR", "n"]), transaction].concat();
-    store.give(client, &commands.repeat(5));
-    store.pass(Duration::from_secs(3));
-    store.gate.expire(store.now);
+    let (mut store, client) = Store::with_client();
+    store.give(client, &requests("GET n; INCR n; MULTI; INCR n; EXEC").repeat(5));
+    store.wait(Duration::from_secs(3));
     store.go_on();
     let replies = store.read(client);
-    let replies = String::from_utf8_lossy(&replies);
     let errors = replies.matches("-LOADING").count() + replies.matches("-NOTREADY").count();
     assert_eq!((errors, replies.matches("+QUEUED").count()), (15, 5), "{replies}");
     assert_eq!(store.call(client, &["INCR", "n"]), ":1\r\n");
@@ -336,8 +298,7 @@ fn commands_that_were_sent_together_wait_only_once_for_a_leader() {
 
 #[test]
 fn patterns_that_take_long_to_compare_are_compared_with_few_keys_at_a_time() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let keys: Vec<String> = (0..5).map(|number| format!("{}{number}", "a".repeat(4000))).collect();
     for key in &keys {
         assert_eq!(store.call(client, &["SET", key, ""]), "+OK\r\n");
@@ -371,26 +332,22 @@ fn mistakes_end_the_connection_with_the_words_of_redis() {
         &format!("*{long}"),
         &format!("*1\r\n${long}"),
     ] {
-        let mut store = Store::new();
-        let client = store.connect();
+        let (mut store, client) = Store::with_client();
         // What was sent before is answered first.
         let bytes = [b"PING\r\n", mistake.as_bytes()].concat();
         let reply = store.send(client, &bytes);
         assert!(store.gate.clients[client.place].is_ending);
-        assert_eq!(reply, redis.send(&bytes), "{:?}", &mistake[..mistake.len().min(30)]);
+        assert_eq!(reply.as_bytes(), redis.send(&bytes), "{:?}", &mistake[..mistake.len().min(30)]);
     }
 }
 
 #[test]
 fn a_mistake_is_answered_after_the_commands_before_it() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let reply = store.send(client, b"INCR n\nGET\nHELLO 3\n*x\r\n");
-    let reply = String::from_utf8_lossy(&reply).into_owned();
     assert!(reply.starts_with(":1\r\n-ERR wrong number"), "{reply}");
     assert!(reply.ends_with("-ERR Protocol error: invalid multibulk length\r\n"), "{reply}");
     let reply = store.send(client, b"GET none\nHELLO 2\nGET none\n");
-    let reply = String::from_utf8_lossy(&reply).into_owned();
     assert!(reply.starts_with("_\r\n*14\r\n") && reply.ends_with("$-1\r\n"), "{reply}");
 }
 
@@ -440,8 +397,7 @@ fn all_keys_are_deleted_also_while_others_write_new_ones() {
 
 #[test]
 fn a_script_that_writes_too_much_does_nothing() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let script = "for i = 1, 9 do redis.call('SET', i, ('x'):rep(1e6)) end";
     let refused = "-ERR more is written than an entry of the log can hold; nothing was done\r\n";
     assert_eq!(store.call(client, &["EVAL", script, "0"]), refused);
@@ -459,8 +415,7 @@ fn scripts_wait_while_what_others_have_written_piles_up() {
     let sent: Vec<Work> = std::iter::from_fn(|| store.next_work()).collect();
     assert_eq!(sent.len(), 3);
     for work in sent {
-        let answer = store.answer(&work);
-        store.gate.answered(work, Ok(answer), store.now);
+        store.complete(work);
     }
     while store.step() {}
     assert!(clients.iter().all(|client| store.read(*client) == "$-1\r\n"));

@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::client::Access;
+use raft_node::client::{Access, Doubt, Failure, Reason, Refused, Unknown};
 use raft_node::kv::{Command, Machine, Query, TransactionBuilder};
 use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term, Time};
-use raft_node::wire::ReplyBody;
+use raft_node::wire::{RefusalCode, ReplyBody};
 
 use super::{ClientId, Gate, Now, Settings, UserId, Work};
 
@@ -46,6 +46,12 @@ impl Store {
         Store { gate, machine, once: BTreeMap::new(), now }
     }
 
+    fn with_client() -> (Store, ClientId) {
+        let mut store = Store::new();
+        let client = store.connect();
+        (store, client)
+    }
+
     fn connect(&mut self) -> ClientId {
         self.gate.connect("test".to_owned())
     }
@@ -56,24 +62,38 @@ impl Store {
         self.now.wall += time.as_millis() as i64;
     }
 
+    /// The same, and the gate gives up what has waited for too long.
+    fn wait(&mut self, time: Duration) {
+        self.pass(time);
+        self.gate.expire(self.now);
+    }
+
     /// Sends bytes as a client does, and returns the replies after all is done.
-    fn send(&mut self, client: ClientId, bytes: &[u8]) -> Bytes {
+    fn send(&mut self, client: ClientId, bytes: &[u8]) -> String {
         self.give(client, bytes);
+        self.replies(client)
+    }
+
+    /// Answers all questions, and returns the replies that a client has got.
+    fn replies(&mut self, client: ClientId) -> String {
         while self.step() {}
         self.read(client)
     }
 
     /// The replies that a client has got so far.
-    fn read(&mut self, client: ClientId) -> Bytes {
-        let client = &mut self.gate.clients[client.place];
-        client.caught_up();
-        client.output.split().freeze()
+    fn read(&mut self, client: ClientId) -> String {
+        self.gate.clients[client.place].caught_up();
+        self.output(client)
+    }
+
+    /// The same, but the gate doesn't learn that they were written.
+    fn output(&mut self, client: ClientId) -> String {
+        String::from_utf8_lossy(&self.gate.clients[client.place].output.split()).into_owned()
     }
 
     /// Sends a command, and returns its reply.
     fn call(&mut self, client: ClientId, words: &[&str]) -> String {
-        let reply = self.send(client, &encode(words));
-        String::from_utf8_lossy(&reply).into_owned()
+        self.send(client, &encode(words))
     }
 
     fn give(&mut self, client: ClientId, mut bytes: &[u8]) {
@@ -82,6 +102,18 @@ impl Store {
             self.gate.serve(client.place, self.now);
             self.go_on();
         }
+    }
+
+    /// Gives a client one turn with these bytes, and runs no program.
+    fn turn(&mut self, client: ClientId, mut bytes: &[u8]) {
+        self.gate.clients[client.place].input.fill(&mut bytes, &mut [0; 1 << 16]).unwrap();
+        self.gate.serve(client.place, self.now);
+    }
+
+    /// Answers this question now.
+    fn complete(&mut self, work: Work) {
+        let answer = self.answer(&work);
+        self.gate.answered(work, Ok(answer), self.now);
     }
 
     /// Answers one question of the gate. Returns whether there was one.
@@ -117,9 +149,7 @@ impl Store {
     fn answer(&mut self, work: &Work) -> ReplyBody {
         let mut query = Vec::new();
         match work {
-            Work::Changes(batch) => {
-                return self.transact(&batch.transaction);
-            }
+            Work::Changes(batch) => return self.transact(&batch.transaction),
             Work::Lookups(batch) => batch.next().encode(&mut query),
             Work::Once(once) => {
                 let number = (once.session.clone(), once.number);
@@ -171,4 +201,34 @@ fn encode(words: &[&str]) -> Vec<u8> {
         bytes.extend(format!("${}\r\n{word}\r\n", word.len()).bytes());
     }
     bytes
+}
+
+/// Requests whose words have no spaces, with semicolons between them.
+fn requests(text: &str) -> Vec<u8> {
+    text.split("; ").flat_map(|words| encode(&words.split(' ').collect::<Vec<_>>())).collect()
+}
+
+/// The first words of a command, and many more.
+fn with_many<'a>(first: &[&'a str], many: &'a [String]) -> Vec<&'a str> {
+    first.iter().copied().chain(many.iter().map(String::as_str)).collect()
+}
+
+fn refused(reason: Reason) -> Failure {
+    Failure::Refused(Box::new(Refused { reason, tried: Vec::new() }))
+}
+
+fn denied(text: &str) -> Failure {
+    refused(Reason::Node { code: RefusalCode::Unsupported, text: text.to_owned() })
+}
+
+/// The cluster has no memory for more data.
+fn full() -> Failure {
+    let text = "no memory is left for more data: x; nothing was written".to_owned();
+    refused(Reason::Node { code: RefusalCode::DiskFull, text })
+}
+
+/// The answer of the cluster was lost.
+fn unknown() -> Failure {
+    let doubt = Doubt::TimedOut(Duration::from_secs(3));
+    Failure::Unknown(Box::new(Unknown { doubt, tried: Vec::new() }))
 }

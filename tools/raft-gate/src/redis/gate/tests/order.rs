@@ -8,11 +8,9 @@ mod search;
 use std::collections::HashSet;
 use std::ops::Range;
 
-use raft_node::client::{Doubt, Failure, Unknown};
 use raft_node::kv::{Action, Lifetime, Operation};
 
 use self::search::{Client, Model, Search};
-use super::programs::{full, output};
 use super::redis::Dice;
 use super::*;
 use crate::redis::command::{Database, ReadSet, Record, View, WriteSet, execute, find, parse};
@@ -68,7 +66,7 @@ fn check(setting: Setting, seeds: Range<u64>) {
     let mut scripts = Scripts::default();
     for seed in seeds {
         let mut dice = Dice(seed);
-        let requests = (0..CLIENTS).map(|client| requests(&mut dice, client));
+        let requests = (0..CLIENTS).map(|client| random_requests(&mut dice, client));
         let talks = requests.map(|requests| Talk { requests, replies: String::new() }).collect();
         let mut case = Case { seed, talks };
         let mut network = Network::new(setting, dice, &case.talks);
@@ -183,7 +181,7 @@ fn script(dice: &mut Dice, own_value: &str) -> Words {
 }
 
 /// What one client sends: three random commands, scripts or transactions.
-fn requests(dice: &mut Dice, client: usize) -> Vec<Words> {
+fn random_requests(dice: &mut Dice, client: usize) -> Vec<Words> {
     let mut all = Vec::new();
     for at in 0..3 {
         let own_value = format!("{client}{at}");
@@ -385,8 +383,7 @@ impl Network {
     /// Now and then, lets so much time pass that some requests may time out.
     fn pass_time(&mut self) {
         if self.dice.below(12) == 0 {
-            self.store.pass(Duration::from_millis(self.dice.below(400) as u64));
-            self.store.gate.expire(self.store.now);
+            self.store.wait(Duration::from_millis(self.dice.below(400) as u64));
         }
     }
 
@@ -413,7 +410,7 @@ impl Network {
         self.turn_to(gate);
         let client = &self.store.gate.clients[id.place];
         assert!(client.is_done() && client.singles == 0, "{client:?}");
-        output(&mut self.store, id)
+        self.store.output(id)
     }
 
     /// Lets one more client read all keys.
@@ -436,10 +433,4 @@ impl Network {
 /// Takes some item, if there is one.
 fn take_any<T>(dice: &mut Dice, items: &mut Vec<T>) -> Option<T> {
     if items.is_empty() { None } else { Some(items.swap_remove(dice.below(items.len()))) }
-}
-
-/// The answer of the cluster was lost.
-pub(super) fn unknown() -> Failure {
-    let doubt = Doubt::TimedOut(Duration::from_secs(3));
-    Failure::Unknown(Box::new(Unknown { doubt, tried: Vec::new() }))
 }

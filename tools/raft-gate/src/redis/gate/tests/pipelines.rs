@@ -1,10 +1,7 @@
 //! Pipelines of clients that retry as redis-py and go-redis do, while the cluster fails.
 
-use raft_node::client::{Failure, Reason, Refused};
-use raft_node::wire::{NOT_A_USER, PERMISSION_DENIED, RefusalCode};
+use raft_node::wire::{NOT_A_USER, PERMISSION_DENIED};
 
-use super::order::unknown;
-use super::programs::full;
 use super::*;
 
 /// What pipelines are made of. `N` is a counter that only this place of the pipeline increments.
@@ -37,14 +34,6 @@ enum Fault {
 const FAULTS: [Fault; 6] =
     [Fault::Expired, Fault::NoLeader, Fault::NoUser, Fault::Denied, Fault::Full, Fault::Lost];
 
-fn requests(text: &str) -> Vec<u8> {
-    text.split("; ").flat_map(|words| encode(&words.split(' ').collect::<Vec<_>>())).collect()
-}
-
-fn refused(reason: Reason) -> Failure {
-    Failure::Refused(Box::new(Refused { reason, tried: Vec::new() }))
-}
-
 fn is_retried(replies: &str) -> bool {
     replies.lines().any(|line| line.starts_with("-LOADING ") || line.starts_with("-NOAUTH "))
 }
@@ -56,19 +45,15 @@ impl Store {
         let timeout = self.gate.timeout();
         if let Fault::Expired = fault {
             let waits = self.gate.deadline().is_some();
-            self.pass(timeout);
-            self.gate.expire(self.now);
+            self.wait(timeout);
             self.go_on();
             return waits;
         }
         let Some(work) = self.next_work() else { return false };
-        let by_node = |text: &str| {
-            refused(Reason::Node { code: RefusalCode::Unsupported, text: text.to_owned() })
-        };
         let failure = match fault {
             Fault::Expired | Fault::NoLeader => refused(Reason::TimedOut(timeout)),
-            Fault::NoUser => by_node(NOT_A_USER),
-            Fault::Denied => by_node(PERMISSION_DENIED),
+            Fault::NoUser => denied(NOT_A_USER),
+            Fault::Denied => denied(PERMISSION_DENIED),
             Fault::Full => full(),
             Fault::Lost => {
                 self.answer(&work);
@@ -78,12 +63,6 @@ impl Store {
         self.gate.answered(work, Err(failure), self.now);
         self.go_on();
         true
-    }
-
-    /// Answers all questions, and returns the replies that a client has got.
-    fn replies(&mut self, client: ClientId) -> String {
-        while self.step() {}
-        String::from_utf8_lossy(&self.read(client)).into_owned()
     }
 
     /// The first word of each line of the replies.
@@ -146,8 +125,7 @@ fn what_has_done_nothing_may_be_retried() {
         ("WATCH x; MULTI; INCR n; EXEC", "-LOADING +OK +QUEUED -LOADING"),
         ("INCR n; INCR n", "-NOTREADY -NOTREADY"),
     ] {
-        let mut store = Store::new();
-        let client = store.connect();
+        let (mut store, client) = Store::with_client();
         // Single changes before it don't count.
         assert_eq!(store.call(client, &["SET", "x", "1"]), "+OK\r\n");
         store.give(client, &requests(pipeline));
@@ -163,8 +141,7 @@ fn the_rest_of_a_pipeline_is_refused_if_the_error_overtakes_it() {
     let whole = ["GET x", "GET x; MULTI; INCR n; EXEC"].map(|sent| requests(sent).len());
     // Between two commands, the rest can't be told from a new pipeline.
     for cut in (whole[0]..pipeline.len()).filter(|cut| !whole.contains(cut)) {
-        let mut store = Store::new();
-        let client = store.connect();
+        let (mut store, client) = Store::with_client();
         store.give(client, &pipeline[..cut]);
         assert!(store.fail(Fault::Expired));
         assert!(is_retried(&store.replies(client)));
@@ -175,8 +152,7 @@ fn the_rest_of_a_pipeline_is_refused_if_the_error_overtakes_it() {
 
 #[test]
 fn a_client_that_is_still_sending_is_not_told_to_retry() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     store.give(client, &requests("GET x"));
     store.pass(store.gate.timeout());
     store.give(client, &requests("GET y; SCAN 0"));
@@ -187,8 +163,7 @@ fn a_client_that_is_still_sending_is_not_told_to_retry() {
 #[test]
 fn a_change_is_not_forgotten_when_it_is_answered_before_the_rest_arrives() {
     for first in ["GET x; INCR n", "INCR n; GET x"] {
-        let mut store = Store::new();
-        let client = store.connect();
+        let (mut store, client) = Store::with_client();
         store.send(client, &requests(first));
         store.give(client, &requests("GET y"));
         assert!(store.fail(Fault::Expired));
@@ -198,8 +173,7 @@ fn a_change_is_not_forgotten_when_it_is_answered_before_the_rest_arrives() {
 
 #[test]
 fn a_command_that_arrives_before_the_reply_to_a_change_is_written_did_not_come_alone() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     store.give(client, &requests("INCR n"));
     assert!(store.step());
     store.give(client, &requests("GET x"));
@@ -209,8 +183,7 @@ fn a_command_that_arrives_before_the_reply_to_a_change_is_written_did_not_come_a
 
 #[test]
 fn nothing_waits_for_the_cluster_again_after_a_lost_answer() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     store.give(client, &requests("INCR n; GET x; INCR n"));
     assert!(store.fail(Fault::Lost));
     assert!(store.next_work().is_none());

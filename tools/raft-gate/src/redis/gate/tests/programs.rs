@@ -1,25 +1,19 @@
 //! Scripts and transactions of several clients that share keys or entries, while the cluster refuses, is slow
 //! or changes keys.
 
-use raft_node::client::{Failure, Reason, Refused};
 use raft_node::kv::{Action, Operation};
-use raft_node::wire::RefusalCode;
 
 use super::*;
 
 const INCR: &str = "return redis.call('INCR', KEYS[1])";
 
-/// The cluster has no memory for more data.
-pub(super) fn full() -> Failure {
-    let text = "no memory is left for more data: x; nothing was written".to_owned();
-    let reason = Reason::Node { code: RefusalCode::DiskFull, text };
-    Failure::Refused(Box::new(Refused { reason, tried: Vec::new() }))
-}
-
-/// What was sent to a client, as text.
-pub(super) fn output(store: &mut Store, client: ClientId) -> String {
-    let output = store.gate.clients[client.place].output.split();
-    String::from_utf8_lossy(&output).into_owned()
+impl Store {
+    /// Connects a client that increments this key by a script.
+    fn increment(&mut self, key: &str) -> ClientId {
+        let client = self.connect();
+        self.give(client, &encode(&["EVAL", INCR, "1", key]));
+        client
+    }
 }
 
 #[test]
@@ -32,16 +26,13 @@ fn replies_keep_their_order_while_refused_changes_are_sent_again_in_parts() {
     store.gate.answered(work, Err(full()), store.now);
     store.give(other, &encode(&["PING"]));
     while store.step() {}
-    assert_eq!(output(&mut store, other), ":1\r\n+PONG\r\n");
+    assert_eq!(store.output(other), ":1\r\n+PONG\r\n");
 }
 
 #[test]
 fn scripts_go_on_after_the_clients_of_refused_changes_have_gone() {
     let mut store = Store::new();
-    let clients = [store.connect(), store.connect()];
-    for (client, key) in clients.iter().zip(["a", "b"]) {
-        store.give(*client, &encode(&["EVAL", INCR, "1", key]));
-    }
+    let clients = [store.increment("a"), store.increment("b")];
     assert!(store.step(), "the keys are read");
     let work = store.next_work().unwrap();
     store.gate.answered(work, Err(full()), store.now);
@@ -54,8 +45,7 @@ fn scripts_go_on_after_the_clients_of_refused_changes_have_gone() {
 
 #[test]
 fn a_script_gets_the_same_reply_whatever_follows_it() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     for key in ["l1", "l2", "l3"] {
         assert_eq!(store.call(client, &["SET", key, &"v".repeat(600 << 10)]), "+OK\r\n");
     }
@@ -69,58 +59,39 @@ fn a_script_gets_the_same_reply_whatever_follows_it() {
 
 #[test]
 fn a_connection_is_not_done_while_it_holds_requests() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let keys: Vec<String> = (0..1025).map(|number| number.to_string()).collect();
-    let words: Vec<&str> =
-        ["EVAL", "return 1", "1025"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    let commands = [encode(&words), encode(&["PING"])].concat();
-    store.gate.clients[client.place].input.fill(&mut &commands[..], &mut [0; 1 << 16]).unwrap();
-    store.gate.serve(client.place, store.now);
+    let words = with_many(&["EVAL", "return 1", "1025"], &keys);
+    store.turn(client, &[encode(&words), encode(&["PING"])].concat());
     let it = &store.gate.clients[client.place];
     assert!(it.held.is_empty() || !it.is_done(), "{:?}", it.held);
 }
 
 #[test]
 fn a_late_script_takes_no_time_from_others() {
-    let mut store = Store::new();
-    let (late, fresh, single) = (store.connect(), store.connect(), store.connect());
-    store.give(late, &encode(&["EVAL", INCR, "1", "n"]));
+    let (mut store, single) = Store::with_client();
+    store.increment("n");
     let first = store.next_work().unwrap();
     let answer = store.answer(&first);
     store.pass(Duration::from_millis(2900));
-    store.give(fresh, &encode(&["EVAL", INCR, "1", "n"]));
+    store.increment("n");
     assert!(store.step());
     store.give(single, &encode(&["INCR", "other"]));
     store.gate.answered(first, Ok(answer), store.now);
     store.go_on();
-    store.pass(Duration::from_millis(100));
-    store.gate.expire(store.now);
-    assert_eq!(output(&mut store, single), "", "it has waited for 100 ms");
-}
-
-#[test]
-fn late_scripts_share_an_entry() {
-    let mut store = Store::new();
-    let clients: Vec<ClientId> = (0..50).map(|_| store.connect()).collect();
-    for client in &clients {
-        store.give(*client, &encode(&["EVAL", INCR, "1", "n"]));
-    }
-    store.pass(Duration::from_millis(1600));
-    while store.step() {}
-    assert_eq!(store.gate.counters.changes, 1);
+    store.wait(Duration::from_millis(100));
+    assert_eq!(store.output(single), "", "it has waited for 100 ms");
 }
 
 /// So many clients increment `n` by a script. The others wait for the commit of the first one, which is under
 /// way.
 fn with_waiting_scripts(count: usize) -> (Store, Work) {
     let mut store = Store::new();
-    let clients: Vec<ClientId> = (0..count).map(|_| store.connect()).collect();
-    store.give(clients[0], &encode(&["EVAL", INCR, "1", "n"]));
+    store.increment("n");
     assert!(store.step());
     let hot = store.next_work().unwrap();
-    for client in &clients[1..] {
-        store.give(*client, &encode(&["EVAL", INCR, "1", "n"]));
+    for _ in 1..count {
+        store.increment("n");
     }
     assert!(store.step());
     (store, hot)
@@ -135,8 +106,7 @@ fn answers_to_other_changes_wake_no_script() {
         assert_eq!(store.call(single, &["SET", "k", "v"]), "+OK\r\n");
     }
     let reads = store.gate.counters.reads - before;
-    let answer = store.answer(&hot);
-    store.gate.answered(hot, Ok(answer), store.now);
+    store.complete(hot);
     while store.step() {}
     assert_eq!(reads, 0);
 }
@@ -144,23 +114,19 @@ fn answers_to_other_changes_wake_no_script() {
 #[test]
 fn a_script_waits_no_longer_than_the_timeout() {
     let mut store = Store::new();
-    let (one, other) = (store.connect(), store.connect());
-    store.give(other, &encode(&["EVAL", INCR, "1", "n"]));
+    let other = store.increment("n");
     let early = store.next_work().unwrap();
     store.pass(Duration::from_millis(2800));
-    store.give(one, &encode(&["EVAL", INCR, "1", "n"]));
+    let one = store.increment("n");
     assert!(store.step());
     let sent = store.next_work().unwrap();
-    let answer = store.answer(&early);
-    store.gate.answered(early, Ok(answer), store.now);
+    store.complete(early);
     store.go_on();
-    store.pass(Duration::from_millis(2500));
-    store.gate.expire(store.now);
+    store.wait(Duration::from_millis(2500));
     store.go_on();
-    assert!(output(&mut store, other).starts_with("-LOADING "));
-    let answer = store.answer(&sent);
-    store.gate.answered(sent, Ok(answer), store.now);
-    assert_eq!(output(&mut store, one), ":1\r\n");
+    assert!(store.output(other).starts_with("-LOADING "));
+    store.complete(sent);
+    assert_eq!(store.output(one), ":1\r\n");
 }
 
 #[test]
@@ -169,8 +135,7 @@ fn a_script_that_writes_many_keys_works_whatever_others_do() {
     let (one, other) = (store.connect(), store.connect());
     let keys: Vec<String> = (0..100).map(|number| format!("r{number}")).collect();
     let script = "for i = 1, 50 do redis.call('SET', 'w' .. i, 1) end return 'done'";
-    let words: Vec<&str> =
-        ["EVAL", script, "100"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    let words = with_many(&["EVAL", script, "100"], &keys);
     assert_eq!(store.call(one, &words), "$4\r\ndone\r\n");
     store.give(one, &encode(&words));
     let lookup = store.next_work().unwrap();
@@ -179,7 +144,7 @@ fn a_script_that_writes_many_keys_works_whatever_others_do() {
     assert!(store.step());
     store.gate.answered(lookup, Ok(answer), store.now);
     while store.step() {}
-    assert_eq!(output(&mut store, one), "$4\r\ndone\r\n");
+    assert_eq!(store.output(one), "$4\r\ndone\r\n");
 }
 
 #[test]
@@ -198,14 +163,13 @@ fn a_script_whose_keys_keep_changing_holds_up_no_others() {
         // Another gate changes this key all the time.
         store.transact(&change);
     }
-    let replies = clients.map(|client| output(&mut store, client));
+    let replies = clients.map(|client| store.output(client));
     assert_eq!(replies.iter().filter(|reply| reply.is_empty()).count(), 1, "{replies:?}");
 }
 
 #[test]
 fn scripts_that_do_not_name_their_keys_share_lookups_and_entries() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let script = "for i = 1, 3 do redis.call('INCR', ARGV[1] .. i) end return 'done'";
     let requests = (0..100).map(|number| encode(&["EVAL", script, "0", &format!("{number}/")]));
     let replies = store.send(client, &requests.collect::<Vec<_>>().concat());
@@ -218,8 +182,7 @@ fn scripts_that_do_not_name_their_keys_share_lookups_and_entries() {
 #[test]
 fn a_late_script_is_answered_in_time_although_younger_changes_are_before_it() {
     let mut store = Store::new();
-    let (late, single) = (store.connect(), store.connect());
-    store.give(late, &encode(&["EVAL", INCR, "1", "n"]));
+    let (late, single) = (store.increment("n"), store.connect());
     let first = store.next_work().unwrap();
     let answer = store.answer(&first);
     store.pass(Duration::from_millis(2000));
@@ -230,19 +193,16 @@ fn a_late_script_is_answered_in_time_although_younger_changes_are_before_it() {
     store.pass(Duration::from_millis(1100));
     assert!(store.gate.deadline().unwrap() <= store.now.time);
     store.gate.expire(store.now);
-    assert!(output(&mut store, late).starts_with("-LOADING"), "it has waited for 3.1 s");
+    assert!(store.output(late).starts_with("-LOADING"), "it has waited for 3.1 s");
 }
 
 #[test]
 fn scripts_of_many_clients_with_own_keys_work() {
     let mut store = Store::new();
-    let clients: Vec<ClientId> = (0..300).map(|_| store.connect()).collect();
-    for (at, client) in clients.iter().enumerate() {
-        store.give(*client, &encode(&["EVAL", INCR, "1", &format!("n{at}")]));
-    }
+    let clients: Vec<ClientId> = (0..300).map(|at| store.increment(&format!("n{at}"))).collect();
     while store.step() {}
     for client in clients {
-        assert_eq!(output(&mut store, client), ":1\r\n");
+        assert_eq!(store.output(client), ":1\r\n");
     }
 }
 
@@ -257,14 +217,12 @@ fn scripts_with_other_keys_wake_no_script() {
             if let Work::Lookups(batch) = &work {
                 keys += batch.keys.len();
             }
-            let answer = store.answer(&work);
-            store.gate.answered(work, Ok(answer), store.now);
+            store.complete(work);
             store.go_on();
         }
     }
     assert_eq!(keys, 10);
-    let answer = store.answer(&hot);
-    store.gate.answered(hot, Ok(answer), store.now);
+    store.complete(hot);
     while store.step() {}
     let reader = store.connect();
     assert_eq!(store.call(reader, &["GET", "n"]), "$3\r\n200\r\n");
@@ -272,8 +230,7 @@ fn scripts_with_other_keys_wake_no_script() {
 
 #[test]
 fn the_number_of_commands_never_falls() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     store.give(client, &encode(&["EVAL", "return redis.call('SET', 'k', 1)", "0"]).repeat(20));
     let before = store.gate.counters.commands;
     let work = store.next_work().unwrap();
@@ -283,30 +240,23 @@ fn the_number_of_commands_never_falls() {
 }
 
 #[test]
-fn many_clients_that_use_one_key_share_an_entry() {
-    let mut store = Store::new();
-    let clients: Vec<ClientId> = (0..50).map(|_| store.connect()).collect();
-    let script = "return redis.call('INCR', KEYS[1])";
-    for client in &clients {
-        store.give(*client, &encode(&["EVAL", script, "1", "n"]));
+fn many_clients_that_use_one_key_share_an_entry_also_if_they_are_late() {
+    for delay in [Duration::ZERO, Duration::from_millis(1600)] {
+        let mut store = Store::new();
+        let clients = [(); 50].map(|()| store.increment("n"));
+        store.pass(delay);
+        for (number, client) in (1..).zip(clients) {
+            assert_eq!(store.replies(client), format!(":{number}\r\n"), "{delay:?}");
+        }
+        assert_eq!((store.gate.counters.changes, store.gate.counters.reads), (1, 1), "{delay:?}");
     }
-    while store.step() {}
-    let replies = clients.iter().map(|client| {
-        let reply = store.gate.clients[client.place].output.split();
-        String::from_utf8_lossy(&reply).into_owned()
-    });
-    let expected: Vec<String> = (1..=50).map(|number| format!(":{number}\r\n")).collect();
-    assert_eq!(replies.collect::<Vec<String>>(), expected);
-    assert_eq!((store.gate.counters.changes, store.gate.counters.reads), (1, 1));
 }
 
 #[test]
 fn scripts_and_other_commands_that_come_together_share_an_entry() {
-    let mut store = Store::new();
-    let client = store.connect();
-    let script = encode(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "n"]);
-    let transaction = [&["MULTI"][..], &["GET", "n"], &["EXEC"]].map(encode).concat();
-    let commands = [script, transaction, encode(&["APPEND", "k", "x"]), encode(&["PING"])];
+    let (mut store, client) = Store::with_client();
+    let script = encode(&["EVAL", INCR, "1", "n"]);
+    let commands = [script, requests("MULTI; GET n; EXEC; APPEND k x; PING")];
     let replies = store.send(client, &commands.concat().repeat(20));
     let reply = |n: usize| {
         let read = format!("+OK\r\n+QUEUED\r\n*1\r\n${}\r\n{n}\r\n", n.to_string().len());
@@ -320,14 +270,11 @@ fn scripts_and_other_commands_that_come_together_share_an_entry() {
 fn a_transaction_keeps_its_watch_whatever_follows_it() {
     let mut store = Store::new();
     let (watcher, writer) = (store.connect(), store.connect());
-    let given_up = [&["MULTI"][..], &["DISCARD"]].map(encode).concat();
-    let broken = [&["MULTI"][..], &["FOO"], &["EXEC"]].map(encode).concat();
-    for next in [given_up, broken] {
+    for next in ["MULTI; DISCARD", "MULTI; FOO; EXEC"] {
         assert_eq!(store.call(watcher, &["WATCH", "watched"]), "+OK\r\n");
         assert!(store.call(writer, &["INCR", "watched"]).starts_with(':'));
-        let transaction = [&["MULTI"][..], &["GETSET", "n", "1"], &["EXEC"]].map(encode).concat();
-        let replies = store.send(watcher, &[transaction, next].concat());
-        assert!(replies.starts_with(b"+OK\r\n+QUEUED\r\n*-1\r\n+OK\r\n"), "{replies:?}");
+        let replies = store.send(watcher, &requests(&format!("MULTI; GETSET n 1; EXEC; {next}")));
+        assert!(replies.starts_with("+OK\r\n+QUEUED\r\n*-1\r\n+OK\r\n"), "{replies:?}");
     }
     assert_eq!(store.call(writer, &["GET", "n"]), "$-1\r\n");
 }
@@ -337,22 +284,18 @@ fn a_watched_key_that_only_another_script_has_seen_change_stops_the_transaction(
     let mut store = Store::new();
     let (watcher, writer, reader) = (store.connect(), store.connect(), store.connect());
     assert_eq!(store.call(watcher, &["WATCH", "watched"]), "+OK\r\n");
-    store.give(
-        watcher,
-        &[encode(&["MULTI"]), encode(&["GETSET", "n", "1"]), encode(&["EXEC"])].concat(),
-    );
+    store.give(watcher, &requests("MULTI; GETSET n 1; EXEC"));
     let lookup = store.next_work().unwrap();
     let before = store.answer(&lookup);
     assert_eq!(store.call(writer, &["SET", "watched", "new"]), "+OK\r\n");
     let script = "redis.call('GET', KEYS[1]) return redis.call('GETSET', KEYS[2], 2)";
     store.give(reader, &encode(&["EVAL", script, "2", "watched", "n"]));
     let work = store.next_work().unwrap();
-    let answer = store.answer(&work);
-    store.gate.answered(work, Ok(answer), store.now);
+    store.complete(work);
     store.go_on();
     store.gate.answered(lookup, Ok(before), store.now);
     while store.step() {}
-    let reply = store.gate.clients[watcher.place].output.split();
+    let reply = store.output(watcher);
     assert_eq!(reply, "+OK\r\n+QUEUED\r\n*-1\r\n");
     assert_eq!(store.call(writer, &["GET", "n"]), "$1\r\n2\r\n");
 }
@@ -366,7 +309,7 @@ fn a_script_gets_the_fencing_token_of_a_lock_that_was_just_taken() {
     store.give(clients[0], &encode(&["EVAL", take, "1", "lock"]));
     store.give(clients[1], &encode(&["EVAL", ask, "1", "lock"]));
     while store.step() {}
-    let [taken, token] = clients.map(|client| store.gate.clients[client.place].output.split());
+    let [taken, token] = clients.map(|client| store.output(client));
     assert_eq!(taken, "+OK\r\n");
     assert_eq!(store.call(clients[0], &["RAFT.TOKEN", "lock"]), token);
 }
@@ -374,19 +317,14 @@ fn a_script_gets_the_fencing_token_of_a_lock_that_was_just_taken() {
 #[test]
 fn scripts_that_were_about_to_run_do_not_run_in_vain() {
     let mut store = Store::new();
-    let clients = [(); 3].map(|()| store.connect());
-    for client in clients {
-        store.give(client, &encode(&["EVAL", INCR, "1", "n"]));
-    }
+    let clients = [(); 3].map(|()| store.increment("n"));
     let lookup = store.next_work().unwrap();
-    let answer = store.answer(&lookup);
-    store.gate.answered(lookup, Ok(answer), store.now);
+    store.complete(lookup);
     // The time for scripts is over after the first one, and its commit is answered before it begins again.
     assert!(store.gate.run_program(store.now));
     let commit = store.next_work().unwrap();
-    let answer = store.answer(&commit);
-    store.gate.answered(commit, Ok(answer), store.now);
+    store.complete(commit);
     while store.step() {}
-    assert_eq!(clients.map(|client| output(&mut store, client)), [":1\r\n", ":2\r\n", ":3\r\n"]);
+    assert_eq!(clients.map(|client| store.output(client)), [":1\r\n", ":2\r\n", ":3\r\n"]);
     assert_eq!(store.gate.counters.changes, 2);
 }

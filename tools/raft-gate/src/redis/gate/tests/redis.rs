@@ -54,6 +54,21 @@ impl Redis {
         }
         String::from_utf8_lossy(&reply).into_owned()
     }
+
+    /// A new gate, whose client uses this version of the protocol, as the connection to Redis does from now on.
+    pub(super) fn twin(&mut self, version: &str) -> (Store, ClientId) {
+        let (mut store, client) = Store::with_client();
+        // What the server says of itself differs.
+        for hello in [self.call(&["HELLO", version]), store.call(client, &["HELLO", version])] {
+            assert_eq!(hello.starts_with('%'), version == "3", "{hello}");
+        }
+        (store, client)
+    }
+
+    /// Sends a command to both, and compares the replies.
+    pub(super) fn compare(&mut self, store: &mut Store, id: ClientId, words: &[&str], case: &str) {
+        assert_eq!(store.call(id, words), self.call(words), "{words:?}, {case}");
+    }
 }
 
 /// How long the first reply is; `None` if it isn't complete.
@@ -161,15 +176,9 @@ fn replies_are_those_of_redis() {
     let mut dice = Dice(7);
     let seconds: Vec<String> = (0..40).map(|at| (1100 + at * 37 % 40 * 20).to_string()).collect();
     for round in 0..200 {
-        let mut store = Store::new();
-        let client = store.connect();
         redis.call(&["RESET"]);
         assert_eq!(redis.call(&["FLUSHALL"]), "+OK\r\n");
-        if round % 2 == 1 {
-            // What the server says of itself differs.
-            assert!(redis.call(&["HELLO", "3"]).starts_with('%'));
-            assert!(store.call(client, &["HELLO", "3"]).starts_with('%'));
-        }
+        let (mut store, client) = redis.twin(["2", "3"][round % 2]);
         let mut past = Vec::new();
         let mut transaction = 0;
         for seconds in &seconds {
@@ -192,9 +201,8 @@ fn replies_are_those_of_redis() {
                     }
                 }
             };
-            let (expected, found) = (redis.call(&words), store.call(client, &words));
+            redis.compare(&mut store, client, &words, &format!("round {round}, after {past:?}"));
             past.push(words);
-            assert_eq!(found, expected, "round {round}, after {past:?}");
         }
     }
 }
@@ -303,15 +311,9 @@ const CONNECTION: &[&str] = &[
 fn replies_about_the_connection_are_those_of_redis() {
     let mut redis = Redis::start();
     for version in ["2", "3"] {
-        let mut store = Store::new();
-        let client = store.connect();
-        // What the server says of itself differs.
-        redis.call(&["HELLO", version]);
-        store.call(client, &["HELLO", version]);
+        let (mut store, client) = redis.twin(version);
         for command in CONNECTION {
-            let words: Vec<&str> = command.split(' ').collect();
-            let (expected, found) = (redis.call(&words), store.call(client, &words));
-            assert_eq!(found, expected, "{command}, version {version}");
+            redis.compare(&mut store, client, &command.split(' ').collect::<Vec<_>>(), version);
         }
     }
 }

@@ -267,25 +267,14 @@ const SCRIPTS: &[&str] = &[
 fn scripts_have_the_replies_of_redis() {
     let mut redis = Redis::start();
     for version in ["2", "3"] {
-        let mut store = Store::new();
-        let client = store.connect();
-        // What the server says of itself differs.
-        redis.call(&["HELLO", version]);
-        store.call(client, &["HELLO", version]);
+        let (mut store, client) = redis.twin(version);
         for script in SCRIPTS {
-            for words in [&["FLUSHALL"][..], &["SET", "text", "some text"]] {
-                assert_eq!(store.call(client, words), redis.call(words));
-            }
-            let words = ["EVAL", script, "1", "text", "one", "two"];
-            assert_eq!(store.call(client, &words), redis.call(&words), "{script}");
+            let mut compare = |words: &[&str]| redis.compare(&mut store, client, words, script);
+            compare(&["FLUSHALL"]);
+            compare(&["SET", "text", "some text"]);
+            compare(&["EVAL", script, "1", "text", "one", "two"]);
             // What it has written is the same too.
-            for key in ["text", "k", "n", "f"] {
-                assert_eq!(
-                    store.call(client, &["GET", key]),
-                    redis.call(&["GET", key]),
-                    "{script}"
-                );
-            }
+            compare(&["MGET", "text", "k", "n", "f"]);
         }
     }
 }
@@ -320,8 +309,7 @@ const ACQUIRE_ALL: &str = "
 
 #[test]
 fn locks_are_acquired_extended_and_released_by_scripts() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let check = |store: &mut Store, words: &[&str], expected: &str| {
         assert_eq!(store.call(client, words), expected, "{words:?}");
     };
@@ -340,8 +328,7 @@ fn locks_are_acquired_extended_and_released_by_scripts() {
 
 #[test]
 fn a_script_is_found_by_its_digest_once_it_was_sent() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let digest = "a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9";
     let absent = "-NOSCRIPT No matching script. Please use EVAL.\r\n";
     assert_eq!(store.call(client, &["EVALSHA", digest, "0"]), absent);
@@ -369,8 +356,7 @@ fn a_script_runs_again_if_its_key_has_changed_meanwhile() {
 
 #[test]
 fn keys_of_a_script_belong_to_the_database_of_its_client() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     assert_eq!(store.call(client, &["SELECT", "3"]), "+OK\r\n");
     let script = "redis.call('set', KEYS[1], KEYS[1]) return redis.call('get', 'k')";
     assert_eq!(store.call(client, &["EVAL", script, "1", "k"]), "$1\r\nk\r\n");
@@ -390,8 +376,7 @@ fn call_until_in_time(store: &mut Store, client: ClientId, words: &[&str]) -> St
 
 #[test]
 fn gsub_replaces_100_000_matches() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let script = "local text, count = ARGV[1]:gsub('a', 'bc') return {count, text == ARGV[2]}";
     let words = ["EVAL", script, "0", &"a".repeat(100_000), &"bc".repeat(100_000)];
     assert_eq!(call_until_in_time(&mut store, client, &words), "*2\r\n:100000\r\n:1\r\n");
@@ -399,8 +384,7 @@ fn gsub_replaces_100_000_matches() {
 
 #[test]
 fn settings_of_cjson_last_for_one_script() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let script = "cjson.decode_array_with_array_mt(true) cjson.encode_number_precision(1)
         return cjson.encode(cjson.decode('[[], {}, 0.75]'))";
     assert_eq!(store.call(client, &["EVAL", script, "0"]), "$11\r\n[[],{},0.8]\r\n");
@@ -410,8 +394,7 @@ fn settings_of_cjson_last_for_one_script() {
 
 #[test]
 fn a_script_hears_which_command_is_missing() {
-    let mut store = Store::new();
-    let client = store.connect();
+    let (mut store, client) = Store::with_client();
     let reply = store.call(client, &["EVAL", "return redis.call('LPUSH', KEYS[1], 1)", "1", "k"]);
     assert!(reply.starts_with("-ERR Unknown Redis command called from script: 'LPUSH'"), "{reply}");
 }

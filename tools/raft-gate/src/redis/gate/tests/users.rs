@@ -1,11 +1,10 @@
 //! Clients that log in as users of the cluster.
 
-use raft_node::client::{Failure, Reason, Refused};
 use raft_node::kv::{
     Action, FeatureLevel, Operation, PERMISSIONS_LEVEL, PermissionChange, Right, Role, TokenHash,
     Transaction,
 };
-use raft_node::wire::{NOT_A_USER, PERMISSION_DENIED, RefusalCode};
+use raft_node::wire::{NOT_A_USER, PERMISSION_DENIED};
 
 use super::redis::Redis;
 use super::*;
@@ -77,11 +76,6 @@ impl Store {
 
 fn token(name: &str) -> TokenHash {
     TokenHash::of(format!("{name}-token").as_bytes())
-}
-
-fn denied(text: &str) -> Failure {
-    let reason = Reason::Node { code: RefusalCode::Unsupported, text: text.to_owned() };
-    Failure::Refused(Box::new(Refused { reason, tried: Vec::new() }))
 }
 
 /// The keys that a transaction uses, and what for.
@@ -176,9 +170,7 @@ fn replies_about_users_are_those_of_redis() {
     store.gate.settings.requires_login = true;
     let client = store.connect();
     for command in COMMANDS {
-        let words: Vec<&str> = command.split(' ').collect();
-        let (expected, found) = (redis.call(&words), store.call(client, &words));
-        assert_eq!(found, expected, "{command}");
+        redis.compare(&mut store, client, &command.split(' ').collect::<Vec<_>>(), "users");
     }
     for hello in [&["HELLO", "3", "AUTH", "default", "ann-token"][..], &["HELLO", "2"]] {
         let found = store.call(client, hello);
@@ -241,21 +233,14 @@ fn the_commands_of_different_users_never_mix() {
     for way in WAYS {
         for owner in ["bot", "cat"] {
             let command = way.replace('@', owner);
-            let request = encode(&command.split(' ').collect::<Vec<&str>>());
             // All wait at the same time.
             for client in [bot, cat, nobody] {
-                store.give(client, &request);
+                store.give(client, &requests(&command));
             }
-            while store.step() {}
-            let mut reply = |client| String::from_utf8_lossy(&store.read(client)).into_owned();
             let (own, other) = if owner == "bot" { (bot, cat) } else { (cat, bot) };
-            let own = reply(own);
+            let own = store.replies(own);
             assert!(!own.starts_with('-'), "{command}: {own}");
-            assert_eq!(
-                (reply(other).as_str(), reply(nobody).as_str()),
-                (NOPERM, NOAUTH),
-                "{command}"
-            );
+            assert_eq!([store.read(other), store.read(nobody)], [NOPERM, NOAUTH], "{command}");
         }
     }
 }
@@ -281,8 +266,7 @@ fn a_forbidden_command_leaves_those_alone_that_go_with_it() {
         ["INCR bot/n", "INCR cat/n", "INCR bot/n", "GET bot/n", "GET cat/n", "INCR bot/n"];
     for (at, client) in clients.iter().enumerate() {
         for command in commands {
-            let words: Vec<&str> = command.split(' ').collect();
-            store.give(*client, &encode(&words));
+            store.give(*client, &requests(command));
             // Some wait for the replies to what they have sent first.
             if at % 7 == 0 && command.starts_with("GET") {
                 store.step();
@@ -291,8 +275,7 @@ fn a_forbidden_command_leaves_those_alone_that_go_with_it() {
     }
     while store.step() {}
     for client in &clients {
-        let replies = store.gate.clients[client.place].output.split();
-        let replies = String::from_utf8_lossy(&replies).into_owned();
+        let replies = store.output(*client);
         let mut numbers = Vec::new();
         let mut lines = replies.lines();
         while let Some(line) = lines.next() {
@@ -318,7 +301,7 @@ fn a_forbidden_script_leaves_those_alone_that_were_sent_with_it() {
     let script = |key| encode(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", key]);
     let blind = encode(&["EVAL", "return redis.call('SET', 'cat/2', 1)", "0"]);
     let single = encode(&["SET", "bot/2", "x"]);
-    let transaction = [&["MULTI"][..], &["GET", "bot/2"], &["EXEC"]].map(encode).concat();
+    let transaction = requests("MULTI; GET bot/2; EXEC");
     let commands = [script("bot/1"), script("cat/1"), single, blind, transaction, script("bot/1")];
     let replies = store.send(client, &commands.concat());
     let read = "+OK\r\n+QUEUED\r\n*1\r\n$1\r\nx\r\n";
@@ -329,15 +312,10 @@ fn a_forbidden_script_leaves_those_alone_that_were_sent_with_it() {
 fn a_forbidden_transaction_leaves_those_alone_that_were_sent_with_it() {
     let mut store = Store::with_users();
     let client = store.logged_in("bot");
-    let transaction = |key| [&["MULTI"][..], &["INCR", key], &["EXEC"]].map(encode).concat();
-    let commands = [
-        transaction("bot/1"),
-        transaction("cat/1"),
-        encode(&["PING"]),
-        encode(&["INCR", "bot/1"]),
-        transaction("bot/1"),
-    ];
-    let replies = store.send(client, &commands.concat());
+    let transaction = |key| format!("MULTI; INCR {key}; EXEC");
+    let (own, other) = (transaction("bot/1"), transaction("cat/1"));
+    let replies =
+        store.send(client, &requests(&format!("{own}; {other}; PING; INCR bot/1; {own}")));
     let queued = "+OK\r\n+QUEUED\r\n";
     let expected = [
         format!("{queued}*1\r\n:1\r\n{queued}{NOPERM}"),
@@ -355,7 +333,7 @@ fn a_forbidden_script_leaves_those_alone_that_use_the_same_key() {
         store.give(*client, &encode(&["EVAL", script, "1", "bot/n", other]));
     }
     while store.step() {}
-    let replies = clients.iter().map(|client| store.gate.clients[client.place].output.split());
+    let replies = clients.iter().map(|client| store.output(*client));
     let (done, denied) = ("$4\r\ndone\r\n", NOPERM);
     assert_eq!(replies.collect::<Vec<_>>(), [done, denied, done, done]);
     assert_eq!(store.call(clients[0], &["GET", "bot/n"]), "$1\r\n3\r\n");
@@ -374,7 +352,7 @@ fn a_client_that_goes_takes_nothing_from_those_whose_commands_went_with_its_own(
     store.gate.disconnect(clients[1].place);
     while store.step() {}
     for client in &clients[2..] {
-        assert_eq!(store.gate.clients[client.place].output.split(), ":1\r\n");
+        assert_eq!(store.output(*client), ":1\r\n");
     }
 }
 
@@ -382,8 +360,7 @@ fn a_client_that_goes_takes_nothing_from_those_whose_commands_went_with_its_own(
 fn who_has_a_token_that_was_removed_must_log_in_again() {
     let mut store = Store::with_users();
     let (patient, pipelining) = (store.logged_in("bot"), store.logged_in("bot"));
-    let both = [encode(&["SET", "bot", "1"]), encode(&["GET", "bot"])].concat();
-    assert_eq!(store.send(pipelining, &both), "+OK\r\n$1\r\n1\r\n");
+    assert_eq!(store.send(pipelining, &requests("SET bot 1; GET bot")), "+OK\r\n$1\r\n1\r\n");
     store.change(&PermissionChange::RemoveUser { name: "bot" });
     assert_eq!(store.call(patient, &["GET", "bot"]), NOAUTH);
     // redis-py would repeat a whole pipeline after the other code.
@@ -398,20 +375,19 @@ fn many_logins_are_one_question_at_a_time() {
     let mut store = Store::with_users();
     let mut clients: Vec<ClientId> = (0..2000).map(|_| store.connect()).collect();
     for client in &clients {
-        store.give(*client, &[encode(&["AUTH", "bot-token"]), encode(&["GET", "bot"])].concat());
+        store.give(*client, &requests("AUTH bot-token; GET bot"));
     }
     let first = store.next_work().unwrap();
     assert!(matches!(first, Work::Logins(_)) && store.next_work().is_none());
     store.gate.disconnect(clients.remove(0).place);
-    let answer = store.answer(&first);
-    store.gate.answered(first, Ok(answer), store.now);
+    store.complete(first);
     let mut questions = 1;
     while store.step() {
         questions += 1;
     }
     assert!(questions < 10, "{questions}");
     for client in &clients {
-        assert_eq!(store.gate.clients[client.place].output.split(), "+OK\r\n$-1\r\n");
+        assert_eq!(store.output(*client), "+OK\r\n$-1\r\n");
     }
 }
 
@@ -422,13 +398,11 @@ fn a_login_fails_if_the_cluster_does_not_answer_and_can_be_repeated() {
     store.give(clients[0], &encode(&["AUTH", "bot-token"]));
     let sent = store.next_work().unwrap();
     store.give(clients[1], &encode(&["AUTH", "bot-token"]));
-    store.pass(Duration::from_secs(3));
-    store.gate.expire(store.now);
-    let failure = Refused { reason: Reason::NoLeader, tried: Vec::new() };
-    store.gate.answered(sent, Err(Failure::Refused(Box::new(failure))), store.now);
+    store.wait(Duration::from_secs(3));
+    store.gate.answered(sent, Err(refused(Reason::NoLeader)), store.now);
     for client in clients {
-        let reply = store.gate.clients[client.place].output.split();
-        assert!(reply.starts_with(b"-LOADING "), "{reply:?}");
+        let reply = store.output(client);
+        assert!(reply.starts_with("-LOADING "), "{reply:?}");
         assert_eq!(store.call(client, &["AUTH", "bot-token"]), "+OK\r\n");
     }
 }
@@ -441,9 +415,8 @@ fn nobody_shares_an_entry_with_a_client_that_was_denied() {
         store.give(one, &encode(&["SET", "bot/1", "1"]));
         store.give(other, &encode(&["SET", "bot/2", "1"]));
         let Some(Work::Changes(batch)) = store.next_work() else { panic!("there are changes") };
-        let (count, work) = (batch.slots.len(), Work::Changes(batch));
-        let body = store.answer(&work);
-        store.gate.answered(work, Ok(body), store.now);
+        let count = batch.slots.len();
+        store.complete(Work::Changes(batch));
         while store.step() {}
         for client in [one, other] {
             store.gate.clients[client.place].output.clear();

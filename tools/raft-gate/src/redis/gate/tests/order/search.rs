@@ -5,8 +5,8 @@ use super::*;
 /// A store that carries out one request after the other.
 #[derive(Clone)]
 pub(super) struct Model {
-    pub(super) keys: ReadSet,
-    pub(super) changes: u64,
+    keys: ReadSet,
+    changes: u64,
 }
 
 impl Model {
@@ -16,12 +16,7 @@ impl Model {
     }
 
     /// Carries out commands at one moment, and returns their replies.
-    pub(super) fn execute(
-        &mut self,
-        commands: &[Words],
-        database: i64,
-        scripts: &mut Scripts,
-    ) -> Vec<Reply> {
+    fn execute(&mut self, commands: &[Words], database: i64, scripts: &mut Scripts) -> Vec<Reply> {
         let mut view = View::new(&self.keys, LogTime(0), 1_700_000_000_000);
         let replies = commands.iter().map(|words| reply(words, database, &mut view, scripts));
         let replies = replies.collect();
@@ -31,7 +26,7 @@ impl Model {
     }
 
     /// Changes the keys as commands have left them.
-    pub(super) fn change(&mut self, write_set: &WriteSet) {
+    fn change(&mut self, write_set: &WriteSet) {
         for (key, write) in write_set {
             self.changes += 1;
             let (mod_index, time) = (Index(self.changes), LogTime(self.changes));
@@ -59,17 +54,12 @@ impl Model {
 }
 
 /// A key of this database, as the cluster knows it.
-pub(super) fn key(database: i64, name: &str) -> Bytes {
+fn key(database: i64, name: &str) -> Bytes {
     Database::new(database).unwrap().key(&Bytes::copy_from_slice(name.as_bytes())).unwrap()
 }
 
 /// The reply to a command or script on these keys.
-pub(super) fn reply(
-    words: &Words,
-    database: i64,
-    view: &mut View<'_>,
-    scripts: &mut Scripts,
-) -> Reply {
+fn reply(words: &Words, database: i64, view: &mut View<'_>, scripts: &mut Scripts) -> Reply {
     let bytes: Vec<Bytes> = words.iter().map(|word| word.clone().into()).collect();
     if words[0] == "EVAL" {
         let invocation = Invocation {
@@ -92,21 +82,21 @@ pub(super) fn reply(
 #[derive(Clone, Default)]
 pub(super) struct Client {
     /// How many of its requests were carried out.
-    pub(super) requests: usize,
+    requests: usize,
     /// How many bytes its replies to them have.
-    pub(super) replies: usize,
-    pub(super) database: i64,
+    replies: usize,
+    database: i64,
     /// The commands after `MULTI`.
-    pub(super) queue: Option<Vec<Words>>,
+    queue: Option<Vec<Words>>,
     /// The watched keys, as they were.
-    pub(super) watched: Vec<(Bytes, Option<Record>)>,
+    watched: Vec<(Bytes, Option<Record>)>,
     /// Whether a `WATCH` was refused, which may abort a transaction.
     has_failed_watch: bool,
 }
 
 impl Client {
     /// Carries out a request that doesn't need the cluster, and returns the reply. `None` if it needs it.
-    pub(super) fn carry_out(&mut self, request: &Words) -> Option<&'static str> {
+    fn carry_out(&mut self, request: &Words) -> Option<&'static str> {
         match (&request[0][..], &mut self.queue) {
             ("EXEC", Some(queue)) if queue.iter().any(|words| words[0] == "NONSENSE") => {
                 (self.queue, self.watched) = (None, Vec::new());
@@ -138,7 +128,7 @@ impl Client {
     }
 
     /// Goes on to the next request if the client got this reply. The first word of an error is enough.
-    pub(super) fn receive(mut self, talk: &Talk, reply: &str) -> Option<Client> {
+    fn receive(mut self, talk: &Talk, reply: &str) -> Option<Client> {
         let rest = talk.replies[self.replies..].strip_prefix(reply)?;
         let rest = if reply.ends_with("\r\n") { rest } else { rest.split_once("\r\n")?.1 };
         self.replies = talk.replies.len() - rest.len();
@@ -189,13 +179,7 @@ impl Search<'_> {
     }
 
     /// The same once this client has come further.
-    pub(super) fn goes_on(
-        &mut self,
-        model: &Model,
-        clients: &[Client],
-        at: usize,
-        client: Client,
-    ) -> bool {
+    fn goes_on(&mut self, model: &Model, clients: &[Client], at: usize, client: Client) -> bool {
         let mut clients = clients.to_vec();
         clients[at] = client;
         self.finds_order(model, &clients)
@@ -203,12 +187,7 @@ impl Search<'_> {
 
     /// What the client's next request can have led to if it is carried out now. Nothing if the client got
     /// another reply.
-    pub(super) fn outcomes(
-        &mut self,
-        model: &Model,
-        client: &Client,
-        talk: &Talk,
-    ) -> Vec<(Model, Client)> {
+    fn outcomes(&mut self, model: &Model, client: &Client, talk: &Talk) -> Vec<(Model, Client)> {
         let request = &talk.requests[client.requests];
         let mut client = client.clone();
         let queue = client.queue.take();
@@ -244,11 +223,7 @@ impl Search<'_> {
     }
 
     /// The errors that these commands may get if they aren't carried out.
-    pub(super) fn errors(
-        &self,
-        client: &Client,
-        commands: &[Words],
-    ) -> impl Iterator<Item = &'static str> {
+    fn errors(&self, client: &Client, commands: &[Words]) -> impl Iterator<Item = &'static str> {
         let uses_others = commands.iter().flatten().any(|word| word.contains("cat"));
         let may_be_denied = self.has_few_rights && (client.database != 0 || uses_others);
         REFUSALS.iter().copied().chain(may_be_denied.then_some("-NOPERM "))
@@ -256,7 +231,7 @@ impl Search<'_> {
 }
 
 /// A reply as clients get it.
-pub(super) fn encoded(reply: &Reply) -> String {
+fn encoded(reply: &Reply) -> String {
     let mut bytes = BytesMut::new();
     reply.encode(Version::Two, &mut bytes);
     String::from_utf8_lossy(&bytes).into_owned()

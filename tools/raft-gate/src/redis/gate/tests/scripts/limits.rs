@@ -17,8 +17,7 @@ struct Account {
 
 impl Account {
     fn new() -> Account {
-        let mut store = Store::new();
-        let client = store.connect();
+        let (mut store, client) = Store::with_client();
         store.call(client, &["SET", "a", "100"]);
         Account { store, client }
     }
@@ -320,10 +319,9 @@ fn others_are_served_while_a_pipeline_of_scripts_is_compiled() {
                 store.gate.serve(client.place, store.now);
             }
         }
-        assert_eq!(store.gate.clients[other.place].output.split(), "+PONG\r\n");
-        assert_eq!(store.gate.clients[slow.place].output.split(), "");
-        let replies = store.send(slow, &[]);
-        assert_eq!(String::from_utf8_lossy(&replies).matches(LATE).count(), 2);
+        assert_eq!(store.output(other), "+PONG\r\n");
+        assert_eq!(store.output(slow), "");
+        assert_eq!(store.replies(slow).matches(LATE).count(), 2);
     }
 }
 
@@ -394,9 +392,7 @@ fn arguments_with_the_same_hash_do_not_hold_up_the_gate() {
             format!("{}{}x{}x{}x", "x".repeat(55), &digits[..2], &digits[2..4], &digits[4..])
         };
         let arguments: Vec<String> = (0..100_000).map(argument).collect();
-        let words = ["EVAL", "return #ARGV", "0"].into_iter();
-        let words: Vec<&str> = words.chain(arguments.iter().map(String::as_str)).collect();
-        let reply = Account::new().call(&words);
+        let reply = Account::new().call(&with_many(&["EVAL", "return #ARGV", "0"], &arguments));
         assert!(reply.contains(LATE) || reply == ":100000\r\n", "{reply}");
     });
 }
