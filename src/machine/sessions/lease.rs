@@ -10,7 +10,7 @@ use crate::machine::state::Common;
 const LEASES_LEVEL: u32 = 6;
 
 /// How the names of leases begin.
-const LEASE_PREFIX: &[u8] = b"etcd-lease-";
+pub const LEASE_PREFIX: &[u8] = b"etcd-lease-";
 
 /// Whether the session with this name and lowest number is a lease. A closed one is none.
 pub(crate) fn is_lease(name: &[u8], lowest: u64) -> bool {

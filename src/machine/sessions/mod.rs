@@ -8,6 +8,7 @@ mod refusal;
 mod state;
 mod table;
 
+pub use lease::LEASE_PREFIX;
 pub(crate) use query::{SessionAnswer, SessionQuery};
 pub use refusal::CommandRefusal;
 pub use state::{NumberOutcome, SessionState};

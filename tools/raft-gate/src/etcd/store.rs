@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use raft_node::client::{Client, Failure, InspectedKey, KeyLife};
 use raft_node::kv::{
-    Action, Comparand, Condition, Inspection, KeyRange, MAX_KEYS, Operation, RangeQuery, Sign,
-    TokenHash, TransactionBuilder,
+    Action, Comparand, Condition, Inspection, KeyRange, LEASE_PREFIX, MAX_KEYS, Operation,
+    RangeQuery, Sign, TokenHash, TransactionBuilder,
 };
 use raft_node::model::{Index, LogId, LogTime, Term};
 
@@ -283,17 +283,14 @@ fn too_much() -> Problem {
     Problem::new(Code::ResourceExhausted, text)
 }
 
-/// How the names of the sessions begin that are leases.
-const LEASE: &str = "etcd-lease-";
-
 pub(super) fn session_name(lease: Long) -> Vec<u8> {
-    format!("{LEASE}{:016x}", lease.0).into_bytes()
+    [LEASE_PREFIX, format!("{:016x}", lease.0).as_bytes()].concat()
 }
 
 /// The lease to which a key belongs; 0 if there is none.
 pub(super) fn lease_of(life: &KeyLife) -> Long {
     let KeyLife::WithSession(name) = life else { return Long(0) };
-    let number = std::str::from_utf8(name).ok().and_then(|name| name.strip_prefix(LEASE));
+    let number = name.strip_prefix(LEASE_PREFIX).and_then(|number| str::from_utf8(number).ok());
     let number = number.and_then(|number| u64::from_str_radix(number, 16).ok());
     Long(number.unwrap_or(0).cast_signed())
 }
