@@ -21,13 +21,7 @@ pub(crate) fn execute(command: &Command, view: &mut View<'_>) -> Result<Reply, M
         }
         Command::Set(command) => set(command, view)?,
         Command::GetDelete { key } => value(delete_if(key, &Condition::None, view)?),
-        Command::GetExpire { key, expiry } => {
-            let found = view.get(key)?;
-            if let (Some(expiry), Some(_)) = (expiry, &found) {
-                view.set_time_left(key, expiry.left(wall))?;
-            }
-            value(found)
-        }
+        Command::GetExpire { key, expiry } => get_and_expire(key, *expiry, view)?,
         Command::MultiSet { pairs } => put_all(pairs, view)?,
         Command::MultiSetAbsent { pairs } => put_all_if_absent(pairs, view)?,
         Command::Append { key, value } => {
@@ -116,6 +110,14 @@ fn set(command: &Set, view: &mut View<'_>) -> Result<Reply, Missing> {
         SetAnswer::Done if is_done => Reply::OK,
         SetAnswer::Done => Reply::Null,
     })
+}
+
+fn get_and_expire(key: &Bytes, new: Option<Expiry>, view: &mut View<'_>) -> Result<Reply, Missing> {
+    let found = view.get(key)?;
+    if let (Some(expiry), Some(_)) = (new, &found) {
+        view.set_time_left(key, expiry.left(view.wall))?;
+    }
+    Ok(value(found))
 }
 
 /// Returns the value of the key if it existed and was deleted.
