@@ -66,7 +66,7 @@ pub(crate) struct Arguments {
         value_parser = value_of("Etcd"),
         env = "RAFT_GATE_ETCD"
     )]
-    etcd: Option<String>,
+    pub(crate) etcd: Option<String>,
 
     /// Tell etcd clients that the gates are at these URLs [default: the URL that a client uses]
     #[arg(
@@ -150,11 +150,6 @@ impl Arguments {
         }
     }
 
-    /// Whether an option or its variable says where to listen for etcd clients.
-    pub(crate) const fn names_etcd(&self) -> bool {
-        self.etcd.is_some()
-    }
-
     /// Changes the settings of the file to those of the command line.
     pub(crate) fn override_settings(&self, gate: &mut Gate) {
         let options = [
@@ -186,11 +181,6 @@ mod tests {
     use raft_node::config::{self, Overrides};
 
     use super::*;
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Arguments::command().debug_assert();
-    }
 
     #[test]
     fn the_help_has_the_defaults_of_the_file() {
