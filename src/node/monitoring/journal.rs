@@ -1,5 +1,15 @@
 //! The node's log events, each with the role and the term. Repeated events are counted.
 
+/// Like [`log::log!`], with the journal's term and role as the first details.
+macro_rules! event {
+    ($journal:ident, $target:expr, $level:expr, $($key:ident = $value:expr),+; $name:literal) => {
+        log::log!(
+            target: $target, $level, term = $journal.term.0, role = $journal.role, $($key = $value),+;
+            $name
+        )
+    };
+}
+
 mod elections;
 mod repeats;
 mod snapshots;
@@ -7,7 +17,8 @@ mod snapshots;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use log::{Level, debug, error, info, log, warn};
+use log::Level::{self, Debug, Error, Info, Warn};
+use log::{info, log};
 
 use self::repeats::{REPEAT, Repeats};
 use crate::daemon::TO_RECORD;
@@ -24,14 +35,14 @@ const SETTLING: Duration = Duration::from_secs(2);
 /// How long an election may lack votes before that is logged. A normal election takes less.
 const ELECTION: Duration = Duration::from_secs(3);
 
-/// The log targets of most events, so that each can have a level of its own. The others have the
-/// target of this module.
+/// The log targets, so that each group of events can have a level of its own.
+const NODE: &str = module_path!();
 const RAFT: &str = "raft_node::raft";
 const STORAGE: &str = "raft_node::storage";
 const WIRE: &str = "raft_node::wire";
 
 /// Writes the log events.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Journal {
     term: Term,
     role: &'static str,
@@ -52,18 +63,7 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(crate) fn new() -> Journal {
-        Journal {
-            term: Term::ZERO,
-            role: "forming",
-            repeats: Repeats::default(),
-            refused: Repeats::default(),
-            troubles: Repeats::default(),
-            slowest_sync: Duration::ZERO,
-            waits: Vec::new(),
-            waits_since: None,
-            waits_told: None,
-            votes_missing_since: None,
-        }
+        Journal { role: "forming", ..Journal::default() }
     }
 
     /// The node is in a cluster and starts as a follower.
@@ -84,82 +84,65 @@ impl Journal {
     }
 
     pub(crate) fn info(&self, event: &str, detail: &str) {
-        info!(term = self.term.0, role = self.role, detail = detail; "{event}");
+        self.tell(NODE, Info, event, detail);
     }
 
     pub(crate) fn warn(&self, event: &str, detail: &str) {
-        warn!(term = self.term.0, role = self.role, detail = detail; "{event}");
+        self.tell(NODE, Warn, event, detail);
     }
 
     pub(crate) fn error(&self, event: &str, detail: &str) {
-        error!(term = self.term.0, role = self.role, detail = detail; "{event}");
+        self.tell(NODE, Error, event, detail);
     }
 
-    fn disk(&self, level: Level, event: &str, detail: &str) {
-        log!(
-            target: STORAGE, level, term = self.term.0, role = self.role, detail = detail;
-            "{event}"
-        );
+    fn tell(&self, target: &str, level: Level, event: &str, detail: &str) {
+        log!(target: target, level, term = self.term.0, role = self.role, detail; "{event}");
     }
 
     pub(crate) fn listening(&self, address: SocketAddr) {
-        let address = address.to_string();
-        info!(term = self.term.0, role = self.role, address = address.as_str(); "listening");
+        event!(self, NODE, Info, address = address.to_string(); "listening");
     }
 
     /// Logs what the driver reports.
     pub(crate) fn notice(&mut self, now: Time, notice: &Notice) {
-        let (term, role) = (self.term.0, self.role);
         match notice {
             Notice::Core(event) => self.core(now, event),
             Notice::SlowSync(took) => self.slow_sync(now, *took),
-            Notice::SlowCommit(took) => self.slow_commit(now, *took),
-            Notice::DiskWaits(age) => {
-                if let Some((target, more)) =
-                    self.troubles.target(now, ("disk_waits", role), STORAGE)
-                {
-                    let age = age.as_secs_f64();
-                    warn!(
-                        target: target,
-                        term = term, role = role, since_seconds = age, repeated = more;
-                        "disk_waits"
-                    );
-                }
+            Notice::SlowCommit(took) => {
+                let target = self.troubles.target(now, ("slow_commit", &magnitude(*took)), RAFT);
+                let Some((target, more)) = target else { return };
+                let took = took.as_secs_f64();
+                event!(self, target, Debug, seconds = took, repeated = more; "slow_commit");
             }
-            Notice::DiskFull(text) => self.disk(Level::Error, "disk_full", text),
+            Notice::DiskWaits(age) => {
+                let target = self.troubles.target(now, ("disk_waits", self.role), STORAGE);
+                let Some((target, more)) = target else { return };
+                let age = age.as_secs_f64();
+                event!(self, target, Warn, since_seconds = age, repeated = more; "disk_waits");
+            }
+            Notice::DiskFull(text) => self.tell(STORAGE, Error, "disk_full", text),
             Notice::BadRead(text) => {
                 if self.repeats.allow(now, "bad_read", text).is_some() {
-                    self.disk(Level::Error, "bad_read", text);
+                    self.tell(STORAGE, Error, "bad_read", text);
                 }
             }
-            Notice::DiskHasRoom => self.disk(Level::Info, "disk_has_room", "writes continue"),
+            Notice::DiskHasRoom => self.tell(STORAGE, Info, "disk_has_room", "writes continue"),
             Notice::MemoryFull(text) => self.error("memory_full", text),
             Notice::MemoryHasRoom => self.info("memory_has_room", "the node takes more data"),
             Notice::NoSpare(text) => {
-                if let Some(more) = self.repeats.allow(now, "no_spare", "") {
-                    warn!(
-                        target: STORAGE,
-                        term = term, role = role, reason = text.as_str(), repeated = more;
-                        "no_spare"
-                    );
-                }
+                let Some(more) = self.repeats.allow(now, "no_spare", "") else { return };
+                event!(self, STORAGE, Warn, reason = text, repeated = more; "no_spare");
             }
             Notice::Settings => self.info("settings_changed", "an entry has changed them"),
-            Notice::FeatureLevel(level) => {
-                info!(term = term, role = role, level = *level; "feature_level");
-            }
+            Notice::FeatureLevel(level) => event!(self, NODE, Info, level = level; "feature_level"),
             Notice::CaughtUp { entries } => {
-                info!(term = term, role = role, entries = *entries; "caught_up");
+                event!(self, NODE, Info, entries = entries; "caught_up")
             }
             Notice::Disputed(report) => {
-                if let Some(more) = self.repeats.allow(now, "state_disputed", "") {
-                    let (index, hash) = (report.index.0, format!("{:032x}", report.hash));
-                    error!(
-                        term = term, role = role, index = index, own_hash = hash.as_str(),
-                        repeated = more;
-                        "state_disputed"
-                    );
-                }
+                let Some(more) = self.repeats.allow(now, "state_disputed", "") else { return };
+                let (index, hash) = (report.index.0, format!("{:032x}", report.hash));
+                event!(self, NODE, Error, index = index, own_hash = hash, repeated = more;
+                    "state_disputed");
             }
             Notice::SnapshotSaved { .. }
             | Notice::NoRoomForSnapshot { .. }
@@ -177,22 +160,8 @@ impl Journal {
             TO_RECORD => took,
             _ => std::mem::take(&mut self.slowest_sync),
         };
-        warn!(
-            target: target,
-            term = self.term.0, role = self.role, took_seconds = longest.as_secs_f64(),
-            last_seconds = took.as_secs_f64(), repeated = more;
-            "slow_sync"
-        );
-    }
-
-    fn slow_commit(&mut self, now: Time, took: Duration) {
-        let target = self.troubles.target(now, ("slow_commit", &magnitude(took)), RAFT);
-        let Some((target, more)) = target else { return };
-        debug!(
-            target: target,
-            term = self.term.0, role = self.role, seconds = took.as_secs_f64(), repeated = more;
-            "slow_commit"
-        );
+        event!(self, target, Warn, took_seconds = longest.as_secs_f64(),
+            last_seconds = took.as_secs_f64(), repeated = more; "slow_sync");
     }
 
     /// Logs that a connection has ended or couldn't be made.
@@ -232,66 +201,39 @@ impl Journal {
         reason: &str,
     ) {
         let Some((target, more)) = target else { return };
-        let (term, role) = (self.term.0, self.role);
         let from = remote.map_or_else(|| sender(None, node), |remote| remote.to_string());
         let node = node.map_or(0, NodeId::number);
-        log!(
-            target: target,
-            level, term = term, role = role, peer = node, address = from.as_str(), reason = reason,
-            repeated = more;
-            "connection_dropped"
-        );
+        event!(self, target, level, peer = node, address = from, reason = reason, repeated = more;
+            "connection_dropped");
     }
 
     /// Logs that the event loop didn't turn for a while, and what its thread did in that time, if
     /// that is known.
     pub(crate) fn was_away(&mut self, now: Time, passed: Duration, spent: Option<ThreadTime>) {
-        let event = ("was_away", &*magnitude(passed));
-        if let Some((target, more)) = self.troubles.target(now, event, module_path!()) {
-            let ran = spent.map(|spent| spent.ran.as_secs_f64());
-            let waited = spent.map(|spent| spent.waited.as_secs_f64());
-            let passed = passed.as_secs_f64();
-            warn!(
-                target: target,
-                term = self.term.0, role = self.role, seconds = passed, ran_seconds = ran,
-                waited_seconds = waited, repeated = more;
-                "was_away"
-            );
-        }
+        let target = self.troubles.target(now, ("was_away", &magnitude(passed)), NODE);
+        let Some((target, more)) = target else { return };
+        let ran = spent.map(|spent| spent.ran.as_secs_f64());
+        let waited = spent.map(|spent| spent.waited.as_secs_f64());
+        event!(self, target, Warn, seconds = passed.as_secs_f64(), ran_seconds = ran,
+            waited_seconds = waited, repeated = more; "was_away");
     }
 
     /// Logs that the wall clock was set, by this many seconds. `raft-ctl explain` corrects times by
     /// that, so a correction soon after a mistake is logged, too.
     pub(crate) fn clock_set(&mut self, now: Time, by_seconds: f64) {
-        let key = format!("{by_seconds:.0}");
-        if let Some((target, more)) = self.repeats.target(now, ("clock_set", &key), module_path!())
-        {
-            warn!(
-                target: target,
-                term = self.term.0, role = self.role, by_seconds = by_seconds, repeated = more;
-                "clock_set"
-            );
-        }
+        let target = self.repeats.target(now, ("clock_set", &format!("{by_seconds:.0}")), NODE);
+        let Some((target, more)) = target else { return };
+        event!(self, target, Warn, by_seconds = by_seconds, repeated = more; "clock_set");
     }
 
-    /// Logs that a client has disconnected.
     pub(crate) fn client_gone(&self, remote: SocketAddr, reason: &str) {
-        let remote = remote.to_string();
-        debug!(
-            target: WIRE,
-            term = self.term.0, role = self.role, address = remote.as_str(), reason = reason;
-            "client_gone"
-        );
+        event!(self, WIRE, Debug, address = remote.to_string(), reason = reason; "client_gone");
     }
 
     pub(crate) fn connected(&self, member: Member, remote: SocketAddr, is_called: bool) {
-        let remote = remote.to_string();
         let direction = if is_called { "called" } else { "accepted" };
-        debug!(
-            target: WIRE, term = self.term.0, role = self.role, peer = member.id.number(),
-            address = remote.as_str(), direction = direction;
-            "connected"
-        );
+        event!(self, WIRE, Debug, peer = member.id.number(), address = remote.to_string(),
+            direction = direction; "connected");
     }
 
     /// Logs which nodes a node without a cluster waits for: after a first delay, when it changes,
@@ -344,22 +286,15 @@ impl Journal {
             Event::Role { role, term, reason } => {
                 self.role = role_name(*role);
                 self.term = *term;
-                let reason = *reason;
-                info!(target: RAFT, term = term.0, role = self.role, reason = reason; "role");
+                event!(self, RAFT, Info, reason = reason; "role");
             }
             Event::Leader { leader, term } => {
                 self.term = *term;
                 // Whatever has caused this change may cause the next one.
                 self.troubles.record_again();
-                let leader = leader.map_or(0, |leader| leader.id.number());
-                match leader {
-                    0 => info!(target: RAFT, term = term.0, role = self.role; "leader_lost"),
-                    leader => {
-                        info!(
-                            target: RAFT, term = term.0, role = self.role, leader = leader;
-                            "leader"
-                        )
-                    }
+                match leader.map(|leader| leader.id.number()) {
+                    None => info!(target: RAFT, term = term.0, role = self.role; "leader_lost"),
+                    Some(leader) => event!(self, RAFT, Info, leader = leader; "leader"),
                 }
             }
             Event::Voted { .. }
@@ -370,46 +305,26 @@ impl Journal {
             | Event::LeaderReady { .. }
             | Event::Transfer { .. } => self.election_event(now, event),
             Event::Replaced { keep, dropped } => {
-                let (keep, dropped) = (keep.0, dropped.0);
-                warn!(
-                    target: RAFT,
-                    term = self.term.0, role = self.role, keep = keep, dropped = dropped;
-                    "log_end_replaced"
-                );
+                event!(self, RAFT, Warn, keep = keep.0, dropped = dropped.0; "log_end_replaced");
             }
             Event::Configuration { index, configuration } => {
                 let members = describe(configuration);
-                info!(
-                    target: RAFT, term = self.term.0, role = self.role, index = index.0,
-                    members = members.as_str();
-                    "configuration"
-                );
+                event!(self, RAFT, Info, index = index.0, members = members; "configuration");
             }
             Event::Behind { peer, base } => {
-                let (peer, base) = (peer.id.number(), base.index.0);
-                warn!(
-                    target: RAFT,
-                    term = self.term.0, role = self.role, peer = peer, log_begins_behind = base;
-                    "member_too_far_behind"
-                );
+                event!(self, RAFT, Warn, peer = peer.id.number(), log_begins_behind = base.index.0;
+                    "member_too_far_behind");
             }
-            Event::Dropped { from, reason } => self.message_dropped(now, from.id, reason),
+            Event::Dropped { from, reason } => {
+                let key = format!("{} {reason}", from.id);
+                let Some(more) = self.repeats.allow(now, "message_dropped", &key) else { return };
+                event!(self, RAFT, Debug, peer = from.id.number(), reason = reason, repeated = more;
+                    "message_dropped");
+            }
             Event::Sending { .. }
             | Event::Receiving { .. }
             | Event::Installed { .. }
             | Event::SnapshotLost(_) => self.snapshot_event(event),
-        }
-    }
-
-    fn message_dropped(&mut self, now: Time, from: NodeId, reason: &str) {
-        let from = from.number();
-        if let Some(more) = self.repeats.allow(now, "message_dropped", &format!("{from} {reason}"))
-        {
-            debug!(
-                target: RAFT, term = self.term.0, role = self.role, peer = from, reason = reason,
-                repeated = more;
-                "message_dropped"
-            );
         }
     }
 }
@@ -424,7 +339,7 @@ const fn role_name(role: RoleKind) -> &'static str {
 }
 
 /// Formats the members: `1 voter host:port, 2 vacant voter host:port`.
-pub(crate) fn describe(configuration: &Configuration) -> String {
+fn describe(configuration: &Configuration) -> String {
     let members = configuration.members().iter().map(|member| {
         let vacant = if member.incarnation.is_none() { "vacant " } else { "" };
         let role = format!("{:?}", member.standing).to_lowercase();

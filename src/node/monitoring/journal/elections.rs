@@ -1,6 +1,7 @@
 //! The log events that explain elections.
 
-use log::{info, warn};
+use log::Level::{Info, Warn};
+use log::info;
 
 use super::{Journal, RAFT};
 use crate::model::{Member, Time};
@@ -9,61 +10,39 @@ use crate::raft::Event;
 impl Journal {
     /// Logs an event of the core that says why a leader is lost, or who is elected.
     pub(super) fn election_event(&mut self, now: Time, event: &Event) {
-        let (own, role) = (self.term.0, self.role);
         match event {
             Event::Voted { candidate, term } => {
                 let candidate = candidate.id.number();
-                info!(target: RAFT, term = term.0, role = role, candidate = candidate; "voted");
+                info!(target: RAFT, term = term.0, role = self.role, candidate; "voted");
             }
             Event::VoteRefused { candidate, term, is_pre_vote, reason } => {
-                let (candidate, asked, reason) = (candidate.id.number(), term.0, *reason);
+                let (candidate, asked) = (candidate.id.number(), term.0);
                 let key = format!("{candidate} {asked} {is_pre_vote} {reason}");
                 let Some(more) = self.repeats.allow(now, "vote_refused", &key) else { return };
-                info!(
-                    target: RAFT,
-                    term = own, role = role, candidate = candidate, asked_term = asked,
-                    pre_vote = *is_pre_vote, reason = reason, repeated = more;
-                    "vote_refused"
-                );
+                event!(self, RAFT, Info, candidate = candidate, asked_term = asked,
+                    pre_vote = is_pre_vote, reason = reason, repeated = more; "vote_refused");
             }
             Event::LeaderSilent { leader, heard_ago, is_connected } => {
-                info!(
-                    target: RAFT,
-                    term = own, role = role, leader = leader.id.number(),
-                    seconds = heard_ago.as_secs_f64(), connected = *is_connected;
-                    "leader_silent"
-                );
+                event!(self, RAFT, Info, leader = leader.id.number(),
+                    seconds = heard_ago.as_secs_f64(), connected = is_connected; "leader_silent");
             }
             Event::PeerSilent { peer, heard_ago, is_connected } => {
                 let peer = peer.id.number();
-                let key = peer.to_string();
-                let target = self.troubles.target(now, ("peer_silent", &key), RAFT);
+                let target = self.troubles.target(now, ("peer_silent", &peer.to_string()), RAFT);
                 let Some((target, more)) = target else { return };
-                info!(
-                    target: target,
-                    term = own, role = role, peer = peer, seconds = heard_ago.as_secs_f64(),
-                    connected = *is_connected, repeated = more;
-                    "peer_silent"
-                );
+                event!(self, target, Info, peer = peer, seconds = heard_ago.as_secs_f64(),
+                    connected = is_connected, repeated = more; "peer_silent");
             }
             Event::QuorumLost { heard_ago, silent } => {
-                let silent = numbers(silent);
-                warn!(
-                    target: RAFT,
-                    term = own, role = role, seconds = heard_ago.as_secs_f64(),
-                    silent = silent.as_str();
-                    "quorum_lost"
-                );
+                event!(self, RAFT, Warn, seconds = heard_ago.as_secs_f64(), silent = numbers(silent);
+                    "quorum_lost");
             }
             Event::LeaderReady { term } => {
-                info!(target: RAFT, term = term.0, role = role; "leader_ready");
+                info!(target: RAFT, term = term.0, role = self.role; "leader_ready");
             }
             Event::Transfer { to, what, reason } => {
-                let (to, what, reason) = (to.id.number(), *what, *reason);
-                info!(
-                    target: RAFT, term = own, role = role, to = to, what = what, reason = reason;
-                    "transfer"
-                );
+                let to = to.id.number();
+                event!(self, RAFT, Info, to = to, what = what, reason = reason; "transfer");
             }
             _ => {}
         }
