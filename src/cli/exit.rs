@@ -6,7 +6,6 @@ use std::process::ExitStatus;
 use crate::daemon::exit::{BUG, USAGE};
 pub(crate) use crate::daemon::exit::{CLEAN, CONFIGURATION, UNAVAILABLE};
 
-/// Every code with its meaning.
 pub(crate) const MEANINGS: [(u8, &str); 13] = [
     (CLEAN, "shut down cleanly"),
     (USAGE, "the command line is wrong"),
@@ -23,7 +22,6 @@ pub(crate) const MEANINGS: [(u8, &str); 13] = [
     (143, "stopped at once by a second SIGTERM"),
 ];
 
-/// The meaning of a code, if it is one of these.
 pub(crate) fn meaning(code: u8) -> Option<&'static str> {
     MEANINGS.iter().find(|(known, _)| *known == code).map(|(_, meaning)| *meaning)
 }

@@ -100,12 +100,8 @@ mod tests {
     }
 
     #[test]
-    fn the_loopback_address_is_local() {
+    fn the_loopback_address_is_local_and_that_of_another_machine_is_not() {
         assert!(is_local(&node("127.0.0.1")).expect("an address"));
-    }
-
-    #[test]
-    fn an_address_of_another_machine_is_not() {
         // From the block that is set aside for documentation.
         assert!(!is_local(&node("192.0.2.1")).expect("an address"));
     }

@@ -83,7 +83,6 @@ fn load(arguments: &Arguments, lines: &Lines) -> Result<Loaded, u8> {
     Ok(loaded)
 }
 
-/// The node that the command line names.
 fn named_node(arguments: &Arguments, config: &Config, lines: &Lines) -> Result<Option<Node>, u8> {
     let Some(name) = arguments.node.as_deref() else { return Ok(None) };
     let found = node::find_node(config, name).map_err(|message| {

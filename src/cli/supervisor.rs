@@ -26,7 +26,6 @@ use readiness::{Readiness, Watch};
 /// How much longer than `ShutdownTimeout` to wait before the nodes are killed.
 const STOP_RESERVE: Duration = Duration::from_secs(5);
 
-/// An event for the supervisor.
 enum Event {
     /// A signal arrived.
     Signal(i32),
@@ -269,13 +268,9 @@ impl Supervisor<'_> {
                     return info!(nodes, leader; "cluster_serves");
                 }
                 let own = self.arguments.machine.and_then(|machine| machine.name);
+                let example = if own.is_some() { "status" } else { "put greeting hello" };
                 let next = match &self.last_ended {
-                    None if own.is_some() => {
-                        format!("try: raft-ctl{} status", self.arguments.config_flag())
-                    }
-                    None => {
-                        format!("try: raft-ctl{} put greeting hello", self.arguments.config_flag())
-                    }
+                    None => format!("try: raft-ctl{} {example}", self.arguments.config_flag()),
                     Some(id) => {
                         let path = self.arguments.config_path();
                         let program = own.unwrap_or("raft");

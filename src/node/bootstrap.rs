@@ -116,7 +116,6 @@ impl Forming {
         Forming { me, plan, present, absent, refusals, levels: BTreeMap::new(), changed_at: now }
     }
 
-    /// Records a connection to a node.
     pub(crate) fn connected(&mut self, member: Member, has_formed: bool, now: Time) {
         self.absent.remove(&member.id);
         if !has_formed {
@@ -374,7 +373,6 @@ fn restored_differs(bootstrap: Option<SnapshotId>, own: Option<SnapshotId>) -> S
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim<'a> {
     pub(crate) bootstrap: &'a Bootstrap,
-    /// The term of the node's last entry.
     pub(crate) last_term: Term,
 }
 

@@ -16,10 +16,7 @@ pub enum Exit {
     Clean,
     /// The node was told to stop a second time, and stopped at once. That is as safe as a crash.
     #[error("stopped at once by a second signal; what was acknowledged is on disk")]
-    AtOnce {
-        /// The second signal.
-        signal: i32,
-    },
+    AtOnce { signal: i32 },
     /// The other nodes know this node with another identity or newer data, so it must not take
     /// part.
     #[error("{0}")]
@@ -39,14 +36,9 @@ pub enum Exit {
     /// Another process uses the directory.
     #[error("{0}")]
     InUse(String),
-    /// The node can't listen on its address.
+    /// The node can't listen on its address. `place` also has the host's name, if there is one.
     #[error("cannot listen on {place}: {error}; nothing was changed: {}", bind_advice(error))]
-    Listen {
-        /// The address, and the host's name if it has one.
-        place: String,
-        /// Why the system refuses it.
-        error: io::Error,
-    },
+    Listen { place: String, error: io::Error },
     /// The name of the node's own host can't be looked up.
     #[error(
         "the node's own host \"{host}\" could not be looked up for {} s: {error}; nothing was \
@@ -54,12 +46,7 @@ pub enum Exit {
          with which a node needs no name to start",
         LOOK_UP_FOR.as_secs()
     )]
-    Unresolved {
-        /// The host's name.
-        host: String,
-        /// Why the look-up has failed.
-        error: io::Error,
-    },
+    Unresolved { host: String, error: io::Error },
     /// The disk hasn't finished an operation for too long.
     #[error(
         "the disk has not finished an operation for {} s; what was acknowledged is on disk: look \
@@ -88,12 +75,7 @@ pub enum Exit {
         "the system refuses {what}: {error}; nothing was lost: free some of it, then start the \
          node again"
     )]
-    System {
-        /// The resource or operation.
-        what: &'static str,
-        /// The system's error.
-        error: io::Error,
-    },
+    System { what: &'static str, error: io::Error },
 }
 
 impl Exit {

@@ -52,8 +52,9 @@ impl MemoryWatch {
 /// fit new values because they have other lengths.
 #[derive(Debug, Default)]
 pub(super) struct MemoryLimit {
-    limit: Option<u64>,
-    excess: Option<u64>,
+    pub(super) limit: Option<u64>,
+    /// How much the process takes, if that is too much.
+    pub(super) excess: Option<u64>,
 }
 
 impl MemoryLimit {
@@ -78,16 +79,6 @@ impl MemoryLimit {
             self.excess = excess;
         }
         has_changed
-    }
-
-    /// The most memory that the node may take.
-    pub(super) const fn limit(&self) -> Option<u64> {
-        self.limit
-    }
-
-    /// How much the process takes, if that is too much.
-    pub(super) const fn excess(&self) -> Option<u64> {
-        self.excess
     }
 
     /// What the other nodes are told: 0 if this one can take no more data.

@@ -34,7 +34,6 @@ pub trait Outside {
         None
     }
 
-    /// 128 random bits.
     fn random(&mut self) -> u128;
 
     /// The highest feature level that the node supports. The simulator also runs nodes of earlier

@@ -59,7 +59,6 @@ impl Child {
         Ok(child)
     }
 
-    /// Its process id.
     pub(super) fn pid(&self) -> Pid {
         Pid::from_child(&self.process)
     }
@@ -86,7 +85,6 @@ impl Child {
     }
 }
 
-/// The command that starts the node.
 fn command(arguments: &Arguments, is_calm: bool, node: &Node) -> io::Result<Command> {
     let Arguments {
         set,

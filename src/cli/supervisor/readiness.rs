@@ -62,7 +62,6 @@ impl Watch {
         let _ = thread::Builder::new().name("readiness".to_owned()).spawn(ask);
     }
 
-    /// Whether this is the latest watch.
     pub(super) fn is_latest(&self, number: u64) -> bool {
         self.latest.load(Ordering::Relaxed) == number
     }

@@ -12,7 +12,6 @@ use crate::model::Time;
 /// The pause after the first failed call. Each further failure doubles it.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest pause.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Who has reported a node's address, the most reliable source first.
@@ -106,7 +105,6 @@ impl Calls {
         self.calls.get(&callee)?.address()
     }
 
-    /// A node whose call is due.
     pub(crate) fn due(&self, now: Time) -> Option<Callee> {
         let due = |call: &Call| matches!(call.state, State::Due(at) if at <= now);
         self.calls.iter().find(|(_, call)| due(call)).map(|(callee, _)| *callee)

@@ -26,7 +26,6 @@ pub enum Callee {
 }
 
 impl Callee {
-    /// The node's id, if it is known.
     #[must_use]
     pub const fn node(self) -> Option<NodeId> {
         match self {
@@ -63,7 +62,6 @@ pub(crate) enum Stage {
 }
 
 impl Stage {
-    /// Whether the other side is a node.
     pub(crate) const fn is_node(&self) -> bool {
         matches!(self, Stage::Connecting(_) | Stage::Calling(_) | Stage::Node { .. })
     }
@@ -131,7 +129,6 @@ impl Traffic {
     }
 }
 
-/// The result of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Written {
     pub(crate) bytes: usize,

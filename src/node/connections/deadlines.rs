@@ -1,70 +1,48 @@
 //! A set of deadlines that finds the earliest one fast.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::Time;
 
-/// Deadlines by key, at most one for each, in one heap.
-///
-/// A deadline that was changed or cleared stays in the heap until its time comes, or until there
-/// are too many of them. So each operation costs only a few comparisons.
+/// Deadlines by key, at most one for each.
 #[derive(Debug)]
 pub(crate) struct Deadlines<K> {
-    heap: BinaryHeap<Reverse<(Time, K)>>,
-    set: BTreeMap<K, Time>,
+    by_key: BTreeMap<K, Time>,
+    by_time: BTreeSet<(Time, K)>,
 }
 
 impl<K: Ord + Copy> Deadlines<K> {
     pub(crate) fn new() -> Deadlines<K> {
-        Deadlines { heap: BinaryHeap::new(), set: BTreeMap::new() }
+        Deadlines { by_key: BTreeMap::new(), by_time: BTreeSet::new() }
     }
 
     /// Sets the deadline of `key` and replaces the one before.
     pub(crate) fn set(&mut self, key: K, at: Time) {
-        if self.set.insert(key, at) == Some(at) {
-            return;
-        }
-        self.heap.push(Reverse((at, key)));
-        if self.heap.len() > 2 * self.set.len() + 64 {
-            self.heap = self.set.iter().map(|(key, at)| Reverse((*at, *key))).collect();
-        }
+        self.clear(key);
+        self.by_key.insert(key, at);
+        self.by_time.insert((at, key));
     }
 
-    /// Whether `key` has a deadline.
     pub(crate) fn is_set(&self, key: K) -> bool {
-        self.set.contains_key(&key)
+        self.by_key.contains_key(&key)
     }
 
-    /// Removes the deadline of `key`.
     pub(crate) fn clear(&mut self, key: K) {
-        self.set.remove(&key);
+        if let Some(at) = self.by_key.remove(&key) {
+            self.by_time.remove(&(at, key));
+        }
     }
 
     /// The earliest deadline.
-    pub(crate) fn next(&mut self) -> Option<Time> {
-        self.drop_stale();
-        self.heap.peek().map(|Reverse((at, _))| *at)
+    pub(crate) fn next(&self) -> Option<Time> {
+        self.by_time.first().map(|(at, _)| *at)
     }
 
     /// Removes the earliest deadline if it has passed. Returns its key.
     pub(crate) fn pop(&mut self, now: Time) -> Option<K> {
-        self.drop_stale();
-        let Reverse((at, key)) = *self.heap.peek()?;
-        if at > now {
-            return None;
-        }
-        self.heap.pop();
-        self.set.remove(&key);
+        let (_, key) = *self.by_time.first().filter(|(at, _)| *at <= now)?;
+        self.clear(key);
         Some(key)
-    }
-
-    fn drop_stale(&mut self) {
-        while let Some(Reverse((at, key))) = self.heap.peek()
-            && self.set.get(key) != Some(at)
-        {
-            self.heap.pop();
-        }
     }
 }
 
@@ -97,20 +75,10 @@ mod tests {
         deadlines.set("a", at(30));
         deadlines.set("b", at(15));
         deadlines.clear("b");
-        assert_eq!(deadlines.next(), Some(at(30)));
+        assert_eq!((deadlines.next(), deadlines.by_time.len()), (Some(at(30)), 1));
         assert_eq!(deadlines.pop(at(20)), None);
         deadlines.set("a", at(10));
         assert_eq!(deadlines.pop(at(20)), Some("a"));
         assert_eq!(deadlines.next(), None);
-    }
-
-    #[test]
-    fn setting_a_deadline_again_and_again_takes_no_more_memory() {
-        let mut deadlines = Deadlines::new();
-        for time in 0..10_000 {
-            deadlines.set("a", at(time));
-        }
-        assert!(deadlines.heap.len() < 100);
-        assert_eq!(deadlines.pop(at(20_000)), Some("a"));
     }
 }

@@ -54,8 +54,8 @@ pub(crate) struct LocalNode {
     pub(crate) feature_level: u32,
 }
 
-/// The node's state at the time of a hello.
-#[derive(Clone, Debug)]
+/// The node's state at the time of a hello. By default it is in no cluster.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LocalState<'a> {
     /// Its cluster, if it is in one.
     pub(crate) cluster: Option<(ClusterId, Epoch)>,
@@ -123,7 +123,6 @@ impl Handshake {
         Handshake { me, starts, matches, outdated, now: Time::ZERO, hellos: 0 }
     }
 
-    /// Sets the present time.
     pub(crate) const fn set_time(&mut self, now: Time) {
         self.now = now;
     }
@@ -143,7 +142,6 @@ impl Handshake {
         }
     }
 
-    /// Returns the answer to `hello`.
     pub(crate) fn answer(
         &self,
         hello: &Hello,

@@ -60,7 +60,6 @@ impl Links {
         was_for_sending.then_some(next)
     }
 
-    /// All connections to a member.
     pub(crate) fn all_to(&self, member: Member) -> impl Iterator<Item = ConnectionId> {
         self.members.get(&member).into_iter().flatten().map(|link| link.connection)
     }

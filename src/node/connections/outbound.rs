@@ -65,7 +65,6 @@ impl Outbound {
         self.urgent_bytes
     }
 
-    /// How many bytes of the bulk wait.
     pub(crate) const fn bulk_bytes(&self) -> usize {
         self.bulk_bytes
     }

@@ -163,7 +163,6 @@ pub(crate) fn whole_directory(config: &Config, node: &Node) -> PathBuf {
 /// Creates what a snapshot is loaded into.
 type Sink = fn(MachineType) -> Box<dyn SnapshotSink>;
 
-/// Opens `directory` on this disk.
 fn open_into<D: Disk>(
     disk: D,
     config: &Config,
@@ -359,7 +358,6 @@ pub(crate) fn counted(number: u64, one: &str, more: &str) -> String {
 const FILE_IN_THE_WAY: &str = "nothing was changed: a file has the name of a directory that the \
                                node needs. Move that file, or give the node another DataDirectory";
 
-/// The exit that follows from a storage error.
 pub(crate) fn exit_of(error: StorageError) -> Exit {
     if let StorageError::Disk { action, path, source } = &error {
         match source.kind() {

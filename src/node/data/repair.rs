@@ -40,7 +40,6 @@ pub(crate) struct Repairing<'a> {
     pub(crate) machine: MachineType,
     pub(crate) directory: PathBuf,
     pub(crate) options: OpenOptions,
-    /// Whether the node is told to stop.
     pub(crate) is_told_to_stop: &'a mut dyn FnMut() -> bool,
 }
 

@@ -59,7 +59,6 @@ pub(super) struct Reload {
     pub(super) look: Option<Look>,
 }
 
-/// The event loop of a node.
 pub(super) struct EventLoop {
     pub(super) parts: Parts,
     pub(super) server: Server<System>,
@@ -412,13 +411,13 @@ impl Outside for System {
 
     fn log(&mut self, work: LogWork) {
         if let Some(threads) = &self.threads {
-            threads.log(work);
+            let _ = threads.log.send(work);
         }
     }
 
     fn file(&mut self, work: FileWork) {
         if let Some(threads) = &self.threads {
-            threads.file(work);
+            let _ = threads.files.send(work);
         }
     }
 }

@@ -28,7 +28,6 @@ use crate::storage::{Directory, EVENT_FILES, RealDisk, end_on_bus_error};
 
 /// What a node needs to start.
 pub struct Start {
-    /// The state machine.
     pub machine: MachineType,
     /// The checked configuration.
     pub config: Config,

@@ -31,10 +31,11 @@ impl Mailbox {
     }
 }
 
-/// The log thread and the file thread. Each gets one piece of work at a time.
+/// The log thread and the file thread. Each gets one piece of work at a time. Sending fails only if
+/// the event loop no longer reads the thread's reports.
 pub(crate) struct DiskThreads {
-    log: Sender<LogWork>,
-    files: Sender<FileWork>,
+    pub(super) log: Sender<LogWork>,
+    pub(super) files: Sender<FileWork>,
     threads: [JoinHandle<()>; 2],
 }
 
@@ -69,15 +70,6 @@ impl DiskThreads {
     pub(crate) fn join(self) {
         drop((self.log, self.files));
         self.threads.into_iter().for_each(|thread| drop(thread.join()));
-    }
-
-    pub(crate) fn log(&self, work: LogWork) {
-        // The thread has ended only if the event loop no longer reads its reports.
-        let _ = self.log.send(work);
-    }
-
-    pub(crate) fn file(&self, work: FileWork) {
-        let _ = self.files.send(work);
     }
 }
 

@@ -23,8 +23,7 @@ impl<O: Outside> Server<O> {
     pub(super) fn form(&mut self) -> Result<(), Exit> {
         let Phase::Forming(node) = &self.phase else { return Ok(()) };
         let (wall, random) = (self.outside.wall_time(), self.outside.random());
-        let offer = node.forming.found(self.now, wall, random);
-        let Some(offer) = offer else {
+        let Some(offer) = node.forming.found(self.now, wall, random) else {
             let (waits, joins) = (node.forming.waits_for(), node.forming.joins());
             self.journal.waits(self.now, waits, joins);
             return Ok(());
@@ -35,8 +34,7 @@ impl<O: Outside> Server<O> {
             self.journal.warn("founders_absent", &warning);
         }
         self.store_bootstrap(&offer, offer.bootstrap().epoch, true)?;
-        let initial_members: Vec<ConnectionId> = self.nodes().collect();
-        for id in initial_members {
+        for id in self.connections_in(|stage| matches!(stage, Stage::Node { .. })) {
             self.offer_bootstrap(id);
         }
         Ok(())
@@ -70,10 +68,10 @@ impl<O: Outside> Server<O> {
 
     /// Offers the bootstrap entry to a node that is in no cluster or in another one.
     pub(super) fn offer_bootstrap(&mut self, id: ConnectionId) {
-        let Phase::Serving(serving) = &self.phase else { return };
-        encode_bootstrap(serving.driver.bootstrap(), &mut self.state.scratch);
-        let frames = self.state.scratch.split().freeze();
-        self.send(id, frames);
+        let Some(bootstrap) = self.driver().map(|driver| driver.bootstrap().clone()) else {
+            return;
+        };
+        self.send(id, |out| encode_bootstrap(&bootstrap, out));
     }
 
     /// Handles an offered bootstrap entry, or the answer to this node's offer.
@@ -86,9 +84,7 @@ impl<O: Outside> Server<O> {
         match incoming {
             Incoming::Founding(offer) => {
                 let reply = self.answer_offer(id, offer)?;
-                reply.encode(&mut self.state.scratch);
-                let frames = self.state.scratch.split().freeze();
-                self.send(id, frames);
+                self.send(id, |out| reply.encode(out));
                 if let BootstrapReply::Stored { .. } = reply {
                     // Both sides connect again, now as members.
                     self.close_after_sending(id);
@@ -167,8 +163,9 @@ impl<O: Outside> Server<O> {
         if mem::replace(&mut serving.announced_term, last.term) == last.term {
             return;
         }
-        let initial_members: Vec<ConnectionId> = self.nodes_on(Relation::Bootstrapping).collect();
-        for id in initial_members {
+        let is_rival =
+            |stage| matches!(stage, Stage::Node { relation: Relation::Bootstrapping, .. });
+        for id in self.connections_in(is_rival) {
             self.close(id, "this node's log has a later term; it reconnects to say so");
         }
     }
@@ -193,8 +190,7 @@ impl<O: Outside> Server<O> {
         self.journal.info("founding_given_up_for", &text);
         self.outside.log(LogWork::Rebootstrap { bootstrap: rival.offer.clone() });
         self.phase = Phase::Rebootstrap(Box::new(Rebootstrap { hard_state, rival }));
-        let all: Vec<ConnectionId> = self.state.connections.keys().copied().collect();
-        for id in all {
+        for id in self.connections_in(|_| true) {
             self.close_at(Level::Debug, id, "this node changes to another cluster");
         }
     }
@@ -230,26 +226,9 @@ impl<O: Outside> Server<O> {
     /// meant for a node without a cluster.
     fn reconnect_as_member(&mut self, but: ConnectionId) {
         let is_greeted = |stage| matches!(stage, Stage::Calling(_) | Stage::Node { .. });
-        let connections = self.state.connections.iter();
-        let greeted = connections.filter(|(id, one)| **id != but && is_greeted(one.stage));
-        let others: Vec<ConnectionId> = greeted.map(|(id, _)| *id).collect();
-        for id in others {
+        for id in self.connections_in(is_greeted).into_iter().filter(|id| *id != but) {
             let reason = "this node is now a member; it reconnects to say so";
             self.close_at(Level::Debug, id, reason);
         }
-    }
-
-    fn nodes(&self) -> impl Iterator<Item = ConnectionId> {
-        let connections = self.state.connections.iter();
-        connections
-            .filter(|(_, connection)| matches!(connection.stage, Stage::Node { .. }))
-            .map(|(id, _)| *id)
-    }
-
-    fn nodes_on(&self, wanted: Relation) -> impl Iterator<Item = ConnectionId> {
-        let is_on =
-            move |stage| matches!(stage, Stage::Node { relation, .. } if relation == wanted);
-        let connections = self.state.connections.iter();
-        connections.filter(move |(_, connection)| is_on(connection.stage)).map(|(id, _)| *id)
     }
 }

@@ -2,9 +2,8 @@
 
 use std::mem;
 
-use bytes::Bytes;
+use bytes::BytesMut;
 
-use super::phase::Phase;
 use super::{Due, STALLED, Server};
 use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::driver::DriverInput;
@@ -31,10 +30,11 @@ impl<O: Outside> Server<O> {
         })
     }
 
-    /// Queues whole frames, to be sent before all entries.
-    pub(super) fn send(&mut self, id: ConnectionId, frames: Bytes) {
+    /// Queues the whole frames that `encode` appends, to be sent before all entries.
+    pub(super) fn send(&mut self, id: ConnectionId, encode: impl FnOnce(&mut BytesMut)) {
         let Some(connection) = self.state.connections.get_mut(&id) else { return };
-        connection.out.push_urgent(frames);
+        encode(&mut self.state.scratch);
+        connection.out.push_urgent(self.state.scratch.split().freeze());
         self.mark_dirty(id);
     }
 
@@ -51,7 +51,6 @@ impl<O: Outside> Server<O> {
         self.write_where(|_| true);
     }
 
-    /// Writes to the other nodes only.
     pub(super) fn write_to_nodes(&mut self) {
         self.write_where(Stage::is_node);
     }
@@ -97,10 +96,8 @@ impl<O: Outside> Server<O> {
         }
         if let Stage::Client(client) = self.state.connections[&id].stage
             && written.bytes > 0
-            && let Phase::Serving(serving) = &mut self.phase
         {
-            let input = DriverInput::ClientSent { client, bytes: written.bytes };
-            serving.driver.handle(self.now, input);
+            self.tell_driver(DriverInput::ClientSent { client, bytes: written.bytes });
         }
         written.has_more
     }

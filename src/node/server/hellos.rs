@@ -37,9 +37,8 @@ impl<O: Outside> Server<O> {
         self.encrypt_call(id, to);
         let hello =
             self.handshake.hello(to.node(), &self.phase.local_state(self.state.is_stopping()));
-        hello.encode_tagged(&self.tags(true), &mut self.state.scratch);
-        let bytes = self.state.scratch.split().freeze();
-        self.send(id, bytes);
+        let tags = self.tags(true);
+        self.send(id, |out| hello.encode_tagged(&tags, out));
     }
 
     /// Answers the hello of a node or client.
@@ -68,18 +67,13 @@ impl<O: Outside> Server<O> {
         // Nothing that an unidentified sender says is believed, and it learns nothing.
         let is_unidentified =
             matches!(&checked, Err(refused) if refused.code == HelloRefusal::AUTHENTICATION);
+        let mut tags = self.tags(hello.purpose == Purpose::Peer);
         if is_unidentified {
             (answer.party.cluster, answer.party.member) = (None, None);
             (answer.party.epoch, answer.party.last) = (Epoch::ZERO, LogId::ORIGIN);
+            tags = Tags::default();
         }
-        let tags = if is_unidentified {
-            Tags::default()
-        } else {
-            self.tags(hello.purpose == Purpose::Peer)
-        };
-        answer.encode_tagged(&tags, &mut self.state.scratch);
-        let bytes = self.state.scratch.split().freeze();
-        self.send(id, bytes);
+        self.send(id, |out| answer.encode_tagged(&tags, out));
         match checked {
             Ok((relation, identity)) => self.admit(id, hello, relation, identity),
             Err(refused) => {
@@ -112,32 +106,31 @@ impl<O: Outside> Server<O> {
     /// Admits a node, or a client that has proved this identity.
     fn admit(&mut self, id: ConnectionId, hello: &Hello, relation: Relation, identity: Identity) {
         self.state.deadlines.clear(Due::Hello(id));
-        match hello.party.member {
-            Some(member) if hello.purpose == Purpose::Peer => {
-                self.node_connected(id, member, false, relation, &hello.party);
-            }
-            _ => {
-                let (client, is_over_limit) = (client_id(id), self.is_full());
-                let level = hello.party.features.highest;
-                if let Some(connection) = self.state.connections.get_mut(&id) {
-                    connection.stage = Stage::Client(client);
-                    connection.is_over_limit = is_over_limit;
-                    connection.supports = level;
-                    connection.identity = identity.clone();
-                    // A client may be slower than another node.
-                    if let Err(error) = self.outside.prepare(&connection.stream, STALLED) {
-                        return self.close(id, &error.to_string());
-                    }
-                }
-                if let Phase::Serving(serving) = &mut self.phase {
-                    serving.driver.handle(self.now, DriverInput::ClientConnected(client));
-                    let supports = DriverInput::ClientSupports { client, level };
-                    serving.driver.handle(self.now, supports);
-                    serving.driver.handle(self.now, DriverInput::ClientIs { client, identity });
-                    serving.driver.handle(self.now, DriverInput::ClientsFull(is_over_limit));
-                }
-            }
+        if let Some(member) = hello.party.member.filter(|_| hello.purpose == Purpose::Peer) {
+            return self.node_connected(id, member, false, relation, &hello.party);
         }
+        let is_over_limit = self.is_full();
+        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        connection.stage = Stage::Client(client_id(id));
+        connection.is_over_limit = is_over_limit;
+        connection.supports = hello.party.features.highest;
+        connection.identity = identity;
+        // A client may be slower than another node.
+        if let Err(error) = self.outside.prepare(&connection.stream, STALLED) {
+            return self.close(id, &error.to_string());
+        }
+        self.introduce_client(id);
+        self.tell_driver(DriverInput::ClientsFull(is_over_limit));
+    }
+
+    /// Tells the driver about a client that was admitted.
+    pub(super) fn introduce_client(&mut self, id: ConnectionId) {
+        let Some(connection) = self.state.connections.get(&id) else { return };
+        let (client, level) = (client_id(id), connection.supports);
+        let identity = connection.identity.clone();
+        self.tell_driver(DriverInput::ClientConnected(client));
+        self.tell_driver(DriverInput::ClientSupports { client, level });
+        self.tell_driver(DriverInput::ClientIs { client, identity });
     }
 
     fn reject_hello(&mut self, id: ConnectionId, hello: &Hello, refused: &Rejection) {
@@ -315,16 +308,11 @@ impl<O: Outside> Server<O> {
         }
         self.heard_address(member.id, &party.address);
         let (boot, address, supports) = (party.boot, party.address.clone(), party.features.highest);
-        let (connection, own_address) = (id, address.clone());
-        let link = Link { connection, is_called, boot, address: own_address, supports, max_memory };
-        for old in self.state.links.add(member, link) {
+        let link = Link { connection: id, is_called, boot, address, supports, max_memory };
+        for old in self.state.links.add(member, link.clone()) {
             self.close_at(Level::Debug, old, REPLACED);
         }
-        if let Phase::Serving(serving) = &mut self.phase {
-            let peer = member;
-            let input = DriverInput::PeerConnected { peer, boot, address, supports, max_memory };
-            serving.driver.handle(self.now, input);
-        }
+        self.tell_driver(connected(member, link));
         self.campaign_if_founder();
     }
 
@@ -332,24 +320,24 @@ impl<O: Outside> Server<O> {
     pub(super) fn node_disconnected(&mut self, id: ConnectionId, member: Member, reason: &str) {
         self.calls.ended(id, self.now);
         self.note_missing(Some(member.id), reason);
-        let Some(next) = self.state.links.remove(member, id) else { return };
-        if next.is_none() {
-            self.state.refusals.is_gone(member.id);
-        }
-        let Phase::Serving(serving) = &mut self.phase else { return };
-        let input = match next {
-            Some(Link { boot, address, supports, max_memory, .. }) => {
-                DriverInput::PeerConnected { peer: member, boot, address, supports, max_memory }
+        match self.state.links.remove(member, id) {
+            None => {}
+            Some(Some(next)) => self.tell_driver(connected(member, next)),
+            Some(None) => {
+                self.state.refusals.is_gone(member.id);
+                self.tell_driver(DriverInput::PeerDisconnected(member));
             }
-            None => DriverInput::PeerDisconnected(member),
-        };
-        serving.driver.handle(self.now, input);
+        }
     }
 
     fn count_nodes(&self) -> usize {
         let connections = self.state.connections.values();
         connections.filter(|one| matches!(one.stage, Stage::Node { .. })).count()
     }
+}
+
+fn connected(peer: Member, Link { boot, address, supports, max_memory, .. }: Link) -> DriverInput {
+    DriverInput::PeerConnected { peer, boot, address, supports, max_memory }
 }
 
 fn refused(by: NodeId, text: &str) -> Exit {

@@ -192,7 +192,7 @@ impl<O: Outside> Server<O> {
     fn take(&mut self, id: ConnectionId) -> Result<bool, Exit> {
         loop {
             let Some(connection) = self.state.connections.get_mut(&id) else { return Ok(false) };
-            let result: Result<(), Closed> = match connection.stage {
+            let closed: Closed = match connection.stage {
                 Stage::Connecting(_) => return Ok(true),
                 // Further data is discarded.
                 Stage::Closing => return Ok(false),
@@ -202,7 +202,7 @@ impl<O: Outside> Server<O> {
                         continue;
                     }
                     Ok(None) => return Ok(true),
-                    Err(error) => Err(error.into()),
+                    Err(error) => error.into(),
                 },
                 Stage::Accepted => match connection.reader.hello() {
                     Ok(Some(hello)) => {
@@ -210,7 +210,7 @@ impl<O: Outside> Server<O> {
                         continue;
                     }
                     Ok(None) => return Ok(true),
-                    Err(error) => Err(error.into()),
+                    Err(error) => error.into(),
                 },
                 Stage::Node { member, relation, .. } => {
                     match self.take_from_node(id, member, relation) {
@@ -223,30 +223,22 @@ impl<O: Outside> Server<O> {
                             self.take_bootstrap(id, member, incoming)?;
                             continue;
                         }
-                        Err(error) => Err(error),
+                        Err(closed) => closed,
                     }
                 }
                 Stage::Client(client) => match self.take_from_client(id, client) {
                     Ok(has_room) => return Ok(has_room),
-                    Err(error) => Err(error),
+                    Err(closed) => closed,
                 },
             };
-            match result {
-                Ok(()) => {}
-                Err(Closed::Goodbye(text)) => {
-                    self.close_at(Level::Info, id, &Closed::Goodbye(text).to_string());
-                    return Ok(false);
+            match closed {
+                // Nodes that prefer TLS try it every ten seconds, if this one uses none.
+                Closed::Goodbye(_) | Closed::Wire(WireError::Foreign(Foreign::Tls(_))) => {
+                    self.close_at(Level::Info, id, &closed.to_string());
                 }
-                // This node uses no TLS. Others that prefer it try it every ten seconds.
-                Err(error @ Closed::Wire(WireError::Foreign(Foreign::Tls(_)))) => {
-                    self.close_at(Level::Info, id, &error.to_string());
-                    return Ok(false);
-                }
-                Err(error) => {
-                    self.close(id, &error.to_string());
-                    return Ok(false);
-                }
+                Closed::Wire(_) => self.close(id, &closed.to_string()),
             }
+            return Ok(false);
         }
     }
 
@@ -351,9 +343,7 @@ impl<O: Outside> Server<O> {
             match frame.decode()? {
                 Incoming::Request(request) => {
                     let reply = self.not_formed_reply(id, &request);
-                    reply.encode(&mut self.state.scratch);
-                    let frames = self.state.scratch.split().freeze();
-                    self.send(id, frames);
+                    self.send(id, |out| reply.encode(out));
                 }
                 Incoming::Goodbye(text) => return Err(Closed::Goodbye(text)),
                 _ => {}

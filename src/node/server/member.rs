@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::Server;
 use super::phase::{Phase, Serving};
 use crate::config::{self, Config, StorageClass, SyncPolicy};
 use crate::model::{Boot, BootstrapEntry, ClusterId, Epoch, Index, Term};
 use crate::node::connections::connection::{ConnectionId, Stage};
+use crate::node::connections::outbound::Outbound;
 use crate::node::data::directory::{Formed, exit_of};
 use crate::node::driver::{
     About, Driver, DriverInput, DriverOutput, Halt, Limits, Machine, Parts, SnapshotRules,
@@ -17,7 +16,7 @@ use crate::node::driver::{
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 use crate::raft::{self, Raft, Restored};
-use crate::storage::{ErrorClass, FileReport, LogDone, LogReport, StorageError};
+use crate::storage::{ErrorClass, LogDone, LogReport, StorageError};
 use crate::wire::{KeptSnapshot, MAX_BULK_FRAME_BYTES, StorageKind};
 
 /// The most unanswered messages with entries to one member.
@@ -87,16 +86,6 @@ impl<O: Outside> Server<O> {
         if self.ignores_permissions {
             driver.ignore_permissions();
         }
-        for (id, connection) in &self.state.connections {
-            if let Stage::Client(client) = connection.stage {
-                debug_assert_eq!(client, super::inbound::client_id(*id));
-                driver.handle(self.now, DriverInput::ClientConnected(client));
-                let level = connection.supports;
-                driver.handle(self.now, DriverInput::ClientSupports { client, level });
-                let identity = connection.identity.clone();
-                driver.handle(self.now, DriverInput::ClientIs { client, identity });
-            }
-        }
         let serving = Serving {
             announced_term: driver.raft().last().term,
             adopted_term: Term::ZERO,
@@ -108,6 +97,9 @@ impl<O: Outside> Server<O> {
             is_founder,
         };
         self.phase = Phase::Serving(Box::new(serving));
+        for id in self.connections_in(|stage| matches!(stage, Stage::Client(_))) {
+            self.introduce_client(id);
+        }
         self.tell_certificate_warnings();
         self.tell_descriptors();
         self.state.called_as_of = None;
@@ -121,14 +113,14 @@ impl<O: Outside> Server<O> {
             max_value_bytes: self.config.client.max_value_size,
             request_timeout: self.config.client.request_timeout,
             history_bytes: usize::try_from(self.recent_bytes()).unwrap_or(usize::MAX),
-            max_memory: self.memory.limit(),
-            excess_memory: self.memory.excess(),
+            max_memory: self.memory.limit,
+            excess_memory: self.memory.excess,
         }
     }
 
     /// How many bytes of recent entries are kept. With little memory, the data needs it more.
     fn recent_bytes(&self) -> u64 {
-        let most = self.memory.limit().map_or(u64::MAX, |limit| limit / RECENT_PART);
+        let most = self.memory.limit.map_or(u64::MAX, |limit| limit / RECENT_PART);
         self.config.cluster.recent_bytes.min(most)
     }
 
@@ -199,90 +191,48 @@ impl<O: Outside> Server<O> {
         result: Result<LogReport, StorageError>,
         took: Duration,
     ) -> Result<(), Exit> {
-        let report = match result {
-            Ok(report) => report,
-            Err(error) if error.class() == ErrorClass::NoSpace => {
-                let Phase::Serving(serving) = &mut self.phase else { return Err(exit_of(error)) };
-                let text = error.to_string();
-                serving.driver.handle(self.now, DriverInput::LogFull { text });
-                return Ok(());
+        match result {
+            Ok(report) if report.done == LogDone::Rebootstrapped => self.rebootstrapped(),
+            Ok(report) => self.tell_driver(DriverInput::LogDone { report, took }),
+            Err(error) if error.class() == ErrorClass::NoSpace && self.phase.is_serving() => {
+                self.tell_driver(DriverInput::LogFull { text: error.to_string() });
             }
             Err(error) => return Err(exit_of(error)),
-        };
-        if report.done == LogDone::Rebootstrapped {
-            self.rebootstrapped();
-        } else if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.handle(self.now, DriverInput::LogDone { report, took });
         }
         Ok(())
     }
 
-    pub(super) fn files_report(
-        &mut self,
-        result: Result<FileReport, StorageError>,
-    ) -> Result<(), Exit> {
-        let report = result.map_err(exit_of)?;
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.handle(self.now, DriverInput::FileDone(report));
-        }
-        Ok(())
-    }
-
-    /// Carries out the driver's outputs.
     pub(super) fn carry_out(&mut self) -> Result<(), Exit> {
         let mut slow = Vec::new();
-        let bulk_bytes = self.most_bulk_bytes();
         let mut end = Ok(());
         while let Phase::Serving(serving) = &mut self.phase
             && let Some(output) = serving.driver.poll()
         {
-            let (id, urgent, bulk) = match output {
+            match output {
                 DriverOutput::ToPeer { peer, frames } => {
-                    (self.state.links.to(peer), Some(frames), None)
+                    self.queue(self.state.links.to(peer), &mut slow, |out| out.push_urgent(frames));
                 }
                 DriverOutput::EntriesToPeer { peer, head, entries } => {
-                    (self.state.links.to(peer), None, Some((head, entries)))
+                    let id = self.state.links.to(peer);
+                    self.queue(id, &mut slow, |out| out.push_bulk(head, [entries]));
                 }
                 DriverOutput::ToClient { client, replies } => {
-                    (Some(ConnectionId(client.0 as usize)), Some(replies), None)
+                    let id = ConnectionId(client.0 as usize);
+                    self.queue(Some(id), &mut slow, |out| out.push_urgent(replies));
                 }
-                DriverOutput::SendToPeers => {
-                    self.write_to_nodes();
-                    continue;
-                }
-                DriverOutput::Log(work) => {
-                    self.outside.log(work);
-                    continue;
-                }
-                DriverOutput::File(work) => {
-                    self.outside.file(work);
-                    continue;
-                }
+                DriverOutput::SendToPeers => self.write_to_nodes(),
+                DriverOutput::Log(work) => self.outside.log(work),
+                DriverOutput::File(work) => self.outside.file(work),
                 DriverOutput::Matches { term, commit, matches } => {
                     let (_, members) = serving.driver.raft().configuration();
                     self.handshake.learn((term, commit), &matches, members);
-                    continue;
                 }
                 DriverOutput::Question { client, request, question } => {
                     self.answer_question(client, request, &question);
-                    continue;
                 }
-                DriverOutput::Notice(notice) => {
-                    self.journal.notice(self.now, &notice);
-                    continue;
-                }
-                DriverOutput::Stopped => {
-                    end = Err(Exit::Clean);
-                    continue;
-                }
-                DriverOutput::Halt(halt) => {
-                    end = end.and(Err(exit_for(halt)));
-                    continue;
-                }
-            };
-            let Some(id) = id else { continue };
-            if let Some(reason) = self.queue(id, urgent, bulk, bulk_bytes) {
-                slow.push((id, reason));
+                DriverOutput::Notice(notice) => self.journal.notice(self.now, &notice),
+                DriverOutput::Stopped => end = Err(Exit::Clean),
+                DriverOutput::Halt(halt) => end = end.and(Err(exit_for(halt))),
             }
         }
         if end.is_err() {
@@ -291,43 +241,35 @@ impl<O: Outside> Server<O> {
         for (id, reason) in slow {
             self.close(id, reason);
         }
-        self.close_removed();
+        for id in self.removed_connections() {
+            self.close(id, "the node was removed from the cluster");
+        }
         end
     }
 
-    /// Queues frames for a connection. If its node reads too slowly, returns why to close it.
+    /// Queues frames for a connection. If its node reads too slowly, adds it to `slow` with the reason.
     fn queue(
         &mut self,
-        id: ConnectionId,
-        urgent: Option<Bytes>,
-        bulk: Option<(Bytes, Bytes)>,
-        bulk_bytes: usize,
-    ) -> Option<&'static str> {
-        let connection = self.state.connections.get_mut(&id)?;
-        if let Some(frames) = urgent {
-            connection.out.push_urgent(frames);
-        }
-        // Checked before the new frame is added, so that a single frame always fits.
-        let is_behind = connection.out.bulk_bytes() > bulk_bytes;
-        if let Some((head, entries)) = bulk {
-            connection.out.push_bulk(head, [entries]);
-        }
+        id: Option<ConnectionId>,
+        slow: &mut Vec<(ConnectionId, &'static str)>,
+        push: impl FnOnce(&mut Outbound),
+    ) {
+        let Some(id) = id else { return };
+        let Some(connection) = self.state.connections.get_mut(&id) else { return };
+        // Without the new frame, so that a single frame always fits.
+        let bulk_bytes = connection.out.bulk_bytes();
+        push(&mut connection.out);
         if !connection.is_dirty {
             connection.is_dirty = true;
             self.state.dirty.push(id);
         }
         if !matches!(connection.stage, Stage::Node { .. }) {
-            return None;
+            return;
         }
         if connection.out.urgent_bytes() > URGENT_BYTES {
-            return Some("the peer isn't reading; heartbeats are queuing up");
-        }
-        is_behind.then_some("the peer reads too slowly; entries are queuing up")
-    }
-
-    fn close_removed(&mut self) {
-        for id in self.removed_connections() {
-            self.close(id, "the node was removed from the cluster");
+            slow.push((id, "the peer isn't reading; heartbeats are queuing up"));
+        } else if bulk_bytes > self.most_bulk_bytes() {
+            slow.push((id, "the peer reads too slowly; entries are queuing up"));
         }
     }
 

@@ -45,7 +45,7 @@ use super::connections::connection::{Connection, ConnectionId, Stage};
 use super::connections::deadlines::Deadlines;
 use super::connections::handshake::{Handshake, LocalNode};
 use super::connections::links::Links;
-use super::data::directory::Store;
+use super::data::directory::{Store, exit_of};
 use super::data::restore::Restores;
 use super::driver::{Driver, DriverInput, MachineType};
 use super::exit::Exit;
@@ -112,7 +112,6 @@ pub struct Server<O: Outside> {
     /// Whether the limit of open files allows fewer clients than `MaxConnections`.
     has_few_descriptors: bool,
     memory: MemoryLimit,
-    /// The state of the connections.
     pub(super) state: LoopState<O::Stream>,
 }
 
@@ -277,6 +276,19 @@ impl<O: Outside> Server<O> {
         }
     }
 
+    /// Gives the driver an input, if there is a driver.
+    fn tell_driver(&mut self, input: DriverInput) {
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.driver.handle(self.now, input);
+        }
+    }
+
+    /// The connections that are in one of these stages.
+    fn connections_in(&self, is_chosen: impl Fn(Stage) -> bool) -> Vec<ConnectionId> {
+        let chosen = self.state.connections.iter().filter(|(_, one)| is_chosen(one.stage));
+        chosen.map(|(id, _)| *id).collect()
+    }
+
     /// Begins a turn. `waited` is the last result of [`Server::timeout`].
     pub fn begin_turn(&mut self, waited: Option<Duration>) {
         self.read_clocks(waited);
@@ -349,11 +361,12 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    /// Takes the report of a thread.
     pub fn take_report(&mut self, report: Report) -> Result<(), Exit> {
         match report {
             Report::Log(result, took) => self.log_reports(result, took)?,
-            Report::File(result) => self.files_report(result)?,
+            Report::File(result) => {
+                self.tell_driver(DriverInput::FileDone(result.map_err(exit_of)?))
+            }
             Report::Addresses(callee, found) => match found {
                 Ok(addresses) if !addresses.is_empty() => {
                     self.calls.found(callee, addresses, self.now);
@@ -390,9 +403,7 @@ impl<O: Outside> Server<O> {
         self.log_missing_votes();
         self.rebootstrap();
         self.call_members();
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.handle(self.now, DriverInput::Tick);
-        }
+        self.tell_driver(DriverInput::Tick);
         Ok(())
     }
 }

@@ -30,7 +30,7 @@ impl<O: Outside> Server<O> {
             status: driver.map_or_else(|| self.not_formed_status(), |driver| driver.status()),
             behind: driver.map_or((0, Duration::ZERO), |driver| driver.behind()),
             needed_memory: driver.map(|driver| driver.needed_memory()),
-            max_memory: self.memory.limit(),
+            max_memory: self.memory.limit,
             pending_writes: driver.map_or(0, |driver| driver.waiting().proposals),
             figures: driver.map(|driver| driver.figures()),
             certificate_end: own.map(|own| own.end()),
@@ -94,8 +94,6 @@ impl<O: Outside> Server<O> {
     /// Tells the driver how many clients may connect, if the limit of open files decides that.
     pub(super) fn tell_descriptors(&mut self) {
         let most = self.has_few_descriptors.then_some(self.config.client.max_connections);
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.handle(self.now, DriverInput::FewDescriptors(most));
-        }
+        self.tell_driver(DriverInput::FewDescriptors(most));
     }
 }

@@ -3,12 +3,11 @@
 
 use super::Server;
 use super::inbound::Closed;
-use super::phase::Phase;
 use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::driver::{ClientId, DriverInput};
 use crate::node::outside::Outside;
 use crate::wire::{
-    NodeQuestion, RefusalCode, Reply, ReplyBody, Request, RequestBody, encode_goodbye,
+    NodeQuestion, RefusalCode, Request, RequestBody, encode_goodbye, encode_refused,
 };
 
 /// The most clients beyond `MaxConnections`.
@@ -38,22 +37,19 @@ impl<O: Outside> Server<O> {
             let text = format!(
                 "this node has {most} clients, as many as may read and write; nothing was done"
             );
-            let body = ReplyBody::Refused { code: RefusalCode::Busy, leader: None, text };
-            Reply { id: request.id, body }.encode(&mut self.state.scratch);
-            // Both are sent together. Otherwise the client might send another request into the
-            // closing connection, and not know its outcome.
-            encode_goodbye("it has too many clients", &mut self.state.scratch);
-            let frames = self.state.scratch.split().freeze();
-            self.send(id, frames);
+            self.send(id, |out| {
+                encode_refused(request.id, RefusalCode::Busy, None, &text, out);
+                // Both are sent together. Otherwise the client might send another request into the
+                // closing connection, and not know its outcome.
+                encode_goodbye("it has too many clients", out);
+            });
             self.close_after_sending(id);
             return Ok(false);
         }
         if let Some(connection) = self.state.connections.get_mut(&id) {
             connection.is_over_limit = false;
         }
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.handle(self.now, DriverInput::Request { client, request });
-        }
+        self.tell_driver(DriverInput::Request { client, request });
         self.take_from_client(id, client)
     }
 

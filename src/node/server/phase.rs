@@ -2,7 +2,7 @@
 //! another.
 
 use crate::model::{
-    BootstrapEntry, ClusterId, Epoch, HardState, Index, LogId, Member, NodeId, Term, Time,
+    BootstrapEntry, ClusterId, Epoch, HardState, Index, Member, NodeId, Term, Time,
 };
 use crate::node::bootstrap::{Claim, Forming};
 use crate::node::connections::handshake::LocalState;
@@ -87,17 +87,9 @@ impl Phase {
     /// The node's state, as its hellos say it and other nodes' hellos are judged by it.
     pub(super) fn local_state(&self, is_stopping: bool) -> LocalState<'_> {
         let Phase::Serving(serving) = self else {
-            return LocalState {
-                cluster: None,
-                term: Term::ZERO,
-                last: LogId::ORIGIN,
-                members: None,
-                settled: None,
-                feature_level: 0,
-                // While it changes its cluster, the node refuses connections as if it were
-                // stopping.
-                is_stopping: is_stopping || !self.is_forming(),
-            };
+            // While it changes its cluster, the node refuses connections as if it were stopping.
+            let is_stopping = is_stopping || !self.is_forming();
+            return LocalState { is_stopping, ..LocalState::default() };
         };
         let raft = serving.driver.raft();
         let (term, last) = raft.written();

@@ -30,10 +30,7 @@ impl<O: Outside> Server<O> {
             }
             _ => {}
         }
-        if let Phase::Serving(serving) = &mut self.phase {
-            let answer = DriverInput::Answer { client, request, answer };
-            serving.driver.handle(self.now, answer);
-        }
+        self.tell_driver(DriverInput::Answer { client, request, answer });
     }
 
     /// How many requests were answered, then the clients with the highest load since this was last

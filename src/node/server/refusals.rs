@@ -14,17 +14,14 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// Records that node `by` refuses this one.
     pub(super) fn refused(&mut self, by: NodeId, text: &str) {
         self.texts.insert(by, text.to_owned());
     }
 
-    /// Records that node `by` accepts this one.
     pub(super) fn accepted(&mut self, by: NodeId) {
         self.texts.remove(&by);
     }
 
-    /// Records which leader a node follows.
     pub(super) fn follows(&mut self, node: NodeId, leader: NodeId) {
         self.leaders.insert(node, leader);
     }

@@ -38,16 +38,13 @@ impl<O: Outside> Server<O> {
                 serving.driver.handle(self.now, DriverInput::ClientsFull(false));
             }
         }
-        let detail = match fixed || others_changed {
-            true => {
-                "the new limits for clients, MaxMemory, ShutdownTimeout and addresses are in force; other \
-                 changes need a restart"
-            }
-            false => {
-                "the new limits for clients, MaxMemory, ShutdownTimeout and addresses are in force"
-            }
-        };
-        self.journal.info("reloaded", detail);
+        let mut detail =
+            "the new limits for clients, MaxMemory, ShutdownTimeout and addresses are in force"
+                .to_owned();
+        if fixed || others_changed {
+            detail += "; other changes need a restart";
+        }
+        self.journal.info("reloaded", &detail);
         true
     }
 }

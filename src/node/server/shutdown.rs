@@ -35,9 +35,7 @@ impl<O: Outside> Server<O> {
             Exit::Clean => "the node has stopped",
             _ => "the node is stopping",
         };
-        let ids: Vec<_> = self.state.connections.keys().copied().collect();
-        for id in ids {
-            let Some(connection) = self.state.connections.get_mut(&id) else { continue };
+        for connection in self.state.connections.values_mut() {
             if matches!(connection.stage, Stage::Node { .. } | Stage::Client(_)) {
                 encode_goodbye(text, &mut self.state.scratch);
                 connection.out.push_urgent(self.state.scratch.split().freeze());

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use log::Level;
 
-use super::phase::Phase;
 use super::{Due, Server};
 use crate::model::{NodeId, Time};
 use crate::node::connections::connection::{Callee, ConnectionId, Stage};
@@ -83,11 +82,10 @@ impl<O: Outside> Server<O> {
     }
 
     fn client_gone(&mut self, client: ClientId, is_over_limit: bool) {
-        let Phase::Serving(serving) = &mut self.phase else { return };
-        serving.driver.handle(self.now, DriverInput::ClientGone(client));
+        self.tell_driver(DriverInput::ClientGone(client));
         if !is_over_limit {
             // There is room for another client.
-            serving.driver.handle(self.now, DriverInput::ClientsFull(false));
+            self.tell_driver(DriverInput::ClientsFull(false));
         }
     }
 

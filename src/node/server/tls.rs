@@ -184,9 +184,7 @@ impl<O: Outside> Server<O> {
         }
         for id in refused {
             let text = "this node now accepts only TLS connections with a certificate or a token";
-            encode_goodbye(text, &mut self.state.scratch);
-            let frames = self.state.scratch.split().freeze();
-            self.send(id, frames);
+            self.send(id, |out| encode_goodbye(text, out));
             // Only few connections wait for their last frames.
             if let Some(connection) = self.state.connections.get_mut(&id) {
                 let _ = connection.write();
@@ -466,15 +464,8 @@ impl<O: Outside> Server<O> {
 
     /// Gives the driver the warnings about certificates, which `health` shows.
     pub(super) fn tell_certificate_warnings(&mut self) {
-        if let Phase::Serving(serving) = &mut self.phase {
-            let Tls { warning, problem, .. } = &self.state.tls;
-            for input in [
-                DriverInput::CertificateEnds(warning.clone()),
-                DriverInput::CertificatesNotLoaded(problem.clone()),
-            ] {
-                serving.driver.handle(self.now, input);
-            }
-        }
+        self.tell_driver(DriverInput::CertificateEnds(self.state.tls.warning.clone()));
+        self.tell_driver(DriverInput::CertificatesNotLoaded(self.state.tls.problem.clone()));
     }
 }
 

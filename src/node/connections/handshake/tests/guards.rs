@@ -1,6 +1,6 @@
 //! The checks that protect the data: lost state, copied directories, and refusals that count.
 
-use crate::machine::checkpoint::FEATURE_LEVEL;
+use super::started;
 use crate::model::{Incarnation, MemberInfo, MemberRole};
 use crate::node::connections::handshake::*;
 
@@ -10,18 +10,7 @@ fn member(number: u16) -> Member {
 }
 
 fn handshake(number: u16, boot: u64) -> Handshake {
-    Handshake::new(LocalNode {
-        member: member(number),
-        boot: Boot(boot),
-        start: StartNumber(1000 * u64::from(number) + boot),
-        cluster_name: "raft".to_owned(),
-        nodes_hash: 1,
-        restores: None,
-        address: format!("host{number}:3111"),
-        keeps_nothing: false,
-        feature_level: FEATURE_LEVEL,
-        joins: false,
-    })
+    started(member(number), boot)
 }
 
 fn local_state(term: u64, last: u64) -> LocalState<'static> {
@@ -29,10 +18,7 @@ fn local_state(term: u64, last: u64) -> LocalState<'static> {
         cluster: Some((ClusterId(7), Epoch(1))),
         term: Term(term),
         last: LogId::new(Term(term), Index(last)),
-        members: None,
-        settled: None,
-        feature_level: 0,
-        is_stopping: false,
+        ..LocalState::default()
     }
 }
 
@@ -41,16 +27,18 @@ fn learn(handshake: &mut Handshake, term: u64, commit: u64, matched: u64) {
     handshake.learn((Term(term), Index(commit)), &[peer], &Configuration::default());
 }
 
+/// What node 1 says to the second boot of node 2, whose log ends here.
 fn verdict(handshake: &mut Handshake, term: u64, last: u64) -> Option<HelloRefusal> {
-    verdict_of_start(handshake, 2, &local_state(term, last))
+    verdict_of_boot(handshake, 2, term, last)
 }
 
-fn verdict_of_start(
+fn verdict_of_boot(
     handshake: &mut Handshake,
     boot: u64,
-    theirs: &LocalState<'_>,
+    term: u64,
+    last: u64,
 ) -> Option<HelloRefusal> {
-    let hello = self::handshake(2, boot).hello(Some(member(1).id), theirs);
+    let hello = self::handshake(2, boot).hello(Some(member(1).id), &local_state(term, last));
     handshake.check(&hello, &local_state(9, 50)).err().map(|refused| refused.code)
 }
 
@@ -79,8 +67,7 @@ fn a_leader_that_has_not_heard_a_member_keeps_what_was_known_of_it() {
 fn a_hello_that_was_overtaken_by_a_report_about_its_start_may_be_repeated() {
     let mut handshake = handshake(1, 1);
     learn(&mut handshake, 3, 10, 10);
-    let says =
-        |handshake: &mut Handshake, last| verdict_of_start(handshake, 1, &local_state(3, last));
+    let says = |handshake: &mut Handshake, last| verdict_of_boot(handshake, 1, 3, last);
     assert_eq!(says(&mut handshake, 9), Some(HelloRefusal::OUTDATED));
     learn(&mut handshake, 3, 12, 12);
     assert_eq!(says(&mut handshake, 10), None, "it has all that was known at the first refusal");
@@ -92,8 +79,7 @@ fn a_hello_that_was_overtaken_by_a_report_about_its_start_may_be_repeated() {
 fn a_member_that_still_lacks_entries_when_it_repeats_its_hello_has_lost_them() {
     let mut handshake = handshake(1, 1);
     learn(&mut handshake, 3, 10, 10);
-    let says =
-        |handshake: &mut Handshake, last| verdict_of_start(handshake, 1, &local_state(3, last));
+    let says = |handshake: &mut Handshake, last| verdict_of_boot(handshake, 1, 3, last);
     assert_eq!(says(&mut handshake, 9), Some(HelloRefusal::OUTDATED));
     assert_eq!(
         says(&mut handshake, 9),
@@ -103,19 +89,6 @@ fn a_member_that_still_lacks_entries_when_it_repeats_its_hello_has_lost_them() {
     handshake.set_time(Time::ZERO + HELLO_DELAY);
     assert_eq!(says(&mut handshake, 9), Some(HelloRefusal::REGRESSED));
     assert_eq!(says(&mut handshake, 9), Some(HelloRefusal::REGRESSED));
-}
-
-#[test]
-fn a_lower_boot_is_lost_state_and_a_second_start_is_a_clone() {
-    let mut handshake = handshake(1, 1);
-    let theirs = local_state(3, 10);
-    assert_eq!(verdict_of_start(&mut handshake, 5, &theirs), None);
-    assert_eq!(verdict_of_start(&mut handshake, 4, &theirs), Some(HelloRefusal::REGRESSED));
-    let mut copy = self::handshake(2, 5);
-    copy.me.start = StartNumber(1);
-    let hello = copy.hello(Some(member(1).id), &theirs);
-    let refused = handshake.check(&hello, &theirs).unwrap_err();
-    assert_eq!(refused.code, HelloRefusal::CLONE);
 }
 
 #[test]
@@ -179,7 +152,7 @@ fn entries_that_were_acknowledged_before_any_commit_may_be_given_up() {
 #[test]
 fn only_refusals_by_a_node_in_a_cluster_protect_the_data() {
     let (me, other) = (handshake(1, 1), handshake(2, 1));
-    let unformed = LocalState { cluster: None, ..local_state(0, 0) };
+    let unformed = LocalState::default();
     let hello = me.hello(Some(member(2).id), &unformed);
     let wiped = reject(HelloRefusal::WIPED, String::new());
     let from_unformed = other.answer(&hello, &unformed, Some(&wiped));

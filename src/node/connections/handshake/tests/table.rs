@@ -1,6 +1,6 @@
 //! Each check of the handshake, case by case.
 
-use crate::machine::checkpoint::FEATURE_LEVEL;
+use super::started;
 use crate::model::{Incarnation, MemberInfo, MemberRole};
 use crate::node::connections::handshake::*;
 
@@ -12,18 +12,7 @@ fn member(number: u16, incarnation: u128) -> Member {
 }
 
 fn handshake(number: u16) -> Handshake {
-    Handshake::new(LocalNode {
-        member: member(number, 100),
-        boot: Boot(1),
-        start: StartNumber(u64::from(number)),
-        cluster_name: "raft".to_owned(),
-        nodes_hash: 5,
-        restores: None,
-        address: format!("host{number}:3111"),
-        keeps_nothing: false,
-        feature_level: FEATURE_LEVEL,
-        joins: false,
-    })
+    started(member(number, 100), 1)
 }
 
 fn members() -> Configuration {
@@ -50,15 +39,7 @@ fn formed(members: &Configuration, last: u64) -> LocalState<'_> {
 }
 
 fn unformed() -> LocalState<'static> {
-    LocalState {
-        cluster: None,
-        term: Term::ZERO,
-        last: LogId::ORIGIN,
-        members: None,
-        settled: None,
-        feature_level: 0,
-        is_stopping: false,
-    }
+    LocalState::default()
 }
 
 /// The answer of node 1 to the hello of node 2 after `change`.
