@@ -54,12 +54,10 @@ impl Access {
         self.entries.add(index, payload);
     }
 
-    /// A proposed change was refused.
     pub(super) const fn refused(&mut self) {
         self.proposed -= 1;
     }
 
-    /// A change was proposed.
     pub(super) const fn propose(&mut self) {
         self.proposed += 1;
     }

@@ -1,6 +1,12 @@
 //! What the driver has asked of the core.
 
+use std::collections::BTreeMap;
+
+use super::proposals::Waiter;
 use crate::raft::Token;
+
+/// The number of every transfer and membership change that the node itself asks for.
+pub(super) const OWN: u64 = 0;
 
 /// What a token of the core stands for. The two lowest bits are the kind, the others the number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -10,7 +16,7 @@ pub(super) enum Asked {
     Read(u64),
     /// A leadership transfer.
     Transfer(u64),
-    /// A membership change. The node's own changes have the number 0.
+    /// A membership change.
     Change(u64),
 }
 
@@ -32,5 +38,25 @@ impl Asked {
             2 => Asked::Transfer(number),
             _ => Asked::Change(number),
         }
+    }
+}
+
+/// The clients whose transfers, or whose membership changes, the core hasn't answered yet.
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    by_number: BTreeMap<u64, Waiter>,
+    last: u64,
+}
+
+impl Waiters {
+    /// Returns the number for the client's request, which is never [`OWN`].
+    pub(super) fn ask(&mut self, waiter: Waiter) -> u64 {
+        self.last += 1;
+        self.by_number.insert(self.last, waiter);
+        self.last
+    }
+
+    pub(super) fn answered(&mut self, number: u64) -> Option<Waiter> {
+        self.by_number.remove(&number)
     }
 }

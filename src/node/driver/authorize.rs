@@ -54,7 +54,6 @@ pub(crate) enum Denial {
 }
 
 impl Requester {
-    /// The client with this identity.
     pub(crate) fn new(identity: &Identity, permissions: &Permissions) -> Requester {
         let user = match identity {
             Identity::Unknown | Identity::Node => None,

@@ -30,7 +30,7 @@ pub(crate) struct Checkpoints {
     /// When a read last arrived, from a client or from a follower.
     read_at: Option<Time>,
     /// This node's latest report.
-    latest: Option<CheckpointReport>,
+    pub(super) latest: Option<CheckpointReport>,
     /// The last checkpoint at which the members had different states and none had a majority.
     last_disputed: Index,
 }
@@ -47,7 +47,6 @@ impl Checkpoints {
         checkpoints
     }
 
-    /// An entry was applied.
     pub(crate) fn applied(&mut self, kind: EntryKind, now: Time) {
         if kind == EntryKind::CHECKPOINT {
             self.changes = 0;
@@ -117,11 +116,6 @@ impl Checkpoints {
         [quiet, self.check_due_at, urgent].into_iter().flatten().min()
     }
 
-    /// Stores a member's report.
-    pub(crate) fn hear(&mut self, member: Member, report: CheckpointReport) {
-        self.keeper.hear(member, report);
-    }
-
     /// This node has reached a checkpoint.
     pub(crate) fn reached(&mut self, me: Member, report: CheckpointReport) {
         self.latest = Some(report);
@@ -159,16 +153,6 @@ impl Checkpoints {
     pub(crate) const fn disputed(&self) -> Option<Index> {
         self.keeper.held()
     }
-
-    /// The last checkpoint at which there was a dispute.
-    pub(crate) const fn last_disputed(&self) -> Index {
-        self.last_disputed
-    }
-
-    /// The latest report of this node.
-    pub(crate) const fn latest(&self) -> Option<CheckpointReport> {
-        self.latest
-    }
 }
 
 /// Whether entries of this kind change the state that members compare and snapshots hold.
@@ -190,7 +174,7 @@ impl Driver {
 
     /// A member has reported its state at a checkpoint.
     pub(super) fn hear_report(&mut self, from: Member, report: CheckpointReport) {
-        self.replica.checkpoints.hear(from, report);
+        self.replica.checkpoints.keeper.hear(from, report);
         self.judge(report.index);
     }
 
@@ -199,7 +183,7 @@ impl Driver {
         match self.replica.checkpoints.judge(self.about.me, index, members) {
             Verdict::Undecided | Verdict::Agrees => {}
             Verdict::Disputed => {
-                let latest = self.replica.checkpoints.latest();
+                let latest = self.replica.checkpoints.latest;
                 if let Some(report) = latest.filter(|report| report.index == index) {
                     self.notice(Notice::Disputed(report));
                 }
@@ -213,7 +197,7 @@ impl Driver {
     /// removed.
     pub(super) fn review_dispute(&mut self) {
         if self.replica.checkpoints.disputed().is_some() {
-            self.judge(self.replica.checkpoints.last_disputed());
+            self.judge(self.replica.checkpoints.last_disputed);
         }
         match self.replica.checkpoints.disputed() {
             Some(index) => self.judge(index),
@@ -337,7 +321,7 @@ mod tests {
     fn long_disputed(members: &Configuration) -> Checkpoints {
         let mut checkpoints = Checkpoints::default();
         let report = |index, hash| CheckpointReport { index: Index(index), hash };
-        checkpoints.hear(member(2), report(10, 8));
+        checkpoints.keeper.hear(member(2), report(10, 8));
         for index in 10..=110 {
             checkpoints.reached(member(1), report(index, 7));
             checkpoints.judge(member(1), Index(index), members);
@@ -350,7 +334,7 @@ mod tests {
         let members = voters(&[1, 2, 3]);
         let mut checkpoints = long_disputed(&members);
         assert_eq!(checkpoints.disputed(), Some(Index(10)));
-        checkpoints.hear(member(3), CheckpointReport { index: Index(110), hash: 7 });
+        checkpoints.keeper.hear(member(3), CheckpointReport { index: Index(110), hash: 7 });
         assert_eq!(checkpoints.judge(member(1), Index(110), &members), Verdict::Agrees);
         assert_eq!(checkpoints.disputed(), None);
     }

@@ -82,7 +82,6 @@ struct Client {
 }
 
 impl Clients {
-    /// There is a new client.
     pub(crate) fn connect(&mut self, client: ClientId) {
         self.by_id.insert(client, Client::default());
     }
@@ -127,7 +126,6 @@ impl Clients {
         self.by_id.values_mut().for_each(|state| state.requester = None);
     }
 
-    /// How many clients there are.
     pub(crate) fn count(&self) -> u32 {
         u32::try_from(self.by_id.len()).unwrap_or(u32::MAX)
     }
@@ -156,7 +154,6 @@ impl Clients {
         }
     }
 
-    /// Refuses a request.
     pub(crate) fn refuse(&mut self, client: ClientId, request: u64, code: RefusalCode, text: &str) {
         self.reply(client, |out| encode_refused(request, code, None, text, out));
     }
@@ -217,7 +214,6 @@ impl Clients {
         VecDeque::new()
     }
 
-    /// The length of all parked queries.
     pub(crate) const fn parked_bytes(&self) -> usize {
         self.parked_bytes
     }

@@ -16,7 +16,7 @@ use crate::storage::{ErrorClass, FileReport, LogReport, StorageError};
 const WAITS: Duration = Duration::from_secs(1);
 
 /// When the disk is checked next, and which of its problems were reported.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct DiskMonitor {
     /// How often the core is told that the log thread is busy.
     interval: Duration,
@@ -39,11 +39,7 @@ impl DiskMonitor {
         DiskMonitor {
             interval: (election_timeout / 4).min(SLOW_SYNC),
             log_waits: election_timeout.min(WAITS),
-            check_at: None,
-            reported_log: false,
-            reported_full: false,
-            reported_files: false,
-            has_damage: false,
+            ..DiskMonitor::default()
         }
     }
 

@@ -63,9 +63,9 @@ impl DiskRead {
 /// The reads that wait for the file thread.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
-    for_machine: Option<DiskRead>,
-    for_peers: VecDeque<DiskRead>,
-    for_clients: VecDeque<DiskRead>,
+    pub(super) for_machine: Option<DiskRead>,
+    pub(super) for_peers: VecDeque<DiskRead>,
+    pub(super) for_clients: VecDeque<DiskRead>,
 }
 
 impl ReadQueue {
@@ -90,7 +90,6 @@ impl ReadQueue {
         self.for_machine.take().is_some()
     }
 
-    /// Drops the reads for a member.
     pub(crate) fn drop_for_peer(&mut self, peer: Member) {
         self.for_peers.retain(|read| read.peer() != Some(peer));
     }
@@ -108,17 +107,5 @@ impl ReadQueue {
     /// Whether the state machine or a member waits.
     pub(crate) fn holds_up_cluster(&self) -> bool {
         self.for_machine.is_some() || !self.for_peers.is_empty()
-    }
-
-    pub(crate) fn next_for_machine(&mut self) -> Option<DiskRead> {
-        self.for_machine.take()
-    }
-
-    pub(crate) fn next_for_peers(&mut self) -> Option<DiskRead> {
-        self.for_peers.pop_front()
-    }
-
-    pub(crate) fn next_for_clients(&mut self) -> Option<DiskRead> {
-        self.for_clients.pop_front()
     }
 }

@@ -117,7 +117,6 @@ impl Driver {
         }
     }
 
-    /// Notes the present leader.
     pub(super) fn note_leader(&mut self) {
         let (term, leader) = self.raft.term_and_leader();
         let found = leader.map(|leader| (term, leader));

@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
-use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,16 +25,16 @@ const SPARE_RETRY: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Whose work comes next. They take turns, so that none can keep the others waiting.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Turn {
     Peers,
     Clients,
     /// The node's own work.
+    #[default]
     Own,
 }
 
 impl Turn {
-    /// How many variants there are.
     const COUNT: usize = 3;
 
     const fn next(self) -> Turn {
@@ -55,16 +54,8 @@ pub(crate) struct Removal {
     pub(crate) max_bytes: u64,
 }
 
-/// Long work that is done in steps.
-#[derive(Debug)]
-enum Steps<B> {
-    None,
-    Begin(B),
-    Continue,
-}
-
 /// What the file thread is doing, and the work that waits for it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Files {
     pub(crate) reads: ReadQueue,
     spares_wanted: usize,
@@ -74,14 +65,15 @@ pub(crate) struct Files {
     spare_at: Time,
     /// What to do with the snapshot that is being received, in order.
     receiving: VecDeque<FileWork>,
-    loading: Steps<(SnapshotId, Box<dyn SnapshotSink>)>,
+    /// The next step of loading it.
+    loading: Option<FileWork>,
     /// The snapshots to keep when the others are deleted.
     keep_only: Option<Vec<SnapshotId>>,
     removal: Option<Removal>,
     /// Values that take long to drop.
     to_free: VecDeque<Box<dyn Any + Send>>,
-    writing: Steps<(SnapshotHead, Box<dyn SnapshotSource>)>,
-    /// When the next step of writing a snapshot may begin.
+    /// The next step of writing a snapshot, and when it may begin.
+    writing: Option<FileWork>,
     write_at: Time,
     /// Whose work was done last.
     turn: Turn,
@@ -102,28 +94,6 @@ enum Task {
     Other,
 }
 
-impl Default for Files {
-    fn default() -> Files {
-        Files {
-            reads: ReadQueue::default(),
-            spares_wanted: 0,
-            has_begun_spare: false,
-            spare_at: Time::ZERO,
-            receiving: VecDeque::new(),
-            loading: Steps::None,
-            keep_only: None,
-            removal: None,
-            to_free: VecDeque::new(),
-            writing: Steps::None,
-            write_at: Time::ZERO,
-            turn: Turn::Own,
-            task: None,
-            since: Time::ZERO,
-            last_ticket: 0,
-        }
-    }
-}
-
 impl Files {
     /// Sets how many spare segments are missing.
     pub(crate) fn want_spares(&mut self, count: usize) {
@@ -142,12 +112,12 @@ impl Files {
 
     /// Verifies a received snapshot and loads it into `sink`.
     pub(crate) fn load(&mut self, snapshot: SnapshotId, sink: Box<dyn SnapshotSink>) {
-        self.loading = Steps::Begin((snapshot, sink));
+        self.loading = Some(FileWork::LoadReceived { snapshot, sink });
     }
 
     /// Writes a snapshot.
     pub(crate) fn make(&mut self, head: SnapshotHead, source: Box<dyn SnapshotSource>, now: Time) {
-        self.writing = Steps::Begin((head, source));
+        self.writing = Some(FileWork::BeginSnapshot { head, source });
         self.write_at = now;
     }
 
@@ -214,7 +184,7 @@ impl Files {
     /// When [`Files::next_work`] may return something without further input.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let spare = self.has_begun_spare.then_some(self.spare_at);
-        let writing = (!matches!(self.writing, Steps::None)).then_some(self.write_at);
+        let writing = self.writing.is_some().then_some(self.write_at);
         spare.into_iter().chain(writing).min().filter(|_| self.task.is_none())
     }
 
@@ -223,11 +193,11 @@ impl Files {
             return Some((Task::MakeSpare, FileWork::MakeSpare));
         }
         if self.write_at + PATIENCE <= now
-            && let Some(step) = self.next_step_of_writing()
+            && let Some(step) = self.writing.take()
         {
-            return Some(step);
+            return Some((Task::Other, step));
         }
-        if let Some(read) = self.reads.next_for_machine() {
+        if let Some(read) = self.reads.for_machine.take() {
             return Some(self.begin_read(read));
         }
         // A peer or client that gets its answer may ask again at once, without end. So after each
@@ -235,8 +205,10 @@ impl Files {
         (0..Turn::COUNT).find_map(|_| {
             self.turn = self.turn.next();
             match self.turn {
-                Turn::Peers => self.reads.next_for_peers().map(|read| self.begin_read(read)),
-                Turn::Clients => self.reads.next_for_clients().map(|read| self.begin_read(read)),
+                Turn::Peers => self.reads.for_peers.pop_front().map(|read| self.begin_read(read)),
+                Turn::Clients => {
+                    self.reads.for_clients.pop_front().map(|read| self.begin_read(read))
+                }
                 Turn::Own => self.next_of_own(now),
             }
         })
@@ -256,17 +228,8 @@ impl Files {
     }
 
     fn next_of_own(&mut self, now: Time) -> Option<(Task, FileWork)> {
-        if let Some(work) = self.receiving.pop_front() {
+        if let Some(work) = self.receiving.pop_front().or_else(|| self.loading.take()) {
             return Some((Task::Other, work));
-        }
-        match mem::replace(&mut self.loading, Steps::None) {
-            Steps::Begin((snapshot, sink)) => {
-                return Some((Task::Other, FileWork::LoadReceived { snapshot, sink }));
-            }
-            Steps::Continue => {
-                return Some((Task::Other, FileWork::ContinueLoad { budget: STEP_BYTES }));
-            }
-            Steps::None => {}
         }
         // Entries are removed before the snapshots that cover them.
         if let Some(removal) = self.removal.take() {
@@ -280,22 +243,14 @@ impl Files {
         if let Some(value) = self.to_free.pop_front() {
             return Some((Task::Free, FileWork::Free(value)));
         }
-        if self.write_at <= now { self.next_step_of_writing() } else { None }
-    }
-
-    fn next_step_of_writing(&mut self) -> Option<(Task, FileWork)> {
-        let work = match mem::replace(&mut self.writing, Steps::None) {
-            Steps::Begin((head, source)) => FileWork::BeginSnapshot { head, source },
-            Steps::Continue => FileWork::ContinueSnapshot { budget: STEP_BYTES },
-            Steps::None => return None,
-        };
-        Some((Task::Other, work))
+        self.writing.take_if(|_| self.write_at <= now).map(|step| (Task::Other, step))
     }
 
     /// Whether the file thread does nothing and no work but reads and freeing waits for it.
     pub(crate) fn is_idle(&self) -> bool {
         self.task.is_none()
-            && matches!((&self.writing, &self.loading), (Steps::None, Steps::None))
+            && self.writing.is_none()
+            && self.loading.is_none()
             && self.receiving.is_empty()
             && self.keep_only.is_none()
             && self.removal.is_none()
@@ -334,13 +289,13 @@ impl Files {
         self.done();
         let took = now.since(self.since);
         self.write_at = if is_paced { now + took * PAUSE_FACTOR } else { now };
-        self.writing = Steps::Continue;
+        self.writing = Some(FileWork::ContinueSnapshot { budget: STEP_BYTES });
     }
 
     /// A step of loading a snapshot is finished, and there are more.
     pub(crate) fn continue_loading(&mut self) {
         self.done();
-        self.loading = Steps::Continue;
+        self.loading = Some(FileWork::ContinueLoad { budget: STEP_BYTES });
     }
 
     /// Segments were removed. `has_more`: others are left to remove.

@@ -44,7 +44,6 @@ impl Gathering {
         self.writes.is_empty()
     }
 
-    /// Whether one of the writes is a reset.
     pub(crate) fn has_reset(&self) -> bool {
         self.writes.iter().any(|write| write.is_reset)
     }

@@ -1,15 +1,12 @@
 //! Leadership: what follows when this node loses it or finds another leader, and its transfer to
 //! another node.
 
-use std::collections::BTreeMap;
-
-use super::{Asked, ClientId, Driver};
+use super::asked::{OWN, Waiters};
+use super::proposals::Waiter;
+use super::{Asked, Driver};
 use crate::model::{Index, Member, NodeId, Round, Term, Time};
 use crate::raft::{Input, Refusal};
 use crate::wire::{Reply, ReplyBody};
-
-/// The number of the transfer that the node itself asks for.
-const OWN_TRANSFER: u64 = 0;
 
 /// The leader, as the driver last saw it, and the transfers that clients wait for.
 #[derive(Debug, Default)]
@@ -20,32 +17,15 @@ pub(super) struct Leadership {
     pub(super) follows: Option<Member>,
     /// The last heartbeat round whose match indexes were passed on to the server.
     pub(super) matches_of: Option<(Term, Round)>,
-    /// The clients whose transfers the core works on, with their request numbers, by the number of
-    /// the transfer.
-    transfers: BTreeMap<u64, (ClientId, u64)>,
-    last_transfer: u64,
-    completed: Vec<CompletedTransfer>,
-}
-
-/// A transfer that is complete. Its client is answered as soon as the new leader is known.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct CompletedTransfer {
-    client: ClientId,
-    request: u64,
-    /// When the client is answered even if no leader is known.
-    until: Time,
+    transfers: Waiters,
+    /// The clients whose transfers are complete. They are answered as soon as the new leader is known,
+    /// or at their deadline.
+    completed: Vec<Waiter>,
 }
 
 impl Leadership {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.completed.iter().map(|transfer| transfer.until).min()
-    }
-
-    /// Remembers which client waits for a transfer. Returns the transfer's number, at least 1.
-    fn begin_transfer(&mut self, client: ClientId, request: u64) -> u64 {
-        self.last_transfer += 1;
-        self.transfers.insert(self.last_transfer, (client, request));
-        self.last_transfer
+        self.completed.iter().map(|waiter| waiter.deadline).min()
     }
 }
 
@@ -66,11 +46,9 @@ impl Driver {
         self.peers.check_arrivals();
         let committed = self.replica.applying.committed();
         while let Some(waiter) = self.requests.proposals.undecided(committed, leads) {
-            self.unknown(
-                waiter,
-                "the node stopped leading before the write was committed; it \
-                                  may or may not be carried out",
-            );
+            let text = "the node stopped leading before the write was committed; it may or may not \
+                        be carried out";
+            self.unknown(waiter, text);
         }
     }
 
@@ -97,37 +75,36 @@ impl Driver {
 
     /// Transfers leadership to any suitable node, if this node leads. `reason` is for the log.
     pub(super) fn transfer_away(&mut self, reason: &'static str) {
-        let token = Asked::Transfer(OWN_TRANSFER).token();
+        let token = Asked::Transfer(OWN).token();
         self.core(Input::Transfer { token, to: None, reason });
     }
 
     /// Transfers leadership for a client.
-    pub(super) fn transfer(&mut self, client: ClientId, request: u64, to: Option<NodeId>) {
+    pub(super) fn transfer(&mut self, waiter: Waiter, to: Option<NodeId>) {
         if self.stopping.is_stopping() {
-            return self.refuse_stopping(client, request);
+            return self.refuse_stopping(waiter.client, waiter.request);
         }
-        let number = self.leadership.begin_transfer(client, request);
-        let token = Asked::Transfer(number).token();
+        let token = Asked::Transfer(self.leadership.transfers.ask(waiter)).token();
         self.core(Input::Transfer { token, to, reason: "a client asked for it" });
     }
 
     /// The core has completed a transfer.
     pub(super) fn transferred(&mut self, number: u64) {
-        if number == OWN_TRANSFER {
+        if number == OWN {
             return self.own_transfer_ended(None);
         }
-        if let Some((client, request)) = self.leadership.transfers.remove(&number) {
-            let until = self.now + self.about.election_timeout;
-            self.leadership.completed.push(CompletedTransfer { client, request, until });
+        if let Some(waiter) = self.leadership.transfers.answered(number) {
+            let deadline = self.now + self.about.election_timeout;
+            self.leadership.completed.push(Waiter { deadline, ..waiter });
         }
     }
 
     pub(super) fn transfer_refused(&mut self, number: u64, reason: Refusal) {
-        if number == OWN_TRANSFER {
+        if number == OWN {
             return self.own_transfer_ended(Some(reason));
         }
-        if let Some((client, request)) = self.leadership.transfers.remove(&number) {
-            self.refuse(client, request, reason);
+        if let Some(waiter) = self.leadership.transfers.answered(number) {
+            self.refuse(waiter.client, waiter.request, reason);
         }
     }
 
@@ -138,9 +115,9 @@ impl Driver {
         }
         let (term, leader) = self.raft.term_and_leader();
         let now = self.now;
-        let is_due = |transfer: &mut CompletedTransfer| leader.is_some() || transfer.until <= now;
+        let is_due = |waiter: &mut Waiter| leader.is_some() || waiter.deadline <= now;
         let due: Vec<_> = self.leadership.completed.extract_if(.., is_due).collect();
-        for CompletedTransfer { client, request, .. } in due {
+        for Waiter { client, request, .. } in due {
             let body = match leader {
                 Some(leader) => ReplyBody::Transferred { leader: leader.id, term },
                 None => {

@@ -1,5 +1,6 @@
 //! The work for the log thread: what it is writing, what waits for it, and for how long.
 
+use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
@@ -22,8 +23,10 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 /// The quantile of write times covers this many of the latest writes.
 const KEPT_SYNCS: usize = 256;
 
+const GIVEN: &str = "the log thread reports only on work that it was given";
+
 /// The log thread does one piece of work at a time. Meanwhile the next write is gathered.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Log {
     gathering: Gathering,
     /// The most bytes of one write.
@@ -43,13 +46,13 @@ pub(crate) struct Log {
     full_since: Option<Time>,
     stop: Stop,
     /// The durations of the latest writes, in microseconds.
-    syncs: Vec<u32>,
-    sync_next: usize,
+    syncs: VecDeque<u32>,
 }
 
 /// How far the shutdown of the log is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Stop {
+    #[default]
     No,
     Wanted,
     /// The writes gathered so far are finished, then the log is closed.
@@ -70,19 +73,7 @@ pub(crate) enum Finished {
 
 impl Log {
     pub(crate) fn new(max_bytes: u64) -> Log {
-        Log {
-            gathering: Gathering::default(),
-            max_bytes,
-            given: None,
-            used: Vec::new(),
-            votes: None,
-            mark_at: None,
-            full: None,
-            full_since: None,
-            stop: Stop::No,
-            syncs: Vec::with_capacity(KEPT_SYNCS),
-            sync_next: 0,
-        }
+        Log { max_bytes, syncs: VecDeque::with_capacity(KEPT_SYNCS), ..Log::default() }
     }
 
     pub(crate) fn push(&mut self, write: LogWrite) {
@@ -114,8 +105,7 @@ impl Log {
 
     /// The log thread has finished its work.
     pub(crate) fn finished(&mut self, now: Time, report: LogReport, took: Duration) -> Finished {
-        let (had, _) =
-            self.given.take().expect("the log thread reports only on work that it was given");
+        let (had, _) = self.given.take().expect(GIVEN);
         let is_reset = matches!(had, LogWork::Reset { .. });
         if let LogWork::Write { mut batches, .. } = had {
             batches.clear();
@@ -140,8 +130,7 @@ impl Log {
     /// are durable even so: returns the latest write of which this is true, if the core doesn't
     /// know it yet.
     pub(crate) fn found_full(&mut self, now: Time) -> Option<WriteSeq> {
-        let (work, _) =
-            self.given.take().expect("the log thread reports only on work that it was given");
+        let (work, _) = self.given.take().expect(GIVEN);
         self.full = Some((work, now + FULL_RETRY));
         self.full_since.get_or_insert(now);
         self.drop_discarded();
@@ -202,7 +191,7 @@ impl Log {
 
     /// The 99th percentile of the latest write times.
     pub(crate) fn sync_p99(&self) -> Option<Duration> {
-        let mut sorted = self.syncs.clone();
+        let mut sorted = Vec::from(self.syncs.clone());
         sorted.sort_unstable();
         let place = (sorted.len() * 99).div_ceil(100).checked_sub(1)?;
         Some(Duration::from_micros(u64::from(sorted[place])))
@@ -267,13 +256,10 @@ impl Log {
     }
 
     fn note_sync(&mut self, took: Duration) {
-        let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-        if self.syncs.len() < KEPT_SYNCS {
-            self.syncs.push(micros);
-        } else {
-            self.syncs[self.sync_next] = micros;
+        if self.syncs.len() == KEPT_SYNCS {
+            self.syncs.pop_front();
         }
-        self.sync_next = (self.sync_next + 1) % KEPT_SYNCS;
+        self.syncs.push_back(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
     }
 }
 

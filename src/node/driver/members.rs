@@ -1,37 +1,12 @@
 //! Membership changes: those that operators ask for, and those that a leader makes on its own when
 //! nodes arrive.
 
-use std::collections::BTreeMap;
-
+use super::asked::OWN;
 use super::proposals::Waiter;
 use super::{Asked, Driver};
 use crate::model::{Index, Member, MemberInfo};
 use crate::raft::{Input, Refusal};
 use crate::wire::{Reply, ReplyBody, StorageKind};
-
-/// The number of every change that the node itself asks for.
-pub(super) const OWN_CHANGE: u64 = 0;
-
-/// The clients whose membership changes the core hasn't accepted or refused yet, by the number of
-/// the change.
-#[derive(Debug, Default)]
-pub(super) struct MemberChanges {
-    asked: BTreeMap<u64, Waiter>,
-    last: u64,
-}
-
-impl MemberChanges {
-    fn ask(&mut self, waiter: Waiter) -> u64 {
-        self.last += 1;
-        self.asked.insert(self.last, waiter);
-        self.last
-    }
-
-    /// The core has answered. Returns the client that waits, if the change is a client's.
-    pub(super) fn answered(&mut self, number: u64) -> Option<Waiter> {
-        self.asked.remove(&number)
-    }
-}
 
 impl Driver {
     /// An operator wants these members, and has seen the configuration at `expected`. The answer
@@ -89,7 +64,7 @@ impl Driver {
             members.any(|info| info.incarnation.is_none())
         };
         let (member, address) = self.peers.connected().find(|(member, _)| vacant(*member))?;
-        let (token, address) = (Asked::Change(OWN_CHANGE).token(), address.to_owned());
+        let (token, address) = (Asked::Change(OWN).token(), address.to_owned());
         Some(Input::FillVacancy { token, member, address })
     }
 
@@ -106,7 +81,7 @@ impl Driver {
                 self.replace_incarnation(&mut members, member, address);
             }
         }
-        let token = Asked::Change(OWN_CHANGE).token();
+        let token = Asked::Change(OWN).token();
         (members != before).then_some(Input::ChangeMembers { token, expected, members })
     }
 

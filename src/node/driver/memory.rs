@@ -113,7 +113,6 @@ impl Driver {
             && !self.replica.machine.usage().has_views
     }
 
-    /// Moves some values.
     pub(super) fn relocate_some(&mut self) {
         if !self.relocates_values() {
             return;
@@ -217,7 +216,7 @@ impl Driver {
         let applied = self.state().applied().term;
         let is_behind = self.leadership.leads.is_some_and(|term| applied < term);
         match is_behind && self.replica.applying.is_catching_up() {
-            true => copied + self.facts.log_bytes(),
+            true => copied + self.facts.log_bytes,
             false => copied,
         }
     }

@@ -107,23 +107,14 @@ pub enum DriverInput {
     /// A message from a member that has passed the handshake.
     Message(Message),
     /// A member reports its state hash at a checkpoint.
-    CheckpointReport {
-        /// The member that reports.
-        from: Member,
-        /// The checkpoint and the hash.
-        report: CheckpointReport,
-    },
-    /// There is a new connection to a member.
+    CheckpointReport { from: Member, report: CheckpointReport },
+    /// There is a new connection to a member, with what its hello says: `supports` is its highest
+    /// feature level, and `max_memory` the most that it may take.
     PeerConnected {
-        /// The member at the other end.
         peer: Member,
-        /// The boot number in its hello.
         boot: Boot,
-        /// The address in its hello.
         address: String,
-        /// The highest feature level that it supports.
         supports: u32,
-        /// The most memory that it may take, if it has said so.
         max_memory: Option<u64>,
     },
     /// The last connection to a member has ended.
@@ -132,19 +123,9 @@ pub enum DriverInput {
     ClientConnected(ClientId),
     /// A client that has connected can read the answers up to this feature level. Without this
     /// input, it can read all.
-    ClientSupports {
-        /// The client.
-        client: ClientId,
-        /// The highest feature level that it supports.
-        level: u32,
-    },
+    ClientSupports { client: ClientId, level: u32 },
     /// A client that has connected has proved who it is.
-    ClientIs {
-        /// The client.
-        client: ClientId,
-        /// How it has proved that.
-        identity: Identity,
-    },
+    ClientIs { client: ClientId, identity: Identity },
     /// Whether clients have taken all the places that there are for them.
     ClientsFull(bool),
     /// How many clients may connect, if the limit of open files allows fewer than `MaxConnections`.
@@ -154,105 +135,46 @@ pub enum DriverInput {
     /// Why the changed files of `[Tls]` can't be loaded, if they can't.
     CertificatesNotLoaded(Option<String>),
     /// A client has sent a request.
-    Request {
-        /// The client.
-        client: ClientId,
-        /// The request, as it was decoded.
-        request: Request,
-    },
+    Request { client: ClientId, request: Request },
     /// The answer to a [`DriverOutput::Question`], or why there is none.
-    Answer {
-        /// The client.
-        client: ClientId,
-        /// The number of its request.
-        request: u64,
-        /// What the client is told.
-        answer: Result<Vec<u8>, String>,
-    },
-    /// A client's socket has taken replies.
-    ClientSent {
-        /// The client.
-        client: ClientId,
-        /// How many bytes of replies the socket has taken.
-        bytes: usize,
-    },
+    Answer { client: ClientId, request: u64, answer: Result<Vec<u8>, String> },
+    /// A client's socket has taken this many bytes of replies.
+    ClientSent { client: ClientId, bytes: usize },
     /// A client has disconnected.
     ClientGone(ClientId),
-    /// The log thread has finished its work.
-    LogDone {
-        /// The thread's report.
-        report: LogReport,
-        /// How long the work took.
-        took: Duration,
-    },
+    /// The log thread has finished its work, which took this long.
+    LogDone { report: LogReport, took: Duration },
     /// The disk has no space for the entries that the log thread was to write. Term and vote are
-    /// durable.
-    LogFull {
-        /// The error of the operating system, with the file.
-        text: String,
-    },
+    /// durable. `text` is the error of the operating system, with the file.
+    LogFull { text: String },
     /// The file thread has finished its work.
     FileDone(FileReport),
     /// Stand for election if there is no leader. For a node that has just bootstrapped the cluster.
     Campaign,
-    /// Shut down in good order.
-    Stop {
-        /// When the shutdown must be complete.
-        by: Time,
-    },
+    /// Shut down in good order, by this time at the latest.
+    Stop { by: Time },
 }
 
 /// Something that the caller must do.
 #[derive(Debug)]
 pub enum DriverOutput {
-    /// Send frames to a member. They go before all entries.
-    ToPeer {
-        /// The receiver.
-        peer: Member,
-        /// Complete frames.
-        frames: Bytes,
-    },
-    /// Send one frame with entries to a member.
-    EntriesToPeer {
-        /// The receiver.
-        peer: Member,
-        /// The part of the frame before the entries.
-        head: Bytes,
-        /// The entries. All receivers share these bytes.
-        entries: Bytes,
-    },
-    /// Send replies to a client.
-    ToClient {
-        /// The receiver.
-        client: ClientId,
-        /// Complete frames.
-        replies: Bytes,
-    },
+    /// Send complete frames to a member. They go before all entries.
+    ToPeer { peer: Member, frames: Bytes },
+    /// Send one frame with entries to a member. All receivers share the bytes of the entries.
+    EntriesToPeer { peer: Member, head: Bytes, entries: Bytes },
+    /// Send complete frames with replies to a client.
+    ToClient { client: ClientId, replies: Bytes },
     /// Give this work to the log thread, which is idle.
     Log(LogWork),
     /// Give this work to the file thread, which is idle.
     File(FileWork),
-    /// What this leader tells all members about each other. The module that checks peers needs it
-    /// too.
-    Matches {
-        /// The leader's term.
-        term: Term,
-        /// The leader's commit index.
-        commit: Index,
-        /// What the leader knows about each member.
-        matches: Vec<PeerMatch>,
-    },
+    /// What this leader tells all members about each other, with its term and commit index. The module
+    /// that checks peers needs it too.
+    Matches { term: Term, commit: Index, matches: Vec<PeerMatch> },
     /// Write the frames for other members now. What follows may take a while.
     SendToPeers,
     /// Answer a client's question about this node, with [`DriverInput::Answer`].
-    Question {
-        /// The client.
-        client: ClientId,
-        /// The number of its request.
-        request: u64,
-        /// What it asks.
-        question: NodeQuestion,
-    },
+    Question { client: ClientId, request: u64, question: NodeQuestion },
     /// Log this for the operator.
     Notice(Notice),
     /// The node has shut down in good order.
@@ -297,7 +219,6 @@ pub struct Driver {
 /// What a driver is made from.
 #[derive(Debug)]
 pub struct Parts {
-    /// The node and its cluster.
     pub about: About,
     /// What clients may ask.
     pub limits: Limits,
@@ -316,7 +237,6 @@ pub struct Parts {
 }
 
 impl Driver {
-    /// The driver of a node that starts.
     #[must_use]
     pub fn new(parts: Parts, now: Time) -> Driver {
         let Machine(machine) = parts.machine;
@@ -478,7 +398,6 @@ impl Driver {
         &self.raft
     }
 
-    /// The cluster's first entry.
     #[must_use]
     pub const fn bootstrap(&self) -> &BootstrapEntry {
         &self.bootstrap
@@ -490,7 +409,6 @@ impl Driver {
         self.replica.machine.common()
     }
 
-    /// The hash of the replicated state.
     #[must_use]
     pub fn state_hash(&self) -> u128 {
         self.replica.machine.state_hash()
@@ -518,7 +436,6 @@ impl Driver {
         self.files.restart_clock(now);
     }
 
-    /// Replaces the limits for clients.
     pub fn set_limits(&mut self, limits: Limits) {
         self.raft.set_recent_bytes(limits.history_bytes as u64);
         self.requests.limits = limits;

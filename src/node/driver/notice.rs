@@ -34,43 +34,18 @@ pub enum Notice {
     Settings,
     /// The cluster's feature level was raised.
     FeatureLevel(u32),
-    /// The state machine has applied the log as of this node's start.
-    CaughtUp {
-        /// How many entries it has applied for that.
-        entries: u64,
-    },
+    /// The state machine has applied the log as of this node's start: this many entries.
+    CaughtUp { entries: u64 },
     /// The members have different states at a checkpoint, and none has a majority.
     Disputed(CheckpointReport),
-    /// This node has taken a snapshot, which is durable.
-    SnapshotSaved {
-        /// The snapshot.
-        id: SnapshotId,
-        /// The time from its checkpoint until the file was durable.
-        took: Duration,
-    },
-    /// The disk has no space for a snapshot.
-    NoRoomForSnapshot {
-        /// The last entry that the snapshot would have covered.
-        index: Index,
-        /// The error of the operating system, with the file.
-        text: String,
-    },
+    /// This node has taken a snapshot, which was durable this long after its checkpoint.
+    SnapshotSaved { id: SnapshotId, took: Duration },
+    /// The disk has no space for the snapshot up to `index`. `text` is the error, with the file.
+    NoRoomForSnapshot { index: Index, text: String },
     /// The disk has no space for the snapshot that the leader sends.
     NoRoomForChunk(String),
     /// A received snapshot is damaged.
-    SnapshotBad {
-        /// The snapshot.
-        id: SnapshotId,
-        /// What is wrong with it.
-        text: String,
-    },
-    /// Segments that are no longer needed were removed.
-    Compacted {
-        /// How many segments were removed.
-        segments: usize,
-        /// The entry before the first one that the log still holds.
-        base: LogId,
-        /// How many bytes the log now takes on disk.
-        log_bytes: u64,
-    },
+    SnapshotBad { id: SnapshotId, text: String },
+    /// Segments were removed. The log now begins after `base`, and takes `log_bytes` on disk.
+    Compacted { segments: usize, base: LogId, log_bytes: u64 },
 }

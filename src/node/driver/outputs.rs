@@ -27,8 +27,7 @@ impl Driver {
             Output::Replicate { to, term, prev, commit, span } => {
                 let outputs = &mut self.outputs;
                 let entries = EntriesFor { to, term, prev, commit, span };
-                self.peers.frames(&self.recent, entries, |frame| {
-                    let (head, entries) = (frame.head, frame.entries);
+                self.peers.frames(&self.recent, entries, |head, entries| {
                     outputs.push_back(DriverOutput::EntriesToPeer { peer: to, head, entries });
                 });
             }

@@ -41,13 +41,6 @@ struct Peer {
     chunk: Option<Chunk>,
 }
 
-/// A frame with entries. All receivers share the bytes of the entries; only the heads differ.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct EntriesFrame {
-    pub(crate) head: Bytes,
-    pub(crate) entries: Bytes,
-}
-
 /// What [`crate::raft::Output::Replicate`] asks for: the entries of `span` for one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct EntriesFor {
@@ -186,12 +179,13 @@ impl Peers {
         is_it.then(|| Chunk { bytes: chunk.bytes.slice(..length), ..chunk })
     }
 
-    /// Makes the frames that bring entries to a member.
+    /// Makes the frames that bring entries to a member. `give` gets the head and the entries of each. All
+    /// receivers share the bytes of the entries; only the heads differ.
     pub(crate) fn frames(
         &mut self,
         recent: &Recent,
         entries: EntriesFor,
-        mut give: impl FnMut(EntriesFrame),
+        mut give: impl FnMut(Bytes, Bytes),
     ) {
         let EntriesFor { to, term, prev, commit, span } = entries;
         let Some(peer) = self.connected.get_mut(&to) else { return };
@@ -219,7 +213,7 @@ impl Peers {
                 encode_append_head(term, &append, &mut self.heads);
                 let head = self.heads.split().freeze();
                 let entries = append.batch.expect("a piece of a batch has entries").bytes();
-                give(EntriesFrame { head, entries });
+                give(head, entries);
             }
             at = last;
         }

@@ -22,12 +22,12 @@ impl Driver {
         let question = NodeQuestion::decode(&query);
         let body = RequestBody::Read { consistency: Consistency::Stale, query };
         if let Err((code, text)) = self.permit(client, &body) {
-            return self.refuse_with(client, request, code, &text);
+            return self.clients.refuse(client, request, code, &text);
         }
         let is_question = |output: &&DriverOutput| matches!(output, DriverOutput::Question { .. });
         if self.outputs.iter().filter(is_question).count() >= TURN_QUESTIONS {
             let text = "too many questions about this node at once";
-            return self.refuse_with(client, request, RefusalCode::Busy, text);
+            return self.clients.refuse(client, request, RefusalCode::Busy, text);
         }
         match question {
             Ok(question) => {
@@ -35,7 +35,7 @@ impl Driver {
             }
             Err(error) => {
                 let text = format!("the question is malformed: {error}");
-                self.refuse_with(client, request, RefusalCode::BadRequest, &text);
+                self.clients.refuse(client, request, RefusalCode::BadRequest, &text);
             }
         }
     }

@@ -34,7 +34,7 @@ pub(super) struct Replica {
 }
 
 /// The committed entries that the state machine hasn't applied yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Applying {
     /// The last entry that was applied.
     applied: Index,
@@ -62,15 +62,8 @@ pub(crate) enum Next {
 }
 
 impl Applying {
-    pub(crate) const fn new(applied: Index, last_at_start: Index) -> Applying {
-        Applying {
-            applied,
-            committed: applied,
-            fetched: None,
-            is_reading: false,
-            last_at_start,
-            began_after: None,
-        }
+    pub(crate) fn new(applied: Index, last_at_start: Index) -> Applying {
+        Applying { applied, committed: applied, last_at_start, ..Applying::default() }
     }
 
     /// The entries of `span` are committed.
@@ -103,7 +96,6 @@ impl Applying {
         Next::OnDisk(DiskRead { reader: Reader::Machine, source, max_bytes: READ_BYTES })
     }
 
-    /// The entry at `index` was applied.
     pub(crate) fn applied_to(&mut self, index: Index) {
         assert!(index == self.applied.next() && index <= self.committed, "in order, once");
         self.applied = index;
@@ -238,7 +230,12 @@ impl Driver {
             Some(Outcome::Replaced(waiter)) => {
                 self.figures.failed_writes += 1;
                 let text = "another leader has replaced this write, which has no effect";
-                self.refuse_with(waiter.client, waiter.request, RefusalCode::LeadershipLost, text);
+                self.clients.refuse(
+                    waiter.client,
+                    waiter.request,
+                    RefusalCode::LeadershipLost,
+                    text,
+                );
             }
             None => {}
         }

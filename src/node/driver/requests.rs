@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::access::Denied;
+use super::asked::Waiters;
 use super::clients::ClientRead;
-use super::members::MemberChanges;
 use super::proposals::{Proposal, Proposals, Waiter};
 use super::reads::Reads;
 use super::service::Watch;
@@ -29,7 +29,6 @@ use crate::wire::{
 /// What clients may ask of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The most bytes of a value.
     pub max_value_bytes: u64,
     /// The timeout of requests that don't set one.
     pub request_timeout: Duration,
@@ -60,7 +59,7 @@ pub(super) struct Requests {
     pub(super) limits: Limits,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    pub(super) member_changes: MemberChanges,
+    pub(super) member_changes: Waiters,
 }
 
 impl Requests {
@@ -69,7 +68,7 @@ impl Requests {
             limits,
             proposals: Proposals::default(),
             reads: Reads::default(),
-            member_changes: MemberChanges::default(),
+            member_changes: Waiters::default(),
         }
     }
 
@@ -87,31 +86,32 @@ impl Driver {
             0 => self.requests.limits.request_timeout,
             given => Duration::from_millis(u64::from(given)).min(MAX_TIMEOUT),
         };
-        let deadline = self.now + wait;
+        let (since, deadline) = (self.now, self.now + wait);
+        let waiter = Waiter { client, request: id, since, deadline };
         if let Some(wanted) = addressee(&body).filter(|wanted| *wanted != self.machine_name) {
             let (own, wanted) = (describe(self.machine_name), describe(wanted));
             let text = format!("{OTHER_MACHINE}{own}, not {wanted}; nothing was done");
-            return self.refuse_with(client, id, RefusalCode::Unsupported, &text);
+            return self.clients.refuse(client, id, RefusalCode::Unsupported, &text);
         }
         let is_scan = matches!(body, RequestBody::Scan { .. });
         // A read is checked when it is answered.
         let is_read = is_scan || matches!(body, RequestBody::Read { .. });
         if !is_read && let Err((code, text)) = self.permit(client, &body) {
-            return self.refuse_with(client, id, code, &text);
+            return self.clients.refuse(client, id, code, &text);
         }
         match body {
-            RequestBody::Write(command) => self.write(client, id, deadline, command),
+            RequestBody::Write(command) => self.write(waiter, command),
             RequestBody::Read { query, .. } if NodeQuestion::is_kind_of(&query) => {
                 self.ask_about_node(client, id, query);
             }
             RequestBody::Read { consistency, query } | RequestBody::Scan { consistency, query } => {
                 if is_scan && let Err(text) = self.replica.machine.check_scan(&query) {
-                    return self.refuse_with(client, id, RefusalCode::BadRequest, &text);
+                    return self.clients.refuse(client, id, RefusalCode::BadRequest, &text);
                 }
                 self.read(ClientRead {
                     client,
                     request: id,
-                    since: self.now,
+                    since,
                     deadline,
                     consistency,
                     query,
@@ -131,14 +131,11 @@ impl Driver {
                 let status = Box::new(self.status());
                 self.reply(client, Reply { id, body: ReplyBody::Status(status) });
             }
-            RequestBody::Transfer(to) => self.transfer(client, id, to),
+            RequestBody::Transfer(to) => self.transfer(waiter, to),
             RequestBody::Ping => self.reply(client, Reply { id, body: ReplyBody::Pong }),
-            RequestBody::TakeSnapshot => {
-                self.take_snapshot(Waiter { client, request: id, since: self.now, deadline });
-            }
+            RequestBody::TakeSnapshot => self.take_snapshot(waiter),
             RequestBody::Snapshots => self.tell_snapshots(client, id),
             RequestBody::ChangeMembers { expected, members: configuration } => {
-                let waiter = Waiter { client, request: id, since: self.now, deadline };
                 self.change_members(waiter, expected, configuration.members().to_vec());
             }
             RequestBody::Log(question) => self.read_log_for(client, id, &question),
@@ -148,29 +145,30 @@ impl Driver {
         }
     }
 
-    fn write(&mut self, client: ClientId, request: u64, deadline: Time, command: Bytes) {
+    fn write(&mut self, waiter: Waiter, command: Bytes) {
+        let Waiter { client, request, .. } = waiter;
         let (kind, level) = match self.kind_and_level(&command) {
             Ok(found) => found,
-            Err((code, text)) => return self.refuse_with(client, request, code, &text),
+            Err((code, text)) => return self.clients.refuse(client, request, code, &text),
         };
         if self.stopping.is_stopping() {
             return self.refuse_stopping(client, request);
         }
         if self.leadership.leads.is_some() && self.log.is_full() {
             let text = "the leader's disk is full; nothing was written: free some space there";
-            return self.refuse_with(client, request, RefusalCode::DiskFull, text);
+            return self.clients.refuse(client, request, RefusalCode::DiskFull, text);
         }
         if self.leadership.leads.is_some()
             && let Some((code, text)) = self.refuse_for_memory(&command)
         {
-            return self.refuse_with(client, request, code, &text);
+            return self.clients.refuse(client, request, code, &text);
         }
         if level > self.state().feature_level() {
             return self.refuse_for_level(client, request, level);
         }
         if kind == EntryKind::PERMISSIONS {
             if let Err((code, text)) = self.permit_enabling(client, &command) {
-                return self.refuse_with(client, request, code, &text);
+                return self.clients.refuse(client, request, code, &text);
             }
             self.access.propose();
         }
@@ -178,10 +176,9 @@ impl Driver {
             EntryKind::COMMAND => self.entry_for(client, command),
             _ => Ok((kind, command)),
         };
-        let waiter = Some(Waiter { client, request, since: self.now, deadline });
         match entry {
-            Ok((kind, payload)) => self.propose(kind, Proposal { waiter, payload }),
-            Err((code, text)) => self.refuse_with(client, request, code, &text),
+            Ok((kind, payload)) => self.propose(kind, Proposal { waiter: Some(waiter), payload }),
+            Err((code, text)) => self.clients.refuse(client, request, code, &text),
         }
     }
 
@@ -218,7 +215,7 @@ impl Driver {
                     0 if !self.has_peer_below(level) => RefusalCode::NotYet,
                     _ => RefusalCode::Unsupported,
                 };
-                self.refuse_with(client, request, code, &text);
+                self.clients.refuse(client, request, code, &text);
             }
         }
     }
@@ -265,7 +262,7 @@ impl Driver {
     pub(super) fn answer(&mut self, read: ClientRead) -> usize {
         let Some(mut read) = self.clients.admit(read) else { return 0 };
         if let Err((code, text)) = self.permit_read(&read) {
-            self.refuse_with(read.client, read.request, code, &text);
+            self.clients.refuse(read.client, read.request, code, &text);
             return 0;
         }
         let supports = self.clients.level_if_older(read.client);
@@ -325,7 +322,7 @@ impl Driver {
         let answer = self.replica.machine.answer();
         if answer == FOREIGN_SESSION_ANSWER {
             let Waiter { client, request, .. } = waiter;
-            return self.refuse_with(client, request, RefusalCode::Unsupported, FOREIGN_SESSION);
+            return self.clients.refuse(client, request, RefusalCode::Unsupported, FOREIGN_SESSION);
         }
         if answer.len() > MAX_COMMAND_BYTES {
             let text = format!("the command was applied, but its reply has {} bytes", answer.len());
@@ -345,35 +342,13 @@ impl Driver {
     /// Refuses a request for the core's reason. It has no effect, now or later.
     pub(super) fn refuse(&mut self, client: ClientId, request: u64, reason: Refusal) {
         let leader = self.leader_hint();
-        let (code, text) = match (reason, &leader) {
-            (Refusal::NotLeader(_), Some(leader)) => {
-                (RefusalCode::NotLeader, format!("node {} leads", leader.id))
-            }
-            (Refusal::NotLeader(_), None) => {
-                (RefusalCode::NoLeader, "the node knows no leader".to_owned())
-            }
-            (Refusal::Change(reason), _) => (change_code(reason), reason.to_string()),
-            (reason, _) => {
-                let (code, text) = explain(reason);
-                (code, text.to_owned())
-            }
-        };
-        let leader = leader.as_ref();
-        self.clients.reply(client, |out| encode_refused(request, code, leader, &text, out));
-    }
-
-    pub(super) fn refuse_with(
-        &mut self,
-        client: ClientId,
-        request: u64,
-        code: RefusalCode,
-        text: &str,
-    ) {
-        self.clients.refuse(client, request, code, text);
+        let (code, text) = explain(reason, leader.as_ref());
+        self.clients
+            .reply(client, |out| encode_refused(request, code, leader.as_ref(), &text, out));
     }
 
     pub(super) fn refuse_stopping(&mut self, client: ClientId, request: u64) {
-        self.refuse_with(client, request, RefusalCode::Stopping, STOPPING);
+        self.clients.refuse(client, request, RefusalCode::Stopping, STOPPING);
     }
 
     pub(super) fn reply(&mut self, client: ClientId, reply: Reply) {
@@ -402,22 +377,20 @@ impl Driver {
                 None => "timed out; no leader has confirmed the read",
                 Some(_) => "timed out; the cluster hasn't deleted an expired key yet",
             };
-            self.refuse_with(read.client, read.request, RefusalCode::TimedOut, text);
+            self.clients.refuse(read.client, read.request, RefusalCode::TimedOut, text);
         }
         for waiter in self.snapshots.schedule.expired(self.now) {
             let text = "timed out; the snapshot is still being taken";
-            self.refuse_with(waiter.client, waiter.request, RefusalCode::TimedOut, text);
+            self.clients.refuse(waiter.client, waiter.request, RefusalCode::TimedOut, text);
         }
     }
 }
 
 /// The refusal of a command that can't be proposed.
 pub(crate) fn refusal_of(rejected: Rejected) -> Denied {
-    let is_too_large = rejected.is_too_large();
-    (
-        if is_too_large { RefusalCode::TooLarge } else { RefusalCode::BadRequest },
-        rejected.to_string(),
-    )
+    let code =
+        if rejected.is_too_large() { RefusalCode::TooLarge } else { RefusalCode::BadRequest };
+    (code, rejected.to_string())
 }
 
 /// The name of the machine that a request is for: `Some(None)` for the key-value store, and `None` if
@@ -436,9 +409,12 @@ fn addressee(request: &RequestBody) -> Option<Option<&str>> {
     split_name(named?).ok().map(|(name, _)| name)
 }
 
-fn explain(reason: Refusal) -> (RefusalCode, &'static str) {
-    match reason {
-        Refusal::NotLeader(_) => (RefusalCode::NotLeader, "another node leads"),
+fn explain(reason: Refusal, leader: Option<&LeaderHint>) -> (RefusalCode, String) {
+    let (code, text) = match reason {
+        Refusal::NotLeader(_) => match leader {
+            Some(leader) => return (RefusalCode::NotLeader, format!("node {} leads", leader.id)),
+            None => (RefusalCode::NoLeader, "the node knows no leader"),
+        },
         Refusal::Busy => (RefusalCode::Busy, BUSY),
         Refusal::Transferring => {
             (RefusalCode::Transferring, "leadership is being transferred; try again in a moment")
@@ -462,8 +438,9 @@ fn explain(reason: Refusal) -> (RefusalCode, &'static str) {
         Refusal::NoVacancy => {
             (RefusalCode::BadRequest, "the configuration has no vacancy for this node")
         }
-        Refusal::Change(reason) => (change_code(reason), "this membership change isn't possible"),
-    }
+        Refusal::Change(reason) => return (change_code(reason), reason.to_string()),
+    };
+    (code, text.to_owned())
 }
 
 const fn change_code(reason: ChangeRefusal) -> RefusalCode {

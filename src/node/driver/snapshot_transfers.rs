@@ -151,7 +151,7 @@ impl Driver {
     }
 
     pub(super) fn compact(&mut self, through: Index, wanted: Index) {
-        let max_bytes = self.snapshots.schedule.rules().max_lag_bytes;
+        let max_bytes = self.snapshots.schedule.rules.max_lag_bytes;
         self.files.remove(Removal { through, wanted, max_bytes });
     }
 

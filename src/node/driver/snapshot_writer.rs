@@ -118,7 +118,7 @@ impl Driver {
     fn refuse_for_space(&mut self, waiters: Vec<Waiter>, what: &str) {
         let text = format!("{what}; nothing was changed: free some space there");
         for waiter in waiters {
-            self.refuse_with(waiter.client, waiter.request, RefusalCode::DiskFull, &text);
+            self.clients.refuse(waiter.client, waiter.request, RefusalCode::DiskFull, &text);
         }
     }
 
@@ -142,7 +142,6 @@ impl Driver {
         self.reply(client, Reply { id: request, body });
     }
 
-    /// Reads a chunk of a snapshot for a client.
     pub(super) fn read_chunk_for_client(
         &mut self,
         client: ClientId,
@@ -154,7 +153,7 @@ impl Driver {
             return self.tell_snapshot_gone(client, request);
         }
         if self.is_disputed(snapshot) {
-            return self.refuse_with(client, request, RefusalCode::NotYet, DISPUTED);
+            return self.clients.refuse(client, request, RefusalCode::NotYet, DISPUTED);
         }
         if self.files.reads.of_snapshots_for_clients() >= MAX_READS {
             return self.refuse(client, request, Refusal::Busy);
@@ -166,7 +165,7 @@ impl Driver {
 
     pub(super) fn tell_snapshot_gone(&mut self, client: ClientId, request: u64) {
         let text = "this node doesn't have that snapshot, or no longer has it";
-        self.refuse_with(client, request, RefusalCode::SnapshotGone, text);
+        self.clients.refuse(client, request, RefusalCode::SnapshotGone, text);
     }
 
     /// The last index and the log time of the newest snapshot.

@@ -15,7 +15,7 @@ use crate::wire::KeptSnapshot;
 const SPACE_RETRY: Duration = Duration::from_secs(10);
 
 /// When a leader has all members take a snapshot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotRules {
     /// The size of the log after the last snapshot is no reason for another one below this many
     /// bytes.
@@ -30,12 +30,12 @@ pub struct SnapshotRules {
 }
 
 /// Everything about snapshots that the driver has to remember.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SnapshotState {
     pub(super) schedule: SnapshotSchedule,
     /// A snapshot that isn't written before the log is durable up to its last entry.
     pub(super) pending: Option<PendingSnapshot>,
-    /// The value of [`Scans::copied`](super::scans::Scans::copied) when the last one was begun.
+    /// The value of [`Replica::copied`](super::replica::Replica::copied) when the last one was begun.
     pub(super) copied_before: u64,
     /// A received snapshot that the core may install.
     pub(super) received: Option<ReceivedSnapshot>,
@@ -45,20 +45,14 @@ pub(super) struct SnapshotState {
 
 impl SnapshotState {
     pub(super) fn new(rules: SnapshotRules, kept: Vec<KeptSnapshot>) -> SnapshotState {
-        SnapshotState {
-            schedule: SnapshotSchedule::new(rules, kept),
-            pending: None,
-            copied_before: 0,
-            received: None,
-            held_back: BTreeMap::new(),
-        }
+        SnapshotState { schedule: SnapshotSchedule::new(rules, kept), ..SnapshotState::default() }
     }
 }
 
 /// When the next snapshot is due, and the ones that exist.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SnapshotSchedule {
-    rules: SnapshotRules,
+    pub(super) rules: SnapshotRules,
     /// The durable and verified snapshots, the newest first.
     kept: Vec<KeptSnapshot>,
     /// What the log has grown by since the last checkpoint at which a snapshot was due: the entries
@@ -90,21 +84,7 @@ pub(crate) struct Taking {
 impl SnapshotSchedule {
     pub(crate) fn new(rules: SnapshotRules, kept: Vec<KeptSnapshot>) -> SnapshotSchedule {
         let since = kept.first().map(|newest| newest.log_time);
-        SnapshotSchedule {
-            rules,
-            kept,
-            bytes: 0,
-            since,
-            has_changed: false,
-            has_lost: false,
-            taking: None,
-            retry_at: None,
-            waiting: Vec::new(),
-        }
-    }
-
-    pub(crate) const fn rules(&self) -> &SnapshotRules {
-        &self.rules
+        SnapshotSchedule { rules, kept, since, ..SnapshotSchedule::default() }
     }
 
     /// The durable and verified snapshots, the newest first.

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::Driver;
-use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Boot, ClusterId, Epoch, Index, Member, Time};
+use crate::model::{Boot, ClusterId, Epoch, Member, Time};
 use crate::node::bootstrap::missing_votes;
 use crate::raft::RoleKind;
 use crate::storage::{LogDone, LogReport, Rotated};
@@ -22,21 +21,16 @@ pub struct About {
     pub label: String,
     /// The node's address, as `host:port`.
     pub address: String,
-    /// The version of the program.
     pub version: String,
     /// The highest feature level that the node supports.
     pub feature_level: u32,
     /// How many times this data directory was started, this start included.
     pub boot: Boot,
-    /// The cluster's name.
     pub cluster_name: String,
-    /// The cluster's id.
     pub cluster: ClusterId,
-    /// The cluster's epoch.
     pub epoch: Epoch,
     /// How the log is stored.
     pub storage: StorageKind,
-    /// The election timeout.
     pub election_timeout: Duration,
     /// How many bytes the log took on disk at the start.
     pub log_bytes: u64,
@@ -64,7 +58,8 @@ pub(super) struct Facts {
     started: Time,
     role: RoleKind,
     role_since: Time,
-    log_bytes: u64,
+    /// How many bytes the log takes on disk.
+    pub(super) log_bytes: u64,
     segments: u32,
     writes: u64,
     /// What to say about the end of the node's certificate, if it is near.
@@ -88,11 +83,6 @@ impl Facts {
             certificates_not_loaded: None,
             descriptors_for: None,
         }
-    }
-
-    /// How many bytes the log takes on disk.
-    pub(super) const fn log_bytes(&self) -> u64 {
-        self.log_bytes
     }
 
     pub(super) fn role_changed(&mut self, role: RoleKind, now: Time) {
@@ -130,16 +120,13 @@ impl Driver {
         }
     }
 
-    /// The state of the node.
     #[must_use]
     pub fn status(&self) -> StatusReply {
         let core = self.raft.status();
         let (snapshot, snapshot_time) = self.newest_snapshot();
-        let checkpoint = self
-            .replica
-            .checkpoints
-            .latest()
-            .unwrap_or(CheckpointReport { index: Index::ZERO, hash: 0 });
+        let checkpoint = self.replica.checkpoints.latest;
+        let (state_hash_index, state_hash) =
+            checkpoint.map(|it| (it.index, it.hash)).unwrap_or_default();
         let role = match core.role {
             RoleKind::Leader => StatusRole::Leader,
             RoleKind::Candidate => StatusRole::Candidate,
@@ -188,8 +175,8 @@ impl Driver {
             disk_ok: self.disk_is_ok(),
             sync_p99: self.log.sync_p99(),
             feature_level: self.state().feature_level(),
-            state_hash: checkpoint.hash,
-            state_hash_index: checkpoint.index,
+            state_hash,
+            state_hash_index,
             keys: self.replica.machine.usage().keys,
             state_bytes: self.replica.machine.usage().bytes,
             clients: self.clients.count(),
