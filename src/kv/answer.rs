@@ -1,7 +1,7 @@
 //! The answers to commands and queries.
 
 use super::CommandRefusal;
-use super::fields::MAX_STEPS;
+use super::fields::{MAX_STEPS, read_up_to};
 use super::item::{self, Found, Item, PageItem};
 use super::lifetime::KeyEnd;
 use crate::machine::command::{CLOSE_SESSION, OPEN_SESSION};
@@ -17,8 +17,8 @@ const INCREMENTED: u8 = 5;
 const LIFETIME_SET: u8 = 6;
 const FOUND: u8 = 7;
 const TRANSACTED: u8 = 8;
-const VALUES: u8 = 32;
-const PAGE: u8 = 33;
+pub(super) const VALUES: u8 = 32;
+pub(super) const PAGE: u8 = 33;
 const KEY_END: u8 = 37;
 
 /// The answer to a command or a query, borrowed from its encoding.
@@ -132,14 +132,14 @@ impl<'a> Answer<'a> {
             Answer::SessionOpened => out.put_u8(OPEN_SESSION),
             Answer::SessionClosed => out.put_u8(CLOSE_SESSION),
             Answer::Values(values) => {
-                put_values_head(out);
+                out.put_u8(VALUES);
                 out.put_u32_le(u32::try_from(values.len()).expect("less than 2^32 values"));
                 for value in values {
                     item::put_value(*value, out);
                 }
             }
             Answer::Page { items, cursor } => {
-                put_page_head(out);
+                out.put_u8(PAGE);
                 for item in items {
                     item::put_page_item(*item, out);
                 }
@@ -205,10 +205,7 @@ impl<'a> Answer<'a> {
             FOUND => Answer::Found(Found::decode(reader)?),
             TRANSACTED if levels > 0 => {
                 let matched = reader.bool("matched")?;
-                let count = reader.u8("answers")?;
-                if usize::from(count) > MAX_STEPS {
-                    return Err(reader.invalid("answers", 1, u64::from(count)));
-                }
+                let count = read_up_to(MAX_STEPS as u8, "answers", reader)?;
                 let mut answers = Vec::with_capacity(usize::from(count));
                 for _ in 0..count {
                     let kind = reader.u8("answer")?;
@@ -245,16 +242,6 @@ pub(super) fn put_transacted_head(matched: bool, count: u8, out: &mut impl PutBy
     out.put_u8(TRANSACTED);
     out.put_bool(matched);
     out.put_u8(count);
-}
-
-/// Begins an answer with values; their count, of 4 bytes, comes next.
-pub(super) fn put_values_head(out: &mut impl PutBytes) {
-    out.put_u8(VALUES);
-}
-
-/// Begins a page.
-pub(super) fn put_page_head(out: &mut impl PutBytes) {
-    out.put_u8(PAGE);
 }
 
 fn put_version(kind: u8, version: u64, out: &mut impl PutBytes) {

@@ -130,7 +130,6 @@ impl<'a> Command<'a> {
         Command::read(bytes).map(|(command, _)| command)
     }
 
-    /// Reads a command and what it requires.
     pub(super) fn read(bytes: &'a [u8]) -> Result<(Command<'a>, Requirements), Malformed> {
         let mut required = Requirements::default();
         match Envelope::is_whole(bytes).then(|| Envelope::of(bytes)).transpose()? {

@@ -127,7 +127,6 @@ impl Expirations {
         self.changed.pop()
     }
 
-    /// How many keys expire.
     pub(super) const fn len(&self) -> u64 {
         self.by_key.len() as u64
     }

@@ -4,10 +4,9 @@
 use std::time::Duration;
 
 use super::KeyRange;
-use super::fields::MAX_KEYS;
 use super::fields::{
-    MAX_KEY_BYTES, VALUE_BOUND, put_id, put_timeout, read_id, read_key, read_session_name,
-    read_timeout,
+    MAX_KEY_BYTES, MAX_KEYS, VALUE_BOUND, put_id, put_timeout, read_id, read_key,
+    read_session_name, read_timeout, read_up_to, reader_after,
 };
 use super::lifetime::KeyEnd;
 use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
@@ -158,10 +157,7 @@ impl<'a> RangeQuery<'a> {
     }
 
     fn decode(reader: &mut ByteReader<'a>) -> Result<RangeQuery<'a>, Malformed> {
-        let flags = reader.u8("flags")?;
-        if flags > KEYS_ONLY | COUNTED {
-            return Err(reader.invalid("flags", 1, u64::from(flags)));
-        }
+        let flags = read_up_to(KEYS_ONLY | COUNTED, "flags", reader)?;
         Ok(RangeQuery {
             from: reader.long_bytes("from", MAX_KEY_BYTES)?,
             to: reader.long_bytes("to", MAX_KEY_BYTES + 1)?,
@@ -197,11 +193,7 @@ impl<'a> Inspection<'a> {
 
     /// Reads what [`Inspection::encode`] wrote; nothing may follow it.
     pub fn decode(bytes: &'a [u8]) -> Result<Inspection<'a>, Malformed> {
-        let mut reader = ByteReader::new(bytes);
-        match reader.u8("query")? {
-            INSPECTION => {}
-            other => return Err(reader.invalid("query", 1, u64::from(other))),
-        }
+        let mut reader = reader_after(INSPECTION, "query", bytes)?;
         let count = reader.count("ranges", MAX_KEYS, RANGE_LEAST_BYTES)?;
         let ranges =
             (0..count).map(|_| RangeQuery::decode(&mut reader)).collect::<Result<_, _>>()?;
@@ -222,11 +214,7 @@ impl<'a> Inspection<'a> {
 impl<'a> InspectedPage<'a> {
     /// Reads what [`InspectedPage::encode`] wrote.
     pub fn decode(bytes: &'a [u8]) -> Result<InspectedPage<'a>, Malformed> {
-        let mut reader = ByteReader::new(bytes);
-        match reader.u8("answer")? {
-            INSPECTED => {}
-            other => return Err(reader.invalid("answer", 1, u64::from(other))),
-        }
+        let mut reader = reader_after(INSPECTED, "answer", bytes)?;
         let id = read_id(&mut reader)?;
         let log_time = LogTime(reader.u64("log time")?);
         let session_timeout = Duration::from_nanos(reader.u64("session timeout")?);

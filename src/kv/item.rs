@@ -1,7 +1,6 @@
 //! What a client is told about keys: values, pages, and what a command found.
 
-use super::fields::MAX_KEYS;
-use super::fields::read_key;
+use super::fields::{MAX_KEYS, read_key};
 use crate::model::{ByteReader, Index, MAX_ENTRY_BYTES, Malformed, PutBytes};
 
 const FOUND_ABSENT: u8 = 0;
@@ -105,7 +104,6 @@ pub(super) fn page_item_bytes(item: PageItem<'_>) -> usize {
     1 + 4 + item.key.len() + 8 + 8 + item.value.map_or(0, |value| 4 + value.len())
 }
 
-/// Appends one key of a page.
 pub(super) fn put_page_item(item: PageItem<'_>, out: &mut impl PutBytes) {
     out.put_u8(if item.value.is_some() { PAGE_ITEM } else { PAGE_KEY });
     out.put_long_bytes(item.key);
@@ -116,7 +114,6 @@ pub(super) fn put_page_item(item: PageItem<'_>, out: &mut impl PutBytes) {
     }
 }
 
-/// Ends a page.
 pub(super) fn put_page_end(cursor: Option<&[u8]>, out: &mut impl PutBytes) {
     match cursor {
         Some(key) => {

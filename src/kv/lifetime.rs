@@ -66,7 +66,6 @@ impl Lifetime {
 }
 
 impl<'a> KeyEnd<'a> {
-    /// The length of the encoding.
     pub(super) const fn encoded_bytes(&self) -> usize {
         match self {
             KeyEnd::Never => 1,

@@ -1,7 +1,6 @@
 //! Lookups: a query for all that the state holds about some keys.
 
-use super::fields::MAX_KEYS;
-use super::fields::VALUE_BOUND;
+use super::fields::{MAX_KEYS, VALUE_BOUND, reader_after};
 use super::lifetime::KeyEnd;
 use super::query::{put_keys, read_keys};
 use crate::model::{ByteReader, Index, Malformed, PutBytes};
@@ -68,11 +67,7 @@ impl<'a> Lookup<'a> {
 
     /// Reads what [`Lookup::encode`] wrote; nothing may follow it.
     pub fn decode(bytes: &'a [u8]) -> Result<Lookup<'a>, Malformed> {
-        let mut reader = ByteReader::new(bytes);
-        match reader.u8("query")? {
-            LOOKUP => {}
-            other => return Err(reader.invalid("query", 1, u64::from(other))),
-        }
+        let mut reader = reader_after(LOOKUP, "query", bytes)?;
         let with_values = reader.bool("with values")?;
         let keys = read_keys(&mut reader)?;
         reader.finish()?;
@@ -89,11 +84,7 @@ impl<'a> KeyState<'a> {
     /// Reads the answer to a [`Lookup`]: for each of the first keys, in the order of the query,
     /// what there is, or `None` if the key doesn't exist.
     pub fn decode_all(answer: &'a [u8]) -> Result<Vec<Option<KeyState<'a>>>, Malformed> {
-        let mut reader = ByteReader::new(answer);
-        match reader.u8("answer")? {
-            STATES => {}
-            other => return Err(reader.invalid("answer", 1, u64::from(other))),
-        }
+        let mut reader = reader_after(STATES, "answer", answer)?;
         let count = reader.count("keys", MAX_KEYS, 1)?;
         let mut states = Vec::with_capacity(count);
         for _ in 0..count {

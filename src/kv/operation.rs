@@ -113,7 +113,6 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether this is the kind of an operation.
     pub(super) const fn is_kind(kind: u8) -> bool {
         matches!(kind, PUT..=SET_LIFETIME)
     }

@@ -1,7 +1,7 @@
 //! Queries: reads of the state. They change nothing and aren't in the log.
 
 use super::KeyRange;
-use super::fields::{MAX_KEY_BYTES, MAX_KEYS, read_key};
+use super::fields::{MAX_KEY_BYTES, MAX_KEYS, read_key, read_up_to};
 use crate::machine::sessions::SessionQuery;
 use crate::model::{ByteReader, Malformed, PutBytes};
 
@@ -218,10 +218,7 @@ pub(super) fn read_keys<'a>(reader: &mut ByteReader<'a>) -> Result<Vec<&'a [u8]>
 
 impl<'a> Scan<'a> {
     fn decode(reader: &mut ByteReader<'a>) -> Result<Scan<'a>, Malformed> {
-        let flags = reader.u8("flags")?;
-        if flags > KEYS_ONLY | BACKWARD {
-            return Err(reader.invalid("flags", 1, u64::from(flags)));
-        }
+        let flags = read_up_to(KEYS_ONLY | BACKWARD, "flags", reader)?;
         let prefix = reader.long_bytes("prefix", MAX_KEY_BYTES)?;
         let from = reader.long_bytes("from", MAX_KEY_BYTES)?;
         let to = reader.long_bytes("to", MAX_KEY_BYTES)?;

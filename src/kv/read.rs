@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::answer::{Answer, put_page_head, put_values_head};
+use super::answer::{Answer, PAGE, VALUES};
 use super::item::{self, Item, PageItem};
 use super::lifetime::KeyEnd;
 use super::lookup::{KeyState, Lookup};
@@ -40,7 +40,7 @@ impl Store {
     }
 
     fn answer_get(&self, keys: &[&[u8]], out: &mut BytesMut) {
-        put_values_head(out);
+        out.put_u8(VALUES);
         let count_at = out.len();
         out.put_u32_le(0);
         let mut count: u32 = 0;
@@ -91,7 +91,7 @@ fn put_page<'a>(
     all: impl Iterator<Item = (&'a [u8], Item<'a>)>,
     out: &mut BytesMut,
 ) -> PageEnd<'a> {
-    put_page_head(out);
+    out.put_u8(PAGE);
     let budget = scan.max_bytes.min(MAX_ANSWER_BYTES) as usize;
     let (mut keys, mut bytes) = (0, 0);
     let mut last = None;

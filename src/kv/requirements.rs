@@ -30,7 +30,6 @@ pub struct Requirements {
 }
 
 impl Requirements {
-    /// Adds what a condition requires.
     pub(super) fn add_condition(&mut self, condition: &Condition<'_>) {
         self.feature_level = self.feature_level.max(condition.feature_level());
         if let Comparand::Range { keys, .. } = condition.operand {

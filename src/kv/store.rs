@@ -83,7 +83,6 @@ impl Store {
         self.expired_before = 0;
     }
 
-    /// The value of `key`.
     pub(super) fn get(&self, key: &[u8]) -> Option<Item<'_>> {
         self.map.get(&Sought::new(key)).map(Record::item)
     }
@@ -204,7 +203,6 @@ impl Store {
         keys.into_iter().next_back()
     }
 
-    /// How many keys there are.
     pub(super) fn len(&self) -> u64 {
         self.map.len() as u64
     }

@@ -173,17 +173,14 @@ impl History {
 }
 
 impl AppliedBatch {
-    /// The number of entries.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The index of the first entry.
     pub(crate) fn first(&self) -> Index {
         self.entries.first().index
     }
 
-    /// The index of the last entry.
     pub(crate) fn last(&self) -> Index {
         self.entries.last().index
     }
@@ -245,7 +242,6 @@ struct Told<'a> {
     rewritten: &'a [[u8; INDEX_BYTES]],
 }
 
-/// Takes the next answer.
 fn take_answer<'a>(answers: &mut &'a [u8]) -> Told<'a> {
     let (head, rest) = answers.split_first_chunk::<HEAD_BYTES>().expect("each command has one");
     let [length @ .., rewritten] = *head;

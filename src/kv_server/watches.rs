@@ -42,7 +42,6 @@ const DERIVING: usize = 8;
 /// The id of a watch: its client, and a number that is never reused.
 pub(crate) type WatchId = (ClientId, u64);
 
-/// All watches.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     open: BTreeMap<WatchId, Watch>,
@@ -62,7 +61,6 @@ pub(crate) struct Watches {
 struct Watch {
     request: u64,
     keys: Arc<KeyRange>,
-    /// Whether it reports detailed events.
     is_detailed: bool,
     /// The first entry whose events weren't all sent. If the watch has caught up, this may be an earlier
     /// entry that didn't change its keys.

@@ -144,7 +144,6 @@ fn undecodable(entry: EntryRef<'_>, error: Error) -> Error {
 }
 
 impl<M: Native> Replicated<M> {
-    /// Decodes a command.
     #[inline(always)]
     pub(crate) fn decode(command: &[u8]) -> Result<Decoded<'_, M>, Error> {
         let own = (!Envelope::is_whole(command)).then(|| M::decode(command)).transpose()?;

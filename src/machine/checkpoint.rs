@@ -1,6 +1,7 @@
 //! Checkpoints and the feature level: entries that the leader proposes for the state machine
 //! itself, not for a client.
 
+use super::fields::read_up_to;
 use crate::model::{ByteReader, Index, Malformed, PutBytes};
 
 /// The highest feature level that this version supports. Level 2 added conditions on numbers and
@@ -46,10 +47,7 @@ impl Checkpoint {
     /// Reads what [`Checkpoint::encode`] wrote; nothing may follow it.
     pub fn decode(payload: &[u8]) -> Result<Checkpoint, Malformed> {
         let mut reader = ByteReader::new(payload);
-        let flags = reader.u8("flags")?;
-        if flags > TAKE_SNAPSHOT {
-            return Err(reader.invalid("flags", 1, u64::from(flags)));
-        }
+        let flags = read_up_to(TAKE_SNAPSHOT, "flags", &mut reader)?;
         reader.finish()?;
         Ok(Checkpoint { snapshot: flags == TAKE_SNAPSHOT })
     }

@@ -87,7 +87,6 @@ impl<'a> Envelope<'a> {
         matches!(command.first(), Some(&(OPEN_SESSION | CLOSE_SESSION)))
     }
 
-    /// Reads the envelope of a command.
     #[inline(always)]
     pub(crate) fn of(command: &'a [u8]) -> Result<Envelope<'a>, Malformed> {
         match command {
@@ -135,7 +134,6 @@ impl<'a> SessionId<'a> {
         put_timeout(timeout, out);
     }
 
-    /// Appends the command that closes it.
     pub(crate) fn encode_closing(&self, out: &mut impl PutBytes) {
         out.put_slice(&[CLOSE_SESSION, 0]);
         self.encode(out);

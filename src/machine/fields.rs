@@ -26,6 +26,31 @@ pub(crate) const MAX_REMOVED: usize = 1024;
 /// The longest answer that a session remembers.
 pub(crate) const MAX_REMEMBERED_BYTES: u64 = 7360;
 
+/// A reader after the first byte, which must be `kind`.
+pub(crate) fn reader_after<'a>(
+    kind: u8,
+    field: &'static str,
+    bytes: &'a [u8],
+) -> Result<ByteReader<'a>, Malformed> {
+    let mut reader = ByteReader::new(bytes);
+    match reader.u8(field)? {
+        found if found == kind => Ok(reader),
+        other => Err(reader.invalid(field, 1, u64::from(other))),
+    }
+}
+
+/// One byte that is at most `most`.
+pub(crate) fn read_up_to(
+    most: u8,
+    field: &'static str,
+    reader: &mut ByteReader<'_>,
+) -> Result<u8, Malformed> {
+    match reader.u8(field)? {
+        found if found <= most => Ok(found),
+        other => Err(reader.invalid(field, 1, u64::from(other))),
+    }
+}
+
 /// The number of a command in its session, from 1 to 2^64 - 2.
 pub(crate) fn read_number(reader: &mut ByteReader<'_>) -> Result<u64, Malformed> {
     match reader.u64("number")? {
@@ -59,7 +84,6 @@ pub(crate) fn read_timeout(reader: &mut ByteReader<'_>) -> Result<Option<Duratio
     }
 }
 
-/// The log id of an entry.
 pub(crate) fn put_id(id: LogId, out: &mut impl PutBytes) {
     out.put_u64_le(id.index.0);
     out.put_u64_le(id.term.0);

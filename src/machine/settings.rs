@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::BufMut;
 
 use super::command::Rejected;
+use super::fields::reader_after;
 use super::own::split_name;
-use crate::model::{ByteReader, Malformed};
+use crate::model::Malformed;
 
 /// The layout of the settings that this version writes and reads.
 const LAYOUT: u8 = 1;
@@ -75,11 +76,7 @@ impl Settings {
     /// Reads what [`Settings::encode`] wrote; nothing may follow it, and each value must be in
     /// its range.
     pub fn decode(bytes: &[u8]) -> Result<Settings, Malformed> {
-        let mut reader = ByteReader::new(bytes);
-        let layout = reader.u8("layout")?;
-        if layout != LAYOUT {
-            return Err(reader.invalid("layout", 1, u64::from(layout)));
-        }
+        let mut reader = reader_after(LAYOUT, "layout", bytes)?;
         let nanoseconds = reader.u64("session timeout")?;
         let session_timeout = Duration::from_nanos(nanoseconds);
         if !(MIN_SESSION_TIMEOUT..=MAX_SESSION_TIMEOUT).contains(&session_timeout) {

@@ -191,7 +191,6 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         Some(removed)
     }
 
-    /// The first item.
     pub(crate) fn first(&self) -> Option<(&K, &V)> {
         let mut node = self.root.as_ref()?;
         loop {
@@ -237,8 +236,8 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     }
 
     /// The items before this key, the last one first; all items if it is `None`.
-    pub(crate) fn before<Q: Seek<K> + ?Sized>(&self, key: Option<&Q>) -> Backward<'_, K, V> {
-        let mut iter = Backward { branches: Vec::new(), items: [].iter() };
+    pub(crate) fn before<Q: Seek<K> + ?Sized>(&self, key: Option<&Q>) -> Iter<'_, K, V, true> {
+        let mut iter = Iter { branches: Vec::new(), items: [].iter() };
         let mut next = self.root.as_ref();
         while let Some(node) = next {
             next = match node {
@@ -437,77 +436,36 @@ fn balance<T>(
     Some(moved)
 }
 
-/// Items in order.
-pub(crate) struct Iter<'a, K, V> {
+/// Items in order, or in reverse order.
+pub(crate) struct Iter<'a, K, V, const BACKWARD: bool = false> {
     /// The children still to be visited, for each branch above the present leaf.
     branches: Vec<slice::Iter<'a, (K, Node<K, V>)>>,
     items: slice::Iter<'a, (K, V)>,
 }
 
-impl<'a, K, V> Iter<'a, K, V> {
-    /// Goes to the first item below `node`.
-    fn enter(&mut self, mut node: &'a Node<K, V>) {
-        loop {
-            match node {
-                Node::Leaf(leaf) => return self.items = leaf.iter(),
-                Node::Branch(branch) => {
-                    let Some(((_, first), others)) = branch.split_first() else { return };
-                    self.branches.push(others.iter());
-                    node = first;
-                }
-            }
+impl<'a, K, V, const BACKWARD: bool> Iter<'a, K, V, BACKWARD> {
+    fn step<T>(items: &mut slice::Iter<'a, T>) -> Option<&'a T> {
+        if BACKWARD { items.next_back() } else { items.next() }
+    }
+
+    /// Visits the items below `node` next.
+    fn enter(&mut self, node: &'a Node<K, V>) {
+        match node {
+            Node::Leaf(leaf) => self.items = leaf.iter(),
+            Node::Branch(branch) => self.branches.push(branch.iter()),
         }
     }
 }
 
-impl<'a, K, V> Iterator for Iter<'a, K, V> {
+impl<'a, K, V, const BACKWARD: bool> Iterator for Iter<'a, K, V, BACKWARD> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<(&'a K, &'a V)> {
         loop {
-            if let Some((key, value)) = self.items.next() {
+            if let Some((key, value)) = Self::step(&mut self.items) {
                 return Some((key, value));
             }
-            match self.branches.last_mut()?.next() {
-                Some((_, node)) => self.enter(node),
-                None => drop(self.branches.pop()),
-            }
-        }
-    }
-}
-
-/// Items in reverse order.
-pub(crate) struct Backward<'a, K, V> {
-    /// The children still to be visited, for each branch above the present leaf.
-    branches: Vec<slice::Iter<'a, (K, Node<K, V>)>>,
-    items: slice::Iter<'a, (K, V)>,
-}
-
-impl<'a, K, V> Backward<'a, K, V> {
-    /// Goes to the last item below `node`.
-    fn enter(&mut self, mut node: &'a Node<K, V>) {
-        loop {
-            match node {
-                Node::Leaf(leaf) => return self.items = leaf.iter(),
-                Node::Branch(branch) => {
-                    let Some(((_, last), others)) = branch.split_last() else { return };
-                    self.branches.push(others.iter());
-                    node = last;
-                }
-            }
-        }
-    }
-}
-
-impl<'a, K, V> Iterator for Backward<'a, K, V> {
-    type Item = (&'a K, &'a V);
-
-    fn next(&mut self) -> Option<(&'a K, &'a V)> {
-        loop {
-            if let Some((key, value)) = self.items.next_back() {
-                return Some((key, value));
-            }
-            match self.branches.last_mut()?.next_back() {
+            match Self::step(self.branches.last_mut()?) {
                 Some((_, node)) => self.enter(node),
                 None => drop(self.branches.pop()),
             }
@@ -542,7 +500,6 @@ impl<K: Ord + Clone, V: Value> Builder<K, V> {
         true
     }
 
-    /// The tree.
     pub(crate) fn finish(mut self) -> Tree<K, V> {
         if !self.leaf.is_empty() {
             self.append();

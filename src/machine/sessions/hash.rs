@@ -8,7 +8,6 @@ const ELEMENT: u8 = 2;
 const OWNED_ELEMENT: u8 = 11;
 const ANSWER_ELEMENT: u8 = 3;
 
-/// The hash of a session's element.
 pub(crate) fn element(session: &SessionRecord<'_>) -> u128 {
     let head = match session.owner {
         None => Hash128::element(ELEMENT),

@@ -21,7 +21,6 @@ pub(crate) enum SessionQuery<'a> {
     Outcome { name: &'a [u8], number: u64 },
 }
 
-/// The answer to a [`SessionQuery`].
 pub(crate) enum SessionAnswer<'a> {
     Session(Option<SessionState>),
     Sessions(Vec<(&'a [u8], SessionState)>),

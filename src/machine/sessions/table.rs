@@ -241,17 +241,11 @@ impl Sessions {
         if self.due(settings).is_none_or(|due| due > now) {
             return false;
         }
-        match self.by_due.first() {
-            Some(((due, _), name)) if *due <= now => {
-                let name = name.clone();
-                self.evict(&name);
-            }
-            _ => {
-                let (_, name) = self.activity.first().expect("it is due");
-                let name = name.clone();
-                self.evict(&name);
-            }
-        }
+        let name = match self.by_due.first() {
+            Some(((due, _), name)) if *due <= now => name,
+            _ => self.activity.first().expect("it is due").1,
+        };
+        self.evict(&name.clone());
         true
     }
 
@@ -365,11 +359,17 @@ impl Sessions {
     /// Adds a session from a snapshot, still without its answers. Returns false if another one has
     /// the same name or was last active at the same entry.
     pub(crate) fn restore(&mut self, record: &SessionRecord<'_>) -> bool {
-        let name = Key::new(record.name);
-        let has_name = self.table.get(&name).is_some();
-        if has_name || self.activity.has(record.active_index) {
-            return false;
+        let is_new =
+            self.table.get(record.name).is_none() && !self.activity.has(record.active_index);
+        if is_new {
+            self.add(record);
         }
+        is_new
+    }
+
+    /// Adds a session without keys and answers.
+    fn add(&mut self, record: &SessionRecord<'_>) {
+        let name = Key::new(record.name);
         let session = Session {
             opened_at: record.opened_at,
             lowest: record.lowest,
@@ -387,7 +387,6 @@ impl Sessions {
         let at = (record.active_index, record.active_at);
         self.activity.insert(false, record.lowest, at, name.clone());
         self.table.insert(name, session);
-        true
     }
 
     /// Adds an answer of a session that was restored.
@@ -441,22 +440,16 @@ impl Sessions {
         now: Moment,
     ) {
         self.remove(id.name);
-        let session = Session {
-            opened_at: id.opened_at,
+        let (SessionId { name, opened_at }, active_index, active_at) = (id, now.id.index, now.time);
+        self.add(&SessionRecord {
+            opened_at,
             lowest,
-            active_index: now.id.index,
-            active_at: now.time,
+            active_index,
+            active_at,
             timeout,
-            owner: owner.map(Arc::from),
-            has_keys: false,
-            answers: Tree::default(),
-        };
-        self.sum = self.sum.wrapping_add(element(&session.record(id.name)));
-        if let Some(due) = session.due() {
-            self.by_due.insert(due, Key::new(id.name));
-        }
-        self.activity.insert(false, lowest, (now.id.index, now.time), Key::new(id.name));
-        self.table.insert(Key::new(id.name), session);
+            name,
+            owner,
+        });
     }
 
     /// Adds an answer to the session of this name, which exists and doesn't have it yet.

@@ -166,7 +166,9 @@ fn assert_same(tree: &Tree<u32, usize>, model: &Model) {
     tree.check();
     assert!(tree.iter().eq(model.iter()));
     assert_eq!(tree.first(), model.first_key_value());
+    assert!(tree.before::<u32>(None).eq(model.iter().rev()));
     for key in (0..2200).step_by(17) {
+        assert!(tree.before(Some(&key)).eq(model.range(..key).rev()));
         assert_eq!(tree.get(&key), model.get(&key));
         for bound in [Bound::Included(&key), Bound::Excluded(&key)] {
             assert!(tree.from(bound).eq(model.range((bound, Bound::Unbounded))));

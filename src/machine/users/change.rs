@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::role::Role;
 use super::token::TokenHash;
+use crate::machine::fields::{read_up_to, reader_after};
 use crate::model::{ByteReader, Malformed, PermissionEntries, PutBytes};
 
 /// The longest name of a user or role, in bytes. It must fit into a DNS label of a certificate.
@@ -235,11 +236,7 @@ impl<'a> PermissionChange<'a> {
 
     /// Reads what [`PermissionChange::encode`] wrote; nothing may follow it.
     pub fn decode(bytes: &'a [u8]) -> Result<PermissionChange<'a>, Malformed> {
-        let mut reader = ByteReader::new(bytes);
-        match reader.u8("operation")? {
-            COMMAND => {}
-            other => return Err(reader.invalid("operation", 1, u64::from(other))),
-        }
+        let mut reader = reader_after(COMMAND, "operation", bytes)?;
         let kind = reader.u8("change")?;
         if kind == DISABLE {
             reader.finish()?;
@@ -266,11 +263,7 @@ impl<'a> PermissionChange<'a> {
 
     /// Reads the answer to a change.
     pub fn decode_answer(answer: &[u8]) -> Result<Result<(), PermissionRefusal>, Malformed> {
-        let mut reader = ByteReader::new(answer);
-        match reader.u8("answer")? {
-            ANSWER => {}
-            other => return Err(reader.invalid("answer", 1, u64::from(other))),
-        }
+        let mut reader = reader_after(ANSWER, "answer", answer)?;
         let refusal = match reader.u8("refusal")? {
             0 => Ok(()),
             number => match PermissionRefusal::ALL.get(usize::from(number) - 1) {
@@ -282,7 +275,6 @@ impl<'a> PermissionChange<'a> {
         Ok(refusal)
     }
 
-    /// Appends the answer to a change.
     pub(crate) fn encode_answer(changed: Result<(), PermissionRefusal>, out: &mut impl PutBytes) {
         out.put_u8(ANSWER);
         let number = changed.err().map_or(0, |refusal| {
@@ -329,10 +321,7 @@ pub(crate) fn put_names<'a>(
 
 /// The names of a user's roles, which come in order.
 pub(crate) fn read_names<'a>(reader: &mut ByteReader<'a>) -> Result<BTreeSet<&'a str>, Malformed> {
-    let count = reader.u8("roles")?;
-    if count > MAX_ROLES_OF_USER {
-        return Err(reader.invalid("roles", 1, u64::from(count)));
-    }
+    let count = read_up_to(MAX_ROLES_OF_USER, "roles", reader)?;
     let mut names = BTreeSet::new();
     for _ in 0..count {
         let name = read_name(reader)?;

@@ -9,6 +9,7 @@ use super::change::{
 };
 use super::role::Role;
 use super::token::TokenHash;
+use crate::machine::fields::read_up_to;
 use crate::model::{ByteReader, Hash128, Malformed, PutBytes};
 
 /// The tag of their element in the state hash.
@@ -236,10 +237,7 @@ impl Permissions {
         user: &str,
         reader: &mut ByteReader<'_>,
     ) -> Result<BTreeSet<TokenHash>, Malformed> {
-        let count = reader.u8("tokens")?;
-        if count > MAX_TOKENS {
-            return Err(reader.invalid("tokens", 1, u64::from(count)));
-        }
+        let count = read_up_to(MAX_TOKENS, "tokens", reader)?;
         let mut tokens = BTreeSet::new();
         for _ in 0..count {
             let token = read_token(reader)?;

@@ -3,7 +3,7 @@
 use super::change::{MAX_NAME_BYTES, is_name, read_token};
 use super::permissions::Permissions;
 use super::token::TokenHash;
-use crate::machine::fields::MAX_KEYS;
+use crate::machine::fields::{MAX_KEYS, reader_after};
 use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// The first byte of the query, and that of its answer.
@@ -40,11 +40,7 @@ impl UserQuery {
 
     /// Reads what [`UserQuery::encode`] wrote; nothing may follow it.
     pub fn decode(bytes: &[u8]) -> Result<UserQuery, Malformed> {
-        let mut reader = ByteReader::new(bytes);
-        match reader.u8("query")? {
-            QUERY => {}
-            other => return Err(reader.invalid("query", 1, u64::from(other))),
-        }
+        let mut reader = reader_after(QUERY, "query", bytes)?;
         let count = reader.count("tokens", MAX_KEYS, TokenHash::BYTES)?;
         let mut tokens = Vec::with_capacity(count);
         for _ in 0..count {
@@ -73,11 +69,7 @@ impl UserQuery {
 impl KnownUsers {
     /// Reads the answer to a [`UserQuery`].
     pub fn decode_answer(answer: &[u8]) -> Result<KnownUsers, Malformed> {
-        let mut reader = ByteReader::new(answer);
-        match reader.u8("answer")? {
-            ANSWER => {}
-            other => return Err(reader.invalid("answer", 1, u64::from(other))),
-        }
+        let mut reader = reader_after(ANSWER, "answer", answer)?;
         let is_enabled = reader.bool("enabled")?;
         let client = read_user(&mut reader)?;
         let count = reader.count("users", MAX_KEYS, 1)?;

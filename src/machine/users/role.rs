@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::range::KeyRange;
+use crate::machine::fields::read_up_to;
 use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// The longest prefix of keys in a role, in bytes.
@@ -100,10 +101,7 @@ impl Role {
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Role, Malformed> {
         let mut role = Role { is_admin: reader.bool("admin")?, prefixes: BTreeMap::new() };
-        let count = reader.u8("prefixes")?;
-        if count > MAX_PREFIXES {
-            return Err(reader.invalid("prefixes", 1, u64::from(count)));
-        }
+        let count = read_up_to(MAX_PREFIXES, "prefixes", reader)?;
         for _ in 0..count {
             let prefix = reader.short_bytes("prefix", MAX_PREFIX_BYTES)?;
             if role.prefixes.last_key_value().is_some_and(|(last, _)| &last[..] >= prefix) {

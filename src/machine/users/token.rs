@@ -10,7 +10,6 @@ use sha2::{Digest, Sha256};
 pub struct TokenHash(pub(crate) [u8; TokenHash::BYTES]);
 
 impl TokenHash {
-    /// The length of the hash.
     pub(crate) const BYTES: usize = 32;
 
     /// The hash of a token, which is the text that its user has, without a line break.
