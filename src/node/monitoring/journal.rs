@@ -256,8 +256,9 @@ impl Journal {
             false => missing.join("; "),
         };
         self.waits = waits;
-        // Two nodes that refuse each other both call, so the reason alternates with each call.
-        if self.repeats.allow(now, "waiting", &missing).is_some() || is_due {
+        // Two nodes that refuse each other both call, so the reason alternates with each call. It
+        // may quote any caller's hello.
+        if self.refused.allow(now, "waiting", &missing).is_some() || is_due {
             self.waits_told = Some(now);
             self.info(if joins { "waiting_to_join" } else { "waiting_to_form" }, &missing);
         }
@@ -400,6 +401,9 @@ mod tests {
         for number in 0..1000 {
             let reason = format!("refused, wrong_name: the cluster is called {number}");
             journal.rejected(Level::Warn, Time::ZERO, None, None, &reason);
+            let (id, address) = (NodeId::new(2).unwrap(), String::new());
+            let now = Time::ZERO + Duration::from_millis(5 * number);
+            journal.waits(now, vec![Awaited { id, address, why: reason }], false);
         }
         assert_eq!(journal.repeats.allow(Time::ZERO, "no_spare", ""), Some(0));
     }
