@@ -106,6 +106,10 @@ impl<M: StateMachine> Node<M> {
             let level = if matches!(exit, Exit::Clean) { Level::Info } else { Level::Error };
             log::log!(level, code = exit.code(), reason:% = exit; "stopped");
             recorder.finish();
+            // The process may start the node again. A stuck disk would never let go.
+            if !matches!(exit, Exit::DiskStill(_)) {
+                recorder.join();
+            }
             exit
         };
         let thread = thread::Builder::new().name("raft".to_owned()).spawn(run).map_err(refused)?;
@@ -162,7 +166,7 @@ impl<L: Log> Log for Recording<L> {
 
     fn log(&self, record: &Record<'_>) {
         // The program's machine runs on the same thread, and may log, too.
-        if record.target().starts_with("raft_node") {
+        if record.target().starts_with("raft_node::") {
             // A thread that is ending has nothing more to record.
             let _ = RECORDER.try_with(|own| own.get().map(|recorder| recorder.log(record)));
         }

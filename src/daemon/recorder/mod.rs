@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use env_logger::{Builder, Logger, Target, WriteStyle};
@@ -73,13 +73,21 @@ struct State {
     unstored: Option<u64>,
     /// Whether the node has stopped, so that its thread for the files may end.
     is_finished: bool,
+    thread: Option<JoinHandle<()>>,
 }
 
 impl Default for State {
     fn default() -> State {
         let passed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let first = u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX / 2);
-        State { lines: VecDeque::new(), bytes: 0, first, unstored: None, is_finished: false }
+        State {
+            lines: VecDeque::new(),
+            bytes: 0,
+            first,
+            unstored: None,
+            is_finished: false,
+            thread: None,
+        }
     }
 }
 
@@ -100,10 +108,13 @@ impl Recorder {
                 .name("raft-events".to_owned())
                 .spawn(move || shared.store_until_finished(files))
         });
-        if let Err(error) = started {
-            shared.lock().unstored = None;
-            if error.kind() != io::ErrorKind::NotFound {
-                report(&error);
+        match started {
+            Ok(thread) => shared.lock().thread = Some(thread),
+            Err(error) => {
+                shared.lock().unstored = None;
+                if error.kind() != io::ErrorKind::NotFound {
+                    report(&error);
+                }
             }
         }
     }
@@ -142,6 +153,13 @@ impl Recorder {
         let is_waiting = |state: &mut State| state.unstored.is_some_and(|next| next < state.next());
         // The caller continues in either case: the events are stored, or the time is up.
         drop(shared.stored.wait_timeout_while(shared.lock(), LAST_EVENTS_WAIT, is_waiting));
+    }
+
+    /// After [`Recorder::finish`], waits until the files are closed, however long the disk takes. Then
+    /// another recorder may open them.
+    pub(crate) fn join(&self) {
+        let thread = self.0.lock().thread.take();
+        drop(thread.map(JoinHandle::join));
     }
 }
 
@@ -376,18 +394,15 @@ mod tests {
 
     #[test]
     fn the_next_process_has_the_events_of_the_one_before_and_higher_numbers() {
+        crate::deadline::start();
         let directory = TempDir::new().unwrap();
         let before = Recorder::default();
         write(&before, numbered(0..2));
         before.keep_in(files(&directory));
         write(&before, numbered(2..4));
         before.finish();
-        let Recorder(shared) = &before;
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while Arc::strong_count(shared) > 1 {
-            assert!(Instant::now() < deadline, "the thread for the files doesn't end");
-            thread::yield_now();
-        }
+        before.join();
+        assert_eq!(Arc::strong_count(&before.0), 1, "the thread for the files has ended");
         let recorder = started(&directory);
         write(&recorder, numbered(4..5));
         assert_eq!(all(&recorder), numbered(0..5).collect::<String>());
