@@ -17,7 +17,9 @@ use raft_node::node::MachineType;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::bench::{Cluster, PATIENCE, Process, Shape, lead, program, raft_ctl, wait_for};
+use crate::bench::{
+    Cluster, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl, wait_for,
+};
 use crate::coordination::example;
 use crate::damage::damage_first_segment;
 use crate::members::place;
@@ -68,6 +70,23 @@ fn patient(cluster: &Cluster) -> Client {
     Client::new(Options { timeout: PATIENCE, ..cluster.options(cluster.ids()) })
 }
 
+/// Waits until this node has applied the account.
+#[track_caller]
+fn wait_for_account(cluster: &Cluster, id: u16, account: &str) -> u64 {
+    let mut stale = cluster.stale_client_of([id]);
+    wait_for(account, || stale.query::<Ledger>(&()).ok()?.answer.remove(account))
+}
+
+/// Set in the process that [`this_test_again`] starts.
+const AGAIN: &str = "RUNS_ONE_TEST_AGAIN";
+
+/// The command that runs the present test in a process of its own.
+fn this_test_again() -> Command {
+    let mut command = program(&env::current_exe().unwrap());
+    command.arg("--exact").arg(std::thread::current().name().unwrap()).env(AGAIN, "1");
+    command
+}
+
 fn open(account: &str) -> machine::Command {
     machine::Command::Open { account: account.into(), balance: 100 }
 }
@@ -83,11 +102,12 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
     let overdraw = || ledger(&cluster, "transfer bob ann 101").1.contains("not enough money");
     wait_for("the ledger to refuse", || overdraw().then_some(()));
 
+    cluster.wait_until_all_have_caught_up();
+    assert_healthy(&cluster);
     let file = cluster.directory().join("ledger.snap").display().to_string();
     let data = cluster.data_directory(1).display().to_string();
     for (words, expected) in [
         ("status", "LEADER"),
-        ("health", "healthy"),
         ("members ls", "voter"),
         (&format!("snapshot save --trigger {file}"), "verified"),
         (&format!("snapshot verify {file}"), "  ok"),
@@ -131,7 +151,8 @@ fn a_ledger_has_tls_and_users() {
     ctl(&cluster, "tls init");
     cluster.start_all();
     open_with_program(&cluster, "ann");
-    assert!(cluster.client().try_get("k").is_err_and(|it| it.to_string().contains("TLS")));
+    let plain = || cluster.client().try_get("k").unwrap_err().to_string();
+    wait_for("a plain client's refusal", || plain().contains("TLS").then_some(()));
     for words in [
         "role set root --admin",
         "role set auditor --read ledger",
@@ -146,8 +167,11 @@ fn a_ledger_has_tls_and_users() {
     ctl(&cluster, "--token-file token user enable boss");
     // The ledger's client has the certificate of the user admin.
     assert_eq!(balances(&cluster), "ann 100\n");
-    let (has_worked, text) = ledger(&cluster, "open bob 1");
-    assert!(!has_worked && text.contains("admin") && text.contains("write"), "{text}");
+    wait_for("the refusal of a write", || {
+        let (has_worked, text) = ledger(&cluster, "open bob 1");
+        assert!(!has_worked, "{text}");
+        text.contains("user admin may not write").then_some(())
+    });
     ctl(&cluster, "--token-file token role set auditor --read ledger --write ledger");
     open_with_program(&cluster, "bob");
 }
@@ -158,7 +182,7 @@ fn a_ledger_repairs_its_log_and_gives_a_new_member_its_snapshot() {
     cluster.configure(NOTHING_STAYS);
     cluster.start_all();
     open_with_program(&cluster, "ann");
-    cluster.node(2).wait_for_output("serving");
+    (1..=3).for_each(|id| _ = wait_for_account(&cluster, id, "ann"));
     damage_first_segment(&mut cluster, 2);
     cluster.start_node(2);
     cluster.node(2).wait_for_output("log_repaired");
@@ -175,8 +199,7 @@ fn a_ledger_repairs_its_log_and_gives_a_new_member_its_snapshot() {
     cluster.start_node_with(4, &["--join"]);
     ctl(&cluster, &format!("members add {}", place(&cluster, 4)));
     cluster.node(4).wait_for_output("snapshot_installed");
-    let mut stale = cluster.stale_client_of([4]);
-    assert_eq!(wait_for("an answer", || stale.query::<Ledger>(&()).ok()).answer["ann"], 100);
+    assert_eq!(wait_for_account(&cluster, 4, "ann"), 100);
 }
 
 #[test]
@@ -211,6 +234,12 @@ fn a_peer_and_a_log_of_another_machine_are_refused_by_name() {
 
 #[test]
 fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
+    // The logger is the whole process's. And a process that another test starts holds a node's lock
+    // and port until its `exec`, so that the node couldn't start again at once.
+    if env::var_os(AGAIN).is_none() {
+        let (has_worked, text) = run(&mut this_test_again(), "--nocapture");
+        return assert!(has_worked && text.contains(" 1 passed"), "{text}");
+    }
     let silent = env_logger::Builder::new().filter_level(log::LevelFilter::Off).build();
     log::set_logger(Box::leak(embedded::recording(silent))).unwrap();
     log::set_max_level(log::LevelFilter::Debug);
@@ -232,7 +261,7 @@ fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
     let first = leaders.recv_timeout(PATIENCE).unwrap();
     let mut client = nodes[0].client();
     wait_for("a session", || client.open_session(b"test").ok());
-    assert_eq!(client.propose::<Ledger>(&open("ann")).unwrap().answer, Ok(()));
+    let _ = wait_for("an account", || client.propose::<Ledger>(&open("ann")).ok());
 
     nodes.remove(usize::from(first) - 1).shut_down().unwrap();
     while leaders.recv_timeout(PATIENCE).unwrap() == first {}
@@ -241,9 +270,11 @@ fn embedded_nodes_tell_who_leads_and_start_again_in_the_same_process() {
     let balances = wait_for("an answer", || nodes[0].client().query::<Ledger>(&()).ok()).answer;
     assert_eq!(balances["ann"], 100);
     // Each node has its own events, also those of its earlier starts.
-    let events = ctl(&cluster, "events --json");
-    let count = |event| events.matches(&format!("\"event\":\"{event}\"")).count();
-    assert_eq!((count("node_started"), count("stopped")), (7, 4), "{events}");
+    wait_for("7 starts and 4 stops among the events", || {
+        let events = ctl(&cluster, "events --json");
+        let count = |event| events.matches(&format!("\"event\":\"{event}\"")).count();
+        ((count("node_started"), count("stopped")) == (7, 4)).then_some(())
+    });
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
 }
 
@@ -266,7 +297,7 @@ impl SerdeMachine for NewLedger {
     type Command = NewCommand;
     type Reply = Result<(), String>;
     type Query = ();
-    type Answer = ();
+    type Answer = NewLedger;
 
     fn apply(&mut self, _: &Context<'_>, command: NewCommand) -> Result<(), String> {
         match command {
@@ -276,7 +307,9 @@ impl SerdeMachine for NewLedger {
         Ok(())
     }
 
-    fn query(&self, _: &Context<'_>, (): ()) {}
+    fn query(&self, _: &Context<'_>, (): ()) -> NewLedger {
+        self.clone()
+    }
 }
 
 #[test]
@@ -287,7 +320,8 @@ fn a_rolling_upgrade_adds_a_command_and_an_old_node_that_meets_it_loses_nothing(
     client.open_session(b"test").unwrap();
     let close = NewCommand::Close { account: "ann".into() };
     let refused = client.propose::<NewLedger>(&close).unwrap_err();
-    assert!(matches!(refused, Failure::Refused(_)), "{refused}");
+    let is_unknown = refused.to_string().contains("unknown variant `Close`");
+    assert!(matches!(refused, Failure::Refused(_)) && is_unknown, "{refused}");
     let upgrade = |cluster: &Cluster, id: &str| {
         Node::<NewLedger>::start(embedded::Options::new(cluster.config_path(), id)).unwrap()
     };
@@ -311,6 +345,9 @@ fn a_rolling_upgrade_adds_a_command_and_an_old_node_that_meets_it_loses_nothing(
     nodes.push(upgrade(&cluster, "3"));
     ctl(&cluster, "snapshot trigger");
     cluster.wait_until_all_have_caught_up();
+    let mut stale = cluster.stale_client_of([3]);
+    let state = wait_for("an answer", || stale.query::<NewLedger>(&()).ok()).answer;
+    assert!(state.accounts.keys().eq(["ann", "bob"]) && state.closed[0] == "ann");
     nodes.into_iter().for_each(|node| node.shut_down().unwrap());
 }
 
@@ -365,21 +402,18 @@ fn a_panic_of_the_machine_stops_an_embedded_node_and_ends_its_leadership() {
 
 #[test]
 fn a_panic_in_apply_ends_a_program_and_names_the_entry() {
-    const IS_NODE: &str = "RUNS_THE_FAULTY_MACHINE";
-    if env::var_os(IS_NODE).is_some() {
+    if env::var_os(AGAIN).is_some() {
         let words = ["faulty", "-n", "1"].map(Into::into);
         let code = raft_node::cli::run_as(MachineType::of::<Faulty>(), words);
         panic!("it has ended in order: {code:?}");
     }
     let cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
     // This test is the program, too.
-    let mut command = program(&env::current_exe().unwrap());
-    command.args(["--exact", std::thread::current().name().unwrap()]).env(IS_NODE, "1");
+    let mut command = this_test_again();
     command.current_dir(cluster.directory());
     let mut node = Process::start(command, "faulty", cluster.directory().join("output"));
     let index = cluster.wait_for_leading().last;
-    let mut client = Client::new(Options { patient: false, ..cluster.options([1]) });
-    assert!(matches!(client.propose_bytes("faulty", b""), Err(Failure::Unknown(_))));
+    assert!(matches!(patient(&cluster).propose_bytes("faulty", b""), Err(Failure::Unknown(_))));
     assert_eq!(node.wait(), 134);
     let output = node.output();
     let (_, named) = output.split_once("panicked while it applied entry ").expect(&output);
