@@ -4,10 +4,9 @@
 
 use crate::exit::Exit;
 
-/// Declares the codes: name, exit code, outcome, whether the same command can be repeated without
-/// harm, meaning.
+/// Declares the codes: name, exit code, outcome, meaning.
 macro_rules! codes {
-    ($($variant:ident $name:literal $exit:ident $outcome:literal $retry_safe:literal $meaning:literal)*) => {
+    ($($variant:ident $name:literal $exit:ident $outcome:literal $meaning:literal)*) => {
         /// Why a command failed.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub(crate) enum Code {
@@ -39,7 +38,7 @@ macro_rules! codes {
             /// The value of `"retry_safe"`: the same command can be repeated without harm, and may
             /// succeed.
             pub(crate) const fn retry_safe(self) -> bool {
-                match self { $(Code::$variant => $retry_safe),* }
+                matches!(self.exit(), Exit::NotDone | Exit::CannotConnect)
             }
 
             /// The meaning, as in docs/raft-ctl.md.
@@ -52,105 +51,105 @@ macro_rules! codes {
 }
 
 codes! {
-    Usage "usage" Usage "error" false
+    Usage "usage" Usage "error"
         "The command line is wrong; nothing was sent."
-    Configuration "configuration" Usage "error" false
+    Configuration "configuration" Usage "error"
         "raft.ini is missing or wrong; nothing was sent."
-    BadInput "bad_input" Usage "error" false
+    BadInput "bad_input" Usage "error"
         "Some lines of an import are wrong; the others were imported."
-    NotFound "not_found" Negative "error" false
+    NotFound "not_found" Negative "error"
         "The log on disk doesn't hold the entry that was asked for."
-    NoSnapshot "no_snapshot" Negative "error" false
+    NoSnapshot "no_snapshot" Negative "error"
         "No node that answers keeps a snapshot, or the requested one; nothing was written."
-    ChangesGone "changes_gone" Negative "error" false
+    ChangesGone "changes_gone" Negative "error"
         "No node remembers the changes from there on; none was printed."
-    BadRequest "bad_request" Usage "refused" false
+    BadRequest "bad_request" Usage "refused"
         "The node can't understand the request; nothing was changed."
-    TooLarge "too_large" Usage "refused" false
+    TooLarge "too_large" Usage "refused"
         "A key, a value or the whole request is too large; nothing was changed."
-    NotANumber "not_a_number" Usage "refused" false
+    NotANumber "not_a_number" Usage "refused"
         "`incr` of a value that isn't a decimal number of 64 bits; nothing was changed."
-    Overflow "overflow" Usage "refused" false
+    Overflow "overflow" Usage "refused"
         "`incr` would leave the 64 bits; nothing was changed."
-    SessionWindow "session_window" Usage "refused" false
+    SessionWindow "session_window" Usage "refused"
         "--seq is 1,024 or more above the lowest number without an answer; nothing was changed."
-    Unsupported "unsupported" Usage "refused" false
+    Unsupported "unsupported" Usage "refused"
         "The cluster's feature level is too low for the request; nothing was changed."
-    BadMembers "bad_members" Usage "refused" false
+    BadMembers "bad_members" Usage "refused"
         "These can't be the members of a cluster; nothing was changed."
-    BadPermissions "bad_permissions" Usage "refused" false
+    BadPermissions "bad_permissions" Usage "refused"
         "The users and roles can't be changed like this; nothing was changed."
-    CannotConnect "cannot_connect" CannotConnect "refused" true
+    CannotConnect "cannot_connect" CannotConnect "refused"
         "No node could be reached; nothing was written."
-    Incompatible "incompatible" CannotConnect "refused" true
+    Incompatible "incompatible" CannotConnect "refused"
         "The nodes speak another version of the protocol; nothing was written."
-    NoLeader "no_leader" NotDone "refused" true
+    NoLeader "no_leader" NotDone "refused"
         "Nodes answer, and none of them leads; nothing was written."
-    NotLeader "not_leader" NotDone "refused" true
+    NotLeader "not_leader" NotDone "refused"
         "The node that --node names doesn't lead; nothing was written."
-    NotFormed "not_formed" NotDone "refused" true
+    NotFormed "not_formed" NotDone "refused"
         "The cluster hasn't formed yet; nothing was written."
-    Busy "busy" NotDone "refused" true
+    Busy "busy" NotDone "refused"
         "The leader has reached its limit of unfinished work; nothing was written."
-    DiskFull "disk_full" NotDone "refused" true
+    DiskFull "disk_full" NotDone "refused"
         "The leader's disk is full; nothing was written."
-    MemoryFull "memory_full" NotDone "refused" true
+    MemoryFull "memory_full" NotDone "refused"
         "The nodes have no memory for more data; nothing was written."
-    Transferring "transferring" NotDone "refused" true
+    Transferring "transferring" NotDone "refused"
         "The leader is transferring leadership; nothing was written."
-    LeadershipLost "leadership_lost" NotDone "refused" true
+    LeadershipLost "leadership_lost" NotDone "refused"
         "The leader was lost before it confirmed a read."
-    Stopping "stopping" NotDone "refused" true
+    Stopping "stopping" NotDone "refused"
         "The node is shutting down; nothing was written."
-    TimedOut "timed_out" NotDone "refused" true
+    TimedOut "timed_out" NotDone "refused"
         "A read or a wait didn't finish within --timeout; nothing was written."
-    NoTarget "no_target" NotDone "refused" true
+    NoTarget "no_target" NotDone "refused"
         "No other voter can take over; the leader keeps leading."
-    TransferFailed "transfer_failed" NotDone "refused" true
+    TransferFailed "transfer_failed" NotDone "refused"
         "The other node didn't take over in time; the leader keeps leading."
-    SnapshotGone "snapshot_gone" NotDone "refused" true
+    SnapshotGone "snapshot_gone" NotDone "refused"
         "No node keeps this snapshot any longer; nothing was written."
-    NotYet "not_yet" NotDone "refused" true
+    NotYet "not_yet" NotDone "refused"
         "An earlier change or a disputed state isn't settled yet; nothing was changed."
-    ChangeUnderWay "change_under_way" NotDone "refused" true
+    ChangeUnderWay "change_under_way" NotDone "refused"
         "Another change of members is in progress; nothing was changed."
-    SessionInUse "session_in_use" NotDone "refused" true
+    SessionInUse "session_in_use" NotDone "refused"
         "Another client has just opened a session of this name; nothing was changed."
-    LockHeld "lock_held" NotDone "refused" true
+    LockHeld "lock_held" NotDone "refused"
         "Another client holds the lock; the command wasn't run."
-    Unknown "unknown" Unknown "unknown" false
+    Unknown "unknown" Unknown "unknown"
         "The request was sent and no answer came: it may be done, now or later."
-    SessionForgotten "session_forgotten" Unknown "unknown" false
+    SessionForgotten "session_forgotten" Unknown "unknown"
         "The session or its number isn't remembered: this attempt changed nothing, an earlier one may have."
-    LockLost "lock_lost" Unknown "unknown" false
+    LockLost "lock_lost" Unknown "unknown"
         "The lock was lost while the command ran: others may have held it meanwhile."
-    FileExists "file_exists" Guard "error" false
+    FileExists "file_exists" Guard "error"
         "The output file exists already; it is unchanged."
-    SnapshotsDiffer "snapshots_differ" Guard "error" false
+    SnapshotsDiffer "snapshots_differ" Guard "error"
         "Nodes keep different snapshots of one entry; nothing was written."
-    MembersChanged "members_changed" Guard "refused" false
+    MembersChanged "members_changed" Guard "refused"
         "The members have changed since the command read them; nothing was changed."
-    NoLiveQuorum "no_live_quorum" Guard "refused" false
+    NoLiveQuorum "no_live_quorum" Guard "refused"
         "Too few of the new voters are up; nothing was changed."
-    UsedBefore "used_before" Guard "refused" false
+    UsedBefore "used_before" Guard "refused"
         "The node was a member before and was removed; nothing was changed."
-    WrongCluster "wrong_cluster" Guard "refused" false
+    WrongCluster "wrong_cluster" Guard "refused"
         "A node of another cluster, or another node, answers at the address; nothing was written."
-    Authentication "authentication" Guard "refused" false
+    Authentication "authentication" Guard "refused"
         "The node needs a certificate or token, or doesn't accept this one; nothing was written."
-    PermissionDenied "permission_denied" Guard "refused" false
+    PermissionDenied "permission_denied" Guard "refused"
         "The user may not do this; nothing was done."
-    InUse "in_use" Guard "error" false
+    InUse "in_use" Guard "error"
         "A node is using the data directory; nothing was changed."
-    NotLost "not_lost" Guard "error" false
+    NotLost "not_lost" Guard "error"
         "A majority is left, or a node that was thought lost answers; nothing was changed."
-    NoPlan "no_plan" Guard "error" false
+    NoPlan "no_plan" Guard "error"
         "The data directories don't fit together as they are; nothing was changed."
-    PlanChanged "plan_changed" Guard "error" false
+    PlanChanged "plan_changed" Guard "error"
         "The plan doesn't have this hash, or a directory has changed since it was made."
-    Corrupt "corrupt" Corrupt "error" false
+    Corrupt "corrupt" Corrupt "error"
         "A file is damaged, or an answer can't be read."
-    LocalIo "local_io" LocalIo "error" false
+    LocalIo "local_io" LocalIo "error"
         "Reading or writing a file or standard output failed on this machine."
 }
 
@@ -165,14 +164,6 @@ mod tests {
         assert_eq!(names.len(), Code::ALL.len());
         for name in names {
             assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{name}");
-        }
-    }
-
-    #[test]
-    fn what_may_be_tried_again_exits_with_a_code_that_says_so() {
-        for code in Code::ALL {
-            let again = matches!(code.exit(), Exit::NotDone | Exit::CannotConnect);
-            assert_eq!(code.retry_safe(), again, "{}", code.name());
         }
     }
 

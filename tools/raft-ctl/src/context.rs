@@ -1,15 +1,15 @@
 //! The global options, evaluated: which nodes to use, and how.
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use raft_node::client::{Access, Endpoint, Options};
-use raft_node::config::{self, Config, Diagnostics, Loaded, Overrides, USUAL_FILES};
+use raft_node::client::{Access, Client, Endpoint, Failure, Options};
+use raft_node::config::{self, Config, Loaded, Overrides, USUAL_FILES};
 use raft_node::wire;
 
 use crate::cli::{Consistency, Global};
 use crate::codes::Code;
 use crate::error::CliError;
+use crate::explain;
 use crate::kept::{Kept, Lent};
 
 /// How long a command tries without --timeout.
@@ -37,12 +37,9 @@ impl Context {
     /// Evaluates the options. Reads the configuration if the nodes come from it.
     pub(crate) fn new(global: Global) -> Result<Context, CliError> {
         let given = endpoints(&global.endpoints)?;
-        let loaded = match (&global.config, given.is_empty()) {
-            (Some(file), _) => Some(load(file)?),
-            (None, true) => Some(load(&usual_file()?)?),
-            // With --endpoints, no configuration is needed.
-            (None, false) => None,
-        };
+        // With --endpoints, no configuration is needed.
+        let reads_file = global.config.is_some() || given.is_empty();
+        let loaded = reads_file.then(|| configuration(&global)).transpose()?;
         let names_it = |loaded: &&Loaded| loaded.is_given("Cluster", "Name");
         let cluster =
             loaded.as_ref().filter(names_it).map(|loaded| loaded.config.cluster.name.clone());
@@ -55,11 +52,12 @@ impl Context {
             log::warn!("{warning}");
         }
         let config = loaded.map(|loaded| loaded.config);
-        let all = match (&config, given.is_empty()) {
-            (Some(config), true) => configured(config),
-            (Some(config), false) => named(given, config),
-            (None, _) => given,
+        let known = config.as_ref().map_or(Vec::new(), |it| Options::from_config(it).endpoints);
+        // The configuration has the numbers and labels of the given endpoints.
+        let named = |given: Endpoint| {
+            known.iter().find(|known| known.address == given.address).cloned().unwrap_or(given)
         };
+        let all = if given.is_empty() { known } else { given.into_iter().map(named).collect() };
         let (endpoints, fixed) = match &global.node {
             Some(node) => (vec![select(node, &all, config.as_ref())?], true),
             None => (all, false),
@@ -89,6 +87,15 @@ impl Context {
     /// A client with these options.
     pub(crate) fn client(&self) -> Lent {
         self.kept.lend(self)
+    }
+
+    /// Sends requests with [`Context::client`], and explains a failure.
+    pub(crate) fn request<T>(
+        &self,
+        send: impl FnOnce(&mut Client) -> Result<T, Failure>,
+    ) -> Result<T, CliError> {
+        let result = send(&mut self.client());
+        result.map_err(|failure| explain::failed(&failure, self))
     }
 
     /// How fresh reads must be.
@@ -125,55 +132,17 @@ fn endpoints(texts: &[String]) -> Result<Vec<Endpoint>, CliError> {
 
 /// Reads the configuration, for a command that needs it and no nodes.
 pub(crate) fn configuration(global: &Global) -> Result<Loaded, CliError> {
-    load(&global.config.clone().map_or_else(usual_file, Ok)?)
-}
-
-fn usual_file() -> Result<PathBuf, CliError> {
-    config::usual_file().ok_or_else(|| {
-        CliError::new(
-            Code::Configuration,
-            format!(
-                "no configuration found: neither {} nor {} exists",
-                USUAL_FILES[0], USUAL_FILES[1]
-            ),
-        )
-        .hint("name one with --config FILE, or the nodes with --endpoints HOST:PORT,...")
+    let file = global.config.clone().or_else(config::usual_file).ok_or_else(|| {
+        let [here, there] = USUAL_FILES;
+        let text = format!("no configuration found: neither {here} nor {there} exists");
+        CliError::new(Code::Configuration, text)
+            .hint("name one with --config FILE, or the nodes with --endpoints HOST:PORT,...")
+    })?;
+    config::load(&file, &Overrides::default(), std::env::vars_os()).map_err(|mistakes| {
+        CliError::new(Code::Configuration, format!("{} can't be used", file.display()))
+            .details(mistakes.listing().lines().map(str::to_owned))
+            .hint("nothing was sent; `raft --check-config` shows the whole configuration")
     })
-}
-
-fn load(file: &Path) -> Result<Loaded, CliError> {
-    config::load(file, &Overrides::default(), std::env::vars_os())
-        .map_err(|mistakes| refused(file, &mistakes))
-}
-
-fn refused(file: &Path, mistakes: &Diagnostics) -> CliError {
-    CliError::new(Code::Configuration, format!("{} can't be used", file.display()))
-        .details(mistakes.listing().lines().map(str::to_owned))
-        .hint("nothing was sent; `raft --check-config` shows the whole configuration")
-}
-
-fn configured(config: &Config) -> Vec<Endpoint> {
-    let endpoint = |node: &config::Node| Endpoint {
-        node: Some(node.id),
-        label: Some(node.label.clone()),
-        address: node.address(),
-    };
-    config.nodes.iter().map(endpoint).collect()
-}
-
-/// The given endpoints, with the numbers and labels that the configuration has for them.
-fn named(given: Vec<Endpoint>, config: &Config) -> Vec<Endpoint> {
-    let known = configured(config);
-    given
-        .into_iter()
-        .map(|endpoint| {
-            known
-                .iter()
-                .find(|known| known.address == endpoint.address)
-                .cloned()
-                .unwrap_or(endpoint)
-        })
-        .collect()
 }
 
 fn select(name: &str, all: &[Endpoint], config: Option<&Config>) -> Result<Endpoint, CliError> {
@@ -199,17 +168,12 @@ fn select(name: &str, all: &[Endpoint], config: Option<&Config>) -> Result<Endpo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::Cli;
     use clap::Parser;
 
-    #[derive(Parser)]
-    struct Only {
-        #[command(flatten)]
-        global: Global,
-    }
-
     fn context(arguments: &[&str]) -> Result<Context, CliError> {
-        let arguments = ["raft-ctl"].iter().chain(arguments);
-        Context::new(Only::try_parse_from(arguments).unwrap().global)
+        let arguments = ["raft-ctl", "health"].iter().chain(arguments);
+        Context::new(Cli::try_parse_from(arguments).unwrap().global)
     }
 
     fn file() -> tempfile::NamedTempFile {

@@ -1,5 +1,6 @@
 //! The error of a failed command: the cause, what happened to the data, and what to do next.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -8,13 +9,12 @@ use serde::Serialize;
 
 use crate::codes::Code;
 use crate::exit::Exit;
-use crate::output::{BAD, BOLD, VERSION, error_width, printable, printable_json, styled, wrapped};
+use crate::output::{BAD, BOLD, VERSION, error_width, note, printable_json, styled, wrapped};
 
 /// A failed command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CliError {
     code: Code,
-    exit: Exit,
     message: String,
     details: Vec<String>,
     hint: Option<String>,
@@ -44,14 +44,7 @@ struct ErrorObject<'a> {
 
 impl CliError {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> CliError {
-        CliError {
-            code,
-            exit: code.exit(),
-            message: message.into(),
-            details: Vec::new(),
-            hint: None,
-            silent: false,
-        }
+        CliError { code, message: message.into(), details: Vec::new(), hint: None, silent: false }
     }
 
     /// The command line is wrong.
@@ -77,23 +70,22 @@ impl CliError {
         }
     }
 
+    /// Something on this machine has failed.
+    pub(crate) fn local(what: impl Display, error: impl Display) -> CliError {
+        CliError::new(Code::LocalIo, format!("{what}: {error}"))
+    }
+
     /// A file on this machine can't be read or written.
     pub(crate) fn file(path: &Path, doing: &str, error: &io::Error) -> CliError {
-        CliError::new(Code::LocalIo, format!("{} can't be {doing}: {error}", path.display()))
+        CliError::local(format!("{} can't be {doing}", path.display()), error)
     }
 
     /// Standard output can't be written. If its reader has closed it, as `head` does, that is no
     /// failure.
     pub(crate) fn output(error: io::Error) -> CliError {
         let silent = error.kind() == io::ErrorKind::BrokenPipe;
-        let mut made =
-            CliError::new(Code::LocalIo, format!("standard output can't be written: {error}"))
-                .hint("the command itself was carried out; only its answer is lost");
-        if silent {
-            made.silent = true;
-            made.exit = Exit::Done;
-        }
-        made
+        CliError { silent, ..CliError::local("standard output can't be written", error) }
+            .hint("the command itself was carried out; only its answer is lost")
     }
 
     /// Adds what to do next, and what happened to the data.
@@ -118,7 +110,7 @@ impl CliError {
     }
 
     pub(crate) fn exit(&self) -> Exit {
-        self.exit
+        if self.silent { Exit::Done } else { self.code.exit() }
     }
 
     pub(crate) fn message(&self) -> &str {
@@ -136,17 +128,12 @@ impl CliError {
         if let Some(hint) = &self.hint {
             lines.push(format!("  {} {hint}", styled(BOLD, "hint:")));
         }
-        let mut text = String::new();
-        for line in lines {
-            match error_width() {
-                Some(width) => text.push_str(&wrapped(&line, 4, width)),
-                None => text.push_str(&line),
-            }
-            text.push('\n');
+        if let Some(width) = error_width() {
+            lines.iter_mut().for_each(|line| *line = wrapped(line, 4, width));
         }
-        // If this can't be printed either, the exit code still shows the failure.
-        let _ = anstream::stderr().write_all(printable(&text).as_bytes());
+        note(&lines.join("\n"));
         if json {
+            // If this can't be printed, the exit code still shows the failure.
             let _ = writeln!(io::stdout(), "{}", self.json());
         }
     }
@@ -156,7 +143,7 @@ impl CliError {
         let object = Failure {
             v: VERSION,
             outcome: self.code.outcome(),
-            exit: self.exit.number(),
+            exit: self.exit().number(),
             error: ErrorObject {
                 code: self.code.name(),
                 message: &self.message,

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use raft_node::client::{
-    Attempt, AttemptResult, Doubt, Endpoint, Failure, Options, Reason, Refused, Unknown,
-    survey_with,
+    Attempt, AttemptResult, Doubt, Failure, Options, Reason, Refused, Unknown, survey_with,
 };
 use raft_node::kv::Refusal;
 use raft_node::wire::{
-    HelloRefusal, MEMORY_FULL, PERMISSION_DENIED, RefusalCode, StatusReply, StatusRole,
+    HelloRefusal, MEMORY_FULL, OTHER_MACHINE, PERMISSION_DENIED, RefusalCode, StatusReply,
+    StatusRole,
 };
 
 use crate::codes::Code;
@@ -21,6 +21,8 @@ const SURVEY_TIME: Duration = Duration::from_secs(1);
 
 /// What helps a client that a node doesn't let in.
 const ACCESS: &str = "see --ca, --cert and --token-file, and [Tls] in raft.ini";
+
+const TRY_AGAIN: &str = "try again; nothing was written";
 
 /// Turns a failed request into an error for people.
 pub(crate) fn failed(failure: &Failure, context: &Context) -> CliError {
@@ -109,8 +111,6 @@ pub(crate) fn no_leader(context: &Context) -> CliError {
             seen.join("; ")
         ),
     };
-    let down: Vec<&(Endpoint, Result<Box<StatusReply>, Failure>)> =
-        answers.iter().filter(|(_, answer)| answer.is_err()).collect();
     let details = answers.iter().filter_map(|(endpoint, answer)| match answer {
         Err(failure) => Some(format!("{endpoint}  {}", one_reason(failure))),
         Ok(status) if is_outside(status) => {
@@ -118,21 +118,18 @@ pub(crate) fn no_leader(context: &Context) -> CliError {
         }
         Ok(_) => None,
     });
-    let names: Vec<String> = down
-        .iter()
-        .map(|(endpoint, _)| {
-            endpoint.node.map_or_else(|| endpoint.to_string(), |node| node.to_string())
-        })
-        .collect();
+    let down = answers.iter().filter(|(_, answer)| answer.is_err());
+    let names: Vec<String> =
+        down.map(|(at, _)| at.node.map_or_else(|| at.to_string(), |id| id.to_string())).collect();
     let mut reasons = up.iter().flat_map(|status| &status.reasons);
     let votes_missing = reasons.find(|reason| reason.code == "votes_missing");
-    let hint = match (votes_missing, up.len() >= needed, names.len()) {
+    let hint = match (votes_missing, up.len() >= needed, &names[..]) {
         (Some(reason), ..) => reason.message.clone(),
-        (None, false, 1) => format!("start raft on node {}, then `raft-ctl status`", names[0]),
-        (None, false, 2..) => {
-            format!("start raft on nodes {}, then `raft-ctl status`", either(&names))
+        (None, false, [one]) => format!("start raft on node {one}, then `raft-ctl status`"),
+        (None, false, [others @ .., last]) => {
+            format!("start raft on nodes {} or {last}, then `raft-ctl status`", others.join(", "))
         }
-        (None, false, 0) if answers.len() > up.len() => {
+        (None, false, []) if answers.len() > up.len() => {
             "most voters have lost their data: see docs/lost-majority.md".to_owned()
         }
         _ => "an election is probably in progress: try again, or see `raft-ctl status`".to_owned(),
@@ -140,14 +137,6 @@ pub(crate) fn no_leader(context: &Context) -> CliError {
     CliError::new(Code::NoLeader, message)
         .details(details)
         .hint(format!("{hint}; nothing was written"))
-}
-
-/// `2, 3 or 4`
-fn either(names: &[String]) -> String {
-    match names {
-        [first @ .., last] if !first.is_empty() => format!("{} or {last}", first.join(", ")),
-        _ => names.join(""),
-    }
 }
 
 fn not_formed(up: &[&StatusReply]) -> CliError {
@@ -183,6 +172,9 @@ fn told_apart(text: &str) -> Option<(Code, &'static str)> {
         let hint = "an admin sees with `raft-ctl role ls` what is permitted, and can change it";
         return Some((Code::PermissionDenied, hint));
     }
+    if text.starts_with(OTHER_MACHINE) {
+        return Some((Code::Unsupported, "use the client of the program that the nodes run"));
+    }
     let hint = "delete keys, which still works, or give the nodes more memory (MaxMemory in raft.ini, \
                 or the limit of their cgroup)";
     text.starts_with(MEMORY_FULL).then_some((Code::MemoryFull, hint))
@@ -211,23 +203,18 @@ fn by_node(code: RefusalCode, text: &str, context: &Context) -> CliError {
             .hint("MaxValueSize in raft.ini sets the limit; nothing was written"),
         RefusalCode::BadRequest => made(Code::BadRequest)
             .hint("raft-ctl and the node may have different versions; nothing was written"),
-        RefusalCode::Transferring => {
-            made(Code::Transferring).hint("try again; nothing was written")
-        }
+        RefusalCode::Transferring => made(Code::Transferring).hint(TRY_AGAIN),
         RefusalCode::LeadershipLost => made(Code::LeadershipLost).hint("try again"),
         RefusalCode::TimedOut => {
             made(Code::TimedOut).hint("`raft-ctl health` shows what is slow; nothing was written")
         }
-        RefusalCode::Stopping => made(Code::Stopping).hint("try again; nothing was written"),
+        RefusalCode::Stopping => made(Code::Stopping).hint(TRY_AGAIN),
         RefusalCode::NoTarget => made(Code::NoTarget)
             .hint("`raft-ctl status` shows which nodes are up and how far behind they are"),
         RefusalCode::TransferFailed => {
             made(Code::TransferFailed).hint("try again, or see `raft-ctl status`")
         }
         RefusalCode::NotYet => made(Code::NotYet).hint("try again; nothing was changed"),
-        RefusalCode::Unsupported if text.starts_with(raft_node::wire::OTHER_MACHINE) => {
-            made(Code::Unsupported).hint("use the client of the program that the nodes run")
-        }
         RefusalCode::Unsupported => made(Code::Unsupported).hint(
             "all members, learners too, must run the newer version and be connected first; nothing \
              was written",
@@ -260,9 +247,7 @@ fn by_handshake(code: HelloRefusal, text: &str) -> CliError {
         }
         HelloRefusal::TOO_MANY => CliError::new(Code::Busy, text)
             .hint("MaxConnections in raft.ini sets the limit; nothing was written"),
-        HelloRefusal::STOPPING => {
-            CliError::new(Code::Stopping, text).hint("try again; nothing was written")
-        }
+        HelloRefusal::STOPPING => CliError::new(Code::Stopping, text).hint(TRY_AGAIN),
         _ => CliError::new(Code::WrongCluster, text).hint(
             "check that --config or --endpoints names the right cluster; nothing was written",
         ),

@@ -24,6 +24,10 @@ pub(crate) fn key(text: &OsStr) -> Result<&[u8], CliError> {
     Ok(bytes)
 }
 
+pub(crate) fn keys(texts: &[OsString]) -> Result<Vec<&[u8]>, CliError> {
+    texts.iter().map(|text| key(text)).collect()
+}
+
 /// The bytes of a session's name.
 pub(crate) fn session(text: &OsStr) -> Result<&[u8], CliError> {
     let bytes = text.as_bytes();
@@ -86,9 +90,7 @@ fn read(what: &str, argument: Option<&OsString>) -> Result<Vec<u8>, CliError> {
     match bytes.strip_prefix(b"@") {
         Some(path) => {
             let path = Path::new(OsStr::from_bytes(path));
-            let open = || bounded(File::open(path)?);
-            let bytes = open().map_err(|error| CliError::file(path, "read", &error))?;
-            bytes.ok_or_else(|| too_large(&format!("{}", path.display())))
+            bounded(path, File::open(path).map_err(|error| CliError::file(path, "read", &error))?)
         }
         None => Ok(bytes.to_vec()),
     }
@@ -112,24 +114,19 @@ fn standard_input() -> Result<Vec<u8>, CliError> {
         return Err(CliError::usage("there is nothing to read: standard input is a terminal")
             .hint("give the text as an argument or as @FILE, or use a pipe"));
     }
-    let bytes = bounded(input.lock())
-        .map_err(|error| CliError::file(Path::new("standard input"), "read", &error))?;
-    bytes.ok_or_else(|| too_large("standard input"))
+    bounded(Path::new("standard input"), input.lock())
 }
 
-/// Reads all bytes. Returns `None` if there are more than any value can have.
-fn bounded(from: impl Read) -> io::Result<Option<Vec<u8>>> {
+/// Reads all bytes, unless there are more than any value can have.
+fn bounded(name: &Path, from: impl Read) -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
-    from.take(MAX_COMMAND_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    Ok((bytes.len() <= MAX_COMMAND_BYTES).then_some(bytes))
-}
-
-fn too_large(source: &str) -> CliError {
-    CliError::new(
-        Code::TooLarge,
-        format!("{source} has more than {MAX_COMMAND_BYTES} bytes, the limit for any value"),
-    )
-    .hint("nothing was sent")
+    let read = from.take(MAX_COMMAND_BYTES as u64 + 1).read_to_end(&mut bytes);
+    if read.map_err(|error| CliError::file(name, "read", &error))? <= MAX_COMMAND_BYTES {
+        return Ok(bytes);
+    }
+    let name = name.display();
+    let text = format!("{name} has more than {MAX_COMMAND_BYTES} bytes, the limit for any value");
+    Err(CliError::new(Code::TooLarge, text).hint("nothing was sent"))
 }
 
 #[cfg(test)]

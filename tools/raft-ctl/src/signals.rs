@@ -5,7 +5,6 @@ use std::{fs, process, thread};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 
@@ -26,9 +25,15 @@ fn catch(signals: &[i32], act: impl FnMut(i32) + Send + 'static) -> Result<(), C
     let begun = Signals::new(heeded).and_then(|mut signals| {
         thread::Builder::new().spawn(move || signals.forever().for_each(act))
     });
-    begun
-        .map(|_| ())
-        .map_err(|error| CliError::new(Code::LocalIo, format!("can't wait for signals: {error}")))
+    begun.map(drop).map_err(|error| CliError::local("can't wait for signals", error))
+}
+
+/// These signals without SIGHUP and SIGQUIT if those are ignored; otherwise `nohup` would have no
+/// effect. SIGINT stays: scripts start background jobs with SIGINT ignored, but may still send it.
+pub(crate) fn unless_nohup(signals: &[i32]) -> impl Iterator<Item = i32> {
+    let mut ignored = ignored();
+    ignored.retain(|signal| [SIGHUP, SIGQUIT].contains(signal));
+    signals.iter().copied().filter(move |signal| !ignored.contains(signal))
 }
 
 /// The signals that the parent process made this one ignore: `nohup` does so with SIGHUP, and a

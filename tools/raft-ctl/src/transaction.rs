@@ -9,7 +9,8 @@
 mod show;
 
 use raft_node::kv::{
-    Action, Comparand, Condition, KeyRange, Lifetime, Operation, Sign, TransactionBuilder,
+    Action, Comparand, Condition, KeyRange, Lifetime, MAX_TIME_TO_LIVE, Operation, Sign,
+    TransactionBuilder,
 };
 use raft_node::model::Index;
 
@@ -63,9 +64,8 @@ type Read<T> = Result<T, &'static str>;
 
 /// The highest number in a condition on how many keys there are, a little below the cluster's limit.
 const MAX_COUNT: u32 = 1000;
-const COUNT: &str = "a whole number from 0 to 1000";
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
     fn transaction(&mut self) -> Read<()> {
         let mut part = Part::Beginning;
         loop {
@@ -98,21 +98,16 @@ impl Reader<'_> {
     }
 
     fn condition(&mut self) -> Read<()> {
-        let start = self.at;
-        let subject = self.plain_word().to_ascii_lowercase();
-        if !matches!(
-            &subject[..],
-            "value" | "number" | "version" | "modified" | "exists" | "absent" | "keys"
-        ) {
-            self.at = start;
-            return Err("value(KEY), number(KEY), version(KEY), modified(KEY), exists(KEY), \
-                        absent(KEY) or keys(PREFIX)");
-        }
+        let subject = self.keyword(
+            &["value", "number", "version", "modified", "exists", "absent", "keys"],
+            "value(KEY), number(KEY), version(KEY), modified(KEY), exists(KEY), absent(KEY) or \
+             keys(PREFIX)",
+        )?;
         self.mark('(', "( and a key")?;
         let key = &self.key()?[..];
         self.mark(')', ")")?;
-        if matches!(&subject[..], "exists" | "absent") {
-            self.parsed.builder.require(&match &subject[..] {
+        if matches!(subject, "exists" | "absent") {
+            self.parsed.builder.require(&match subject {
                 "exists" => Condition::present(key),
                 _ => Condition::absent(key),
             });
@@ -121,17 +116,13 @@ impl Reader<'_> {
         let before_sign = self.at;
         let sign = self.sign()?;
         if subject == "keys" {
-            self.skip(is_space);
-            let before_count = self.at;
-            let count = self.number(COUNT)?;
-            if count > MAX_COUNT {
-                self.at = before_count;
-                return Err(COUNT);
-            }
+            let count = self.expect("a whole number from 0 to 1000", |reader| {
+                reader.plain_word().parse().ok().filter(|count| *count <= MAX_COUNT)
+            })?;
             return self.count(key, sign, count).inspect_err(|_| self.at = before_sign);
         }
         let value;
-        let operand = match &subject[..] {
+        let operand = match subject {
             "value" => {
                 value = self.word().ok_or("a value")?;
                 Comparand::Value(&value)
@@ -170,14 +161,11 @@ impl Reader<'_> {
     }
 
     fn step(&mut self, add: impl FnOnce(&mut TransactionBuilder, &Action<'_>)) -> Read<()> {
-        let verb = self.plain_word().to_ascii_lowercase();
-        if !matches!(verb.as_str(), "get" | "put" | "del" | "incr" | "ttl") {
-            self.at -= verb.len();
-            return Err("get KEY, put KEY VALUE, del KEY, incr KEY or ttl KEY TIME");
-        }
+        let expected = "get KEY, put KEY VALUE, del KEY, incr KEY or ttl KEY TIME";
+        let verb = self.keyword(&["get", "put", "del", "incr", "ttl"], expected)?;
         let key = &self.key()?[..];
         let value;
-        let operation = match verb.as_str() {
+        let operation = match verb {
             "get" => {
                 add(&mut self.parsed.builder, &Action::Get { key });
                 return Ok(());
@@ -193,13 +181,9 @@ impl Reader<'_> {
             "ttl" => Operation::SetLifetime { key, lifetime: self.lifetime()? },
             _ => {
                 value = self.word().ok_or("a value")?;
-                self.skip(is_space);
-                match self.begins_with_word("for") {
+                match self.take_word("for") {
                     false => Operation::Put { key, value: &value },
-                    true => {
-                        self.at += "for".len();
-                        Operation::PutFor { key, value: &value, lifetime: self.lifetime()? }
-                    }
+                    true => Operation::PutFor { key, value: &value, lifetime: self.lifetime()? },
                 }
             }
         };
@@ -208,24 +192,15 @@ impl Reader<'_> {
     }
 
     fn lifetime(&mut self) -> Read<Lifetime> {
-        const EXPECTED: &str = "a time as 30s, `ever` or `session`";
-        self.skip(is_space);
-        let start = self.at;
-        let word = self.plain_word();
-        match word.to_ascii_lowercase().as_str() {
-            "ever" => Ok(Lifetime::Permanent),
-            "session" => Ok(Lifetime::Session),
-            // A time from the log may need several units, or finer ones.
-            _ => time(&word)
-                .or_else(|_| humantime::parse_duration(&word))
-                .ok()
-                .filter(|time| !time.is_zero() && *time <= raft_node::kv::MAX_TIME_TO_LIVE)
-                .map(Lifetime::TimeToLive)
-                .ok_or_else(|| {
-                    self.at = start;
-                    EXPECTED
-                }),
-        }
+        self.expect("a time as 30s, `ever` or `session`", |reader| match reader.plain_word() {
+            word if word.eq_ignore_ascii_case("ever") => Some(Lifetime::Permanent),
+            word if word.eq_ignore_ascii_case("session") => Some(Lifetime::Session),
+            word => {
+                // A time from the log may need several units, or finer ones.
+                let time = time(word).or_else(|_| humantime::parse_duration(word)).ok()?;
+                (!time.is_zero() && time <= MAX_TIME_TO_LIVE).then_some(Lifetime::TimeToLive(time))
+            }
+        })
     }
 
     fn sign(&mut self) -> Read<Sign> {
@@ -245,25 +220,27 @@ impl Reader<'_> {
     }
 
     fn number<T: std::str::FromStr>(&mut self, expected: &'static str) -> Read<T> {
-        self.skip(is_space);
-        let start = self.at;
-        let word = self.plain_word();
-        word.parse().map_err(|_| {
-            self.at = start;
-            expected
-        })
+        self.expect(expected, |reader| reader.plain_word().parse().ok())
     }
 
     fn key(&mut self) -> Read<Vec<u8>> {
+        let is_key = |word: &Vec<u8>| input::check_key(word).is_ok();
+        self.expect("a key of 1 to 4096 bytes", |reader| reader.word().filter(is_key))
+    }
+
+    /// One of these words, in any letter case.
+    fn keyword(&mut self, known: &[&'static str], expected: &'static str) -> Read<&'static str> {
+        self.expect(expected, |reader| {
+            let word = reader.plain_word();
+            known.iter().copied().find(|known| known.eq_ignore_ascii_case(word))
+        })
+    }
+
+    /// Goes back if `read` fails, so that the error shows what was found instead.
+    fn expect<T>(&mut self, what: &'static str, read: impl Fn(&mut Self) -> Option<T>) -> Read<T> {
         self.skip(is_space);
         let start = self.at;
-        match self.word() {
-            Some(key) if input::check_key(&key).is_ok() => Ok(key),
-            _ => {
-                self.at = start;
-                Err("a key of 1 to 4096 bytes")
-            }
-        }
+        read(self).ok_or(what).inspect_err(|_| self.at = start)
     }
 
     /// A word, or the text between quotation marks.
@@ -277,17 +254,17 @@ impl Reader<'_> {
                     output::quoted(word.as_bytes())
                 ));
             }
-            return (!word.is_empty()).then(|| word.into_bytes());
+            return (!word.is_empty()).then(|| word.into());
         }
         let (bytes, length) = unquoted(self.rest())?;
         self.at += length;
         Some(bytes)
     }
 
-    fn plain_word(&mut self) -> String {
+    fn plain_word(&mut self) -> &'a str {
         let start = self.at;
         self.skip(|letter| !letter.is_whitespace() && !matches!(letter, '(' | ')' | ';' | '"'));
-        self.text[start..self.at].to_owned()
+        &self.text[start..self.at]
     }
 
     fn mark(&mut self, mark: char, expected: &'static str) -> Read<()> {
@@ -304,10 +281,7 @@ impl Reader<'_> {
             return Ok(());
         }
         match part {
-            Part::If if self.begins_with_word("and") => {
-                self.at += "and".len();
-                Ok(())
-            }
+            Part::If if self.take_word("and") => Ok(()),
             Part::If => Err("`and`, ; or a new line"),
             _ => Err("; or a new line"),
         }
@@ -316,6 +290,14 @@ impl Reader<'_> {
     fn is_at_end_of_statement(&mut self) -> bool {
         self.skip(is_space);
         self.rest().is_empty() || self.rest().starts_with([';', '\n', '\r'])
+    }
+
+    /// Skips this keyword if it comes next.
+    fn take_word(&mut self, word: &str) -> bool {
+        self.skip(is_space);
+        let is_next = self.begins_with_word(word);
+        self.at += if is_next { word.len() } else { 0 };
+        is_next
     }
 
     /// Whether this keyword comes next, in any letter case.
@@ -379,7 +361,6 @@ fn unquoted(text: &str) -> Option<(Vec<u8>, usize)> {
 
 #[cfg(test)]
 mod tests {
-    use raft_node::kv::Action;
     use raft_node::model::LogTime;
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use super::parse;
 
@@ -15,15 +15,11 @@ pub(crate) enum CheckCommand {
     /// Writes blocks to a preallocated file below DIR and syncs each. Prints how long that
     /// takes, how much space is free, and the smallest sensible ElectionTimeout. Leaves nothing
     /// behind. Exit code 1 if a node can't rely on the disk, for example on btrfs or ZFS.
-    Disk(CheckDiskArgs),
-}
-
-/// `check disk`
-#[derive(Args, Debug)]
-pub(crate) struct CheckDiskArgs {
-    /// Directory for the node's files
-    pub(crate) dir: PathBuf,
-    /// Measure for this long
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse::duration)]
-    pub(crate) time: Duration,
+    Disk {
+        /// Directory for the node's files
+        dir: PathBuf,
+        /// Measure for this long
+        #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse::duration)]
+        time: Duration,
+    },
 }

@@ -34,15 +34,14 @@ pub(crate) enum Consistency {
 /// Options that every command takes.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
+#[command(mut_args(|option| option.global(true).hide_env(true)))]
 pub(crate) struct Global {
     /// Configuration that names the nodes (default: raft.ini)
     #[arg(
         short,
         long,
-        global = true,
         value_name = "FILE",
         env = "RAFT_CONFIG",
-        hide_env = true,
         long_help = "Configuration that names the nodes [./raft.ini, else /etc/raft/raft.ini]"
     )]
     pub(crate) config: Option<PathBuf>,
@@ -51,39 +50,27 @@ pub(crate) struct Global {
     #[arg(
         short,
         long,
-        global = true,
         value_name = "LIST",
         value_delimiter = ',',
         env = "RAFT_ENDPOINTS",
-        hide_env = true,
         long_help = "Connect to these nodes, given as HOST:PORT,HOST:PORT, instead of those of \
                      the configuration. One that is up is enough to find the others."
     )]
     pub(crate) endpoints: Vec<String>,
 
     /// Use only this node (number or label)
-    #[arg(short, long, global = true, value_name = "N", env = "RAFT_NODE", hide_env = true)]
+    #[arg(short, long, value_name = "N", env = "RAFT_NODE")]
     pub(crate) node: Option<String>,
 
     /// Output format: text or json
-    #[arg(
-        short,
-        long,
-        global = true,
-        value_name = "FORMAT",
-        hide_possible_values = true,
-        env = "RAFT_OUTPUT",
-        hide_env = true
-    )]
+    #[arg(short, long, value_name = "FORMAT", hide_possible_values = true, env = "RAFT_OUTPUT")]
     pub(crate) output: Option<Format>,
 
     /// Short for --output json
     #[arg(
         long,
-        global = true,
         conflicts_with = "output",
         env = "RAFT_JSON",
-        hide_env = true,
         value_parser = BoolishValueParser::new()
     )]
     pub(crate) json: bool,
@@ -92,11 +79,9 @@ pub(crate) struct Global {
     #[arg(
         short,
         long,
-        global = true,
         value_name = "TIME",
         value_parser = parse::duration,
         env = "RAFT_TIMEOUT",
-        hide_env = true,
         long_help = "Give up after this time [default: 5s]. A TIME is always a whole number with \
                      ms, s, m, h or d, for example 500ms, 30s or 12h."
     )]
@@ -105,11 +90,9 @@ pub(crate) struct Global {
     /// linearizable (default), lease or stale reads
     #[arg(
         long,
-        global = true,
         value_name = "HOW",
         hide_possible_values = true,
         env = "RAFT_CONSISTENCY",
-        hide_env = true,
         long_help = "How fresh reads must be. linearizable (the default): they show everything \
                      that was done before the read began. lease: the same, as long as the clocks \
                      are good; if raft.ini allows it (LeaseReads), the leader doesn't ask a \
@@ -121,10 +104,8 @@ pub(crate) struct Global {
     /// Certificates of the cluster's CA; connects with TLS
     #[arg(
         long,
-        global = true,
         value_name = "FILE",
         env = "RAFT_CA",
-        hide_env = true,
         long_help = "Connect with TLS, and only to nodes with a certificate of the CAs in this \
                      file. Without this option, [Tls] of the configuration says whether \
                      connections use TLS, and where ca.pem, client.pem and client.key are."
@@ -134,25 +115,21 @@ pub(crate) struct Global {
     /// Certificate of this client (default: client.pem)
     #[arg(
         long,
-        global = true,
         value_name = "FILE",
         env = "RAFT_CERT",
-        hide_env = true,
         long_help = "The certificate that says which user this is. Connects with TLS."
     )]
     pub(crate) cert: Option<PathBuf>,
 
     /// Its private key, if it isn't beside it as NAME.key
-    #[arg(long, global = true, value_name = "FILE", env = "RAFT_CERT_KEY", hide_env = true)]
+    #[arg(long, value_name = "FILE", env = "RAFT_CERT_KEY")]
     pub(crate) cert_key: Option<PathBuf>,
 
     /// File with a token that says which user this is
     #[arg(
         long,
-        global = true,
         value_name = "FILE",
         env = "RAFT_TOKEN_FILE",
-        hide_env = true,
         long_help = "A file with a token that says which user this is, in place of a certificate. \
                      It is sent only with TLS, or to a node on this machine."
     )]
@@ -161,10 +138,8 @@ pub(crate) struct Global {
     /// Session of an exactly-once request
     #[arg(
         long,
-        global = true,
         value_name = "ID",
         env = "RAFT_CLIENT_ID",
-        hide_env = true,
         long_help = "The session of an exactly-once request. You can repeat a command with the \
                      same --client-id and --seq, from any process, and it takes effect once, as \
                      long as the session lives: until an hour after its last change. Number 1 \
@@ -178,33 +153,18 @@ pub(crate) struct Global {
     /// Number of that request, from 1
     #[arg(
         long,
-        global = true,
         value_name = "N",
         env = "RAFT_SEQ",
-        hide_env = true,
         value_parser = clap::value_parser!(u64).range(1..)
     )]
     pub(crate) seq: Option<u64>,
 
     /// Answer questions with yes
-    #[arg(
-        short,
-        long,
-        global = true,
-        env = "RAFT_YES",
-        hide_env = true,
-        value_parser = BoolishValueParser::new()
-    )]
+    #[arg(short, long, env = "RAFT_YES", value_parser = BoolishValueParser::new())]
     pub(crate) yes: bool,
 
     /// Check everything and change nothing
-    #[arg(
-        long,
-        global = true,
-        env = "RAFT_DRY_RUN",
-        hide_env = true,
-        value_parser = BoolishValueParser::new()
-    )]
+    #[arg(long, env = "RAFT_DRY_RUN", value_parser = BoolishValueParser::new())]
     pub(crate) dry_run: bool,
 }
 

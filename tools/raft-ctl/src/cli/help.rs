@@ -1,42 +1,18 @@
 //! The list of commands in `--help`, in groups.
 
-use std::fmt::Write;
-
 use clap::Command;
 
 /// Each group and its commands, the everyday ones first.
-const GROUPS: &[(&str, &[&str])] = &[
-    (
-        "Keys",
-        &[
-            "get", "put", "del", "scan", "du", "watch", "incr", "cas", "txn", "ttl", "lock",
-            "elect", "session", "outcome",
-        ],
-    ),
+const GROUPS: &[(&str, &str)] = &[
+    ("Keys", "get put del scan du watch incr cas txn ttl lock elect session outcome"),
     (
         "Cluster",
-        &[
-            "status",
-            "health",
-            "events",
-            "explain",
-            "top",
-            "members",
-            "user",
-            "role",
-            "transfer-leader",
-            "wait",
-            "ping",
-            "metrics",
-            "log-level",
-            "bench",
-            "check",
-            "tls",
-        ],
+        "status health events explain top members user role transfer-leader wait ping metrics \
+         log-level bench check tls",
     ),
-    ("Backup", &["snapshot", "export", "import"]),
-    ("Repair", &["hash", "log", "meta", "repair", "recover"]),
-    ("Shell", &["shell", "completions", "man"]),
+    ("Backup", "snapshot export import"),
+    ("Repair", "hash log meta repair recover"),
+    ("Shell", "shell completions man"),
 ];
 
 /// Lists the commands in groups, since clap itself supports only one heading for all of them.
@@ -45,14 +21,13 @@ pub(super) fn grouped(command: Command) -> Command {
     let (header, literal) = (*styles.get_header(), *styles.get_literal());
     let mut list = String::new();
     for (group, names) in GROUPS {
-        writeln!(list, "{header}{group}:{header:#}").expect("a string takes any text");
-        for name in *names {
+        list += &format!("{header}{group}:{header:#}\n");
+        for name in names.split(' ') {
             let listed = command.find_subcommand(name).expect("the groups name commands");
             let about = listed.get_about().map(ToString::to_string).unwrap_or_default();
-            write!(list, "  {literal}{name:<15}{literal:#}  {about}")
-                .expect("a string takes any text");
+            list += &format!("  {literal}{name:<15}{literal:#}  {about}");
             for alias in listed.get_visible_aliases() {
-                write!(list, " [alias: {alias}]").expect("a string takes any text");
+                list += &format!(" [alias: {alias}]");
             }
             list.push('\n');
         }
@@ -75,7 +50,7 @@ mod tests {
 
     #[test]
     fn each_command_is_in_one_group() {
-        let grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        let grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
         let command = Cli::command();
         let all: BTreeSet<&str> = command.get_subcommands().map(Command::get_name).collect();
         assert_eq!(grouped.iter().copied().collect::<BTreeSet<_>>(), all);

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use raft_node::kv::Lifetime;
 
 use super::parse;
 
-/// `get`
 #[derive(Args, Debug)]
 pub(crate) struct GetArgs {
     /// The keys
@@ -22,7 +22,6 @@ pub(crate) struct GetArgs {
     pub(crate) full: bool,
 }
 
-/// `put`
 #[derive(Args, Debug)]
 #[command(
     override_usage = "raft-ctl put [OPTIONS] KEY [VALUE|-|@FILE]",
@@ -46,7 +45,6 @@ pub(crate) struct PutArgs {
     pub(crate) ttl: Option<Duration>,
 }
 
-/// `txn`
 #[derive(Args, Debug)]
 #[command(
     override_usage = "raft-ctl txn [OPTIONS] [TEXT|-|@FILE]",
@@ -82,7 +80,6 @@ an earlier condition is false already.
 
 Exit code 1 if the conditions don't hold.";
 
-/// `ttl`
 #[derive(Args, Debug)]
 #[command(
     after_help = "Once its time has come, no read shows the key, except those with --consistency \
@@ -93,17 +90,9 @@ pub(crate) struct TtlArgs {
     pub(crate) key: OsString,
     /// New time to live, for example 30s or 12h, counted from now; ever: no limit
     #[arg(value_name = "TIME", value_parser = parse::key_time)]
-    pub(crate) time: Option<KeyTime>,
+    pub(crate) time: Option<Lifetime>,
 }
 
-/// The time to live that `ttl` sets.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum KeyTime {
-    Ever,
-    Limited(Duration),
-}
-
-/// `del`
 #[derive(Args, Debug)]
 pub(crate) struct DeleteArgs {
     /// The keys
@@ -111,7 +100,6 @@ pub(crate) struct DeleteArgs {
     pub(crate) keys: Vec<OsString>,
 }
 
-/// `cas`
 #[derive(Args, Debug)]
 #[command(
     override_usage = "raft-ctl cas [OPTIONS] KEY OLD NEW\n       \
@@ -140,7 +128,6 @@ pub(crate) struct CasArgs {
     pub(crate) literal: bool,
 }
 
-/// `incr`
 #[derive(Args, Debug)]
 pub(crate) struct IncrementArgs {
     /// The key
@@ -167,7 +154,6 @@ pub(crate) struct KeysArgs {
     pub(crate) reverse: bool,
 }
 
-/// `scan`
 #[derive(Args, Debug)]
 pub(crate) struct ScanArgs {
     #[command(flatten)]
@@ -183,7 +169,6 @@ pub(crate) struct ScanArgs {
     pub(crate) full: bool,
 }
 
-/// `import`
 #[derive(Args, Debug)]
 pub(crate) struct ImportArgs {
     /// File with JSON lines, or - for standard input
@@ -196,11 +181,4 @@ pub(crate) struct ImportArgs {
         value_parser = clap::value_parser!(u16).range(1..=256)
     )]
     pub(crate) clients: u16,
-}
-
-/// `export`
-#[derive(Args, Debug)]
-pub(crate) struct ExportArgs {
-    #[command(flatten)]
-    pub(crate) keys: KeysArgs,
 }

@@ -7,7 +7,6 @@ use clap::Args;
 
 use super::parse;
 
-/// `lock`
 #[derive(Args, Debug)]
 #[command(
     override_usage = "raft-ctl lock [OPTIONS] NAME [-- COMMAND [ARGUMENTS]...]",
@@ -20,7 +19,6 @@ pub(crate) struct LockArgs {
     pub(crate) holding: Holding,
 }
 
-/// `elect`
 #[derive(Args, Debug)]
 #[command(
     override_usage = "raft-ctl elect [OPTIONS] NAME\n       \

@@ -25,7 +25,7 @@ mod watch;
 
 pub(crate) use arguments::{as_variables, read};
 pub(crate) use bench::{BenchArgs, Operation};
-pub(crate) use check::{CheckCommand, CheckDiskArgs};
+pub(crate) use check::CheckCommand;
 pub(crate) use cluster::{
     HashArgs, HealthArgs, LogLevelArgs, PingArgs, StatusArgs, TopArgs, TransferArgs, WaitArgs,
 };
@@ -33,23 +33,22 @@ pub(crate) use events::EventsArgs;
 pub(crate) use explain::ExplainArgs;
 pub(crate) use global::{Consistency, Format, Global};
 pub(crate) use key_value::{
-    CasArgs, DeleteArgs, ExportArgs, GetArgs, ImportArgs, IncrementArgs, KeyTime, KeysArgs,
-    PutArgs, ScanArgs, TtlArgs, TxnArgs,
+    CasArgs, DeleteArgs, GetArgs, ImportArgs, IncrementArgs, KeysArgs, PutArgs, ScanArgs, TtlArgs,
+    TxnArgs,
 };
 pub(crate) use lock::{ElectArgs, Holding, LockArgs};
 pub(crate) use members::{ChangeOptions, MembersCommand};
 pub(crate) use offline::{
-    DiffArgs, DumpArgs, LogCommand, LsArgs, MetaCommand, MetaShowArgs, ShowArgs, StatArgs,
-    TailArgs, VerifyArgs,
+    DiffArgs, DumpArgs, LogCommand, LsArgs, MetaCommand, ShowArgs, StatArgs, TailArgs, VerifyArgs,
 };
 pub(crate) use pages::{CompletionsArgs, ManArgs, ShellArgs};
 pub(crate) use parse::time;
-pub(crate) use permissions::{RoleCommand, RoleSetArgs, TokenArgs, UserAddArgs, UserCommand};
-pub(crate) use recover::{ApplyArgs, PlanArgs, RecoverCommand, SurveyArgs};
-pub(crate) use repair::{RepairApplyArgs, RepairCommand, RepairPlanArgs};
-pub(crate) use session::{SessionCloseArgs, SessionCommand, SessionLsArgs, SessionOpenArgs};
+pub(crate) use permissions::{RoleCommand, RoleSetArgs, UserCommand};
+pub(crate) use recover::{ApplyArgs, PlanArgs, RecoverCommand};
+pub(crate) use repair::RepairCommand;
+pub(crate) use session::SessionCommand;
 pub(crate) use snapshot::{SaveArgs, SnapshotCommand, SnapshotFileArgs};
-pub(crate) use tls::{TlsCommand, TlsInitArgs, TlsIssueArgs, TlsRenewArgs, TlsRevokeArgs};
+pub(crate) use tls::TlsCommand;
 pub(crate) use usage::DuArgs;
 pub(crate) use watch::WatchArgs;
 
@@ -161,7 +160,7 @@ pub(crate) enum Command {
     /// Prints one JSON object per line, in the order of the keys' bytes, all as of one entry of the
     /// log. If a node fails in the middle, another one continues with a later state, and a note on
     /// standard error says so.
-    Export(ExportArgs),
+    Export(KeysArgs),
     /// Open, list and close sessions
     ///
     /// A request in a session takes effect once, even if it is repeated: give the session's name as

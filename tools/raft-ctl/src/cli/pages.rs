@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::Shell;
 
-/// `shell`
 #[derive(Args, Debug)]
 pub(crate) struct ShellArgs {
     /// Read the commands from this file
@@ -16,7 +15,6 @@ pub(crate) struct ShellArgs {
     pub(crate) keep_going: bool,
 }
 
-/// `completions`
 #[derive(Args, Debug)]
 pub(crate) struct CompletionsArgs {
     /// bash, elvish, fish, powershell or zsh
@@ -24,7 +22,6 @@ pub(crate) struct CompletionsArgs {
     pub(crate) shell: Shell,
 }
 
-/// `man`
 #[derive(Args, Debug)]
 pub(crate) struct ManArgs {
     /// Write raft-ctl.1 and a page for each command into this directory

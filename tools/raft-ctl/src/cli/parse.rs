@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use log::Level;
 use raft_node::config;
-use raft_node::kv::MAX_TIME_TO_LIVE;
-
-use super::key_value::KeyTime;
+use raft_node::kv::{Lifetime, MAX_TIME_TO_LIVE};
 
 /// A time with its unit, as in raft.ini. A bare number is refused: raft.ini takes it as
 /// milliseconds, but most people who type one here mean seconds.
@@ -43,10 +41,10 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
 }
 
 /// A time to live, or `ever`.
-pub(super) fn key_time(text: &str) -> Result<KeyTime, String> {
+pub(super) fn key_time(text: &str) -> Result<Lifetime, String> {
     match text {
-        "ever" => Ok(KeyTime::Ever),
-        _ => lifetime(text).map(KeyTime::Limited),
+        "ever" => Ok(Lifetime::Permanent),
+        _ => lifetime(text).map(Lifetime::TimeToLive),
     }
 }
 

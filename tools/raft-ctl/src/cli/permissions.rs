@@ -4,64 +4,54 @@ use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 
-/// `user`
 #[derive(Subcommand, Debug)]
 pub(crate) enum UserCommand {
     /// List the users, their roles and tokens
     #[command(alias = "list")]
     Ls,
     /// Add a user, or replace the roles of one
-    Add(UserAddArgs),
+    Add {
+        /// Name of the user: lower-case letters, digits, - and _
+        #[arg(value_name = "NAME")]
+        user: String,
+        /// All roles of the user
+        #[arg(long = "role", value_name = "ROLE,...", value_delimiter = ',')]
+        roles: Vec<String>,
+    },
     /// Remove a user, with all tokens
     #[command(name = "rm", visible_alias = "remove")]
-    Remove(UserArgs),
+    Remove {
+        /// Name of the user
+        #[arg(value_name = "NAME")]
+        user: String,
+    },
     /// Print a new token for a user, or remove one
     ///
     /// A program proves with a token which user it is. The cluster keeps only a hash, so the token
     /// can't be printed again. Write it to a file that only the program can read.
-    Token(TokenArgs),
+    Token {
+        /// Name of the user
+        #[arg(value_name = "NAME")]
+        user: String,
+        /// Remove the token with this id, which `user ls` shows
+        #[arg(long = "rm", value_name = "ID")]
+        removed: Option<String>,
+    },
     /// Turn permissions on: users may do only what their roles permit
     ///
     /// You must be connected as the user NAME, with a role that has `admin`. That shows that you can
     /// change users and roles afterwards.
-    Enable(UserArgs),
+    Enable {
+        /// Name of the user
+        #[arg(value_name = "NAME")]
+        user: String,
+    },
     /// Turn permissions off: everybody may do everything; users and roles stay
     Disable,
     /// Print which user you are, by your token or certificate
     Whoami,
 }
 
-/// `user rm` and `enable`
-#[derive(Args, Debug)]
-pub(crate) struct UserArgs {
-    /// Name of the user
-    #[arg(value_name = "NAME")]
-    pub(crate) user: String,
-}
-
-/// `user add`
-#[derive(Args, Debug)]
-pub(crate) struct UserAddArgs {
-    /// Name of the user: lower-case letters, digits, - and _
-    #[arg(value_name = "NAME")]
-    pub(crate) user: String,
-    /// All roles of the user
-    #[arg(long = "role", value_name = "ROLE,...", value_delimiter = ',')]
-    pub(crate) roles: Vec<String>,
-}
-
-/// `user token`
-#[derive(Args, Debug)]
-pub(crate) struct TokenArgs {
-    /// Name of the user
-    #[arg(value_name = "NAME")]
-    pub(crate) user: String,
-    /// Remove the token with this id, which `user ls` shows
-    #[arg(long = "rm", value_name = "ID")]
-    pub(crate) removed: Option<String>,
-}
-
-/// `role`
 #[derive(Subcommand, Debug)]
 pub(crate) enum RoleCommand {
     /// List the roles and what they permit
@@ -71,18 +61,13 @@ pub(crate) enum RoleCommand {
     Set(RoleSetArgs),
     /// Remove a role that no user has
     #[command(name = "rm", visible_alias = "remove")]
-    Remove(RoleArgs),
+    Remove {
+        /// Name of the role
+        #[arg(value_name = "NAME")]
+        role: String,
+    },
 }
 
-/// `role rm`
-#[derive(Args, Debug)]
-pub(crate) struct RoleArgs {
-    /// Name of the role
-    #[arg(value_name = "NAME")]
-    pub(crate) role: String,
-}
-
-/// `role set`
 #[derive(Args, Debug)]
 pub(crate) struct RoleSetArgs {
     /// Name of the role: lower-case letters, digits, - and _

@@ -12,7 +12,13 @@ pub(crate) enum RecoverCommand {
     ///
     /// Reads every byte of the directory and changes nothing. --save writes a file for
     /// `recover plan` on another host.
-    Survey(SurveyArgs),
+    Survey {
+        /// Data directory of a surviving node
+        dir: PathBuf,
+        /// Write the result to this new file
+        #[arg(long, value_name = "FILE")]
+        save: Option<PathBuf>,
+    },
     /// Show what would be kept and what may be lost
     ///
     /// Changes nothing. Prints the hash of the plan, which `recover apply` requires. The same
@@ -39,17 +45,6 @@ With one host for each node:
   raft-ctl recover plan FILE... --save PLAN           on one
   raft-ctl recover apply --plan HASH --from PLAN DIR  on each";
 
-/// `recover survey`
-#[derive(Args, Debug)]
-pub(crate) struct SurveyArgs {
-    /// Data directory of a surviving node
-    pub(crate) dir: PathBuf,
-    /// Write the result to this new file
-    #[arg(long, value_name = "FILE")]
-    pub(crate) save: Option<PathBuf>,
-}
-
-/// `recover plan`
 #[derive(Args, Debug)]
 pub(crate) struct PlanArgs {
     /// Data directories of the surviving nodes, or files of `recover survey`
@@ -66,7 +61,6 @@ pub(crate) struct PlanArgs {
     pub(crate) no_probe: bool,
 }
 
-/// `recover apply`
 #[derive(Args, Debug)]
 pub(crate) struct ApplyArgs {
     /// Hash that `recover plan` has printed

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 /// Repair the damaged log of a stopped node with entries from the other nodes.
 #[derive(Subcommand, Debug)]
@@ -12,32 +12,24 @@ pub(crate) enum RepairCommand {
     ///
     /// Changes nothing. Prints the hash of the damage, which `repair apply` requires. Exit code
     /// 0 if nothing is damaged or the damage can be repaired now, 7 if it can't.
-    Plan(RepairPlanArgs),
+    Plan {
+        /// Data directory of the node
+        dir: PathBuf,
+    },
     /// Repair the damage
     ///
     /// If it is interrupted, nothing is worse than before, and the same command continues.
     /// Damaged files are kept with the ending .bad.
-    Apply(RepairApplyArgs),
+    Apply {
+        /// Hash that `repair plan` has printed
+        #[arg(long, value_name = "HASH")]
+        plan: String,
+        /// Data directory of the node
+        dir: PathBuf,
+    },
 }
 
 const HELP: &str = "\
 A node repairs itself in the same way when it starts, unless it runs with --no-repair. These \
 commands first show what they would do. A node's identity, term and vote can't be repaired, since \
 no other node has them.";
-
-/// `repair plan`
-#[derive(Args, Debug)]
-pub(crate) struct RepairPlanArgs {
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
-}
-
-/// `repair apply`
-#[derive(Args, Debug)]
-pub(crate) struct RepairApplyArgs {
-    /// Hash that `repair plan` has printed
-    #[arg(long, value_name = "HASH")]
-    pub(crate) plan: String,
-    /// Data directory of the node
-    pub(crate) dir: PathBuf,
-}

@@ -3,34 +3,32 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use super::parse;
 
-/// `session`
 #[derive(Subcommand, Debug)]
 pub(crate) enum SessionCommand {
     /// Open a session, or keep it alive if it is open
-    Open(SessionOpenArgs),
+    #[command(after_help = OPEN_HELP)]
+    Open {
+        /// A name that no other client uses
+        name: OsString,
+        /// Expire after this time without a change, for example 30s or 10m (default and maximum: 1h)
+        #[arg(long = "ttl", value_name = "TIME", value_parser = parse::session_timeout)]
+        session_timeout: Option<Duration>,
+    },
     /// List the sessions that the cluster remembers
     #[command(alias = "list")]
-    Ls(SessionLsArgs),
+    Ls,
     /// Close a session, and delete the keys that are bound to it
     ///
     /// From then on its numbers have no effect, number 1 included: `session open` with the same
     /// name begins a new session.
-    Close(SessionCloseArgs),
-}
-
-/// `session open`
-#[derive(Args, Debug)]
-#[command(after_help = OPEN_HELP)]
-pub(crate) struct SessionOpenArgs {
-    /// A name that no other client uses
-    pub(crate) name: OsString,
-    /// Expire after this time without a change, for example 30s or 10m (default and maximum: 1h)
-    #[arg(long = "ttl", value_name = "TIME", value_parser = parse::session_timeout)]
-    pub(crate) session_timeout: Option<Duration>,
+    Close {
+        /// Name of the session
+        name: OsString,
+    },
 }
 
 const OPEN_HELP: &str = "\
@@ -40,14 +38,3 @@ if the cluster remembers none, so it would be executed again after this one has 
 Open the session again in time, with the same --ttl, to keep it alive while nothing changes. \
 If that prints `open; use it with ...`, the previous session has expired, and the cluster no \
 longer knows its numbers: requests that are repeated with them are executed again.";
-
-/// `session ls`
-#[derive(Args, Debug)]
-pub(crate) struct SessionLsArgs {}
-
-/// `session close`
-#[derive(Args, Debug)]
-pub(crate) struct SessionCloseArgs {
-    /// Name of the session
-    pub(crate) name: OsString,
-}

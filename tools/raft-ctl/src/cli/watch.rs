@@ -6,7 +6,6 @@ use clap::Args;
 
 use super::parse;
 
-/// `watch`
 #[derive(Args, Debug)]
 #[command(
     override_usage = "raft-ctl watch [OPTIONS] [PREFIX] [-- COMMAND [ARGUMENTS]...]",

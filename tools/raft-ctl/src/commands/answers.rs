@@ -1,9 +1,28 @@
-//! Formats the results of changes that were made in a transaction or by another process.
+//! Formats keys, values and the results of changes.
 
 use raft_node::client::{Changed, Sight, Swap, Value};
+use raft_node::model::LogId;
 use serde_json::{Value as Json, json};
 
-use crate::output::{self, Blob};
+use crate::output::{self, Blob, DIM, Output, styled};
+
+/// How many columns a line may take. `full` is --full.
+pub(super) fn room(full: bool, out: &Output) -> usize {
+    if out.is_terminal() && !full { out.width() } else { usize::MAX }
+}
+
+/// `"key" = "value"`, or only the key, cut to about `room` columns.
+pub(super) fn pair(key: &[u8], value: Option<&[u8]>, room: usize) -> String {
+    let key = output::quoted_within(key, room);
+    let Some(value) = value else { return key };
+    let room = room.saturating_sub(output::columns(&key) + 3).max(24);
+    format!("{key} = {}", output::quoted_within(value, room))
+}
+
+/// The entry that has made a change.
+pub(super) fn entry(id: LogId) -> String {
+    styled(DIM, format!("entry {}, term {}", id.index.0, id.term.0))
+}
 
 /// The fields that `--json` prints for a result.
 pub(super) fn json(answer: &Changed) -> Json {

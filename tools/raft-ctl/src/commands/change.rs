@@ -2,17 +2,18 @@
 
 use std::ffi::OsString;
 
-use raft_node::client::{Client, Done, Swap};
+use raft_node::client::{Client, Done, Failure, Swap, Value};
 use raft_node::kv::{Expected, Lifetime};
+use raft_node::model::Index;
 use serde::Serialize;
 
+use super::answers;
 use crate::cli::{CasArgs, DeleteArgs, IncrementArgs, PutArgs};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
 use crate::input;
-use crate::output::{self, Blob, DIM, GOOD, Output, VERSION, WARN, styled};
+use crate::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
 
 /// The result of a change, as `--json` prints it.
 #[derive(Serialize)]
@@ -26,29 +27,17 @@ struct ChangeObject<'a> {
     answer: AnswerObject<'a>,
 }
 
+/// A field of the type `()` is null.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum AnswerObject<'a> {
-    Put {
-        version: u64,
-    },
-    Delete {
-        deleted: bool,
-    },
-    Cas {
-        swapped: bool,
-        version: Option<u64>,
-        value: Option<Blob<'a>>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        value_bytes: Option<u32>,
-        /// The value that was found if nothing was swapped: null if there is no such key.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        mod_index: Option<Option<u64>>,
-    },
-    Increment {
-        value: i64,
-        version: u64,
-    },
+    Put { version: u64 },
+    Delete { deleted: bool },
+    Increment { value: i64, version: u64 },
+    Swapped { swapped: bool, version: u64, value: Blob<'a> },
+    Absent { swapped: bool, version: (), value: (), mod_index: () },
+    Other { swapped: bool, version: u64, value: Blob<'a>, mod_index: u64 },
+    Longer { swapped: bool, version: u64, value: (), value_bytes: u32, mod_index: u64 },
 }
 
 /// What `--dry-run` prints.
@@ -81,10 +70,7 @@ pub(crate) fn delete(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let mut keys = Vec::with_capacity(args.keys.len());
-    for key in &args.keys {
-        keys.push(input::key(key)?);
-    }
+    let keys = input::keys(&args.keys)?;
     if keys.len() > 1 && context.global.client_id.is_some() {
         return Err(CliError::usage("--seq numbers a single request: give only one key"));
     }
@@ -94,25 +80,14 @@ pub(crate) fn delete(
         }
         return Ok(Exit::Done);
     }
-    let mut client = context.client();
-    for (position, key) in keys.iter().enumerate() {
-        let done =
-            numbered(&mut client, context, |client| client.delete(key)).map_err(|error| {
-                if position == 0 {
-                    return error;
-                }
-                error.detail(format!(
-                    "the {position} keys before {} are deleted",
-                    output::quoted(key)
-                ))
-            })?;
+    for (count, key) in keys.iter().enumerate() {
+        let name = output::quoted(key);
+        let before = (count > 0).then(|| format!("the {count} keys before {name} are deleted"));
+        let done = request(context, |client| client.delete(key));
+        let done = done.map_err(|error| error.details(before))?;
         let deleted = done.answer;
         let text = if deleted { "deleted" } else { "was not there" };
-        let text = if keys.len() > 1 {
-            format!("{} {text}", output::quoted(key))
-        } else {
-            text.to_owned()
-        };
+        let text = if keys.len() > 1 { format!("{name} {text}") } else { text.to_owned() };
         print(key, &done, AnswerObject::Delete { deleted }, &text, out)?;
     }
     Ok(Exit::Done)
@@ -142,63 +117,33 @@ pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result
         return dry_run("cas", key, &format!("{} bytes", output::count(new.len() as u64)), out);
     }
     let done = request(context, |client| client.compare_and_swap(key, expected, &new))?;
-    let (answer, text, exit) = swap_answer(&done.answer, &new);
+    let (answer, text) = swap_answer(&done.answer, &new);
     print(key, &done, answer, &text, out)?;
-    Ok(exit)
+    Ok(if matches!(done.answer, Swap::Swapped { .. }) { Exit::Done } else { Exit::Negative })
 }
 
-fn swap_answer<'a>(swap: &'a Swap, new: &'a [u8]) -> (AnswerObject<'a>, String, Exit) {
-    match swap {
-        Swap::Swapped { version } => {
-            let answer = AnswerObject::Cas {
-                swapped: true,
-                version: Some(*version),
-                value: Some(Blob(new)),
-                value_bytes: None,
-                mod_index: None,
-            };
-            (answer, format!("swapped  version {version}"), Exit::Done)
-        }
-        Swap::Absent => {
-            let answer = AnswerObject::Cas {
-                swapped: false,
-                version: None,
-                value: None,
-                value_bytes: None,
-                mod_index: Some(None),
-            };
-            (answer, format!("{}: there is no such key", not_swapped()), Exit::Negative)
-        }
-        Swap::Other(found) => {
-            let answer = AnswerObject::Cas {
-                swapped: false,
-                version: Some(found.version),
-                value: Some(Blob(&found.value)),
-                value_bytes: None,
-                mod_index: Some(Some(found.mod_index.0)),
-            };
-            let value = output::quoted_within(&found.value, 48);
-            let text = format!("{}: it is {value}  version {}", not_swapped(), found.version);
-            (answer, text, Exit::Negative)
-        }
-        Swap::Longer { length, version, mod_index } => {
-            let answer = AnswerObject::Cas {
-                swapped: false,
-                version: Some(*version),
-                value: None,
-                value_bytes: Some(*length),
-                mod_index: Some(Some(mod_index.0)),
-            };
-            let size = output::bytes(u64::from(*length));
-            let text =
-                format!("{}: it has another value of {size}  version {version}", not_swapped());
-            (answer, text, Exit::Negative)
+fn swap_answer<'a>(swap: &'a Swap, new: &'a [u8]) -> (AnswerObject<'a>, String) {
+    let swapped = matches!(swap, Swap::Swapped { .. });
+    let not = styled(WARN, "not swapped");
+    match *swap {
+        Swap::Swapped { version } => (
+            AnswerObject::Swapped { swapped, version, value: Blob(new) },
+            format!("swapped  version {version}"),
+        ),
+        Swap::Absent => (
+            AnswerObject::Absent { swapped, version: (), value: (), mod_index: () },
+            format!("{not}: there is no such key"),
+        ),
+        Swap::Other(Value { ref value, version, mod_index: Index(mod_index) }) => (
+            AnswerObject::Other { swapped, version, value: Blob(value), mod_index },
+            format!("{not}: it is {}  version {version}", output::quoted_within(value, 48)),
+        ),
+        Swap::Longer { length: value_bytes, version, mod_index: Index(mod_index) } => {
+            let size = output::bytes(u64::from(value_bytes));
+            let text = format!("{not}: it has another value of {size}  version {version}");
+            (AnswerObject::Longer { swapped, version, value: (), value_bytes, mod_index }, text)
         }
     }
-}
-
-fn not_swapped() -> String {
-    styled(WARN, "not swapped")
 }
 
 pub(crate) fn increment(
@@ -224,23 +169,15 @@ pub(crate) fn increment(
 /// Sends one request, as a numbered request of a session if the options say so.
 pub(super) fn request<T>(
     context: &Context,
-    send: impl FnOnce(&mut Client) -> Result<T, raft_node::client::Failure>,
+    send: impl FnOnce(&mut Client) -> Result<T, Failure>,
 ) -> Result<T, CliError> {
-    numbered(&mut context.client(), context, send)
-}
-
-fn numbered<T>(
-    client: &mut Client,
-    context: &Context,
-    send: impl FnOnce(&mut Client) -> Result<T, raft_node::client::Failure>,
-) -> Result<T, CliError> {
-    let done = client.as_one_call(|client| {
+    let numbered = |client: &mut Client| {
         if let (Some(name), Some(number)) = (&context.global.client_id, context.global.seq) {
             client.number_next(name.as_bytes(), number)?;
         }
         send(client)
-    });
-    done.map_err(|failure| explain::failed(&failure, context))
+    };
+    context.request(|client| client.as_one_call(numbered))
 }
 
 fn print<T>(
@@ -250,13 +187,11 @@ fn print<T>(
     text: &str,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let (index, term) = (done.id.index.0, done.id.term.0);
     if out.is_json() {
-        let key = Blob(key);
+        let (key, index, term) = (Blob(key), done.id.index.0, done.id.term.0);
         return out.json(&ChangeObject { v: VERSION, outcome: "ok", key, index, term, answer });
     }
-    let place = styled(DIM, format!("entry {index}, term {term}"));
-    out.line(format!("{text}  {place}"))
+    out.line(format!("{text}  {}", answers::entry(done.id)))
 }
 
 pub(super) fn dry_run(

@@ -12,7 +12,7 @@ use rustix::fs::statfs;
 use serde::Serialize;
 
 use crate::bench::limits::{microseconds, quantile_us, record};
-use crate::cli::{CheckCommand, CheckDiskArgs};
+use crate::cli::CheckCommand;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, BAD, Blob, GOOD, Output, VERSION, styled};
@@ -35,18 +35,6 @@ const QUANTILE_TIMES: u32 = 20;
 const MAX_TIMES: u32 = 3;
 const LEAST_TIMEOUT: Duration = Duration::from_millis(150);
 const ROUNDED_TO: Duration = Duration::from_millis(50);
-
-/// The magic numbers of file systems, as `statfs(2)` lists them.
-const BCACHEFS: u32 = 0xca45_1a4e;
-const BTRFS: u32 = 0x9123_683e;
-const CEPH: u32 = 0x00c3_6400;
-const CIFS: u32 = 0xff53_4d42;
-const NFS: u32 = 0x6969;
-const RAMFS: u32 = 0x8584_58f6;
-const SMB: u32 = 0x517b;
-const SMB2: u32 = 0xfe53_4d42;
-const TMPFS: u32 = 0x0102_1994;
-const ZFS: u32 = 0x2fc1_2fc1;
 
 #[derive(Serialize)]
 struct CheckObject<'a> {
@@ -73,15 +61,15 @@ struct SyncObject {
 }
 
 pub(super) fn run(command: &CheckCommand, out: &mut Output) -> Result<Exit, CliError> {
-    let CheckCommand::Disk(args) = command;
-    let failed = |error: io::Error| CliError::file(&args.dir, "measured", &error);
-    let free_bytes = RealDisk.free_bytes(&args.dir).map_err(failed)?;
-    let file_system = statfs(&args.dir).map_err(|error| failed(error.into()))?.f_type as u32;
+    let CheckCommand::Disk { dir, time } = command;
+    let failed = |error: io::Error| CliError::file(dir, "measured", &error);
+    let free_bytes = RealDisk.free_bytes(dir).map_err(failed)?;
+    let file_system = statfs(dir).map_err(|error| failed(error.into()))?.f_type as u32;
     let mut progress = Progress::waiting("measuring the disk");
-    let measured = measure(&args.dir, args.time);
+    let measured = measure(dir, *time);
     progress.clear();
     let (preallocates, all) = measured.map_err(failed)?;
-    let object = judge(args, free_bytes, (file_system, preallocates), &all);
+    let object = judge(dir, free_bytes, (file_system, preallocates), &all);
     match out.is_json() {
         true => out.json(&object)?,
         false => text(&object, out)?,
@@ -130,15 +118,17 @@ fn measure(directory: &Path, time: Duration) -> io::Result<(bool, Vec<Histogram<
 /// Why a node can't rely on a file system of this type, if it can't. This covers requirements of
 /// docs/file-formats.md and docs/running.md that can't be measured.
 fn unsupported(file_system: u32) -> Option<String> {
+    // The magic numbers are those that `statfs(2)` lists.
     let (name, why) = match file_system {
-        BCACHEFS => ("bcachefs", COPIES_ON_WRITE),
-        BTRFS => ("btrfs", COPIES_ON_WRITE),
-        ZFS => ("ZFS", COPIES_ON_WRITE),
-        CEPH => ("Ceph", OVER_NETWORK),
-        CIFS | SMB | SMB2 => ("SMB", OVER_NETWORK),
-        NFS => ("NFS", OVER_NETWORK),
-        RAMFS => ("ramfs", IN_MEMORY),
-        TMPFS => ("tmpfs", IN_MEMORY),
+        0xca45_1a4e => ("bcachefs", COPIES_ON_WRITE),
+        0x9123_683e => ("btrfs", COPIES_ON_WRITE),
+        0x2fc1_2fc1 => ("ZFS", COPIES_ON_WRITE),
+        0x00c3_6400 => ("Ceph", OVER_NETWORK),
+        // CIFS, SMB and SMB2.
+        0xff53_4d42 | 0x517b | 0xfe53_4d42 => ("SMB", OVER_NETWORK),
+        0x6969 => ("NFS", OVER_NETWORK),
+        0x8584_58f6 => ("ramfs", IN_MEMORY),
+        0x0102_1994 => ("tmpfs", IN_MEMORY),
         _ => return None,
     };
     Some(format!("{name} isn't supported: {why}"))
@@ -152,7 +142,7 @@ const OVER_NETWORK: &str = "a network file system can't promise that synced data
 const IN_MEMORY: &str = "it keeps files in memory, and a restart of the host loses them";
 
 fn judge<'a>(
-    args: &'a CheckDiskArgs,
+    directory: &'a Path,
     free_bytes: u64,
     (file_system, preallocates): (u32, bool),
     all: &[Histogram<u64>],
@@ -181,7 +171,7 @@ fn judge<'a>(
     CheckObject {
         v: VERSION,
         fit: reasons.is_empty(),
-        directory: Blob(args.dir.as_os_str().as_bytes()),
+        directory: Blob(directory.as_os_str().as_bytes()),
         free_bytes,
         preallocates,
         syncs: syncs.collect(),
@@ -221,7 +211,7 @@ fn text(object: &CheckObject<'_>, out: &mut Output) -> Result<(), CliError> {
         out.words(&format!("{}  {reason}", styled(BAD, "not fit")), 2)?;
     }
     if object.fit {
-        out.line(styled(GOOD, "fit").to_string())?;
+        out.line(styled(GOOD, "fit"))?;
     }
     Ok(())
 }
@@ -238,9 +228,9 @@ mod tests {
 
     #[test]
     fn a_file_system_that_a_node_cannot_rely_on_is_not_fit_however_fast_it_is() {
-        let args = CheckDiskArgs { dir: "/data".into(), time: Duration::from_secs(1) };
         let measured = [took(&[1]), took(&[1])];
-        let judged = |file_system| judge(&args, u64::MAX, (file_system, true), &measured);
+        let judged =
+            |file_system| judge(Path::new("/data"), u64::MAX, (file_system, true), &measured);
         for (file_system, name) in [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0x6969, "NFS")] {
             let object = judged(file_system);
             assert!(!object.fit && object.reasons[0].starts_with(name), "{:?}", object.reasons);

@@ -1,15 +1,22 @@
 //! Starts a command in such a way that its exit code can be read.
 
+use std::fmt::Display;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use signal_hook::consts::SIGCHLD;
 
-use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output;
+
+/// This program, even if its file was replaced since it was started.
+pub(super) const THIS_PROGRAM: &str = "/proc/self/exe";
+
+/// How often to check for signals, and whether a command has ended.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static CHILDREN_CAN_BE_WAITED_FOR: Once = Once::new();
 
@@ -22,8 +29,12 @@ pub(super) fn spawn(command: &mut Command) -> Result<Child, CliError> {
     });
     command.spawn().map_err(|error| {
         let program = output::quoted(command.get_program().as_encoded_bytes());
-        CliError::new(Code::LocalIo, format!("{program} can't be run: {error}"))
+        CliError::local(format!("{program} can't be run"), error)
     })
+}
+
+pub(super) fn cannot_run(error: impl Display) -> CliError {
+    CliError::local("the command can't be run", error)
 }
 
 /// The exit code as shells report it: the code itself, or 128 plus the signal.

@@ -13,10 +13,8 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 
+use super::child::POLL_INTERVAL;
 use crate::output;
-
-/// How often to check whether killed processes have exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The time in which the kernel normally kills everything that it can.
 const KILL_TIME: Duration = Duration::from_millis(500);

@@ -80,12 +80,10 @@ fn open(path: &Path) -> Result<(Box<dyn BufRead>, Option<u64>), CliError> {
     if path == Path::new("-") {
         return Ok((Box::new(BufReader::with_capacity(READ_BYTES, io::stdin())), None));
     }
-    let open = || {
-        let file = File::open(path)?;
-        let metadata = file.metadata()?;
-        Ok((file, metadata.is_file().then_some(metadata.len())))
-    };
-    let (file, size) = open().map_err(|error| CliError::file(path, "read", &error))?;
+    let unreadable = |error| CliError::file(path, "read", &error);
+    let file = File::open(path).map_err(unreadable)?;
+    let metadata = file.metadata().map_err(unreadable)?;
+    let size = metadata.is_file().then_some(metadata.len());
     Ok((Box::new(BufReader::with_capacity(READ_BYTES, file)), size))
 }
 
@@ -124,31 +122,19 @@ fn print(
 }
 
 fn shown_wrong(imported: &Imported) -> Vec<String> {
-    let mut lines: Vec<String> = imported
-        .wrong
-        .iter()
-        .take(SHOWN_WRONG)
-        .map(|wrong| format!("line {}: {}", wrong.number, wrong.reason))
-        .collect();
-    let more = imported.wrong.len().saturating_sub(SHOWN_WRONG);
-    if more > 0 {
-        lines.push(format!("and {} more", output::count(more as u64)));
-    }
-    lines
+    let (shown, more) = imported.wrong.split_at(imported.wrong.len().min(SHOWN_WRONG));
+    let shown = shown.iter().map(|wrong| format!("line {}: {}", wrong.number, wrong.reason));
+    let more = (!more.is_empty()).then(|| format!("and {} more", output::count(more.len() as u64)));
+    shown.chain(more).collect()
 }
 
 fn some_wrong(imported: &Imported, dry_run: bool) -> CliError {
-    let (wrong, lines) = (imported.wrong.len() as u64, imported.lines);
+    let [wrong, lines] = [imported.wrong.len() as u64, imported.lines].map(output::count);
     let others = match dry_run {
         true => "nothing was sent".to_owned(),
         false => format!("the other {} are done", output::count(imported.done)),
     };
-    let message = format!(
-        "{} of {} lines can't be imported; {others}",
-        output::count(wrong),
-        output::count(lines)
-    );
-    CliError::new(Code::BadInput, message)
+    CliError::new(Code::BadInput, format!("{wrong} of {lines} lines can't be imported; {others}"))
         .details(shown_wrong(imported))
         .hint("correct them and run the command again: it doesn't harm lines that are done")
 }

@@ -1,7 +1,7 @@
 //! `lock` and `elect`: run a command while holding a lock.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Read};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -11,6 +11,7 @@ use raft_node::client::{Failure, Lock, holder};
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
+use super::child::POLL_INTERVAL;
 use super::watchdog::{Guarded, NOTICE};
 use crate::cli::{ElectArgs, Holding, LockArgs};
 use crate::codes::Code;
@@ -22,8 +23,8 @@ use crate::input;
 use crate::output::{self, Blob, DIM, Output, VERSION, styled};
 use crate::signals;
 
-/// How often to check for the end of the command and for signals.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const WHY_LOST: &str =
+    "its key was deleted, the cluster wasn't reached in time, or this process was paused";
 
 pub(crate) fn lock(args: &LockArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     hold(&args.name, b"", &args.holding, context, out)
@@ -47,9 +48,7 @@ pub(crate) fn elect(
 /// Prints who holds the lock.
 fn show_elected(name: &OsString, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let name = input::key(name)?;
-    let found = holder(&mut context.client(), name);
-    let found = found.map_err(|failure| explain::failed(&failure, context))?;
-    let Some(record) = found else {
+    let Some(record) = context.request(|client| holder(client, name))? else {
         match out.is_json() {
             true => out.json(&json!({ "v": VERSION, "elected": null, "token": null }))?,
             false => output::note("no candidate is elected"),
@@ -81,9 +80,8 @@ fn hold(
         false => explain::failed(&failure, context),
     };
     let stopped = stopped_by_signal()?;
-    let queued =
-        Lock::queue_up_with(context.options().with(&context.access), name, value, holding.ttl);
-    let mut lock = queued.map_err(failed)?;
+    let setup = context.options().with(&context.access);
+    let mut lock = Lock::queue_up_with(setup, name, value, holding.ttl).map_err(failed)?;
     let waited = wait(&mut lock, holding.wait, &stopped);
     if !matches!(waited, Ok(true)) {
         let released = lock.release();
@@ -106,7 +104,7 @@ fn hold(
         None => Ok(keep_until_stopped(&mut held, &stopped)),
     };
     let mut lock = held.lock;
-    let was_held = !matches!(used, Ok(Used::Lost)) && is_held(&mut lock);
+    let was_held = !matches!(used, Ok(None)) && is_held(&mut lock);
     if Instant::now() < lock.alive_until() || was_held {
         // Release it after a loss, too: if its key was overwritten, it still exists and blocks
         // other clients.
@@ -117,7 +115,7 @@ fn hold(
         }
     }
     match used? {
-        Used::Ended(exit) if was_held => Ok(exit),
+        Some(exit) if was_held => Ok(exit),
         _ => Err(lost()),
     }
 }
@@ -126,16 +124,9 @@ fn hold(
 /// release the lock first.
 fn stopped_by_signal() -> Result<Arc<AtomicBool>, CliError> {
     let stopped = Arc::new(AtomicBool::new(false));
-    let ignored = signals::ignored();
-    for signal in [SIGHUP, SIGINT, SIGQUIT, SIGTERM] {
-        // If the parent process ignores SIGHUP or SIGQUIT, so does this one; otherwise `nohup`
-        // would have no effect. SIGINT is always handled: scripts start background jobs with SIGINT
-        // ignored, but may still send it.
-        if [SIGHUP, SIGQUIT].contains(&signal) && ignored.contains(&signal) {
-            continue;
-        }
+    for signal in signals::unless_nohup(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM]) {
         signal_hook::flag::register(signal, Arc::clone(&stopped))
-            .map_err(|error| CliError::new(Code::LocalIo, format!("signals: {error}")))?;
+            .map_err(|error| CliError::local("signals", error))?;
     }
     Ok(stopped)
 }
@@ -154,17 +145,14 @@ fn watch_place(lock: &Lock) -> Arc<AtomicBool> {
 }
 
 fn lost() -> CliError {
-    CliError::new(Code::LockLost, "the lock was lost").hint(
-        "its key was deleted, the cluster wasn't reached in time, or this process was paused: \
-         check whether another client has changed what the lock protects",
-    )
+    let hint =
+        format!("{WHY_LOST}: check whether another client has changed what the lock protects");
+    CliError::new(Code::LockLost, "the lock was lost").hint(hint)
 }
 
 fn lost_in_queue() -> CliError {
-    CliError::new(Code::SessionForgotten, "the place in the queue for the lock was lost").hint(
-        "its key was deleted, the cluster wasn't reached in time, or this process was paused: \
-         the command wasn't run; try again",
-    )
+    CliError::new(Code::SessionForgotten, "the place in the queue for the lock was lost")
+        .hint(format!("{WHY_LOST}: the command wasn't run; try again"))
 }
 
 /// Whether the lock is still held. It may have been lost while this process was paused.
@@ -210,19 +198,14 @@ struct Held {
     is_gone: Arc<AtomicBool>,
 }
 
-/// How the use of a lock ended.
-enum Used {
-    Ended(Exit),
-    Lost,
-}
-
+/// Runs the command. Returns its exit code, or `None` if the lock was lost.
 fn run(
     program: &OsStr,
     arguments: &[OsString],
     held: &mut Held,
     stopped: &AtomicBool,
     is_json: bool,
-) -> Result<Used, CliError> {
+) -> Result<Option<Exit>, CliError> {
     let mut command = Guarded::start(program, arguments, held.lock.token(), is_json)?;
     let (mut is_ending, mut was_stopped) = (false, false);
     let ended = held.poll_until(|is_last| {
@@ -234,29 +217,22 @@ fn run(
         }
         command.ended()
     });
-    Ok(match ended {
-        // A command that was ended because the lock was about to expire didn't end by itself.
-        Some(_) if is_ending && !was_stopped => Used::Lost,
-        Some(exit) => Used::Ended(exit),
-        None => {
-            command.kill();
-            Used::Lost
-        }
-    })
+    if ended.is_none() {
+        command.kill();
+    }
+    // A command that was ended because the lock was about to expire didn't end by itself.
+    Ok(ended.filter(|_| !is_ending || was_stopped))
 }
 
-/// Holds the lock until standard input ends or a signal arrives.
-fn keep_until_stopped(held: &mut Held, stopped: &Arc<AtomicBool>) -> Used {
+/// Holds the lock until standard input ends or a signal arrives. Returns `None` if it was lost.
+fn keep_until_stopped(held: &mut Held, stopped: &Arc<AtomicBool>) -> Option<Exit> {
     let at_end = Arc::clone(stopped);
     thread::spawn(move || {
         // An input that can't be read counts as ended.
-        let _ = io::copy(&mut io::stdin().lock().take(u64::MAX), &mut io::sink());
+        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
         at_end.store(true, Ordering::Relaxed);
     });
-    match held.poll_until(|_| stopped.load(Ordering::Relaxed).then_some(())) {
-        Some(()) => Used::Ended(Exit::Done),
-        None => Used::Lost,
-    }
+    held.poll_until(|_| stopped.load(Ordering::Relaxed).then_some(Exit::Done))
 }
 
 impl Held {

@@ -5,7 +5,7 @@ use raft_node::storage::Meta;
 use serde::Serialize;
 
 use super::log::{failed, open};
-use crate::cli::{MetaCommand, MetaShowArgs};
+use crate::cli::MetaCommand;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{BOLD, GOOD, Output, VERSION, WARN, styled};
@@ -38,12 +38,7 @@ struct SnapshotName {
 }
 
 pub(crate) fn run(command: &MetaCommand, out: &mut Output) -> Result<Exit, CliError> {
-    match command {
-        MetaCommand::Show(args) => show(args, out),
-    }
-}
-
-fn show(args: &MetaShowArgs, out: &mut Output) -> Result<Exit, CliError> {
+    let MetaCommand::Show(args) = command;
     let inspection = open(&args.dir)?;
     let meta = inspection.meta().map_err(|error| failed(&error))?;
     let snapshots = inspection.snapshots().map_err(|error| failed(&error))?;
@@ -87,15 +82,13 @@ fn text(meta: &Meta, snapshots: &[LogId], live: bool, out: &mut Output) -> Resul
     out.line(styled(BOLD, format!("node {}{state}", meta.identity.node)))?;
     out.line(format!("  incarnation  {}", meta.identity.incarnation))?;
     match meta.identity.cluster {
-        Some((cluster, epoch)) => {
-            out.line(format!("  cluster      {cluster} epoch {epoch}"))?;
-        }
+        Some((cluster, epoch)) => out.line(format!("  cluster      {cluster} epoch {epoch}"))?,
         None => out.line("  cluster      none yet")?,
     }
     out.line(format!("  term         {}", meta.hard_state.term))?;
     match meta.hard_state.vote {
         Some(vote) => {
-            out.line(format!("  voted for    node {} ({})", vote.id, vote.incarnation))?;
+            out.line(format!("  voted for    node {} ({})", vote.id, vote.incarnation))?
         }
         None => out.line("  voted for    no node in this term")?,
     }
@@ -108,11 +101,8 @@ fn text(meta: &Meta, snapshots: &[LogId], live: bool, out: &mut Output) -> Resul
     let names: Vec<String> = snapshots.iter().map(LogId::to_string).collect();
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     out.line(format!("  snapshots    {names}"))?;
-    let floor = meta.floor;
-    out.line(format!(
-        "  floor        segment {:016x} is durable up to {:#x}",
-        floor.ordinal, floor.offset
-    ))?;
+    let (segment, offset) = (meta.floor.ordinal, meta.floor.offset);
+    out.line(format!("  floor        segment {segment:016x} is durable up to {offset:#x}"))?;
     out.line(format!("  hard state   {}", copies(meta.hard_state_copies)))?;
     out.line(format!("  identity     {}", copies(meta.identity_copies)))
 }

@@ -52,65 +52,55 @@ use crate::output::Output;
 /// Runs the command that the command line names. Its requests use the client that is kept, if they
 /// can.
 pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliError> {
-    // These need no nodes.
+    // Only commands that use the nodes need a configuration.
+    let context = || -> Result<Context, CliError> {
+        let mut context = Context::new(cli.global.clone())?;
+        context.kept = kept.clone();
+        Ok(context)
+    };
     match &cli.command {
-        Command::Log(command) => return log::run(command, out),
-        Command::Meta(command) => return meta::run(command, out),
-        Command::Recover(command) => return recover::run(command, &cli.global, out),
-        Command::Snapshot(SnapshotCommand::Show(args)) => return snapshot::show(args, out),
-        Command::Snapshot(SnapshotCommand::Verify(args)) => return snapshot::verify(args, out),
-        Command::Check(command) => return check::run(command, out),
-        Command::Events(args) => return events::run(args, cli.global, out),
-        Command::Explain(args) => return explain::run(args, cli.global, out),
-        Command::Tls(command) => return tls::run(command, &cli.global, out),
-        Command::Shell(args) => return shell::run(args, &cli.global),
-        Command::Completions(args) => return pages::completions(args, out),
-        Command::Man(args) => return pages::man(args, out),
-        _ => {}
-    }
-    let mut context = Context::new(cli.global)?;
-    context.kept = kept.clone();
-    match &cli.command {
-        Command::Get(args) => get::run(args, &context, out),
-        Command::Put(args) => change::put(args, &context, out),
-        Command::Delete(args) => change::delete(args, &context, out),
-        Command::Cas(args) => change::cas(args, &context, out),
-        Command::Increment(args) => change::increment(args, &context, out),
-        Command::Txn(args) => txn::run(args, &context, out),
-        Command::Ttl(args) => ttl::run(args, &context, out),
-        Command::Lock(args) => lock::lock(args, &context, out),
-        Command::Elect(args) => lock::elect(args, &context, out),
-        Command::Scan(args) => scan::scan(args, &context, out),
-        Command::Du(args) => du::run(args, &context, out),
-        Command::Import(args) => import::run(args, &context, out),
-        Command::Watch(args) => watch::run(args, &context, out),
-        Command::Export(args) => scan::export(args, &context, out),
-        Command::Session(command) => session::run(command, &context, out),
-        Command::Outcome => session::outcome(&context, out),
-        Command::Status(args) => status::run(args, &context, out),
-        Command::Health(args) => health::run(args, &context, out),
-        Command::Top(args) => top::run(args, &context, out),
-        Command::Metrics => metrics::run(&context, out),
-        Command::Wait(args) => wait::run(args, &context, out),
-        Command::Ping(args) => ping::run(args, &context, out),
-        Command::LogLevel(args) => log_level::run(args, &context, out),
-        Command::Members(command) => members::run(command, &context, out),
-        Command::User(command) => permissions::user(command, &context, out),
-        Command::Role(command) => permissions::role(command, &context, out),
-        Command::TransferLeader(args) => transfer::run(args, &context, out),
-        Command::Hash(_) => hash::run(&context, out),
-        Command::Repair(command) => repair::run(command, &context, out),
-        Command::Snapshot(command) => snapshot::run(command, &context, out),
-        Command::Bench(args) => bench::run(args, &context, out),
-        Command::Log(_)
-        | Command::Meta(_)
-        | Command::Recover(_)
-        | Command::Check(_)
-        | Command::Events(_)
-        | Command::Explain(_)
-        | Command::Tls(_)
-        | Command::Shell(_)
-        | Command::Completions(_)
-        | Command::Man(_) => unreachable!("carried out above"),
+        Command::Get(args) => get::run(args, &context()?, out),
+        Command::Put(args) => change::put(args, &context()?, out),
+        Command::Delete(args) => change::delete(args, &context()?, out),
+        Command::Cas(args) => change::cas(args, &context()?, out),
+        Command::Increment(args) => change::increment(args, &context()?, out),
+        Command::Txn(args) => txn::run(args, &context()?, out),
+        Command::Ttl(args) => ttl::run(args, &context()?, out),
+        Command::Lock(args) => lock::lock(args, &context()?, out),
+        Command::Elect(args) => lock::elect(args, &context()?, out),
+        Command::Scan(args) => scan::scan(args, &context()?, out),
+        Command::Du(args) => du::run(args, &context()?, out),
+        Command::Import(args) => import::run(args, &context()?, out),
+        Command::Watch(args) => watch::run(args, &context()?, out),
+        Command::Export(args) => scan::export(args, &context()?, out),
+        Command::Session(command) => session::run(command, &context()?, out),
+        Command::Outcome => session::outcome(&context()?, out),
+        Command::Status(args) => status::run(args, &context()?, out),
+        Command::Health(args) => health::run(args, &context()?, out),
+        Command::Top(args) => top::run(args, &context()?, out),
+        Command::Metrics => metrics::run(&context()?, out),
+        Command::Wait(args) => wait::run(args, &context()?, out),
+        Command::Ping(args) => ping::run(args, &context()?, out),
+        Command::LogLevel(args) => log_level::run(args, &context()?, out),
+        Command::Members(command) => members::run(command, &context()?, out),
+        Command::User(command) => permissions::user(command, &context()?, out),
+        Command::Role(command) => permissions::role(command, &context()?, out),
+        Command::TransferLeader(args) => transfer::run(args, &context()?, out),
+        Command::Hash(_) => hash::run(&context()?, out),
+        Command::Repair(command) => repair::run(command, &context()?, out),
+        Command::Snapshot(SnapshotCommand::Show(args)) => snapshot::show(args, out),
+        Command::Snapshot(SnapshotCommand::Verify(args)) => snapshot::verify(args, out),
+        Command::Snapshot(command) => snapshot::run(command, &context()?, out),
+        Command::Bench(args) => bench::run(args, &context()?, out),
+        Command::Log(command) => log::run(command, out),
+        Command::Meta(command) => meta::run(command, out),
+        Command::Recover(command) => recover::run(command, &cli.global, out),
+        Command::Check(command) => check::run(command, out),
+        Command::Events(args) => events::run(args, cli.global, out),
+        Command::Explain(args) => explain::run(args, cli.global, out),
+        Command::Tls(command) => tls::run(command, &cli.global, out),
+        Command::Shell(args) => shell::run(args, &cli.global),
+        Command::Completions(args) => pages::completions(args, out),
+        Command::Man(args) => pages::man(args, out),
     }
 }

@@ -15,7 +15,7 @@ use raft_node::wire::StatusReply;
 use serde_json::{Value, json};
 
 use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Node, Nodes};
-use crate::cli::{RoleCommand, RoleSetArgs, TokenArgs, UserAddArgs, UserCommand};
+use crate::cli::{RoleCommand, RoleSetArgs, UserCommand};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -25,6 +25,8 @@ use crate::output::{self, Align, Blob, Column, Output, Table, VERSION, WARN, sty
 
 /// What helps if a change wasn't made, or perhaps wasn't.
 const SHOWN_BY: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";
+
+const OFF: &str = "permissions are off: whoever reaches the nodes may do everything";
 
 /// How long `user token` waits at most until all nodes know the token.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -41,24 +43,29 @@ pub(crate) fn user(
 ) -> Result<Exit, CliError> {
     match command {
         UserCommand::Ls => list_users(context, out),
-        UserCommand::Add(args) => add_user(args, context, out),
-        UserCommand::Remove(args) => {
-            let name = checked(&args.user)?;
+        UserCommand::Add { user, roles } => add_user(checked(user)?, roles, context, out),
+        UserCommand::Remove { user } => {
             let text = "removed; connections of this user may do nothing any more";
-            change(&PermissionChange::RemoveUser { name }, text, context, out)
+            change(&PermissionChange::RemoveUser { name: checked(user)? }, text, context, out)
         }
-        UserCommand::Token(args) => token(args, context, out),
-        UserCommand::Enable(args) => {
-            let by = checked(&args.user)?;
+        UserCommand::Token { user, removed: None } => add_token(checked(user)?, context, out),
+        UserCommand::Token { user, removed: Some(id) } => {
+            let (user, permissions) = (checked(user)?, permissions(context)?);
+            let tokens = permissions.user(user).into_iter().flat_map(|user| &user.tokens);
+            let token = tokens.copied().find(|token| token.id() == *id).ok_or_else(|| {
+                let text = format!("user {user} has no token {id}; nothing was changed");
+                CliError::new(Code::BadPermissions, text).hint("`raft-ctl user ls` shows the ids")
+            })?;
+            change(&PermissionChange::RemoveToken { user, token }, "removed", context, out)
+        }
+        UserCommand::Enable { user } => {
             let text = "permissions are on: users may do only what their roles permit";
-            let exit = change(&PermissionChange::Enable { by }, text, context, out)?;
+            let exit =
+                change(&PermissionChange::Enable { by: checked(user)? }, text, context, out)?;
             ignoring_nodes(context).into_iter().for_each(|id| log::warn!("{}", ignores(id)));
             Ok(exit)
         }
-        UserCommand::Disable => {
-            let text = "permissions are off: whoever reaches the nodes may do everything";
-            change(&PermissionChange::Disable, text, context, out)
-        }
+        UserCommand::Disable => change(&PermissionChange::Disable, OFF, context, out),
         UserCommand::Whoami => whoami(context, out),
     }
 }
@@ -71,16 +78,19 @@ pub(crate) fn role(
     match command {
         RoleCommand::Ls => list_roles(context, out),
         RoleCommand::Set(args) => set_role(args, context, out),
-        RoleCommand::Remove(args) => {
-            let name = checked(&args.role)?;
-            change(&PermissionChange::RemoveRole { name }, "removed", context, out)
+        RoleCommand::Remove { role } => {
+            change(&PermissionChange::RemoveRole { name: checked(role)? }, "removed", context, out)
         }
     }
 }
 
-fn add_user(args: &UserAddArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let name = checked(&args.user)?;
-    let roles = args.roles.iter().map(|role| checked(role)).collect::<Result<Vec<_>, _>>()?;
+fn add_user(
+    name: &str,
+    roles: &[String],
+    context: &Context,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let roles = roles.iter().map(|role| checked(role)).collect::<Result<Vec<_>, _>>()?;
     if roles.len() > usize::from(MAX_ROLES_OF_USER) {
         let text = format!("a user has at most {MAX_ROLES_OF_USER} roles; nothing was sent");
         return Err(CliError::usage(text));
@@ -107,25 +117,12 @@ fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<E
             role.permit(checked_prefix(prefix)?, right);
         }
     }
-    let text = match permitted(&role) {
-        text if text.is_empty() => "done; the role permits nothing".to_owned(),
-        text => format!("done; the role permits: {text}"),
-    };
+    let text = permitted(&role).map_or(" nothing".to_owned(), |text| format!(": {text}"));
+    let text = format!("done; the role permits{text}");
     change(&PermissionChange::SetRole { name, role }, &text, context, out)
 }
 
-/// Creates a token and prints it, or removes one.
-fn token(args: &TokenArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let user = checked(&args.user)?;
-    if let Some(id) = &args.removed {
-        let permissions = permissions(context)?;
-        let tokens = permissions.user(user).into_iter().flat_map(|user| &user.tokens);
-        let token = tokens.copied().find(|token| token.id() == *id).ok_or_else(|| {
-            let text = format!("user {user} has no token {id}; nothing was changed");
-            CliError::new(Code::BadPermissions, text).hint("`raft-ctl user ls` shows the ids")
-        })?;
-        return change(&PermissionChange::RemoveToken { user, token }, "removed", context, out);
-    }
+fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let random: [u8; TOKEN_BYTES] = rand::random();
     let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     let token = TokenHash::of(text.as_bytes());
@@ -147,12 +144,8 @@ fn wait_for_nodes(index: u64, context: &Context) {
     let deadline = Instant::now() + MAX_WAIT;
     loop {
         let nodes = Nodes::ask_within(context, MAX_ANSWER_TIME);
-        let lagging: Vec<String> = nodes
-            .nodes
-            .iter()
-            .filter(|node| node.status().is_some_and(|status| status.applied.0 < index))
-            .map(Node::name)
-            .collect();
+        let lags = |node: &&Node| node.status().is_some_and(|status| status.applied.0 < index);
+        let lagging: Vec<String> = nodes.nodes.iter().filter(lags).map(Node::name).collect();
         if lagging.is_empty() {
             return;
         }
@@ -189,22 +182,16 @@ fn carry_out(change: &PermissionChange<'_>, context: &Context) -> Result<u64, Cl
             Failure::Refused(_) => error,
         }
     })?;
-    match done.answer {
-        Ok(()) => Ok(done.id.index.0),
-        Err(refusal) => {
-            Err(CliError::new(Code::BadPermissions, refusal.to_string()).hint(SHOWN_BY))
-        }
-    }
+    let refused = |text| CliError::new(Code::BadPermissions, text).hint(SHOWN_BY);
+    done.answer.map(|()| done.id.index.0).map_err(|refusal| refused(refusal.to_string()))
 }
 
 fn permissions(context: &Context) -> Result<Permissions, CliError> {
-    let seen = context.client().permissions();
-    Ok(seen.map_err(|failure| explain::failed(&failure, context))?.answer)
+    Ok(context.request(|client| client.permissions())?.answer)
 }
 
 fn whoami(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let known = context.client().known_users(&[]);
-    let known = known.map_err(|failure| explain::failed(&failure, context))?.answer;
+    let known = context.request(|client| client.known_users(&[]))?.answer;
     match (&known.client, out.is_json()) {
         (user, true) => {
             out.json(&json!({ "v": VERSION, "user": user, "enabled": known.is_enabled }))?;
@@ -254,7 +241,7 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
         match (permissions.is_enabled(), ignoring.is_empty()) {
             (true, true) => "permissions are on",
             (true, false) => "permissions are on, but not at every node:",
-            (false, _) => "permissions are off: whoever reaches the nodes may do everything",
+            (false, _) => OFF,
         },
         0,
     )?;
@@ -293,18 +280,14 @@ fn list_roles(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     }
     let mut table = Table::new(ROLES);
     for (name, role) in permissions.roles() {
-        let permitted = match permitted(role) {
-            text if text.is_empty() => "nothing".to_owned(),
-            text => text,
-        };
-        table.row(vec![name.to_owned(), permitted], None);
+        table.row(vec![name.to_owned(), permitted(role).unwrap_or("nothing".to_owned())], None);
     }
     out.table(&table)?;
     Ok(Exit::Done)
 }
 
-/// `admin, read "config/", write all keys`. Empty if the role permits nothing.
-fn permitted(role: &Role) -> String {
+/// `admin, read "config/", write all keys`. `None` if the role permits nothing.
+fn permitted(role: &Role) -> Option<String> {
     let mut parts: Vec<String> = role.is_admin().then(|| "admin".to_owned()).into_iter().collect();
     for (verb, right) in [("read", Right::Read), ("write", Right::Write)] {
         parts.extend(role.prefixes(right).map(|prefix| match prefix {
@@ -312,7 +295,7 @@ fn permitted(role: &Role) -> String {
             _ => format!("{verb} {}", output::quoted(prefix)),
         }));
     }
-    parts.join(", ")
+    (!parts.is_empty()).then(|| parts.join(", "))
 }
 
 fn checked(name: &str) -> Result<&str, CliError> {

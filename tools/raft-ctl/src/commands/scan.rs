@@ -8,14 +8,14 @@ use raft_node::kv::{MAX_KEY_BYTES, Scan};
 use raft_node::model::Index;
 use serde::Serialize;
 
+use super::answers;
 use crate::age::Age;
-use crate::cli::{ExportArgs, KeysArgs, ScanArgs};
+use crate::cli::{KeysArgs, ScanArgs};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
-use crate::kept::Lent;
 use crate::output::{self, Blob, DIM, Output, VERSION, styled};
 use crate::progress::Progress;
 
@@ -54,14 +54,14 @@ impl<'a> From<&'a Record> for RecordObject<'a> {
 
 pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let mut reading = Reading::new(context, &args.keys, args.limit, args.keys_only)?;
-    let mut oldest = None;
+    let (mut oldest, room) = (None, answers::room(args.full, out));
     reading.each_page(|page, _| {
         oldest = Age::of(page, context).map(|age| age.or_older(oldest));
         for record in &page.answer.records {
             if out.is_json() {
                 out.json(&RecordObject::from(record))?;
             } else {
-                out.line(line(record, args.full, out))?;
+                out.line(answers::pair(&record.key, record.value.as_deref(), room))?;
             }
         }
         out.flush()
@@ -82,8 +82,8 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
         let more = cursor.map_or(String::new(), |cursor| {
             format!("; more follow: {on} {}", output::shell_quoted(cursor))
         });
-        let keys = if reading.keys_read == 1 { "key" } else { "keys" };
-        out.line(styled(DIM, format!("{} {keys}{more}", output::count(reading.keys_read))))?;
+        let keys = output::counted(reading.keys_read, "key", "keys");
+        out.line(styled(DIM, format!("{keys}{more}")))?;
     }
     if let Some(age) = oldest {
         out.flush()?;
@@ -92,23 +92,12 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
     Ok(Exit::Done)
 }
 
-fn line(record: &Record, full: bool, out: &Output) -> String {
-    let room = match out.is_terminal() && !full {
-        true => out.width(),
-        false => usize::MAX,
-    };
-    let key = output::quoted_within(&record.key, room);
-    let Some(value) = &record.value else { return key };
-    let room = room.saturating_sub(output::columns(&key) + 3).max(24);
-    format!("{key} = {}", output::quoted_within(value, room))
-}
-
 pub(crate) fn export(
-    args: &ExportArgs,
+    keys: &KeysArgs,
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let mut reading = Reading::new(context, &args.keys, None, false)?;
+    let mut reading = Reading::new(context, keys, None, false)?;
     let mut progress = Progress::counting("exported", !out.is_terminal());
     let result = reading.each_page(|page, keys_read| {
         for record in &page.answer.records {
@@ -139,10 +128,9 @@ fn bounded<'a>(what: &str, key: &'a OsString) -> Result<&'a [u8], CliError> {
 /// Reads keys in order: all as of one entry, if no node fails in the middle.
 struct Reading<'a> {
     context: &'a Context,
-    client: Lent,
     scan: Scan<'a>,
-    /// How many more keys are requested.
-    left: u64,
+    /// How many keys are requested.
+    limit: u64,
     /// Where the next page begins, or `None` after the last page. In reverse order, the next page
     /// begins below this key.
     cursor: Option<Vec<u8>>,
@@ -167,9 +155,9 @@ impl<'a> Reading<'a> {
             keys_only,
             ..Scan::ALL
         };
-        let (client, left) = (context.client(), limit.unwrap_or(u64::MAX));
+        let limit = limit.unwrap_or(u64::MAX);
         let cursor = Some(scan.cursor().to_vec());
-        Ok(Reading { context, client, scan, left, cursor, keys_read: 0, moments: None })
+        Ok(Reading { context, scan, limit, cursor, keys_read: 0, moments: None })
     }
 
     /// Passes every page to `each`, with the number of keys so far. If a node fails in the middle,
@@ -178,11 +166,12 @@ impl<'a> Reading<'a> {
         &mut self,
         mut each: impl FnMut(&Seen<Page>, u64) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        while let Some(cursor) = self.cursor.clone().filter(|_| self.left > 0) {
+        let mut client = self.context.client();
+        while let Some(cursor) = self.cursor.clone().filter(|_| self.keys_read < self.limit) {
             let before = self.keys_read;
-            let limit = u32::try_from(self.left).unwrap_or(u32::MAX);
+            let limit = u32::try_from(self.limit - before).unwrap_or(u32::MAX);
             let scan = Scan { limit, ..self.scan.behind(&cursor) };
-            let pages = self.client.pages(&scan);
+            let pages = client.pages(&scan);
             for page in pages.map_err(|failure| explain::failed(&failure, self.context))? {
                 let page = match page {
                     Ok(page) => page,
@@ -192,9 +181,7 @@ impl<'a> Reading<'a> {
                     }
                     Err(_) => break,
                 };
-                let keys = page.answer.records.len() as u64;
-                self.keys_read += keys;
-                self.left -= keys;
+                self.keys_read += page.answer.records.len() as u64;
                 let at = page.read_index;
                 let (lowest, highest) = self.moments.unwrap_or((at, at));
                 self.moments = Some((lowest.min(at), highest.max(at)));

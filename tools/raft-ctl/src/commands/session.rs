@@ -2,21 +2,20 @@
 
 use std::time::Duration;
 
-use raft_node::client::{Client, NamedSessions, NumberOutcome, Outcome};
+use raft_node::client::{NumberOutcome, Outcome};
 use raft_node::kv::{MAX_KEYS, SessionState, Settings};
 use raft_node::model::LogTime;
 use serde_json::json;
 
 use super::answers;
-use crate::cli::{SessionCloseArgs, SessionCommand, SessionLsArgs, SessionOpenArgs};
+use crate::cli::SessionCommand;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
 use crate::input;
 use crate::log_time;
-use crate::output::{self, Align, Blob, Column, DIM, Output, Table, VERSION, styled};
+use crate::output::{self, Align, Blob, Column, Output, Table, VERSION};
 
 pub(crate) fn run(
     command: &SessionCommand,
@@ -24,53 +23,49 @@ pub(crate) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     match command {
-        SessionCommand::Open(args) => open(args, context, out),
-        SessionCommand::Ls(args) => ls(args, context, out),
-        SessionCommand::Close(args) => close(args, context, out),
+        SessionCommand::Open { name, session_timeout } => {
+            open(input::session(name)?, *session_timeout, context, out)?;
+        }
+        SessionCommand::Ls => ls(context, out)?,
+        SessionCommand::Close { name } => close(input::session(name)?, context, out)?,
     }
+    Ok(Exit::Done)
 }
 
-fn open(args: &SessionOpenArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let name = input::session(&args.name)?;
+fn open(
+    name: &[u8],
+    ttl: Option<Duration>,
+    context: &Context,
+    out: &mut Output,
+) -> Result<(), CliError> {
     // Every cluster has this setting, and it applies to all sessions.
     let longest = Settings::default().session_timeout;
-    let asked = args.session_timeout.map(|asked| asked.min(longest));
-    let mut client = context.client();
-    let opened = client.ensure_session(name, asked);
-    let was_open = opened.map_err(|failure| explain::failed(&failure, context))?;
+    let asked = ttl.map(|asked| asked.min(longest));
+    let was_open = context.request(|client| client.ensure_session(name, asked))?;
     let granted = asked.unwrap_or(longest);
     if out.is_json() {
-        let fields = json!({
+        return out.json(&json!({
             "v": VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
             "timeout_seconds": granted.as_secs_f64(),
-        });
-        out.json(&fields)?;
-    } else {
-        let (name, granted) = (output::shell_quoted(name), output::seconds(granted));
-        out.line(match was_open {
-            true => "it was open already, and stays open".to_owned(),
-            // Number 1 would open another session if this one had expired.
-            false => format!("open; use it with --client-id {name} and --seq 2, 3, ..."),
-        })?;
-        out.line(format!("it expires after {granted} without a change"))?;
+        }));
     }
-    Ok(Exit::Done)
+    let (name, granted) = (output::shell_quoted(name), output::seconds(granted));
+    out.line(match was_open {
+        true => "it was open already, and stays open".to_owned(),
+        // Number 1 would open another session if this one had expired.
+        false => format!("open; use it with --client-id {name} and --seq 2, 3, ..."),
+    })?;
+    out.line(format!("it expires after {granted} without a change"))
 }
 
-fn close(args: &SessionCloseArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let name = input::session(&args.name)?;
-    let mut client = context.client();
-    let closed = client.end_session(name);
-    let was_open = closed.map_err(|failure| explain::failed(&failure, context))?;
+fn close(name: &[u8], context: &Context, out: &mut Output) -> Result<(), CliError> {
+    let was_open = context.request(|client| client.end_session(name))?;
     if out.is_json() {
-        let fields = json!({
+        return out.json(&json!({
             "v": VERSION, "outcome": "ok", "session": Blob(name), "existed": was_open,
-        });
-        out.json(&fields)?;
-    } else {
-        out.line(if was_open { "closed" } else { "there is no such session" })?;
+        }));
     }
-    Ok(Exit::Done)
+    out.line(if was_open { "closed" } else { "there is no such session" })
 }
 
 const COLUMNS: &[Column] = &[
@@ -82,12 +77,12 @@ const COLUMNS: &[Column] = &[
     ("ANSWERS", Align::Right),
 ];
 
-fn ls(_: &SessionLsArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let mut client = context.client();
+fn ls(context: &Context, out: &mut Output) -> Result<(), CliError> {
     let mut table = Table::new(COLUMNS);
     let mut behind = Vec::new();
     let present = loop {
-        let (sessions, now) = page(&mut client, &behind, context)?;
+        let seen = context.request(|client| client.sessions(&behind))?;
+        let (sessions, now) = (seen.answer, seen.log_time);
         for (name, state) in &sessions {
             match out.is_json() {
                 true => out.json(&object(name, state, now))?,
@@ -104,16 +99,7 @@ fn ls(_: &SessionLsArgs, context: &Context, out: &mut Output) -> Result<Exit, Cl
         out.flush()?;
         log_time::compare_present(present.0);
     }
-    Ok(Exit::Done)
-}
-
-fn page(
-    client: &mut Client,
-    behind: &[u8],
-    context: &Context,
-) -> Result<(NamedSessions, LogTime), CliError> {
-    let seen = client.sessions(behind).map_err(|failure| explain::failed(&failure, context))?;
-    Ok((seen.answer, seen.log_time))
+    Ok(())
 }
 
 fn idle(state: &SessionState, now: LogTime) -> Duration {
@@ -148,14 +134,10 @@ pub(crate) fn outcome(context: &Context, out: &mut Output) -> Result<Exit, CliEr
     let (Some(name), Some(number)) = (&context.global.client_id, context.global.seq) else {
         return Err(CliError::usage("outcome needs --client-id and --seq: those of the request"));
     };
-    let seen = context
-        .client()
-        .outcome(name.as_bytes(), number)
-        .map_err(|failure| explain::failed(&failure, context))?;
+    let seen = context.request(|client| client.outcome(name.as_bytes(), number))?;
     let mut fields = json!({ "v": VERSION, "outcome": "ok", "read_index": seen.read_index.0 });
     let (state, text, exit) = match &seen.answer {
         NumberOutcome::Done(done) => {
-            let (index, term) = (done.id.index.0, done.id.term.0);
             let (answer, text) = match &done.answer {
                 Outcome::Changed(changed) => (answers::json(changed), answers::text(changed)),
                 Outcome::Transacted(transacted) => {
@@ -165,11 +147,10 @@ pub(crate) fn outcome(context: &Context, out: &mut Output) -> Result<Exit, CliEr
                     (json!({ "matched": transacted.matched, "answers": answers }), text)
                 }
             };
-            fields["index"] = json!(index);
-            fields["term"] = json!(term);
+            fields["index"] = json!(done.id.index.0);
+            fields["term"] = json!(done.id.term.0);
             fields["answer"] = answer;
-            let place = styled(DIM, format!("entry {index}, term {term}"));
-            ("done", format!("done: {text}  {place}"), Exit::Done)
+            ("done", format!("done: {text}  {}", answers::entry(done.id)), Exit::Done)
         }
         NumberOutcome::Refused(refusal) => {
             fields["refusal"] = json!(refusal.name());

@@ -22,8 +22,8 @@ struct TransferObject {
     v: u32,
     outcome: &'static str,
     dry_run: bool,
-    leader: Option<u16>,
-    term: Option<u64>,
+    leader: u16,
+    term: u64,
     to: Option<u16>,
 }
 
@@ -32,18 +32,34 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let deadline = Instant::now() + context.timeout();
     let to = args.to.as_deref().map(|name| target(name, context)).transpose()?;
-    if context.global.dry_run {
-        return dry_run(to, context, out);
+    let dry_run = context.global.dry_run;
+    let (leader, term) = if dry_run { check(to, context)? } else { transfer(to, context)? };
+    if out.is_json() {
+        let (leader, term, to) = (leader.number(), term.0, to.map(NodeId::number));
+        out.json(&TransferObject { v: VERSION, outcome: "ok", dry_run, leader, term, to })?;
+    } else if !dry_run {
+        out.line(format!("{}  term {term}", styled(GOOD, format!("leader {leader}"))))?;
+    } else if to == Some(leader) {
+        out.line(format!("{}  node {leader} leads already", styled(GOOD, "nothing to do")))?;
+    } else {
+        let best = "the most up-to-date of the other nodes".to_owned();
+        let (would, to) = (styled(GOOD, "would ask"), to.map_or(best, |to| format!("node {to}")));
+        out.line(format!("{would} node {leader} to transfer leadership to {to}"))?;
     }
+    Ok(Exit::Done)
+}
+
+/// Returns the new leader and its term.
+fn transfer(to: Option<NodeId>, context: &Context) -> Result<(NodeId, Term), CliError> {
+    let deadline = Instant::now() + context.timeout();
     let nodes = Nodes::ask(context);
     let before = nodes.leader().map(|leader| leader.node.id);
-    let (leader, term) = match context.client().transfer_leadership(to) {
-        Ok(leads) => leads,
+    match context.client().transfer_leadership(to) {
+        Ok(leads) => Ok(leads),
         // The requested node leads already.
         Err(_) if to.is_some() && to == before => {
-            nodes.leader().map(|leader| (leader.node.id, leader.term)).expect("it led before")
+            Ok(nodes.leader().map(|leader| (leader.node.id, leader.term)).expect("it led before"))
         }
         // The old leader has stepped down and doesn't know its successor, but the other nodes do.
         Err(failure @ Failure::Unknown(_)) => {
@@ -51,26 +67,13 @@ pub(crate) fn run(
                 Some(to) => *leader == to,
                 None => Some(*leader) != before,
             });
-            leads.ok_or_else(|| explain::failed(&failure, context))?
+            leads.ok_or_else(|| explain::failed(&failure, context))
         }
         Err(failure) => {
             let failed = explain::failed(&failure, context);
-            return Err(to.and_then(|to| not_a_member(to, &nodes)).unwrap_or(failed));
+            Err(to.and_then(|to| not_a_member(to, &nodes)).unwrap_or(failed))
         }
-    };
-    if out.is_json() {
-        out.json(&TransferObject {
-            v: VERSION,
-            outcome: "ok",
-            dry_run: false,
-            leader: Some(leader.number()),
-            term: Some(term.0),
-            to: to.map(NodeId::number),
-        })?;
-    } else {
-        out.line(format!("{}  term {term}", styled(GOOD, format!("leader {leader}"))))?;
     }
-    Ok(Exit::Done)
 }
 
 /// An error if the node isn't a member of the cluster.
@@ -116,7 +119,8 @@ fn may_lead(to: NodeId, leader: &StatusReply) -> bool {
         .any(|member| member.standing.votes() && member.standing.goal() == Some(MemberRole::Voter))
 }
 
-fn dry_run(to: Option<NodeId>, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+/// Checks that a transfer is possible. Returns the present leader and its term.
+fn check(to: Option<NodeId>, context: &Context) -> Result<(NodeId, Term), CliError> {
     let nodes = Nodes::ask(context);
     nodes.require_any()?;
     let leader = nodes.leader().ok_or_else(|| explain::no_leader(context))?;
@@ -128,28 +132,5 @@ fn dry_run(to: Option<NodeId>, context: &Context, out: &mut Output) -> Result<Ex
         return Err(CliError::new(Code::NoTarget, message)
             .hint("`raft-ctl members ls` shows the voters; nothing was changed"));
     }
-    if out.is_json() {
-        out.json(&TransferObject {
-            v: VERSION,
-            outcome: "ok",
-            dry_run: true,
-            leader: Some(leader.node.id.number()),
-            term: Some(leader.term.0),
-            to: to.map(NodeId::number),
-        })?;
-    } else if to == Some(leader.node.id) {
-        out.line(format!(
-            "{}  node {} leads already",
-            styled(GOOD, "nothing to do"),
-            leader.node.id
-        ))?;
-    } else {
-        let from = format!("node {}", leader.node.id);
-        let to = to.map_or_else(
-            || "the most up-to-date of the other nodes".to_owned(),
-            |to| format!("node {to}"),
-        );
-        out.line(format!("{} {from} to transfer leadership to {to}", styled(GOOD, "would ask")))?;
-    }
-    Ok(Exit::Done)
+    Ok((leader.node.id, leader.term))
 }

@@ -2,79 +2,60 @@
 
 use std::time::Duration;
 
-use raft_node::client::{KeyLife, Seen};
+use raft_node::client::KeyLife;
 use raft_node::kv::Lifetime;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::change;
-use crate::cli::{KeyTime, TtlArgs};
+use crate::cli::TtlArgs;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
 use crate::input;
 use crate::output::{self, Blob, GOOD, Output, VERSION, styled};
 
 pub(crate) fn run(args: &TtlArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let key = input::key(&args.key)?;
-    match args.time {
-        None => show(key, context, out),
-        Some(time) => set(key, time, context, out),
+    let exists = match args.time {
+        None => show(key, context, out)?,
+        Some(_) if context.global.dry_run => return change::dry_run("ttl", key, "", out),
+        Some(lifetime) => set(key, lifetime, context, out)?,
+    };
+    if !exists && !out.is_json() {
+        output::note(&format!("no such key: {}", output::quoted(key)));
     }
+    Ok(if exists { Exit::Done } else { Exit::Negative })
 }
 
-fn show(key: &[u8], context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let seen =
-        context.client().lifetime(key).map_err(|failure| explain::failed(&failure, context))?;
-    if out.is_json() {
-        let mut fields = life_json(&seen);
-        fields["v"] = json!(VERSION);
-        fields["key"] = json!(Blob(key));
-        fields["read_index"] = json!(seen.read_index.0);
-        out.json(&fields)?;
-    } else {
-        match &seen.answer {
-            None => output::note(&format!("no such key: {}", output::quoted(key))),
-            Some(KeyLife::Permanent) => out.line("stays")?,
-            Some(KeyLife::Until(_)) => out.line(output::duration(left(&seen)))?,
-            Some(KeyLife::WithSession(name)) => {
-                out.line(format!("as long as the session {}", output::quoted(name)))?;
-            }
-        }
-    }
-    Ok(if seen.answer.is_some() { Exit::Done } else { Exit::Negative })
-}
-
-fn life_json(seen: &Seen<Option<KeyLife>>) -> Value {
-    match &seen.answer {
-        None => json!({ "exists": false, "ttl_seconds": null, "session": null }),
-        Some(KeyLife::Permanent) => json!({ "exists": true, "ttl_seconds": null, "session": null }),
-        Some(KeyLife::Until(_)) => {
-            json!({ "exists": true, "ttl_seconds": left(seen).as_secs_f64(), "session": null })
+/// Returns whether the key exists.
+fn show(key: &[u8], context: &Context, out: &mut Output) -> Result<bool, CliError> {
+    let seen = context.request(|client| client.lifetime(key))?;
+    let (text, left, session) = match &seen.answer {
+        None | Some(KeyLife::Permanent) => ("stays".to_owned(), None, None),
+        Some(KeyLife::Until(end)) => {
+            // Zero if the key has expired and is about to be deleted.
+            let left = Duration::from_nanos(end.0.saturating_sub(seen.log_time.0));
+            (output::duration(left), Some(left.as_secs_f64()), None)
         }
         Some(KeyLife::WithSession(name)) => {
-            json!({ "exists": true, "ttl_seconds": null, "session": Blob(name) })
+            (format!("as long as the session {}", output::quoted(name)), None, Some(Blob(name)))
         }
-    }
-}
-
-/// How much time the key has left; zero if it has expired and is about to be deleted.
-fn left(seen: &Seen<Option<KeyLife>>) -> Duration {
-    match seen.answer {
-        Some(KeyLife::Until(end)) => Duration::from_nanos(end.0.saturating_sub(seen.log_time.0)),
-        _ => Duration::ZERO,
-    }
-}
-
-fn set(key: &[u8], time: KeyTime, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let lifetime = match time {
-        KeyTime::Ever => Lifetime::Permanent,
-        KeyTime::Limited(time) => Lifetime::TimeToLive(time),
     };
-    if context.global.dry_run {
-        return change::dry_run("ttl", key, "", out);
+    let exists = seen.answer.is_some();
+    if out.is_json() {
+        out.json(&json!({
+            "v": VERSION, "key": Blob(key), "exists": exists, "ttl_seconds": left,
+            "session": session, "read_index": seen.read_index.0,
+        }))?;
+    } else if exists {
+        out.line(text)?;
     }
-    let done = change::request(context, |client| client.set_lifetime(key, lifetime))?;
+    Ok(exists)
+}
+
+/// Returns whether the key exists.
+fn set(key: &[u8], time: Lifetime, context: &Context, out: &mut Output) -> Result<bool, CliError> {
+    let done = change::request(context, |client| client.set_lifetime(key, time))?;
     let existed = done.answer;
     if out.is_json() {
         out.json(&json!({
@@ -87,8 +68,6 @@ fn set(key: &[u8], time: KeyTime, context: &Context, out: &mut Output) -> Result
         }))?;
     } else if existed {
         out.line(styled(GOOD, "set"))?;
-    } else {
-        output::note(&format!("no such key: {}", output::quoted(key)));
     }
-    Ok(if existed { Exit::Done } else { Exit::Negative })
+    Ok(existed)
 }

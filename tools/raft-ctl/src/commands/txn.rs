@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::input;
-use crate::output::{self, Blob, DIM, GOOD, Output, VERSION, WARN, styled};
+use crate::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
 use crate::transaction::{self, Parsed};
 
 pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
@@ -49,7 +49,6 @@ fn print(
 ) -> Result<(), CliError> {
     let matched = done.answer.matched;
     let steps = asked.actions(matched).zip(&done.answer.answers);
-    let (index, term) = (done.id.index.0, done.id.term.0);
     if out.is_json() {
         let answers: Vec<Value> = steps
             .map(|(step, answer)| {
@@ -65,8 +64,8 @@ fn print(
         return out.json(&json!({
             "v": VERSION,
             "outcome": "ok",
-            "index": index,
-            "term": term,
+            "index": done.id.index.0,
+            "term": done.id.term.0,
             "matched": matched,
             "answers": answers,
         }));
@@ -76,7 +75,7 @@ fn print(
         (true, Some(_)) => "the conditions hold".to_owned(),
         (false, _) => styled(WARN, "the conditions don't hold"),
     };
-    out.line(format!("{conditions}  {}", styled(DIM, format!("entry {index}, term {term}"))))?;
+    out.line(format!("{conditions}  {}", answers::entry(done.id)))?;
     for (step, answer) in steps {
         out.line(format!("  {}: {}", transaction::show_action(&step), answers::text(answer)))?;
     }

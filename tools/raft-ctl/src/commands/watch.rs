@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+use super::answers;
 use super::child::{self, exit_of};
 use crate::cli::WatchArgs;
 use crate::codes::Code;
@@ -51,13 +52,10 @@ pub(crate) fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Resu
         // While it looks for a node, there is nothing to finish.
         signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&opening))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stopped)))
-            .map_err(|error| CliError::new(Code::LocalIo, format!("signals: {error}")))?;
+            .map_err(|error| CliError::local("signals", error))?;
     }
-    let watch = Watch::open_with(
-        context.options().with(&context.access),
-        keys(args)?,
-        args.since.map(Index),
-    );
+    let setup = context.options().with(&context.access);
+    let watch = Watch::open_with(setup, keys(args)?, args.since.map(Index));
     opening.store(false, Ordering::Relaxed);
     let mut watch = watch.map_err(|end| ended(end, None, context))?;
     if let Some(last) = watch.ahead_of() {
@@ -152,18 +150,9 @@ fn print(event: &KeyEvent, full: bool, out: &mut Output) -> Result<(), CliError>
         });
     }
     let index = format!("{:<8}", event.index.0);
-    let room = match out.is_terminal() && !full {
-        true => out.width().saturating_sub(index.len() + 1),
-        false => usize::MAX,
-    };
-    let key = output::quoted_within(&event.key, room);
-    let what = match put {
-        Some((_, value)) => {
-            let room = room.saturating_sub(output::columns(&key) + 3).max(24);
-            format!("{key} = {}", output::quoted_within(value, room))
-        }
-        None => format!("{key} {kind}"),
-    };
+    let room = answers::room(full, out).saturating_sub(index.len() + 1);
+    let pair = answers::pair(&event.key, put.map(|(_, value)| value), room);
+    let what = if put.is_some() { pair } else { format!("{pair} {kind}") };
     out.line(format!("{} {what}", styled(DIM, index)))
 }
 
@@ -193,26 +182,18 @@ fn give(event: &KeyEvent, program: &OsStr, arguments: &[OsString]) -> Result<Exi
     }
     child.wait().map_err(|error| {
         let program = output::quoted(program.as_bytes());
-        CliError::new(Code::LocalIo, format!("the end of {program} can't be seen: {error}"))
+        CliError::local(format!("the end of {program} can't be seen"), error)
     })
 }
 
 /// Why a watch has ended, and where to continue. `next` is the first entry whose changes weren't
 /// all received.
 fn ended(end: WatchEnd, next: Option<Index>, context: &Context) -> CliError {
-    let text = end.to_string();
-    let made = match end {
-        WatchEnd::Gone { .. } | WatchEnd::Anew => {
-            return CliError::new(Code::ChangesGone, text).hint(
-                "run `raft-ctl scan --json`, then watch with --since set to its read_index + 1",
-            );
-        }
-        WatchEnd::Failed(failure) => explain::failed(&failure, context),
-    };
-    match next {
-        Some(next) => made.detail(format!(
-            "all changes before entry {next} were printed: continue with --since {next}"
-        )),
-        None => made,
+    match &end {
+        WatchEnd::Gone { .. } | WatchEnd::Anew => CliError::new(Code::ChangesGone, end.to_string())
+            .hint("run `raft-ctl scan --json`, then watch with --since set to its read_index + 1"),
+        WatchEnd::Failed(failure) => explain::failed(failure, context).details(next.map(|next| {
+            format!("all changes before entry {next} were printed: continue with --since {next}")
+        })),
     }
 }

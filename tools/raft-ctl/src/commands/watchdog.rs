@@ -17,7 +17,6 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{self, Child, Command, ExitCode};
 use std::thread;
@@ -30,12 +29,11 @@ use rustix::process::{
 use signal_hook::consts::{SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
-use super::child::{self, exit_of};
+use super::child::{self, POLL_INTERVAL, THIS_PROGRAM, cannot_run, exit_of};
 use super::descendants;
-use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::signals::ignored;
+use crate::signals::unless_nohup;
 
 /// The name by which the program recognises that it runs as a watchdog.
 const NAME: &str = "lock-watchdog";
@@ -44,8 +42,9 @@ const NAME: &str = "lock-watchdog";
 /// If the lock is lost earlier, the command still gets this time between the two signals.
 pub(super) const NOTICE: Duration = Duration::from_millis(500);
 
-/// How often to check whether a terminated command has exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The signals that would end the watchdog before the command. Signals of a terminal reach the
+/// command directly, and have their usual effect there.
+const CAUGHT: &[i32] = &[SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
 /// A running command, with its watchdog.
 pub(super) struct Guarded {
@@ -62,9 +61,8 @@ impl Guarded {
         is_json: bool,
     ) -> Result<Guarded, CliError> {
         // If the watchdog is killed, its children become children of this process.
-        set_child_subreaper(Some(getpid())).map_err(failed)?;
-        // The file may have been replaced since this process was started.
-        let mut command = Command::new("/proc/self/exe");
+        set_child_subreaper(Some(getpid())).map_err(cannot_run)?;
+        let mut command = Command::new(THIS_PROGRAM);
         command.arg0(NAME).arg(process::id().to_string());
         command.arg(if is_json { "json" } else { "text" });
         command.arg(program).args(arguments).env("RAFT_LOCK_TOKEN", token.to_string());
@@ -124,9 +122,10 @@ fn guard(parent: Pid, program: &OsStr, arguments: &[OsString]) -> Result<Exit, C
     // Sets the name that `killall` and `ps` see. If that fails, they see `exe`, the last part of
     // the path by which this process was started.
     let _ = fs::write("/proc/self/comm", NAME);
-    let mut signals = Signals::new(caught()).map_err(failed)?;
-    set_parent_process_death_signal(Some(Signal::TERM)).map_err(failed)?;
-    set_child_subreaper(Some(getpid())).map_err(failed)?;
+    // A signal that `nohup` ignores isn't caught, so that the command ignores it, too.
+    let mut signals = Signals::new(unless_nohup(CAUGHT)).map_err(cannot_run)?;
+    set_parent_process_death_signal(Some(Signal::TERM)).map_err(cannot_run)?;
+    set_child_subreaper(Some(getpid())).map_err(cannot_run)?;
     let is_alone = || getppid() != Some(parent);
     if is_alone() {
         // raft-ctl was killed before this process asked for a signal.
@@ -171,21 +170,7 @@ fn guard(parent: Pid, program: &OsStr, arguments: &[OsString]) -> Result<Exit, C
     }
 }
 
-/// The signals that would end the watchdog before the command. Signals of a terminal reach the
-/// command directly, and have their usual effect there. If SIGHUP or SIGQUIT is ignored, as by
-/// `nohup`, it isn't caught, so that the command ignores it, too.
-fn caught() -> impl Iterator<Item = i32> {
-    let ignored = ignored();
-    [SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2]
-        .into_iter()
-        .filter(move |signal| ![SIGHUP, SIGQUIT].contains(signal) || !ignored.contains(signal))
-}
-
 /// Whether there is a terminal that sends signals to this process's session.
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
-}
-
-fn failed(error: impl Into<io::Error>) -> CliError {
-    CliError::new(Code::LocalIo, format!("the command can't be run: {}", error.into()))
 }

@@ -34,12 +34,14 @@ pub(crate) struct WrongLine {
 pub(crate) struct Lines<R> {
     from: Text<R>,
     buffer: Vec<u8>,
-    number: u64,
+    /// The number of the line that was read last.
+    pub(super) number: u64,
     /// Whether the last line ended with a carriage return. A line feed may follow.
     after_return: bool,
     /// Whether a carriage return alone has ended a line, as on old Macs.
     has_returns: bool,
-    ended: bool,
+    /// Whether everything was read.
+    pub(super) ended: bool,
 }
 
 #[derive(serde::Deserialize)]
@@ -84,16 +86,6 @@ impl<R: BufRead> Lines<R> {
     /// Whether other tools split the input into the same lines.
     pub(crate) fn can_be_cut(&self) -> bool {
         !self.from.is_utf16() && !self.has_returns
-    }
-
-    /// The number of the line that was read last.
-    pub(crate) fn number(&self) -> u64 {
-        self.number
-    }
-
-    /// Whether everything was read.
-    pub(crate) fn is_at_end(&self) -> bool {
-        self.ended
     }
 
     /// The next line, or `None` at the end. After a wrong line, the next one can still be read.

@@ -7,13 +7,15 @@ mod worker;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufRead};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
 use raft_node::client::{Failure, Setup};
 
 pub(crate) use lines::{Line, Lines, WrongLine};
-use worker::{Ended, Shared, Worker};
+use worker::{Failed, Shared, Worker};
 
 /// How many lines a worker gets at a time.
 const GROUP_LINES: usize = 64;
@@ -24,6 +26,7 @@ const WAITING_GROUPS: usize = 8;
 /// The import gives up after this many wrong lines.
 const MAX_WRONG: usize = 1000;
 
+#[derive(Default)]
 pub(crate) struct Imported {
     /// Lines that were read, without empty ones.
     pub(crate) lines: u64,
@@ -58,35 +61,29 @@ pub(crate) enum Why {
     Wrong,
 }
 
-/// Reads and checks all lines, and sends nothing.
-pub(crate) fn check<R: BufRead>(from: R, mut progress: impl FnMut(u64)) -> Imported {
-    let mut lines = Lines::new(from);
-    let mut imported = empty();
-    loop {
-        match lines.next() {
-            Ok(Some(Ok(line))) => {
-                imported.lines += 1;
-                imported.value_bytes += line.value.len() as u64;
-            }
-            Ok(Some(Err(wrong))) => {
-                imported.lines += 1;
-                imported.wrong.push(wrong);
-            }
-            Ok(None) => return imported,
-            Err(error) => {
-                let first_undone = lines.number() + 1;
-                let why = Why::Input(error);
-                imported.stopped = Some(Stopped { why, first_undone, unsure: 0 });
-                return imported;
-            }
-        }
-        progress(lines.bytes());
+impl Imported {
+    /// Counts a line that was read. Returns it unless it is wrong.
+    fn count(&mut self, line: Result<Line, WrongLine>) -> Option<Line> {
+        self.lines += 1;
+        line.map_err(|wrong| self.wrong.push(wrong)).ok()
     }
 }
 
-fn empty() -> Imported {
-    let (wrong, stopped) = (Vec::new(), None);
-    Imported { lines: 0, done: 0, value_bytes: 0, wrong, can_be_cut: true, stopped }
+/// Reads and checks all lines, and sends nothing.
+pub(crate) fn check<R: BufRead>(from: R, mut progress: impl FnMut(u64)) -> Imported {
+    let mut lines = Lines::new(from);
+    let mut imported = Imported { can_be_cut: true, ..Imported::default() };
+    let why = loop {
+        let line = match lines.next() {
+            Ok(Some(line)) => imported.count(line),
+            Ok(None) => return imported,
+            Err(error) => break Why::Input(error),
+        };
+        imported.value_bytes += line.map_or(0, |line| line.value.len() as u64);
+        progress(lines.bytes());
+    };
+    imported.stopped = Some(Stopped { why, first_undone: lines.number + 1, unsure: 0 });
+    imported
 }
 
 /// Puts every line. `progress` gets the number of bytes read and of lines done.
@@ -96,83 +93,60 @@ pub(crate) fn import<R: BufRead>(
     clients: u16,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Imported, Failure> {
-    let shared = Shared::default();
+    let shared = Arc::<Shared>::default();
+    let done = || shared.done.load(Ordering::Relaxed);
     let mut crew = Crew::start(setup, clients, &shared)?;
     let mut lines = Lines::new(from);
-    let mut imported = empty();
-    let mut why = None;
-    loop {
-        match lines.next() {
-            Ok(Some(Ok(line))) => {
-                imported.lines += 1;
-                if !crew.hand_out(line) {
-                    break;
-                }
-            }
-            Ok(Some(Err(wrong))) => {
-                imported.lines += 1;
-                imported.wrong.push(wrong);
-            }
-            Ok(None) => break,
-            Err(error) => {
-                why = Some(Why::Input(error));
-                break;
-            }
+    let mut imported = Imported::default();
+    let why = loop {
+        let line = match lines.next() {
+            Ok(Some(line)) => imported.count(line),
+            Ok(None) => break None,
+            Err(error) => break Some(Why::Input(error)),
+        };
+        if line.is_some_and(|line| !crew.hand_out(line)) {
+            break None;
         }
-        if imported.wrong.len() + shared.refused() >= MAX_WRONG {
-            why = Some(Why::Wrong);
-            break;
+        if imported.wrong.len() + shared.refused().len() >= MAX_WRONG {
+            break Some(Why::Wrong);
         }
-        progress(lines.bytes(), shared.done());
-    }
-    let read_all = why.is_none() && lines.is_at_end();
-    let ends = crew.finish(|| progress(lines.bytes(), shared.done()));
+        progress(lines.bytes(), done());
+    };
+    let failed = crew.finish(|| progress(lines.bytes(), done()));
     imported.can_be_cut = lines.can_be_cut();
-    imported.done = shared.done();
-    imported.value_bytes = shared.value_bytes();
-    imported.wrong.extend(shared.take_refused());
+    imported.done = done();
+    imported.value_bytes = shared.value_bytes.load(Ordering::Relaxed);
+    imported.wrong.append(&mut shared.refused());
     imported.wrong.sort_by_key(|wrong| wrong.number);
-    imported.stopped = stopped(ends, why, if read_all { None } else { Some(lines.number()) });
+    let first_unread = (why.is_some() || !lines.ended).then_some(lines.number + 1);
+    let undone = failed.iter().map(|one| one.first_undone).chain([first_unread, crew.first_unsent]);
+    let first_undone = undone.flatten().min().unwrap_or(u64::MAX);
+    let unsure = failed.iter().map(|one| one.unsure).sum();
+    // A failure that leaves a doubt says more than one that leaves none.
+    let worst = failed.into_iter().min_by_key(|one| matches!(one.failure, Failure::Refused(_)));
+    let why = worst.map(|one| Why::Cluster(one.failure)).or(why);
+    imported.stopped = why.map(|why| Stopped { why, first_undone, unsure });
     Ok(imported)
 }
 
-/// Combines the results of the workers. `read` is the last line that was read, if the input wasn't
-/// read to its end.
-fn stopped(ends: Vec<Ended>, why: Option<Why>, read: Option<u64>) -> Option<Stopped> {
-    let mut first_undone = read.map_or(u64::MAX, |read| read + 1);
-    let mut unsure = 0;
-    let mut failure = None;
-    for end in ends {
-        first_undone = first_undone.min(end.first_undone.unwrap_or(u64::MAX));
-        unsure += end.unsure;
-        // A failure that leaves a doubt says more than one that leaves none.
-        failure = match (failure, end.failure) {
-            (Some(Failure::Refused(_)), Some(unknown @ Failure::Unknown(_))) => Some(unknown),
-            (first, other) => first.or(other),
-        };
-    }
-    let why = failure.map(Why::Cluster).or(why)?;
-    Some(Stopped { why, first_undone, unsure })
-}
-
 /// The workers, and the lines that wait for each.
+#[derive(Default)]
 struct Crew {
     senders: Vec<SyncSender<Vec<Line>>>,
     groups: Vec<Vec<Line>>,
-    threads: Vec<JoinHandle<Ended>>,
+    threads: Vec<JoinHandle<Result<(), Failed>>>,
     /// The first line that no worker could take.
-    left_over: Option<u64>,
+    first_unsent: Option<u64>,
 }
 
 impl Crew {
-    fn start(setup: &Setup, clients: u16, shared: &Shared) -> Result<Crew, Failure> {
-        let mut crew =
-            Crew { senders: Vec::new(), groups: Vec::new(), threads: Vec::new(), left_over: None };
+    fn start(setup: &Setup, clients: u16, shared: &Arc<Shared>) -> Result<Crew, Failure> {
+        let mut crew = Crew::default();
         let run: u64 = rand::random();
         for number in 0..clients {
             let (sender, receiver) = sync_channel(WAITING_GROUPS);
             let name = format!("import-{run:016x}-{number}");
-            let worker = Worker::open(setup.clone(), &name, receiver, shared.clone())?;
+            let worker = Worker::open(setup.clone(), &name, receiver, Arc::clone(shared))?;
             crew.senders.push(sender);
             crew.groups.push(Vec::with_capacity(GROUP_LINES));
             crew.threads.push(thread::spawn(move || worker.run()));
@@ -187,45 +161,31 @@ impl Crew {
         line.key.hash(&mut hasher);
         let to = (hasher.finish() % self.groups.len() as u64) as usize;
         self.groups[to].push(line);
-        if self.groups[to].len() < GROUP_LINES {
-            return true;
-        }
-        self.send(to)
+        self.groups[to].len() < GROUP_LINES || self.send(to)
     }
 
     fn send(&mut self, to: usize) -> bool {
         let group = std::mem::replace(&mut self.groups[to], Vec::with_capacity(GROUP_LINES));
-        if group.is_empty() {
-            return true;
+        let Some(first) = group.first().map(|line| line.number) else { return true };
+        let is_sent = self.senders[to].send(group).is_ok();
+        if !is_sent {
+            self.first_unsent = Some(first.min(self.first_unsent.unwrap_or(first)));
         }
-        match self.senders[to].send(group) {
-            Ok(()) => true,
-            Err(unsent) => {
-                let first = unsent.0.first().map_or(u64::MAX, |line| line.number);
-                self.left_over = Some(self.left_over.map_or(first, |left| left.min(first)));
-                false
-            }
-        }
+        is_sent
     }
 
     /// Gives the remaining lines to the workers, and waits until they end.
-    fn finish(mut self, mut progress: impl FnMut()) -> Vec<Ended> {
+    fn finish(&mut self, mut progress: impl FnMut()) -> Vec<Failed> {
         for to in 0..self.groups.len() {
             self.send(to);
         }
-        drop(self.senders);
-        let mut ends: Vec<Ended> = Vec::new();
-        for thread in self.threads {
-            while !thread.is_finished() {
-                thread::sleep(PROGRESS_INTERVAL);
-                progress();
-            }
-            ends.push(thread.join().expect("a worker doesn't panic"));
+        self.senders.clear();
+        while !self.threads.iter().all(JoinHandle::is_finished) {
+            thread::sleep(PROGRESS_INTERVAL);
+            progress();
         }
-        if let Some(first_undone) = self.left_over {
-            ends.push(Ended { failure: None, first_undone: Some(first_undone), unsure: 0 });
-        }
-        ends
+        let ends = self.threads.drain(..).map(|it| it.join().expect("a worker doesn't panic"));
+        ends.filter_map(Result::err).collect()
     }
 }
 

@@ -1,9 +1,9 @@
 //! One connection of an import.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, TryRecvError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use raft_node::client::{Failure, Pipeline, Received, Setup, Ticket};
@@ -12,38 +12,16 @@ use raft_node::kv::Operation;
 use super::{Line, WrongLine};
 
 /// State that the workers share.
-#[derive(Clone, Default)]
-pub(super) struct Shared {
-    inner: Arc<Inner>,
-}
-
 #[derive(Default)]
-struct Inner {
-    done: AtomicU64,
-    value_bytes: AtomicU64,
+pub(super) struct Shared {
+    pub(super) done: AtomicU64,
+    pub(super) value_bytes: AtomicU64,
     refused: Mutex<Vec<WrongLine>>,
 }
 
 impl Shared {
-    pub(super) fn done(&self) -> u64 {
-        self.inner.done.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn value_bytes(&self) -> u64 {
-        self.inner.value_bytes.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn take_refused(&self) -> Vec<WrongLine> {
-        std::mem::take(&mut self.inner.refused.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// How many lines were refused so far.
-    pub(super) fn refused(&self) -> usize {
-        self.inner.refused.lock().unwrap_or_else(PoisonError::into_inner).len()
-    }
-
-    fn refuse(&self, wrong: WrongLine) {
-        self.inner.refused.lock().unwrap_or_else(PoisonError::into_inner).push(wrong);
+    pub(super) fn refused(&self) -> MutexGuard<'_, Vec<WrongLine>> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -51,9 +29,9 @@ impl Shared {
 /// longer than this is opened again.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(600);
 
-pub(super) struct Ended {
-    /// Why it ended before its lines were done.
-    pub(super) failure: Option<Failure>,
+/// A worker that ended before its lines were done.
+pub(super) struct Failed {
+    pub(super) failure: Failure,
     /// The first of its lines that isn't known to be done.
     pub(super) first_undone: Option<u64>,
     /// How many of its lines were in flight.
@@ -68,15 +46,14 @@ pub(super) struct Worker {
     /// When the last line was settled.
     used: Instant,
     groups: Receiver<Vec<Line>>,
-    shared: Shared,
-    /// Lines that are taken from a group and not submitted yet, the next one last.
-    waiting: Vec<Line>,
+    shared: Arc<Shared>,
+    /// Lines that are taken from a group and not submitted yet.
+    waiting: VecDeque<Line>,
     /// The requests in flight.
     under_way: HashMap<Ticket, Line>,
     /// Their keys: two lines with the same key are never in flight together, since they could take
     /// effect in the wrong order.
     keys: HashSet<Vec<u8>>,
-    is_over: bool,
 }
 
 impl Worker {
@@ -84,7 +61,7 @@ impl Worker {
         setup: Setup,
         session: &str,
         groups: Receiver<Vec<Line>>,
-        shared: Shared,
+        shared: Arc<Shared>,
     ) -> Result<Worker, Failure> {
         Ok(Worker {
             pipeline: Pipeline::open_with(setup.clone(), session.as_bytes())?,
@@ -93,31 +70,23 @@ impl Worker {
             used: Instant::now(),
             groups,
             shared,
-            waiting: Vec::new(),
+            waiting: VecDeque::new(),
             under_way: HashMap::new(),
             keys: HashSet::new(),
-            is_over: false,
         })
     }
 
-    pub(super) fn run(mut self) -> Ended {
+    pub(super) fn run(mut self) -> Result<(), Failed> {
         loop {
-            if let Err(failure) = self.submit() {
-                return self.stop(failure);
-            }
-            match self.pipeline.receive() {
-                Ok(Some(received)) => {
-                    self.settle(received);
-                    while let Some(received) = self.pipeline.received() {
-                        self.settle(received);
-                    }
-                }
-                Ok(None) => {
-                    // A session that isn't closed expires; the lines are done.
-                    let _ = self.pipeline.close();
-                    return Ended { failure: None, first_undone: None, unsure: 0 };
-                }
-                Err(failure) => return self.stop(failure),
+            self.submit().map_err(|failure| self.stop(failure))?;
+            let Some(first) = self.pipeline.receive().map_err(|failure| self.stop(failure))? else {
+                // A session that isn't closed expires; the lines are done.
+                let _ = self.pipeline.close();
+                return Ok(());
+            };
+            self.settle(first);
+            while let Some(received) = self.pipeline.received() {
+                self.settle(received);
             }
         }
     }
@@ -126,48 +95,24 @@ impl Worker {
     /// flight, waits for a line.
     fn submit(&mut self) -> Result<(), Failure> {
         while self.pipeline.has_room() {
-            let Some(line) = self.next() else { return Ok(()) };
-            if self.keys.contains(&line.key) {
-                self.waiting.push(line);
-                return Ok(());
+            if self.waiting.is_empty() {
+                let group = match self.under_way.is_empty() {
+                    true => self.groups.recv().ok(),
+                    false => self.groups.try_recv().ok(),
+                };
+                self.waiting = group.unwrap_or_default().into();
             }
+            let next = self.waiting.front().filter(|line| !self.keys.contains(&line.key));
+            let Some(Line { key, value, .. }) = next else { break };
             if self.under_way.is_empty() && self.used.elapsed() > MAX_IDLE_TIME {
-                match Pipeline::open_with(self.setup.clone(), self.session.as_bytes()) {
-                    Ok(pipeline) => self.pipeline = pipeline,
-                    Err(failure) => {
-                        self.waiting.push(line);
-                        return Err(failure);
-                    }
-                }
+                self.pipeline = Pipeline::open_with(self.setup.clone(), self.session.as_bytes())?;
                 self.used = Instant::now();
             }
-            let put = Operation::Put { key: &line.key, value: &line.value };
-            let Some(ticket) = self.pipeline.submit(&put) else {
-                self.waiting.push(line);
-                return Ok(());
-            };
-            self.keys.insert(line.key.clone());
-            self.under_way.insert(ticket, line);
+            let Some(ticket) = self.pipeline.submit(&Operation::Put { key, value }) else { break };
+            self.keys.insert(key.clone());
+            self.under_way.extend(self.waiting.pop_front().map(|line| (ticket, line)));
         }
         Ok(())
-    }
-
-    fn next(&mut self) -> Option<Line> {
-        if self.waiting.is_empty() && !self.is_over {
-            let group = match self.under_way.is_empty() {
-                true => self.groups.recv().map_err(|_| TryRecvError::Disconnected),
-                false => self.groups.try_recv(),
-            };
-            match group {
-                Ok(mut group) => {
-                    group.reverse();
-                    self.waiting = group;
-                }
-                Err(TryRecvError::Empty) => {}
-                Err(TryRecvError::Disconnected) => self.is_over = true,
-            }
-        }
-        self.waiting.pop()
     }
 
     fn settle(&mut self, (ticket, result): Received) {
@@ -176,26 +121,25 @@ impl Worker {
         self.used = Instant::now();
         match result {
             Ok(_) => {
-                self.shared.inner.done.fetch_add(1, Ordering::Relaxed);
-                let bytes = line.value.len() as u64;
-                self.shared.inner.value_bytes.fetch_add(bytes, Ordering::Relaxed);
+                self.shared.done.fetch_add(1, Ordering::Relaxed);
+                self.shared.value_bytes.fetch_add(line.value.len() as u64, Ordering::Relaxed);
             }
             Err(failure) => {
-                self.shared.refuse(WrongLine { number: line.number, reason: failure.to_string() });
+                let reason = failure.to_string();
+                self.shared.refused().push(WrongLine { number: line.number, reason });
             }
         }
     }
 
-    fn stop(mut self, failure: Failure) -> Ended {
+    fn stop(&self, failure: Failure) -> Failed {
         // Lines that were refused every time aren't done.
         let unsure = match failure {
             Failure::Unknown(_) => self.under_way.len() as u64,
             Failure::Refused(_) => 0,
         };
         // Nor are lines that never left the queue.
-        let mut undone: Vec<u64> = self.under_way.values().map(|line| line.number).collect();
-        undone.extend(self.waiting.drain(..).map(|line| line.number));
-        undone.extend(self.groups.try_iter().flatten().map(|line| line.number));
-        Ended { failure: Some(failure), first_undone: undone.into_iter().min(), unsure }
+        let taken = self.under_way.values().chain(&self.waiting).map(|line| line.number);
+        let queued = self.groups.try_iter().flatten().map(|line| line.number);
+        Failed { failure, first_undone: taken.chain(queued).min(), unsure }
     }
 }

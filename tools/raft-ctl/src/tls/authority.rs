@@ -10,7 +10,6 @@ use rcgen::{
 
 use super::certificate::{Certificate, Serial};
 use super::subject::Subject;
-use crate::codes::Code;
 use crate::error::CliError;
 
 /// How far the clock of another host may be behind this one: certificates are valid from this much
@@ -20,7 +19,7 @@ const CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);
 /// A CA with its private key.
 pub(crate) struct Authority {
     pub(crate) certificate: Certificate,
-    issuer: Issuer<'static, KeyPair>,
+    pub(super) issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
@@ -35,14 +34,14 @@ impl Authority {
         let mut params = params(&name, Serial::first(), SystemTime::now() + lifetime);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let made = params.self_signed(&key).map_err(|error| failed(&error))?;
+        let made = params.self_signed(&key).map_err(failed)?;
         Authority::of(read(made.der()), key)
     }
 
     /// The CA with this certificate and the key that belongs to it.
     pub(crate) fn of(certificate: Certificate, key: KeyPair) -> Result<Authority, CliError> {
-        let issuer = Issuer::from_ca_cert_der(&certificate.der().into(), key);
-        Ok(Authority { certificate, issuer: issuer.map_err(|error| failed(&error))? })
+        let issuer = Issuer::from_ca_cert_der(&certificate.der[..].into(), key);
+        Ok(Authority { certificate, issuer: issuer.map_err(failed)? })
     }
 
     /// Signs a certificate for the holder of `key`. It ends when the CA does, if
@@ -62,7 +61,7 @@ impl Authority {
         let mut params = params(&host, serial, ends);
         params.subject_alt_names = vec![match host.parse() {
             Ok(address) => SanType::IpAddress(address),
-            Err(_) => SanType::DnsName(host.try_into().map_err(|error| failed(&error))?),
+            Err(_) => SanType::DnsName(host.try_into().map_err(failed)?),
         }];
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -76,22 +75,18 @@ impl Authority {
             },
             Subject::Gate(_) => vec![server],
         };
-        let made = params.signed_by(key, &self.issuer).map_err(|error| failed(&error))?;
+        let made = params.signed_by(key, &self.issuer).map_err(failed)?;
         Ok(read(made.der()))
     }
 
     pub(crate) fn key(&self) -> &KeyPair {
         self.issuer.key()
     }
-
-    pub(super) const fn issuer(&self) -> &Issuer<'static, KeyPair> {
-        &self.issuer
-    }
 }
 
 /// Makes a private key.
 pub(crate) fn new_key() -> Result<KeyPair, CliError> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| failed(&error))
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
 }
 
 fn params(common_name: &str, serial: Serial, ends: SystemTime) -> CertificateParams {
@@ -111,7 +106,7 @@ fn read(der: &[u8]) -> Certificate {
     Certificate::read(der).expect("a certificate that was just made can be read")
 }
 
-pub(super) fn failed(error: &rcgen::Error) -> CliError {
-    CliError::new(Code::LocalIo, format!("a key or certificate can't be made: {error}"))
+pub(super) fn failed(error: rcgen::Error) -> CliError {
+    CliError::local("a key or certificate can't be made", error)
         .hint("what was written before is complete; run the command again")
 }

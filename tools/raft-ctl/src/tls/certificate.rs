@@ -15,7 +15,7 @@ const TAG: &str = "CERTIFICATE";
 /// A certificate, as far as these commands need to know it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Certificate {
-    der: Vec<u8>,
+    pub(super) der: Vec<u8>,
     pub(crate) serial: Serial,
     pub(crate) ends: SystemTime,
     /// For whom it is, unless that is nobody of a cluster, as for a CA.
@@ -57,28 +57,16 @@ impl Certificate {
         pem::encode(&Pem::new(TAG, &self.der[..]))
     }
 
-    pub(crate) fn der(&self) -> &[u8] {
-        &self.der
-    }
-
     pub(crate) fn belongs_to(&self, key: &KeyPair) -> bool {
         self.public_key == key.der_bytes()
     }
 
     pub(crate) fn is_signed_by(&self, authority: &Certificate) -> bool {
-        let verified = || {
-            let (own, authority) = (self.parsed()?, authority.parsed()?);
-            // Nodes look for the CA by its name.
-            if own.issuer().as_raw() != authority.subject().as_raw() {
-                return None;
-            }
-            own.verify_signature(Some(authority.public_key())).ok()
-        };
-        verified().is_some()
-    }
-
-    fn parsed(&self) -> Option<X509Certificate<'_>> {
-        X509Certificate::from_der(&self.der).map(|(_, parsed)| parsed).ok()
+        let parsed = [self, authority].map(|it| X509Certificate::from_der(&it.der));
+        let [Ok((_, own)), Ok((_, authority))] = parsed else { return false };
+        // Nodes look for the CA by its name.
+        own.issuer().as_raw() == authority.subject().as_raw()
+            && own.verify_signature(Some(authority.public_key())).is_ok()
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Directory {
     ca: PathBuf,
     revoked: PathBuf,
     /// Whether nothing is to be written.
-    is_dry: bool,
+    pub(crate) is_dry: bool,
 }
 
 impl Directory {
@@ -50,19 +50,22 @@ impl Directory {
         }
     }
 
-    /// Where a file is.
-    pub(crate) fn find(&self, file: &str) -> PathBuf {
-        match file.strip_suffix(".pem") {
-            Some(AUTHORITY) => self.ca.clone(),
-            Some(REVOKED) => self.revoked.clone(),
-            _ => self.path.join(file),
+    /// Where `NAME.pem` is.
+    pub(crate) fn pem_path(&self, name: &str) -> PathBuf {
+        match name {
+            AUTHORITY => self.ca.clone(),
+            REVOKED => self.revoked.clone(),
+            _ => self.path.join(format!("{name}.pem")),
         }
     }
 
+    pub(crate) fn key_path(&self, name: &str) -> PathBuf {
+        self.path.join(format!("{name}.key"))
+    }
+
     /// The name of a file in the directory, or the path of one that is elsewhere.
-    pub(crate) fn named(&self, file: &str) -> String {
-        let path = self.find(file);
-        path.strip_prefix(&self.path).unwrap_or(&path).display().to_string()
+    pub(crate) fn named(&self, path: &Path) -> String {
+        path.strip_prefix(&self.path).unwrap_or(path).display().to_string()
     }
 
     /// Waits until no other command writes to the directory. Others then wait for the result to be
@@ -110,45 +113,26 @@ impl Directory {
         Ok(names)
     }
 
-    pub(crate) fn certificate_file(name: &str) -> String {
-        format!("{name}.pem")
-    }
-
-    pub(crate) fn key_file(name: &str) -> String {
-        format!("{name}.key")
-    }
-
     /// The certificates in `NAME.pem`, if the file exists: at least one.
     pub(crate) fn certificates(&self, name: &str) -> Result<Option<Vec<Certificate>>, CliError> {
-        self.read(&Directory::certificate_file(name), Certificate::read_all)
-    }
-
-    /// The first certificate in `NAME.pem`, if the file exists.
-    pub(crate) fn certificate(&self, name: &str) -> Result<Option<Certificate>, CliError> {
-        Ok(self.certificates(name)?.map(|mut all| all.swap_remove(0)))
+        read(&self.pem_path(name), Certificate::read_all)
     }
 
     /// The key in `NAME.key`, if the file exists.
     pub(crate) fn key(&self, name: &str) -> Result<Option<KeyPair>, CliError> {
-        self.read(&Directory::key_file(name), key::read)
+        read(&self.key_path(name), key::read)
     }
 
-    /// Makes the key `NAME.key`, which must not exist: it may be one that was stolen, and whose
-    /// certificate was therefore removed.
-    pub(crate) fn create_key(&self, name: &str) -> Result<KeyPair, CliError> {
+    /// Makes the key `NAME.key`. Unless it `replaces` one, the file must not exist: it may be a key
+    /// that was stolen, and whose certificate was therefore removed.
+    pub(crate) fn create_key(&self, name: &str, replaces: bool) -> Result<KeyPair, CliError> {
         let key = new_key()?;
-        self.write_key(name, &key, false)?;
+        self.write(&self.key_path(name), &key.serialize_pem(), OWNER, replaces)?;
         Ok(key)
     }
 
-    /// Writes `NAME.key`, which must not exist unless it `replaces` one.
-    pub(crate) fn write_key(
-        &self,
-        name: &str,
-        key: &KeyPair,
-        replaces: bool,
-    ) -> Result<(), CliError> {
-        self.write(&Directory::key_file(name), &key.serialize_pem(), OWNER, replaces)
+    pub(crate) fn replace_key(&self, name: &str, key: &KeyPair) -> Result<(), CliError> {
+        self.write(&self.key_path(name), &key.serialize_pem(), OWNER, true)
     }
 
     /// Writes `NAME.pem`, which must not exist unless it `replaces` one.
@@ -159,24 +143,26 @@ impl Directory {
         replaces: bool,
     ) -> Result<(), CliError> {
         let text: String = certificates.iter().map(Certificate::pem).collect();
-        self.write(&Directory::certificate_file(name), &text, EVERYBODY, replaces)
+        self.write(&self.pem_path(name), &text, EVERYBODY, replaces)
     }
 
     /// The lists of revoked certificates, if the file exists.
     pub(crate) fn revocations(&self) -> Result<Option<Revocations>, CliError> {
-        self.read(&Directory::certificate_file(REVOKED), Revocations::read)
+        read(&self.revoked, Revocations::read)
     }
 
     /// The lists of revoked certificates, to which `authority` may add others. Fails if the file is
     /// missing: a new one would accept again what was revoked earlier.
     pub(crate) fn all_revocations(&self, authority: &Authority) -> Result<Revocations, CliError> {
-        let file = Directory::certificate_file(REVOKED);
         match self.revocations()? {
             Some(revocations) if revocations.is_empty() => self.begin_revocations(authority),
             Some(revocations) => Ok(revocations),
             None => Err(CliError::new(
                 Code::Configuration,
-                format!("{} is missing, so revoked certificates aren't known", self.shown(&file)),
+                format!(
+                    "{} is missing, so revoked certificates aren't known",
+                    self.revoked.display()
+                ),
             )
             .hint(
                 "bring it back, for example from a node; if none was ever revoked, create it as an \
@@ -194,27 +180,25 @@ impl Directory {
     }
 
     pub(crate) fn write_revocations(&self, revocations: &Revocations) -> Result<(), CliError> {
-        let file = Directory::certificate_file(REVOKED);
-        self.write(&file, &revocations.pem(), EVERYBODY, true)
+        self.write(&self.revoked, &revocations.pem(), EVERYBODY, true)
     }
 
     /// The CA with its private key.
     pub(crate) fn authority(&self) -> Result<Authority, CliError> {
-        let missing = |file: String| {
-            CliError::new(Code::Configuration, format!("{} is missing", self.shown(&file))).hint(
+        let missing = |path: &Path| {
+            CliError::new(Code::Configuration, format!("{} is missing", path.display())).hint(
                 "run this where `raft-ctl tls init` made the cluster's certificates, or bring back \
                  ca.pem, ca.key and revoked.pem from where you keep them; nothing was written",
             )
         };
-        let certificates = self.certificates(AUTHORITY)?;
-        let certificates =
-            certificates.ok_or_else(|| missing(Directory::certificate_file(AUTHORITY)))?;
-        let key = self.key(AUTHORITY)?.ok_or_else(|| missing(Directory::key_file(AUTHORITY)))?;
+        let key_path = self.key_path(AUTHORITY);
+        let certificates = self.certificates(AUTHORITY)?.ok_or_else(|| missing(&self.ca))?;
+        let key = self.key(AUTHORITY)?.ok_or_else(|| missing(&key_path))?;
         match certificates.into_iter().find(|certificate| certificate.belongs_to(&key)) {
             Some(certificate) => Authority::of(certificate, key),
             None => Err(CliError::new(
                 Code::Configuration,
-                format!("{} doesn't belong to ca.pem", self.shown(&Directory::key_file(AUTHORITY))),
+                format!("{} doesn't belong to ca.pem", key_path.display()),
             )
             .hint("they are of different CAs: bring back the right ones")),
         }
@@ -230,54 +214,42 @@ impl Directory {
         }
     }
 
-    /// The error for a file that isn't to be replaced.
-    pub(crate) fn exists(&self, file: &str) -> CliError {
-        CliError::new(Code::FileExists, format!("{} exists already", self.shown(file))).hint(
-            "it is unchanged: `raft-ctl tls renew` replaces certificates; remove a key that has \
-                 none",
-        )
-    }
-
-    pub(crate) fn shown(&self, file: &str) -> String {
-        self.find(file).display().to_string()
-    }
-
-    fn read<T>(
-        &self,
-        file: &str,
-        parse: impl FnOnce(&[u8]) -> Result<T, String>,
-    ) -> Result<Option<T>, CliError> {
-        let path = self.find(file);
-        match fs::read(&path) {
-            Ok(text) => parse(&text).map(Some).map_err(|reason| {
-                CliError::new(Code::Corrupt, format!("{} can't be used: {reason}", path.display()))
-            }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(CliError::file(&path, "read", &error)),
-        }
-    }
-
     /// Writes a file that appears as a whole and durably, or not at all.
-    fn write(&self, file: &str, text: &str, mode: u32, replaces: bool) -> Result<(), CliError> {
+    fn write(&self, path: &Path, text: &str, mode: u32, replaces: bool) -> Result<(), CliError> {
         if self.is_dry {
             return Ok(());
         }
-        let path = self.find(file);
-        write(&path, text, mode, replaces).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => self.exists(file),
-            _ => CliError::file(&path, "written", &error),
+        write(path, text, mode, replaces).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => exists(path),
+            _ => CliError::file(path, "written", &error),
         })
     }
 }
 
-fn write(path: &Path, text: &str, mode: u32, replaces: bool) -> io::Result<()> {
+/// The error for a file that isn't to be replaced.
+pub(crate) fn exists(path: &Path) -> CliError {
+    CliError::new(Code::FileExists, format!("{} exists already", path.display())).hint(
+        "it is unchanged: `raft-ctl tls renew` replaces certificates; remove a key that has none",
+    )
+}
+
+fn read<T>(path: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<Option<T>, CliError> {
+    match fs::read(path) {
+        Ok(text) => parse(&text).map(Some).map_err(|reason| {
+            CliError::new(Code::Corrupt, format!("{} can't be used: {reason}", path.display()))
+        }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(CliError::file(path, "read", &error)),
+    }
+}
+
+fn write(path: &Path, text: &str, mut mode: u32, replaces: bool) -> io::Result<()> {
     // The parent of a name alone is empty.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.unwrap_or(Path::new("."));
     // At first only the owner can read it.
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
-    let mut mode = mode;
     // A service that could read the earlier file can read the new one.
     if let Some(earlier) = fs::metadata(path).ok().filter(|_| replaces) {
         fchown(file.as_file(), Some(earlier.uid()), Some(earlier.gid()))?;

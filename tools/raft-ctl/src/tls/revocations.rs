@@ -78,7 +78,7 @@ impl Revocations {
             revoked_certs: revoked.iter().map(|(serial, since)| entry(serial, *since)).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let made = made.signed_by(authority.issuer()).map_err(|error| failed(&error))?;
+        let made = made.signed_by(&authority.issuer).map_err(failed)?;
         self.0.insert(0, List { der: made.der().to_vec(), issuer: issuer.clone(), revoked });
         Ok(())
     }

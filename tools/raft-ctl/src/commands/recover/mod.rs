@@ -1,11 +1,4 @@
 //! `recover`: restart a cluster that lost its majority for good.
-//!
-//! - `survivor`: what a surviving node holds;
-//! - `plan`: the new epoch that the survivors make up together, and its hash;
-//! - `quorum`: which nodes could have committed entries;
-//! - `reach`: check that the lost nodes don't run;
-//! - `apply`: carry out the plan;
-//! - `show`: print the plan as text.
 
 mod apply;
 mod plan;
@@ -14,7 +7,7 @@ mod reach;
 mod show;
 mod survivor;
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
@@ -22,7 +15,7 @@ use serde::Serialize;
 
 use self::plan::Plan;
 use self::survivor::Survivor;
-use crate::cli::{Global, PlanArgs, RecoverCommand, SurveyArgs};
+use crate::cli::{Global, PlanArgs, RecoverCommand};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -34,18 +27,21 @@ pub(super) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     match command {
-        RecoverCommand::Survey(args) => survey(args, global.dry_run, out),
+        RecoverCommand::Survey { dir, save } => survey(dir, save.as_deref(), global.dry_run, out),
         RecoverCommand::Plan(args) => plan(args, global.dry_run, out),
         RecoverCommand::Apply(args) => apply::run(args, global.dry_run, out),
     }
 }
 
-fn survey(args: &SurveyArgs, dry_run: bool, out: &mut Output) -> Result<Exit, CliError> {
-    let survivor = Survivor::look_at(&args.dir)?;
-    if let Some(path) = args.save.as_ref().filter(|_| !dry_run) {
-        let mut bytes = serde_json::to_vec(&survivor).expect("texts and numbers have a JSON form");
-        bytes.push(b'\n');
-        save(path, &bytes)?;
+fn survey(
+    dir: &Path,
+    file: Option<&Path>,
+    dry_run: bool,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let survivor = Survivor::look_at(dir)?;
+    if let Some(path) = file.filter(|_| !dry_run) {
+        save(path, &file_content(&survivor))?;
     }
     match out.is_json() {
         true => out.json(&survivor)?,
@@ -70,7 +66,7 @@ fn plan(args: &PlanArgs, dry_run: bool, out: &mut Output) -> Result<Exit, CliErr
         reach::require_silence(plan.given_up.iter().chain(&plan.seats))?;
     }
     if let Some(path) = args.save.as_ref().filter(|_| !dry_run) {
-        save(path, &plan.bytes())?;
+        save(path, &file_content(&plan))?;
     }
     match out.is_json() {
         true => out.json(&PlanObject { hash: plan.hash(), plan: &plan })?,
@@ -79,17 +75,18 @@ fn plan(args: &PlanArgs, dry_run: bool, out: &mut Output) -> Result<Exit, CliErr
     Ok(Exit::Done)
 }
 
+/// The content of the file of a survey or a plan.
+fn file_content(value: &impl Serialize) -> Vec<u8> {
+    (serde_json::to_string(value).expect("texts and numbers have a JSON form") + "\n").into_bytes()
+}
+
 /// Writes a new file durably. If that fails, nothing is left of it.
 fn save(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
-    let written =
-        OpenOptions::new().write(true).create_new(true).open(path).and_then(|mut file| {
-            let written = file.write_all(bytes).and_then(|()| file.sync_all());
-            if written.is_err() {
-                // The first error is the one to report.
-                let _ = fs::remove_file(path);
-            }
-            written
-        });
+    let written = File::create_new(path).and_then(|mut file| {
+        let written = file.write_all(bytes).and_then(|()| file.sync_all());
+        // The first error is the one to report.
+        written.inspect_err(|_| _ = fs::remove_file(path))
+    });
     written.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
             CliError::new(Code::FileExists, format!("{} exists already", path.display()))

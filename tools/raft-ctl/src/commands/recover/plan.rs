@@ -9,6 +9,7 @@ use raft_node::model::{
 use raft_node::storage::NewEpoch;
 use serde::{Deserialize, Serialize};
 
+use super::file_content;
 use super::quorum::{decides, may_have_decided};
 use super::survivor::{self, MemberRecord, Place, Survivor};
 use crate::codes::Code;
@@ -98,6 +99,7 @@ pub(super) fn make(survivors: &[Survivor], keep: &[u16]) -> Result<Plan, CliErro
     let is_kept = |info: &MemberRecord| {
         kept.iter().any(|one| Some(&one.incarnation) == info.incarnation.as_ref())
     };
+    let snapshots = survivors.iter().filter_map(Survivor::newest_snapshot);
     Ok(Plan {
         v: VERSION,
         cluster: base.cluster.clone(),
@@ -107,12 +109,7 @@ pub(super) fn make(survivors: &[Survivor], keep: &[u16]) -> Result<Plan, CliErro
         base: base.node,
         last: base.last,
         last_time_nanoseconds: base.last_time_nanoseconds,
-        committed: survivors
-            .iter()
-            .filter_map(Survivor::newest_snapshot)
-            .map(|p| p.index)
-            .max()
-            .unwrap_or(0),
+        committed: snapshots.map(|last| last.index).max().unwrap_or(0),
         may_lose: survivors.iter().any(|one| may_have_decided(&one.configuration(), is_gone)),
         seats,
         survivors: kept.iter().map(|one| one.kept(base)).collect(),
@@ -193,11 +190,9 @@ fn check_needed(configuration: &Configuration, survivors: &[Survivor]) -> Result
     }
     let voters = configuration.members().iter().filter(|info| info.standing.votes());
     let there = voters.clone().filter(|info| info.identity().is_some_and(is_there)).count();
-    Err(CliError::new(
-        Code::NotLost,
-        format!("{there} of {} voters survive, which is a majority", voters.count()),
-    )
-    .hint("start them: the cluster continues without any loss; nothing was changed"))
+    let text = format!("{there} of {} voters survive, which is a majority", voters.count());
+    Err(CliError::new(Code::NotLost, text)
+        .hint("start them: the cluster continues without any loss; nothing was changed"))
 }
 
 /// Checks that the nodes without the first entry of the epoch can't elect one of themselves. The nodes
@@ -239,10 +234,8 @@ fn kept_members(
     let member = |one: &&Survivor| {
         let own = one.configuration();
         let known = |configuration: &Configuration| {
-            let found = configuration.member(one.member());
-            found
-                .or(configuration.members().iter().find(|member| member.id == one.member().id))
-                .cloned()
+            let by_number = || configuration.members().iter().find(|it| it.id == one.member().id);
+            configuration.member(one.member()).or_else(by_number).cloned()
         };
         let address = known(configuration).or_else(|| known(&own)).map(|member| member.address);
         let address = address.ok_or_else(|| {
@@ -260,16 +253,9 @@ fn kept_members(
 }
 
 impl Plan {
-    /// The content of a plan's file.
-    pub(super) fn bytes(&self) -> Vec<u8> {
-        let mut bytes = serde_json::to_vec(self).expect("texts and numbers have a JSON form");
-        bytes.push(b'\n');
-        bytes
-    }
-
     /// The hash that identifies the plan: 16 hexadecimal digits.
     pub(super) fn hash(&self) -> String {
-        format!("{:016x}", Hash128::new().bytes(&self.bytes()).finish() as u64)
+        format!("{:016x}", Hash128::new().bytes(&file_content(self)).finish() as u64)
     }
 
     /// Reads the content of a plan's file.
@@ -281,15 +267,13 @@ impl Plan {
         let places = self.survivors.iter().map(|kept| kept.last).chain([self.last]);
         let mut numbers = vec![self.epoch, self.term];
         numbers.extend(places.flat_map(|place| [place.term, place.index]));
+        let is_member = |kept: &Kept| survivor::member(kept.node, &kept.incarnation).is_some();
         self.v == VERSION
             && numbers.into_iter().all(survivor::is_counter)
             && self.epoch > self.epoch_before
             && self.survivors.iter().all(|kept| self.term > kept.last.term)
             && self.survivors.iter().any(|kept| kept.node == self.base && kept.last == self.last)
-            && self
-                .survivors
-                .iter()
-                .all(|kept| survivor::member(kept.node, &kept.incarnation).is_some())
+            && self.survivors.iter().all(is_member)
             && survivor::cluster(&self.cluster).is_some()
             && survivor::configuration(&self.seats).is_some()
     }
@@ -305,7 +289,7 @@ impl Plan {
             last: kept.last.into(),
             term: Term(self.term),
             first: (kept.node == self.base).then(|| self.first_entry()),
-            record: self.bytes(),
+            record: file_content(self),
             seed,
         }
     }

@@ -33,7 +33,8 @@ fn halves(configuration: &Configuration) -> [Vec<&MemberInfo>; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_node::model::{Incarnation, MemberRole, NodeId};
+    use raft_node::model::MemberRole::{self, Incoming, Learner, Outgoing, Voter};
+    use raft_node::model::{Incarnation, NodeId};
 
     fn members(roles: &[MemberRole]) -> Configuration {
         let member = |(at, role): (usize, &MemberRole)| MemberInfo {
@@ -47,23 +48,17 @@ mod tests {
 
     #[test]
     fn half_is_no_majority_and_learners_count_for_nothing() {
-        let four = members(&[MemberRole::Voter; 4]);
+        let four = members(&[Voter; 4]);
         assert!(!decides(&four, |member| member.id.number() <= 2));
         assert!(decides(&four, |member| member.id.number() <= 3));
-        let with_learner = members(&[MemberRole::Voter, MemberRole::Learner, MemberRole::Learner]);
+        let with_learner = members(&[Voter, Learner, Learner]);
         assert!(decides(&with_learner, |member| member.id.number() == 1));
         assert!(!decides(&with_learner, |member| member.id.number() > 1));
     }
 
     #[test]
     fn of_a_joint_configuration_both_sets_decide_and_each_alone_may_have() {
-        let joint = members(&[
-            MemberRole::Voter,
-            MemberRole::Outgoing,
-            MemberRole::Outgoing,
-            MemberRole::Incoming,
-            MemberRole::Incoming,
-        ]);
+        let joint = members(&[Voter, Outgoing, Outgoing, Incoming, Incoming]);
         let old = |member: Member| member.id.number() <= 3;
         assert!(!decides(&joint, old) && may_have_decided(&joint, old));
         assert!(decides(&joint, |member| [1, 2, 4].contains(&member.id.number())));

@@ -15,15 +15,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(super) fn require_silence<'a>(
     members: impl Iterator<Item = &'a MemberRecord>,
 ) -> Result<(), CliError> {
-    let members: Vec<&MemberRecord> = members.collect();
-    let there: Vec<bool> = thread::scope(|scope| {
-        let tries: Vec<_> =
-            members.iter().map(|member| scope.spawn(|| listens(&member.address))).collect();
-        tries.into_iter().map(|one| one.join().unwrap_or(false)).collect()
+    let lines: Vec<String> = thread::scope(|scope| {
+        let tries: Vec<_> = members.map(|it| (it, scope.spawn(|| listens(&it.address)))).collect();
+        let there = tries.into_iter().filter_map(|(it, one)| one.join().ok()?.then_some(it));
+        there.map(|member| format!("node {}  {}", member.id, member.address)).collect()
     });
-    let there = members.iter().zip(there).filter(|(_, listens)| *listens);
-    let lines: Vec<String> =
-        there.map(|(member, _)| format!("node {}  {}", member.id, member.address)).collect();
     if lines.is_empty() {
         return Ok(());
     }

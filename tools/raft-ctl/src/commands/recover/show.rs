@@ -49,13 +49,9 @@ fn members(members: &[MemberRecord], out: &mut Output) -> Result<(), CliError> {
 pub(super) fn plan(plan: &Plan, args: &PlanArgs, out: &mut Output) -> Result<(), CliError> {
     let hash = plan.hash();
     out.line(styled(BOLD, format!("plan {hash}")))?;
-    out.words(
-        &format!(
-            "cluster {}: epoch {} ends, epoch {} begins in term {}",
-            plan.cluster, plan.epoch_before, plan.epoch, plan.term
-        ),
-        2,
-    )?;
+    let Plan { cluster, epoch_before, epoch, term, .. } = plan;
+    let epochs = format!("epoch {epoch_before} ends, epoch {epoch} begins in term {term}");
+    out.words(&format!("cluster {cluster}: {epochs}"), 2)?;
     out.line("")?;
     out.line("kept, as the only voters:")?;
     let mut table = Table::new(COLUMNS);
@@ -67,8 +63,7 @@ pub(super) fn plan(plan: &Plan, args: &PlanArgs, out: &mut Output) -> Result<(),
     out.line("given up for good:")?;
     members(&plan.given_up, out)?;
     if !plan.left_out.is_empty() {
-        let nodes: Vec<String> = plan.left_out.iter().map(u16::to_string).collect();
-        let nodes = nodes.join(", ");
+        let nodes = joined(&plan.left_out, ", ");
         out.line(format!("    left out, though their directories were given: {nodes}"))?;
     }
     out.line("")?;
@@ -106,40 +101,32 @@ fn row(plan: &Plan, kept: &Kept) -> Vec<String> {
 
 /// What happens to the data, one sentence each.
 fn consequences(plan: &Plan) -> Vec<String> {
-    let mut lines = Vec::new();
-    let last = output::count(plan.last.index);
-    lines.push(format!(
-        "{}  all entries of node {}, up to {last}, count as committed from now on",
-        styled(GOOD, "kept  "),
-        plan.base
-    ));
+    let (base, last) = (plan.base, output::count(plan.last.index));
+    let (stays, gone) = (styled(GOOD, "kept  "), styled(WARN, "gone  "));
+    let mut lines = vec![format!(
+        "{stays}  all entries of node {base}, up to {last}, count as committed from now on"
+    )];
     if plan.committed < plan.last.index {
+        let (unsure, first) = (styled(WARN, "unsure"), output::count(plan.committed + 1));
         lines.push(format!(
-            "{}  entries {}..{last} may or may not have been committed: the disk doesn't say. A \
-             request whose outcome was \"unknown\" may turn out to be done",
-            styled(WARN, "unsure"),
-            output::count(plan.committed + 1),
+            "{unsure}  entries {first}..{last} may or may not have been committed: the disk doesn't \
+             say. A request whose outcome was \"unknown\" may turn out to be done"
         ));
     }
     for kept in &plan.survivors {
+        let node = kept.node;
         if let Some((first, last)) = kept.replaced() {
+            let (first, last) = (output::count(first), output::count(last));
             lines.push(format!(
-                "{}  entries {}..{} of node {} are replaced by those of node {}; they were never \
-                 committed",
-                styled(WARN, "gone  "),
-                output::count(first),
-                output::count(last),
-                kept.node,
-                plan.base
+                "{gone}  entries {first}..{last} of node {node} are replaced by those of node \
+                 {base}; they were never committed"
             ));
         }
         if kept.torn_bytes > 0 {
+            let bytes = output::count(kept.torn_bytes);
             lines.push(format!(
-                "{}  {} bytes of an unfinished block at the end of node {}'s log; they were never \
-                 acknowledged",
-                styled(WARN, "gone  "),
-                output::count(kept.torn_bytes),
-                kept.node
+                "{gone}  {bytes} bytes of an unfinished block at the end of node {node}'s log; they \
+                 were never acknowledged"
             ));
         }
     }
@@ -168,9 +155,8 @@ fn consequences(plan: &Plan) -> Vec<String> {
 fn rest(args: &PlanArgs) -> String {
     let quoted = |path: &std::path::Path| output::shell_quoted(path.as_os_str().as_encoded_bytes());
     if args.survivors.iter().all(|path| path.is_dir()) {
-        let keep: Vec<String> = args.keep.iter().map(u16::to_string).collect();
-        let keep =
-            if keep.is_empty() { String::new() } else { format!("--keep {} ", keep.join(",")) };
+        let keep = joined(&args.keep, ",");
+        let keep = if keep.is_empty() { keep } else { format!("--keep {keep} ") };
         let dirs: Vec<String> = args.survivors.iter().map(|path| quoted(path)).collect();
         return format!("{keep}{}", dirs.join(" "));
     }
@@ -184,22 +170,21 @@ fn rest(args: &PlanArgs) -> String {
 
 /// What is left to do after the plan was carried out here.
 pub(super) fn next(plan: &Plan, missing: &[u16], out: &mut Output) -> Result<(), CliError> {
-    if missing.is_empty() {
-        let nodes: Vec<String> = plan.seats.iter().map(|member| member.id.to_string()).collect();
-        return out
-            .words(&format!("next: start raft on {}, then `raft-ctl status`", listed(&nodes)), 6);
-    }
-    let nodes: Vec<String> = missing.iter().map(u16::to_string).collect();
-    out.words(
-        &format!(
+    let all: Vec<u16> = plan.seats.iter().map(|member| member.id).collect();
+    let text = match missing.is_empty() {
+        true => format!("next: start raft on {}, then `raft-ctl status`", listed(&all)),
+        false => format!(
             "next: the same command with --from, on {}; start the nodes when all are done",
-            listed(&nodes)
+            listed(missing)
         ),
-        6,
-    )
+    };
+    out.words(&text, 6)
 }
 
-fn listed(nodes: &[String]) -> String {
-    let word = if nodes.len() == 1 { "node" } else { "nodes" };
-    format!("{word} {}", nodes.join(" and "))
+fn listed(nodes: &[u16]) -> String {
+    format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, joined(nodes, " and "))
+}
+
+fn joined(nodes: &[u16], between: &str) -> String {
+    nodes.iter().map(u16::to_string).collect::<Vec<_>>().join(between)
 }

@@ -49,7 +49,7 @@ pub(super) struct MemberRecord {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Survivor {
-    v: u32,
+    pub(super) v: u32,
     pub(super) node: u16,
     pub(super) incarnation: String,
     pub(super) cluster: String,
@@ -146,10 +146,14 @@ pub(super) fn is_counter(number: u64) -> bool {
 impl Survivor {
     /// Looks at a directory, or reads the file that was made of one.
     pub(super) fn read(path: &Path) -> Result<Survivor, CliError> {
-        match path.is_dir() {
-            true => Survivor::look_at(path),
-            false => Survivor::from_file(path),
+        if path.is_dir() {
+            return Survivor::look_at(path);
         }
+        let bytes = fs::read(path).map_err(|error| CliError::file(path, "read", &error))?;
+        serde_json::from_slice(&bytes).ok().filter(Survivor::is_sound).ok_or_else(|| {
+            let text = format!("{} isn't a file of `raft-ctl recover survey`", path.display());
+            CliError::usage(text).hint("give the directory of a node, or such a file")
+        })
     }
 
     /// Reads every byte of a directory.
@@ -192,15 +196,6 @@ impl Survivor {
             torn_bytes: survey.torn.as_ref().map_or(0, |torn| torn.bytes),
             configuration_index: since.0,
             seats: configuration.members().iter().map(MemberRecord::from).collect(),
-        })
-    }
-
-    fn from_file(path: &Path) -> Result<Survivor, CliError> {
-        let bytes = fs::read(path).map_err(|error| CliError::file(path, "read", &error))?;
-        let survivor: Option<Survivor> = serde_json::from_slice(&bytes).ok();
-        survivor.filter(Survivor::is_sound).ok_or_else(|| {
-            let text = format!("{} isn't a file of `raft-ctl recover survey`", path.display());
-            CliError::usage(text).hint("give the directory of a node, or such a file")
         })
     }
 

@@ -1,12 +1,12 @@
 //! `repair apply`: repair the damage.
 
+use std::path::Path;
+
 use raft_node::storage::{Attempt, COME_IN_ANEW, RealDisk, Repair, Repaired};
 use serde::Serialize;
 
-use super::explain;
 use super::plan::{self, Plan};
-use super::sources::sources;
-use crate::cli::RepairApplyArgs;
+use super::{explain, sources};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -33,13 +33,14 @@ struct DoneObject {
 }
 
 pub(super) fn run(
-    args: &RepairApplyArgs,
+    hash: &str,
+    directory: &Path,
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let (plan, mut repair) = plan::make(&args.dir)?;
-    if plan.hash != args.plan {
-        let text = format!("the plan has the hash {}, not {}", plan.hash, args.plan);
+    let (plan, mut repair) = plan::make(directory)?;
+    if plan.hash != hash {
+        let text = format!("the plan has the hash {}, not {hash}", plan.hash);
         return Err(CliError::new(Code::PlanChanged, text).hint(
             "the directory has changed since: `raft-ctl repair plan` shows the present damage; \
              nothing was changed",
@@ -52,9 +53,9 @@ pub(super) fn run(
     }
     let (mut done, mut left) = (Vec::new(), plan);
     while let Some(begun) = repair.take().filter(|_| done.len() < MAX_REPAIRS) {
-        done.push(one(begun, context, &done)?);
+        done.push(one(begun, context, done.len())?);
         let before = left.hash;
-        (left, repair) = plan::make(&args.dir)?;
+        (left, repair) = plan::make(directory)?;
         // Damage that stays the same would be repaired forever.
         repair = repair.filter(|_| left.hash != before);
     }
@@ -78,17 +79,13 @@ fn still_damaged(left: &Plan, done: usize) -> CliError {
         .hint(COME_IN_ANEW)
 }
 
-/// Repairs one damage.
-fn one(
-    repair: Repair<RealDisk>,
-    context: &Context,
-    done: &[Repaired],
-) -> Result<Repaired, CliError> {
-    let (mut others, mut said) = sources(context, repair.member().id, repair.cluster());
-    match repair.attempt(&mut others, &mut said).map_err(|error| explain(&error))? {
+/// Repairs one damage, after `done` others.
+fn one(repair: Repair<RealDisk>, context: &Context, done: usize) -> Result<Repaired, CliError> {
+    let (mut others, mut said) = sources(&repair, context);
+    match repair.attempt(&mut others, &mut said).map_err(explain)? {
         Attempt::Done(repaired) => Ok(repaired),
         Attempt::Waits(_) => {
-            let text = match done.len() {
+            let text = match done {
                 0 => "no node that is up has the lost entries; nothing was changed".to_owned(),
                 1 => "1 segment was rebuilt; no node that is up has the rest".to_owned(),
                 count => format!("{count} segments were rebuilt; no node that is up has the rest"),

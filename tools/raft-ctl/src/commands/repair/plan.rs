@@ -2,16 +2,14 @@
 
 use std::path::Path;
 
-use raft_node::model::{Hash128, LogId};
+use raft_node::model::Hash128;
 use raft_node::storage::{
-    COME_IN_ANEW, Corruption, Finding, Holder, Inspection, Lack, Looked, OpenOptions, RealDisk,
-    Refusal, Repair, SnapshotSink, SyncMode,
+    COME_IN_ANEW, Corruption, Finding, Holder, Inspection, Lack, Looked, Lost, OpenOptions,
+    RealDisk, Refusal, Repair, SnapshotSink, SyncMode,
 };
 use serde::Serialize;
 
-use super::explain;
-use super::sources::sources;
-use crate::cli::RepairPlanArgs;
+use super::{explain, sources};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -21,19 +19,9 @@ use crate::output::{self, BAD, GOOD, Output, VERSION, WARN, styled};
 pub(super) struct Plan {
     pub(super) node: u16,
     pub(super) damage: Vec<Corruption>,
-    /// `None` if nothing can be repaired.
-    pub(super) step: Option<Step>,
+    /// What the first step needs; `None` if nothing can be repaired.
+    lack: Option<Lack>,
     pub(super) hash: String,
-}
-
-/// The first step of a repair.
-pub(super) enum Step {
-    /// Rebuild a segment from its own intact entries.
-    Whole,
-    /// Rebuild a segment with entries from other nodes.
-    Entries(LogId),
-    /// Replace the whole log with the leader's.
-    Everything,
 }
 
 #[derive(Serialize)]
@@ -59,54 +47,42 @@ struct DamageObject {
     message: String,
 }
 
-/// The options for opening a directory to repair it. Only the salt of new segments depends on them.
-pub(super) fn options(inspection: &Inspection<RealDisk>) -> Result<OpenOptions, CliError> {
-    let identity = inspection.meta().map_err(|error| explain(&error))?.identity;
-    Ok(OpenOptions {
+/// Checks a directory. The repair is there if something can be repaired.
+pub(super) fn make(directory: &Path) -> Result<(Plan, Option<Repair<RealDisk>>), CliError> {
+    let inspection = Inspection::open(RealDisk, directory).map_err(explain)?;
+    let identity = inspection.meta().map_err(explain)?.identity;
+    // Only the salt of new segments depends on the options.
+    let options = OpenOptions {
         node: identity.node,
         incarnation: identity.incarnation,
         seed: rand::random(),
         segment_bytes: 0,
         sync: SyncMode::Always,
         min_free_bytes: 0,
-    })
-}
-
-/// Checks a directory. The repair is there if something can be repaired.
-pub(super) fn make(directory: &Path) -> Result<(Plan, Option<Repair<RealDisk>>), CliError> {
-    let inspection = Inspection::open(RealDisk, directory).map_err(|error| explain(&error))?;
-    let options = options(&inspection)?;
+    };
     let sink = || Box::new(AnyState) as Box<dyn SnapshotSink>;
     let looked = Repair::look(RealDisk, directory, &options, sink);
-    let mut repair = match looked.map_err(|error| explain(&error))? {
+    let mut repair = match looked.map_err(explain)? {
         Looked::Damaged(repair) => Some(*repair),
         Looked::Whole | Looked::BeyondRepair => None,
     };
-    let found = inspection.verify().map_err(|error| explain(&error))?;
-    let mut damage: Vec<Corruption> = found
-        .findings
-        .into_iter()
-        .filter_map(|finding| match finding {
-            Finding::Damage(damage) => Some(damage),
-            _ => None,
-        })
-        .collect();
+    let mut damage = Vec::new();
+    for finding in inspection.verify().map_err(explain)?.findings {
+        if let Finding::Damage(found) = finding {
+            damage.push(found);
+        }
+    }
     if let Some(repair) = repair.as_ref().filter(|_| damage.is_empty()) {
         damage.push(repair.damage().clone());
     }
-    let step = repair.as_mut().map(|repair| match repair.lack() {
-        Lack::Nothing => Step::Whole,
-        Lack::Entries(lost) => Step::Entries(lost.until),
-        Lack::Everything => Step::Everything,
-    });
+    let lack = repair.as_mut().map(Repair::lack);
     let mut hash = Hash128::new().bytes(&options.incarnation.0.to_le_bytes());
     for damage in &damage {
         let file = damage.file.as_os_str().as_encoded_bytes();
         hash = hash.bytes(file).bytes(&damage.offset.to_le_bytes()).bytes(damage.what.as_bytes());
     }
     let hash = format!("{:016x}", hash.finish() as u64);
-    let plan = Plan { node: options.node.number(), damage, step, hash };
-    Ok((plan, repair))
+    Ok((Plan { node: options.node.number(), damage, lack, hash }, repair))
 }
 
 /// Accepts any state: only the node, whose version may differ, can say whether it can be loaded.
@@ -123,42 +99,28 @@ impl SnapshotSink for AnyState {
     }
 }
 
-pub(super) fn run(
-    args: &RepairPlanArgs,
-    context: &Context,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
-    let (plan, mut repair) = make(&args.dir)?;
-    let (possible, nodes) = match &mut repair {
-        Some(repair) => ask(&plan, repair, context),
-        None => (false, Vec::new()),
-    };
-    let exit = match plan.damage.is_empty() || possible {
-        true => Exit::Done,
-        false => Exit::Corrupt,
-    };
+pub(super) fn run(directory: &Path, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
+    let (plan, repair) = make(directory)?;
+    let (possible, nodes) = repair.map(|repair| ask(&plan, &repair, context)).unwrap_or_default();
+    let exit = if plan.damage.is_empty() || possible { Exit::Done } else { Exit::Corrupt };
     match out.is_json() {
         true => out.json(&object(plan, possible, nodes))?,
-        false => text(&plan, args, possible, &nodes, out)?,
+        false => text(&plan, directory, possible, &nodes, out)?,
     }
     Ok(exit)
 }
 
 /// Whether a node has the lost entries, and what each node answered.
-fn ask(plan: &Plan, repair: &mut Repair<RealDisk>, context: &Context) -> (bool, Vec<String>) {
-    let (mut others, mut said) = sources(context, repair.member().id, repair.cluster());
-    let mut possible = matches!(plan.step, Some(Step::Whole));
+fn ask(plan: &Plan, repair: &Repair<RealDisk>, context: &Context) -> (bool, Vec<String>) {
+    let (mut others, mut said) = sources(repair, context);
+    let mut possible = plan.lack == Some(Lack::Nothing);
+    let (behind, until) = match &plan.lack {
+        Some(Lack::Entries(lost)) => (&lost.behind[..], Some(lost.until)),
+        _ => (&[][..], None),
+    };
     for other in &mut others {
         let name = other.name();
-        let until = match plan.step {
-            Some(Step::Entries(until)) => Some(until),
-            _ => None,
-        };
-        let behind = match repair.lack() {
-            Lack::Entries(lost) => lost.behind,
-            _ => Vec::new(),
-        };
-        said.push(match other.log(&behind, until) {
+        said.push(match other.log(behind, until) {
             Ok(held) if until.is_some() && held.behind.is_some() => {
                 possible = true;
                 format!("{name}: holds the lost entries")
@@ -177,20 +139,18 @@ fn ask(plan: &Plan, repair: &mut Repair<RealDisk>, context: &Context) -> (bool, 
 }
 
 fn object(plan: Plan, possible: bool, nodes: Vec<String>) -> PlanObject {
-    let until = match plan.step {
-        Some(Step::Entries(until)) => Some(until),
-        _ => None,
+    let (step, until) = match plan.lack {
+        None => (None, None),
+        Some(Lack::Nothing) => (Some("whole"), None),
+        Some(Lack::Entries(lost)) => (Some("entries"), Some(lost.until)),
+        Some(Lack::Everything) => (Some("everything"), None),
     };
     PlanObject {
         v: VERSION,
         hash: plan.hash,
         node: plan.node,
         damage: plan.damage.iter().map(damage_object).collect(),
-        step: plan.step.map(|step| match step {
-            Step::Whole => "whole",
-            Step::Entries(_) => "entries",
-            Step::Everything => "everything",
-        }),
+        step,
         until_index: until.map(|until| until.index.0),
         until_term: until.map(|until| until.term.0),
         possible,
@@ -210,7 +170,7 @@ fn damage_object(damage: &Corruption) -> DamageObject {
 
 fn text(
     plan: &Plan,
-    args: &RepairPlanArgs,
+    directory: &Path,
     possible: bool,
     nodes: &[String],
     out: &mut Output,
@@ -229,15 +189,15 @@ fn text(
         let place = format!("{}  offset {:#x}", damage.file.display(), damage.offset);
         out.words(&format!("{}  {place}{entries}  {}", styled(BAD, "BAD"), damage.what), 2)?;
     }
-    let step = match plan.step {
+    let step = match plan.lack {
         None => format!("nothing of it can be repaired: {COME_IN_ANEW}"),
-        Some(Step::Whole) => {
+        Some(Lack::Nothing) => {
             "no entry is lost: the segment can be rebuilt from its own entries".to_owned()
         }
-        Some(Step::Entries(until)) => {
+        Some(Lack::Entries(Lost { until, .. })) => {
             format!("lost: entries up to {until}, which a node that holds that one can supply")
         }
-        Some(Step::Everything) => {
+        Some(Lack::Everything) => {
             "lost: an unknown number of entries, so the whole log is replaced with the leader's"
                 .to_owned()
         }
@@ -247,12 +207,11 @@ fn text(
         out.words(node, 2)?;
     }
     if possible {
-        let next = format!("raft-ctl repair apply --plan {} {}", plan.hash, args.dir.display());
-        return out.line(format!("next: {next}"));
+        let directory = directory.display();
+        out.line(format!("next: raft-ctl repair apply --plan {} {directory}", plan.hash))?;
+    } else if plan.lack.is_some() {
+        let not_now = styled(WARN, "not possible now");
+        out.words(&format!("{not_now}: no node that is up has it"), 2)?;
     }
-    match plan.step {
-        Some(_) => out
-            .words(&format!("{}: no node that is up has it", styled(WARN, "not possible now")), 2),
-        None => Ok(()),
-    }
+    Ok(())
 }

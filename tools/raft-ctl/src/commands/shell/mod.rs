@@ -17,13 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
-use std::time::Duration;
 
 use signal_hook::consts::SIGINT;
 
-use super::child;
+use super::child::{self, POLL_INTERVAL, THIS_PROGRAM, cannot_run};
 use crate::cli::{self, Cli, Command, Global, ShellArgs};
-use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::kept::Kept;
@@ -31,14 +29,8 @@ use crate::notices;
 use crate::output::{self, Output};
 use crate::signals;
 
-/// How often to check whether Ctrl-C was pressed while a request runs.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 /// The exit code of a command that Ctrl-C has ended.
 const INTERRUPTED: Exit = Exit::Of(130);
-
-/// This program, even if its file was replaced since it was started.
-const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// What the commands of a shell share.
 struct Shell {
@@ -60,8 +52,7 @@ pub(super) fn run(args: &ShellArgs, global: &Global) -> Result<Exit, CliError> {
     let interrupted = Arc::new(AtomicBool::new(false));
     // The prompt comes back after Ctrl-C. Other processes get the signal themselves.
     if !signals::ignored().contains(&SIGINT) {
-        signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))
-            .map_err(|error| failed(&error))?;
+        signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)).map_err(cannot_run)?;
     }
     let is_prompt = args.file.is_none() && io::stdin().is_terminal();
     let reads_input = args.file.is_none() && !is_prompt;
@@ -89,7 +80,7 @@ fn pass_options_on(args: &ShellArgs) -> Result<(), CliError> {
             None => again.env_remove(name),
         };
     }
-    Err(failed(&again.exec()))
+    Err(cannot_run(again.exec()))
 }
 
 /// A shell in place of this process, with the same environment. Its threads end.
@@ -161,7 +152,7 @@ impl Shell {
         if self.reads_input {
             command.stdin(Stdio::null());
         }
-        let status = child::spawn(&mut command)?.wait().map_err(|error| failed(&error))?;
+        let status = child::spawn(&mut command)?.wait().map_err(cannot_run)?;
         if self.interrupted.load(Ordering::Relaxed) {
             // The terminal has shown ^C on this line.
             output::note("");
@@ -193,8 +184,4 @@ fn is_request(command: &Command) -> bool {
             | Command::User(_)
             | Command::Role(_)
     )
-}
-
-fn failed(error: &io::Error) -> CliError {
-    CliError::new(Code::LocalIo, format!("the command can't be run: {error}"))
 }

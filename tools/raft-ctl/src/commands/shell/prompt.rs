@@ -14,9 +14,8 @@ use rustyline::{CompletionType, Editor};
 
 use super::completion::Completion;
 use super::script::Commands;
-use super::{Shell, anew, is_end};
+use super::{Shell, anew, cannot_run, is_end};
 use crate::cli::Global;
-use crate::codes::Code;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output;
@@ -33,15 +32,15 @@ pub(super) fn run(shell: &mut Shell, global: &Global) -> Result<Exit, CliError> 
     let config = Builder::new()
         .max_history_size(HISTORY_LINES)
         .map(|builder| builder.history_ignore_space(true).completion_type(CompletionType::List))
-        .map_err(|error| failed(&error))?
+        .map_err(failed)?
         .build();
     let mut saved = Saved { file: history_file(), lines: FileHistory::with_config(&config) };
     let history = MemHistory::with_config(&config);
     let editor = Editor::<Completion, MemHistory>::with_history(config, history);
-    let mut editor = editor.map_err(|error| failed(&error))?;
+    let mut editor = editor.map_err(failed)?;
     editor.set_helper(Some(Completion::new(global)));
     for line in saved.load() {
-        editor.add_history_entry(line).map_err(|error| failed(&error))?;
+        editor.add_history_entry(line).map_err(failed)?;
     }
     output::note("help lists the commands; exit or Ctrl-D ends the shell");
     loop {
@@ -50,9 +49,9 @@ pub(super) fn run(shell: &mut Shell, global: &Global) -> Result<Exit, CliError> 
             // Ctrl-C drops the line.
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => return Ok(Exit::Done),
-            Err(error) => return Err(failed(&error)),
+            Err(error) => return Err(failed(error)),
         };
-        editor.add_history_entry(&text).map_err(|error| failed(&error))?;
+        editor.add_history_entry(&text).map_err(failed)?;
         // Pasted text can have several commands.
         let mut commands = Commands::new(text.as_bytes());
         let mut is_secret = text.starts_with(char::is_whitespace);
@@ -81,7 +80,7 @@ pub(super) fn run(shell: &mut Shell, global: &Global) -> Result<Exit, CliError> 
             }
             shell.run(words);
             if shell.has_left_request {
-                return Err(super::failed(&anew().exec()));
+                return Err(cannot_run(anew().exec()));
             }
             if shell.interrupted.load(Ordering::Relaxed) {
                 break;
@@ -110,10 +109,8 @@ impl Saved {
 
     fn add(&mut self, line: &str) {
         let Some(file) = &self.file else { return };
-        let directory = file.parent().filter(|directory| !directory.exists());
-        let made = directory.map_or(Ok(()), |directory| {
-            DirBuilder::new().recursive(true).mode(0o700).create(directory)
-        });
+        let make = |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        let made = file.parent().filter(|directory| !directory.exists()).map_or(Ok(()), make);
         let added = made.map_err(ReadlineError::from).and_then(|()| {
             self.lines.add(line)?;
             self.lines.append(file)
@@ -137,6 +134,6 @@ fn history_file() -> Option<PathBuf> {
     Some(state.join("raft-ctl/history"))
 }
 
-fn failed(error: &ReadlineError) -> CliError {
-    CliError::new(Code::LocalIo, format!("the terminal can't be used: {error}"))
+fn failed(error: ReadlineError) -> CliError {
+    CliError::local("the terminal can't be used", error)
 }

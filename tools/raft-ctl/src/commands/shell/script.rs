@@ -11,7 +11,7 @@ use raft_node::kv::MAX_COMMAND_BYTES;
 use signal_hook::consts::SIGINT;
 
 use super::words::Words;
-use super::{INTERRUPTED, Shell, failed, is_end};
+use super::{INTERRUPTED, Shell, cannot_run, is_end};
 use crate::cli::ShellArgs;
 use crate::codes::Code;
 use crate::error::CliError;
@@ -39,7 +39,7 @@ pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError>
     if !signals::ignored().contains(&SIGINT) {
         let code = i32::from(INTERRUPTED.number());
         signal_hook::flag::register_conditional_shutdown(SIGINT, code, Arc::clone(&is_waiting))
-            .map_err(|error| failed(&error))?;
+            .map_err(cannot_run)?;
     }
     let mut commands = Commands::new(source);
     let mut first_failure = Exit::Done;

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::Files;
 use super::object::CertificateObject;
 use crate::error::CliError;
-use crate::tls::{AUTHORITY, Certificate, Directory, REVOKED, Subject};
+use crate::tls::{AUTHORITY, Certificate, REVOKED, Subject};
 
 /// A certificate, and what is wrong with it.
 #[derive(Serialize)]
@@ -67,8 +67,8 @@ fn pairs(files: &Files) -> Result<Vec<Pair>, CliError> {
     let Files { directory, settings, .. } = files;
     let mut pairs = Vec::new();
     for name in directory.names()?.into_iter().filter(|name| name != AUTHORITY) {
-        let certificate = directory.find(&Directory::certificate_file(&name));
-        let mut key = directory.find(&Directory::key_file(&name));
+        let certificate = directory.pem_path(&name);
+        let mut key = directory.key_path(&name);
         let loader = Loader::of_file(&name);
         if let (Loader::Node(Some(id)), false) = (loader, key.exists()) {
             key = settings.node_files(id).1;
@@ -137,7 +137,7 @@ impl<'a> Check<'a> {
             self.advise(&mut problems, pair, certificate);
         }
         let mut certificate = CertificateObject::new(&pair.name, chain.first(), directory);
-        certificate.file = self.named(&pair.certificate);
+        certificate.file = directory.named(&pair.certificate);
         Checked { certificate, problems }
     }
 
@@ -168,7 +168,7 @@ impl<'a> Check<'a> {
             return Some(error.problem().to_owned());
         }
         if error.file() == pair.key {
-            return Some(format!("{}: {}", self.named(&pair.key), error.problem()));
+            return Some(format!("{}: {}", self.files.directory.named(&pair.key), error.problem()));
         }
         if !self.shared_errors.contains(&error) {
             self.shared_errors.push(error);
@@ -203,22 +203,18 @@ impl<'a> Check<'a> {
             let end = credentials.validity().problem(SystemTime::now());
             problems.extend(end.map(|end| format!("{end} (`raft-ctl tls renew {AUTHORITY}`)")));
             // The key belongs in a safer place, so it may be missing.
-            let key = directory.find(&Directory::key_file(AUTHORITY));
+            let key = directory.key_path(AUTHORITY);
             let loaded = key.exists().then(|| ServerCertificate::load(path.clone(), key));
             if let Some(Err(error)) = loaded {
-                problems.push(format!("{}: {}", self.named(error.file()), error.problem()));
+                problems.push(format!("{}: {}", directory.named(error.file()), error.problem()));
             }
         }
         let object = |certificate| CertificateObject::new(AUTHORITY, certificate, directory);
         let all = all(path);
-        let earlier = all
-            .iter()
-            .skip(1)
-            .map(|it| Checked { certificate: object(Some(it)), problems: Vec::new() });
-        [Checked { certificate: object(all.first()), problems }]
-            .into_iter()
-            .chain(earlier)
-            .collect()
+        let mut rows = vec![Checked { certificate: object(all.first()), problems }];
+        let earlier = all.iter().skip(1).map(|it| object(Some(it)));
+        rows.extend(earlier.map(|certificate| Checked { certificate, problems: Vec::new() }));
+        rows
     }
 
     /// The revocation lists, if something is wrong with them.
@@ -235,11 +231,6 @@ impl<'a> Check<'a> {
     fn shared_problems(&self, path: &Path) -> Vec<String> {
         let errors = self.shared_errors.iter().filter(|error| error.file() == path);
         errors.map(|error| error.problem().to_owned()).collect()
-    }
-
-    /// The name of a file in the directory, or the path of one that is elsewhere.
-    fn named(&self, path: &Path) -> String {
-        path.strip_prefix(&self.files.directory.path).unwrap_or(path).display().to_string()
     }
 }
 

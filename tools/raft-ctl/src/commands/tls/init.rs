@@ -2,22 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::slice;
+use std::time::Duration;
 
 use raft_node::config::TlsMode;
 use raft_node::tls::Holder;
 
+use super::Files;
 use super::object::{self, CertificateObject};
-use super::{Files, table};
-use crate::cli::TlsInitArgs;
 use crate::error::CliError;
-use crate::exit::Exit;
 use crate::output::{BOLD, Output, styled};
-use crate::tls::{AUTHORITY, Authority, CLIENT, Directory, Serial, Subject};
+use crate::tls::{AUTHORITY, Authority, CLIENT, Subject};
 
 /// The user that gets the first client certificate.
 const ADMIN: &str = "admin";
 
-pub(super) fn run(args: &TlsInitArgs, files: &Files, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run(
+    valid: Duration,
+    ca_valid: Duration,
+    files: &Files,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let directory = &files.directory;
     // This fails if the cluster's name doesn't fit, before anything is written.
     let nodes = files.config.nodes.iter().map(|node| files.member(Holder::Node(node.id)));
@@ -30,61 +34,39 @@ pub(super) fn run(args: &TlsInitArgs, files: &Files, out: &mut Output) -> Result
             missing.push((file, subject));
         }
     }
-    // Without the CA's key, which belongs elsewhere, this can still find nothing to do.
-    let made = if missing.is_empty() { Vec::new() } else { make(&missing, args, files)? };
-    if out.is_json() {
-        object::print(&made, files, out)?;
-    } else if made.is_empty() {
-        out.line("all certificates exist already; `raft-ctl tls show` lists them")?;
-    } else {
-        table::written(&made, files, out)?;
-        next_steps(files, out)?;
-    }
-    Ok(Exit::Done)
-}
-
-/// Makes these certificates, and first the CA if there is none.
-fn make(
-    missing: &[(String, Subject)],
-    args: &TlsInitArgs,
-    files: &Files,
-) -> Result<Vec<CertificateObject>, CliError> {
-    let directory = &files.directory;
-    directory.create()?;
     let mut made = Vec::new();
-    // With another CA than the one that has signed them, certificates would be useless.
-    let is_new = directory.names()?.is_empty();
-    let authority = match is_new {
-        false => directory.signer()?,
-        true => {
-            let key = directory.create_key(AUTHORITY)?;
-            let authority = Authority::create(&files.config.cluster.name, key, args.ca_valid)?;
+    // Without the CA's key, which belongs elsewhere, this can still find nothing to do.
+    if !missing.is_empty() {
+        // With another CA than the one that has signed them, certificates would be useless.
+        let authority = if directory.names()?.is_empty() {
+            let key = directory.create_key(AUTHORITY, false)?;
+            let authority = Authority::create(&files.config.cluster.name, key, ca_valid)?;
             let certificate = &authority.certificate;
             directory.write_certificates(AUTHORITY, slice::from_ref(certificate), false)?;
             made.push(CertificateObject::new(AUTHORITY, Some(certificate), directory));
             directory.begin_revocations(&authority)?;
             authority
-        }
-    };
-    for (file, name) in missing {
-        let key = directory.create_key(file)?;
-        let certificate = authority.issue(name, Serial::first(), &key, args.valid)?;
-        directory.write_certificates(file, slice::from_ref(&certificate), false)?;
-        made.push(CertificateObject::new(file, Some(&certificate), directory));
+        } else {
+            directory.signer()?
+        };
+        made.extend(files.issue(&missing, &authority, valid)?);
     }
-    Ok(made)
+    match (object::print(&made, directory, out)?, made.is_empty()) {
+        (false, _) => Ok(()),
+        (true, true) => out.line("all certificates exist already; `raft-ctl tls show` lists them"),
+        (true, false) => next_steps(files, out),
+    }
 }
 
 /// Says which host needs which files, and how to go on.
 fn next_steps(files: &Files, out: &mut Output) -> Result<(), CliError> {
-    let authority = files.directory.named(&Directory::certificate_file(AUTHORITY));
+    let authority = files.directory.named(&files.directory.pem_path(AUTHORITY));
     let mut hosts: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in &files.config.nodes {
         let name = files.member(Holder::Node(node.id))?.file_name();
         let needed = hosts.entry(&node.host).or_insert_with(|| vec![authority.clone()]);
-        needed.extend([Directory::certificate_file(&name), Directory::key_file(&name)]);
+        needed.push(format!("{name}.pem {name}.key"));
     }
-    let client = [Directory::certificate_file(CLIENT), Directory::key_file(CLIENT)].join(" ");
     if hosts.len() > 1 {
         let directory = files.directory.path.display();
         out.line(styled(BOLD, format!("\nCopy to each host, into the directory {directory}:")))?;
@@ -92,7 +74,8 @@ fn next_steps(files: &Files, out: &mut Output) -> Result<(), CliError> {
         for (host, needed) in &hosts {
             out.line(format!("  {host:width$}  {}", needed.join(" ")))?;
         }
-        let text = format!("Wherever raft-ctl is used, it needs {authority} {client}.");
+        let text =
+            format!("Wherever raft-ctl is used, it needs {authority} {CLIENT}.pem {CLIENT}.key.");
         out.words(&text, 0)?;
     }
     out.words(

@@ -1,46 +1,40 @@
 //! `tls issue`: makes certificates for further nodes and users, and for gates.
 
-use std::slice;
+use std::time::Duration;
 
 use raft_node::model::NodeId;
 use raft_node::tls::Holder;
 
-use super::object::CertificateObject;
-use super::{Files, table};
-use crate::cli::TlsIssueArgs;
+use super::{Files, object};
 use crate::error::CliError;
-use crate::exit::Exit;
 use crate::output::Output;
-use crate::tls::{Directory, Serial, Subject};
+use crate::tls::{Subject, exists};
 
-pub(super) fn run(args: &TlsIssueArgs, files: &Files, out: &mut Output) -> Result<Exit, CliError> {
+pub(super) fn run(
+    names: &[String],
+    valid: Duration,
+    files: &Files,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let directory = &files.directory;
     let mut wanted = Vec::new();
-    for name in &args.names {
+    for name in names {
         let subject = subject(name, files)?;
         let file = subject.file_name();
         if directory.certificates(&file)?.is_some() {
-            return Err(directory.exists(&Directory::certificate_file(&file)));
+            return Err(exists(&directory.pem_path(&file)));
         }
         wanted.push((file, subject));
     }
-    let authority = directory.signer()?;
-    let mut made = Vec::new();
-    for (file, subject) in wanted {
-        let key = directory.create_key(&file)?;
-        let certificate = authority.issue(&subject, Serial::first(), &key, args.valid)?;
-        directory.write_certificates(&file, slice::from_ref(&certificate), false)?;
-        made.push(CertificateObject::new(&file, Some(&certificate), directory));
-    }
-    if !table::tell(&made, files, out)? {
-        return Ok(Exit::Done);
+    let made = files.issue(&wanted, &directory.signer()?, valid)?;
+    if !object::print(&made, directory, out)? {
+        return Ok(());
     }
     out.words(
         "A node needs ca.pem and its own two files. A user needs ca.pem and the other two as \
          client.pem and client.key. A gate needs its own two files, and its clients ca.pem.",
         0,
-    )?;
-    Ok(Exit::Done)
+    )
 }
 
 /// Reads `node-4`, `user-alice` or `gate-redis.example.com`.

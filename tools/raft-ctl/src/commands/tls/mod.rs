@@ -7,20 +7,22 @@ mod object;
 mod renew;
 mod revoke;
 mod show;
-mod table;
 
 use std::path::PathBuf;
+use std::slice;
+use std::time::Duration;
 
 use raft_node::config::{Config, Tls};
 use raft_node::daemon::keep_secrets;
 use raft_node::tls::{CertificateName, Holder};
 
+use self::object::CertificateObject;
 use crate::cli::{Global, TlsCommand};
 use crate::context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
-use crate::tls::{Directory, Subject};
+use crate::tls::{Authority, Certificate, Directory, Serial, Subject};
 
 pub(crate) fn run(
     command: &TlsCommand,
@@ -32,20 +34,23 @@ pub(crate) fn run(
     let loaded = context::configuration(global)?;
     let directory = Directory::new(loaded.tls(), global.dry_run);
     let (settings, gate) = (loaded.tls().clone(), loaded.gate().certificate_files());
-    let files = Files { directory, config: loaded.config, settings, gate, is_dry: global.dry_run };
-    if matches!(command, TlsCommand::Init(_)) {
+    let files = Files { directory, config: loaded.config, settings, gate };
+    if matches!(command, TlsCommand::Init { .. }) {
         files.directory.create()?;
     }
     let is_there = files.directory.path.exists();
     let writes = is_there && !global.dry_run && !matches!(command, TlsCommand::Show);
     let _lock = writes.then(|| files.directory.lock()).transpose()?;
     match command {
-        TlsCommand::Init(args) => init::run(args, &files, out),
-        TlsCommand::Issue(args) => issue::run(args, &files, out),
-        TlsCommand::Renew(args) => renew::run(args, &files, out),
-        TlsCommand::Revoke(args) => revoke::run(args, &files, out),
-        TlsCommand::Show => show::run(&files, out),
+        TlsCommand::Init { valid, ca_valid } => init::run(*valid, *ca_valid, &files, out)?,
+        TlsCommand::Issue { names, valid } => issue::run(names, *valid, &files, out)?,
+        TlsCommand::Renew { names, new_key, valid } => {
+            renew::run(names, *new_key, *valid, &files, out)?
+        }
+        TlsCommand::Revoke { names } => revoke::run(names, &files, out)?,
+        TlsCommand::Show => return show::run(&files, out),
     }
+    Ok(Exit::Done)
 }
 
 /// The certificates of the cluster of a raft.ini.
@@ -55,7 +60,6 @@ struct Files {
     settings: Tls,
     /// The certificate and the key in `[Gate]`.
     gate: Option<(PathBuf, PathBuf)>,
-    is_dry: bool,
 }
 
 impl Files {
@@ -66,16 +70,32 @@ impl Files {
             .map_err(|error| CliError::usage(error.to_string()).hint("nothing was written"))
     }
 
-    /// The error for a certificate that doesn't exist.
-    fn missing(&self, name: &str) -> CliError {
-        let names = self.directory.names().unwrap_or_default();
-        CliError::usage(format!(
-            "{} doesn't exist",
-            self.directory.shown(&Directory::certificate_file(name))
-        ))
-        .hint(match names.is_empty() {
-            true => "`raft-ctl tls init` makes certificates".to_owned(),
-            false => format!("there are {}; nothing was written", names.join(", ")),
+    /// Makes the key and the first certificate of each subject, in files of these names.
+    fn issue(
+        &self,
+        wanted: &[(String, Subject)],
+        authority: &Authority,
+        lifetime: Duration,
+    ) -> Result<Vec<CertificateObject>, CliError> {
+        let mut made = Vec::new();
+        for (name, subject) in wanted {
+            let key = self.directory.create_key(name, false)?;
+            let certificate = authority.issue(subject, Serial::first(), &key, lifetime)?;
+            self.directory.write_certificates(name, slice::from_ref(&certificate), false)?;
+            made.push(CertificateObject::new(name, Some(&certificate), &self.directory));
+        }
+        Ok(made)
+    }
+
+    /// The certificates in `NAME.pem`, which must exist: at least one.
+    fn existing(&self, name: &str) -> Result<Vec<Certificate>, CliError> {
+        self.directory.certificates(name)?.ok_or_else(|| {
+            let names = self.directory.names().unwrap_or_default();
+            let text = format!("{} doesn't exist", self.directory.pem_path(name).display());
+            CliError::usage(text).hint(match names.is_empty() {
+                true => "`raft-ctl tls init` makes certificates".to_owned(),
+                false => format!("there are {}; nothing was written", names.join(", ")),
+            })
         })
     }
 }

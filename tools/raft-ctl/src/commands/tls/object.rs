@@ -1,22 +1,21 @@
-//! A certificate in the output.
+//! Certificates in the output.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use raft_node::tls::{CertificateName, Holder};
 use serde::Serialize;
 
-use super::Files;
 use crate::error::CliError;
-use crate::output::{Output, VERSION, wall_time};
+use crate::output::{Align, Output, Table, VERSION, wall_time};
 use crate::tls::{AUTHORITY, Certificate, Directory, Subject};
 
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct CertificateObject {
     pub(super) file: String,
-    pub(super) node: Option<u16>,
-    pub(super) user: Option<String>,
-    pub(super) host: Option<String>,
-    pub(super) ends: Option<String>,
+    node: Option<u16>,
+    user: Option<String>,
+    host: Option<String>,
+    ends: Option<String>,
     #[serde(skip)]
     is_ca: bool,
 }
@@ -28,7 +27,16 @@ struct WrittenObject<'a> {
     outcome: &'static str,
     dry_run: bool,
     directory: String,
-    certificates: &'a [CertificateObject],
+    #[serde(flatten)]
+    written: Written<'a>,
+}
+
+/// `revoked` is how many certificates the list has now.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum Written<'a> {
+    Certificates { certificates: &'a [CertificateObject] },
+    Revocations { names: &'a [String], revoked: u64 },
 }
 
 impl CertificateObject {
@@ -38,7 +46,7 @@ impl CertificateObject {
         certificate: Option<&Certificate>,
         directory: &Directory,
     ) -> CertificateObject {
-        let file = directory.named(&Directory::certificate_file(name));
+        let file = directory.named(&directory.pem_path(name));
         let is_ca = name == AUTHORITY;
         let gate = Subject::gate_of(name).map(str::to_owned);
         let name = certificate.and_then(|certificate| certificate.name.as_ref());
@@ -57,38 +65,46 @@ impl CertificateObject {
         }
     }
 
-    /// For whom the certificate is, in words.
-    pub(super) fn holder(&self) -> String {
-        match (self.node, &self.user) {
-            (Some(id), _) => format!("node {id}"),
-            (None, Some(user)) => format!("user {user}"),
-            (None, None) if self.is_ca => "CA".to_owned(),
-            (None, None) => match &self.host {
-                Some(host) => format!("gate {host}"),
-                None => "-".to_owned(),
-            },
-        }
-    }
-
-    /// The day on which the certificate ends.
-    pub(super) fn last_day(&self) -> &str {
-        self.ends.as_deref().and_then(|ends| ends.split('T').next()).unwrap_or("-")
+    /// The file, for whom the certificate is, and the day on which it ends.
+    pub(super) fn cells(&self) -> Vec<String> {
+        let holder = match (self.node, &self.user, &self.host) {
+            (Some(id), ..) => format!("node {id}"),
+            (_, Some(user), _) => format!("user {user}"),
+            _ if self.is_ca => "CA".to_owned(),
+            (.., Some(host)) => format!("gate {host}"),
+            _ => "-".to_owned(),
+        };
+        let day = self.ends.as_deref().and_then(|ends| ends.split('T').next());
+        vec![self.file.clone(), holder, day.unwrap_or("-").to_owned()]
     }
 }
 
-/// Prints the certificates that were written as a JSON object.
+impl Written<'_> {
+    pub(super) fn print_json(self, to: &Directory, out: &mut Output) -> Result<(), CliError> {
+        let (dry_run, directory) = (to.is_dry, to.path.display().to_string());
+        out.json(&WrittenObject { v: VERSION, outcome: "ok", dry_run, directory, written: self })
+    }
+}
+
+/// Prints the certificates that were written. Returns whether that was for people, so that a text can
+/// follow.
 pub(super) fn print(
     certificates: &[CertificateObject],
-    files: &Files,
+    directory: &Directory,
     out: &mut Output,
-) -> Result<(), CliError> {
-    out.json(&WrittenObject {
-        v: VERSION,
-        outcome: "ok",
-        dry_run: files.is_dry,
-        directory: files.directory.path.display().to_string(),
-        certificates,
-    })
+) -> Result<bool, CliError> {
+    if out.is_json() {
+        return Written::Certificates { certificates }.print_json(directory, out).map(|()| false);
+    }
+    let path = directory.path.display();
+    match (certificates.is_empty(), directory.is_dry) {
+        (true, _) => return Ok(true),
+        (false, true) => out.line(format!("would be written to {path}:"))?,
+        (false, false) => out.line(format!("written to {path}, each with its key:"))?,
+    }
+    let mut table = Table::new(&["FILE", "FOR", "VALID UNTIL"].map(|name| (name, Align::Left)));
+    certificates.iter().for_each(|certificate| table.row(certificate.cells(), None));
+    out.table(&table).map(|()| true)
 }
 
 fn moment(time: SystemTime) -> String {

@@ -38,12 +38,8 @@ fn table(shown: &[Checked], out: &mut Output) -> Result<(), CliError> {
     let columns = ["FILE", "FOR", "VALID UNTIL", "PROBLEMS"].map(|name| (name, Align::Left));
     let mut table = Table::new(&columns);
     for Checked { certificate, problems } in shown {
-        let cells = vec![
-            certificate.file.clone(),
-            certificate.holder(),
-            certificate.last_day().to_owned(),
-            if problems.is_empty() { "-".to_owned() } else { problems.join("; ") },
-        ];
+        let mut cells = certificate.cells();
+        cells.push(if problems.is_empty() { "-".to_owned() } else { problems.join("; ") });
         table.row(cells, (!problems.is_empty()).then_some(BAD));
     }
     out.table(&table)

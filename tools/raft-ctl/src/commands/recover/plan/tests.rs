@@ -25,27 +25,14 @@ fn of(node: u16, terms: &[u64], members: &Value) -> Survivor {
         }
     }
     let last = json!({"term": terms.last(), "index": terms.len()});
-    changed(
-        json!({
-            "v": 1, "node": node, "incarnation": life(node), "cluster": life(7), "epoch": 1,
-            "boot": 3, "term": terms.last(), "voted_for": null,
-            "base": {"term": 0, "index": 0}, "terms": runs, "last": last,
-            "last_time_nanoseconds": 1000, "snapshots": [], "torn_bytes": 0,
-            "configuration_index": 1, "seats": members,
-        }),
-        &[],
-    )
-}
-
-fn changed(mut survivor: Value, changes: &[(&str, Value)]) -> Survivor {
-    for (key, value) in changes {
-        survivor[key] = value.clone();
-    }
+    let survivor = json!({
+        "v": 1, "node": node, "incarnation": life(node), "cluster": life(7), "epoch": 1,
+        "boot": 3, "term": terms.last(), "voted_for": null,
+        "base": {"term": 0, "index": 0}, "terms": runs, "last": last,
+        "last_time_nanoseconds": 1000, "snapshots": [], "torn_bytes": 0,
+        "configuration_index": 1, "seats": members,
+    });
     serde_json::from_value(survivor).unwrap()
-}
-
-fn but(survivor: &Survivor, changes: &[(&str, Value)]) -> Survivor {
-    changed(serde_json::to_value(survivor).unwrap(), changes)
 }
 
 fn refusal(survivors: &[Survivor], keep: &[u16]) -> CliError {
@@ -72,7 +59,7 @@ fn the_others_follow_the_one_that_would_win_an_election() {
 #[test]
 fn the_term_is_above_all_that_was_seen() {
     let five = voters(&[1, 2, 3, 4, 5]);
-    let voted = but(&of(2, &[0, 1], &five), &[("term", json!(9))]);
+    let voted = Survivor { term: 9, ..of(2, &[0, 1], &five) };
     assert_eq!(make(&[of(1, &[0, 1, 1], &five), voted], &[]).unwrap().term, 10);
 }
 
@@ -99,10 +86,8 @@ fn a_majority_that_is_left_needs_no_recovery_and_learners_are_none() {
     let error = refusal(&two, &[]);
     assert_eq!(error.code(), Code::NotLost);
     assert_eq!(refusal(&two, &[1]).code(), Code::NotLost, "whoever is kept");
-    let learners: Value =
-        [member_info(1, "voter"), member_info(2, "learner"), member_info(3, "learner")]
-            .into_iter()
-            .collect();
+    let learners =
+        json!([member_info(1, "voter"), member_info(2, "learner"), member_info(3, "learner")]);
     let plan = make(&[of(2, &[0, 1], &learners), of(3, &[0, 1], &learners)], &[]).unwrap();
     assert!(plan.seats.iter().all(|member| member.standing == "voter"));
 }
@@ -129,12 +114,12 @@ fn directories_that_do_not_belong_together_are_refused() {
     let five = voters(&[1, 2, 3, 4, 5]);
     let (one, two) = (of(1, &[0, 1, 1], &five), of(2, &[0, 1], &five));
     assert_eq!(refusal(&[one.clone(), one.clone()], &[]).code(), Code::Usage);
-    let elsewhere = but(&two, &[("cluster", json!(life(8)))]);
+    let elsewhere = Survivor { cluster: life(8), ..two.clone() };
     assert_eq!(refusal(&[one.clone(), elsewhere], &[]).code(), Code::NoPlan);
-    let later = but(&two, &[("epoch", json!(2))]);
+    let later = Survivor { epoch: 2, ..two.clone() };
     let error = refusal(&[one.clone(), later], &[]);
     assert!(error.json().contains("recovery-<epoch>.json"), "{}", error.json());
-    let contradicts = but(&two, &[("snapshots", json!([{"term": 0, "index": 2}]))]);
+    let contradicts = Survivor { snapshots: vec![Place { term: 0, index: 2 }], ..two };
     let error = refusal(&[one, contradicts], &[]);
     assert!(error.json().contains("contradicts"), "{}", error.json());
 }
@@ -156,14 +141,12 @@ fn those_that_follow_must_not_be_able_to_elect_one_of_themselves() {
 #[test]
 fn who_is_behind_what_the_log_holds_needs_a_snapshot() {
     let five = voters(&[1, 2, 3, 4, 5]);
-    let compacted = but(
-        &of(1, &[0, 1, 1, 1, 1, 1], &five),
-        &[
-            ("base", json!({"term": 1, "index": 4})),
-            ("terms", json!([{"term": 1, "first": 5}])),
-            ("snapshots", json!([{"term": 1, "index": 5}, {"term": 1, "index": 4}])),
-        ],
-    );
+    let compacted = Survivor {
+        base: Place { term: 1, index: 4 },
+        terms: vec![survivor::Run { term: 1, first: 5 }],
+        snapshots: [5, 4].map(|index| Place { term: 1, index }).into(),
+        ..of(1, &[0, 1, 1, 1, 1, 1], &five)
+    };
     let plan = make(&[compacted.clone(), of(2, &[0, 1, 1], &five)], &[]).unwrap();
     assert_eq!((plan.committed, plan.survivors[1].common), (5, None));
     let plan = make(&[compacted, of(2, &[0, 1, 1, 1], &five)], &[]).unwrap();
@@ -199,7 +182,7 @@ fn what_logs_have_in_common_is_what_comparing_each_entry_finds() {
 fn a_plan_reads_back_and_any_other_bytes_have_another_name() {
     let five = voters(&[1, 2, 3, 4, 5]);
     let plan = make(&[of(1, &[0, 1, 1], &five), of(2, &[0, 1], &five)], &[]).unwrap();
-    let bytes = plan.bytes();
+    let bytes = file_content(&plan);
     assert_eq!(Plan::read(&bytes), Some(plan.clone()));
     for at in 0..bytes.len() - 1 {
         let mut other = bytes.clone();
