@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::support::{FakeCluster, Mood, raft_ctl};
+use crate::support::{FakeCluster, Mood, program, raft_ctl};
 
 /// The variables of all options.
 const VARIABLES: &[(&str, &str)] = &[
@@ -23,9 +23,8 @@ const VARIABLES: &[(&str, &str)] = &[
 
 /// The exit code and the answer.
 fn run(cluster: &FakeCluster, variables: &[(&str, &str)], arguments: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raft-ctl"));
-    command.args(arguments).env_clear().current_dir("/").stdin(Stdio::null());
-    command.env("RAFT_ENDPOINTS", format!("127.0.0.1:{}", cluster.port));
+    let mut command = program(arguments);
+    command.env("RAFT_ENDPOINTS", cluster.endpoint());
     command.envs(variables.iter().copied());
     let output = command.output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
@@ -34,7 +33,7 @@ fn run(cluster: &FakeCluster, variables: &[(&str, &str)], arguments: &[&str]) ->
 #[test]
 fn no_variable_of_the_environment_is_in_the_way_of_the_command_line() {
     let cluster = FakeCluster::start(Mood::Good);
-    assert_eq!(cluster.run(&["put", "k", "v"]).code, 0);
+    cluster.out("put k v");
     for variable in VARIABLES {
         let run = |arguments: &[&str]| run(&cluster, &[*variable], arguments);
         assert_eq!(run(&["get", "k", "--raw"]), (0, "v".to_owned()), "{variable:?}");
@@ -76,9 +75,9 @@ fn the_environment_completes_the_command_line() {
 #[test]
 fn names_from_other_tools_lead_to_the_command() {
     let cluster = FakeCluster::start(Mood::Good);
-    assert_eq!(cluster.run(&["set", "k", "v"]).code, 0);
+    cluster.out("set k v");
     for name in ["ls", "list"] {
-        assert_eq!(cluster.run(&[name]).out, cluster.run(&["scan"]).out);
+        assert_eq!(cluster.run(&[name]).out, cluster.ctl("scan").out);
     }
     for (asked, meant) in [
         (&["help"][..], &["--help"][..]),
@@ -92,7 +91,7 @@ fn names_from_other_tools_lead_to_the_command() {
         let (asked, meant) = (raft_ctl(asked, b""), raft_ctl(meant, b""));
         assert_eq!((asked.code, asked.out), (0, meant.out));
     }
-    assert_eq!(cluster.run(&["get", "help"]).code, 1, "it is a key there");
+    assert_eq!(cluster.ctl("get help").code, 1, "it is a key there");
 }
 
 /// The completions that bash proposes for the last of these words.

@@ -3,18 +3,17 @@
 use std::fs;
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{FakeCluster, Mood, interruptible, on_terminal, with_terminal};
+use crate::support::{
+    FakeCluster, Mood, PROGRAM, interruptible, on_terminal, program, wait_for, with_terminal,
+};
 
 /// Runs the program on a terminal, with what is typed there.
 fn typed(cluster: &FakeCluster, command: &str, typed: &str, state: &str) -> (i32, String) {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_raft-ctl"));
-    program.env_clear().env("XDG_STATE_HOME", state);
-    program.args(["-e", &format!("127.0.0.1:{}", cluster.port), command]);
-    with_terminal(80, Some(typed), &mut program)
+    let mut program = program(&["-e", &cluster.endpoint(), command]);
+    with_terminal(80, Some(typed), program.env("XDG_STATE_HOME", state))
 }
 
 #[test]
@@ -24,37 +23,35 @@ fn the_largest_prefixes_come_first_and_the_rest_is_summed_up() {
     {
         assert_eq!(cluster.run_with_input(&["put", key, "-"], &vec![b'v'; bytes]).code, 0);
     }
-    let ran = cluster.run(&["du"]);
+    let ran = cluster.ctl("du");
     assert_eq!(
         ran.out,
         " SIZE  SHARE  KEYS  PREFIX\n612 B    95%     2  \"log/\"\n 32 B     5%     2  \"user:\"\n  \
          2 B     0%     1  \"\"\n5 keys, 646 B with their values\n"
     );
-    let json = cluster.run(&["du", "--json", "--limit", "1", "--depth", "2"]).out;
+    let json = cluster.ctl("du --json --limit 1 --depth 2").out;
     assert_eq!(
         json,
         "{\"v\":1,\"keys\":5,\"bytes\":646,\"prefixes\":[{\"prefix\":\"log/a/\",\"keys\":1,\"bytes\":507}],\
          \"others\":{\"prefixes\":3,\"keys\":4,\"bytes\":139},\"read_index\":5}\n"
     );
-    let json = cluster.run(&["du", "--json", "log/", "--delimiter", "1"]).out;
+    let json = cluster.ctl("du --json log/ --delimiter 1").out;
     assert!(json.contains("[{\"prefix\":\"log/a/1\",\"keys\":1,\"bytes\":507},"), "{json}");
     assert!(json.contains("{\"prefix\":\"log/\",\"keys\":1,\"bytes\":105}]"), "{json}");
-    assert_eq!(cluster.run(&["du", "--delimiter", "\u{e9}"]).code, 2);
-    assert_eq!(cluster.run(&["du", "nothing"]).out.lines().count(), 2);
+    cluster.ctl("du --delimiter \u{e9}").exits(2);
+    assert_eq!(cluster.ctl("du nothing").out.lines().count(), 2);
 }
 
 #[test]
 fn log_levels_are_shown_set_and_reset() {
     let cluster = FakeCluster::start(Mood::Good);
-    assert_eq!(cluster.run(&["log-level"]).out, "NODE  LOG\n1     info\n");
+    assert_eq!(cluster.ctl("log-level").out, "NODE  LOG\n1     info\n");
     let ran = cluster.run(&["log-level", "warn, wire=debug", "--json"]);
     let levels = "{\"v\":1,\"nodes\":[{\"id\":1,\"up\":true,\"levels\":\"warn,wire=debug\"}]}\n";
     assert_eq!((ran.code, ran.out.as_str()), (0, levels));
-    assert_eq!(cluster.run(&["log-level", "--json"]).out, levels);
-    assert!(cluster.run(&["log-level", "--reset"]).out.ends_with("1     info\n"));
-    let wrong = cluster.run(&["log-level", "wires=debug"]);
-    assert_eq!(wrong.code, 2);
-    assert!(wrong.err.contains("there are node, raft, storage, wire"), "{}", wrong.err);
+    assert_eq!(cluster.ctl("log-level --json").out, levels);
+    assert!(cluster.ctl("log-level --reset").out.ends_with("1     info\n"));
+    cluster.ctl("log-level wires=debug").exits(2).says("there are node, raft, storage, wire");
     let down = FakeCluster::start(Mood::Silent);
     assert_eq!(down.run(&["log-level", "-t", "50ms"]).code, 4);
 }
@@ -62,14 +59,12 @@ fn log_levels_are_shown_set_and_reset() {
 #[test]
 fn top_shows_nodes_and_clients_and_fits_the_terminal() {
     let cluster = FakeCluster::start(Mood::Good);
-    let ran = cluster.run(&["top", "--once"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.out.contains("\n1     A      leader  "), "{}", ran.out);
-    assert!(ran.out.contains("10.0.0.9:4711  ann   1  "), "{}", ran.out);
-    let json = cluster.run(&["top", "--once", "--json"]).out;
+    let ran = cluster.ctl("top --once");
+    ran.exits(0).prints("\n1     A      leader  ").prints("10.0.0.9:4711  ann   1  ");
+    let json = cluster.ctl("top --once --json").out;
     assert!(json.contains("\"memory_bytes\":10485760,"), "{json}");
     assert!(json.contains("\"requests_per_second\":0.0,"), "{json}");
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
+    let endpoint = cluster.endpoint();
     let shown = on_terminal(40, &["-e", &endpoint, "top", "--once"]);
     assert!(shown.lines().all(|line| line.chars().count() <= 40), "{shown}");
     assert!(shown.contains("10.0.0.9:4711  1 "), "{shown}");
@@ -81,15 +76,12 @@ fn a_script_shares_one_connection_and_ends_with_the_first_failure() {
     let script =
         "# fill\nput a 'x y'\nincr n 5\nraft-ctl get a --json\nstatus --json\nget gone\nget n";
     let ran = cluster.run_with_input(&["shell"], script.as_bytes());
-    assert_eq!(ran.code, 1, "{ran:?}");
-    assert!(ran.out.contains("\n5\n{\"v\":1,\"key\":\"a\",\"value\":\"x y\","), "{}", ran.out);
-    assert!(ran.out.contains("\"role\":\"leader\""), "{}", ran.out);
-    assert!(
-        ran.err.contains("line 6 of standard input ended with exit code 1; the rest"),
-        "{ran:?}"
-    );
-    let ran = cluster.run_with_input(&["--json", "shell", "--keep-going"], script.as_bytes());
-    assert_eq!(ran.code, 1, "{ran:?}");
+    ran.exits(1)
+        .prints("\n5\n{\"v\":1,\"key\":\"a\",\"value\":\"x y\",")
+        .prints("\"role\":\"leader\"")
+        .says("line 6 of standard input ended with exit code 1; the rest");
+    let ran =
+        cluster.run_with_input(&["--json", "shell", "--keep-going"], script.as_bytes()).exits(1);
     assert_eq!(ran.out.lines().count(), 6, "{}", ran.out);
     assert!(ran.out.lines().all(|line| line.starts_with("{\"v\":1,")), "{}", ran.out);
     let before = cluster.connections();
@@ -103,22 +95,20 @@ fn a_shell_refuses_what_would_surprise() {
     let cluster = FakeCluster::start(Mood::Good);
     // The next command isn't the value.
     let ran = cluster.run_with_input(&["shell"], b"put a\nput b 1\n");
-    assert_eq!(ran.code, 2);
-    assert!(ran.err.contains("standard input has the commands, not a value"), "{}", ran.err);
+    ran.exits(2).says("standard input has the commands, not a value");
     let ran = cluster.run_with_input(&["shell"], b"put b 1\nput 'c\n");
-    assert_eq!(ran.code, 2);
-    assert!(ran.err.contains("a quotation mark in line 2 has no end"), "{}", ran.err);
-    assert_eq!(cluster.run(&["get", "b"]).out, "1\n");
-    assert_eq!(cluster.run(&["--client-id", "s", "--seq", "3", "shell"]).code, 2);
-    assert_eq!(cluster.run_with_input(&["shell"], b"shell").code, 2);
-    assert_eq!(cluster.run(&["shell", "--file", "/nowhere"]).code, 8);
+    ran.exits(2).says("a quotation mark in line 2 has no end");
+    assert_eq!(cluster.ctl("get b").out, "1\n");
+    cluster.ctl("--client-id s --seq 3 shell").exits(2);
+    cluster.run_with_input(&["shell"], b"shell").exits(2);
+    cluster.ctl("shell --file /nowhere").exits(8);
 }
 
 #[test]
 fn ctrl_c_ends_a_request_that_has_no_answer() {
     let cluster = FakeCluster::start(Mood::Silent);
-    let mut shell = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
-        .args(["-e", &format!("127.0.0.1:{}", cluster.port), "-t", "1h", "shell", "--keep-going"])
+    let mut shell = interruptible(PROGRAM)
+        .args(["-e", &cluster.endpoint(), "-t", "1h", "shell", "--keep-going"])
         .env_clear()
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
@@ -126,9 +116,7 @@ fn ctrl_c_ends_a_request_that_has_no_answer() {
         .unwrap();
     let mut input = shell.stdin.take().unwrap();
     input.write_all(b"get a\nget b\n").unwrap();
-    while cluster.count() == 0 {
-        thread::yield_now();
-    }
+    wait_for("a request", || cluster.count() > 0);
     kill_process(Pid::from_child(&shell), Signal::INT).unwrap();
     let ended = shell.wait_with_output().unwrap();
     let told = String::from_utf8(ended.stderr).unwrap();
@@ -141,8 +129,8 @@ fn known_shell(cluster: &FakeCluster) -> Command {
     let mut program = interruptible("sh");
     program
         .args(["-c", "export SHELL_ID=$$; exec \"$0\" -e \"$1\" shell"])
-        .arg(env!("CARGO_BIN_EXE_raft-ctl"))
-        .arg(format!("127.0.0.1:{}", cluster.port));
+        .arg(PROGRAM)
+        .arg(cluster.endpoint());
     program
 }
 
@@ -157,7 +145,7 @@ fn no_command_begins_after_ctrl_c_even_if_the_last_one_has_succeeded() {
     input.write_all(format!("{INTERRUPTED}\nincr n\n").as_bytes()).unwrap();
     drop(input);
     assert_eq!(shell.wait().unwrap().code(), Some(130));
-    assert_eq!(cluster.run(&["get", "n"]).code, 1);
+    cluster.ctl("get n").exits(1);
 
     let state = tempfile::tempdir().unwrap();
     let mut prompt = known_shell(&cluster);
@@ -165,8 +153,8 @@ fn no_command_begins_after_ctrl_c_even_if_the_last_one_has_succeeded() {
     let pasted = format!("\x1b[200~{INTERRUPTED}\nincr n\x1b[201~\nput m 1\nexit\n");
     let (code, shown) = with_terminal(80, Some(&pasted), &mut prompt);
     assert_eq!(code, 0, "{shown}");
-    assert_eq!(cluster.run(&["get", "n"]).code, 1, "{shown}");
-    assert_eq!(cluster.run(&["get", "m"]).out, "1\n", "{shown}");
+    assert_eq!(cluster.ctl("get n").code, 1, "{shown}");
+    assert_eq!(cluster.ctl("get m").out, "1\n", "{shown}");
 }
 
 #[test]
@@ -174,17 +162,15 @@ fn the_background_job_of_a_script_ignores_ctrl_c() {
     let cluster = FakeCluster::start(Mood::Good);
     let mut shell = Command::new("sh")
         .args(["-c", "trap '' INT; exec \"$0\" -e \"$1\" shell"])
-        .arg(env!("CARGO_BIN_EXE_raft-ctl"))
-        .arg(format!("127.0.0.1:{}", cluster.port))
+        .arg(PROGRAM)
+        .arg(cluster.endpoint())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut input = shell.stdin.take().unwrap();
     input.write_all(b"incr n\n").unwrap();
-    while cluster.count() == 0 {
-        thread::yield_now();
-    }
+    wait_for("a request", || cluster.count() > 0);
     kill_process(Pid::from_child(&shell), Signal::INT).unwrap();
     input.write_all(b"incr n\n").unwrap();
     drop(input);
@@ -199,7 +185,7 @@ fn the_requests_of_a_prompt_share_a_connection() {
     let state = directory.path().display().to_string();
     let (code, shown) = typed(&cluster, "shell", "incr n\nincr n\nexit\n", &state);
     assert_eq!(code, 0, "{shown}");
-    assert_eq!(cluster.run(&["get", "n"]).out, "2\n", "{shown}");
+    assert_eq!(cluster.ctl("get n").out, "2\n", "{shown}");
     // `get` has opened the other one.
     assert_eq!(cluster.connections(), 2);
 }
@@ -225,8 +211,8 @@ fn the_prompt_remembers_commands_but_no_values() {
 fn a_terminal_without_a_cursor_gets_only_text() {
     let cluster = FakeCluster::start(Mood::Good);
     let mut program = Command::new("/usr/bin/env");
-    program.args(["TERM=dumb", env!("CARGO_BIN_EXE_raft-ctl"), "top"]);
-    program.env_clear().env("RAFT_ENDPOINTS", format!("127.0.0.1:{}", cluster.port));
+    program.args(["TERM=dumb", PROGRAM, "top"]);
+    program.env_clear().env("RAFT_ENDPOINTS", cluster.endpoint());
     let (code, shown) = with_terminal(80, Some("q"), &mut program);
     assert_eq!(code, 0, "{shown}");
     assert!(shown.contains("10.0.0.9:4711  ann"), "{shown}");

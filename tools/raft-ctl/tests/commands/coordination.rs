@@ -4,55 +4,39 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::support::{FakeCluster, Mood, interruptible};
-
-fn run(cluster: &FakeCluster, arguments: &[&str], code: i32) -> String {
-    let ran = cluster.run(arguments);
-    assert_eq!(ran.code, code, "{arguments:?}: {ran:?}");
-    ran.out
-}
+use crate::support::{FakeCluster, Mood, PROGRAM, interruptible, open_terminal, wait_for};
 
 #[test]
 fn a_transaction_carries_out_one_list_or_the_other_and_says_which() {
     let cluster = FakeCluster::start(Mood::Good);
     let text = "if absent(lock); then put lock \"me and you\"; incr turns; else get lock";
     assert_eq!(
-        run(&cluster, &["txn", text], 0),
+        cluster.run(&["txn", text]).exits(0).out,
         "the conditions hold  entry 1, term 7\n  put \"lock\" \"me and you\": version 1\n  incr \
          \"turns\" 1: 1  version 1\n"
     );
-    let told = run(&cluster, &["txn", text, "--json"], 1);
+    let told = cluster.run(&["txn", text, "--json"]).exits(1).out;
     let answer = r#"{"key":"lock","mod_index":1,"value":"me and you","version":1}"#;
     for part in [&format!("\"answers\":[{answer}]")[..], "\"index\":2", "\"matched\":false"] {
         assert!(told.contains(part), "{part}: {told}");
     }
-    let ran = cluster.run_with_input(&["txn"], b"get turns\nget nothing\n");
     assert_eq!(
-        (ran.code, &ran.out[..]),
-        (
-            0,
-            "done  entry 3, term 7\n  get \"turns\": \"1\"  version 1\n  get \"nothing\": absent\n"
-        )
+        cluster.run_with_input(&["txn"], b"get turns\nget nothing\n").exits(0).out,
+        "done  entry 3, term 7\n  get \"turns\": \"1\"  version 1\n  get \"nothing\": absent\n"
     );
-    let ran = cluster.run(&["txn", "put a b; incr lock"]);
-    assert_eq!(ran.code, 2, "{ran:?}");
-    run(&cluster, &["get", "a"], 1);
-    let ran = cluster.run(&["txn", "put a"]);
-    assert_eq!(ran.code, 2);
-    assert!(ran.err.contains("line 1: expected a value, found the end"), "{}", ran.err);
+    cluster.run(&["txn", "put a b; incr lock"]).exits(2);
+    cluster.ctl("get a").exits(1);
+    cluster.run(&["txn", "put a"]).exits(2).says("line 1: expected a value, found the end");
 }
 
 #[test]
 fn a_transaction_compares_numbers_and_says_what_it_takes_otherwise_than_it_was_meant() {
     let cluster = FakeCluster::start(Mood::Good);
-    run(&cluster, &["put", "stock", "9"], 0);
+    cluster.out("put stock 9");
     for (condition, code) in [
         ("value(stock) < 10", 1),
         ("number(stock) < 10", 0),
@@ -61,23 +45,18 @@ fn a_transaction_compares_numbers_and_says_what_it_takes_otherwise_than_it_was_m
         ("value(stock) ==9", 0),
         ("number(absent) = 0", 0),
     ] {
-        run(&cluster, &["txn", &format!("if {condition}; then get stock")], code);
+        cluster.run(&["txn", &format!("if {condition}; then get stock")]).exits(code);
     }
-    run(&cluster, &["put", "stock", "nine"], 0);
+    cluster.out("put stock nine");
     let ran = cluster.run(&["txn", "if number(stock) < 10; then put a b; else put a c", "--json"]);
-    assert_eq!(ran.code, 2, "{ran:?}");
-    assert!(ran.out.contains("\"code\":\"not_a_number\""), "{}", ran.out);
-    run(&cluster, &["get", "a"], 1);
+    ran.exits(2).prints("\"code\":\"not_a_number\"");
+    cluster.ctl("get a").exits(1);
 
     let ran = cluster.run(&["txn", "put a 'hello'"]);
-    assert_eq!(ran.code, 0);
-    assert!(ran.err.contains("warning: the quotation marks in \"'hello'\""), "{}", ran.err);
-    assert_eq!(run(&cluster, &["get", "a"], 0), "'hello'\n");
-    let ran = cluster.run(&["txn", " ; "]);
-    assert_eq!(
-        (ran.code, &ran.err[..]),
-        (0, "the transaction is empty: it reads and changes nothing\n")
-    );
+    ran.exits(0).says("warning: the quotation marks in \"'hello'\"");
+    assert_eq!(cluster.out("get a"), "'hello'\n");
+    let ran = cluster.run(&["txn", " ; "]).exits(0);
+    assert_eq!(ran.err, "the transaction is empty: it reads and changes nothing\n");
 }
 
 #[test]
@@ -88,85 +67,80 @@ fn a_transaction_is_read_from_what_windows_saves() {
     for saved in [text.as_bytes(), &big] {
         let ran = cluster.run_with_input(&["txn", "-"], saved);
         assert_eq!((ran.code, &ran.err[..]), (0, ""), "{ran:?}");
-        assert_eq!(run(&cluster, &["get", "a"], 0), "\u{20ac}\n");
-        run(&cluster, &["del", "a"], 0);
+        assert_eq!(cluster.out("get a"), "\u{20ac}\n");
+        cluster.out("del a");
     }
 }
 
 #[test]
 fn a_time_to_live_is_set_shown_and_taken_back() {
     let cluster = FakeCluster::start(Mood::Good);
-    run(&cluster, &["put", "k", "v", "--ttl", "30s"], 0);
-    assert_eq!(run(&cluster, &["ttl", "k"], 0), "29.0 s\n", "a second passes with each entry");
-    assert_eq!(run(&cluster, &["ttl", "k", "ever"], 0), "set\n");
-    assert_eq!(run(&cluster, &["ttl", "k"], 0), "stays\n");
-    run(&cluster, &["ttl", "nothing"], 1);
-    run(&cluster, &["ttl", "nothing", "5s"], 1);
-    run(&cluster, &["ttl", "k", "2s"], 0);
+    cluster.out("put k v --ttl 30s");
+    assert_eq!(cluster.out("ttl k"), "29.0 s\n", "a second passes with each entry");
+    assert_eq!(cluster.out("ttl k ever"), "set\n");
+    assert_eq!(cluster.out("ttl k"), "stays\n");
+    cluster.ctl("ttl nothing").exits(1);
+    cluster.ctl("ttl nothing 5s").exits(1);
+    cluster.out("ttl k 2s");
     for _ in 0..2 {
-        run(&cluster, &["incr", "time"], 0);
+        cluster.out("incr time");
     }
-    run(&cluster, &["get", "k"], 1);
+    cluster.ctl("get k").exits(1);
 }
 
 #[test]
 fn sessions_are_opened_listed_and_ended_and_tell_what_became_of_a_request() {
     let cluster = FakeCluster::start(Mood::Good);
-    let numbered = |arguments: &[&'static str], number: &'static str, code| {
-        let mut all = arguments.to_vec();
-        all.extend(["--client-id", "job", "--seq", number]);
-        run(&cluster, &all, code)
-    };
-    numbered(&["outcome"], "1", 5);
-    run(&cluster, &["session", "open", "job", "--ttl", "10m"], 0);
-    assert!(numbered(&["outcome"], "1", 1).starts_with("not done"));
-    numbered(&["put", "k", "v"], "1", 0);
-    let done = numbered(&["outcome", "--json"], "1", 0);
+    let numbered = |line, seq| cluster.ctl(&format!("{line} --client-id job --seq {seq}"));
+    numbered("outcome", 1).exits(5);
+    cluster.out("session open job --ttl 10m");
+    assert!(numbered("outcome", 1).exits(1).out.starts_with("not done"));
+    numbered("put k v", 1).exits(0);
+    let done = numbered("outcome --json", 1).exits(0).out;
     assert!(done.contains("\"answer\":{\"version\":1}"), "{done}");
     assert!(done.contains("\"state\":\"done\"") && done.contains("\"index\":2,"), "{done}");
-    let listed = run(&cluster, &["session", "ls"], 0);
+    let listed = cluster.out("session ls");
     let row = listed.lines().nth(1).unwrap_or_default();
     assert!(row.starts_with("\"job\"") && row.contains("10m"), "{listed}");
-    let again = run(&cluster, &["session", "open", "job", "--ttl", "5m"], 0);
+    let again = cluster.out("session open job --ttl 5m");
     assert!(again.starts_with("it was open already, and stays open\n"), "{again}");
     assert!(again.ends_with("expires after 5m without a change\n"), "{again}");
-    numbered(&["outcome"], "1", 0);
-    assert_eq!(run(&cluster, &["session", "close", "job"], 0), "closed\n");
-    numbered(&["outcome"], "1", 5);
+    numbered("outcome", 1).exits(0);
+    assert_eq!(cluster.out("session close job"), "closed\n");
+    numbered("outcome", 1).exits(5);
     // A repeated request of the closed session has no effect, whatever its number.
-    let late = cluster.run(&["put", "k", "late", "--client-id", "job", "--seq", "1"]);
-    assert_eq!(late.code, 5, "{late:?}");
-    assert!(late.err.contains("Open a new session with `raft-ctl session open`"), "{}", late.err);
-    run(&cluster, &["session", "open", "job"], 0);
-    numbered(&["put", "k", "new"], "2", 0);
-    assert_eq!(run(&cluster, &["session", "close", "other"], 0), "there is no such session\n");
+    let ran = cluster.ctl("put k late --client-id job --seq 1");
+    ran.exits(5).says("Open a new session with `raft-ctl session open`");
+    cluster.out("session open job");
+    numbered("put k new", 2).exits(0);
+    assert_eq!(cluster.out("session close other"), "there is no such session\n");
 }
 
 #[test]
 fn who_opens_a_session_is_told_how_long_it_lives_and_how_to_number() {
     let cluster = FakeCluster::start(Mood::Good);
     assert_eq!(
-        run(&cluster, &["session", "open", "my job", "--ttl", "5h"], 0),
+        cluster.run(&["session", "open", "my job", "--ttl", "5h"]).exits(0).out,
         "open; use it with --client-id 'my job' and --seq 2, 3, ...\n\
          it expires after 1h without a change\n"
     );
-    let told = run(&cluster, &["session", "open", "other", "--ttl", "10m", "--json"], 0);
+    let told = cluster.out("session open other --ttl 10m --json");
     assert!(told.contains("\"timeout_seconds\":600.0"), "{told}");
-    run(&cluster, &["session", "close", "other"], 0);
-    assert_eq!(run(&cluster, &["session", "close", "other"], 0), "there is no such session\n");
+    cluster.out("session close other");
+    assert_eq!(cluster.out("session close other"), "there is no such session\n");
 }
 
 #[test]
 fn a_command_runs_with_the_token_of_its_lock_and_gives_the_exit_code() {
     let cluster = FakeCluster::start(Mood::Good);
     let script = "echo \"token $RAFT_LOCK_TOKEN\"; exit 7";
-    let first = run(&cluster, &["lock", "l", "--", "sh", "-c", script], 7);
-    let second = run(&cluster, &["lock", "l", "--", "sh", "-c", script], 7);
+    let first = cluster.run(&["lock", "l", "--", "sh", "-c", script]).exits(7).out;
+    let second = cluster.run(&["lock", "l", "--", "sh", "-c", script]).exits(7).out;
     let token = |out: &str| out.trim().strip_prefix("token ").unwrap().parse::<u64>().unwrap();
     assert!(token(&first) < token(&second), "{first} {second}");
-    assert_eq!(run(&cluster, &["scan", "l/", "--keys-only"], 0), "", "nobody is in the queue");
-    run(&cluster, &["lock", "l", "--", "/no such program"], 8);
-    assert_eq!(run(&cluster, &["scan", "l/", "--keys-only"], 0), "", "nobody is left in it either");
+    assert_eq!(cluster.out("scan l/ --keys-only"), "", "nobody is in the queue");
+    cluster.run(&["lock", "l", "--", "/no such program"]).exits(8);
+    assert_eq!(cluster.out("scan l/ --keys-only"), "", "nobody is left in it either");
 }
 
 #[test]
@@ -174,57 +148,52 @@ fn only_places_of_open_sessions_count_in_the_queue_of_a_lock() {
     let cluster = FakeCluster::start(Mood::Good);
     // The last key looks like a place in the queue, as after an import, but belongs to no session.
     for key in ["l/last", "l/lock-timeout", "l/lock-0123456789abcdeF", "l/lock-0123456789abcdef"] {
-        run(&cluster, &["put", key, "30s"], 0);
-        assert_eq!(run(&cluster, &["elect", "l"], 1), "", "{key}");
-        run(&cluster, &["lock", "l", "--wait", "0s", "--", "true"], 0);
+        cluster.run(&["put", key, "30s"]).exits(0);
+        assert_eq!(cluster.ctl("elect l").exits(1).out, "", "{key}");
+        cluster.out("lock l --wait 0s -- true");
     }
 }
 
 #[test]
 fn locks_whose_names_nest_do_not_block_each_other() {
     let cluster = FakeCluster::start(Mood::Good);
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
-    let inner = |name| {
-        [env!("CARGO_BIN_EXE_raft-ctl"), "-e", &endpoint, "lock", name, "--wait", "0s", "--"]
-    };
+    let endpoint = cluster.endpoint();
+    let inner = |name| [PROGRAM, "-e", &endpoint, "lock", name, "--wait", "0s", "--"];
     for (outer, name, code) in
         [("l/m", "l", 0), ("l/lock-a", "l", 0), ("l", "l/lock-a", 0), ("l", "l", 4)]
     {
-        run(&cluster, &[&["lock", outer, "--"], &inner(name)[..], &["true"]].concat(), code);
+        cluster.run(&[&["lock", outer, "--"], &inner(name)[..], &["true"]].concat()).exits(code);
     }
 }
 
 #[test]
 fn a_lock_that_was_lost_while_nobody_looked_is_not_said_to_have_been_held() {
     let cluster = FakeCluster::start(Mood::Good);
-    let raft_ctl = format!("{} -e 127.0.0.1:{}", env!("CARGO_BIN_EXE_raft-ctl"), cluster.port);
+    let raft_ctl = format!("{PROGRAM} -e {}", cluster.endpoint());
     // Its place in the queue is a key that ends with the name of its session.
     let script = format!(
         "key=$({raft_ctl} scan l/ --keys-only); session=${{key#*/}}; {raft_ctl} session close \
          ${{session%\\\"}}"
     );
-    assert_eq!(run(&cluster, &["lock", "l", "--", "sh", "-c", &script], 5), "closed\n");
+    assert_eq!(cluster.run(&["lock", "l", "--", "sh", "-c", &script]).exits(5).out, "closed\n");
 }
 
 #[test]
 fn who_is_elected_is_seen_by_others_as_long_as_the_command_runs() {
     let cluster = FakeCluster::start(Mood::Good);
-    run(&cluster, &["elect", "chair"], 1);
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
-    let program = env!("CARGO_BIN_EXE_raft-ctl");
-    let inner = format!(
-        "{program} -e {endpoint} elect chair; {program} -e {endpoint} lock chair --wait 0s -- true"
-    );
-    let out = run(&cluster, &["elect", "chair", "ann", "--", "sh", "-c", &inner], 4);
+    cluster.ctl("elect chair").exits(1);
+    let raft_ctl = format!("{PROGRAM} -e {}", cluster.endpoint());
+    let inner = format!("{raft_ctl} elect chair; {raft_ctl} lock chair --wait 0s -- true");
+    let out = cluster.run(&["elect", "chair", "ann", "--", "sh", "-c", &inner]).exits(4).out;
     assert!(out.starts_with("\"ann\"  token "), "{out}");
-    run(&cluster, &["elect", "chair"], 1);
+    cluster.ctl("elect chair").exits(1);
 }
 
 /// Starts the program, through another one if `by` names one, and returns the first line that it
 /// prints.
 fn start(cluster: &FakeCluster, by: &[&str], arguments: &[&str]) -> (Child, String) {
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
-    let all = [by, &[env!("CARGO_BIN_EXE_raft-ctl"), "-e", &endpoint], arguments].concat();
+    let endpoint = cluster.endpoint();
+    let all = [by, &[PROGRAM, "-e", &endpoint], arguments].concat();
     let mut process = interruptible(all[0])
         .args(&all[1..])
         .stdin(Stdio::null())
@@ -243,15 +212,6 @@ fn process(pid: &str) -> Option<(char, Pid)> {
     let state = fields.next()?.chars().next()?;
     let parent = Pid::from_raw(fields.next()?.parse().ok()?)?;
     (state != 'Z').then_some((state, parent))
-}
-
-#[track_caller]
-fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_so() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        thread::sleep(Duration::from_millis(10)); // polls
-    }
 }
 
 /// A command that continues when the shell that has started it ends. `timeout` has a process group
@@ -318,12 +278,12 @@ fn a_lock_is_held_as_long_as_a_command_runs_that_cannot_be_signalled() {
     let (_, shell) = process(&pid).unwrap();
     kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
     wait_for("the shell to end", || process(&shell.to_string()).is_none());
-    let queue = run(&cluster, &["scan", "l/", "--keys-only"], 0);
+    let queue = cluster.out("scan l/ --keys-only");
     assert!(queue.starts_with("\"l/lock-"), "the lock was given back: {queue}");
     assert!(holder.try_wait().unwrap().is_none());
     kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
     assert_eq!(holder.wait().unwrap().code(), Some(143));
-    assert_eq!(run(&cluster, &["scan", "l/", "--keys-only"], 0), "");
+    assert_eq!(cluster.out("scan l/ --keys-only"), "");
 }
 
 #[test]
@@ -343,7 +303,7 @@ fn a_holder_that_ignores_the_end_of_its_terminal_goes_on() {
 fn the_end_of_a_command_is_seen_where_the_caller_ignores_those_of_its_children() {
     let cluster = FakeCluster::start(Mood::Good);
     for key in ["first", "second", "third"] {
-        run(&cluster, &["put", key, ""], 0);
+        cluster.run(&["put", key, ""]).exits(0);
     }
     let script = "test $RAFT_KEY != third || exit 9";
     for (arguments, code) in [
@@ -357,12 +317,8 @@ fn the_end_of_a_command_is_seen_where_the_caller_ignores_those_of_its_children()
 
 /// Runs a shell script on a terminal of its own, and returns the other end of the terminal.
 fn on_own_terminal(cluster: &FakeCluster, script: &str) -> (Child, File) {
-    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-    grantpt(&terminal).unwrap();
-    unlockpt(&terminal).unwrap();
-    let name = ptsname(&terminal, Vec::new()).unwrap();
-    let end = File::options().read(true).write(true).open(name.to_str().unwrap()).unwrap();
-    let raft_ctl = format!("{} -e 127.0.0.1:{}", env!("CARGO_BIN_EXE_raft-ctl"), cluster.port);
+    let (terminal, end) = open_terminal();
+    let raft_ctl = format!("{PROGRAM} -e {}", cluster.endpoint());
     let process = interruptible("setsid")
         .args(["--ctty", "sh", "-c", &script.replace("RAFT_CTL", &raft_ctl)])
         .stdin(end.try_clone().unwrap())
@@ -370,7 +326,7 @@ fn on_own_terminal(cluster: &FakeCluster, script: &str) -> (Child, File) {
         .stderr(end)
         .spawn()
         .unwrap();
-    (process, terminal.into())
+    (process, terminal)
 }
 
 /// Reads from a terminal until this text appears.
@@ -403,5 +359,5 @@ fn a_command_can_ask_on_the_terminal_whatever_its_standard_input_is() {
     read_until(&mut terminal, "name? ");
     terminal.write_all(b"\x03").unwrap();
     assert_eq!(process.wait().unwrap().code(), Some(130), "Ctrl-C ends it");
-    assert_eq!(run(&cluster, &["scan", "l/", "--keys-only"], 0), "", "the lock is given back");
+    assert_eq!(cluster.out("scan l/ --keys-only"), "", "the lock is given back");
 }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use raft_node::wire::{HelloRefusal, RefusalCode};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{FakeCluster, Mood, Ran, interruptible, raft_ctl, voter};
+use crate::support::{FakeCluster, Mood, PROGRAM, Ran, interruptible, raft_ctl, voter, words};
 
 /// Checks that the command fails with this exit code and error code, in both forms.
 #[track_caller]
-fn check(ran: &Ran, exit: i32, code: &str, outcome: &str) {
+fn check(ran: Ran, exit: i32, code: &str, outcome: &str) -> Ran {
     assert_eq!(ran.code, exit, "{ran:?}");
     let head = format!(
         "{{\"v\":1,\"outcome\":\"{outcome}\",\"exit\":{exit},\"error\":{{\"code\":\"{code}\","
@@ -19,6 +19,7 @@ fn check(ran: &Ran, exit: i32, code: &str, outcome: &str) {
     assert!(ran.out.starts_with(&head), "{}", ran.out);
     assert_eq!(ran.out.lines().count(), 1, "one object: {}", ran.out);
     assert!(ran.err.starts_with("error: "), "{}", ran.err);
+    ran
 }
 
 #[test]
@@ -37,32 +38,31 @@ fn the_command_line_is_wrong() {
         &["-e", "127.0.0.1:1", "put", "k", "v", "--client-id", "", "--seq", "1", "--json"],
         &["-e", "127.0.0.1:1", "bench", "put", "--key-size", "7", "--json"],
     ] {
-        check(&raft_ctl(arguments, b""), 2, "usage", "error");
+        check(raft_ctl(arguments, b""), 2, "usage", "error");
     }
 }
 
 #[test]
 fn an_object_names_the_arguments_that_are_wrong() {
-    let said = |arguments: &[&str]| {
-        let ran = raft_ctl(arguments, b"");
-        check(&ran, 2, "usage", "error");
+    let said = |line| {
+        let ran = check(raft_ctl(&words(line), b""), 2, "usage", "error");
         let (_, rest) = ran.out.split_once("\"message\":\"").unwrap();
         rest.split_once('"').unwrap().0.to_owned()
     };
     let missing = "the following required arguments were not provided:";
-    assert_eq!(said(&["get", "--json"]), format!("{missing} <KEY>..."));
-    assert_eq!(said(&["log", "show", "--json"]), format!("{missing} <DIR>, <INDEX>"));
+    assert_eq!(said("get --json"), format!("{missing} <KEY>..."));
+    assert_eq!(said("log show --json"), format!("{missing} <DIR>, <INDEX>"));
     assert_eq!(
-        said(&["watch", "--key", "k", "--from", "a", "--to", "b", "--json"]),
+        said("watch --key k --from a --to b --json"),
         "the argument '--key <KEY>' cannot be used with: --from <KEY>, --to <KEY>"
     );
     assert_eq!(
-        said(&["get", "k", "--json", "--consistency", "weak"]),
+        said("get k --json --consistency weak"),
         "invalid value 'weak' for '--consistency <HOW>' [possible values: linearizable, lease, stale]"
     );
-    assert_eq!(said(&["get", "k", "--json", "--nope"]), "unexpected argument '--nope' found");
+    assert_eq!(said("get k --json --nope"), "unexpected argument '--nope' found");
     assert_eq!(
-        said(&["session", "--json"]),
+        said("session --json"),
         "'raft-ctl session' requires a subcommand but one was not provided [subcommands: open, ls, list, close]"
     );
 }
@@ -70,16 +70,14 @@ fn an_object_names_the_arguments_that_are_wrong() {
 #[test]
 fn a_configuration_is_missing_or_wrong() {
     let ran = raft_ctl(&["get", "k", "--json"], b"");
-    check(&ran, 2, "configuration", "error");
-    assert!(ran.err.contains("hint: name one with --config FILE"), "{}", ran.err);
+    check(ran, 2, "configuration", "error").says("hint: name one with --config FILE");
     let ran = raft_ctl(&["-c", "/nowhere.ini", "get", "k", "--json"], b"");
-    check(&ran, 2, "configuration", "error");
+    check(ran, 2, "configuration", "error");
 }
 
 #[test]
 fn nobody_listens() {
-    let ran = raft_ctl(&["-e", "127.0.0.1:1,127.0.0.1:2", "-t", "1s", "put", "k", "v"], b"");
-    assert_eq!(ran.code, 3);
+    let ran = raft_ctl(&words("-e 127.0.0.1:1,127.0.0.1:2 -t 1s put k v"), b"").exits(3);
     assert_eq!(
         ran.err,
         "error: none of 2 nodes can be reached\n\
@@ -106,26 +104,12 @@ fn a_node_that_refuses_the_client_is_up() {
 #[test]
 fn nobody_leads() {
     let cluster = FakeCluster::start(Mood::Refusing(RefusalCode::NoLeader));
-    let ran = cluster.run(&["-t", "1s", "put", "k", "v", "--json"]);
-    check(&ran, 4, "no_leader", "refused");
-    assert!(
-        ran.err.starts_with(
-            "error: no leader: 1 of 1 voters answered (node 1, candidate, term 7); 1 are needed\n"
-        ),
-        "{}",
-        ran.err
-    );
+    let ran = check(cluster.ctl("-t 1s put k v --json"), 4, "no_leader", "refused");
+    let head =
+        "error: no leader: 1 of 1 voters answered (node 1, candidate, term 7); 1 are needed\n";
+    assert!(ran.err.starts_with(head), "{}", ran.err);
     assert!(ran.out.contains("\"retry_safe\":true"), "{}", ran.out);
-    let ran = cluster.run(&["-t", "1s", "wait", "--leader", "--json"]);
-    check(&ran, 4, "timed_out", "refused");
-}
-
-#[test]
-fn a_node_that_answers_slowly_is_not_said_to_be_down() {
-    let cluster = FakeCluster::start(Mood::SlowlyLeaderless);
-    // The last attempt within this time is shorter than the node takes.
-    let ran = cluster.run(&["-t", "1s", "snapshot", "trigger", "--json"]);
-    check(&ran, 4, "no_leader", "refused");
+    check(cluster.ctl("-t 1s wait --leader --json"), 4, "timed_out", "refused");
 }
 
 #[test]
@@ -134,8 +118,7 @@ fn a_node_without_data_is_no_voter_that_answers() {
     let mood = Mood::Refusing(RefusalCode::NoLeader);
     let cluster = FakeCluster::among(mood, &[voter(2, 99, waiting.port), voter(3, 3, 1)]);
     let all = format!("127.0.0.1:{},127.0.0.1:{},127.0.0.1:1", cluster.port, waiting.port);
-    let ran = raft_ctl(&["-e", &all, "-t", "1s", "put", "k", "v"], b"");
-    assert_eq!(ran.code, 4, "{ran:?}");
+    let ran = raft_ctl(&["-e", &all, "-t", "1s", "put", "k", "v"], b"").exits(4);
     let (head, rest) = ran.err.split_once('\n').unwrap();
     assert_eq!(
         head,
@@ -148,54 +131,35 @@ fn a_node_without_data_is_no_voter_that_answers() {
 }
 
 #[test]
-fn the_cluster_has_not_formed() {
-    let cluster = FakeCluster::start(Mood::Forming);
-    let ran = cluster.run(&["-t", "1s", "put", "k", "v", "--json"]);
-    check(&ran, 4, "not_formed", "refused");
-}
-
-#[test]
-fn the_leader_is_busy_or_full_until_the_time_is_over() {
-    for (code, name) in [(RefusalCode::Busy, "busy"), (RefusalCode::DiskFull, "disk_full")] {
-        let cluster = FakeCluster::start(Mood::Refusing(code));
-        let ran = cluster.run(&["-t", "1s", "put", "k", "v", "--json"]);
-        check(&ran, 4, name, "refused");
-        assert!(ran.err.contains("nothing was written"), "{}", ran.err);
+fn each_refusal_has_its_code_and_its_hint() {
+    let (put, nothing) = ("-t 1s put k v", "nothing was written");
+    let bench = "bench put --clients 1 --seconds 1 --warm-up 0 --no-limits";
+    let large = format!("{bench} --depth 1 --value-size 2MiB");
+    for (mood, line, exit, code, said) in [
+        // The last attempt is shorter than the node takes, but the node isn't said to be down.
+        (Mood::SlowlyLeaderless, "-t 1s snapshot trigger", 4, "no_leader", ""),
+        (Mood::Forming, put, 4, "not_formed", nothing),
+        (Mood::Refusing(RefusalCode::Busy), put, 4, "busy", nothing),
+        (Mood::Refusing(RefusalCode::DiskFull), put, 4, "disk_full", nothing),
+        (Mood::WithoutMemory, "put k v", 4, "memory_full", "hint: delete keys, which still works"),
+        (Mood::OtherMachine, "get k", 2, "unsupported", "hint: use the client of the program"),
+        (Mood::Unwelcoming(HelloRefusal::WRONG_NAME), put, 6, "wrong_cluster", nothing),
+        (Mood::Unwelcoming(HelloRefusal::PROTOCOL), put, 3, "incompatible", nothing),
+        (Mood::WithoutMemory, bench, 4, "memory_full", ""),
+        (Mood::Filling(0), bench, 4, "disk_full", ""),
+        (Mood::Good, &large, 2, "too_large", "--value-size"),
+    ] {
+        let ran = FakeCluster::start(mood).ctl(&format!("{line} --json"));
+        check(ran, exit, code, "refused").says(said);
     }
-}
-
-#[test]
-fn the_nodes_have_no_memory_for_more_data() {
-    let cluster = FakeCluster::start(Mood::WithoutMemory);
-    let ran = cluster.run(&["put", "k", "v", "--json"]);
-    check(&ran, 4, "memory_full", "refused");
-    assert!(ran.err.contains("hint: delete keys, which still works"), "{}", ran.err);
 }
 
 #[test]
 fn the_outcome_is_not_known() {
     let cluster = FakeCluster::start(Mood::Cutting);
-    let ran = cluster.run(&["put", "k", "v", "--json"]);
-    check(&ran, 5, "unknown", "unknown");
-    assert!(ran.out.contains("\"retry_safe\":false"), "{}", ran.out);
+    check(cluster.ctl("put k v --json"), 5, "unknown", "unknown").prints("\"retry_safe\":false");
     let numbered = ["put", "k", "v", "--client-id", "job 1", "--seq", "1", "-t", "1s"];
-    let ran = cluster.run(&numbered);
-    assert_eq!(ran.code, 5);
-    assert!(
-        ran.err.contains("--client-id 'job 1' --seq 1: it takes effect only once"),
-        "{}",
-        ran.err
-    );
-}
-
-#[test]
-fn it_is_the_wrong_cluster() {
-    let cluster = FakeCluster::start(Mood::Unwelcoming(HelloRefusal::WRONG_NAME));
-    let ran = cluster.run(&["-t", "1s", "put", "k", "v", "--json"]);
-    check(&ran, 6, "wrong_cluster", "refused");
-    let cluster = FakeCluster::start(Mood::Unwelcoming(HelloRefusal::PROTOCOL));
-    let ran = cluster.run(&["-t", "1s", "put", "k", "v", "--json"]);
-    check(&ran, 3, "incompatible", "refused");
+    cluster.run(&numbered).exits(5).says("--client-id 'job 1' --seq 1: it takes effect only once");
 }
 
 #[test]
@@ -203,75 +167,38 @@ fn the_request_can_never_be_done() {
     let cluster = FakeCluster::start(Mood::Good);
     let large = vec![b'x'; 2 << 20];
     let ran = cluster.run_with_input(&["put", "k", "-", "--json"], &large);
-    check(&ran, 2, "too_large", "refused");
+    check(ran, 2, "too_large", "refused");
     let long = "k".repeat(5000);
-    check(&cluster.run(&["put", &long, "v", "--json"]), 2, "too_large", "refused");
-    assert_eq!(cluster.run(&["put", "word", "five"]).code, 0);
-    check(&cluster.run(&["incr", "word", "--json"]), 2, "not_a_number", "refused");
-    assert_eq!(cluster.run(&["put", "n", "9223372036854775807"]).code, 0);
-    check(&cluster.run(&["incr", "n", "--json"]), 2, "overflow", "refused");
+    check(cluster.run(&["put", &long, "v", "--json"]), 2, "too_large", "refused");
+    cluster.out("put word five");
+    check(cluster.ctl("incr word --json"), 2, "not_a_number", "refused");
+    cluster.out("put n 9223372036854775807");
+    check(cluster.ctl("incr n --json"), 2, "overflow", "refused");
 }
 
 #[test]
 fn a_file_cannot_be_read() {
     let cluster = FakeCluster::start(Mood::Good);
-    let ran = cluster.run(&["put", "k", "@/nowhere/at/all", "--json"]);
-    check(&ran, 8, "local_io", "error");
-    assert!(ran.err.contains("/nowhere/at/all can't be read"), "{}", ran.err);
-    check(&cluster.run(&["import", "/nowhere", "--json"]), 8, "local_io", "error");
+    check(cluster.ctl("put k @/nowhere/at/all --json"), 8, "local_io", "error")
+        .says("/nowhere/at/all can't be read");
+    check(cluster.ctl("import /nowhere --json"), 8, "local_io", "error");
 }
 
 #[test]
 fn a_benchmark_whose_cluster_goes_away_has_no_result() {
     let cluster = FakeCluster::start(Mood::Dying(5000));
-    let arguments = ["bench", "put", "--clients", "2", "--depth", "4", "--no-limits"];
-    let arguments = [&arguments[..], &["--seconds", "600", "-t", "1s", "--json"]].concat();
-    let ran = cluster.run(&arguments);
-    check(&ran, 4, "timed_out", "refused");
-    assert!(ran.err.contains("the cluster stopped answering"), "{}", ran.err);
-    assert!(ran.err.contains("requests were answered until then"), "{}", ran.err);
-}
-
-#[test]
-fn a_benchmark_tells_full_memory_from_a_full_disk() {
-    for (mood, name) in [(Mood::WithoutMemory, "memory_full"), (Mood::Filling(0), "disk_full")] {
-        let cluster = FakeCluster::start(mood);
-        let arguments = "bench put --clients 1 --seconds 1 --warm-up 0 --no-limits --json";
-        let ran = cluster.run(&arguments.split(' ').collect::<Vec<_>>());
-        check(&ran, 4, name, "refused");
-    }
-}
-
-#[test]
-fn a_benchmark_that_can_never_be_carried_out_says_why() {
-    let cluster = FakeCluster::start(Mood::Good);
-    let ran = cluster.run(&[
-        "bench",
-        "put",
-        "--value-size",
-        "2MiB",
-        "--clients",
-        "1",
-        "--depth",
-        "1",
-        "--seconds",
-        "1",
-        "--warm-up",
-        "0",
-        "--no-limits",
-        "--json",
-    ]);
-    check(&ran, 2, "too_large", "refused");
-    assert!(ran.err.contains("--value-size"), "{}", ran.err);
+    let ran = cluster.ctl("bench put --clients 2 --depth 4 --no-limits --seconds 600 -t 1s --json");
+    check(ran, 4, "timed_out", "refused")
+        .says("the cluster stopped answering")
+        .says("requests were answered until then");
 }
 
 #[test]
 fn a_node_outside_the_cluster_cannot_be_given_leadership() {
     let cluster = FakeCluster::start(Mood::Refusing(RefusalCode::NoTarget));
-    let ran = cluster.run(&["transfer-leader", "9", "--json"]);
-    check(&ran, 2, "usage", "error");
-    assert!(ran.err.contains("node 9 isn't a member"), "{}", ran.err);
-    check(&cluster.run(&["transfer-leader", "--json"]), 4, "no_target", "refused");
+    check(cluster.ctl("transfer-leader 9 --json"), 2, "usage", "error")
+        .says("node 9 isn't a member");
+    check(cluster.ctl("transfer-leader --json"), 4, "no_target", "refused");
 }
 
 #[test]
@@ -282,9 +209,7 @@ fn numbers_that_are_none_are_named() {
         (&["wait", "--applied", "x"], "'--applied <INDEX>': expected a whole number"),
         (&["log", "show", "/nowhere", "x"], "'<INDEX>': expected a whole number"),
     ] {
-        let ran = raft_ctl(&[&endpoint, arguments].concat(), b"");
-        assert_eq!(ran.code, 2, "{ran:?}");
-        assert!(ran.err.contains(said), "{}", ran.err);
+        raft_ctl(&[&endpoint, arguments].concat(), b"").exits(2).says(said);
     }
 }
 
@@ -304,7 +229,7 @@ fn an_import_that_stops_says_from_where_it_goes_on() {
     let cluster = FakeCluster::start(Mood::Dying(3));
     let arguments = ["-t", "1s", "import", "--clients", "1", "-"];
     let ran = cluster.run_with_input(&arguments, lines.as_bytes());
-    assert!(ran.err.contains("run it again from the start, or from line "), "{}", ran.err);
+    ran.says("run it again from the start, or from line ");
 }
 
 #[test]
@@ -314,16 +239,15 @@ fn an_import_into_a_disk_that_becomes_full_leaves_no_doubt() {
     let cluster = FakeCluster::start(Mood::Filling(12));
     let arguments = ["-t", "2s", "import", "--clients", "1", "-", "--json"];
     let ran = cluster.run_with_input(&arguments, lines.as_bytes());
-    check(&ran, 4, "disk_full", "refused");
-    assert!(ran.err.contains("10 lines are done"), "{}", ran.err);
+    let ran = check(ran, 4, "disk_full", "refused").says("10 lines are done");
     assert!(!ran.err.contains("may be done"), "{}", ran.err);
 }
 
 #[test]
 fn signals_do_not_lengthen_the_time_that_a_node_is_waited_for() {
     let cluster = FakeCluster::start(Mood::Silent);
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
-    let mut waiting = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
+    let endpoint = cluster.endpoint();
+    let mut waiting = interruptible(PROGRAM)
         .args(["-e", &endpoint, "-t", "1s", "lock", "l", "--", "true"])
         .stdin(Stdio::null())
         .stderr(Stdio::null())

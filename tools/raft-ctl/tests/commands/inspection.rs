@@ -6,14 +6,13 @@ use std::time::{Duration, SystemTime};
 use raft_node::model::{MemberInfo, MemberRole};
 use raft_node::wire::RefusalCode;
 
-use crate::support::{FakeCluster, Mood, raft_ctl, voter};
+use crate::support::{FakeCluster, Mood, raft_ctl, voter, words};
 
 #[test]
 fn status_tells_of_every_node() {
     let cluster = FakeCluster::start(Mood::Good);
-    assert_eq!(cluster.run(&["put", "k", "v"]).code, 0);
-    let ran = cluster.run(&["status", "--json"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    cluster.out("put k v");
+    let ran = cluster.ctl("status --json").exits(0);
     assert_eq!(
         ran.out,
         "{\"v\":1,\"cluster\":\"6f1d2c00000000000000000000000000\",\"cluster_name\":\"raft\",\
@@ -28,7 +27,7 @@ fn status_tells_of_every_node() {
          \"uptime_seconds\":3600.0,\"keys\":1,\"state_bytes\":0,\"clients\":1,\"segments\":1,\"writes\":2,\
          \"matched\":null,\"round_trip_seconds\":null,\"waits_for\":[]}],\"tls\":false}\n"
     );
-    let text = cluster.run(&["status"]);
+    let text = cluster.ctl("status");
     let lines: Vec<&str> = text.out.lines().collect();
     assert!(
         lines[0].starts_with("cluster 6f1d2c  leader 1 \"A\" since 3d 4h (term 7)"),
@@ -42,8 +41,7 @@ fn status_tells_of_every_node() {
 fn a_node_that_is_down_has_no_figures() {
     let cluster = FakeCluster::start(Mood::Good);
     let both = format!("127.0.0.1:{},127.0.0.1:1", cluster.port);
-    let ran = raft_ctl(&["-e", &both, "status", "--json"], b"");
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let ran = raft_ctl(&["-e", &both, "status", "--json"], b"").exits(0);
     let down = "{\"id\":null,\"label\":null,\"address\":\"127.0.0.1:1\",\"up\":false,\
                 \"error\":\"connection refused\",\"role\":null,\"term\":null,\"commit\":null,";
     assert!(ran.out.contains(down), "{}", ran.out);
@@ -76,7 +74,7 @@ fn health_misses_a_recent_backup_where_it_is_told_to_look_for_one() {
         assert_eq!(ran.out.contains(&reason), !said.is_empty(), "{}", ran.out);
     }
     directory.close().unwrap();
-    assert!(cluster.run(&["health", "--backups", "/no/such/place"]).out.contains("backup_old"));
+    assert!(cluster.ctl("health --backups /no/such/place").out.contains("backup_old"));
 }
 
 #[test]
@@ -84,21 +82,19 @@ fn a_voter_that_has_lost_its_data_counts_as_down() {
     let waiting = FakeCluster::joining(0, 2);
     let cluster = FakeCluster::among(Mood::Good, &[voter(2, 99, waiting.port)]);
     let why = "it has lost its data or is new, so it has no vote: run `raft-ctl members replace 2`";
-    let ran = cluster.run(&["health", "--json"]);
-    assert_eq!(ran.code, 1, "{ran:?}");
+    let ran = cluster.ctl("health --json").exits(1);
     let reason = format!(
         "{{\"code\":\"data_lost\",\"node\":2,\"message\":\"node 2 127.0.0.1:{}: {why}\"}}",
         waiting.port
     );
     assert!(ran.out.contains(&reason), "{}", ran.out);
-    let ran = cluster.run(&["status", "--json"]);
+    let ran = cluster.ctl("status --json");
     assert!(ran.out.contains(&format!("\"up\":false,\"error\":\"{why}\"")), "{}", ran.out);
     assert!(ran.out.contains("\"healthy\":false"), "{}", ran.out);
-    let ran = cluster.run(&["status"]);
+    let ran = cluster.ctl("status");
     assert!(ran.out.contains("voters 1/2 up") && ran.out.contains("DOWN"), "{}", ran.out);
-    let ran = cluster.run(&["metrics"]);
-    assert!(ran.out.contains("raft_up{node=\"2\"} 0\n"), "{}", ran.out);
-    assert!(ran.out.contains("raft_problem{code=\"data_lost\",node=\"2\"} 1\n"), "{}", ran.out);
+    let ran = cluster.ctl("metrics");
+    ran.prints("raft_up{node=\"2\"} 0\n").prints("raft_problem{code=\"data_lost\",node=\"2\"} 1\n");
 }
 
 #[test]
@@ -107,12 +103,11 @@ fn who_replaces_a_lost_voter_counts_once_it_votes() {
     let new = voter(2, 2, second.port);
     let joining = MemberInfo { standing: MemberRole::Joining, ..new.clone() };
     let cluster = FakeCluster::among(Mood::Good, &[voter(2, 99, second.port), joining]);
-    let ran = cluster.run(&["health"]);
-    assert!(ran.out.contains("data_lost      node 2 replaces a lost member"), "{}", ran.out);
-    assert!(cluster.run(&["status"]).out.contains("voters 1/2 up"));
+    cluster.ctl("health").prints("data_lost      node 2 replaces a lost member");
+    assert!(cluster.ctl("status").out.contains("voters 1/2 up"));
     let cluster = FakeCluster::among(Mood::Good, &[new]);
-    assert!(!cluster.run(&["health"]).out.contains("data_lost"));
-    assert!(cluster.run(&["status"]).out.contains("voters 2/2 up"));
+    assert!(!cluster.ctl("health").out.contains("data_lost"));
+    assert!(cluster.ctl("status").out.contains("voters 2/2 up"));
 }
 
 #[test]
@@ -122,7 +117,7 @@ fn members_that_are_down_lower_the_number_of_tolerated_failures() {
     let [second, third] = [others[0].port, others[1].port];
     let summary = |third| {
         let cluster = FakeCluster::among(Mood::Good, &[voter(2, 2, second), voter(3, 3, third)]);
-        let ran = cluster.run(&["members", "ls"]);
+        let ran = cluster.ctl("members ls");
         ran.out.lines().find(|line| line.contains("voters up")).unwrap().to_owned()
     };
     assert_eq!(summary(third), "3 of 3 voters up; tolerates the failure of 1");
@@ -132,25 +127,21 @@ fn members_that_are_down_lower_the_number_of_tolerated_failures() {
 #[test]
 fn health_is_a_yes_or_a_list_of_reasons() {
     let cluster = FakeCluster::start(Mood::Good);
-    let ran = cluster.run(&["health", "--json"]);
+    let ran = cluster.ctl("health --json");
     let healthy = "{\"v\":1,\"healthy\":true,\"reasons\":[],\"tls\":false}\n";
     assert_eq!((ran.code, ran.out.as_str()), (0, healthy));
     let cluster = FakeCluster::start(Mood::Refusing(RefusalCode::NoLeader));
-    let ran = cluster.run(&["health", "--json"]);
     assert_eq!(
-        (ran.code, ran.out.as_str()),
-        (
-            1,
-            "{\"v\":1,\"healthy\":false,\"reasons\":[{\"code\":\"no_leader\",\"node\":null,\
+        cluster.ctl("health --json").exits(1).out,
+        "{\"v\":1,\"healthy\":false,\"reasons\":[{\"code\":\"no_leader\",\"node\":null,\
              \"message\":\"there is no leader; 1 of 1 voters answer\"}],\"tls\":false}\n"
-        )
     );
 }
 
 #[test]
 fn a_node_that_records_no_events_yet_is_called_an_earlier_version() {
     let cluster = FakeCluster::start(Mood::Refusing(RefusalCode::BadRequest));
-    let ran = cluster.run(&["events", "--json"]);
+    let ran = cluster.ctl("events --json");
     assert!(ran.code == 2 && ran.out.contains("\"code\":\"unsupported\""), "{ran:?}");
     assert!(ran.err.contains("the node runs an earlier version"), "{ran:?}");
 }
@@ -159,8 +150,7 @@ fn a_node_that_records_no_events_yet_is_called_an_earlier_version() {
 fn metrics_are_what_prometheus_reads() {
     let cluster = FakeCluster::start(Mood::Good);
     let both = format!("127.0.0.1:{},127.0.0.1:1", cluster.port);
-    let ran = crate::support::raft_ctl(&["-e", &both, "metrics"], b"");
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let ran = raft_ctl(&["-e", &both, "metrics"], b"").exits(0);
     let mut families = Vec::new();
     for line in ran.out.lines() {
         if let Some(comment) = line.strip_prefix("# ") {
@@ -195,7 +185,7 @@ fn metrics_are_what_prometheus_reads() {
     ] {
         assert!(ran.out.lines().any(|printed| printed == line), "{line}\n{}", ran.out);
     }
-    let ran = cluster.run(&["metrics", "--json"]);
+    let ran = cluster.ctl("metrics --json");
     let first = "{\"name\":\"raft_up\",\"labels\":{\"node\":\"1\"},\"value\":1}\n";
     assert!(ran.out.starts_with(first), "{}", ran.out);
 }
@@ -204,7 +194,7 @@ fn metrics_are_what_prometheus_reads() {
 fn two_nodes_of_one_number_have_samples_of_their_own() {
     let (old, new) = (FakeCluster::start(Mood::Good), FakeCluster::start(Mood::Leaderless));
     let both = format!("127.0.0.1:{},127.0.0.1:{}", old.port, new.port);
-    let ran = crate::support::raft_ctl(&["-e", &both, "metrics"], b"");
+    let ran = raft_ctl(&["-e", &both, "metrics"], b"");
     let mut samples = BTreeSet::new();
     for line in ran.out.lines().filter(|line| !line.starts_with('#')) {
         let (labels, _) = line.rsplit_once(' ').unwrap();
@@ -217,32 +207,30 @@ fn two_nodes_of_one_number_have_samples_of_their_own() {
 #[test]
 fn metrics_tell_what_is_wrong_and_that_nobody_answers() {
     let cluster = FakeCluster::start(Mood::Refusing(RefusalCode::NoLeader));
-    let ran = cluster.run(&["metrics"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.out.contains("\nraft_problem{code=\"no_leader\",node=\"\"} 1\n"), "{}", ran.out);
-    let ran = crate::support::raft_ctl(&["-e", "127.0.0.1:1", "metrics"], b"");
-    assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(ran.out.contains("\nraft_up{node=\"127.0.0.1:1\"} 0\n"), "{}", ran.out);
+    cluster.ctl("metrics").exits(0).prints("\nraft_problem{code=\"no_leader\",node=\"\"} 1\n");
+    raft_ctl(&["-e", "127.0.0.1:1", "metrics"], b"")
+        .exits(3)
+        .prints("\nraft_up{node=\"127.0.0.1:1\"} 0\n");
 }
 
 #[test]
 fn waiting_ends_when_there_is_a_leader_or_the_entry_is_applied() {
     let cluster = FakeCluster::start(Mood::Good);
-    let ran = cluster.run(&["wait", "--leader", "--json"]);
+    let ran = cluster.ctl("wait --leader --json");
     assert_eq!(
         (ran.code, ran.out.as_str()),
         (0, "{\"v\":1,\"outcome\":\"ok\",\"leader\":1,\"term\":7,\"applied\":0}\n")
     );
-    assert_eq!(cluster.run(&["put", "k", "v"]).code, 0);
-    let ran = cluster.run(&["wait", "--applied", "1"]);
+    cluster.out("put k v");
+    let ran = cluster.ctl("wait --applied 1");
     assert_eq!((ran.code, ran.out.as_str()), (0, "applied 1\n"));
-    assert_eq!(cluster.run(&["wait", "--applied", "2", "-t", "1s"]).code, 4);
+    cluster.ctl("wait --applied 2 -t 1s").exits(4);
 }
 
 #[test]
 fn a_node_that_was_removed_is_not_waited_for_though_the_file_names_it() {
     let cluster = FakeCluster::start(Mood::Good);
-    assert_eq!(cluster.run(&["put", "k", "v"]).code, 0);
+    cluster.out("put k v");
     let file = tempfile::NamedTempFile::new().unwrap();
     let port = cluster.port;
     let text = format!(
@@ -258,27 +246,21 @@ fn a_node_that_was_removed_is_not_waited_for_though_the_file_names_it() {
 #[test]
 fn hashes_are_compared_and_leadership_is_handed_over() {
     let cluster = FakeCluster::start(Mood::Good);
-    let ran = cluster.run(&["hash", "--json"]);
     assert_eq!(
-        (ran.code, ran.out.as_str()),
-        (
-            0,
-            "{\"v\":1,\"agree\":true,\"index\":0,\"nodes\":[{\"id\":1,\"up\":true,\
+        cluster.out("hash --json"),
+        "{\"v\":1,\"agree\":true,\"index\":0,\"nodes\":[{\"id\":1,\"up\":true,\
              \"state_hash\":\"00000000000000000000000000001234\",\"state_hash_index\":0}]}\n"
-        )
     );
-    let ran = cluster.run(&["transfer-leader", "3", "--json"]);
     assert_eq!(
-        (ran.code, ran.out.as_str()),
-        (0, "{\"v\":1,\"outcome\":\"ok\",\"dry_run\":false,\"leader\":3,\"term\":8,\"to\":3}\n")
+        cluster.out("transfer-leader 3 --json"),
+        "{\"v\":1,\"outcome\":\"ok\",\"dry_run\":false,\"leader\":3,\"term\":8,\"to\":3}\n"
     );
 }
 
 #[test]
 fn a_ping_tells_the_round_trip() {
     let cluster = FakeCluster::start(Mood::Good);
-    let ran = cluster.run(&["ping", "--count", "3", "--json"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let ran = cluster.ctl("ping --count 3 --json").exits(0);
     let head = "{\"v\":1,\"count\":3,\"nodes\":[{\"id\":null,\"label\":null,\
                 \"address\":\"127.0.0.1:PORT\",\"up\":true,\"min_seconds\":";
     assert!(ran.out.starts_with(head), "{}", ran.out);
@@ -288,45 +270,16 @@ fn a_ping_tells_the_round_trip() {
 fn a_benchmark_prints_the_promised_keys() {
     let cluster = FakeCluster::start(Mood::Good);
     for operation in ["put", "get", "mixed"] {
-        let ran = cluster.run(&[
-            "bench",
-            operation,
-            "--clients",
-            "4",
-            "--depth",
-            "4",
-            "--keys",
-            "100",
-            "--seconds",
-            "1",
-            "--warm-up",
-            "0",
-            "--no-limits",
-            "--json",
-        ]);
-        assert_eq!(ran.code, 0, "{ran:?}");
+        let load = "--clients 4 --depth 4 --keys 100 --seconds 1 --warm-up 0";
+        let ran = cluster.ctl(&format!("bench {operation} {load} --no-limits --json")).exits(0);
         let head = format!(
             "{{\"v\":1,\"system\":\"raft\",\"version\":\"{}\",\"op\":\"{operation}\",\"nodes\":1,",
             env!("CARGO_PKG_VERSION")
         );
         assert!(ran.out.starts_with(&head), "{}", ran.out);
-        for key in [
-            "clients",
-            "depth",
-            "key_size",
-            "value_size",
-            "keys",
-            "seconds",
-            "ops_per_second",
-            "p50_us",
-            "p90_us",
-            "p99_us",
-            "p999_us",
-            "max_us",
-            "errors",
-            "limits",
-            "generator",
-        ] {
+        let keys = "clients depth key_size value_size keys seconds ops_per_second p50_us p90_us \
+                    p99_us p999_us max_us errors limits generator";
+        for key in words(keys) {
             assert!(ran.out.contains(&format!("\"{key}\":")), "{key}: {}", ran.out);
         }
         assert!(ran.out.contains("\"errors\":0,"), "{}", ran.out);
@@ -342,8 +295,7 @@ fn a_benchmark_reads_back_what_was_acknowledged_and_draws_its_latencies() {
                      --seconds 1 --warm-up 0 --no-limits --check --json --plot";
     let mut arguments: Vec<&str> = arguments.split_whitespace().collect();
     arguments.push(plot.to_str().unwrap());
-    let ran = cluster.run(&arguments);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let ran = cluster.run(&arguments).exits(0);
     let check = "\"check\":{\"keys\":100,\"lost\":0,\"wrong\":0,\"findings\":[]}";
     assert!(ran.out.contains(check), "{}", ran.out);
     let picture = std::fs::read_to_string(plot).unwrap();
@@ -354,23 +306,8 @@ fn a_benchmark_reads_back_what_was_acknowledged_and_draws_its_latencies() {
 #[test]
 fn an_open_loop_keeps_to_its_rate() {
     let cluster = FakeCluster::start(Mood::Good);
-    let ran = cluster.run(&[
-        "bench",
-        "put",
-        "--clients",
-        "2",
-        "--depth",
-        "8",
-        "--rate",
-        "500",
-        "--seconds",
-        "2",
-        "--warm-up",
-        "0",
-        "--no-limits",
-        "--json",
-    ]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let load = "--clients 2 --depth 8 --rate 500 --seconds 2 --warm-up 0";
+    let ran = cluster.ctl(&format!("bench put {load} --no-limits --json")).exits(0);
     let rate = ran.out.split("\"ops_per_second\":").nth(1).unwrap();
     let rate: f64 = rate.split(',').next().unwrap().parse().unwrap();
     // A busy machine makes this slower, but never faster.
@@ -380,17 +317,18 @@ fn an_open_loop_keeps_to_its_rate() {
 #[test]
 fn stale_reads_say_how_old_they_are() {
     let cluster = FakeCluster::start(Mood::Good);
-    assert_eq!(cluster.run(&["put", "k", "v"]).code, 0);
-    let ran = cluster.run(&["get", "k", "--consistency", "stale"]);
+    cluster.out("put k v");
+    let ran = cluster.ctl("get k --consistency stale");
     assert_eq!((ran.code, ran.out.as_str()), (0, "v\n"));
     assert_eq!(ran.err, "note: stale: the node heard from a leader 1.5 s ago\n");
-    let ran = cluster.run(&["scan", "--consistency", "stale"]);
+    let ran = cluster.ctl("scan --consistency stale");
     assert_eq!(ran.err, "note: stale: the node heard from a leader 1.5 s ago\n");
     for command in ["get", "scan"] {
-        let ran = cluster.run(&[command, "k", "--consistency", "stale", "--json"]);
-        assert!(ran.out.contains("\"age_seconds\":1.5"), "{}", ran.out);
+        let ran = cluster
+            .run(&[command, "k", "--consistency", "stale", "--json"])
+            .prints("\"age_seconds\":1.5");
         assert_eq!(ran.err, "");
     }
-    assert_eq!(cluster.run(&["get", "k"]).err, "");
-    assert_eq!(cluster.run(&["get", "k", "--consistency", "lease"]).err, "");
+    assert_eq!(cluster.ctl("get k").err, "");
+    assert_eq!(cluster.ctl("get k --consistency lease").err, "");
 }

@@ -3,9 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use raft_node::model::{Incarnation, NodeId};
-use raft_node::storage::{Directory, OpenOptions, RealDisk, SnapshotSink, SyncMode};
-
 use crate::offline::{directory, open};
 use crate::support::{Ran, raft_ctl};
 
@@ -35,8 +32,7 @@ fn the_help_lists_the_steps() {
 fn a_plan_is_shown_named_and_carried_out_once() {
     let (parent, path) = directory();
     let path = text(&path);
-    let shown = run(&["plan", "--no-probe", &path]);
-    assert_eq!(shown.code, 0, "{shown:?}");
+    let shown = run(&["plan", "--no-probe", &path]).exits(0);
     let told = run(&["plan", "--no-probe", "--json", &path]);
     let hash = value(&told.out, "hash").to_owned();
     for part in [
@@ -50,24 +46,20 @@ fn a_plan_is_shown_named_and_carried_out_once() {
     ] {
         assert!(shown.out.contains(part), "{part}: {}", shown.out);
     }
-    let dry = run(&["apply", "--no-probe", "--plan", &hash, "--dry-run", "--json", &path]);
-    assert_eq!(dry.code, 0, "{dry:?}");
-    assert!(dry.out.contains("\"dry_run\":true"), "{}", dry.out);
+    run(&["apply", "--no-probe", "--plan", &hash, "--dry-run", "--json", &path])
+        .exits(0)
+        .prints("\"dry_run\":true");
     assert!(!parent.path().join("3/recovery-2.json").exists());
     for before in [false, true] {
-        let applied = run(&["apply", "--no-probe", "--plan", &hash, "--json", &path]);
-        assert_eq!(applied.code, 0, "{applied:?}");
+        let applied = run(&["apply", "--no-probe", "--plan", &hash, "--json", &path]).exits(0);
         assert!(applied.out.contains(&format!("\"before\":{before}}}")), "{}", applied.out);
         assert!(applied.out.contains("\"epoch\":2,\"nodes\":[{\"node\":3,"), "{}", applied.out);
     }
-    let meta = raft_ctl(&["meta", "show", "--json", &path], b"");
-    assert!(meta.out.contains("\"epoch\":2,\"term\":8"), "{}", meta.out);
-    let dumped = raft_ctl(&["log", "dump", "--from", "5", "--json", &path], b"");
-    assert!(dumped.out.contains("\"type\":\"configuration\""), "{}", dumped.out);
+    raft_ctl(&["meta", "show", "--json", &path], b"").prints("\"epoch\":2,\"term\":8");
+    raft_ctl(&["log", "dump", "--from", "5", "--json", &path], b"")
+        .prints("\"type\":\"configuration\"");
     // Now the node is a majority by itself, so there is nothing to recover.
-    let again = run(&["plan", "--no-probe", "--json", &path]);
-    assert_eq!(again.code, 6, "{again:?}");
-    assert!(again.out.contains("1 of 1 voters survive"), "{}", again.out);
+    run(&["plan", "--no-probe", "--json", &path]).exits(6).prints("1 of 1 voters survive");
 }
 
 #[test]
@@ -75,7 +67,7 @@ fn a_survey_does_in_the_place_of_a_directory_and_files_are_never_overwritten() {
     let (parent, path) = directory();
     let path = text(&path);
     let [survey, plan] = ["survey.json", "plan.json"].map(|name| text(&parent.path().join(name)));
-    assert_eq!(run(&["survey", &path, "--save", &survey]).code, 0);
+    run(&["survey", &path, "--save", &survey]).exits(0);
     let refused = run(&["survey", &path, "--save", &survey, "--json"]);
     assert_eq!((refused.code, value(&refused.out, "code")), (6, "file_exists"));
     let of_directory = run(&["plan", "--no-probe", "--json", &path]);
@@ -83,12 +75,10 @@ fn a_survey_does_in_the_place_of_a_directory_and_files_are_never_overwritten() {
     assert_eq!(of_survey.out, of_directory.out);
     let hash = value(&of_survey.out, "hash").to_owned();
     let from = ["apply", "--no-probe", "--plan", &hash, "--from", &plan, &path];
-    assert_eq!(run(&from).code, 0);
+    run(&from).exits(0);
     // Neither of the two files is accepted in place of the other.
-    let wrong = run(&["plan", "--no-probe", &plan]);
-    assert_eq!(wrong.code, 2, "{wrong:?}");
-    let wrong = run(&["apply", "--plan", &hash, "--from", &survey, &path]);
-    assert_eq!(wrong.code, 2, "{wrong:?}");
+    run(&["plan", "--no-probe", &plan]).exits(2);
+    run(&["apply", "--plan", &hash, "--from", &survey, &path]).exits(2);
 }
 
 #[test]
@@ -103,7 +93,7 @@ fn a_directory_that_has_changed_since_is_left_as_it_is() {
     assert_eq!((refused.code, value(&refused.out, "code")), (6, "plan_changed"));
     assert!(!path.join("recovery-2.json").exists());
     let from = ["apply", "--no-probe", "--plan", &hash, "--from", &saved, &text(&path)];
-    assert_eq!(run(&from).code, 0);
+    run(&from).exits(0);
 }
 
 #[test]
@@ -120,18 +110,8 @@ fn damage_and_directories_without_a_cluster_are_told() {
     assert!(damaged.err.contains("leave its directory out"), "{}", damaged.err);
 
     let parent = tempfile::tempdir().unwrap();
-    let options = OpenOptions {
-        node: NodeId::new(1).unwrap(),
-        incarnation: Incarnation(5),
-        seed: 7,
-        segment_bytes: 1 << 20,
-        sync: SyncMode::Always,
-        min_free_bytes: 0,
-    };
-    let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("there is none to be loaded") };
-    drop(Directory::open(RealDisk, parent.path(), options, &mut sinks).unwrap());
+    drop(open(parent.path()));
     let empty = run(&["plan", "--no-probe", "--json", &text(parent.path())]);
     assert_eq!((empty.code, value(&empty.out, "code")), (6, "no_plan"), "{empty:?}");
-    let nothing = run(&["plan", "--no-probe", "--json", &text(&parent.path().join("log"))]);
-    assert_eq!(nothing.code, 2, "{nothing:?}");
+    run(&["plan", "--no-probe", "--json", &text(&parent.path().join("log"))]).exits(2);
 }

@@ -22,13 +22,10 @@ fn damage_that_cannot_be_repaired_is_told_and_not_taken_for_none() {
         let nobody = ["--endpoints", "127.0.0.1:1", "--json", "repair"];
         raft_ctl(&[&nobody, arguments, &[path.as_str()]].concat(), b"")
     };
-    let planned = run(&["plan"]);
-    assert_eq!(planned.code, 7, "{planned:?}");
+    let planned = run(&["plan"]).exits(7);
     let (_, hash) = planned.out.split_once("\"hash\":\"").expect("the plan has one");
     let hash = &hash[..16];
     for arguments in [&["apply", "--plan", hash][..], &["apply", "--dry-run", "--plan", hash]] {
-        let applied = run(arguments);
-        assert_eq!(applied.code, 7, "{applied:?}");
-        assert!(applied.out.contains("can't be repaired"), "{applied:?}");
+        run(arguments).exits(7).prints("can't be repaired");
     }
 }

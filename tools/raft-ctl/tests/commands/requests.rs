@@ -1,17 +1,9 @@
 //! The key-value commands: what they print as text and as JSON, and their exit codes.
 
-use crate::support::{FakeCluster, Mood, raft_ctl};
+use crate::support::{FakeCluster, Mood, raft_ctl, words};
 
 fn cluster() -> FakeCluster {
     FakeCluster::start(Mood::Good)
-}
-
-/// Runs the command, which must exit with `code`, and returns its output.
-fn out(cluster: &FakeCluster, arguments: &str, code: i32) -> String {
-    let arguments: Vec<&str> = arguments.split(' ').collect();
-    let ran = cluster.run(&arguments);
-    assert_eq!(ran.code, code, "{arguments:?}: {ran:?}");
-    ran.out
 }
 
 #[test]
@@ -51,21 +43,22 @@ fn changes_print_one_object_with_the_promised_keys() {
         ("del user:1", 0, r#""key":"user:1","index":11,"term":7,"deleted":false"#),
     ] {
         let expected = format!("{{\"v\":1,\"outcome\":\"ok\",{expected}}}\n");
-        assert_eq!(out(&cluster, &format!("{arguments} --json"), code), expected, "{arguments}");
+        let ran = cluster.ctl(&format!("{arguments} --json")).exits(code);
+        assert_eq!(ran.out, expected, "{arguments}");
     }
 }
 
 #[test]
 fn reads_print_one_object_for_each_key() {
     let cluster = cluster();
-    out(&cluster, "put user:1 ann", 0);
+    cluster.out("put user:1 ann");
     assert_eq!(
-        out(&cluster, "get user:1 --json", 0),
+        cluster.out("get user:1 --json"),
         "{\"v\":1,\"key\":\"user:1\",\"value\":\"ann\",\"version\":1,\"mod_index\":1,\
          \"read_index\":1}\n"
     );
     assert_eq!(
-        out(&cluster, "get user:1 user:2 --json", 1),
+        cluster.ctl("get user:1 user:2 --json").exits(1).out,
         "{\"v\":1,\"key\":\"user:1\",\"value\":\"ann\",\"version\":1,\"mod_index\":1,\
          \"read_index\":1}\n\
          {\"v\":1,\"key\":\"user:2\",\"value\":null,\"version\":null,\"mod_index\":null,\
@@ -76,19 +69,19 @@ fn reads_print_one_object_for_each_key() {
 #[test]
 fn text_is_for_people() {
     let cluster = cluster();
-    assert_eq!(out(&cluster, "put user:1 ann", 0), "version 1  entry 1, term 7\n");
-    assert_eq!(out(&cluster, "get user:1", 0), "ann\n");
-    assert_eq!(out(&cluster, "get user:1 --raw", 0), "ann");
-    assert_eq!(out(&cluster, "incr n 7", 0), "7\n");
+    assert_eq!(cluster.out("put user:1 ann"), "version 1  entry 1, term 7\n");
+    assert_eq!(cluster.out("get user:1"), "ann\n");
+    assert_eq!(cluster.out("get user:1 --raw"), "ann");
+    assert_eq!(cluster.out("incr n 7"), "7\n");
     assert_eq!(
-        out(&cluster, "cas user:1 x y", 1),
+        cluster.ctl("cas user:1 x y").exits(1).out,
         "not swapped: it is \"ann\"  version 1  entry 3, term 7\n"
     );
-    assert_eq!(out(&cluster, "get n user:1", 0), "\"n\" = \"7\"\n\"user:1\" = \"ann\"\n");
-    assert_eq!(out(&cluster, "scan", 0), "\"n\" = \"7\"\n\"user:1\" = \"ann\"\n");
-    assert_eq!(out(&cluster, "scan --keys-only user", 0), "\"user:1\"\n");
-    assert_eq!(out(&cluster, "del user:1", 0), "deleted  entry 4, term 7\n");
-    let ran = cluster.run(&["get", "user:1"]);
+    assert_eq!(cluster.out("get n user:1"), "\"n\" = \"7\"\n\"user:1\" = \"ann\"\n");
+    assert_eq!(cluster.out("scan"), "\"n\" = \"7\"\n\"user:1\" = \"ann\"\n");
+    assert_eq!(cluster.out("scan --keys-only user"), "\"user:1\"\n");
+    assert_eq!(cluster.out("del user:1"), "deleted  entry 4, term 7\n");
+    let ran = cluster.ctl("get user:1");
     assert_eq!((ran.code, ran.out.as_str()), (1, ""));
     assert_eq!(ran.err, "no such key: \"user:1\"\n");
 }
@@ -97,14 +90,14 @@ fn text_is_for_people() {
 fn bytes_survive_in_both_directions() {
     let cluster = cluster();
     let bytes = b"\x00\xff\xfe\n\x1b[2J";
-    assert_eq!(cluster.run_with_input(&["put", "bytes"], bytes).code, 0);
-    assert_eq!(cluster.run(&["get", "bytes", "--raw"]).raw, bytes);
+    cluster.run_with_input(&["put", "bytes"], bytes).exits(0);
+    assert_eq!(cluster.ctl("get bytes --raw").raw, bytes);
     assert_eq!(
-        out(&cluster, "get bytes --json", 0),
+        cluster.out("get bytes --json"),
         "{\"v\":1,\"key\":\"bytes\",\"value\":{\"b64\":\"AP/+ChtbMko=\"},\"version\":1,\
          \"mod_index\":1,\"read_index\":1}\n"
     );
-    assert_eq!(out(&cluster, "scan", 0), "\"bytes\" = \"\\u{0}\\xff\\xfe\\n\\u{1b}[2J\"\n");
+    assert_eq!(cluster.out("scan"), "\"bytes\" = \"\\u{0}\\xff\\xfe\\n\\u{1b}[2J\"\n");
 }
 
 #[test]
@@ -126,29 +119,29 @@ fn a_value_that_nobody_gave_is_said_to_come_from_standard_input() {
         let ran = cluster.run_with_input(arguments, input);
         assert_eq!((ran.code, &ran.err[..]), (0, said), "{arguments:?}");
     }
-    assert_eq!(cluster.run_with_input(&["put", "k"], rest).code, 0);
-    assert_eq!(cluster.run(&["get", "k", "--raw"]).raw, rest, "it is stored as ever");
+    cluster.run_with_input(&["put", "k"], rest).exits(0);
+    assert_eq!(cluster.ctl("get k --raw").raw, rest, "it is stored as ever");
 }
 
 #[test]
 fn a_scan_goes_through_pages_and_ends_with_where_it_could_go_on() {
     let cluster = cluster();
     for key in ["a:1", "a:2", "a:3", "b:1"] {
-        out(&cluster, &format!("put {key} v"), 0);
+        cluster.out(&format!("put {key} v"));
     }
     assert_eq!(
-        out(&cluster, "scan a: --limit 2 --json", 0),
+        cluster.out("scan a: --limit 2 --json"),
         "{\"key\":\"a:1\",\"value\":\"v\",\"version\":1,\"mod_index\":1}\n\
          {\"key\":\"a:2\",\"value\":\"v\",\"version\":1,\"mod_index\":2}\n\
          {\"v\":1,\"end\":true,\"keys\":2,\"read_index\":4,\"cursor\":\"a:3\"}\n"
     );
     assert_eq!(
-        out(&cluster, "scan a: --from a:3 --keys-only --json", 0),
+        cluster.out("scan a: --from a:3 --keys-only --json"),
         "{\"key\":\"a:3\",\"version\":1,\"mod_index\":3}\n\
          {\"v\":1,\"end\":true,\"keys\":1,\"read_index\":4,\"cursor\":null}\n"
     );
     assert_eq!(
-        out(&cluster, "scan nothing --json", 0),
+        cluster.out("scan nothing --json"),
         "{\"v\":1,\"end\":true,\"keys\":0,\"read_index\":4,\"cursor\":null}\n"
     );
 }
@@ -159,7 +152,7 @@ fn a_scan_that_goes_on_at_a_node_further_behind_ends_with_the_lower_index() {
     let filled = |mood| {
         let cluster = FakeCluster::start(mood);
         for key in ["a", "b", "c"] {
-            assert_eq!(cluster.run_with_input(&["put", key], &large).code, 0);
+            cluster.run_with_input(&["put", key], &large).exits(0);
         }
         cluster
     };
@@ -167,7 +160,7 @@ fn a_scan_that_goes_on_at_a_node_further_behind_ends_with_the_lower_index() {
     // The first node to ask is chosen at random.
     loop {
         let ahead = filled(Mood::Dying(5));
-        out(&ahead, "put later v", 0);
+        ahead.out("put later v");
         let both = format!("127.0.0.1:{},127.0.0.1:{}", ahead.port, behind.port);
         let ran = raft_ctl(&["-e", &both, "scan", "--consistency", "stale", "--json"], b"");
         let end = ran.out.lines().last().unwrap_or_default();
@@ -182,29 +175,28 @@ fn a_scan_that_goes_on_at_a_node_further_behind_ends_with_the_lower_index() {
 fn a_scan_backward_begins_with_the_last_key_and_goes_on_with_to() {
     let cluster = cluster();
     for key in ["a", "b", "c", "d"] {
-        out(&cluster, &format!("put {key} v"), 0);
+        cluster.out(&format!("put {key} v"));
     }
     assert_eq!(
-        out(&cluster, "scan --reverse --limit 2 --to d --keys-only --json", 0),
+        cluster.out("scan --reverse --limit 2 --to d --keys-only --json"),
         "{\"key\":\"c\",\"version\":1,\"mod_index\":3}\n\
          {\"key\":\"b\",\"version\":1,\"mod_index\":2}\n\
          {\"v\":1,\"end\":true,\"keys\":2,\"read_index\":4,\"cursor\":\"b\"}\n"
     );
-    assert_eq!(out(&cluster, "scan --reverse --to b --keys-only", 0), "\"a\"\n");
+    assert_eq!(cluster.out("scan --reverse --to b --keys-only"), "\"a\"\n");
 }
 
 #[test]
 fn a_command_is_run_for_each_change_until_one_fails() {
     let cluster = cluster();
-    out(&cluster, "put forgotten v", 0);
-    out(&cluster, "put user:1 ann", 0);
-    out(&cluster, "incr visits 7", 0);
-    out(&cluster, "del user:1", 0);
-    out(&cluster, "put last v", 0);
+    cluster.out("put forgotten v");
+    cluster.out("put user:1 ann");
+    cluster.out("incr visits 7");
+    cluster.out("del user:1");
+    cluster.out("put last v");
     let told = "echo $RAFT_INDEX $RAFT_EVENT $RAFT_KEY=$RAFT_VALUE v$RAFT_VERSION $(cat)";
     let script = format!("{told}; test $RAFT_EVENT != deleted || exit 9");
-    let ran = cluster.run(&["watch", "--since", "2", "--", "/bin/sh", "-c", &script]);
-    assert_eq!(ran.code, 9, "{ran:?}");
+    let ran = cluster.run(&["watch", "--since", "2", "--", "/bin/sh", "-c", &script]).exits(9);
     assert_eq!(ran.out, "2 put user:1=ann v1 ann\n3 put visits=7 v1 7\n4 deleted user:1= v\n");
     assert!(ran.err.contains("failed with a change by entry 4"), "{}", ran.err);
 }
@@ -212,9 +204,9 @@ fn a_command_is_run_for_each_change_until_one_fails() {
 #[test]
 fn a_watch_from_an_entry_that_is_forgotten_says_what_to_do() {
     let ran = cluster().run(&["watch", "--since", "1", "--json"]);
-    assert_eq!(ran.code, 1, "{ran:?}");
-    assert!(ran.out.contains("\"code\":\"changes_gone\""), "{}", ran.out);
-    assert!(ran.err.contains("read the state, then watch from the entry after"), "{}", ran.err);
+    ran.exits(1)
+        .prints("\"code\":\"changes_gone\"")
+        .says("read the state, then watch from the entry after");
 }
 
 #[test]
@@ -230,11 +222,10 @@ fn what_is_exported_can_be_imported() {
     }
     input.push_str("{\"key\":{\"b64\":\"/w==\"},\"value\":\"bytes\"}\n");
     let ran =
-        cluster.run_with_input(&["import", "-", "--json", "--clients", "3"], input.as_bytes());
-    assert_eq!(ran.code, 0, "{ran:?}");
+        cluster.run_with_input(&words("import - --json --clients 3"), input.as_bytes()).exits(0);
     let head = "{\"v\":1,\"outcome\":\"ok\",\"dry_run\":false,\"lines\":1001,\"imported\":1001,";
     assert!(ran.out.starts_with(head), "{}", ran.out);
-    let exported = out(&cluster, "export", 0);
+    let exported = cluster.out("export");
     let lines: Vec<&str> = exported.lines().collect();
     assert_eq!(lines.len(), 501);
     for (number, line) in lines[..500].iter().enumerate() {
@@ -244,10 +235,9 @@ fn what_is_exported_can_be_imported() {
     assert!(lines[500].starts_with("{\"key\":{\"b64\":\"/w==\"},\"value\":\"bytes\","));
 
     let other = FakeCluster::start(Mood::Good);
-    let ran = other.run_with_input(&["import", "-"], exported.as_bytes());
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let ran = other.run_with_input(&["import", "-"], exported.as_bytes()).exits(0);
     assert!(ran.out.starts_with("imported 501 lines, "), "{}", ran.out);
-    let again = out(&other, "export k", 0);
+    let again = other.out("export k");
     assert_eq!(again.lines().count(), 500);
 }
 
@@ -256,16 +246,14 @@ fn wrong_lines_are_named_and_the_others_imported() {
     let cluster = cluster();
     let input = "{\"key\":\"a\",\"value\":\"1\"}\nnonsense\n{\"key\":\"b\"}\n\
                  {\"key\":\"c\",\"value\":\"3\"}\n";
-    let ran = cluster.run_with_input(&["import", "-"], input.as_bytes());
-    assert_eq!(ran.code, 2, "{ran:?}");
+    let ran = cluster.run_with_input(&["import", "-"], input.as_bytes()).exits(2);
     assert!(ran.err.starts_with("error: 2 of 4 lines can't be imported; the other 2 are done\n"));
     assert!(ran.err.contains("line 2: expected"), "{}", ran.err);
     assert!(ran.err.contains("line 3: missing field `value`"), "{}", ran.err);
-    assert_eq!(out(&cluster, "scan", 0), "\"a\" = \"1\"\n\"c\" = \"3\"\n");
+    assert_eq!(cluster.out("scan"), "\"a\" = \"1\"\n\"c\" = \"3\"\n");
 
-    let checked = cluster.run_with_input(&["import", "-", "--dry-run"], input.as_bytes());
-    assert_eq!(checked.code, 2);
-    assert!(checked.err.contains("nothing was sent"), "{}", checked.err);
+    let ran = cluster.run_with_input(&["import", "-", "--dry-run"], input.as_bytes());
+    ran.exits(2).says("nothing was sent");
 }
 
 #[test]
@@ -275,10 +263,9 @@ fn a_file_that_windows_saved_is_imported_whole() {
         "\u{feff}{\"key\":\"a\",\"value\":\"\u{20ac}\"}\r\n\r\n{\"key\":\"b\",\"value\":\"2\"}\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for saved in [text.as_bytes(), &utf16] {
-        let ran = cluster.run_with_input(&["import", "-"], saved);
-        assert_eq!(ran.code, 0, "{ran:?}");
-        assert_eq!(out(&cluster, "scan", 0), "\"a\" = \"\u{20ac}\"\n\"b\" = \"2\"\n");
-        out(&cluster, "del a b", 0);
+        cluster.run_with_input(&["import", "-"], saved).exits(0);
+        assert_eq!(cluster.out("scan"), "\"a\" = \"\u{20ac}\"\n\"b\" = \"2\"\n");
+        cluster.out("del a b");
     }
 }
 
@@ -286,22 +273,21 @@ fn a_file_that_windows_saved_is_imported_whole() {
 fn a_numbered_request_is_carried_out_once_however_often_it_is_given() {
     let cluster = cluster();
     let once = "incr n 5 --client-id job --seq 1 --json";
-    let first = out(&cluster, once, 0);
-    assert_eq!(out(&cluster, once, 0), first);
-    assert_eq!(out(&cluster, "incr n 5 --client-id job --seq 2", 0), "10\n");
-    let ran = cluster.run(&["incr", "n", "--client-id", "other", "--seq", "9", "--json"]);
-    assert_eq!(ran.code, 5, "{ran:?}");
-    assert!(ran.out.contains("\"code\":\"session_forgotten\""), "{}", ran.out);
-    assert_eq!(out(&cluster, "get n", 0), "10\n");
+    let first = cluster.out(once);
+    assert_eq!(cluster.out(once), first);
+    assert_eq!(cluster.out("incr n 5 --client-id job --seq 2"), "10\n");
+    let ran = cluster.ctl("incr n --client-id other --seq 9 --json");
+    ran.exits(5).prints("\"code\":\"session_forgotten\"");
+    assert_eq!(cluster.out("get n"), "10\n");
 }
 
 #[test]
 fn a_dry_run_sends_nothing() {
     let cluster = cluster();
-    assert_eq!(out(&cluster, "put k v --dry-run", 0), "would send put \"k\" 1 bytes\n");
+    assert_eq!(cluster.out("put k v --dry-run"), "would send put \"k\" 1 bytes\n");
     assert_eq!(
-        out(&cluster, "del k --dry-run --json", 0),
+        cluster.out("del k --dry-run --json"),
         "{\"v\":1,\"outcome\":\"ok\",\"dry_run\":true,\"op\":\"del\",\"key\":\"k\"}\n"
     );
-    assert_eq!(out(&cluster, "scan", 0), "");
+    assert_eq!(cluster.out("scan"), "");
 }

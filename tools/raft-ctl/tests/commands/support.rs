@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::process::{Command as Process, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use raft_node::kv::{
@@ -17,9 +17,11 @@ use raft_node::model::{
     LogId, LogTime, MAX_CHUNK_BYTES, Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term,
 };
 use raft_node::tls::{Credentials, Stream};
+use raft_node::wire::RefusalCode::Unsupported;
 use raft_node::wire::{
-    Consistency, HelloRefusal, KeptSnapshot, MEMORY_FULL, NodeQuestion, PERMISSION_DENIED,
-    PeerReport, RefusalCode, ReplyBody, Request, RequestBody, StatusReply, StatusRole, StorageKind,
+    Consistency, HelloRefusal, KeptSnapshot, MEMORY_FULL, NodeQuestion, OTHER_MACHINE,
+    PERMISSION_DENIED, RefusalCode, ReplyBody, Request, RequestBody, StatusReply, StatusRole,
+    StorageKind,
 };
 use raft_node::{model, wire};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -51,6 +53,8 @@ pub(crate) enum Mood {
     WithoutMemory,
     /// Refuses every request except for its status, because the user isn't an admin.
     Forbidding,
+    /// Refuses every request except for its status, because it isn't a key-value store.
+    OtherMachine,
     /// Knows no leader.
     Leaderless,
     /// Knows no leader, and takes 100 ms for each answer, as over a slow network.
@@ -121,23 +125,22 @@ impl FakeCluster {
         giving: Giving,
     ) -> FakeCluster {
         let (kept, files) = files.iter().cloned().unzip();
-        FakeCluster::with(0, id, mood, kept, files, giving)
+        FakeCluster::at(0, State { kept, files, giving, ..State::new(id, mood) })
     }
 
     /// A new node on this port, which waits until a cluster adds it.
     pub(crate) fn joining(port: u16, id: u16) -> FakeCluster {
-        FakeCluster::with(port, id, Mood::Forming, Vec::new(), Vec::new(), Giving::Whole)
+        FakeCluster::at(port, State::new(id, Mood::Forming))
     }
 
     /// The node with this number, which keeps these snapshots, the newest first.
     pub(crate) fn keeping(id: u16, mood: Mood, kept: Vec<KeptSnapshot>) -> FakeCluster {
-        FakeCluster::with(0, id, mood, kept, Vec::new(), Giving::Whole)
+        FakeCluster::at(0, State { kept, ..State::new(id, mood) })
     }
 
     /// Node 1 of a cluster that has other members, too.
     pub(crate) fn among(mood: Mood, others: &[MemberInfo]) -> FakeCluster {
-        let state = State { others: others.to_vec(), ..State::new(1, mood) };
-        FakeCluster::serve(state, |handler| FakeNode::start_at(0, None, handler))
+        FakeCluster::at(0, State { others: others.to_vec(), ..State::new(1, mood) })
     }
 
     /// A node that accepts only connections with TLS.
@@ -150,18 +153,11 @@ impl FakeCluster {
         })
     }
 
-    fn with(
-        at: u16,
-        id: u16,
-        mood: Mood,
-        kept: Vec<KeptSnapshot>,
-        files: Vec<Bytes>,
-        giving: Giving,
-    ) -> FakeCluster {
-        let state = State { kept, files, giving, ..State::new(id, mood) };
+    fn at(port: u16, state: State) -> FakeCluster {
+        let mood = state.mood;
         FakeCluster::serve(state, |handler| match mood {
             Mood::Unwelcoming(code) => FakeNode::refusing(code),
-            _ => FakeNode::start_at(at, None, handler),
+            _ => FakeNode::start_at(port, None, handler),
         })
     }
 
@@ -169,6 +165,10 @@ impl FakeCluster {
         let port = Arc::clone(&state.port);
         let node = start(Box::new(move |request| state.answer(request)));
         FakeCluster { port: *port.get_or_init(|| node.port()), node }
+    }
+
+    pub(crate) fn endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
     }
 
     /// How many requests have arrived.
@@ -195,11 +195,19 @@ impl FakeCluster {
         self.run_with_input(arguments, b"")
     }
 
+    /// The same for arguments that are separated by spaces.
+    pub(crate) fn ctl(&self, line: &str) -> Ran {
+        self.run(&words(line))
+    }
+
+    /// The output of a command that must succeed.
+    #[track_caller]
+    pub(crate) fn out(&self, line: &str) -> String {
+        self.ctl(line).exits(0).out
+    }
+
     pub(crate) fn run_with_input(&self, arguments: &[&str], input: &[u8]) -> Ran {
-        let endpoint = format!("127.0.0.1:{}", self.port);
-        let mut all = vec!["-e", &endpoint];
-        all.extend(arguments);
-        let mut ran = raft_ctl(&all, input);
+        let mut ran = raft_ctl(&[&["-e", &self.endpoint()], arguments].concat(), input);
         // Removes what differs from run to run.
         let port = self.port.to_string();
         ran.out = ran.out.replace(&port, "PORT");
@@ -211,10 +219,56 @@ impl FakeCluster {
 /// The result of running the program.
 #[derive(Debug)]
 pub(crate) struct Ran {
+    /// The command line, for the message of a failed check.
+    _arguments: String,
     pub(crate) code: i32,
     pub(crate) out: String,
     pub(crate) err: String,
     pub(crate) raw: Vec<u8>,
+}
+
+impl Ran {
+    #[track_caller]
+    pub(crate) fn exits(self, code: i32) -> Ran {
+        assert_eq!(self.code, code, "{self:?}");
+        self
+    }
+
+    /// Checks that standard output contains this.
+    #[track_caller]
+    pub(crate) fn prints(self, part: &str) -> Ran {
+        assert!(self.out.contains(part), "{part:?} isn't printed: {self:?}");
+        self
+    }
+
+    /// Checks that standard error contains this.
+    #[track_caller]
+    pub(crate) fn says(self, part: &str) -> Ran {
+        assert!(self.err.contains(part), "{part:?} isn't said: {self:?}");
+        self
+    }
+}
+
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_raft-ctl");
+
+pub(crate) fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+#[track_caller]
+pub(crate) fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_so() {
+        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        thread::sleep(Duration::from_millis(10)); // polls
+    }
+}
+
+/// The program with these arguments, and without an environment.
+pub(crate) fn program(arguments: &[&str]) -> Process {
+    let mut process = Process::new(PROGRAM);
+    process.args(arguments).env_clear().current_dir("/");
+    process
 }
 
 /// A program that a test will send signals to. It would otherwise ignore those that the test
@@ -229,15 +283,9 @@ pub(crate) fn interruptible(program: &str) -> Process {
 /// Runs the program.
 pub(crate) fn raft_ctl(arguments: &[&str], input: &[u8]) -> Ran {
     crate::deadline::start();
-    let mut process = Process::new(env!("CARGO_BIN_EXE_raft-ctl"))
-        .args(arguments)
-        .env_clear()
-        .current_dir("/")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut process = program(arguments);
+    process.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut process = process.spawn().unwrap();
     let mut stdin = process.stdin.take().unwrap();
     let input = input.to_vec();
     let feeder = thread::spawn(move || {
@@ -247,6 +295,7 @@ pub(crate) fn raft_ctl(arguments: &[&str], input: &[u8]) -> Ran {
     let output = process.wait_with_output().unwrap();
     feeder.join().unwrap();
     Ran {
+        _arguments: arguments.join(" "),
         code: output.status.code().unwrap(),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -256,9 +305,17 @@ pub(crate) fn raft_ctl(arguments: &[&str], input: &[u8]) -> Ran {
 
 /// What the program shows on a terminal with this many columns, without styles.
 pub(crate) fn on_terminal(columns: u16, arguments: &[&str]) -> String {
-    let mut program = Process::new(env!("CARGO_BIN_EXE_raft-ctl"));
-    program.args(arguments).env_clear();
-    without_styles(&with_terminal(columns, None, &mut program).1).replace("\r\n", "\n")
+    let (_, shown) = with_terminal(columns, None, &mut program(arguments));
+    without_styles(&shown).replace("\r\n", "\n")
+}
+
+/// A new terminal: the side of its user, and the side of a program.
+pub(crate) fn open_terminal() -> (File, File) {
+    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+    grantpt(&terminal).unwrap();
+    unlockpt(&terminal).unwrap();
+    let name = ptsname(&terminal, Vec::new()).unwrap();
+    (terminal.into(), File::options().read(true).write(true).open(name.to_str().unwrap()).unwrap())
 }
 
 /// Runs a program on a terminal, with what is typed there if it reads from it. Returns its exit code
@@ -269,14 +326,9 @@ pub(crate) fn with_terminal(
     program: &mut Process,
 ) -> (i32, String) {
     crate::deadline::start();
-    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-    grantpt(&terminal).unwrap();
-    unlockpt(&terminal).unwrap();
-    let name = ptsname(&terminal, Vec::new()).unwrap();
-    let size = Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-    let end = File::options().read(true).write(true).open(name.to_str().unwrap()).unwrap();
-    tcsetwinsize(&end, size).unwrap();
-    let mut terminal = File::from(terminal);
+    let (mut terminal, end) = open_terminal();
+    tcsetwinsize(&end, Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })
+        .unwrap();
     let input = match typed {
         Some(typed) => {
             terminal.write_all(typed.as_bytes()).unwrap();
@@ -364,13 +416,12 @@ impl State {
             (Mood::Silent, _) => return Reaction::Silence,
             (Mood::Refusing(code), _) => refusal(code),
             (Mood::Forbidding, _) => {
-                let text = format!("{PERMISSION_DENIED}this needs the permission admin");
-                ReplyBody::Refused { code: RefusalCode::Unsupported, leader: None, text }
+                refused(Unsupported, format!("{PERMISSION_DENIED}this needs the permission admin"))
             }
+            (Mood::OtherMachine, _) => refused(Unsupported, format!("{OTHER_MACHINE}ledger")),
             (Mood::Forming, _) => refusal(RefusalCode::NotFormed),
             (Mood::WithoutMemory, RequestBody::Write(_)) => {
-                let text = format!("{MEMORY_FULL}nothing was written");
-                ReplyBody::Refused { code: RefusalCode::DiskFull, leader: None, text }
+                refused(RefusalCode::DiskFull, format!("{MEMORY_FULL}nothing was written"))
             }
             (Mood::Cutting, RequestBody::Write(_)) => return Reaction::Cut,
             (Mood::Filling(0), RequestBody::Write(_)) => refusal(RefusalCode::DiskFull),
@@ -484,7 +535,7 @@ impl State {
                 true => RefusalCode::TooLarge,
                 false => RefusalCode::BadRequest,
             };
-            return ReplyBody::Refused { code, leader: None, text: rejected.to_string() };
+            return refused(code, rejected.to_string());
         }
         self.index += 1;
         let id = LogId::new(Term(7), Index(self.index));
@@ -501,12 +552,12 @@ impl State {
     }
 
     fn status(&self) -> StatusReply {
-        let address = format!("127.0.0.1:{}", self.port.get().unwrap());
+        let own = voter(self.id, self.id.into(), *self.port.get().unwrap());
+        let address = own.address.clone();
         let forming = self.mood == Mood::Forming;
         let leads = !matches!(
             self.mood,
-            Mood::Unwelcoming(_)
-                | Mood::Refusing(_)
+            Mood::Refusing(_)
                 | Mood::Forming
                 | Mood::Leaderless
                 | Mood::SlowlyLeaderless
@@ -514,14 +565,7 @@ impl State {
         );
         let index = Index(self.index);
         let node = member(self.id);
-        let info = MemberInfo {
-            id: node.id,
-            incarnation: Some(node.incarnation),
-            standing: MemberRole::Voter,
-            address: address.clone(),
-        };
-        let members = [&[info], self.others.as_slice()].concat();
-        let infos = if forming { Vec::new() } else { members };
+        let infos = if forming { Vec::new() } else { [&[own], &self.others[..]].concat() };
         StatusReply {
             node,
             label: char::from(b'@' + self.id as u8).to_string(),
@@ -568,7 +612,7 @@ impl State {
             clients: 1,
             configuration_index: Index(u64::from(!forming)),
             configuration: Configuration::new(infos),
-            peers: Vec::<PeerReport>::new(),
+            peers: Vec::new(),
             waits_for: Vec::new(),
             reasons: Vec::new(),
         }
@@ -576,5 +620,9 @@ impl State {
 }
 
 fn refusal(code: RefusalCode) -> ReplyBody {
-    ReplyBody::Refused { code, leader: None, text: code.meaning().to_owned() }
+    refused(code, code.meaning().to_owned())
+}
+
+fn refused(code: RefusalCode, text: String) -> ReplyBody {
+    ReplyBody::Refused { code, leader: None, text }
 }

@@ -1,22 +1,23 @@
 //! Output on a terminal, and commands that end when nobody reads their output.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::offline::directory;
-use crate::support::{FakeCluster, Mood, interruptible, on_terminal, raft_ctl, with_terminal};
+use crate::support::{
+    FakeCluster, Mood, PROGRAM, interruptible, on_terminal, program, raft_ctl, wait_for,
+    with_terminal,
+};
 
 /// Bytes that aren't text and would control a terminal.
 const BYTES: &[u8] = b"\x1b[2J\x07\xff\x80\x00";
 
 fn cluster() -> FakeCluster {
     let cluster = FakeCluster::start(Mood::Good);
-    assert_eq!(cluster.run_with_input(&["put", "bytes"], &BYTES.repeat(500)).code, 0);
-    assert_eq!(cluster.run_with_input(&["put", "text"], &b"a word, ".repeat(100)).code, 0);
+    cluster.run_with_input(&["put", "bytes"], &BYTES.repeat(500)).exits(0);
+    cluster.run_with_input(&["put", "text"], &b"a word, ".repeat(100)).exits(0);
     cluster
 }
 
@@ -32,7 +33,7 @@ fn check(shown: &str, columns: usize) {
 #[test]
 fn long_values_are_cut_to_the_terminal_and_whole_everywhere_else() {
     let cluster = cluster();
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
+    let endpoint = cluster.endpoint();
     for columns in [60, 80, 200] {
         let shown = on_terminal(columns, &["-e", &endpoint, "scan"]);
         check(&shown, usize::from(columns));
@@ -48,8 +49,8 @@ fn long_values_are_cut_to_the_terminal_and_whole_everywhere_else() {
     assert_eq!(whole.matches("\\u{1b}[2J").count(), 500);
     let whole = on_terminal(80, &["-e", &endpoint, "scan", "--full"]);
     assert_eq!(whole.matches("\\u{1b}[2J").count(), 500);
-    assert_eq!(cluster.run(&["get", "bytes", "--raw"]).raw, BYTES.repeat(500));
-    let json = cluster.run(&["scan", "--json"]).out;
+    assert_eq!(cluster.ctl("get bytes --raw").raw, BYTES.repeat(500));
+    let json = cluster.ctl("scan --json").out;
     assert!(json.contains(&"a word, ".repeat(100)), "{json}");
 }
 
@@ -78,33 +79,21 @@ fn entries_of_a_log_fit_the_terminal() {
 #[test]
 fn what_goes_on_until_interrupted_ends_with_its_reader() {
     let cluster = FakeCluster::start(Mood::Good);
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
+    let endpoint = cluster.endpoint();
     let (_parent, path) = directory();
     let path = path.display().to_string();
     for arguments in [
         &["log", "tail", "--follow", path.as_str()][..],
         &["-e", endpoint.as_str(), "status", "--watch", "1h"],
     ] {
-        let mut process = Command::new(env!("CARGO_BIN_EXE_raft-ctl"))
-            .args(arguments)
-            .env_clear()
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut process = program(arguments).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         let mut reader = BufReader::new(process.stdout.take().unwrap());
         reader.read_line(&mut line).unwrap();
         assert!(!line.is_empty());
         drop(reader);
-        let deadline = Instant::now() + Duration::from_secs(60);
-        let status = loop {
-            if let Some(status) = process.try_wait().unwrap() {
-                break status;
-            }
-            assert!(Instant::now() < deadline, "{arguments:?} goes on");
-            thread::sleep(Duration::from_millis(10)); // polls
-        };
-        assert_eq!(status.code(), Some(0), "{arguments:?}");
+        wait_for(&arguments.join(" "), || process.try_wait().unwrap().is_some());
+        assert_eq!(process.wait().unwrap().code(), Some(0), "{arguments:?}");
     }
 }
 
@@ -112,9 +101,9 @@ fn what_goes_on_until_interrupted_ends_with_its_reader() {
 fn what_goes_on_until_interrupted_succeeds_when_it_is() {
     let cluster = FakeCluster::start(Mood::Good);
     for value in ["forgotten", "v"] {
-        assert_eq!(cluster.run(&["put", "k", value]).code, 0);
+        cluster.run(&["put", "k", value]).exits(0);
     }
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
+    let endpoint = cluster.endpoint();
     let (_parent, path) = directory();
     let path = path.display().to_string();
     for arguments in [
@@ -123,7 +112,7 @@ fn what_goes_on_until_interrupted_succeeds_when_it_is() {
         &["-e", endpoint.as_str(), "watch", "--since", "2"],
     ] {
         for signal in [Signal::INT, Signal::TERM] {
-            let mut process = interruptible(env!("CARGO_BIN_EXE_raft-ctl"))
+            let mut process = interruptible(PROGRAM)
                 .args(arguments)
                 .env_clear()
                 .stdout(Stdio::piped())
@@ -141,17 +130,14 @@ fn what_goes_on_until_interrupted_succeeds_when_it_is() {
 #[test]
 fn a_shell_and_the_manual_are_told_of_every_command() {
     for shell in ["bash", "elvish", "fish", "powershell", "zsh"] {
-        let ran = raft_ctl(&["completions", shell], b"");
-        assert_eq!(ran.code, 0, "{ran:?}");
+        let ran = raft_ctl(&["completions", shell], b"").exits(0);
         assert!(ran.out.contains("transfer-leader"), "{shell}");
     }
-    let ran = raft_ctl(&["man"], b"");
-    assert!(ran.out.contains(".TH raft-ctl 1"), "{}", ran.out);
+    raft_ctl(&["man"], b"").prints(".TH raft-ctl 1");
     let directory = tempfile::tempdir().unwrap();
     // The command creates a directory that doesn't exist.
     let pages = directory.path().join("share/man1");
-    let ran = raft_ctl(&["man", &pages.display().to_string()], b"");
-    assert_eq!(ran.code, 0, "{ran:?}");
+    raft_ctl(&["man", &pages.display().to_string()], b"").exits(0);
     for page in ["raft-ctl.1", "raft-ctl-log-verify.1", "raft-ctl-bench.1"] {
         assert!(pages.join(page).exists(), "{page}");
     }
@@ -161,9 +147,9 @@ fn a_shell_and_the_manual_are_told_of_every_command() {
 fn no_text_of_a_user_or_a_node_controls_the_terminal() {
     const TEXT: &str = "\u{202e}a\x1b[32m\x1b]0;title\x07\r\x7f\u{9b}2Jz";
     let cluster = FakeCluster::start(Mood::Good);
-    assert_eq!(cluster.run(&["put", TEXT, TEXT]).code, 0);
-    assert_eq!(cluster.run(&["session", "open", TEXT]).code, 0);
-    let endpoint = format!("127.0.0.1:{}", cluster.port);
+    cluster.run(&["put", TEXT, TEXT]).exits(0);
+    cluster.run(&["session", "open", TEXT]).exits(0);
+    let endpoint = cluster.endpoint();
     let commands: [&[&str]; 8] = [
         &["export"],
         &["scan"],
@@ -175,9 +161,8 @@ fn no_text_of_a_user_or_a_node_controls_the_terminal() {
         &[TEXT],
     ];
     for (command, format) in commands.iter().flat_map(|it| [(it, "text"), (it, "json")]) {
-        let mut program = Command::new(env!("CARGO_BIN_EXE_raft-ctl"));
-        program.env_clear().args(["-e", &endpoint, "-o", format]).args(*command);
-        let (_, shown) = with_terminal(200, None, &mut program);
+        let mut program = program(&["-e", &endpoint, "-o", format]);
+        let (_, shown) = with_terminal(200, None, program.args(*command));
         let shown = shown.replace("\r\n", "\n");
         assert!(shown.contains("202e"), "{command:?} {format}: {shown:?}");
         // These commands print nothing in green.
@@ -186,6 +171,6 @@ fn no_text_of_a_user_or_a_node_controls_the_terminal() {
         }
     }
     let json = r#""\u202ea\u001b[32m\u001b]0;title\u0007\r\u007f\u009b2Jz""#;
-    let exported = cluster.run(&["export"]).out;
+    let exported = cluster.ctl("export").out;
     assert!(exported.starts_with(&format!("{{\"key\":{json},\"value\":{json},")), "{exported}");
 }

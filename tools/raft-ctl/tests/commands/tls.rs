@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 
-use crate::support::{FakeCluster, Mood, Ran, raft_ctl};
+use crate::support::{FakeCluster, Mood, Ran, raft_ctl, words};
 
 /// A directory with a raft.ini, and the directory `tls` in it.
 struct Host(TempDir);
@@ -19,6 +19,12 @@ impl Host {
     fn new() -> Host {
         let host = Host(tempfile::tempdir().unwrap());
         host.configure("Mode = require", [3111, 3112, 3113]);
+        host
+    }
+
+    fn with_certificates() -> Host {
+        let host = Host::new();
+        host.tls(&["init"]);
         host
     }
 
@@ -43,9 +49,7 @@ impl Host {
     /// Runs a command of `tls` that must succeed.
     #[track_caller]
     fn tls(&self, arguments: &[&str]) -> String {
-        let ran = self.run(&[&["tls"][..], arguments].concat());
-        assert_eq!(ran.code, 0, "{ran:?}");
-        ran.out
+        self.run(&[&["tls"][..], arguments].concat()).exits(0).out
     }
 
     /// The exit code of `tls show`, and the problems of each certificate that has any.
@@ -102,7 +106,7 @@ fn init_makes_what_is_missing_and_changes_nothing_else() {
     let before = ["tls/ca.pem", "tls/node-1.pem", "tls/node-1.key"].map(|it| read(&host.path(it)));
     fs::remove_file(host.path("tls/node-2.pem")).unwrap();
     // The key may have been stolen, so it gets no other certificate.
-    assert_eq!(host.run(&["tls", "init"]).code, 6);
+    host.run(&["tls", "init"]).exits(6);
     fs::remove_file(host.path("tls/node-2.key")).unwrap();
     let again = host.tls(&["init", "--json"]);
     assert_eq!(again.matches("\"file\"").count(), 1, "{again}");
@@ -120,15 +124,13 @@ fn init_makes_what_is_missing_and_changes_nothing_else() {
     fs::remove_file(host.path("tls/ca.pem")).unwrap();
     fs::remove_file(host.path("tls/node-2.pem")).unwrap();
     for arguments in [&["tls", "init"][..], &["tls", "issue", "node-4"]] {
-        let without = host.run(arguments);
-        assert!(without.code == 2 && without.err.contains("ca.pem is missing"), "{without:?}");
+        host.run(arguments).exits(2).says("ca.pem is missing");
     }
 }
 
 #[test]
 fn certificates_are_issued_renewed_and_revoked() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     host.tls(&["issue", "node-4", "user-alice"]);
     let exists = host.run(&["tls", "issue", "user-bob", "node-4"]);
     assert_eq!((exists.code, Path::new(&host.path("tls/user-bob.key")).exists()), (6, false));
@@ -170,8 +172,7 @@ fn certificates_are_issued_renewed_and_revoked() {
 
 #[test]
 fn gates_get_certificates_for_the_hosts_at_which_clients_reach_them() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     let names = ["gate-redis.example.com", "gate-10.0.0.7"];
     let written = host.tls(&["issue", names[0], names[1]]);
     assert!(written.contains("gate-10.0.0.7.pem           gate 10.0.0.7"), "{written}");
@@ -192,29 +193,25 @@ fn gates_get_certificates_for_the_hosts_at_which_clients_reach_them() {
 
 #[test]
 fn an_expired_ca_signs_nothing_and_no_key_is_replaced() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     host.tls(&["renew", "ca", "--valid", "1s"]);
     let key = read(&host.path("tls/client.key"));
     let mut names = (0..).map(|number| format!("user-{number}"));
     let refused = names.find(|name| host.run(&["tls", "issue", name.as_str()]).code != 0).unwrap();
     assert!(!Path::new(&host.path(&format!("tls/{refused}.key"))).exists());
-    let renewal = host.run(&["tls", "renew", "client", "--new-key"]);
-    assert!(renewal.code == 2 && renewal.err.contains("the CA has expired"), "{renewal:?}");
+    host.run(&["tls", "renew", "client", "--new-key"]).exits(2).says("the CA has expired");
     assert!(key == read(&host.path("tls/client.key")));
 }
 
 #[test]
 fn the_ca_is_replaced_in_steps_that_keep_all_connections_possible() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     let old = read(&host.path("tls/client.pem"));
     assert_eq!(host.run(&["tls", "revoke", "ca"]).code, 2, "there is no earlier CA");
     host.tls(&["renew", "ca"]);
     assert_eq!(host.problems(), (0, vec![]), "both CAs are accepted");
     assert_eq!(host.tls(&["show"]).matches("ca.pem").count(), 2, "both are shown");
-    let early = host.run(&["tls", "revoke", "ca"]);
-    assert!(early.code == 2 && early.err.contains("node-10"), "{early:?}");
+    host.run(&["tls", "revoke", "ca"]).exits(2).says("node-10");
     assert_eq!(host.run(&["tls", "revoke", "client"]).code, 2, "nobody could verify the list");
     host.tls(&["renew"]);
     host.tls(&["revoke", "ca"]);
@@ -229,12 +226,11 @@ fn the_ca_is_replaced_in_steps_that_keep_all_connections_possible() {
 /// docs/security.md has these steps.
 #[test]
 fn another_ca_replaces_one_whose_key_is_lost() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     host.tls(&["issue", "user-bob"]);
     host.tls(&["revoke", "user-bob"]);
     fs::remove_file(host.path("tls/ca.key")).unwrap();
-    assert_eq!(host.run(&["tls", "renew", "ca"]).code, 2);
+    host.run(&["tls", "renew", "ca"]).exits(2);
     fs::rename(host.path("tls"), host.path("old")).unwrap();
     host.tls(&["init"]);
     for name in ["ca.pem", "revoked.pem"] {
@@ -255,21 +251,19 @@ fn another_ca_replaces_one_whose_key_is_lost() {
 
 #[test]
 fn earlier_revocations_are_never_lost() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     Credentials::load(&host.files("client")).unwrap();
     host.tls(&["revoke", "node-2"]);
     let list = read(&host.path("tls/revoked.pem"));
     fs::remove_file(host.path("tls/revoked.pem")).unwrap();
     for arguments in [["tls", "revoke", "node-1"], ["tls", "renew", "node-2"]] {
-        let without = host.run(&arguments);
-        assert!(without.code == 2 && without.err.contains("revoked.pem is missing"), "{without:?}");
+        host.run(&arguments).exits(2).says("revoked.pem is missing");
         assert!(!Path::new(&host.path("tls/revoked.pem")).exists());
     }
     // Half of it, and another file.
     for damaged in [&list[..list.len() / 2], &read(&host.path("tls/ca.pem"))] {
         fs::write(host.path("tls/revoked.pem"), damaged).unwrap();
-        assert_eq!(host.run(&["tls", "revoke", "node-1"]).code, 7);
+        host.run(&["tls", "revoke", "node-1"]).exits(7);
         let (code, problems) = host.problems();
         let files: Vec<&str> = problems.iter().map(|(file, _)| file.as_str()).collect();
         assert_eq!((code, files), (1, vec!["revoked.pem"]), "{problems:?}");
@@ -304,8 +298,7 @@ fn the_files_are_where_raft_ini_says() {
 
 #[test]
 fn every_kind_of_problem_is_shown() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     let [one, two] = ["tls/node-1.key", "tls/node-2.key"].map(|it| host.path(it));
     fs::copy(&one, &two).unwrap();
     fs::set_permissions(&one, fs::Permissions::from_mode(0o644)).unwrap();
@@ -326,8 +319,7 @@ fn every_kind_of_problem_is_shown() {
 
 #[test]
 fn the_certificates_that_raft_ini_names_are_shown_too() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     for (name, problems) in [("node-2", 0), ("client", 1)] {
         let [certificate, key] = ["host.crt", "secret"].map(|it| host.path(it));
         fs::copy(host.path(&format!("tls/{name}.pem")), &certificate).unwrap();
@@ -347,15 +339,13 @@ fn a_new_certificate_is_no_problem_however_short_its_life() {
 
 #[test]
 fn every_command_connects_as_raft_ini_says() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     let node = host.node("node-1");
     host.configure("Mode = require", [node.port, 1, 2]);
     fs::write(host.path("lines"), "{\"key\":\"b\",\"value\":\"1\"}\n").unwrap();
     let lines = host.path("lines");
     // The measurement includes the handshakes, which take long on a busy machine if there are many.
     let bench = "-n 1 bench put --clients 1 --seconds 2 --warm-up 0 --no-limits";
-    let bench: Vec<&str> = bench.split(' ').collect();
     for arguments in [
         &["put", "a", "1"][..],
         &["get", "a"],
@@ -364,10 +354,9 @@ fn every_command_connects_as_raft_ini_says() {
         &["-n", "1", "ping"],
         &["import", &lines],
         &["lock", "x", "--", "true"],
-        &bench,
+        &words(bench),
     ] {
-        let ran = host.run(arguments);
-        assert_eq!(ran.code, 0, "{arguments:?}: {ran:?}");
+        host.run(arguments).exits(0);
     }
     // The node no longer has the first change.
     assert!(host.run(&["watch", "--since", "1"]).err.contains("changes"));
@@ -375,8 +364,7 @@ fn every_command_connects_as_raft_ini_says() {
 
 #[test]
 fn status_and_health_say_that_tls_is_missing_and_stay_good() {
-    let host = Host::new();
-    host.tls(&["init"]);
+    let host = Host::with_certificates();
     let (node, plain) = (host.node("node-1"), FakeCluster::start(Mood::Good));
     host.configure("Mode = require", [node.port, 1, 2]);
     for command in ["status", "health"] {
@@ -411,9 +399,7 @@ fn metrics_say_when_the_certificate_of_a_node_ends() {
 
 #[test]
 fn a_refused_connection_says_what_to_do() {
-    let (host, other) = (Host::new(), Host::new());
-    host.tls(&["init"]);
-    other.tls(&["init"]);
+    let (host, other) = (Host::with_certificates(), Host::with_certificates());
     let node = host.node("node-1");
     let port = format!("127.0.0.1:{}", node.port);
     let run = |arguments: &[&str]| {
@@ -421,16 +407,12 @@ fn a_refused_connection_says_what_to_do() {
         raft_ctl(&[&usual[..], arguments, &["put", "a", "1"]].concat(), b"")
     };
     let [ca, cert] = ["tls/ca.pem", "tls/client.pem"].map(|it| host.path(it));
-    assert_eq!(run(&["--ca", &ca, "--cert", &cert]).code, 0);
-    let stranger = run(&["--ca", &other.path("tls/ca.pem")]);
-    assert_eq!(stranger.code, 6, "{stranger:?}");
-    assert!(stranger.out.contains("\"code\":\"authentication\""), "{stranger:?}");
+    run(&["--ca", &ca, "--cert", &cert]).exits(0);
+    let stranger =
+        run(&["--ca", &other.path("tls/ca.pem")]).exits(6).prints("\"code\":\"authentication\"");
     assert!(stranger.out.contains("none of the CAs") && stranger.out.contains("see --ca"));
-    let alone = run(&["--cert", &cert]);
-    assert_eq!(alone.code, 2, "{alone:?}");
-    assert!(alone.out.contains("name the certificates of the CA"), "{alone:?}");
+    run(&["--cert", &cert]).exits(2).prints("name the certificates of the CA");
 
     host.configure("Mode = require", [1, node.port, 2]);
-    let wrong = host.run(&["-n", "2", "--timeout", "200ms", "put", "a", "1"]);
-    assert!(wrong.err.contains("node-1.example.raft.internal"), "{wrong:?}");
+    host.run(&words("-n 2 --timeout 200ms put a 1")).says("node-1.example.raft.internal");
 }
