@@ -15,7 +15,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::input;
 use crate::log_time;
-use crate::output::{self, Align, Blob, Column, Output, Table, VERSION};
+use crate::output::{self, Blob, Output, Table, VERSION};
 
 pub(crate) fn run(
     command: &SessionCommand,
@@ -68,17 +68,8 @@ fn close(name: &[u8], context: &Context, out: &mut Output) -> Result<(), CliErro
     out.line(if was_open { "closed" } else { "there is no such session" })
 }
 
-const COLUMNS: &[Column] = &[
-    ("NAME", Align::Left),
-    ("OPENED", Align::Left),
-    ("ACTIVE", Align::Right),
-    ("TIMEOUT", Align::Right),
-    ("LOWEST", Align::Right),
-    ("ANSWERS", Align::Right),
-];
-
 fn ls(context: &Context, out: &mut Output) -> Result<(), CliError> {
-    let mut table = Table::new(COLUMNS);
+    let mut table = Table::new(&["NAME", "OPENED", ">ACTIVE", ">TIMEOUT", ">LOWEST", ">ANSWERS"]);
     let mut behind = Vec::new();
     let present = loop {
         let seen = context.request(|client| client.sessions(&behind))?;

@@ -6,7 +6,7 @@ use raft_node::tls::{CertificateName, Holder};
 use serde::Serialize;
 
 use crate::error::CliError;
-use crate::output::{Align, Output, Table, VERSION, wall_time};
+use crate::output::{Output, Table, VERSION, wall_time};
 use crate::tls::{AUTHORITY, Certificate, Directory, Subject};
 
 #[derive(Clone, Debug, Serialize)]
@@ -102,7 +102,7 @@ pub(super) fn print(
         (false, true) => out.line(format!("would be written to {path}:"))?,
         (false, false) => out.line(format!("written to {path}, each with its key:"))?,
     }
-    let mut table = Table::new(&["FILE", "FOR", "VALID UNTIL"].map(|name| (name, Align::Left)));
+    let mut table = Table::new(&["FILE", "FOR", "VALID UNTIL"]);
     certificates.iter().for_each(|certificate| table.row(certificate.cells(), None));
     out.table(&table).map(|()| true)
 }
