@@ -1,9 +1,6 @@
 //! A cluster of one node in this process, with the real store, and functions that run the program
 //! against it.
 
-use std::fs::File;
-use std::io::{Read, Write};
-use std::process::{Command as Process, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -17,19 +14,21 @@ use raft_node::model::{
     LogId, LogTime, MAX_CHUNK_BYTES, Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term,
 };
 use raft_node::tls::{Credentials, Stream};
+use raft_node::wire::RefusalCode::Unsupported;
 use raft_node::wire::{
-    Consistency, HelloRefusal, KeptSnapshot, MEMORY_FULL, NodeQuestion, PERMISSION_DENIED,
-    PeerReport, RefusalCode, ReplyBody, Request, RequestBody, StatusReply, StatusRole, StorageKind,
+    Consistency, HelloRefusal, KeptSnapshot, MEMORY_FULL, NodeQuestion, OTHER_MACHINE,
+    PERMISSION_DENIED, RefusalCode, ReplyBody, Request, RequestBody, StatusReply, StatusRole,
+    StorageKind,
 };
 use raft_node::{model, wire};
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-use rustix::termios::{Winsize, tcsetwinsize};
 
 #[expect(dead_code, reason = "the client's own tests need more of it")]
 #[path = "../../../../src/client/tests/fake.rs"]
 mod fake;
+mod process;
 
 use fake::{FakeNode, Reaction};
+pub(crate) use process::*;
 
 /// How a node misbehaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +50,8 @@ pub(crate) enum Mood {
     WithoutMemory,
     /// Refuses every request except for its status, because the user isn't an admin.
     Forbidding,
+    /// Refuses every request except for its status, because it isn't a key-value store.
+    OtherMachine,
     /// Knows no leader.
     Leaderless,
     /// Knows no leader, and takes 100 ms for each answer, as over a slow network.
@@ -121,23 +122,22 @@ impl FakeCluster {
         giving: Giving,
     ) -> FakeCluster {
         let (kept, files) = files.iter().cloned().unzip();
-        FakeCluster::with(0, id, mood, kept, files, giving)
+        FakeCluster::at(0, State { kept, files, giving, ..State::new(id, mood) })
     }
 
     /// A new node on this port, which waits until a cluster adds it.
     pub(crate) fn joining(port: u16, id: u16) -> FakeCluster {
-        FakeCluster::with(port, id, Mood::Forming, Vec::new(), Vec::new(), Giving::Whole)
+        FakeCluster::at(port, State::new(id, Mood::Forming))
     }
 
     /// The node with this number, which keeps these snapshots, the newest first.
     pub(crate) fn keeping(id: u16, mood: Mood, kept: Vec<KeptSnapshot>) -> FakeCluster {
-        FakeCluster::with(0, id, mood, kept, Vec::new(), Giving::Whole)
+        FakeCluster::at(0, State { kept, ..State::new(id, mood) })
     }
 
     /// Node 1 of a cluster that has other members, too.
     pub(crate) fn among(mood: Mood, others: &[MemberInfo]) -> FakeCluster {
-        let state = State { others: others.to_vec(), ..State::new(1, mood) };
-        FakeCluster::serve(state, |handler| FakeNode::start_at(0, None, handler))
+        FakeCluster::at(0, State { others: others.to_vec(), ..State::new(1, mood) })
     }
 
     /// A node that accepts only connections with TLS.
@@ -150,18 +150,11 @@ impl FakeCluster {
         })
     }
 
-    fn with(
-        at: u16,
-        id: u16,
-        mood: Mood,
-        kept: Vec<KeptSnapshot>,
-        files: Vec<Bytes>,
-        giving: Giving,
-    ) -> FakeCluster {
-        let state = State { kept, files, giving, ..State::new(id, mood) };
+    fn at(port: u16, state: State) -> FakeCluster {
+        let mood = state.mood;
         FakeCluster::serve(state, |handler| match mood {
             Mood::Unwelcoming(code) => FakeNode::refusing(code),
-            _ => FakeNode::start_at(at, None, handler),
+            _ => FakeNode::start_at(port, None, handler),
         })
     }
 
@@ -169,6 +162,10 @@ impl FakeCluster {
         let port = Arc::clone(&state.port);
         let node = start(Box::new(move |request| state.answer(request)));
         FakeCluster { port: *port.get_or_init(|| node.port()), node }
+    }
+
+    pub(crate) fn endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
     }
 
     /// How many requests have arrived.
@@ -195,115 +192,25 @@ impl FakeCluster {
         self.run_with_input(arguments, b"")
     }
 
+    /// The same for arguments that are separated by spaces.
+    pub(crate) fn ctl(&self, line: &str) -> Ran {
+        self.run(&words(line))
+    }
+
+    /// The output of a command that must succeed.
+    #[track_caller]
+    pub(crate) fn out(&self, line: &str) -> String {
+        self.ctl(line).exits(0).out
+    }
+
     pub(crate) fn run_with_input(&self, arguments: &[&str], input: &[u8]) -> Ran {
-        let endpoint = format!("127.0.0.1:{}", self.port);
-        let mut all = vec!["-e", &endpoint];
-        all.extend(arguments);
-        let mut ran = raft_ctl(&all, input);
+        let mut ran = raft_ctl(&[&["-e", &self.endpoint()], arguments].concat(), input);
         // Removes what differs from run to run.
         let port = self.port.to_string();
         ran.out = ran.out.replace(&port, "PORT");
         ran.err = ran.err.replace(&port, "PORT");
         ran
     }
-}
-
-/// The result of running the program.
-#[derive(Debug)]
-pub(crate) struct Ran {
-    pub(crate) code: i32,
-    pub(crate) out: String,
-    pub(crate) err: String,
-    pub(crate) raw: Vec<u8>,
-}
-
-/// A program that a test will send signals to. It would otherwise ignore those that the test
-/// ignores, as under `nohup` or in the background of a script.
-pub(crate) fn interruptible(program: &str) -> Process {
-    let mut process = Process::new("/usr/bin/env");
-    // `env` would take a path with `=` for a variable.
-    process.args(["--default-signal", "/bin/sh", "-c", "exec \"$0\" \"$@\"", program]);
-    process
-}
-
-/// Runs the program.
-pub(crate) fn raft_ctl(arguments: &[&str], input: &[u8]) -> Ran {
-    crate::deadline::start();
-    let mut process = Process::new(env!("CARGO_BIN_EXE_raft-ctl"))
-        .args(arguments)
-        .env_clear()
-        .current_dir("/")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut stdin = process.stdin.take().unwrap();
-    let input = input.to_vec();
-    let feeder = thread::spawn(move || {
-        // The program may have exited without reading its input.
-        let _ = stdin.write_all(&input);
-    });
-    let output = process.wait_with_output().unwrap();
-    feeder.join().unwrap();
-    Ran {
-        code: output.status.code().unwrap(),
-        out: String::from_utf8_lossy(&output.stdout).into_owned(),
-        err: String::from_utf8_lossy(&output.stderr).into_owned(),
-        raw: output.stdout,
-    }
-}
-
-/// What the program shows on a terminal with this many columns, without styles.
-pub(crate) fn on_terminal(columns: u16, arguments: &[&str]) -> String {
-    let mut program = Process::new(env!("CARGO_BIN_EXE_raft-ctl"));
-    program.args(arguments).env_clear();
-    without_styles(&with_terminal(columns, None, &mut program).1).replace("\r\n", "\n")
-}
-
-/// Runs a program on a terminal, with what is typed there if it reads from it. Returns its exit code
-/// and everything that the terminal got.
-pub(crate) fn with_terminal(
-    columns: u16,
-    typed: Option<&str>,
-    program: &mut Process,
-) -> (i32, String) {
-    crate::deadline::start();
-    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-    grantpt(&terminal).unwrap();
-    unlockpt(&terminal).unwrap();
-    let name = ptsname(&terminal, Vec::new()).unwrap();
-    let size = Winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-    let end = File::options().read(true).write(true).open(name.to_str().unwrap()).unwrap();
-    tcsetwinsize(&end, size).unwrap();
-    let mut terminal = File::from(terminal);
-    let input = match typed {
-        Some(typed) => {
-            terminal.write_all(typed.as_bytes()).unwrap();
-            Stdio::from(end.try_clone().unwrap())
-        }
-        None => Stdio::null(),
-    };
-    let mut process = program
-        .env("TERM", "xterm")
-        .current_dir("/")
-        .stdin(input)
-        .stdout(end.try_clone().unwrap())
-        .stderr(end)
-        .spawn()
-        .unwrap();
-    // The command keeps the ends that it has given to the process.
-    program.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut shown = Vec::new();
-    // Reading fails once the other end is closed everywhere.
-    let _ = terminal.read_to_end(&mut shown);
-    (process.wait().unwrap().code().unwrap(), String::from_utf8(shown).unwrap())
-}
-
-fn without_styles(text: &str) -> String {
-    let mut parts = text.split("\x1b[");
-    let first = parts.next().unwrap().to_owned();
-    parts.fold(first, |plain, part| plain + part.split_once('m').unwrap().1)
 }
 
 pub(crate) fn member(id: u16) -> Member {
@@ -364,13 +271,12 @@ impl State {
             (Mood::Silent, _) => return Reaction::Silence,
             (Mood::Refusing(code), _) => refusal(code),
             (Mood::Forbidding, _) => {
-                let text = format!("{PERMISSION_DENIED}this needs the permission admin");
-                ReplyBody::Refused { code: RefusalCode::Unsupported, leader: None, text }
+                refused(Unsupported, format!("{PERMISSION_DENIED}this needs the permission admin"))
             }
+            (Mood::OtherMachine, _) => refused(Unsupported, format!("{OTHER_MACHINE}ledger")),
             (Mood::Forming, _) => refusal(RefusalCode::NotFormed),
             (Mood::WithoutMemory, RequestBody::Write(_)) => {
-                let text = format!("{MEMORY_FULL}nothing was written");
-                ReplyBody::Refused { code: RefusalCode::DiskFull, leader: None, text }
+                refused(RefusalCode::DiskFull, format!("{MEMORY_FULL}nothing was written"))
             }
             (Mood::Cutting, RequestBody::Write(_)) => return Reaction::Cut,
             (Mood::Filling(0), RequestBody::Write(_)) => refusal(RefusalCode::DiskFull),
@@ -484,7 +390,7 @@ impl State {
                 true => RefusalCode::TooLarge,
                 false => RefusalCode::BadRequest,
             };
-            return ReplyBody::Refused { code, leader: None, text: rejected.to_string() };
+            return refused(code, rejected.to_string());
         }
         self.index += 1;
         let id = LogId::new(Term(7), Index(self.index));
@@ -501,12 +407,12 @@ impl State {
     }
 
     fn status(&self) -> StatusReply {
-        let address = format!("127.0.0.1:{}", self.port.get().unwrap());
+        let own = voter(self.id, self.id.into(), *self.port.get().unwrap());
+        let address = own.address.clone();
         let forming = self.mood == Mood::Forming;
         let leads = !matches!(
             self.mood,
-            Mood::Unwelcoming(_)
-                | Mood::Refusing(_)
+            Mood::Refusing(_)
                 | Mood::Forming
                 | Mood::Leaderless
                 | Mood::SlowlyLeaderless
@@ -514,14 +420,7 @@ impl State {
         );
         let index = Index(self.index);
         let node = member(self.id);
-        let info = MemberInfo {
-            id: node.id,
-            incarnation: Some(node.incarnation),
-            standing: MemberRole::Voter,
-            address: address.clone(),
-        };
-        let members = [&[info], self.others.as_slice()].concat();
-        let infos = if forming { Vec::new() } else { members };
+        let infos = if forming { Vec::new() } else { [&[own], &self.others[..]].concat() };
         StatusReply {
             node,
             label: char::from(b'@' + self.id as u8).to_string(),
@@ -568,7 +467,7 @@ impl State {
             clients: 1,
             configuration_index: Index(u64::from(!forming)),
             configuration: Configuration::new(infos),
-            peers: Vec::<PeerReport>::new(),
+            peers: Vec::new(),
             waits_for: Vec::new(),
             reasons: Vec::new(),
         }
@@ -576,5 +475,9 @@ impl State {
 }
 
 fn refusal(code: RefusalCode) -> ReplyBody {
-    ReplyBody::Refused { code, leader: None, text: code.meaning().to_owned() }
+    refused(code, code.meaning().to_owned())
+}
+
+fn refused(code: RefusalCode, text: String) -> ReplyBody {
+    ReplyBody::Refused { code, leader: None, text }
 }
