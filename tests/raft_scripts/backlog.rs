@@ -7,7 +7,7 @@ use raft_node::model::{
     TermRun, Time,
 };
 use raft_node::raft::{Input, Raft, Restored, RoleKind};
-use raft_sim::script::{config, member, member_info};
+use raft_sim::script::{config, member, voters};
 
 /// How many committed entries the node has.
 const COMMITTED: Index = Index(200_000);
@@ -20,7 +20,6 @@ struct Follower {
 
 impl Follower {
     fn new() -> Follower {
-        let voters = (1..=3).map(|id| member_info(id, MemberRole::Voter)).collect();
         let restored = Restored {
             hard_state: HardState { term: Term(1), vote: None, ..HardState::default() },
             base: LogId::ORIGIN,
@@ -30,7 +29,7 @@ impl Follower {
             ],
             last: COMMITTED,
             last_time: LogTime(0),
-            configurations: vec![(Index(1), Configuration::new(voters))],
+            configurations: vec![(Index(1), voters(3))],
             applied: Index::ZERO,
             snapshots: Vec::new(),
             receiving: None,

@@ -13,7 +13,6 @@ use raft_sim::script::{Disk, Host, broken_promise};
 /// What the checks have seen so far.
 #[derive(Default)]
 pub(super) struct Facts {
-    pub(super) seed: u64,
     pub(super) leaders: BTreeMap<Term, Member>,
     /// The candidate that each voter has voted for in each term.
     pub(super) votes: BTreeMap<(Member, Term), Member>,
@@ -28,29 +27,17 @@ pub(super) struct Facts {
     pub(super) highest_commit: Index,
     /// For each read, the highest commit index when the client asked.
     pub(super) reads: BTreeMap<Token, Index>,
-    pub(super) answered_reads: usize,
-    /// The answered reads that a leader confirmed for a follower.
-    pub(super) follower_reads: usize,
-    pub(super) lease_reads: usize,
-    pub(super) transferred: usize,
-    pub(super) read_from_disk: usize,
-    pub(super) busy: usize,
-    pub(super) replaced: usize,
-    pub(super) configured: usize,
-    /// Joint configurations that leaders made, and those that followed a prepared change.
-    pub(super) joint: usize,
-    pub(super) promoted: usize,
-    pub(super) refused_changes: usize,
-    pub(super) removed_leaders: usize,
     /// The id of the snapshot after each entry.
     pub(super) snapshots: BTreeMap<LogId, SnapshotId>,
-    pub(super) sent: usize,
-    pub(super) resumed: usize,
-    pub(super) installed: usize,
-    pub(super) compacted: usize,
+    /// How often each state that matters was reached.
+    pub(super) reached: BTreeMap<&'static str, usize>,
 }
 
 impl Facts {
+    pub(super) fn count(&mut self, state: &'static str, is_reached: bool) {
+        *self.reached.entry(state).or_default() += usize::from(is_reached);
+    }
+
     /// Checks an output at the moment when the node carries it out.
     pub(super) fn look(&mut self, host: &Host, disks: &BTreeMap<Member, Disk>, output: &Output) {
         let me = host.me();
@@ -62,11 +49,7 @@ impl Facts {
                     let entry = host.entry(Index(index)).expect("what is sent is in the log");
                     self.told.insert((*term, Index(index)), entry.header.id);
                 }
-                assert_eq!(
-                    host.disk.hard_state.term, *term,
-                    "seed {}: {me} sends entries",
-                    self.seed
-                );
+                assert_eq!(host.disk.hard_state.term, *term, "{me} sends entries");
             }
             Output::Apply(span) => {
                 for index in span.first.0..=span.last.0 {
@@ -75,20 +58,11 @@ impl Facts {
                     let position = (index - self.base.index.0 - 1) as usize;
                     match self.committed.get(position) {
                         Some((known, payload)) => {
-                            assert_eq!(
-                                (*known, payload),
-                                (id, &entry.payload),
-                                "seed {}: {me}",
-                                self.seed
-                            );
+                            assert_eq!((*known, payload), (id, &entry.payload), "{me}");
                         }
                         None => {
                             assert_eq!(position, self.committed.len());
-                            assert!(
-                                on_quorum(host, disks, id),
-                                "seed {}: {id} was committed without a quorum of disks",
-                                self.seed
-                            );
+                            assert!(on_quorum(host, disks, id), "{id} isn't on a quorum of disks");
                             self.committed.push((id, entry.payload.clone()));
                         }
                     }
@@ -96,42 +70,38 @@ impl Facts {
             }
             Output::ReadAt { token, index } => {
                 let least = self.reads.remove(token).expect("it was asked once");
-                assert!(*index >= least, "seed {}: a read at {index} misses {least}", self.seed);
-                self.answered_reads += 1;
-                self.follower_reads += usize::from(host.raft().leads().is_none());
+                assert!(*index >= least, "a read at {index} misses {least}");
+                self.count("reads answered", true);
+                self.count("reads answered by followers", host.raft().leads().is_none());
             }
             Output::Refused { token, reason } => {
                 self.reads.remove(token);
-                self.busy += usize::from(*reason == Refusal::Busy);
-                self.refused_changes += usize::from(matches!(reason, Refusal::Change(_)));
+                self.count("busy", *reason == Refusal::Busy);
+                self.count("changes refused", matches!(reason, Refusal::Change(_)));
             }
-            Output::Transferred(_) => self.transferred += 1,
+            Output::Transferred(_) => self.count("transfers", true),
             Output::Proposed { token, configuration: Some(next), .. } => {
-                let of_its_own = usize::from(token.is_none());
-                self.joint += usize::from(next.is_joint());
-                self.promoted += of_its_own * usize::from(next.is_joint());
+                self.count("joint configurations", next.is_joint());
+                self.count("changes that waited", token.is_none() && next.is_joint());
                 let leaves = next.member(me).is_none_or(|member| !member.standing.votes());
-                self.removed_leaders += of_its_own * usize::from(leaves);
+                self.count("leaders removed", token.is_none() && leaves);
             }
-            Output::ReadLog { .. } => self.read_from_disk += 1,
-            Output::Event(Event::Replaced { .. }) => self.replaced += 1,
-            Output::Event(Event::Configuration { .. }) => self.configured += 1,
+            Output::ReadLog { .. } => self.count("reads from disk", true),
+            Output::Event(Event::Replaced { .. }) => self.count("replaced suffixes", true),
+            Output::Event(Event::Configuration { .. }) => self.count("seats filled", true),
             Output::Install { begins_anew, .. } => self.look_at_install(host, *begins_anew),
-            Output::Compact { .. } => self.compacted += 1,
+            Output::Compact { .. } => self.count("logs compacted", true),
             Output::Event(Event::Sending { what, .. }) => {
-                self.sent += usize::from(*what == "is complete");
-                self.resumed += usize::from(*what == "goes on");
+                self.count("snapshots sent", *what == "is complete");
+                self.count("transfers resumed", *what == "goes on");
             }
             Output::Event(Event::Receiving { what, .. }) => {
-                assert!(!what.contains("contradicts"), "seed {}: {me}: {what}", self.seed);
+                assert!(!what.contains("contradicts"), "{me}: {what}");
             }
             Output::Event(Event::Dropped { reason, .. }) => {
                 let suspicious = ["contradicts", "second leader", "malformed", "claims", "absurd"];
-                assert!(
-                    !suspicious.iter().any(|word| reason.contains(word)),
-                    "seed {}: {me} dropped a message: {reason}",
-                    self.seed
-                );
+                let is_suspicious = suspicious.iter().any(|word| reason.contains(word));
+                assert!(!is_suspicious, "{me} dropped a message: {reason}");
             }
             _ => {}
         }
@@ -142,32 +112,32 @@ impl Facts {
     fn look_at_install(&mut self, host: &Host, begins_anew: bool) {
         let loaded = host.files.loaded.as_ref().expect("it was loaded");
         let applied = &loaded.machine.applied;
-        assert_eq!(self.committed.get(..applied.len()), Some(&applied[..]), "seed {}", self.seed);
+        assert_eq!(self.committed.get(..applied.len()), Some(&applied[..]));
         let held = host.entry(loaded.id.last.index).map(|entry| entry.header.id);
         let holds = held == Some(loaded.id.last);
-        assert_eq!(holds, !begins_anew, "seed {}: the log holds {held:?}", self.seed);
-        self.installed += 1;
+        assert_eq!(holds, !begins_anew, "the log holds {held:?}");
+        self.count("snapshots installed", true);
     }
 
     /// Snapshots after the same entry must be the same file.
     pub(super) fn look_at_snapshot(&mut self, snapshot: SnapshotId) {
         let known = self.snapshots.entry(snapshot.last).or_insert(snapshot);
-        assert_eq!(*known, snapshot, "seed {}: two snapshots of one entry", self.seed);
+        assert_eq!(*known, snapshot, "two snapshots of one entry");
     }
 
     fn look_at_message(&mut self, host: &Host, message: &Message) {
-        let (me, seed) = (host.me(), self.seed);
-        assert_eq!(broken_promise(host, message), None, "seed {seed}: {message:?}");
+        let me = host.me();
+        assert_eq!(broken_promise(host, message), None, "{message:?}");
         match &message.body {
             Body::Heartbeat { round, .. } => {
                 let known = self.rounds.insert((me, message.term), *round);
-                assert!(known <= Some(*round), "seed {seed}: {me} goes back to round {round}");
+                assert!(known <= Some(*round), "{me} goes back to round {round}");
             }
             Body::HeartbeatReply { round, .. } => {
                 let begun = self.rounds.get(&(message.to, message.term)).copied();
                 assert!(
                     *round <= begun.unwrap_or_default(),
-                    "seed {seed}: {me} answers round {round} of {}, which only began {begun:?}",
+                    "{me} answers round {round} of {}, which only began {begun:?}",
                     message.term
                 );
             }
@@ -187,7 +157,7 @@ impl Facts {
                 let told = self.told.get(&(message.term, *matched)).copied();
                 assert!(
                     own.is_none() || told.is_none() || own == told,
-                    "seed {seed}: {me} says that its {own:?} equals {told:?} of its leader"
+                    "{me} says that its {own:?} equals {told:?} of its leader"
                 );
             }
             _ => {}
@@ -196,20 +166,20 @@ impl Facts {
 
     fn vote(&mut self, voter: Member, term: Term, candidate: Member) {
         let known = self.votes.entry((voter, term)).or_insert(candidate);
-        assert_eq!(*known, candidate, "seed {}: {voter} voted twice in {term}", self.seed);
+        assert_eq!(*known, candidate, "{voter} voted twice in {term}");
     }
 
     /// Checks election safety and leader completeness.
     pub(super) fn look_at_leader(&mut self, host: &Host, term: Term) {
         let me = host.me();
         let known = self.leaders.insert(term, me);
-        assert!(known.is_none_or(|known| known == me), "seed {}: two lead {term}", self.seed);
+        assert!(known.is_none_or(|known| known == me), "two lead {term}");
         if known.is_some() {
             return;
         }
         for (id, _) in self.committed.iter().filter(|(id, _)| id.index > host.base.index) {
             let own = host.entry(id.index).map(|entry| entry.header.id);
-            assert_eq!(own, Some(*id), "seed {}: {me} leads {term} without {id}", self.seed);
+            assert_eq!(own, Some(*id), "{me} leads {term} without {id}");
         }
     }
 }

@@ -10,7 +10,7 @@ use raft_node::model::{
 };
 use raft_node::raft::{Config, Input, RoleKind, Token};
 
-use raft_sim::script::{Disk, Host, bootstrapped, config, empty, member, member_info, show};
+use raft_sim::script::{Disk, Host, bootstrapped, config, member, member_info, show};
 
 use super::facts::Facts;
 
@@ -120,7 +120,7 @@ impl Cluster {
             config.max_waiting_reads = 8;
             config.keep_entries = random.pick(&[0, 0, 4]);
             if id > count {
-                return Host::new(config, empty());
+                return Host::new(config, Disk::default());
             }
             let mut disk = bootstrapped(&configuration);
             if base != LogId::ORIGIN {
@@ -131,17 +131,15 @@ impl Cluster {
         });
         let hosts = hosts.collect();
         let faults = FaultRates::new(&mut random, count);
-        let facts = Facts { seed, base, ..Facts::default() };
-        let (network, cut) = (Vec::new(), BTreeSet::new());
         let mut cluster = Cluster {
             seed,
             random,
             faults,
             hosts,
             away: None,
-            network,
-            cut,
-            facts,
+            network: Vec::new(),
+            cut: BTreeSet::new(),
+            facts: Facts { base, ..Facts::default() },
             next_token: 0,
             last_incarnation: 100,
         };
@@ -294,12 +292,12 @@ impl Cluster {
             let token = self.token();
             self.facts.reads.insert(token, self.facts.highest_commit);
             let by_lease = self.random.one_in(2);
-            let before = self.facts.answered_reads;
+            let before = self.facts.reached.get("reads answered").copied();
             self.input(at, Input::Read { token, by_lease });
-            if by_lease && self.hosts[at].config.lease_reads {
-                // No other node has done anything since, so there was no heartbeat round.
-                self.facts.lease_reads += self.facts.answered_reads - before;
-            }
+            // No other node has done anything since, so there was no heartbeat round.
+            let is_answered = self.facts.reached.get("reads answered").copied() > before;
+            let has_lease = by_lease && self.hosts[at].config.lease_reads;
+            self.facts.count("reads answered by a lease", is_answered && has_lease);
             return;
         }
         for _ in 0..=self.random.below(4) {
@@ -338,9 +336,6 @@ impl Cluster {
 
     /// Asks for a random set of members, or for the initial ones again.
     fn change_members(&mut self, at: usize) {
-        if self.hosts[at].raft.is_none() {
-            return;
-        }
         let (found, configuration) = self.hosts[at].raft().status().configuration;
         let mut members = Vec::new();
         for host in &self.hosts {
@@ -377,7 +372,7 @@ impl Cluster {
             let me = Member { incarnation: Incarnation(self.last_incarnation), ..me };
             let now = self.hosts[at].now;
             let config = Config { me, ..self.hosts[at].config.clone() };
-            self.hosts[at] = Host::new(config, empty());
+            self.hosts[at] = Host::new(config, Disk::default());
             self.hosts[at].now = now;
             self.start(at);
         }
@@ -411,11 +406,10 @@ impl Cluster {
         let peer = self.random.pick(&members);
         let input = match self.random.below(6) {
             0 if self.random.one_in(self.faults.campaigns_one_in) => Input::Campaign,
-            1 => Input::Transfer {
-                token,
-                to: self.random.one_in(2).then_some(peer.id),
-                reason: "asked for",
-            },
+            1 => {
+                let to = self.random.one_in(2).then_some(peer.id);
+                Input::Transfer { token, to, reason: "asked for" }
+            }
             2 => Input::Disconnected(peer),
             3 => Input::Connected { peer, boot: Boot(1) },
             4 if !self.hosts[at].writes.is_empty() => {
@@ -435,7 +429,7 @@ impl Cluster {
     fn compare_logs(&self) {
         for one in &self.hosts {
             let times = one.entries.iter().map(|entry| entry.header.time);
-            assert!(times.is_sorted(), "seed {}: log time goes back", self.seed);
+            assert!(times.is_sorted(), "log time goes back");
             for other in &self.hosts {
                 let behind = one.base.index.max(other.base.index);
                 let mine = one.entries.iter().skip((behind.0 - one.base.index.0) as usize);
@@ -445,7 +439,7 @@ impl Cluster {
                     pairs.clone().map(|(one, other)| one.header.id == other.header.id).collect();
                 let meeting = same.iter().rposition(|same| *same).map_or(0, |last| last + 1);
                 for (mine, others) in pairs.take(meeting) {
-                    assert_eq!(mine, others, "seed {}: logs differ below a match", self.seed);
+                    assert_eq!(mine, others, "logs differ below a match");
                 }
             }
         }
@@ -464,11 +458,7 @@ impl Cluster {
         for _ in 0..3000 {
             for at in 0..self.hosts.len() {
                 self.hosts[at].advance(Duration::from_millis(7));
-                if !self.hosts[at].writes.is_empty() {
-                    self.hosts[at].persist(usize::MAX);
-                }
-                self.hosts[at].read_log();
-                self.hosts[at].work_on_files();
+                self.hosts[at].work();
                 self.drain(at);
             }
             for message in std::mem::take(&mut self.network) {
@@ -507,11 +497,13 @@ impl Cluster {
             .map(|host| host.raft().status())
             .map(|status| format!("{}\n    {}", show::status(&status), show::change(&status)))
             .collect();
-        panic!("seed {}: the cluster doesn't recover\n{}", self.seed, lines.join("\n"));
+        panic!("the cluster doesn't recover\n{}", lines.join("\n"));
     }
 }
 
 fn run(seed: u64, steps: usize) -> Facts {
+    // If a check fails, this is the last line of the output.
+    println!("FUZZ_SEED={seed}");
     let mut cluster = Cluster::new(seed);
     for step in 0..steps {
         if cluster.faults.leaves_one_behind {
@@ -538,28 +530,15 @@ fn clusters_stay_correct_whatever_goes_wrong_and_recover() {
         return;
     }
     // The runs only prove something if they reach the states that matter.
-    let total = |count: fn(&Facts) -> usize| all.iter().map(count).sum::<usize>();
-    assert!(total(|facts| facts.committed.len()) > 1000);
-    assert!(total(|facts| facts.leaders.len()) > 120);
-    for (name, count) in [
-        ("reads answered", total(|facts| facts.answered_reads)),
-        ("reads answered by followers", total(|facts| facts.follower_reads)),
-        ("reads answered by a lease", total(|facts| facts.lease_reads)),
-        ("transfers", total(|facts| facts.transferred)),
-        ("reads from disk", total(|facts| facts.read_from_disk)),
-        ("busy", total(|facts| facts.busy)),
-        ("replaced suffixes", total(|facts| facts.replaced)),
-        ("seats filled", total(|facts| facts.configured)),
-        ("snapshots taken", total(|facts| facts.snapshots.len())),
-        ("snapshots sent", total(|facts| facts.sent)),
-        ("transfers resumed", total(|facts| facts.resumed)),
-        ("snapshots installed", total(|facts| facts.installed)),
-        ("logs compacted", total(|facts| facts.compacted)),
-        ("joint configurations", total(|facts| facts.joint)),
-        ("changes that waited", total(|facts| facts.promoted)),
-        ("changes refused", total(|facts| facts.refused_changes)),
-        ("leaders removed", total(|facts| facts.removed_leaders)),
-    ] {
-        assert!(count > 10, "only {count} {name}");
+    let total = |count: &dyn Fn(&Facts) -> usize| all.iter().map(count).sum::<usize>();
+    assert!(total(&|facts| facts.committed.len()) > 1000);
+    assert!(total(&|facts| facts.leaders.len()) > 120);
+    assert!(total(&|facts| facts.snapshots.len()) > 10);
+    let states: BTreeSet<&str> =
+        all.iter().flat_map(|facts| facts.reached.keys().copied()).collect();
+    assert_eq!(states.len(), 16, "a state was never reached, or a new one is counted: {states:?}");
+    for state in states {
+        let count = total(&|facts| facts.reached.get(state).copied().unwrap_or_default());
+        assert!(count > 10, "only {count} {state}");
     }
 }

@@ -9,7 +9,9 @@ use raft_node::model::{
 };
 use raft_node::raft::{Config, Event, Input, Output, RoleKind, Token};
 
-use raft_sim::script::{Host, Stored, batch_of, bootstrapped, config, encode, member, member_info};
+use raft_sim::script::{
+    Disk, Host, Stored, batch_of, bootstrapped, config, encode, member, member_info, voters,
+};
 
 use super::fuzz::Random;
 
@@ -233,13 +235,7 @@ fn no_message_ends_the_process() {
     let mut installed = 0;
     for seed in 0..150 {
         let mut random = Random(seed);
-        let members = (1..=3).map(|id| member_info(id, MemberRole::Voter));
-        let configuration = Configuration::new(members.collect());
-        let mut disk = bootstrapped(&configuration);
-        if random.one_in(2) {
-            disk.begin_behind(LogId::new(Term(2), Index(7)), configuration);
-            disk.hard_state.term = disk.base.term;
-        }
+        let disk = if random.one_in(2) { after_a_snapshot() } else { bootstrapped(&voters(3)) };
         let mut config = config(member(1));
         config.pre_vote = random.one_in(2);
         config.lease_reads = random.one_in(2);
@@ -266,14 +262,17 @@ fn no_message_ends_the_process() {
     assert!(installed > 5, "only {installed} installs");
 }
 
+fn after_a_snapshot() -> Disk {
+    let mut disk = Disk::default();
+    disk.begin_behind(LogId::new(Term(2), Index(7)), voters(3));
+    disk.hard_state.term = disk.base.term;
+    disk
+}
+
 /// A leader whose log begins after a snapshot.
 fn leader(seed: u64) -> Host {
-    let configuration =
-        Configuration::new((1..=3).map(|id| member_info(id, MemberRole::Voter)).collect());
-    let mut disk = bootstrapped(&configuration);
-    disk.begin_behind(LogId::new(Term(2), Index(7)), configuration);
-    disk.hard_state.term = disk.base.term;
-    let mut host = Host::new(Config { max_inflight_bytes: 160, ..config(member(1)) }, disk);
+    let mut host =
+        Host::new(Config { max_inflight_bytes: 160, ..config(member(1)) }, after_a_snapshot());
     host.start(seed);
     host.handle(Input::Campaign);
     let from_second = |term, body| {
@@ -326,9 +325,7 @@ fn no_answer_about_a_snapshot_ends_the_process_or_the_transfers() {
 
 #[test]
 fn messages_that_wait_for_a_durable_term_are_bounded() {
-    let members = (1..=3).map(|id| member_info(id, MemberRole::Voter));
-    let mut host =
-        Host::new(config(member(1)), bootstrapped(&Configuration::new(members.collect())));
+    let mut host = Host::new(config(member(1)), bootstrapped(&voters(3)));
     host.start(1);
     let question = |term, candidate_term| Message {
         from: member(2),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft_node::model::{Configuration, Member, MemberRole};
 use raft_node::raft::{Input, RoleKind, Token};
-use raft_sim::script::{Host, bootstrapped, config, member, member_info};
+use raft_sim::script::{Host, bootstrapped, config, member, voters};
 
 const STEP: Duration = Duration::from_millis(10);
 
@@ -18,10 +18,8 @@ struct Nodes {
 
 impl Nodes {
     fn new(seed: u64) -> Nodes {
-        let members = (1..=3).map(|id| member_info(id, MemberRole::Voter));
-        let configuration = Configuration::new(members.collect());
         let mut hosts: Vec<Host> =
-            (1..=3).map(|id| Host::new(config(member(id)), bootstrapped(&configuration))).collect();
+            (1..=3).map(|id| Host::new(config(member(id)), bootstrapped(&voters(3)))).collect();
         for (host, number) in hosts.iter_mut().zip(1..) {
             host.start(seed * 10 + number);
         }

@@ -9,7 +9,7 @@ const ALL: Limits<'_> = Limits { states: usize::MAX, progress: &|_| {} };
 
 #[test]
 fn nothing_is_wrong_in_any_order_of_two_elections_and_an_entry() {
-    let scope = Scope { entries: 1, ..Scope::default() };
+    let scope = Scope { entries: 1, ..Scope::two_elections() };
     let report = explore(&scope, &ALL).unwrap();
     assert!(report.is_complete());
     // Fewer states would mean that something isn't tried any more.
@@ -29,27 +29,20 @@ fn nothing_is_wrong_near_the_beginning_of_any_scope() {
 
 /// Node 2 has acknowledged an entry and then lost its disk, which no cluster of three survives
 /// while node 3 lacks the entry too.
-const LOST: &str = "\
-cluster 3 election=40ms pre-vote=off
-
-quietly campaign 1
-
-quietly stabilize
-
-cut 3
-
-quietly propose 1 x
-
-quietly stabilize 1 2
-
-heal 3
-
-node 2 term=1 election=40ms pre-vote=off
-";
+const LOST: &[&str] = &[
+    "cluster 3 election=40ms pre-vote=off",
+    "quietly campaign 1",
+    "quietly stabilize",
+    "cut 3",
+    "quietly propose 1 x",
+    "quietly stabilize 1 2",
+    "heal 3",
+    "node 2 term=1 election=40ms pre-vote=off",
+];
 
 #[test]
 fn a_finding_comes_with_the_shortest_script_that_leads_there() {
-    let scope = Scope { elections: 1, ..Scope::after(LOST) };
+    let scope = Scope { elections: 1, ..Scope::after(&LOST.join("\n\n")) };
     let Finding { text, script } = explore(&scope, &ALL).unwrap_err();
     assert_eq!(text, "node 3 leads term 2 without an entry that was committed before");
     assert_eq!(script::run(&script), script, "it can be kept as it is");
@@ -62,7 +55,7 @@ fn a_finding_comes_with_the_shortest_script_that_leads_there() {
         "deliver 2->3 at=1 count=1",
     ];
     assert_eq!(commands[commands.len() - expected.len()..], expected, "{script}");
-    assert_eq!(commands.len(), LOST.split("\n\n").count() + expected.len());
+    assert_eq!(commands.len(), LOST.len() + expected.len());
 }
 
 #[test]

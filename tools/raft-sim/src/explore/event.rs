@@ -156,11 +156,8 @@ impl Event {
                 host.handle(Input::Read { token: Token(number.into()), by_lease: false });
             }
             Event::Transfer(to) => {
-                host.handle(Input::Transfer {
-                    token,
-                    to: NodeId::new(to.into()),
-                    reason: "asked for",
-                });
+                let to = NodeId::new(to.into());
+                host.handle(Input::Transfer { token, to, reason: "asked for" });
             }
             Event::ChangeMembers(set) => {
                 let expected = host.raft().configuration().0;

@@ -10,7 +10,7 @@ use crate::script::World;
 
 /// What an exploration begins with, and how much may happen. Within these limits, everything
 /// happens in every order.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Scope {
     /// The script that makes the cluster and brings it to where the exploration begins. Links that
     /// it cuts stay cut.
@@ -52,35 +52,17 @@ pub struct Scope {
     pub recovery: u32,
 }
 
-impl Default for Scope {
-    fn default() -> Scope {
-        Scope {
-            setup: "cluster 3 election=40ms pre-vote=off".to_owned(),
-            elections: 2,
-            together: false,
-            losses: 0,
-            doubles: 0,
-            reorderings: 0,
-            entries: 0,
-            heartbeats: 0,
-            crashes: 0,
-            reads: 0,
-            transfers: 0,
-            changes: 0,
-            members: Vec::new(),
-            stalls: 0,
-            full_disks: 0,
-            snapshots: 0,
-            recovery: 0,
-        }
-    }
-}
-
 impl Scope {
     /// A scope in which nothing happens after these commands, except what they have led to.
     #[must_use]
     pub fn after(setup: &str) -> Scope {
-        Scope { setup: setup.to_owned(), elections: 0, ..Scope::default() }
+        Scope { setup: setup.to_owned(), ..Scope::default() }
+    }
+
+    /// Two elections in a new cluster of three nodes.
+    #[must_use]
+    pub fn two_elections() -> Scope {
+        Scope { elections: 2, ..Scope::after("cluster 3 election=40ms pre-vote=off") }
     }
 
     pub(super) const fn limit(&self, kind: Limited) -> u8 {

@@ -14,86 +14,45 @@ pub struct Named {
 }
 
 /// A leader of term 1 whose first entry all nodes have committed.
-const LED: &str = "quietly campaign 1
-
-quietly stabilize
-
-quietly tick 1 20ms
-
-quietly stabilize
-
-";
+const LED: &[&str] =
+    &["quietly campaign 1", "quietly stabilize", "quietly tick 1 20ms", "quietly stabilize"];
 
 /// The same, and two more entries that only the leader has.
-const ALONE: &str = "cut 1
-
-quietly propose 1 x y
-
-persist 1
-
-heal 1
-
-";
+const ALONE: &[&str] = &["cut 1", "quietly propose 1 x y", "persist 1", "heal 1"];
 
 /// Node 3 lacks entries that the leader's log no longer holds.
-const BEHIND: &str = "cut 3
-
-quietly propose 1 a
-
-quietly stabilize 1 2
-
-quietly snapshot 1 2
-
-quietly propose 1 b
-
-quietly stabilize 1 2
-
-quietly snapshot 1 2
-
-quietly compact 1 to=99
-
-heal 3
-
-connect 1 3
-
-";
+const BEHIND: &[&str] = &[
+    "cut 3",
+    "quietly propose 1 a",
+    "quietly stabilize 1 2",
+    "quietly snapshot 1 2",
+    "quietly propose 1 b",
+    "quietly stabilize 1 2",
+    "quietly snapshot 1 2",
+    "quietly compact 1 to=99",
+    "heal 3",
+    "connect 1 3",
+];
 
 /// The leader replaces itself by node 4.
-const LEAVING: &str = "quietly members 1 voters=2,3,4
-
-quietly stabilize 1 4
-
-";
+const LEAVING: &[&str] = &["quietly members 1 voters=2,3,4", "quietly stabilize 1 4"];
 
 /// Node 1 leads four nodes, and has begun to remove node 4 when it is cut off. From then on it only
 /// reaches node 2, and node 3 only node 4.
-const CHANGING: &str = "cut 1
-
-quietly members 1 voters=1,2,3
-
-persist 1
-
-heal 1
-
-cut 1-3 1-4 2-3
-
-";
+const CHANGING: &[&str] =
+    &["cut 1", "quietly members 1 voters=1,2,3", "persist 1", "heal 1", "cut 1-3 1-4 2-3"];
 
 /// The leader replaces node 3 by node 4, which has caught up. Nodes 2 and 3 know nothing of it yet.
-const REPLACING: &str = "quietly members 1 voters=1,2,4
+const REPLACING: &[&str] = &["quietly members 1 voters=1,2,4", "quietly stabilize 1 4"];
 
-quietly stabilize 1 4
-
-";
-
-fn after(cluster: &str, commands: &[&str]) -> String {
-    format!("cluster {cluster} election=40ms\n\n{}", commands.concat())
+fn after(cluster: &str, commands: &[&[&str]]) -> String {
+    format!("cluster {cluster} election=40ms\n\n{}", commands.concat().join("\n\n"))
 }
 
 /// All scopes with names.
 #[must_use]
 pub fn named() -> Vec<Named> {
-    let new = Scope::default();
+    let new = Scope::two_elections();
     let led = Scope { elections: 1, setup: after("3 pre-vote=off", &[LED]), ..new.clone() };
     [elections(&new, &led), requests(&led), members(&new, &led), snapshots(&led)].concat()
 }

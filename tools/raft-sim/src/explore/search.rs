@@ -26,7 +26,7 @@ struct Cluster<const N: usize> {
 
 /// What made a finding.
 enum Last {
-    Event(Event),
+    Event(usize, Event),
     /// A command for the end of the script.
     Command(String),
 }
@@ -71,9 +71,7 @@ pub(super) fn search<const N: usize>(
         if at % 1_000_000 == 0 {
             (limits.progress)(&search.report(at));
         }
-        if let Err((text, event)) = search.expand(at as u32) {
-            return Err(search.finding(at as u32, Last::Event(event), text));
-        }
+        search.expand(at as u32)?;
         if scope.recovery > 0 && (at as u32).is_multiple_of(scope.recovery) {
             search.try_recovery(at as u32)?;
         }
@@ -115,12 +113,13 @@ impl<const N: usize> Search<N> {
     }
 
     /// Takes every possible step from a state.
-    fn expand(&mut self, at: u32) -> Result<(), (String, Event)> {
+    fn expand(&mut self, at: u32) -> Result<(), Finding> {
         let cluster = self.reached[at as usize];
         for node in self.movable(at) {
             for one in self.places.moves(cluster.places[node]).iter() {
-                let next = self.follow(&cluster, node, one).map_err(|text| (text, one.event))?;
-                if let Some(next) = next {
+                let next = self.follow(&cluster, node, one);
+                let last = Last::Event(node, one.event);
+                if let Some(next) = next.map_err(|text| self.finding(at, last, text))? {
                     self.steps += 1;
                     self.add(next, at);
                 }
@@ -183,11 +182,8 @@ impl<const N: usize> Search<N> {
         for host in hosts.iter().filter(|host| N > 1 && host.raft().leads().is_some()) {
             if attempt(|| leads_alone(&mut host.clone())) != Ok(false) {
                 let text = format!("node {} leads on although nobody answers it", host.me());
-                return Err(self.finding(
-                    at,
-                    Last::Command(format!("tick {} 120ms", host.me())),
-                    text,
-                ));
+                let last = Last::Command(format!("tick {} 120ms", host.me()));
+                return Err(self.finding(at, last, text));
             }
         }
         let sent = self.places.in_flight(&places);
@@ -197,12 +193,8 @@ impl<const N: usize> Search<N> {
             others[usize::from(down) - 1].crash(0, false);
             let left = sent.iter().filter(|message| message.from.id.number() != down).cloned();
             self.try_to_recover(at, &others, sent.clone(), format!("recover down={down}"))?;
-            self.try_to_recover(
-                at,
-                &others,
-                left.collect(),
-                format!("recover down={down} lost=on"),
-            )?;
+            let command = format!("recover down={down} lost=on");
+            self.try_to_recover(at, &others, left.collect(), command)?;
         }
         Ok(())
     }
@@ -223,10 +215,8 @@ impl<const N: usize> Search<N> {
     }
 
     fn finding(&mut self, at: u32, last: Last, text: String) -> Finding {
-        let mut path = vec![at];
-        while path.last().is_some_and(|at| *at != 0) {
-            path.extend(path.last().map(|at| self.parents[*at as usize]));
-        }
+        let parent = |at: &u32| (*at != 0).then(|| self.parents[*at as usize]);
+        let mut path: Vec<u32> = std::iter::successors(Some(at), parent).collect();
         path.reverse();
         let mut occurrences: Vec<Occurrence> = Vec::new();
         for pair in path.windows(2) {
@@ -241,15 +231,7 @@ impl<const N: usize> Search<N> {
         }
         let mut command = None;
         match last {
-            Last::Event(event) => {
-                let from = self.reached[at as usize];
-                let node = (0..N).find(|node| {
-                    let moves = self.places.moves(from.places[*node]);
-                    let mut broken = moves.iter().filter(|one| one.event == event);
-                    broken.any(|one| self.follow(&from, *node, one).is_err())
-                });
-                occurrences.push(self.occurrence(node.expect("it happened to a node"), event));
-            }
+            Last::Event(node, event) => occurrences.push(self.occurrence(node, event)),
             Last::Command(last) => command = Some(last),
         }
         Finding { text, script: trace(&self.scope, &occurrences, command) }

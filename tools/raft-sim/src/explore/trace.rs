@@ -17,14 +17,11 @@ pub(super) struct Occurrence {
     pub(super) letter: Option<Letter>,
 }
 
-/// The script in which this happens, and then the command `last`, with the output of its commands. If the last command ends in a
-/// panic, it is there without output.
+/// The script in which this happens, and then the command `last`, with the output of its commands. If
+/// the last command ends in a panic, it is there without output.
 pub(super) fn trace(scope: &Scope, occurrences: &[Occurrence], last: Option<String>) -> String {
-    let mut writer = Writer {
-        commands: Vec::new(),
-        world: World::default(),
-        ignored: fingerprint::ignored(scope),
-    };
+    let ignored = fingerprint::ignored(scope);
+    let mut writer = Writer { commands: Vec::new(), world: World::default(), ignored };
     for command in scope.commands() {
         writer.carry_out(command.to_owned());
     }

@@ -15,7 +15,7 @@ use raft_node::model::{
 };
 use raft_node::raft::{Input, Token};
 
-use super::host::{Disk, Host, Stored, bootstrapped, config, empty, member, member_info};
+use super::host::{Disk, Host, Stored, bootstrapped, config, member, member_info, voters};
 use super::recovery::recovers;
 use super::show;
 
@@ -110,11 +110,9 @@ impl World {
             "start" => self.start_again(&arguments),
             "crash" => self.crash(&arguments),
             "campaign" => self.each(&arguments, |world, id| world.input(id, Input::Campaign)),
-            "timeout" => self.each(&arguments, World::timeout),
+            "timeout" => self.each(&arguments, |world, id| world.on(id, Host::time_out)),
             "tick" => self.tick(&arguments),
-            "wait" => self.each(&arguments, |world, id| {
-                world.hosts.get_mut(&id).expect("a node").wait();
-            }),
+            "wait" => self.each(&arguments, |world, id| world.host(id).wait()),
             "propose" => self.propose(&arguments),
             "read" => self.read(&arguments),
             "transfer" => self.transfer(&arguments),
@@ -126,9 +124,7 @@ impl World {
             }
             "connect" | "disconnect" => self.connection(name, &arguments),
             "persist" => self.persist(&arguments),
-            "persist-votes" => self.each(&arguments, |world, id| {
-                world.on(id, Host::persist_votes);
-            }),
+            "persist-votes" => self.each(&arguments, |it, id| it.on(id, Host::persist_votes)),
             "read-log" => self.on(arguments.node(), Host::read_log),
             "deliver" | "drop" | "double" => self.network(name, &arguments),
             "send" => self.send(&arguments),
@@ -176,10 +172,8 @@ impl World {
         let vacant = arguments.number("vacant", 0);
         let learner = arguments.number("learner", 0);
         let members = (1..=count).map(|id| {
-            let member = member_info(
-                id,
-                if id == learner { MemberRole::Learner } else { MemberRole::Voter },
-            );
+            let role = if id == learner { MemberRole::Learner } else { MemberRole::Voter };
+            let member = member_info(id, role);
             if id == vacant { MemberInfo { incarnation: None, ..member } } else { member }
         });
         let configuration = Configuration::new(members.collect());
@@ -188,7 +182,7 @@ impl World {
             self.start(id);
         }
         for id in count + 1..=count + arguments.number("spare", 0) {
-            self.add(id, empty(), arguments);
+            self.add(id, Disk::default(), arguments);
             self.start(id);
         }
     }
@@ -197,11 +191,9 @@ impl World {
     /// holds entries of these terms, after the bootstrap entry or after the base.
     fn node(&mut self, arguments: &Arguments<'_>) {
         let id = arguments.node();
-        let voters =
-            (1..=arguments.number("voters", 3)).map(|id| member_info(id, MemberRole::Voter));
-        let configuration = Configuration::new(voters.collect());
+        let configuration = voters(arguments.number("voters", 3));
         self.add(id, bootstrapped(&configuration), arguments);
-        let disk = &mut self.hosts.get_mut(&id).expect("just added").disk;
+        let disk = &mut self.host(id).disk;
         if let Some(base) = arguments.named.get("base") {
             disk.begin_behind(log_id(base), configuration);
         }
@@ -237,14 +229,14 @@ impl World {
     }
 
     fn start(&mut self, id: u16) {
-        self.hosts.get_mut(&id).expect("a node").start_as_in_scripts();
+        self.host(id).start_as_in_scripts();
         self.drain(id);
     }
 
     /// `start 2 [leases=off]`: restarts a node, perhaps with other settings.
     fn start_again(&mut self, arguments: &Arguments<'_>) {
         for id in arguments.nodes() {
-            let config = &mut self.hosts.get_mut(&id).expect("a node").config;
+            let config = &mut self.host(id).config;
             config.lease_reads &= arguments.named.get("leases") != Some(&"off");
             self.start(id);
         }
@@ -256,13 +248,26 @@ impl World {
     /// `late=on`, messages in flight to the node may arrive after its next start.
     fn crash(&mut self, arguments: &Arguments<'_>) {
         let id = arguments.node();
-        let host = self.hosts.get_mut(&id).expect("a node");
+        let host = self.host(id);
         host.crash(arguments.number("survived", 0), arguments.named.contains_key("then"));
         if let Some(part) = &mut host.disk.part {
             part.bytes.truncate(arguments.number("part", usize::MAX));
         }
         if !arguments.named.contains_key("late") {
             self.network.retain(|message| message.to != member(id));
+        }
+    }
+
+    pub(super) fn host(&mut self, id: u16) -> &mut Host {
+        self.hosts.get_mut(&id).expect("a node")
+    }
+
+    /// The nodes that a command names, or else all.
+    fn named_or_all(&self, arguments: &Arguments<'_>) -> Vec<u16> {
+        if arguments.plain.is_empty() {
+            self.hosts.keys().copied().collect()
+        } else {
+            arguments.nodes()
         }
     }
 
@@ -273,18 +278,18 @@ impl World {
     }
 
     fn on(&mut self, id: u16, act: impl Fn(&mut Host)) {
-        act(self.hosts.get_mut(&id).expect("a node"));
+        act(self.host(id));
         self.drain(id);
     }
 
     fn input(&mut self, id: u16, input: Input) {
-        self.hosts.get_mut(&id).expect("a node").handle(input);
+        self.host(id).handle(input);
         self.drain(id);
     }
 
     /// `snapshot 1`: node 1 takes a snapshot of what it has applied.
     fn snapshot(&mut self, id: u16) {
-        let taken = self.hosts.get_mut(&id).expect("a node").take_snapshot();
+        let taken = self.host(id).take_snapshot();
         match taken {
             Some(snapshot) => {
                 let (at, configuration) = &self.hosts[&id].disk.snapshots[0].configuration;
@@ -296,17 +301,11 @@ impl World {
         self.drain(id);
     }
 
-    /// `timeout 1`: advances the clock of node 1 to its next deadline.
-    fn timeout(&mut self, id: u16) {
-        self.on(id, Host::time_out);
-    }
-
     /// `tick 1 150ms`: advances the clock of node 1 by this time.
     fn tick(&mut self, arguments: &Arguments<'_>) {
         let (time, nodes) = arguments.plain.split_last().expect("a time");
         for id in nodes.iter().map(|word| number(word)) {
-            self.hosts.get_mut(&id).expect("a node").advance(duration(time));
-            self.drain(id);
+            self.on(id, |host| host.advance(duration(time)));
         }
     }
 
@@ -320,7 +319,7 @@ impl World {
                 let mut payload = name.into_bytes();
                 payload.resize(payload.len().max(bytes), b'.');
                 let token = self.token();
-                self.hosts.get_mut(&id).expect("a node").propose(token, payload);
+                self.host(id).propose(token, payload);
             }
         }
         self.drain(id);
@@ -336,8 +335,7 @@ impl World {
         for _ in 0..arguments.number("count", 1) {
             let token = self.token();
             let by_lease = arguments.plain.contains(&"lease");
-            let host = self.hosts.get_mut(&arguments.node()).expect("a node");
-            host.handle(Input::Read { token, by_lease });
+            self.host(arguments.node()).handle(Input::Read { token, by_lease });
         }
         self.drain(arguments.node());
     }
@@ -370,17 +368,13 @@ impl World {
         let learners = ids("learners").map(|id| member_info(id, MemberRole::Learner));
         let mut members: Vec<MemberInfo> = voters.chain(learners).collect();
         for member in &mut members {
-            match named("life").split_once(':') {
-                Some((id, life)) if number::<u16>(id) == member.id.number() => {
-                    member.incarnation = Some(Incarnation(number(life)));
-                }
-                _ => {}
+            let id = member.id.number();
+            let own = |name| named(name).split_once(':').filter(|(of, _)| number::<u16>(of) == id);
+            if let Some((_, life)) = own("life") {
+                member.incarnation = Some(Incarnation(number(life)));
             }
-            match named("address").split_once(':') {
-                Some((id, address)) if number::<u16>(id) == member.id.number() => {
-                    member.address = address.to_owned();
-                }
-                _ => {}
+            if let Some((_, address)) = own("address") {
+                member.address = address.to_owned();
             }
         }
         let expected = self.hosts[&id].raft().status().configuration.0;
@@ -403,9 +397,7 @@ impl World {
     /// `persist 1 [count=1]`: completes pending writes of node 1.
     fn persist(&mut self, arguments: &Arguments<'_>) {
         for id in arguments.nodes() {
-            let count = arguments.number("count", usize::MAX);
-            self.hosts.get_mut(&id).expect("a node").persist(count);
-            self.drain(id);
+            self.on(id, |host| host.persist(arguments.number("count", usize::MAX)));
         }
     }
 
@@ -413,10 +405,7 @@ impl World {
     /// writes, reads and snapshot work, until nothing is left to do.
     fn stabilize(&mut self, arguments: &Arguments<'_>) {
         let files = arguments.named.get("files") != Some(&"off");
-        let mut nodes = arguments.nodes();
-        if nodes.is_empty() {
-            nodes = self.hosts.keys().copied().collect();
-        }
+        let nodes = self.named_or_all(arguments);
         for _ in 0..1000 {
             let mut moved = false;
             for id in nodes.clone() {
@@ -428,7 +417,7 @@ impl World {
                     self.deliver(message, true);
                     moved = true;
                 }
-                let host = self.hosts.get_mut(&id).expect("a node");
+                let host = self.host(id);
                 let has_files = files && host.files.has_work();
                 let is_idle = host.writes.is_empty() && host.reads.is_empty() && !has_files;
                 if host.raft.is_some() && !is_idle {
@@ -469,11 +458,7 @@ impl World {
     }
 
     fn show(&mut self, arguments: &Arguments<'_>, line: impl Fn(&Host) -> String) {
-        let mut nodes = arguments.nodes();
-        if nodes.is_empty() {
-            nodes = self.hosts.keys().copied().collect();
-        }
-        for id in nodes {
+        for id in self.named_or_all(arguments) {
             let shown = format!("{id}: {}", line(&self.hosts[&id]));
             self.print(&shown);
         }
@@ -481,7 +466,7 @@ impl World {
 
     pub(super) fn drain(&mut self, id: u16) {
         let mut lines = Vec::new();
-        let host = self.hosts.get_mut(&id).expect("a node");
+        let host = self.host(id);
         host.drain(|host, output| lines.extend(show::output(host, output)));
         let sent: Vec<Message> = host.outbox.drain(..).collect();
         for line in lines {

@@ -32,7 +32,7 @@ impl Stored {
 }
 
 /// The durable state, which survives a power cut.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Disk {
     /// Term, vote and lease grant.
     pub hard_state: HardState,
@@ -317,6 +317,15 @@ impl Host {
         self.handle(Input::VotePersisted(last));
     }
 
+    /// Completes all writes, and does one piece of each other kind of work.
+    pub fn work(&mut self) {
+        if !self.writes.is_empty() {
+            self.persist(usize::MAX);
+        }
+        self.read_log();
+        self.work_on_files();
+    }
+
     /// Answers the oldest read of entries.
     pub fn read_log(&mut self) {
         let Some(read) = self.reads.pop_front() else { return };
@@ -471,6 +480,11 @@ pub fn member_info(id: u16, standing: MemberRole) -> MemberInfo {
     MemberInfo { id, incarnation: Some(incarnation), standing, address: format!("host{id}:3111") }
 }
 
+/// The nodes from 1 to `count` as voters.
+pub fn voters(count: u16) -> Configuration {
+    Configuration::new((1..=count).map(|id| member_info(id, MemberRole::Voter)).collect())
+}
+
 /// The bootstrap entry of a cluster with these members.
 pub(crate) fn bootstrap(configuration: &Configuration) -> Stored {
     let bootstrap = Bootstrap {
@@ -488,21 +502,9 @@ pub(crate) fn bootstrap(configuration: &Configuration) -> Stored {
     Stored { header: EntryHeader { kind: EntryKind::BOOTSTRAP, id, time: LogTime(0) }, payload }
 }
 
-/// A disk without any entry.
-pub fn empty() -> Disk {
-    Disk { entries: Vec::new(), ..bootstrapped(&Configuration::default()) }
-}
-
 /// A disk that only holds the bootstrap entry.
 pub fn bootstrapped(configuration: &Configuration) -> Disk {
-    Disk {
-        hard_state: HardState::default(),
-        base: LogId::ORIGIN,
-        entries: vec![bootstrap(configuration)],
-        snapshots: Vec::new(),
-        part: None,
-        boot: Boot(0),
-    }
+    Disk { entries: vec![bootstrap(configuration)], ..Disk::default() }
 }
 
 /// The timings and limits that most tests use.

@@ -15,8 +15,8 @@ mod snapshots;
 pub(crate) use self::commands::World;
 pub use self::commands::run;
 pub use self::host::{
-    Disk, Host, PendingWrite, Stored, batch_of, bootstrapped, config, empty, encode, member,
-    member_info,
+    Disk, Host, PendingWrite, Stored, batch_of, bootstrapped, config, encode, member, member_info,
+    voters,
 };
 pub use self::promises::broken_promise;
 pub(crate) use self::recovery::{leads_alone, recovers};

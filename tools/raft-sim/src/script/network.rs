@@ -119,7 +119,7 @@ impl World {
             return;
         }
         self.print(&show::message(&message));
-        self.hosts.get_mut(&link.1).expect("a node").handle(Input::Message(message));
+        self.host(link.1).handle(Input::Message(message));
         if turn_ends {
             self.drain(link.1);
         }

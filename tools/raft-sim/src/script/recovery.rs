@@ -26,13 +26,9 @@ pub(crate) fn recovers(hosts: &mut [Host], network: &mut Vec<Message>) -> bool {
         }
         for host in running(hosts) {
             host.advance(host.config.election_timeout / STEPS);
-            if !host.writes.is_empty() {
-                host.persist(usize::MAX);
-            }
-            host.read_log();
-            host.work_on_files();
+            host.work();
             host.drain(|_, _| {});
-            network.append(&mut host.outbox.drain(..).collect());
+            network.extend(host.outbox.drain(..));
         }
         if is_done(hosts, goal) {
             return true;

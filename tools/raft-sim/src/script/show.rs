@@ -121,7 +121,7 @@ pub(crate) fn output(host: &Host, output: &Output) -> Option<String> {
             }
             line
         }
-        Output::Send(_) | Output::Replicate { .. } => return None,
+        Output::Send(_) | Output::Replicate { .. } | Output::SendChunk { .. } => return None,
         Output::ReadLog { peer, first, last, max_bytes, .. } => {
             format!("read log {first}..{last} for {peer}, {max_bytes} bytes")
         }
@@ -142,7 +142,6 @@ pub(crate) fn output(host: &Host, output: &Output) -> Option<String> {
         Output::ReadChunk { peer, snapshot, offset, max_bytes, .. } => {
             format!("read {offset}+{max_bytes} of snapshot {} for {peer}", snapshot.last)
         }
-        Output::SendChunk { .. } => return None,
         Output::StoreChunk { snapshot, offset, bytes } => {
             format!("store {offset}+{} of snapshot {}", bytes.len(), snapshot.last)
         }
@@ -278,26 +277,13 @@ fn entry(stored: &Stored) -> String {
 
 /// The whole log, as runs of entries with the same term.
 pub(crate) fn log(host: &Host) -> String {
-    let mut runs: Vec<(LogId, LogId)> = Vec::new();
-    for stored in &host.entries {
-        let id = stored.header.id;
-        match runs.last_mut() {
-            Some((_, last)) if last.term == id.term => *last = id,
-            _ => runs.push((id, id)),
-        }
-    }
-    let base = host.base;
-    let mut shown = if base == LogId::ORIGIN { String::new() } else { format!("({base}) ") };
-    let runs: Vec<String> = runs
-        .iter()
-        .map(
-            |(first, last)| {
-                if first == last { first.to_string() } else { format!("{}..{last}", first.index) }
-            },
-        )
-        .collect();
-    shown.push_str(&runs.join(" "));
-    shown
+    let ids: Vec<LogId> = host.entries.iter().map(|stored| stored.header.id).collect();
+    let runs = ids.chunk_by(|one, other| one.term == other.term).map(|run| match run {
+        [first, .., last] => format!("{}..{last}", first.index),
+        _ => run[0].to_string(),
+    });
+    let base = if host.base == LogId::ORIGIN { String::new() } else { format!("({}) ", host.base) };
+    base + &runs.collect::<Vec<_>>().join(" ")
 }
 
 /// The snapshots on disk, and the partly received one.

@@ -131,15 +131,6 @@ pub struct Files {
 }
 
 impl Files {
-    pub(crate) fn read(
-        &mut self,
-        (peer, ticket): (Member, u64),
-        snapshot: SnapshotId,
-        (offset, max_bytes): (u64, u64),
-    ) {
-        self.reads.push_back(ChunkRead { peer, ticket, snapshot, offset, max_bytes });
-    }
-
     /// Whether anything but compaction is to do.
     pub(crate) fn has_work(&self) -> bool {
         !self.reads.is_empty() || !self.stores.is_empty() || self.loading.is_some()
@@ -151,10 +142,18 @@ impl Host {
     pub(super) fn carry_out_for_files(&mut self, output: Output) {
         match output {
             Output::ReadChunk { peer, ticket, snapshot, offset, max_bytes } => {
-                self.files.read((peer, ticket), snapshot, (offset, max_bytes));
+                self.files.reads.push_back(ChunkRead { peer, ticket, snapshot, offset, max_bytes });
             }
             Output::SendChunk { to, term, snapshot, offset, bytes } => {
-                self.send_chunk((to, term), snapshot, (offset, bytes));
+                let chunk = self.files.at_hand.remove(&to).expect("it was read for this member");
+                assert_eq!(
+                    (chunk.snapshot, chunk.offset),
+                    (snapshot, offset),
+                    "what was read last"
+                );
+                assert_eq!(chunk.bytes.len() as u64, bytes);
+                let body = Body::Piece(chunk);
+                self.outbox.push_back(Message { from: self.me(), to, term, body });
             }
             Output::StoreChunk { snapshot, offset, bytes } => {
                 self.files.stores.push_back(Chunk { snapshot, offset, bytes });
@@ -208,18 +207,6 @@ impl Host {
         self.handle(Input::ChunkRead { peer, ticket, bytes: length });
     }
 
-    pub(crate) fn send_chunk(
-        &mut self,
-        (to, term): (Member, Term),
-        snapshot: SnapshotId,
-        (offset, bytes): (u64, u64),
-    ) {
-        let chunk = self.files.at_hand.remove(&to).expect("it was read for this member");
-        assert_eq!((chunk.snapshot, chunk.offset), (snapshot, offset), "what was read last");
-        assert_eq!(chunk.bytes.len() as u64, bytes);
-        self.outbox.push_back(Message { from: self.me(), to, term, body: Body::Piece(chunk) });
-    }
-
     /// Stores the oldest chunk that has arrived.
     pub fn store_chunk(&mut self) {
         let Some(Chunk { snapshot, offset, bytes }) = self.files.stores.pop_front() else { return };
@@ -241,12 +228,7 @@ impl Host {
         let mut part = self.disk.part.take().expect("all of it was stored");
         assert_eq!(part.snapshot, snapshot);
         match Snapshot::read(snapshot, &part.bytes).filter(|_| bad.is_none()) {
-            Some(file) => {
-                self.files.loaded = Some(file.clone());
-                self.disk.keep(file.clone());
-                let (configuration, log_time) = (file.configuration, file.machine.time);
-                self.handle(Input::SnapshotReceived { snapshot, configuration, log_time });
-            }
+            Some(file) => self.accept(file),
             None => {
                 let has = bad.unwrap_or(0);
                 part.bytes.truncate(has as usize);
@@ -261,15 +243,18 @@ impl Host {
         let Some(snapshot) = self.files.loading.take() else { return };
         let part = self.disk.part.take().expect("all of it was stored");
         let (machine, bytes) = (Machine::new(snapshot.last), part.bytes.into());
-        let id = snapshot;
-        let file = Snapshot { id, configuration: configuration.clone(), machine, bytes };
+        self.accept(Snapshot { id: snapshot, configuration, machine, bytes });
+    }
+
+    fn accept(&mut self, file: Snapshot) {
         self.files.loaded = Some(file.clone());
-        self.disk.keep(file);
-        self.handle(Input::SnapshotReceived { snapshot, configuration, log_time: LogTime(0) });
+        self.disk.keep(file.clone());
+        let Snapshot { id: snapshot, configuration, machine, .. } = file;
+        self.handle(Input::SnapshotReceived { snapshot, configuration, log_time: machine.time });
     }
 
     /// Does one piece of work of each kind.
-    pub fn work_on_files(&mut self) {
+    pub(super) fn work_on_files(&mut self) {
         self.read_chunk(false);
         self.store_chunk();
         self.load(None);
