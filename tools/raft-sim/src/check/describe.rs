@@ -2,7 +2,7 @@
 
 use super::history::{Asked, Change, Expected, History, Operation, Outcome, Told};
 use super::values::{Content, Key, Quoted, Shown, Sight};
-use super::{Call, Check, CheckReport, Finding};
+use super::{Check, CheckReport, Finding};
 
 impl CheckReport {
     /// Reports that the operations at these places can't all have these answers.
@@ -17,12 +17,10 @@ impl CheckReport {
         let mut places = places.to_vec();
         places.sort_unstable();
         places.dedup();
-        let call = |place: &usize| Call(u32::try_from(*place).expect("a place is a call's"));
         self.findings.push(Finding {
             check,
             key: key.map(|key| history.keys.name(key.0).to_vec()),
             text: text.to_owned(),
-            operations: places.iter().map(call).collect(),
             lines: places.iter().map(|place| history.line(&history.operations[*place])).collect(),
         });
     }

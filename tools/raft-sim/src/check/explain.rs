@@ -8,9 +8,7 @@
 //! the exception: there the search tries everything.
 
 use std::cmp::Reverse;
-use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeSet, BinaryHeap, HashSet};
-use std::hash::BuildHasherDefault;
 
 use super::course::{Course, Event, Needs, Occupied, Stood, next};
 use super::history::Change;
@@ -168,7 +166,7 @@ struct Search<'a> {
     /// their calls: a later change fits nowhere that an earlier one doesn't.
     used: Vec<Vec<usize>>,
     placed: Vec<(usize, Placed)>,
-    tried: HashSet<Situation, BuildHasherDefault<DefaultHasher>>,
+    tried: HashSet<Situation>,
     deepest: Option<Stuck>,
 }
 
@@ -185,10 +183,8 @@ impl Search<'_> {
             left.reverse();
             frames.push(Frame { at, placed: self.placed.len(), left });
             at = loop {
-                budget = match budget.checked_sub(1) {
-                    Some(budget) => budget,
-                    None => return Explained::Undecided,
-                };
+                let Some(left) = budget.checked_sub(1) else { return Explained::Undecided };
+                budget = left;
                 let Some(frame) = frames.last_mut() else {
                     return Explained::Not(self.deepest.expect("it was noted where it got stuck"));
                 };

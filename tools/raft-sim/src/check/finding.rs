@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use super::Call;
 use super::values::Quoted;
 
 /// Whether a correct store could have given a history.
@@ -25,8 +24,6 @@ pub struct Finding {
     /// What is wrong.
     pub text: String,
     /// The operations that can't all have these answers, in the order of their calls.
-    pub operations: Vec<Call>,
-    /// The same operations in words, one in each line.
     pub lines: Vec<String>,
 }
 

@@ -160,7 +160,9 @@ impl Wrote {
                 left.is_some_and(|(version, content)| version == seen_version && seen.fits(content))
             }
             Wrote::Seen { version, shown } => {
-                let differs = |other: &Shown| matches!((seen, other), (Shown::Value(one), Shown::Value(other)) if one != *other);
+                let differs = |other: &Shown| {
+                    matches!((seen, other), (Shown::Value(_), Shown::Value(_))) && seen != *other
+                };
                 *version == seen_version && !shown.iter().any(differs)
             }
         }
@@ -197,15 +199,8 @@ fn courses(
             }
             Some(Done { at: None, told, ended_us }) => {
                 let ceiling = stands.ceiling(ended_us);
-                refused[key].push(Refused {
-                    place,
-                    change,
-                    told,
-                    called_us,
-                    ended_us,
-                    floor,
-                    ceiling,
-                });
+                let one = Refused { place, change, told, called_us, ended_us, floor, ceiling };
+                refused[key].push(one);
             }
             None => {
                 let same = doubts[key].entry(told_of.plain(change)).or_default();

@@ -8,8 +8,6 @@
 //! the state after them, so it never looks at the same situation twice.
 
 use std::collections::HashSet;
-use std::collections::hash_map::DefaultHasher;
-use std::hash::BuildHasherDefault;
 
 use super::history::{Change, Told};
 use super::model::{self, State};
@@ -148,8 +146,7 @@ impl<'a> Search<'a> {
     }
 
     fn run(mut self, budget: u64) -> Searched {
-        let mut tried: HashSet<(Taken, State), BuildHasherDefault<DefaultHasher>> =
-            HashSet::default();
+        let mut tried: HashSet<(Taken, State)> = HashSet::new();
         let mut looks = 0;
         let mut at = self.next[HEAD];
         while self.left > 0 {
@@ -167,7 +164,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             at = match self.after(number) {
-                Some(state) if self.is_new(&mut tried, number, state) => {
+                Some(state) if tried.insert((self.with(number), state)) => {
                     self.take(number, state);
                     self.next[HEAD]
                 }
@@ -189,15 +186,10 @@ impl<'a> Search<'a> {
         self.taken[number / 64] >> (number % 64) & 1 == 1
     }
 
-    fn is_new(
-        &mut self,
-        tried: &mut HashSet<(Taken, State), BuildHasherDefault<DefaultHasher>>,
-        number: usize,
-        state: State,
-    ) -> bool {
+    fn with(&self, number: usize) -> Taken {
         let mut taken = self.taken.clone();
         taken[number / 64] |= 1 << (number % 64);
-        tried.insert((taken, state))
+        taken
     }
 
     fn take(&mut self, number: usize, state: State) {

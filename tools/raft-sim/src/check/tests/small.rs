@@ -213,16 +213,14 @@ pub(super) fn spoil(random: &mut StdRng, history: &mut History) {
             operation.ended_us = length.map(|length| operation.called_us + length);
         }
         1 if matches!(operation.asked, Asked::Change { .. }) => {
-            operation.outcome = Outcome::Unknown;
+            operation.outcome = Outcome::Unknown
         }
         2 if matches!(operation.asked, Asked::Change { .. }) => {
-            operation.outcome = Outcome::Refused;
+            operation.outcome = Outcome::Refused
         }
         3 => {
-            let outcome = operations[other].outcome.clone();
-            let is_done = matches!(outcome, Outcome::Done { at: Some(_), .. });
-            if let (Outcome::Done { at, .. }, true) = (&mut operations[place].outcome, is_done)
-                && let Outcome::Done { at: other, .. } = outcome
+            if let Outcome::Done { at: other @ Some(_), .. } = operations[other].outcome
+                && let Outcome::Done { at, .. } = &mut operations[place].outcome
             {
                 *at = other;
             }
@@ -243,17 +241,10 @@ fn spoil_outcome(
     content: Content,
 ) {
     match outcome {
-        Outcome::Done { at, told } => match random.random_range(0..5) {
-            0 | 1 => {
-                if let Some(at) = at {
-                    at.index.0 = moved(at.index.0, step, up);
-                }
-            }
-            2 => {
-                if let Some(at) = at {
-                    at.term.0 = moved(at.term.0, 1, up);
-                }
-            }
+        Outcome::Done { at, told } => match (random.random_range(0..5), at) {
+            (0 | 1, Some(at)) => at.index.0 = moved(at.index.0, step, up),
+            (2, Some(at)) => at.term.0 = moved(at.term.0, 1, up),
+            (0..=2, None) => {}
             _ => spoil_told(random, told, step, up, content),
         },
         Outcome::Seen { index, sights, .. } => {
@@ -273,23 +264,14 @@ fn spoil_outcome(
 
 fn spoil_told(random: &mut StdRng, told: &mut Told, step: u64, up: bool, content: Content) {
     match told {
-        Told::Put { version } | Told::Swapped { version } => {
-            *version = moved(*version, step, up);
+        Told::Put { version } | Told::Swapped { version } => *version = moved(*version, step, up),
+        Told::Incremented { version, .. } if random.random() => {
+            *version = moved(*version, step, up)
         }
-        Told::Incremented { value, version } => {
-            if random.random() {
-                *version = moved(*version, step, up);
-                return;
-            }
-            *value += if up { 1 } else { -1 };
-        }
-        Told::Deleted { existed } => {
-            *existed = !*existed;
-        }
+        Told::Incremented { value, .. } => *value += if up { 1 } else { -1 },
+        Told::Deleted { existed } => *existed = !*existed,
         Told::NotSwapped(sight) => spoil_sight(random, sight, step, up, content),
-        Told::NotANumber => {
-            *told = Told::Overflow;
-        }
+        Told::NotANumber => *told = Told::Overflow,
         Told::Overflow => {}
     }
 }
@@ -297,24 +279,14 @@ fn spoil_told(random: &mut StdRng, told: &mut Told, step: u64, up: bool, content
 fn spoil_sight(random: &mut StdRng, sight: &mut Sight, step: u64, up: bool, content: Content) {
     match sight {
         Sight::Absent => {
-            *sight = Sight::Present { shown: Shown::Value(content), version: 1, written: step };
+            *sight = Sight::Present { shown: Shown::Value(content), version: 1, written: step }
         }
         Sight::Present { shown, version, written } => match random.random_range(0..5) {
-            0 => {
-                *written = moved(*written, step, up);
-            }
-            1 => {
-                *version = moved(*version, 1, up);
-            }
-            2 => {
-                *shown = Shown::Value(content);
-            }
-            3 => {
-                *shown = if up { Shown::Nothing } else { Shown::Length(1) };
-            }
-            _ => {
-                *sight = Sight::Absent;
-            }
+            0 => *written = moved(*written, step, up),
+            1 => *version = moved(*version, 1, up),
+            2 => *shown = Shown::Value(content),
+            3 => *shown = if up { Shown::Nothing } else { Shown::Length(1) },
+            _ => *sight = Sight::Absent,
         },
     }
 }
