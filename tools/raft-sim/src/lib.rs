@@ -4,7 +4,7 @@
 //! To test a state machine of your own, call [`simulate`].
 
 pub mod check;
-pub mod disk;
+mod disk;
 pub mod explore;
 pub mod mutants;
 pub mod script;

@@ -116,6 +116,19 @@ fn a_sweep_tells_what_it_has_run_and_what_could_not_be_decided() {
     }
 }
 
+#[test]
+fn a_seed_that_ends_its_process_is_a_finding_and_the_sweep_goes_on() {
+    let arguments =
+        ["sweep", "--seeds", "0..2", "--jobs", "1", "--all", "--time", "86400s", "--json"];
+    // Workers inherit the limit of one second of processor time.
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -t 1 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_raft-sim")]);
+    deadline::start();
+    let output = limited.args(arguments).output().unwrap();
+    let ended = text(&output.stdout).matches("the process of the simulation ended").count();
+    assert_eq!((output.status.code(), ended), (Some(1), 2), "{}", text(&output.stdout));
+}
+
 /// Whether a process handles interruptions.
 fn waits_for_an_interruption(process: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();

@@ -79,17 +79,12 @@ fn every_bug_that_needs_a_rare_state_is_there_and_so_is_its_marker() {
 
 #[test]
 fn a_bug_that_is_found_without_the_state_it_needs_is_reported() {
-    let tree = fake_tree(&patch_to("wrong"));
-    let work = tempfile::tempdir().unwrap();
-    let bench = Bench::prepare(tree.path(), work.path(), fake_tools()).unwrap();
     let (full_name, marker) = needs().next().unwrap();
     let (row, name) = full_name.split_once('-').unwrap();
-    let mutant = Mutant {
-        row: row.to_owned(),
-        name: name.to_owned(),
-        ..read_all(tree.path()).unwrap().remove(0)
-    };
-    let error = bench.judge(&mutant, Limits { seeds: 20, jobs: 1 }).unwrap_err().to_string();
+    let error = on_bench(&patch_to("wrong"), |bench, mutant| {
+        let mutant = Mutant { row: row.to_owned(), name: name.to_owned(), ..mutant };
+        bench.judge(&mutant, Limits { seeds: 20, jobs: 1 }).unwrap_err().to_string()
+    });
     assert!(error.contains(marker) && error.contains("seed 3"), "{error}");
 }
 
@@ -133,8 +128,8 @@ exit 1
 "#;
     fs::write(root.join("script"), script).unwrap();
     let build = "#!/bin/sh\n[ \"$(cat code)\" = unbuildable ] && { echo 'error: no' >&2; exit 1; }\n\
-                 mkdir -p \"$OUT\"\nsed \"s/MODE/$(cat code)/\" script > \"$OUT/simulator\"\n\
-                 chmod +x \"$OUT/simulator\"\n";
+                 mkdir -p \"$CARGO_TARGET_DIR\"\nsed \"s/MODE/$(cat code)/\" script > \"$CARGO_TARGET_DIR/simulator\"\n\
+                 chmod +x \"$CARGO_TARGET_DIR/simulator\"\n";
     fs::write(root.join("build"), build).unwrap();
     fs::write(mutants.join("C1-a-fault.patch"), patch).unwrap();
     for arguments in [&["init", "--quiet"][..], &["add", "--all"][..]] {
@@ -152,23 +147,21 @@ fn patch_to(word: &str) -> String {
 }
 
 fn fake_tools() -> Tools {
-    Tools {
-        build: vec!["sh".to_owned(), "build".to_owned()],
-        target_variable: "OUT".to_owned(),
-        simulator: "simulator".into(),
-    }
+    Tools { build: vec!["sh".to_owned(), "build".to_owned()], simulator: "simulator".into() }
+}
+
+/// Does something with the bench of a tree that has this patch.
+fn on_bench<T>(patch: &str, act: impl FnOnce(Bench, Mutant) -> T) -> T {
+    let (tree, work) = (fake_tree(patch), tempfile::tempdir().unwrap());
+    let bench = Bench::prepare(tree.path(), work.path(), fake_tools()).unwrap();
+    let result = act(bench, read_all(tree.path()).unwrap().remove(0));
+    let code = fs::read_to_string(work.path().join("tree/code")).unwrap();
+    assert_eq!(code, "right\n", "the patch is taken away again");
+    result
 }
 
 fn judge(patch: &str) -> MutantResult {
-    let tree = fake_tree(patch);
-    let work = tempfile::tempdir().unwrap();
-    let bench = Bench::prepare(tree.path(), work.path(), fake_tools()).unwrap();
-    let mutant = read_all(tree.path()).unwrap().remove(0);
-    let limits = Limits { seeds: 20, jobs: 1 };
-    let verdict = bench.judge(&mutant, limits).unwrap();
-    let code = fs::read_to_string(work.path().join("tree/code")).unwrap();
-    assert_eq!(code, "right\n", "the patch is taken away again");
-    verdict
+    on_bench(patch, |bench, mutant| bench.judge(&mutant, Limits { seeds: 20, jobs: 1 }).unwrap())
 }
 
 #[test]
@@ -179,12 +172,7 @@ fn a_planted_bug_is_found_by_a_seed_that_finds_nothing_without_it() {
 
 #[test]
 fn an_exploration_that_shows_a_planted_bug_says_how() {
-    let explored = |patch: &str| {
-        let tree = fake_tree(patch);
-        let work = tempfile::tempdir().unwrap();
-        let bench = Bench::prepare(tree.path(), work.path(), fake_tools()).unwrap();
-        bench.explore(&read_all(tree.path()).unwrap().remove(0)).unwrap()
-    };
+    let explored = |patch: &str| on_bench(patch, |bench, mutant| bench.explore(&mutant).unwrap());
     let [scope, finding, script] = ["two", "it", "how"].map(str::to_owned);
     assert_eq!(explored(&patch_to("wrong")), Explored::Found { scope, finding, script });
     let same = patch_to("right").replace("+1 @@\n-right\n+right\n", "+1,2 @@\n right\n+\n");

@@ -10,141 +10,72 @@ use std::time::{Duration, Instant};
 
 use raft_sim::world::{Choices, Fault, Outcome, Scenario, run};
 
-/// The faults that there were when these findings were made. With others, the seeds would lead to
-/// other worlds.
-const EARLIER: &[Fault] = Fault::ALL.split_at(23).0;
+/// Seeds that once had a finding, each with the seconds that it needs. There were only 23 kinds of faults
+/// then. With others, the seeds would lead to other worlds.
+const REGRESSIONS: &[(u64, u64)] = &[
+    // A vote that a crash had forgotten before it was durable, and so before it was given, was taken for a
+    // first one (by the simulator).
+    (667, 4),
+    // A machine had a copy of one node's directory and then of another's, and a node that had stood still
+    // let in the second and was taken to let in the first (by the simulator).
+    (1832, 10),
+    // A copy from before the cluster was founded was put back, and what the node had committed was held
+    // against it (by the simulator).
+    (3727, 20),
+    // A piece of a snapshot that found no room on the disk was never stored, and the transfer stood still
+    // for ever.
+    (2643, 8),
+    // A write that was to replace entries failed late and was on the disk all the same, and those that it
+    // had replaced were missed (by the simulator).
+    (7195, 9),
+    // A process was killed behind a cut link, and a node that can't be called never heard of it, not even
+    // by keepalive (by the simulator).
+    (5154, 18),
+    // A bit flipped in the last block of a log whose next segment was still to be made by a disk that
+    // stood still, where rot can't be told from a torn end (by the simulator).
+    (5981, 16),
+    // A founder that had crashed before it stored the founding entry came back when the others had let
+    // that entry go, and was never given it.
+    (4945, 5),
+    // A directory that was still being made held a hard state that couldn't be read for a moment, which
+    // was taken for damage.
+    (1758, 20),
+    // The same, and without that founder the others were no majority.
+    (8941, 18),
+    // A node whose founding was to give way was started again, and that founding was taken for the one
+    // that had stayed (by the simulator).
+    (32651, 14),
+    // A copy that only the leader could tell was let in by the others, who followed it, and was led by
+    // nobody for ever.
+    (1533, 4),
+    // The same, with a node that had moved.
+    (3510, 16),
+    // The word to take over came long after the hand-over was given up, and was taken for an end of a
+    // leadership that is heard (by the simulator).
+    (1135, 5),
+    // Operators added a node that had ended for good (by the simulator).
+    (4686, 13),
+    // A node's files were lost one after the other until it began as a new member, and what the last one
+    // had was missed (by the simulator).
+    (707, 18),
+    // A node that had been paused was taken to know what it had read and not handled yet (by the
+    // simulator).
+    (2047, 266),
+];
 
-/// Seeds that once had a finding, each with the seconds and the faults that it needs, and what it
-/// was.
-const REGRESSIONS: &[(u64, u64, &[Fault], &str)] = &[
-    (
-        3,
-        4,
-        &[Fault::Walls],
-        "a node that took its founding entry on a call of its own never called that node again",
-    ),
-    (
-        667,
-        4,
-        EARLIER,
-        "a vote that a crash had forgotten before it was durable, and so before it was given, \
-         was taken for a first one (by the simulator)",
-    ),
-    (
-        1832,
-        10,
-        EARLIER,
-        "a machine had a copy of one node's directory and then of another's, and a node that had \
-         stood still let in the second and was taken to let in the first (by the simulator)",
-    ),
-    (
-        3727,
-        20,
-        EARLIER,
-        "a copy from before the cluster was founded was put back, and what the node had committed \
-         was held against it (by the simulator)",
-    ),
-    (
-        2643,
-        8,
-        EARLIER,
-        "a piece of a snapshot that found no room on the disk was never stored, and the transfer \
-         stood still for ever",
-    ),
-    (
-        7195,
-        9,
-        EARLIER,
-        "a write that was to replace entries failed late and was on the disk all the same, and \
-         those that it had replaced were missed (by the simulator)",
-    ),
-    (
-        5154,
-        18,
-        EARLIER,
-        "a process was killed behind a cut link, and a node that can't be called never heard of \
-         it, not even by keepalive (by the simulator)",
-    ),
-    (
-        5981,
-        16,
-        EARLIER,
-        "a bit flipped in the last block of a log whose next segment was still to be made by a \
-         disk that stood still, where rot can't be told from a torn end (by the simulator)",
-    ),
-    (
-        4945,
-        5,
-        EARLIER,
-        "a founder that had crashed before it stored the founding entry came back when the others \
-         had let that entry go, and was never given it",
-    ),
-    (
-        1758,
-        20,
-        EARLIER,
-        "a directory that was still being made held a hard state that couldn't be read for a \
-         moment, which was taken for damage",
-    ),
-    (8941, 18, EARLIER, "the same, and without that founder the others were no majority"),
-    (
-        32651,
-        14,
-        EARLIER,
-        "a node whose founding was to give way was started again, and that founding was taken for \
-         the one that had stayed (by the simulator)",
-    ),
-    (
-        1533,
-        4,
-        EARLIER,
-        "a copy that only the leader could tell was let in by the others, who followed it, and \
-         was led by nobody for ever",
-    ),
-    (3510, 16, EARLIER, "the same, with a node that had moved"),
-    (
-        1135,
-        5,
-        EARLIER,
-        "the word to take over came long after the hand-over was given up, and was taken for an \
-         end of a leadership that is heard (by the simulator)",
-    ),
-    (4686, 13, EARLIER, "operators added a node that had ended for good (by the simulator)"),
-    (
-        150_793_856_641_263,
-        4,
-        &[Fault::Clones, Fault::Changes, Fault::Losses],
-        "a node that had just replaced its earlier incarnation exited, refused by a new voter that \
-         hadn't got the entry about it",
-    ),
-    (
-        707,
-        18,
-        EARLIER,
-        "a node's files were lost one after the other until it began as a new member, and what the \
-         last one had was missed (by the simulator)",
-    ),
-    (
-        2047,
-        266,
-        EARLIER,
-        "a node that had been paused was taken to know what it had read and not handled yet (by the \
-         simulator)",
-    ),
-    (
-        5_000_148,
-        4,
-        FEW,
-        "a leader with a stalled disk was to hand over, though all other disks had stalled too (by \
-         the simulator)",
-    ),
-    (
-        5_000_433,
-        4,
-        FEW,
-        "a client that seldom calls was always told that its session had ended, and was taken not to \
-         be served (by the simulator)",
-    ),
+/// The same for seeds that need certain faults.
+const WITH_FAULTS: &[(u64, u64, &[Fault])] = &[
+    // A node that took its founding entry on a call of its own never called that node again.
+    (3, 4, &[Fault::Walls]),
+    // A node that had just replaced its earlier incarnation exited, refused by a new voter that hadn't got
+    // the entry about it.
+    (150_793_856_641_263, 4, &[Fault::Clones, Fault::Changes, Fault::Losses]),
+    // A leader with a stalled disk was to hand over, though all other disks had stalled too (by the
+    // simulator).
+    (5_000_148, 4, FEW),
+    // A client that seldom calls was always told that its session had ended, and was taken not to be
+    // served (by the simulator).
+    (5_000_433, 4, FEW),
 ];
 
 /// Of few faults, more worlds have none or one.
@@ -188,11 +119,11 @@ fn random_worlds_find_nothing() {
 
 #[test]
 fn what_was_found_once_is_not_found_again() {
-    for (seed, seconds, faults, what) in REGRESSIONS {
-        let time = Some(Duration::from_secs(*seconds));
+    let earlier = REGRESSIONS.iter().map(|&(seed, seconds)| (seed, seconds, &Fault::all()[..23]));
+    for (seed, seconds, faults) in earlier.chain(WITH_FAULTS.iter().copied()) {
+        let time = Some(Duration::from_secs(seconds));
         let choices = Choices { faults: Some(faults.to_vec()), time, ..Choices::default() };
-        let finding = run(&Scenario::draw(*seed, &choices), false).finding;
-        assert!(finding.is_none(), "{what}: {}", finding.expect("it was seen"));
+        assert_eq!(run(&Scenario::draw(seed, &choices), false).finding, None, "seed {seed}");
     }
 }
 

@@ -1,16 +1,14 @@
 //! Runs one simulation in a process of its own, since it may end that process or never finish.
 
-use std::env;
-use std::io::{self, Read as _};
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread;
+use std::io;
 use std::time::Duration;
 
 use raft_sim::world::Choices;
-use serde_json::Value;
 
-use super::{FINDING, FINE, as_arguments};
+use super::pool::{Plan, Pool};
+
+/// A simulation that takes longer counts as one that never finishes.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// What was found in a simulation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,55 +18,14 @@ pub(super) struct Found {
     pub(super) at: Option<Duration>,
 }
 
-/// Runs the simulation of a seed. If it takes longer than `patience`, that is the finding.
-pub(super) fn attempt(
-    seed: u64,
-    choices: &Choices,
-    patience: Duration,
-) -> io::Result<Option<Found>> {
-    let mut command = Command::new(env::current_exe()?);
-    command.args(["run", "--json", "--seed", &seed.to_string()]).args(as_arguments(choices));
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut child = command.spawn()?;
-    let mut out = child.stdout.take().ok_or_else(|| io::Error::other("no output"))?;
-    let (sender, receiver) = channel();
-    let reader = thread::spawn(move || {
-        let mut text = String::new();
-        // Output that can't be read says nothing, but the status of the process does.
-        let _ = out.read_to_string(&mut text);
-        let _ = sender.send(text);
-    });
-    let text = receiver.recv_timeout(patience);
-    if matches!(text, Err(RecvTimeoutError::Timeout)) {
-        child.kill()?;
-    }
-    let status = child.wait()?;
-    // The thread ends with the process whose output it reads.
-    let _ = reader.join();
-    match text {
-        Ok(text) => read(status, &text),
-        Err(_) => {
-            let text = format!("the simulation didn't finish within {patience:?}");
-            Ok(Some(Found { text, at: None }))
+pub(super) fn attempt(seed: u64, choices: &Choices) -> io::Result<Option<Found>> {
+    let (seeds, choices) = (seed..=seed, choices.clone());
+    let mut pool =
+        Pool::start(Plan { seeds, jobs: 1, choices, patience: PATIENCE, is_detached: false })?;
+    loop {
+        if let Some((_, told)) = pool.hear()? {
+            return Ok(told.finding.map(|text| Found { text, at: told.found_at }));
         }
-    }
-}
-
-fn read(status: ExitStatus, text: &str) -> io::Result<Option<Found>> {
-    let told: Option<Value> = serde_json::from_str(text).ok();
-    let finding = told.as_ref().and_then(|told| told["finding"].as_str());
-    let found_at_s = told.as_ref().and_then(|told| told["found_at_s"].as_f64());
-    let at = found_at_s.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    match status.code().map(u8::try_from) {
-        Some(Ok(FINE)) => Ok(None),
-        Some(Ok(FINDING)) if finding.is_some() => {
-            Ok(finding.map(|text| Found { text: text.to_owned(), at }))
-        }
-        None => {
-            let text = format!("the process of the simulation ended: {status}");
-            Ok(Some(Found { text, at: None }))
-        }
-        Some(_) => Err(io::Error::other(format!("it ended with {status}"))),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Explores every state of a small cluster of consensus cores.
 
 use std::fs;
+use std::path::Path;
 use std::time::Instant;
 
 use raft_sim::explore::{
@@ -8,32 +9,24 @@ use raft_sim::explore::{
 };
 use serde_json::{Value, json};
 
-use super::output::{complain, say, written};
-use super::{ExploreArgs, FINDING, FINE, ScopeArgs, ScriptArgs, USAGE};
+use super::output::{say, written};
+use super::{Code, ExploreArgs, FINDING, FINE, ScopeArgs, ScriptArgs};
 
 /// The name of a scope that begins with a script of the user's.
 const OWN: &str = "setup";
 
-pub(super) fn explore(args: &ExploreArgs) -> u8 {
+pub(super) fn explore(args: &ExploreArgs) -> Code {
     if cfg!(panic = "abort") {
-        complain(
-            "this build ends when the core panics, so it can't say how that came about. Build \
-             another one: cargo build --profile sim -p raft-sim",
-        );
-        return USAGE;
+        let text = "this build ends when the core panics, so it can't say how that came about. \
+                    Build another one: cargo build --profile sim -p raft-sim";
+        return Err(text.to_owned());
     }
-    let scopes = match chosen(args) {
-        Ok(scopes) => scopes,
-        Err(text) => {
-            complain(&text);
-            return USAGE;
-        }
-    };
+    let scopes = chosen(args)?;
     if args.list {
         let lines = scopes.iter().map(|it| format!("{:18} {}", it.name, it.about));
-        return written(say(lines), FINE);
+        return Ok(written(say(lines), FINE));
     }
-    let mut results = Vec::new();
+    let (mut results, mut code) = (Vec::new(), FINE);
     for Named { name, scope, .. } in &scopes {
         let begun = Instant::now();
         let progress = |report: &Report| {
@@ -52,43 +45,31 @@ pub(super) fn explore(args: &ExploreArgs) -> u8 {
                 }
             };
             if let Err(error) = say(lines) {
-                return written(Err(error), FINE);
+                return Ok(written(Err(error), FINE));
             }
         }
         if result.is_err() {
-            return ended(args, results, FINDING);
+            code = FINDING;
+            break;
         }
     }
-    ended(args, results, FINE)
+    Ok(written(say(args.json.then(|| json!({ "scopes": results }))), code))
 }
 
-fn ended(args: &ExploreArgs, results: Vec<Value>, code: u8) -> u8 {
-    if args.json { written(say([json!({ "scopes": results })]), code) } else { code }
+pub(super) fn script(args: &ScriptArgs) -> Code {
+    let result = run_script(&read(&args.file)?);
+    let result = result.map_err(|problem| format!("the script can't be run: {problem}"))?;
+    Ok(written(say([result.trim_end()]), FINE))
 }
 
-pub(super) fn script(args: &ScriptArgs) -> u8 {
-    match fs::read_to_string(&args.file) {
-        Ok(text) => match run_script(&text) {
-            Ok(result) => written(say([result.trim_end()]), FINE),
-            Err(problem) => {
-                complain(&format!("the script can't be run: {problem}"));
-                USAGE
-            }
-        },
-        Err(error) => {
-            complain(&format!("{} can't be read: {error}", args.file.display()));
-            USAGE
-        }
-    }
+fn read(file: &Path) -> Result<String, String> {
+    fs::read_to_string(file).map_err(|error| format!("{} can't be read: {error}", file.display()))
 }
 
 fn chosen(args: &ExploreArgs) -> Result<Vec<Named>, String> {
     let mut scopes = named();
     if let Some(file) = &args.setup {
-        let setup = fs::read_to_string(file)
-            .map_err(|error| format!("{} can't be read: {error}", file.display()))?;
-        let scope = Scope::after(&setup);
-        scopes = vec![Named { name: OWN, about: "", scope }];
+        scopes = vec![Named { name: OWN, about: "", scope: Scope::after(&read(file)?) }];
     }
     if let Some(unknown) = args.scopes.iter().find(|name| scopes.iter().all(|it| it.name != **name))
     {

@@ -5,6 +5,7 @@ mod explore;
 mod mutants;
 mod output;
 mod parse;
+mod pool;
 mod run;
 mod shrink;
 mod sweep;
@@ -33,6 +34,9 @@ pub(crate) const USAGE: u8 = 2;
 
 /// A sweep was interrupted before it found anything.
 pub(crate) const INTERRUPTED: u8 = 130;
+
+/// The exit code of a command, or why it can't work.
+type Code = Result<u8, String>;
 
 /// Simulate whole clusters, with everything decided by one seed
 ///
@@ -250,12 +254,9 @@ pub(crate) struct ScriptArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct WorkerArgs {
-    #[arg(long)]
     first: u64,
-    #[arg(long)]
-    end: u64,
-    #[arg(long)]
-    step: u64,
+    last: u64,
+    step: usize,
     #[command(flatten)]
     choices: ChoiceArgs,
 }
@@ -286,7 +287,7 @@ pub(crate) fn as_arguments(choices: &Choices) -> Vec<String> {
         add("time", format!("{}ms", time.as_millis()));
     }
     if let Some(faults) = &choices.faults {
-        let names: Vec<&str> = faults.iter().map(|fault| fault.name()).collect();
+        let names: Vec<String> = faults.iter().map(|fault| fault.name()).collect();
         add("faults", if names.is_empty() { "none".to_owned() } else { names.join(",") });
     }
     if choices.no_atlas {
@@ -306,14 +307,15 @@ pub(crate) fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    ExitCode::from(match cli.command {
-        Command::Run(args) => run::run(&args),
-        Command::Replay(args) => run::replay(&args),
+    let code = match cli.command {
+        Command::Run(args) => Ok(run::run(&args)),
+        Command::Replay(args) => Ok(run::replay(&args)),
         Command::Sweep(args) => sweep::sweep(&args),
         Command::Shrink(args) => shrink::shrink(&args),
         Command::Explore(args) => explore::explore(&args),
         Command::Script(args) => explore::script(&args),
-        Command::Mutants(args) => mutants::mutants(&args),
-        Command::Worker(args) => worker::work(&args),
-    })
+        Command::Mutants(args) => mutants::mutants(&args).map_err(|error| error.to_string()),
+        Command::Worker(args) => Ok(worker::work(&args)),
+    };
+    ExitCode::from(code.inspect_err(|text| output::complain(text)).unwrap_or(USAGE))
 }

@@ -3,9 +3,10 @@
 use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, Write as _};
 
+use indicatif::{ProgressBar, ProgressStyle};
+
 use super::USAGE;
 
-/// Prints lines.
 pub(super) fn say<T: Display>(lines: impl IntoIterator<Item = T>) -> io::Result<()> {
     let mut out = BufWriter::new(io::stdout().lock());
     for line in lines {
@@ -26,10 +27,15 @@ pub(super) fn written(printed: io::Result<()>, code: u8) -> u8 {
     }
 }
 
-/// Prints an error message.
 pub(super) fn complain(text: &str) {
     // If this can't be written either, the exit code still tells.
     let _ = writeln!(io::stderr(), "raft-sim: {text}");
+}
+
+/// A progress bar, which only a terminal shows.
+pub(super) fn progress(count: u64, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the template is right");
+    ProgressBar::new(count).with_style(style)
 }
 
 /// Quotes a text for JSON.
@@ -39,8 +45,7 @@ pub(super) fn quote(text: &str) -> String {
 
 /// Makes a JSON list of texts.
 pub(super) fn quote_all(texts: &[String]) -> String {
-    let quoted: Vec<String> = texts.iter().map(|text| quote(text)).collect();
-    format!("[{}]", quoted.join(","))
+    serde_json::Value::from(texts).to_string()
 }
 
 #[cfg(test)]

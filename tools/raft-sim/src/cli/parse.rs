@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use raft_sim::world::Fault;
 
 use super::output::complain;
@@ -82,12 +83,12 @@ pub(super) fn time(text: &str) -> Result<Duration, String> {
 
 pub(super) fn faults(text: &str) -> Result<FaultList, String> {
     let list = match text {
-        "all" => Fault::ALL.to_vec(),
+        "all" => Fault::all().to_vec(),
         "none" => Vec::new(),
         names => {
             let fault = |name: &str| {
-                Fault::of_name(name).ok_or_else(|| {
-                    let names = Fault::ALL.map(Fault::name).join(", ");
+                Fault::from_str(name, false).map_err(|_| {
+                    let names = Vec::from_iter(Fault::all().iter().map(|it| it.name())).join(", ");
                     format!("there is no fault {name:?}; there are {names}")
                 })
             };

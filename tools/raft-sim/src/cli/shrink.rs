@@ -6,18 +6,15 @@ use std::time::Duration;
 use raft_sim::world::{Choices, Fault, Scenario};
 
 use super::attempt::{Found, attempt};
-use super::output::{complain, quote, say, written};
+use super::output::{quote, quote_all, say, written};
 use super::run::again;
-use super::{FINDING, FINE, RunArgs, TAG, USAGE, as_arguments};
+use super::{Code, FINDING, FINE, RunArgs, TAG, as_arguments};
 
 /// The shortest simulated time that is tried for its own sake.
 const SHORTEST: Duration = Duration::from_millis(100);
 
 /// How many simulations are tried at most.
 const TRIES: u32 = 200;
-
-/// A simulation that takes longer counts as one that never finishes.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Something that can be left out of a simulation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,22 +32,15 @@ struct Smallest {
     found: Found,
 }
 
-pub(super) fn shrink(args: &RunArgs) -> u8 {
+pub(super) fn shrink(args: &RunArgs) -> Code {
     args.seed.warn();
     let (seed, choices) = (args.seed.number, args.choices.choices());
     let scenario = Scenario::draw(seed, &choices);
-    let result = match attempt(seed, &choices, PATIENCE) {
-        Ok(None) => return finds_nothing(args, &scenario),
-        Ok(Some(found)) => search(args, Smallest { choices, scenario, found }),
-        Err(error) => Err(error),
+    let failed = |error| format!("a world can't be run in a process of its own: {error}");
+    let Some(found) = attempt(seed, &choices).map_err(failed)? else {
+        return Ok(finds_nothing(args, &scenario));
     };
-    match result {
-        Ok(printed) => written(printed, FINDING),
-        Err(error) => {
-            complain(&format!("a world can't be run in a process of its own: {error}"));
-            USAGE
-        }
-    }
+    Ok(written(search(args, Smallest { choices, scenario, found }).map_err(failed)?, FINDING))
 }
 
 fn finds_nothing(args: &RunArgs, scenario: &Scenario) -> u8 {
@@ -75,7 +65,7 @@ fn search(args: &RunArgs, mut smallest: Smallest) -> io::Result<io::Result<()>> 
         for step in steps(&smallest) {
             let Some(choices) = smallest.without(step).filter(|_| tries < TRIES) else { continue };
             tries += 1;
-            let found = attempt(seed, &choices, PATIENCE)?;
+            let found = attempt(seed, &choices)?;
             let Some(found) = found.filter(|found| found.kind() == kind) else { continue };
             is_smaller = true;
             let scenario = Scenario::draw(seed, &choices);
@@ -138,16 +128,16 @@ impl Smallest {
 
     fn json(&self, tries: u32, command: &str) -> String {
         let Smallest { scenario, found, .. } = self;
-        let faults: Vec<String> = scenario.faults.iter().map(|fault| quote(fault.name())).collect();
+        let faults: Vec<String> = scenario.faults.iter().map(|fault| fault.name()).collect();
         format!(
             "{{\"seed\":{},\"tag\":\"{TAG}\",\"finding\":{},\"tries\":{tries},\"nodes\":{},\
-             \"clients\":{},\"time_ms\":{},\"faults\":[{}],\"command\":{}}}",
+             \"clients\":{},\"time_ms\":{},\"faults\":{},\"command\":{}}}",
             scenario.seed,
             quote(&found.text),
             scenario.nodes,
             scenario.clients,
             scenario.time.as_millis(),
-            faults.join(","),
+            quote_all(&faults),
             quote(command)
         )
     }

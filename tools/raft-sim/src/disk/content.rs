@@ -2,7 +2,6 @@
 
 use std::io;
 
-use super::DamageKind;
 use super::file::{PAGE, Page, sector_ranges};
 use super::journal::Undo;
 use super::marks::DiskMark;
@@ -19,14 +18,12 @@ impl State {
 
     pub(super) fn write(&mut self, file: u32, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset.checked_add(bytes.len() as u64).ok_or(io::ErrorKind::FileTooLarge)?;
-        let state = &self.files[file as usize];
-        let (busy, length) = (state.busy_until, state.length);
-        let operated = self.operate(Kind::Write, busy, u64::from(file));
-        let (when, bytes, outcome) = match operated {
+        let length = self.files[file as usize].length;
+        let (when, bytes, outcome) = match self.operate_on_file(Kind::Write, file) {
             Ok(when) => (when, bytes, Ok(())),
             Err(error) if self.read_only || bytes.is_empty() => return Err(error),
             Err(error) => {
-                let count = self.chance.below(bytes.len() as u64) as usize;
+                let count = self.random.below(bytes.len() as u64) as usize;
                 (When { start: self.now - 1, end: self.now }, &bytes[..count], Err(error))
             }
         };
@@ -40,10 +37,10 @@ impl State {
             return outcome;
         }
         self.store(file, when, offset, bytes, grew);
-        if self.chance.hits(self.faults.writeback) {
+        if self.random.hits(self.faults.writeback) {
             self.write_back_some(file, when);
         }
-        if self.chance.hits(self.faults.late_error) {
+        if self.random.hits(self.faults.late_error) {
             self.fail_writeback(file, when);
         }
         outcome
@@ -74,7 +71,7 @@ impl State {
         if dirty.is_empty() {
             return None;
         }
-        Some(dirty[self.chance.below(dirty.len() as u64) as usize])
+        Some(dirty[self.random.below(dirty.len() as u64) as usize])
     }
 
     fn change_pages(&mut self, file: u32, when: When, numbers: &[u32]) {
@@ -106,16 +103,15 @@ impl State {
 
     /// Makes the dirty pages in a range durable.
     pub(super) fn sync(&mut self, file: u32, from: u64, to: u64) -> io::Result<()> {
-        let busy = self.files[file as usize].busy_until;
-        let when = self.operate(Kind::Sync, busy, u64::from(file))?;
-        let keeps = self.chance.hits(self.faults.sync_keeps_cache);
-        if keeps || self.chance.hits(self.faults.sync_reverts_cache) {
+        let when = self.operate_on_file(Kind::Sync, file)?;
+        let keeps = self.random.hits(self.faults.sync_keeps_cache);
+        if keeps || self.random.hits(self.faults.sync_reverts_cache) {
             self.fail_sync(file, when, from, to, keeps);
             return Err(failed());
         }
         let numbers = self.files[file as usize].dirty_in(from, to);
         let astray = self.draw_misdirected(file, &numbers);
-        self.make_durable(file, when, &numbers, &astray);
+        self.make_durable(file, when, &numbers, astray);
         if self.files[file as usize].late_error {
             self.marks.hit(DiskMark::LateErrorReported);
             self.change_pages(file, when, &[]);
@@ -125,13 +121,10 @@ impl State {
         Ok(())
     }
 
-    fn make_durable(&mut self, file: u32, when: When, numbers: &[u32], astray: &[u32]) {
-        let before: Vec<(u32, Page)> = {
-            let pages = &self.files[file as usize].pages;
-            astray.iter().map(|number| (*number, pages[*number as usize].clone())).collect()
-        };
+    fn make_durable(&mut self, file: u32, when: When, numbers: &[u32], astray: Option<u32>) {
         let state = &mut self.files[file as usize];
-        if !state.lengths.is_empty() || !astray.is_empty() {
+        let astray = astray.map(|number| (number, state.pages[number as usize].clone()));
+        if !state.lengths.is_empty() || astray.is_some() {
             let before = Box::new(state.clone());
             state.apply_lengths(state.lengths.len());
             self.remember(when, Undo::File { file, before });
@@ -140,7 +133,7 @@ impl State {
             let mut masks = Vec::with_capacity(numbers.len());
             for number in numbers {
                 let page = &state.pages[*number as usize];
-                masks.push((*number, [page.dirty, page.bad, page.unreadable]));
+                masks.push((*number, [page.dirty, page.bad]));
                 let held = page.held();
                 sector_ranges(page.dirty).for_each(|at| device.extend_from_slice(&held[at]));
             }
@@ -150,14 +143,14 @@ impl State {
         let mut healed = false;
         for number in numbers {
             let page = &mut state.pages[*number as usize];
-            healed |= (page.bad | page.unreadable) & page.dirty != 0;
+            healed |= page.bad & page.dirty != 0;
             page.write_back(page.dirty);
         }
         state.tidy_dirty();
         if healed {
             self.marks.hit(DiskMark::DamageHealed);
         }
-        for (number, before) in before {
+        if let Some((number, before)) = astray {
             self.misdirect(file, number, &before);
         }
     }
@@ -166,7 +159,7 @@ impl State {
         let numbers = self.files[file as usize].dirty_in(from, to);
         self.change_pages(file, when, &numbers);
         for number in numbers {
-            let lands = self.chance.coin();
+            let lands = self.random.coin();
             let state = &mut self.files[file as usize];
             let known = u64::from(number) * (PAGE as u64) < state.device_length;
             let page = state.page(number as usize);
@@ -185,54 +178,32 @@ impl State {
     }
 
     pub(super) fn perhaps_read_only(&mut self) {
-        if self.chance.hits(self.faults.read_only_after_error) {
+        if self.random.hits(self.faults.read_only_after_error) {
             self.read_only = true;
             self.marks.hit(DiskMark::BecameReadOnly);
         }
     }
 
-    /// Chooses which of the pages to be written are written to a wrong place.
-    fn draw_misdirected(&mut self, file: u32, numbers: &[u32]) -> Vec<u32> {
-        if self.misdirect_next == Some(file) && !numbers.is_empty() {
-            self.misdirect_next = None;
-            return vec![numbers[self.chance.below(numbers.len() as u64) as usize]];
-        }
-        if self.faults.misdirect == 0 {
-            return Vec::new();
-        }
-        numbers.iter().copied().filter(|_| self.chance.hits(self.faults.misdirect)).collect()
+    /// Chooses the page that is written to a wrong place, if this file is to have one.
+    fn draw_misdirected(&mut self, file: u32, numbers: &[u32]) -> Option<u32> {
+        self.misdirect_next.take_if(|next| *next == file && !numbers.is_empty())?;
+        self.random.pick(numbers).copied()
     }
 
     /// Writes a page to a wrong place. `before` is its state before the sync.
     fn misdirect(&mut self, file: u32, number: u32, before: &Page) {
         let count = self.files[file as usize].device_length / PAGE as u64;
-        let victim = if count > 1 { self.chance.below(count) } else { 0 };
+        let victim = if count > 1 { self.random.below(count) } else { 0 };
         if count < 2 || victim == u64::from(number) {
             return;
         }
         let state = &mut self.files[file as usize];
-        let sectors = before.dirty;
         let page = state.page(number as usize);
-        page.hide(sectors);
-        let written = page.held().to_owned();
-        let old = before.held().to_owned();
-        let target = page.device_mut();
-        sector_ranges(sectors).for_each(|at| target[at.clone()].copy_from_slice(&old[at]));
-        page.bad |= sectors;
-        let page = state.page(victim as usize);
-        page.hide(sectors);
-        let target = page.device_mut();
-        sector_ranges(sectors).for_each(|at| target[at.clone()].copy_from_slice(&written[at]));
-        page.bad |= sectors;
+        let written = *page.held();
+        page.damage(before.dirty, before.held());
+        state.page(victim as usize).damage(before.dirty, &written);
         self.marks.hit(DiskMark::Misdirected);
-        let page_bytes = PAGE as u64;
-        self.injected.push((
-            DamageKind::Unwritten,
-            file,
-            u64::from(number) * page_bytes,
-            page_bytes,
-        ));
-        self.injected.push((DamageKind::Overwritten, file, victim * page_bytes, page_bytes));
+        self.misdirected.push(file);
     }
 
     pub(super) fn read(
@@ -242,8 +213,7 @@ impl State {
         buffer: &mut [u8],
         past_cache: bool,
     ) -> io::Result<()> {
-        let busy = self.files[file as usize].busy_until;
-        let when = self.operate(Kind::Read, busy, u64::from(file))?;
+        let when = self.operate_on_file(Kind::Read, file)?;
         let state = &self.files[file as usize];
         let end = offset.checked_add(buffer.len() as u64);
         let Some(end) = end.filter(|end| *end <= state.length) else {
@@ -265,36 +235,26 @@ impl State {
                 state.tidy_dirty();
             }
         }
-        self.meet_damage(file, offset, end, device)?;
+        self.meet_damage(file, offset, end, device);
         self.files[file as usize].load(offset, buffer, device);
         Ok(())
     }
 
     /// Reads the pages of a range into the cache, or past it.
-    fn meet_damage(&mut self, file: u32, from: u64, to: u64, device: bool) -> io::Result<()> {
-        let state = &mut self.files[file as usize];
+    fn meet_damage(&mut self, file: u32, from: u64, to: u64, device: bool) {
         let (first, end) = (from as usize / PAGE, (to as usize).div_ceil(PAGE));
         let mut met = false;
-        let mut unreadable = false;
-        for page in state.pages.iter_mut().take(end).skip(first) {
-            let from_device = device || !page.resident;
-            met |= from_device && page.bad != 0;
-            unreadable |= from_device && page.unreadable != 0;
-            page.resident |= !device && page.unreadable == 0;
+        for page in self.files[file as usize].pages.iter_mut().take(end).skip(first) {
+            met |= (device || !page.resident) && page.bad != 0;
+            page.resident |= !device;
         }
         if met {
             self.marks.hit(DiskMark::DamageRead);
         }
-        if unreadable {
-            self.marks.hit(DiskMark::ReadFailed);
-            return Err(failed());
-        }
-        Ok(())
     }
 
     pub(super) fn drop_cache(&mut self, file: u32) -> io::Result<()> {
-        let busy = self.files[file as usize].busy_until;
-        let when = self.operate(Kind::Look, busy, u64::from(file))?;
+        let when = self.operate_on_file(Kind::Look, file)?;
         let state = &self.files[file as usize];
         // Mapped pages stay in the cache, and so does whatever the device doesn't have.
         if state.mapped > 0 || !state.lengths.is_empty() {

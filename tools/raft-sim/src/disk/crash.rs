@@ -1,9 +1,9 @@
 //! Process crashes and power cuts.
 
-use super::file::{FileState, Page, SECTOR, sector_ranges};
+use super::file::{FileState, PAGE, Page, sector_ranges};
 use super::journal::Undo;
 use super::marks::DiskMark;
-use super::names::Change;
+use super::names::files_of;
 use super::state::State;
 
 /// What a power cut does to data that wasn't synced.
@@ -33,7 +33,7 @@ impl State {
             unsynced |= file.has_unsynced();
             for page in file.pages.iter_mut().filter(|page| page.stale != 0 && page.dirty == 0) {
                 // A cache may drop clean pages at any time.
-                if file.lengths.is_empty() && self.chance.below(4) == 0 {
+                if file.lengths.is_empty() && self.random.below(4) == 0 {
                     page.drop_cache();
                     dropped = true;
                 }
@@ -61,7 +61,7 @@ impl State {
             if entry.start <= now {
                 match &entry.undo {
                     Undo::Stored { old, grew: false, .. } => {
-                        keep = self.chance.below(old.len() as u64 + 1) as usize;
+                        keep = self.random.below(old.len() as u64 + 1) as usize;
                         self.marks.hit(DiskMark::CrashInWrite);
                     }
                     undo if undo.is_sync() => self.marks.hit(DiskMark::CrashInSync),
@@ -80,7 +80,7 @@ impl State {
     /// wasn't synced may survive.
     pub(super) fn power_cut(&mut self, now: u64) {
         self.process_crash(now);
-        let (data, names) = match self.chance.below(8) {
+        let (data, names) = match self.random.below(8) {
             0 => (Fate::Lost, Fate::Lost),
             1 => (Fate::Kept, Fate::Kept),
             2 => (Fate::Lost, Fate::Kept),
@@ -107,7 +107,7 @@ impl State {
         match fate {
             Fate::Lost => false,
             Fate::Kept => true,
-            Fate::Drawn => self.chance.coin(),
+            Fate::Drawn => self.random.coin(),
         }
     }
 
@@ -118,7 +118,7 @@ impl State {
         let kept = match fate {
             Fate::Lost => 0,
             Fate::Kept => count,
-            Fate::Drawn => self.chance.below(count + 1),
+            Fate::Drawn => self.random.below(count + 1),
         };
         if kept < count {
             self.marks.hit(DiskMark::LengthLost);
@@ -126,7 +126,7 @@ impl State {
         }
         file.apply_lengths(kept as usize);
         file.length = file.device_length;
-        let end = file.length.div_ceil(super::file::PAGE as u64);
+        let end = file.length.div_ceil(PAGE as u64);
         for number in file.dirty_in(0, u64::MAX / 2) {
             if u64::from(number) >= end {
                 continue;
@@ -135,10 +135,10 @@ impl State {
             let kept = match fate {
                 Fate::Lost => 0,
                 Fate::Kept => whole,
-                Fate::Drawn => match self.chance.below(4) {
+                Fate::Drawn => match self.random.below(4) {
                     0 => 0,
                     1 => whole,
-                    _ => whole & self.chance.bits() as u8,
+                    _ => whole & self.random.next() as u8,
                 },
             };
             self.marks.hit(match kept {
@@ -156,55 +156,39 @@ impl State {
         }
         file.dirty.clear();
         file.late_error = false;
-        zero_after(file);
+        // Bytes after the end of a file don't belong to it.
+        file.pages.truncate(end as usize);
+        file.cut_device(file.length);
         lost
     }
 
     /// The power failed while the device was writing one of these sectors. The sector now has
     /// neither the old nor the new content.
     fn garble(&mut self, page: &mut Page, unwritten: u8) {
-        if unwritten == 0 || !self.chance.hits(self.faults.garble) {
+        if unwritten == 0 || !self.random.hits(self.faults.garble) {
             return;
         }
         self.marks.hit(DiskMark::SectorGarbled);
         let first = unwritten & unwritten.wrapping_neg();
         for range in sector_ranges(first) {
             for byte in &mut page.device_mut()[range] {
-                *byte = self.chance.bits() as u8;
+                *byte = self.random.next() as u8;
             }
         }
     }
 
     fn cut_directory(&mut self, at: usize, fate: Fate, lossy: &[u32]) {
-        let mut directory =
-            std::mem::replace(&mut self.directories[at], super::names::Directory::new("".into()));
-        let (lost, kept) = directory.cut(&mut |_: &Change| self.keeps(fate));
+        let mut directory = std::mem::take(&mut self.directories[at]);
+        let (lost, kept) = directory.cut(&mut || self.keeps(fate));
         self.directories[at] = directory;
         for _ in 0..lost {
             self.marks.hit(DiskMark::NameLost);
         }
         for change in kept {
             self.marks.hit(DiskMark::NameKept);
-            let mut files = change.sets.iter().filter_map(|(_, file)| *file);
-            if files.any(|file| lossy.contains(&file)) {
+            if files_of(&change).any(|file| lossy.contains(file)) {
                 self.marks.hit(DiskMark::NameBeforeData);
             }
         }
-    }
-}
-
-/// Bytes after the end of a file don't belong to it.
-fn zero_after(file: &mut FileState) {
-    let end = file.length as usize;
-    let page = super::file::PAGE;
-    file.pages.truncate(end.div_ceil(page));
-    if !end.is_multiple_of(page)
-        && let Some(last) = file.pages.get_mut(end / page)
-        && let Some(device) = &mut last.device
-    {
-        device[end % page..].fill(0);
-        let gone = super::file::sectors_of((end % page).next_multiple_of(SECTOR), page);
-        last.bad &= !gone;
-        last.unreadable &= !gone;
     }
 }

@@ -21,8 +21,6 @@ pub(super) struct Page {
     pub(super) stale: u8,
     /// Sectors that were reported as durable and aren't on the device.
     pub(super) bad: u8,
-    /// Sectors for which the device reports a read error.
-    pub(super) unreadable: u8,
     /// Whether the cache holds the page.
     pub(super) resident: bool,
 }
@@ -38,12 +36,8 @@ impl Page {
 
     /// Gives write access to the bytes in the cache.
     pub(super) fn cache_mut(&mut self) -> &mut [u8; PAGE] {
-        let device = &self.device;
         self.resident = true;
-        self.cache.get_or_insert_with(|| match device {
-            Some(device) => device.clone(),
-            None => Box::new(ZEROS),
-        })
+        self.cache.get_or_insert_with(|| self.device.clone().unwrap_or_else(|| Box::new(ZEROS)))
     }
 
     pub(super) fn device_mut(&mut self) -> &mut [u8; PAGE] {
@@ -62,7 +56,6 @@ impl Page {
         self.dirty &= !sectors;
         self.stale &= !sectors;
         self.bad &= !sectors;
-        self.unreadable &= !sectors;
     }
 
     /// Removes the page from the cache.
@@ -73,12 +66,15 @@ impl Page {
         self.resident = false;
     }
 
-    /// Preserves what programs see while these sectors change on the device.
-    pub(super) fn hide(&mut self, sectors: u8) {
+    /// Replaces these sectors on the device, and not in the cache.
+    pub(super) fn damage(&mut self, sectors: u8, bytes: &[u8; PAGE]) {
         if self.resident {
             self.cache_mut();
             self.stale |= sectors & !self.dirty;
         }
+        let device = self.device_mut();
+        sector_ranges(sectors).for_each(|at| device[at.clone()].copy_from_slice(&bytes[at]));
+        self.bad |= sectors;
     }
 }
 
@@ -187,22 +183,25 @@ impl FileState {
         for at in 0..count {
             let length = self.lengths[at];
             if length < self.device_length {
-                let (first, part) = (length as usize / PAGE, length as usize % PAGE);
-                for (at, page) in self.pages.iter_mut().enumerate().skip(first) {
-                    let from = if at == first { part } else { 0 };
-                    if from == 0 {
-                        page.device = None;
-                    } else if let Some(device) = &mut page.device {
-                        device[from..].fill(0);
-                    }
-                    let gone = sectors_of(from.next_multiple_of(SECTOR), PAGE);
-                    page.bad &= !gone;
-                    page.unreadable &= !gone;
-                }
+                self.cut_device(length);
             }
             self.device_length = length;
         }
         self.lengths.clear();
+    }
+
+    /// The device forgets the bytes after `length`.
+    pub(super) fn cut_device(&mut self, length: u64) {
+        let (first, part) = (length as usize / PAGE, length as usize % PAGE);
+        for (at, page) in self.pages.iter_mut().enumerate().skip(first) {
+            let from = if at == first { part } else { 0 };
+            if from == 0 {
+                page.device = None;
+            } else if let Some(device) = &mut page.device {
+                device[from..].fill(0);
+            }
+            page.bad &= !sectors_of(from.next_multiple_of(SECTOR), PAGE);
+        }
     }
 
     /// The numbers of the dirty pages in a range of bytes.
@@ -232,16 +231,5 @@ impl FileState {
 
     pub(super) fn has_dirty_pages(&self) -> bool {
         self.dirty.iter().any(|at| self.pages[*at as usize].dirty != 0)
-    }
-
-    /// Whether the device holds everything in this range that was reported as durable.
-    pub(super) fn is_intact(&self, from: u64, to: u64) -> bool {
-        let (first, end) = (from as usize / PAGE, (to as usize).div_ceil(PAGE));
-        let pages = self.pages.iter().enumerate().take(end).skip(first);
-        pages.into_iter().all(|(at, page)| {
-            let begin = (from as usize).saturating_sub(at * PAGE);
-            let stop = (to as usize - at * PAGE).min(PAGE);
-            (page.bad | page.unreadable) & sectors_of(begin, stop) == 0
-        })
     }
 }

@@ -1,6 +1,5 @@
 //! Implements the storage's disk trait for the simulated disk.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::MutexGuard;
@@ -10,11 +9,12 @@ use raft_node::storage::{Access, Disk, DiskFile, Region};
 use super::SimulatedDisk;
 use super::journal::Undo;
 use super::marks::DiskMark;
-use super::names::Directory;
+use super::names::{Directory, apply};
 use super::state::{Kind, State, failed, full};
 
 /// An open file of a simulated disk.
-pub struct SimulatedFile {
+#[derive(Debug)]
+pub(crate) struct SimulatedFile {
     disk: SimulatedDisk,
     file: u32,
     life: u64,
@@ -22,45 +22,25 @@ pub struct SimulatedFile {
 }
 
 /// A mapping of a file of a simulated disk.
-pub struct SimulatedRegion {
-    disk: SimulatedDisk,
-    file: u32,
-    life: u64,
+#[derive(Debug)]
+pub(crate) struct SimulatedRegion {
+    handle: SimulatedFile,
     length: usize,
 }
 
 /// The lock on a file of a simulated disk.
-pub struct SimulatedLock {
+#[derive(Debug)]
+pub(crate) struct SimulatedLock {
     disk: SimulatedDisk,
     path: PathBuf,
     number: u64,
 }
 
-impl fmt::Debug for SimulatedFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SimulatedFile({})", self.file)
-    }
-}
-
-impl fmt::Debug for SimulatedRegion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SimulatedRegion({}, {})", self.file, self.length)
-    }
-}
-
-impl fmt::Debug for SimulatedLock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SimulatedLock({})", self.path.display())
-    }
-}
-
-/// Locks the state for a handle, if the process that opened it still runs.
-fn alive(disk: &SimulatedDisk, life: u64) -> io::Result<MutexGuard<'_, State>> {
-    let state = disk.state();
-    if state.life == life {
-        Ok(state)
-    } else {
-        Err(io::Error::other("the process that opened the file has ended"))
+impl SimulatedFile {
+    /// Locks the disk's state, if the process that opened the file still runs.
+    fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
+        let state = Some(self.disk.state()).filter(|state| state.life == self.life);
+        state.ok_or_else(|| io::Error::other("the process that opened the file has ended"))
     }
 }
 
@@ -85,17 +65,12 @@ impl Disk for SimulatedDisk {
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut state = self.state();
         let at = state.directory(path)?;
-        let busy = state.directories[at as usize].busy_until;
-        state.operate(Kind::Look, busy, u64::from(at))?;
+        state.operate_in(Kind::Look, at, None)?;
         let mut found: Vec<String> = state.directories[at as usize].names.keys().cloned().collect();
-        let inside = state
-            .directories
-            .iter()
-            .filter(|inside| inside.exists && inside.path.parent() == Some(path));
-        found
-            .extend(inside.filter_map(|inside| {
-                Some(inside.path.file_name()?.to_string_lossy().into_owned())
-            }));
+        let inside =
+            state.directories.iter().filter(|it| it.exists && it.path.parent() == Some(path));
+        let names = inside.filter_map(|inside| inside.path.file_name());
+        found.extend(names.map(|name| name.to_string_lossy().into_owned()));
         found.sort();
         Ok(found)
     }
@@ -103,12 +78,10 @@ impl Disk for SimulatedDisk {
     fn open(&self, path: &Path, access: Access) -> io::Result<SimulatedFile> {
         let mut state = self.state();
         let (directory, name) = state.place(path)?;
-        let busy = state.directories[directory as usize].busy_until;
         let creates = access == Access::Create;
         let kind = if creates { Kind::Name } else { Kind::Look };
         let found = state.directories[directory as usize].names.get(&name).copied();
-        let busy = busy.max(found.map_or(0, |file| state.files[file as usize].busy_until));
-        let when = state.operate(kind, busy, u64::from(directory))?;
+        let when = state.operate_in(kind, directory, found)?;
         let file = match found {
             Some(file) if creates => {
                 state.resize(file, when, 0);
@@ -138,9 +111,7 @@ impl Disk for SimulatedDisk {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
         let file = state.find(from)?;
-        let busy = state.directories[directory as usize].busy_until;
-        let busy = busy.max(state.files[file as usize].busy_until);
-        let when = state.operate(Kind::Name, busy, u64::from(directory))?;
+        let when = state.operate_in(Kind::Name, directory, Some(file))?;
         state.change_names(directory, when, vec![(old, None), (new, Some(file))]);
         Ok(())
     }
@@ -149,9 +120,7 @@ impl Disk for SimulatedDisk {
         let mut state = self.state();
         let (directory, name) = state.place(path)?;
         let file = state.find(path)?;
-        let busy = state.directories[directory as usize].busy_until;
-        let busy = busy.max(state.files[file as usize].busy_until);
-        let when = state.operate(Kind::Name, busy, u64::from(directory))?;
+        let when = state.operate_in(Kind::Name, directory, Some(file))?;
         state.change_names(directory, when, vec![(name, None)]);
         Ok(())
     }
@@ -162,7 +131,7 @@ impl Disk for SimulatedDisk {
         let busy = state.directories[at as usize].busy_until;
         let when = state.operate(Kind::Sync, busy, u64::from(at) << 32)?;
         let rate = state.faults.sync_keeps_cache.saturating_add(state.faults.sync_reverts_cache);
-        if state.chance.hits(rate) {
+        if state.random.hits(rate) {
             state.marks.hit(DiskMark::DirectorySyncFailed);
             state.perhaps_read_only();
             return Err(failed());
@@ -172,9 +141,7 @@ impl Disk for SimulatedDisk {
         if !directory.pending.is_empty() {
             let durable = directory.durable.clone();
             let pending = std::mem::take(&mut directory.pending);
-            pending
-                .iter()
-                .for_each(|change| super::names::apply(&mut directory.durable, &change.sets));
+            pending.iter().for_each(|change| apply(&mut directory.durable, change));
             state.remember(when, Undo::NamesSynced { directory: at, durable, pending });
         }
         state.collect();
@@ -187,8 +154,7 @@ impl Disk for SimulatedDisk {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let (directory, name) = state.place(path)?;
-        let busy = state.directories[directory as usize].busy_until;
-        let when = state.operate(Kind::Name, busy, u64::from(directory))?;
+        let when = state.operate_in(Kind::Name, directory, None)?;
         if state.find(path).is_err() {
             let file = state.new_file();
             state.change_names(directory, when, vec![(name, Some(file))]);
@@ -221,8 +187,7 @@ impl Drop for SimulatedLock {
 
 impl Drop for SimulatedFile {
     fn drop(&mut self) {
-        let mut state = self.disk.state();
-        if state.life == self.life {
+        if let Ok(mut state) = self.alive() {
             state.files[self.file as usize].handles -= 1;
         }
     }
@@ -230,11 +195,8 @@ impl Drop for SimulatedFile {
 
 impl Drop for SimulatedRegion {
     fn drop(&mut self) {
-        let mut state = self.disk.state();
-        if state.life == self.life {
-            let file = &mut state.files[self.file as usize];
-            file.handles -= 1;
-            file.mapped -= 1;
+        if let Ok(mut state) = self.handle.alive() {
+            state.files[self.handle.file as usize].mapped -= 1;
         }
     }
 }
@@ -243,27 +205,23 @@ impl DiskFile for SimulatedFile {
     type Region = SimulatedRegion;
 
     fn length(&self) -> io::Result<u64> {
-        let mut state = alive(&self.disk, self.life)?;
-        let busy = state.files[self.file as usize].busy_until;
-        state.operate(Kind::Look, busy, u64::from(self.file))?;
+        let mut state = self.alive()?;
+        state.operate_on_file(Kind::Look, self.file)?;
         Ok(state.files[self.file as usize].length)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        alive(&self.disk, self.life)?.read(self.file, offset, buffer, self.past_cache)
+        self.alive()?.read(self.file, offset, buffer, self.past_cache)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        alive(&self.disk, self.life)?.write(self.file, offset, bytes)
+        self.alive()?.write(self.file, offset, bytes)
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        let mut state = alive(&self.disk, self.life)?;
-        let (busy, now) = {
-            let file = &state.files[self.file as usize];
-            (file.busy_until, file.length)
-        };
-        let when = state.operate(Kind::Name, busy, u64::from(self.file))?;
+        let mut state = self.alive()?;
+        let now = state.files[self.file as usize].length;
+        let when = state.operate_on_file(Kind::Name, self.file)?;
         if state.has_no_room(length.saturating_sub(now)) {
             return Err(full());
         }
@@ -274,47 +232,45 @@ impl DiskFile for SimulatedFile {
     }
 
     fn cut(&self, length: u64) -> io::Result<()> {
-        let mut state = alive(&self.disk, self.life)?;
+        let mut state = self.alive()?;
         let file = &state.files[self.file as usize];
         assert!(file.mapped == 0, "a file is cut while it is mapped");
         assert!(length <= file.length, "a file of {} is cut to {length}", file.length);
-        let busy = file.busy_until;
-        let when = state.operate(Kind::Name, busy, u64::from(self.file))?;
+        let when = state.operate_on_file(Kind::Name, self.file)?;
         state.resize(self.file, when, length);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        alive(&self.disk, self.life)?.sync(self.file, 0, u64::MAX / 2)
+        self.alive()?.sync(self.file, 0, u64::MAX / 2)
     }
 
     fn drop_cache(&self) -> io::Result<()> {
-        alive(&self.disk, self.life)?.drop_cache(self.file)
+        self.alive()?.drop_cache(self.file)
     }
 
     fn map(&self, length: usize) -> io::Result<SimulatedRegion> {
-        let mut state = alive(&self.disk, self.life)?;
-        let busy = state.files[self.file as usize].busy_until;
-        state.operate(Kind::Look, busy, u64::from(self.file))?;
+        let mut state = self.alive()?;
+        state.operate_on_file(Kind::Look, self.file)?;
         let file = &mut state.files[self.file as usize];
         if file.length < length as u64 {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         file.handles += 1;
         file.mapped += 1;
-        let (disk, file, life) = (self.disk.clone(), self.file, self.life);
-        Ok(SimulatedRegion { disk, file, life, length })
+        let handle = SimulatedFile { disk: self.disk.clone(), ..*self };
+        Ok(SimulatedRegion { handle, length })
     }
 }
 
 impl Region for SimulatedRegion {
     fn store(&mut self, offset: usize, bytes: &[u8]) -> io::Result<()> {
         assert!(offset + bytes.len() <= self.length, "{offset} + {}", bytes.len());
-        alive(&self.disk, self.life)?.write(self.file, offset as u64, bytes)
+        self.handle.write_at(offset as u64, bytes)
     }
 
     fn sync(&self, offset: usize, length: usize) -> io::Result<()> {
         let (from, to) = (offset as u64, (offset + length) as u64);
-        alive(&self.disk, self.life)?.sync(self.file, from, to)
+        self.handle.alive()?.sync(self.handle.file, from, to)
     }
 }

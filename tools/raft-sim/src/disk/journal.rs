@@ -17,13 +17,13 @@ pub(super) enum Undo {
     Stored { file: u32, offset: u64, old: Vec<u8>, masks: Vec<(u8, u8)>, grew: bool },
     /// Dirty sectors were written to the device, or pages were changed in another way.
     Pages { file: u32, before: Vec<(u32, Page)>, late_error: bool },
-    /// The same for the fast case: the masks of each page before (dirty, bad, unreadable), and the
+    /// The same for the fast case: the masks of each page before (dirty, bad), and the
     /// device's bytes in the dirty sectors.
-    Synced { file: u32, masks: Vec<(u32, [u8; 3])>, device: Vec<u8> },
+    Synced { file: u32, masks: Vec<(u32, [u8; 2])>, device: Vec<u8> },
     /// The length of a file changed, or something rare happened to it.
     File { file: u32, before: Box<FileState> },
     /// Names were changed.
-    Named { directory: u32, before: Vec<(String, Option<u32>)> },
+    Named { directory: u32, before: Change },
     /// A directory was synced.
     NamesSynced { directory: u32, durable: Names, pending: Vec<Change> },
     /// A directory was made.
@@ -66,9 +66,9 @@ impl Undo {
             Undo::Synced { file, masks, device } => {
                 let file = &mut files[file as usize];
                 let mut saved = &device[..];
-                for (number, [dirty, bad, unreadable]) in masks {
+                for (number, [dirty, bad]) in masks {
                     let page = file.page(number as usize);
-                    (page.dirty, page.bad, page.unreadable) = (dirty, bad, unreadable);
+                    (page.dirty, page.bad) = (dirty, bad);
                     let target = page.device_mut();
                     for range in super::file::sector_ranges(dirty) {
                         let (now, later) = saved.split_at(range.len());

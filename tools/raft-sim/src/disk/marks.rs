@@ -1,20 +1,19 @@
 //! Rare states of a disk, and how often each was reached.
 
+use std::collections::BTreeMap;
+
 macro_rules! marks {
     ($($(#[$doc:meta])* $mark:ident,)*) => {
         /// A rare state that a disk reached.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        pub enum DiskMark {
+        pub(crate) enum DiskMark {
             $($(#[$doc])* $mark,)*
         }
 
         impl DiskMark {
-            /// All states.
-            pub const ALL: &[DiskMark] = &[$(DiskMark::$mark,)*];
+            pub(crate) const ALL: &[DiskMark] = &[$(DiskMark::$mark,)*];
 
-            /// The name of the state.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
+            pub(crate) const fn name(self) -> &'static str {
                 match self {
                     $(DiskMark::$mark => stringify!($mark),)*
                 }
@@ -91,37 +90,11 @@ marks! {
 }
 
 /// How often each rare state was reached.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DiskMarks {
-    counts: [u64; DiskMark::ALL.len()],
-}
-
-impl Default for DiskMarks {
-    fn default() -> DiskMarks {
-        DiskMarks { counts: [0; DiskMark::ALL.len()] }
-    }
-}
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DiskMarks(pub(crate) BTreeMap<DiskMark, u64>);
 
 impl DiskMarks {
-    /// How often this state was reached.
-    #[must_use]
-    pub fn count(&self, mark: DiskMark) -> u64 {
-        self.counts[mark as usize]
-    }
-
-    /// All states with their counts, in the order of [`DiskMark::ALL`].
-    pub fn iter(&self) -> impl Iterator<Item = (DiskMark, u64)> + '_ {
-        DiskMark::ALL.iter().map(|mark| (*mark, self.count(*mark)))
-    }
-
-    /// Adds the counts of another disk.
-    pub fn add(&mut self, other: &DiskMarks) {
-        for (count, more) in self.counts.iter_mut().zip(other.counts) {
-            *count += more;
-        }
-    }
-
     pub(super) fn hit(&mut self, mark: DiskMark) {
-        self.counts[mark as usize] += 1;
+        *self.0.entry(mark).or_default() += 1;
     }
 }

@@ -13,7 +13,6 @@
 //! name keep their order. Damage to durable data is a fault of its own, and the disk knows where it
 //! is.
 
-mod chance;
 mod content;
 mod crash;
 mod damage;
@@ -31,15 +30,17 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub use faults::{Damage, DamageKind, DiskFaults, Latency, Span};
-pub use handles::{SimulatedFile, SimulatedLock, SimulatedRegion};
-pub use marks::{DiskMark, DiskMarks};
+pub(crate) use self::faults::DiskFaults;
+pub(crate) use self::marks::{DiskMark, DiskMarks};
+use self::state::State;
+use crate::Random;
 
-use state::State;
+/// The disk counts in microseconds. All times of its methods are the world's nanoseconds.
+const MICROSECOND: u64 = 1000;
 
 /// A simulated disk. Clones share it.
 #[derive(Clone)]
-pub struct SimulatedDisk {
+pub(crate) struct SimulatedDisk {
     state: Arc<Mutex<State>>,
 }
 
@@ -50,9 +51,7 @@ impl fmt::Debug for SimulatedDisk {
 }
 
 impl SimulatedDisk {
-    /// Creates an empty disk.
-    #[must_use]
-    pub fn new(seed: u64, faults: DiskFaults) -> SimulatedDisk {
+    pub(crate) fn new(seed: u64, faults: DiskFaults) -> SimulatedDisk {
         SimulatedDisk { state: Arc::new(Mutex::new(State::new(seed, faults))) }
     }
 
@@ -60,72 +59,61 @@ impl SimulatedDisk {
         self.state.lock().expect("nothing goes on after a panic inside the disk")
     }
 
-    /// Changes the faults from now on.
-    pub fn set_faults(&self, faults: DiskFaults) {
+    pub(crate) fn set_faults(&self, faults: DiskFaults) {
         self.state().faults = faults;
     }
 
-    /// The present faults.
-    #[must_use]
-    pub fn faults(&self) -> DiskFaults {
-        self.state().faults.clone()
-    }
-
-    /// Begins operations at `now_us`. No later crash may have an earlier time.
-    pub fn begin(&self, now_us: u64) {
+    /// Begins operations at `now`. No later crash may have an earlier time.
+    pub(crate) fn begin(&self, now: u64) {
         let mut state = self.state();
-        state.settle(now_us);
-        state.now = now_us;
+        state.settle(now / MICROSECOND);
+        state.now = now / MICROSECOND;
         state.used = false;
     }
 
     /// When the operations since the last [`SimulatedDisk::begin`] are done.
-    #[must_use]
-    pub fn end(&self) -> u64 {
-        self.state().now
+    pub(crate) fn end(&self) -> u64 {
+        self.state().now * MICROSECOND
     }
 
     /// Whether there were operations since the last [`SimulatedDisk::begin`].
-    #[must_use]
-    pub fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         self.state().used
     }
 
-    /// When the operations end that change something and aren't done at `now_us`. Crashes around
-    /// these moments find the most.
-    #[must_use]
-    pub fn moments_after(&self, now_us: u64) -> Vec<u64> {
+    /// A moment after `now`, at or just before the end of an operation that changes something, if one
+    /// is in progress. Crashes at these moments find the most.
+    pub(crate) fn moment_after(&self, now: u64, random: &mut Random) -> Option<u64> {
         let state = self.state();
-        let moments = state.journal.iter().map(|entry| entry.end);
-        let mut moments: Vec<u64> = moments.filter(|end| *end > now_us).collect();
+        let ends = state.journal.iter().map(|entry| entry.end * MICROSECOND);
+        let mut moments: Vec<u64> = ends.filter(|end| *end > now).collect();
         moments.sort_unstable();
         moments.dedup();
-        moments
+        Some((random.pick(&moments)? - random.below(2) * MICROSECOND).max(now))
     }
 
-    /// No operation that begins before `until_us` is done before then.
-    pub fn stall_until(&self, until_us: u64) {
-        self.state().frozen_until = until_us;
+    /// No operation that begins before `until` is done before then.
+    pub(crate) fn stall_until(&self, until: u64) {
+        self.state().frozen_until = until / MICROSECOND;
     }
 
-    /// The process ends at `now_us`. The cache stays, but locks and handles don't.
-    pub fn process_crash(&self, now_us: u64) {
-        self.state().process_crash(now_us);
+    /// The process ends at `now`. The cache stays, but locks and handles don't.
+    pub(crate) fn process_crash(&self, now: u64) {
+        self.state().process_crash(now / MICROSECOND);
     }
 
-    /// The power fails at `now_us`, and returns.
-    pub fn power_cut(&self, now_us: u64) {
-        self.state().power_cut(now_us);
+    /// The power fails at `now`, and returns.
+    pub(crate) fn power_cut(&self, now: u64) {
+        self.state().power_cut(now / MICROSECOND);
     }
 
     /// Whether the file system is read-only until a power cut.
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.state().read_only
     }
 
     /// Deletes everything on the disk for good. No process may be using it.
-    pub fn wipe(&self) {
+    pub(crate) fn wipe(&self) {
         let mut state = self.state();
         let fresh = State::new(0, state.faults.clone());
         state.life += 1;
@@ -134,20 +122,19 @@ impl SimulatedDisk {
         state.directories = fresh.directories;
         state.journal.clear();
         state.locked.clear();
-        state.injected.clear();
+        state.misdirected.clear();
         state.misdirect_next = None;
         state.read_only = false;
     }
 
-    /// Creates a disk with a copy of all files as programs see them at `now_us`, all of it durable.
-    #[must_use]
-    pub fn clone_files(&self, now_us: u64, seed: u64) -> SimulatedDisk {
+    /// Creates a disk with a copy of all files as programs see them at `now`, all of it durable.
+    pub(crate) fn clone_files(&self, now: u64, seed: u64) -> SimulatedDisk {
         let mut copy = self.state().clone();
-        copy.process_crash(now_us);
-        copy.chance = chance::Chance::new(seed);
+        copy.process_crash(now / MICROSECOND);
+        copy.random = Random::of_disk(seed);
         copy.marks = DiskMarks::default();
         copy.trace = seed;
-        copy.injected.clear();
+        copy.misdirected.clear();
         for file in &mut copy.files {
             let (length, mut pages) = (file.length, std::mem::take(&mut file.pages));
             for page in &mut pages {
@@ -165,7 +152,7 @@ impl SimulatedDisk {
     }
 
     /// Replaces all files by those of `copy`. No process may be using the disk.
-    pub fn put_back(&self, copy: &SimulatedDisk) {
+    pub(crate) fn put_back(&self, copy: &SimulatedDisk) {
         self.wipe();
         let copy = copy.state().clone();
         let mut state = self.state();
@@ -175,14 +162,14 @@ impl SimulatedDisk {
     }
 
     /// Deletes a file for good. No process may be using the disk.
-    pub fn vanish(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn vanish(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         let (directory, name) = state.place(path)?;
         let directory = &mut state.directories[directory as usize];
         directory.names.remove(&name).ok_or(io::ErrorKind::NotFound)?;
         directory.durable.remove(&name);
         for change in &mut directory.pending {
-            change.sets.retain(|(changed, _)| *changed != name);
+            change.retain(|(changed, _)| *changed != name);
         }
         state.collect();
         Ok(())
@@ -190,104 +177,65 @@ impl SimulatedDisk {
 
     /// Returns a file that has changes which aren't on the device although nobody was told so, if
     /// there is one. `is_meant` selects the names that count.
-    #[must_use]
-    pub fn unsynced(&self, is_meant: impl Fn(&str) -> bool) -> Option<PathBuf> {
+    pub(crate) fn unsynced(&self, is_meant: impl Fn(&str) -> bool) -> Option<PathBuf> {
         let state = self.state();
-        let directories = state.directories.iter().filter(|directory| directory.exists);
-        let mut named = directories
-            .flat_map(|one| one.names.iter().map(move |(name, file)| (&one.path, name, *file)));
-        let found = named.find(|(_, name, file)| {
-            is_meant(name) && state.files[*file as usize].has_dirty_pages()
-        });
+        let is_dirty = |file: u32| state.files[file as usize].has_dirty_pages();
+        let found = state.named().find(|(_, name, file)| is_meant(name) && is_dirty(*file));
         found.map(|(directory, name, _)| directory.join(name))
     }
 
-    /// Flips a bit on the device at `now_us`, in the byte at `offset` of the file that has this
+    /// Flips a bit on the device at `now`, in the byte at `offset` of the file that has this
     /// name on the device then.
-    pub fn rot(&self, path: &Path, now_us: u64, offset: u64, bit: u8) -> io::Result<()> {
+    pub(crate) fn rot(&self, path: &Path, now: u64, offset: u64, bit: u8) -> io::Result<()> {
         let mut state = self.state();
-        let file = state.find_on_device(path, now_us)?;
+        let file = state.find_on_device(path, now / MICROSECOND)?;
         state.rot(file, offset * 8 + u64::from(bit % 8));
         Ok(())
     }
 
-    /// Flips a bit in a random page of the device.
-    pub fn rot_anywhere(&self) {
-        self.state().rot_anywhere();
-    }
-
-    /// The device loses a range of a file at `now_us`, in whole sectors, as if it had never been
+    /// The device loses a range of a file at `now`, in whole sectors, as if it had never been
     /// written. The writes were reported as done.
-    pub fn lose_written(&self, path: &Path, now_us: u64, range: Range<u64>) -> io::Result<()> {
+    pub(crate) fn lose_written(&self, path: &Path, now: u64, range: Range<u64>) -> io::Result<()> {
         let mut state = self.state();
-        let file = state.find_on_device(path, now_us)?;
+        let file = state.find_on_device(path, now / MICROSECOND)?;
         state.lose_written(file, range.start, range.end);
         Ok(())
     }
 
-    /// Makes reads of the sector at `offset` fail until it is written again.
-    pub fn make_unreadable(&self, path: &Path, offset: u64) -> io::Result<()> {
-        let mut state = self.state();
-        let file = state.find(path)?;
-        state.make_unreadable(file, offset);
-        Ok(())
-    }
-
     /// Writes one page of the next sync of this file to the place of another one.
-    pub fn misdirect_next(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn misdirect_next(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.misdirect_next = Some(state.find(path)?);
         Ok(())
     }
 
-    /// Returns the damage since the last call.
-    #[must_use]
-    pub fn take_damage(&self) -> Vec<Damage> {
-        self.state().take_injected()
-    }
-
-    /// Whether the device holds everything in this range that was reported as durable. For a
-    /// missing file the answer is no.
-    #[must_use]
-    pub fn is_intact(&self, path: &Path, range: Range<u64>) -> bool {
-        let state = self.state();
-        let file = state.find(path).ok();
-        file.is_some_and(|file| state.files[file as usize].is_intact(range.start, range.end))
+    /// The files that have had a misdirected write since the last call, once for each write. `None` for
+    /// one that no longer has a name.
+    pub(crate) fn take_misdirected(&self) -> Vec<Option<PathBuf>> {
+        let mut state = self.state();
+        let files = std::mem::take(&mut state.misdirected);
+        let name = |file| state.named().find(|(.., named)| *named == file);
+        files.into_iter().map(|file| name(file).map(|(above, name, _)| above.join(name))).collect()
     }
 
     /// The files as programs see them, with their lengths.
-    #[must_use]
-    pub fn files(&self) -> Vec<(PathBuf, u64)> {
+    pub(crate) fn files(&self) -> Vec<(PathBuf, u64)> {
         let state = self.state();
-        let mut found = Vec::new();
-        for directory in state.directories.iter().filter(|directory| directory.exists) {
-            for (name, file) in &directory.names {
-                found.push((directory.path.join(name), state.files[*file as usize].length));
-            }
-        }
+        let length = |file: u32| state.files[file as usize].length;
+        let files = state.named().map(|(above, name, file)| (above.join(name), length(file)));
+        let mut found: Vec<(PathBuf, u64)> = files.collect();
         found.sort();
         found
     }
 
-    /// The bytes of a file, as programs see them or as the device holds them.
-    pub fn contents(&self, path: &Path, of_device: bool) -> io::Result<Vec<u8>> {
-        let state = self.state();
-        let file = &state.files[state.find(path)? as usize];
-        let length = if of_device { file.device_length } else { file.length };
-        let mut bytes = vec![0; length as usize];
-        file.load(0, &mut bytes, of_device);
-        Ok(bytes)
-    }
-
-    /// The files that have a name on the device at `now_us`, with their lengths. `now_us` must not
+    /// The files that have a name on the device at `now`, with their lengths. `now` must not
     /// be before the last [`SimulatedDisk::begin`]. Operations that end later don't count yet.
-    #[must_use]
-    pub fn device_files(&self, now_us: u64) -> Vec<(PathBuf, u64)> {
+    pub(crate) fn device_files(&self, now: u64) -> Vec<(PathBuf, u64)> {
         let state = self.state();
         let mut found = Vec::new();
-        for directory in state.directories_at(now_us) {
+        for directory in state.directories_at(now / MICROSECOND) {
             for (name, file) in &directory.durable {
-                let length = state.file_at(*file, now_us).device_length;
+                let length = state.file_at(*file, now / MICROSECOND).device_length;
                 found.push((directory.path.join(name), length));
             }
         }
@@ -295,34 +243,23 @@ impl SimulatedDisk {
         found
     }
 
-    /// The bytes on the device at `now_us` of the file that has this name there then. `now_us` must
+    /// The bytes on the device at `now` of the file that has this name there then. `now` must
     /// not be before the last [`SimulatedDisk::begin`].
-    pub fn device_at(&self, path: &Path, now_us: u64) -> io::Result<Vec<u8>> {
+    pub(crate) fn device_at(&self, path: &Path, now: u64) -> io::Result<Vec<u8>> {
         let state = self.state();
-        let file = state.find_on_device(path, now_us)?;
-        let mut bytes = Vec::new();
-        let then = state.file_at(file, now_us);
-        bytes.resize(then.device_length as usize, 0);
+        let then = state.file_at(state.find_on_device(path, now / MICROSECOND)?, now / MICROSECOND);
+        let mut bytes = vec![0; then.device_length as usize];
         then.load(0, &mut bytes, true);
         Ok(bytes)
     }
 
-    /// How often each rare state was reached.
-    #[must_use]
-    pub fn marks(&self) -> DiskMarks {
+    pub(crate) fn marks(&self) -> DiskMarks {
         self.state().marks.clone()
     }
 
     /// A hash of all operations, their times and the faults.
-    #[must_use]
-    pub fn trace(&self) -> u64 {
+    pub(crate) fn trace(&self) -> u64 {
         self.state().trace
-    }
-
-    /// The number of operations so far.
-    #[must_use]
-    pub fn operations(&self) -> u64 {
-        self.state().operations
     }
 }
 

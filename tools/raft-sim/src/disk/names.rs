@@ -6,12 +6,9 @@ use std::path::PathBuf;
 pub(super) type Names = BTreeMap<String, u32>;
 
 /// A change of names: each name with the file that it means from then on.
-#[derive(Clone, Debug)]
-pub(super) struct Change {
-    pub(super) sets: Vec<(String, Option<u32>)>,
-}
+pub(super) type Change = Vec<(String, Option<u32>)>;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,
     pub(super) exists: bool,
@@ -27,40 +24,32 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn new(path: PathBuf) -> Directory {
-        Directory {
-            path,
-            exists: true,
-            names: Names::new(),
-            durable: Names::new(),
-            pending: Vec::new(),
-            busy_until: 0,
-        }
+        Directory { path, exists: true, ..Directory::default() }
     }
 
     /// Applies a change, and returns what the names meant before.
-    pub(super) fn change(&mut self, change: Change) -> Vec<(String, Option<u32>)> {
-        let before =
-            change.sets.iter().map(|(name, _)| (name.clone(), self.names.get(name).copied()));
+    pub(super) fn change(&mut self, change: Change) -> Change {
+        let before = change.iter().map(|(name, _)| (name.clone(), self.names.get(name).copied()));
         let before = before.collect();
-        apply(&mut self.names, &change.sets);
+        apply(&mut self.names, &change);
         self.pending.push(change);
         before
     }
 
     /// Cuts the power. `keep` decides for each change that isn't durable whether it survives. A
     /// change is lost if an earlier change of one of its names was lost.
-    pub(super) fn cut(&mut self, keep: &mut dyn FnMut(&Change) -> bool) -> (u64, Vec<Change>) {
+    pub(super) fn cut(&mut self, keep: &mut dyn FnMut() -> bool) -> (u64, Vec<Change>) {
         let mut lost: BTreeSet<String> = BTreeSet::new();
         let mut kept = Vec::new();
         let mut lost_count = 0;
         for change in std::mem::take(&mut self.pending) {
-            let depends = change.sets.iter().any(|(name, _)| lost.contains(name));
-            if depends || !keep(&change) {
-                lost.extend(change.sets.into_iter().map(|(name, _)| name));
+            let depends = change.iter().any(|(name, _)| lost.contains(name));
+            if depends || !keep() {
+                lost.extend(change.into_iter().map(|(name, _)| name));
                 lost_count += 1;
                 continue;
             }
-            apply(&mut self.durable, &change.sets);
+            apply(&mut self.durable, &change);
             kept.push(change);
         }
         self.names = self.durable.clone();
@@ -75,4 +64,9 @@ pub(super) fn apply(names: &mut Names, sets: &[(String, Option<u32>)]) {
             None => names.remove(name),
         };
     }
+}
+
+/// The files to which a change gives a name.
+pub(super) fn files_of(change: &Change) -> impl Iterator<Item = &u32> {
+    change.iter().filter_map(|(_, file)| file.as_ref())
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::chance::Chance;
-use super::faults::{Damage, DiskFaults, Span};
+use super::faults::DiskFaults;
 use super::file::{FileState, PAGE};
 use super::journal::{Entry, Undo};
 use super::marks::{DiskMark, DiskMarks};
-use super::names::{Change, Directory};
+use super::names::{Change, Directory, files_of};
+use crate::Random;
 
 /// The kinds of operations that differ in duration and faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +33,7 @@ pub(super) struct When {
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub(super) faults: DiskFaults,
-    pub(super) chance: Chance,
+    pub(super) random: Random,
     pub(super) marks: DiskMarks,
     pub(super) files: Vec<FileState>,
     pub(super) free_files: Vec<u32>,
@@ -51,9 +51,9 @@ pub(super) struct State {
     pub(super) frozen_until: u64,
     pub(super) read_only: bool,
     pub(super) misdirect_next: Option<u32>,
-    pub(super) injected: Vec<(super::DamageKind, u32, u64, u64)>,
+    /// The files that have had a misdirected write, once for each.
+    pub(super) misdirected: Vec<u32>,
     pub(super) trace: u64,
-    pub(super) operations: u64,
 }
 
 const EIO: i32 = 5;
@@ -72,7 +72,7 @@ impl State {
     pub(super) fn new(seed: u64, faults: DiskFaults) -> State {
         State {
             faults,
-            chance: Chance::new(seed),
+            random: Random::of_disk(seed),
             marks: DiskMarks::default(),
             files: Vec::new(),
             free_files: Vec::new(),
@@ -86,9 +86,8 @@ impl State {
             frozen_until: 0,
             read_only: false,
             misdirect_next: None,
-            injected: Vec::new(),
+            misdirected: Vec::new(),
             trace: seed,
-            operations: 0,
         }
     }
 
@@ -134,52 +133,56 @@ impl State {
     /// Lets the time of an operation pass. It can't begin before `ready_at`. An error is a fault of
     /// the disk.
     pub(super) fn operate(&mut self, kind: Kind, ready_at: u64, object: u64) -> io::Result<When> {
-        self.operations += 1;
         self.used = true;
         if ready_at > self.now {
             self.marks.hit(DiskMark::Waited);
         }
         let start = self.now.max(ready_at);
-        let latency = &self.faults.latency;
-        let (span, fault) = match kind {
-            Kind::Read => (latency.read, self.faults.read_error),
-            Kind::Write => (latency.write, self.faults.write_error),
-            Kind::Sync => (latency.sync, 0),
-            Kind::Look | Kind::Name => (latency.name, self.faults.name_error),
+        let ((least_us, most_us), fault) = match kind {
+            Kind::Read => ((1, 80), self.faults.read_error),
+            Kind::Write => ((1, 3), self.faults.write_error),
+            Kind::Sync => (self.faults.sync_us, 0),
+            Kind::Look | Kind::Name => ((1, 20), self.faults.name_error),
         };
-        let mut took = self.draw(span).max(1);
-        if self.chance.hits(self.faults.stall) {
-            let tenth = 100_000;
-            took +=
-                tenth + self.chance.below(self.faults.longest_stall_us.saturating_sub(tenth) + 1);
+        let mut took = self.random.between(least_us, most_us);
+        if self.random.hits(self.faults.stall) {
+            took += self.random.between(100_000, self.faults.longest_stall_us);
             self.marks.hit(DiskMark::Stalled);
         }
         let end = start.max(self.frozen_until) + took;
         self.now = end;
         self.note(kind as u64 ^ object << 8);
         self.note(end);
-        if self.faults.rot > 0 && self.chance.hits(self.faults.rot) {
-            self.rot_anywhere();
-        }
         if self.read_only && !matches!(kind, Kind::Read | Kind::Look) {
             return Err(io::Error::from_raw_os_error(EROFS));
         }
-        if self.chance.hits(fault) {
+        if self.random.hits(fault) {
             self.marks.hit(match kind {
                 Kind::Read => DiskMark::ReadFailed,
                 Kind::Write => DiskMark::WriteFailed,
                 _ => DiskMark::NameFailed,
             });
             // A file system that never overwrites in place can run out of space at any write.
-            let is_full = matches!(kind, Kind::Write) && self.chance.coin();
+            let is_full = matches!(kind, Kind::Write) && self.random.coin();
             return Err(if is_full { full() } else { failed() });
         }
         Ok(When { start, end })
     }
 
-    fn draw(&mut self, span: Span) -> u64 {
-        let width = u64::from(span.most_us.saturating_sub(span.least_us)) + 1;
-        u64::from(span.least_us) + self.chance.below(width)
+    /// The same for an operation on a file, which waits for the earlier ones on that file.
+    pub(super) fn operate_on_file(&mut self, kind: Kind, file: u32) -> io::Result<When> {
+        self.operate(kind, self.files[file as usize].busy_until, u64::from(file))
+    }
+
+    /// The same for an operation on the directory `at`, and on one of its files if there is one.
+    pub(super) fn operate_in(
+        &mut self,
+        kind: Kind,
+        at: u32,
+        file: Option<u32>,
+    ) -> io::Result<When> {
+        let busy = file.map_or(0, |file| self.files[file as usize].busy_until);
+        self.operate(kind, busy.max(self.directories[at as usize].busy_until), u64::from(at))
     }
 
     /// Adds a number to the hash of everything that happened.
@@ -215,15 +218,10 @@ impl State {
     }
 
     /// Changes several names of a directory in one step.
-    pub(super) fn change_names(
-        &mut self,
-        directory: u32,
-        when: When,
-        sets: Vec<(String, Option<u32>)>,
-    ) {
+    pub(super) fn change_names(&mut self, directory: u32, when: When, change: Change) {
         let place = &mut self.directories[directory as usize];
         place.busy_until = when.end;
-        let before = place.change(Change { sets });
+        let before = place.change(change);
         self.remember(when, Undo::Named { directory, before });
     }
 
@@ -239,36 +237,21 @@ impl State {
     /// Frees the files that have no name and no handle, and that no crash can bring back.
     pub(super) fn collect(&mut self) {
         let mut needed: Vec<bool> = self.files.iter().map(|file| file.handles > 0).collect();
+        let mut need = |file: &u32| needed[*file as usize] = true;
         for directory in &self.directories {
-            let pending = directory.pending.iter().flat_map(|change| &change.sets);
-            let named = directory.names.values().chain(directory.durable.values()).copied();
-            named.chain(pending.filter_map(|(_, file)| *file)).for_each(|file| {
-                needed[file as usize] = true;
-            });
+            let named = directory.names.values().chain(directory.durable.values());
+            named.chain(directory.pending.iter().flat_map(files_of)).for_each(&mut need);
         }
         for entry in &self.journal {
             match &entry.undo {
-                Undo::Named { before, .. } => {
-                    let files = before.iter().filter_map(|(_, file)| *file);
-                    files.for_each(|file| needed[file as usize] = true);
-                }
+                Undo::Named { before, .. } => files_of(before).for_each(&mut need),
                 Undo::NamesSynced { durable, pending, .. } => {
-                    let sets = pending.iter().flat_map(|change| &change.sets);
-                    let files = sets.filter_map(|(_, file)| *file);
-                    files.chain(durable.values().copied()).for_each(|file| {
-                        needed[file as usize] = true;
-                    });
+                    pending.iter().flat_map(files_of).chain(durable.values()).for_each(&mut need);
                 }
-                other => {
-                    if let Some(file) = other.file() {
-                        needed[file as usize] = true;
-                    }
-                }
+                other => other.file().iter().for_each(&mut need),
             }
         }
-        let free = std::mem::take(&mut self.free_files);
-        free.iter().for_each(|file| needed[*file as usize] = true);
-        self.free_files = free;
+        self.free_files.iter().for_each(need);
         for (file, needed) in needed.into_iter().enumerate() {
             if !needed {
                 self.files[file] = FileState::default();
@@ -286,7 +269,7 @@ impl State {
         if self.faults.capacity_bytes < u64::MAX {
             self.collect();
         }
-        let no_room = self.chance.hits(self.faults.no_space)
+        let no_room = self.random.hits(self.faults.no_space)
             || self.used_bytes().saturating_add(more) > self.faults.capacity_bytes;
         if no_room {
             self.marks.hit(DiskMark::NoSpace);
@@ -294,24 +277,9 @@ impl State {
         no_room
     }
 
-    /// A name of the file, as programs see it.
-    pub(super) fn path_of(&self, file: u32) -> Option<PathBuf> {
-        self.directories.iter().filter(|directory| directory.exists).find_map(|directory| {
-            let named = directory.names.iter().find(|(_, found)| **found == file);
-            named.map(|(name, _)| directory.path.join(name))
-        })
-    }
-
-    pub(super) fn take_injected(&mut self) -> Vec<Damage> {
-        let injected = std::mem::take(&mut self.injected);
-        injected
-            .into_iter()
-            .map(|(kind, file, offset, length)| Damage {
-                kind,
-                path: self.path_of(file),
-                offset,
-                length,
-            })
-            .collect()
+    /// The files that programs see, each with its directory and name.
+    pub(super) fn named(&self) -> impl Iterator<Item = (&Path, &str, u32)> {
+        let directories = self.directories.iter().filter(|directory| directory.exists);
+        directories.flat_map(|it| it.names.iter().map(|(name, file)| (&*it.path, &**name, *file)))
     }
 }

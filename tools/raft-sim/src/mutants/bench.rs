@@ -47,8 +47,6 @@ impl MutantResult {
 pub struct Tools {
     /// The command that builds in a tree, program and arguments.
     pub build: Vec<String>,
-    /// The environment variable for cargo's target directory.
-    pub target_variable: String,
     /// The path of the simulator in the target directory.
     pub simulator: PathBuf,
 }
@@ -58,7 +56,6 @@ impl Default for Tools {
         let build = ["cargo", "build", "--quiet", "--package", "raft-sim", "--profile", "sim"];
         Tools {
             build: build.map(str::to_owned).to_vec(),
-            target_variable: "CARGO_TARGET_DIR".to_owned(),
             simulator: Path::new("sim").join("raft-sim"),
         }
     }
@@ -97,22 +94,14 @@ impl Bench {
     /// patch touches is built again.
     pub fn prepare(root: &Path, work: &Path, tools: Tools) -> Result<Bench, MutantError> {
         let (tree, target) = (work.join("tree"), work.join("target"));
-        let listed = run("git", ["ls-files", "-z"], root)?;
-        if !listed.status.success() {
-            return Err(failed("git ls-files", &listed));
-        }
-        let names = String::from_utf8_lossy(&listed.stdout).into_owned();
-        let names: BTreeSet<&Path> = names.split_terminator('\0').map(Path::new).collect();
+        let names = tracked(root, ".")?;
         remove_others(&tree, Path::new(""), &names)?;
-        for name in names {
+        for name in &names {
             copy_if_changed(&root.join(name), &tree.join(name))?;
         }
         let unpatched = work.join("unpatched");
         let bench = Bench { tools, tree, target, unpatched };
-        let built = bench.build()?;
-        if !built.status.success() {
-            return Err(failed("the build of the tree as it is", &built));
-        }
+        succeeded("the build of the tree as it is", bench.build()?)?;
         copy(&bench.target.join(&bench.tools.simulator), &bench.unpatched)?;
         Ok(bench)
     }
@@ -156,10 +145,7 @@ impl Bench {
             }
             built => Ok(Err(Unfit::NotBuilt(first_line(&built)))),
         };
-        let removed = self.apply(mutant, true)?;
-        if !removed.status.success() {
-            return Err(failed("taking a patch away", &removed));
-        }
+        succeeded("taking a patch away", self.apply(mutant, true)?)?;
         verdict
     }
 
@@ -175,7 +161,7 @@ impl Bench {
         let (program, arguments) =
             self.tools.build.split_first().expect("the tools name a program that builds");
         let mut command = Command::new(program);
-        command.args(arguments).env(&self.tools.target_variable, &self.target);
+        command.args(arguments).env("CARGO_TARGET_DIR", &self.target);
         output(command.current_dir(&self.tree))
     }
 
@@ -214,9 +200,8 @@ impl Bench {
         if told["markers"][marker].as_u64().is_some_and(|count| count > 0) {
             return Ok(());
         }
-        let path = mutant.path.clone();
         let what = format!("seed {seed} finds it without the state that needs.rs names: {marker}");
-        Err(MutantError::Head { path, what })
+        Err(MutantError::new(mutant.path.display(), what))
     }
 }
 
@@ -233,11 +218,17 @@ fn finding_of(swept: &Output) -> Result<Option<(u64, String)>, MutantError> {
     findings.iter().filter_map(read).min().map(Some).ok_or_else(unreadable)
 }
 
+/// The files in a folder of the tree that git tracks.
+pub(super) fn tracked(root: &Path, folder: &str) -> Result<BTreeSet<PathBuf>, MutantError> {
+    let listed = succeeded("git ls-files", run("git", ["ls-files", "-z", folder], root)?)?;
+    Ok(String::from_utf8_lossy(&listed.stdout).split_terminator('\0').map(PathBuf::from).collect())
+}
+
 /// Removes files from the copy that the tree no longer has.
 fn remove_others(
     tree: &Path,
     directory: &Path,
-    names: &BTreeSet<&Path>,
+    names: &BTreeSet<PathBuf>,
 ) -> Result<(), MutantError> {
     let place = tree.join(directory);
     if !place.exists() {
@@ -281,15 +272,16 @@ pub(super) fn run<A: AsRef<OsStr>>(
 }
 
 pub(super) fn output(command: &mut Command) -> Result<Output, MutantError> {
-    command.stdin(Stdio::null()).output().map_err(|error| {
-        let program = command.get_program().to_string_lossy().into_owned();
-        MutantError::Program { program, what: error.to_string() }
-    })
+    let output = command.stdin(Stdio::null()).output();
+    output.map_err(|error| MutantError::new(command.get_program().display(), error))
 }
 
 pub(super) fn failed(program: &str, output: &Output) -> MutantError {
-    let what = format!("{}: {}", output.status, first_line(output));
-    MutantError::Program { program: program.to_owned(), what }
+    MutantError::new(program, format!("{}: {}", output.status, first_line(output)))
+}
+
+fn succeeded(program: &str, output: Output) -> Result<Output, MutantError> {
+    if output.status.success() { Ok(output) } else { Err(failed(program, &output)) }
 }
 
 /// The first line of a program's error output.

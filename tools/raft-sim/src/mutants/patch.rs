@@ -1,5 +1,6 @@
 //! Reads the patches and their headers.
 
+use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,37 +25,18 @@ pub struct Mutant {
 
 /// Why planted bugs can't be read or judged.
 #[derive(Debug, thiserror::Error)]
-pub enum MutantError {
-    /// A file or directory can't be used.
-    #[error("{path}: {source}")]
-    File {
-        /// Its path.
-        path: PathBuf,
-        /// The error of the system.
-        source: io::Error,
-    },
-    /// A patch lacks a required header line.
-    #[error("{path}: {what}")]
-    Head {
-        /// The patch.
-        path: PathBuf,
-        /// What is wrong.
-        what: String,
-    },
-    /// A required program can't be run, or fails unexpectedly.
-    #[error("{program}: {what}")]
-    Program {
-        /// The name of the program.
-        program: String,
-        /// What happened.
-        what: String,
-    },
-}
+#[error("{0}")]
+pub struct MutantError(String);
 
 impl MutantError {
-    pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> MutantError {
-        let path = path.to_owned();
-        move |source| MutantError::File { path, source }
+    /// Says what is wrong with a file or a program.
+    pub fn new(subject: impl Display, what: impl Display) -> MutantError {
+        MutantError(format!("{subject}: {what}"))
+    }
+
+    /// Adds the path to an error of the system.
+    pub fn file(path: &Path) -> impl FnOnce(io::Error) -> MutantError {
+        move |error| MutantError::new(path.display(), error)
     }
 }
 
@@ -81,7 +63,7 @@ impl Mutant {
 
     fn read(path: PathBuf) -> Result<Mutant, MutantError> {
         let text = fs::read_to_string(&path).map_err(MutantError::file(&path))?;
-        let wrong = |what: String| MutantError::Head { path: path.clone(), what };
+        let wrong = |what: String| MutantError::new(path.display(), what);
         let mut lines = text.lines();
         let mut field = |name: &str| {
             let line = lines.next().and_then(|line| line.strip_prefix(name));

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::bench::{failed, output};
+use super::bench::{failed, output, tracked};
 use super::{Mutant, MutantError};
 
 /// The most lines of context on each side of a change.
@@ -121,27 +121,13 @@ fn place(root: &Path, file: &Path, edit: &Edit) -> Result<Option<(PathBuf, usize
         return Ok(Some((file.to_owned(), line)));
     }
     let mut found = Vec::new();
-    for other in sources(root)?.into_iter().filter(|other| other != file) {
+    let sources = tracked(root, "src")?.into_iter();
+    for other in sources.filter(|other| other != file && root.join(other).exists()) {
         let path = root.join(&other);
         let text = fs::read_to_string(&path).map_err(MutantError::file(&path))?;
         found.extend(edit.find(&text).map(|line| (other, line)));
     }
     Ok(if found.len() == 1 { found.pop() } else { None })
-}
-
-/// The tracked files of the product.
-fn sources(root: &Path) -> Result<Vec<PathBuf>, MutantError> {
-    let mut command = Command::new("git");
-    let listed = output(command.args(["ls-files", "-z", "src"]).current_dir(root))?;
-    if !listed.status.success() {
-        return Err(failed("git ls-files", &listed));
-    }
-    let names = String::from_utf8_lossy(&listed.stdout).into_owned();
-    Ok(names
-        .split_terminator('\0')
-        .map(PathBuf::from)
-        .filter(|name| root.join(name).exists())
-        .collect())
 }
 
 impl Edit {
@@ -199,9 +185,5 @@ fn diff(changed: &[(PathBuf, String, String)]) -> Result<String, MutantError> {
         return Err(failed("git diff", &made));
     }
     let text = String::from_utf8_lossy(&made.stdout);
-    Ok(text
-        .lines()
-        .filter(|line| !line.starts_with("index "))
-        .map(|line| format!("{line}\n"))
-        .collect())
+    Ok(text.split_inclusive('\n').filter(|line| !line.starts_with("index ")).collect())
 }

@@ -43,25 +43,21 @@ impl World {
         if self.phase != Phase::Faulty {
             return;
         }
-        let machine = self.faults.random().below(self.scenario.nodes as u64) as usize;
-        if let Some(kind) = self.faults.random().pick(&KINDS).copied() {
+        let machine = self.faults.random.below(self.scenario.nodes as u64) as usize;
+        if let Some(kind) = self.faults.random.pick(&KINDS).copied() {
             self.strike(kind, machine);
         }
     }
 
     /// A node bootstraps a cluster. Often it is cut off for so long that others do the same.
     pub(super) fn bootstraps(&mut self, machine: usize) {
-        let is_troubled = self.scenario.has(Fault::Bootstraps) && self.phase == Phase::Faulty;
-        if !is_troubled || !self.faults.random().permille(800) {
+        if !self.may_strike(Fault::Bootstraps) || !self.faults.random.permille(800) {
             return;
         }
-        let length = self.faults.random().spread(LONG_ABSENCE.0, LONG_ABSENCE.1);
-        if self.faults.random().permille(200) {
+        let length = self.faults.random.spread(LONG_ABSENCE.0, LONG_ABSENCE.1);
+        if self.faults.random.permille(200) {
             return self.strike_for(Fault::Pauses, machine, length);
         }
-        for other in (0..self.scenario.nodes).filter(|other| *other != machine) {
-            self.cut(machine, other, self.now + length);
-            self.cut(other, machine, self.now + length);
-        }
+        self.isolate(machine, self.scenario.nodes, self.now + length);
     }
 }

@@ -8,37 +8,28 @@ mod payments;
 mod proposals;
 mod workload;
 
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use raft_node::client::{
-    Call, Channel, ChannelEvent, Endpoint, Event, Failure, Finder, Greeting, Lost, Next, Numbering,
-    Options, Reason, Session, Unopened,
+    Call, Endpoint, Event, Failure, Finder, Greeting, Next, Numbering, Options, Reason, Session,
 };
-use raft_node::config::Address;
 use raft_node::kv::Answer;
-use raft_node::model::{LogTime, Member, NodeId, StartNumber, Time};
-use raft_node::wire::{FillEnd, ReplyBody, Verdict};
+use raft_node::model::{LogTime, NodeId, StartNumber, Time};
+use raft_node::wire::ReplyBody;
 
 use self::election::Leading;
 use self::expiry::Expiring;
 use self::outcomes::Outcomes;
 use super::journal;
+use super::line::{Alarm, Line, News, endpoint, unreachable};
 use super::moves::FREE_PLACES;
-use super::network::{Party, place_of};
 use super::operator::Operator;
-use super::outside::{SharedNetwork, Stream};
+use super::outside::SharedNetwork;
 use super::own::Workload;
 use super::random::Random;
 use super::scenario::{Fault, Scenario};
-use super::visitors::{access, channel};
+use super::visitors::access;
 use crate::check::{self, History};
-
-/// How long bytes that a client sent may stay unacknowledged.
-pub(super) const PATIENCE: u64 = 5_000_000_000;
-
-/// The most bytes of one read.
-pub(super) const READ_BYTES: usize = 64 << 10;
 
 /// The purpose of a client's call.
 #[derive(Debug)]
@@ -61,18 +52,6 @@ enum Purpose {
     Transfer,
     /// Read or change the members.
     Members,
-}
-
-/// A connection and what the client knows of it.
-#[derive(Debug)]
-struct Line {
-    stream: Stream,
-    channel: Channel,
-    endpoint: Endpoint,
-    is_connected: bool,
-    is_greeted: bool,
-    /// The node that has answered.
-    node: Option<NodeId>,
 }
 
 /// What a call is waiting for.
@@ -114,12 +93,10 @@ pub(crate) struct Client {
     transfers_leadership: bool,
     /// All nodes that exist.
     nodes: Vec<NodeId>,
-    operator: Option<Operator>,
+    pub(super) operator: Option<Operator>,
     /// The commands for a program's own machine. With them, it asks nothing of the store.
     pub(super) workload: Option<Workload>,
-    /// When to run the client next, and the number of that run.
-    pub(crate) look_at: Option<u64>,
-    pub(crate) look: u64,
+    pub(super) alarm: Alarm,
     /// Whether it begins no new calls.
     pub(crate) is_done: bool,
     /// How many calls of the history were answered.
@@ -135,16 +112,11 @@ impl Client {
         let mut random = Random::stream(scenario.seed, &format!("client {index}"));
         let mut payments = Random::stream(scenario.seed, &format!("payments of {index}"));
         let moves = scenario.has(Fault::Moves);
-        let endpoint = |number: usize| Endpoint {
-            // If nodes move, any node may answer at an address.
-            node: NodeId::new(number as u16).filter(|_| !moves),
-            label: None,
-            address: Address { host: format!("10.0.0.{number}"), port: 3111 },
-        };
         let machines = scenario.nodes + scenario.spares;
         let copies = usize::from(scenario.has(Fault::Clones));
         let places = machines + if moves { copies + FREE_PLACES } else { 0 };
-        let endpoints: Vec<Endpoint> = (1..=places).map(endpoint).collect();
+        // If nodes move, any node may answer at an address.
+        let endpoints: Vec<Endpoint> = (1..=places).map(|at| endpoint(at, !moves)).collect();
         let timeout = Duration::from_millis(random.spread(500, 10_000));
         let options = Options { timeout, ..Options::new(endpoints.clone()) };
         let outcomes = Outcomes::new(scenario, index);
@@ -182,8 +154,7 @@ impl Client {
             operator: (index < 2 && scenario.has(Fault::Changes)).then(|| Operator::new(scenario)),
             workload: None,
             random,
-            look_at: Some(0),
-            look: 0,
+            alarm: Alarm::default(),
             is_done: false,
             answered: 0,
             answered_at: 0,
@@ -197,27 +168,6 @@ impl Client {
         Duration::from_nanos(2 * self.think).max(self.leading.longest_pause())
     }
 
-    /// An operator sees a node start.
-    pub(crate) fn sees(&mut self, member: Member, address: &str) {
-        if let Some(operator) = &mut self.operator {
-            operator.sees(member, address);
-        }
-    }
-
-    /// An operator sees that a node has ended and won't start again.
-    pub(crate) fn sees_no_more(&mut self, member: Member) {
-        if let Some(operator) = &mut self.operator {
-            operator.sees_no_more(member);
-        }
-    }
-
-    /// Nothing fails any more, but operators still have to repair what is broken.
-    pub(crate) const fn be_careful(&mut self) {
-        if let Some(operator) = &mut self.operator {
-            operator.be_careful();
-        }
-    }
-
     /// Whether no call is in progress.
     pub(crate) const fn is_idle(&self) -> bool {
         self.call.is_none()
@@ -225,14 +175,13 @@ impl Client {
 
     /// Whether it is idle and has a connection to this node.
     pub(crate) fn may_ask(&self, node: NodeId) -> bool {
-        let line = self.line.as_ref().filter(|line| line.is_greeted);
-        self.is_idle() && line.is_some_and(|line| line.node == Some(node))
+        let member = self.line.as_ref().and_then(|line| line.accepted_by.as_ref()?.member);
+        self.is_idle() && member.is_some_and(|member| member.id == node)
     }
 
     /// Its time has come: it begins a call, or tells the waiting one that time has passed.
     pub(crate) fn time_passes(&mut self, network: &SharedNetwork, history: &mut History) {
         let now = network.borrow().now;
-        self.look_at = None;
         if self.call.is_some() {
             if self.waits() == Some(Waits::Answering) {
                 // Nobody will read what arrives for it.
@@ -254,78 +203,16 @@ impl Client {
 
     /// Something has happened to its connection.
     pub(crate) fn wakes(&mut self, network: &SharedNetwork, history: &mut History, number: usize) {
-        let Some(line) = self.line.as_mut().filter(|line| line.stream.connection == number) else {
-            return;
-        };
-        if !line.is_connected {
-            match line.stream.has_connected() {
-                Ok(true) => line.is_connected = true,
-                Ok(false) => return,
-                Err(error) => {
-                    self.line = None;
-                    return self.unopened(network, history, Unopened::Unreachable(error));
+        while let Some(news) = self.line.as_mut().and_then(|line| line.poll(number)) {
+            match (news, self.waits()) {
+                (News::Accepted, Some(Waits::Connecting)) => {
+                    self.tell(network, history, Event::Connected)
                 }
-            }
-        }
-        if let Err(error) = line.channel.write_to(&mut line.stream) {
-            return self.broken(network, history, error.kind());
-        }
-        loop {
-            let Some(line) = self.line.as_mut().filter(|line| line.stream.connection == number)
-            else {
-                return;
-            };
-            let end = match line.channel.read_from(&mut line.stream, READ_BYTES) {
-                Ok(end) => end,
-                Err(error) => return self.broken(network, history, error.kind()),
-            };
-            if !self.take(network, history, number) {
-                return;
-            }
-            match end {
-                FillEnd::Budget => {}
-                FillEnd::Blocked => return,
-                FillEnd::Closed => return self.broken(network, history, ErrorKind::UnexpectedEof),
-            }
-        }
-    }
-
-    /// Reads what has arrived. Returns whether the connection is still open.
-    fn take(&mut self, network: &SharedNetwork, history: &mut History, number: usize) -> bool {
-        loop {
-            let Some(line) = self.line.as_mut().filter(|line| line.stream.connection == number)
-            else {
-                return false;
-            };
-            match line.channel.next_event() {
-                Ok(None) => return true,
-                Ok(Some(ChannelEvent::Greeted(answer))) => match answer.verdict {
-                    Verdict::Accepted { .. } => {
-                        line.is_greeted = true;
-                        line.node = answer.party.member.map(|member| member.id);
-                        if self.waits() == Some(Waits::Connecting) {
-                            self.tell(network, history, Event::Connected);
-                        }
-                    }
-                    Verdict::Refused { code, text, .. } => {
-                        self.line = None;
-                        self.unopened(network, history, Unopened::Refused { code, text });
-                        return false;
-                    }
-                },
-                Ok(Some(ChannelEvent::Reply(reply))) => {
-                    if reply.id == self.request && self.waits() == Some(Waits::Answering) {
-                        self.tell(network, history, Event::Replied(reply.body));
-                    }
+                (News::Reply(reply), Some(Waits::Answering)) if reply.id == self.request => {
+                    self.tell(network, history, Event::Replied(reply.body));
                 }
-                Ok(Some(ChannelEvent::Goodbye(text))) => {
-                    self.lost(network, history, Lost::Goodbye(text));
-                    return false;
-                }
-                Err(error) => {
-                    self.lost(network, history, Lost::Malformed(error));
-                    return false;
-                }
+                (News::Ended(event), _) => self.lost(network, history, event),
+                _ => {}
             }
         }
     }
@@ -334,25 +221,12 @@ impl Client {
         self.call.as_ref().map(|(_, _, waits)| *waits)
     }
 
-    fn unopened(&mut self, network: &SharedNetwork, history: &mut History, unopened: Unopened) {
-        if self.waits() == Some(Waits::Connecting) {
-            self.tell(network, history, Event::Unopened(unopened));
-        }
-    }
-
-    fn broken(&mut self, network: &SharedNetwork, history: &mut History, kind: ErrorKind) {
-        let was_greeted = self.line.take().is_some_and(|line| line.is_greeted);
-        if was_greeted {
-            self.lost(network, history, Lost::Cut);
-        } else {
-            self.unopened(network, history, Unopened::Unreachable(kind.into()));
-        }
-    }
-
-    fn lost(&mut self, network: &SharedNetwork, history: &mut History, lost: Lost) {
+    /// The connection has ended. That only concerns a call which waits for it.
+    fn lost(&mut self, network: &SharedNetwork, history: &mut History, event: Event) {
         self.line = None;
-        if self.waits() == Some(Waits::Answering) {
-            self.tell(network, history, Event::Lost(lost));
+        let waits = if let Event::Lost(_) = event { Waits::Answering } else { Waits::Connecting };
+        if self.waits() == Some(waits) {
+            self.tell(network, history, event);
         }
     }
 
@@ -374,8 +248,8 @@ impl Client {
                 self.request += 1;
                 let (Some((call, _, _)), Some(line)) = (&self.call, &mut self.line) else { return };
                 call.gather(&mut line.channel, self.request);
-                if let Err(error) = line.channel.write_to(&mut line.stream) {
-                    self.broken(network, history, error.kind());
+                if let Some(event) = line.flush() {
+                    self.lost(network, history, event);
                 }
             }
             Next::Pause { until } => self.wait(Waits::Pausing, until),
@@ -387,39 +261,20 @@ impl Client {
         if let Some((_, _, what)) = &mut self.call {
             *what = waits;
         }
-        self.look_later(until.as_nanos());
-    }
-
-    pub(crate) fn look_later(&mut self, at: u64) {
-        self.look_at = Some(at);
-        self.look += 1;
+        self.alarm.set(until.as_nanos());
     }
 
     fn connect(&mut self, network: &SharedNetwork, history: &mut History, endpoint: Endpoint) {
-        let is_there = self
-            .line
-            .as_ref()
-            .is_some_and(|line| line.is_greeted && line.endpoint.address == endpoint.address);
-        if is_there {
+        let open = self.line.as_ref().filter(|line| line.accepted_by.is_some());
+        if open.is_some_and(|line| line.address == endpoint.address) {
             return self.tell(network, history, Event::Connected);
         }
-        let host = endpoint.address.host.parse().unwrap_or([0, 0, 0, 0].into());
-        let place = place_of(std::net::SocketAddr::new(host, endpoint.address.port));
+        // The old connection is closed first.
         self.line = None;
-        let stream = Stream::call(network, Party::Client(self.index), place, PATIENCE);
-        let Some(stream) = stream else {
-            let nobody = ErrorKind::HostUnreachable;
-            return self.unopened(network, history, Unopened::Unreachable(nobody.into()));
-        };
-        let channel = channel(&self.greeting, endpoint.node);
-        self.line = Some(Line {
-            stream,
-            channel,
-            endpoint,
-            is_connected: false,
-            is_greeted: false,
-            node: None,
-        });
+        self.line = Line::open(network, self.index, endpoint, &self.greeting);
+        if self.line.is_none() {
+            self.lost(network, history, unreachable());
+        }
     }
 
     fn ended(
@@ -431,7 +286,7 @@ impl Client {
         let Some((_, purpose, _)) = self.call.take() else { return };
         let now = network.borrow().now;
         let pause = self.random.below(2 * self.think) + 1;
-        self.look_later(now + pause);
+        self.alarm.set(now + pause);
         if result.as_ref().is_err_and(Failure::is_unreadable) {
             self.line = None;
         }

@@ -5,8 +5,6 @@
 //! docs/membership-protocol.md). A node that admits a copy it could have recognised is reported. If
 //! no node could, the copy is removed at once: it may break any promise of the original.
 
-use std::collections::BTreeMap;
-
 use raft_node::model::Configuration;
 use raft_node::wire::Party;
 
@@ -20,30 +18,6 @@ use super::process::Death;
 use super::queue::Event;
 use crate::disk::SimulatedDisk;
 
-#[derive(Debug, Default)]
-pub(super) struct Copies {
-    /// Copies of machines' directories, to be restored later.
-    backups: BTreeMap<usize, SimulatedDisk>,
-    /// The machine on which a copy can run.
-    spare: Option<usize>,
-}
-
-impl Copies {
-    pub(super) fn new(spare: Option<usize>) -> Copies {
-        Copies { spare, ..Copies::default() }
-    }
-
-    /// The machine on which a copy can run.
-    pub(super) const fn spare(&self) -> Option<usize> {
-        self.spare
-    }
-
-    /// The machine now has a different directory.
-    pub(super) fn forget(&mut self, machine: usize) {
-        self.backups.remove(&machine);
-    }
-}
-
 impl World {
     /// Copies a machine's directory, or restores its last copy.
     pub(super) fn back_up(&mut self) {
@@ -51,10 +25,10 @@ impl World {
         if !self.ledgers[machine].has_begun() || self.hosts[machine].is_copy {
             return;
         }
-        let puts_back = self.faults.random().permille(500);
-        let Some(copy) = self.copies.backups.get(&machine).filter(|_| puts_back).cloned() else {
+        let puts_back = self.faults.random.permille(500);
+        let Some(copy) = self.backups.get(&machine).filter(|_| puts_back).cloned() else {
             let copy = self.copy_of(machine);
-            self.copies.backups.insert(machine, copy);
+            self.backups.insert(machine, copy);
             return self.note(Some(machine), || "has its directory copied".to_owned());
         };
         self.crash(machine, Death::Killed);
@@ -69,24 +43,24 @@ impl World {
     }
 
     fn copy_of(&mut self, machine: usize) -> SimulatedDisk {
-        let seed = self.faults.random().next();
-        self.hosts[machine].disk.copy(self.now, seed)
+        let seed = self.faults.random.next();
+        self.hosts[machine].disk.clone_files(self.now, seed)
     }
 
     /// A copy of a machine's directory, present or old, will run on another machine. Sometimes that
     /// machine takes over the address of the first.
     pub(super) fn clone_node(&mut self) {
-        let Some(spare) = self.copies.spare.filter(|spare| self.hosts[*spare].is_gone()) else {
+        let Some(spare) = self.spare.filter(|spare| self.hosts[*spare].is_gone()) else {
             return;
         };
         let Some(machine) = self.victim() else { return };
         if !self.ledgers[machine].has_begun() || self.hosts[machine].is_copy {
             return;
         }
-        let is_old = self.faults.random().permille(300);
-        let backup = self.copies.backups.get(&machine).filter(|_| is_old).cloned();
+        let is_old = self.faults.random.permille(300);
+        let backup = self.backups.get(&machine).filter(|_| is_old).cloned();
         let copy = backup.unwrap_or_else(|| self.copy_of(machine));
-        let takes_address = self.faults.random().permille(400);
+        let takes_address = self.faults.random.permille(400);
         let Host { id, place, config, begin, .. } = &self.hosts[machine];
         let (id, place, config, begin) = (*id, *place, config.clone(), begin.clone());
         let host = &mut self.hosts[spare];
@@ -113,13 +87,9 @@ impl World {
     /// A process begins with the content of its disk. If that was restored or damaged, it may lack
     /// something that the other nodes have to notice.
     pub(super) fn begins_with(&mut self, machine: usize) -> Result<(), Broken> {
-        let astray = self.hosts[machine].disk.take_astray();
         let host = &mut self.hosts[machine];
-        host.astray += astray;
-        let Some(driver) = host.server.as_ref().and_then(|server| server.driver()) else {
-            return Ok(());
-        };
-        let raft = driver.raft();
+        host.astray += host.disk.take_astray();
+        let Some(raft) = host.raft() else { return Ok(()) };
         let ledger = &mut self.ledgers[machine];
         let before = ledger.lost().unwrap_or(ledger);
         let lacks = before.lacks(raft);
@@ -178,7 +148,7 @@ impl World {
     ) {
         for one in heard {
             if let Heard::Matches { term, commit, matches } = one {
-                let Host { admission, server, .. } = &mut self.hosts[machine];
+                let Host { process, server, .. } = &mut self.hosts[machine];
                 let driver = server.as_ref().and_then(|server| server.driver());
                 // A node that was paused for long reads more in a turn than it handles. What is of a
                 // later term than its own is still to be handled.
@@ -186,14 +156,17 @@ impl World {
                     continue;
                 }
                 let members = driver.map(|driver| driver.raft().configuration().1);
-                learn(admission, &Told { term: *term, commit: *commit, matches }, members);
+                learn(
+                    &mut process.admission,
+                    &Told { term: *term, commit: *commit, matches },
+                    members,
+                );
             }
         }
     }
 
     fn admits(&mut self, machine: usize, other: usize, party: &Party) -> Result<(), Broken> {
-        let must_not = self.hosts[machine].admission.admits(party);
-        if let Some(text) = must_not {
+        if let Some(text) = self.hosts[machine].process.admission.admits(party) {
             return Err(format!("a copy that can be told: {text}"));
         }
         let is_there = !self.hosts[other].is_gone();
@@ -216,9 +189,7 @@ impl World {
         };
         let other = Some(original).filter(|one| *one != machine && is_original(one));
         for machine in [Some(machine), other].into_iter().flatten() {
-            if matches!(self.hosts[machine].state, State::Up | State::Starting) {
-                self.kill(machine, Death::Killed);
-            }
+            self.kill_if_alive(machine, Death::Killed);
             self.note(Some(machine), || "is removed for good".to_owned());
             if self.comes_in_anew(machine) {
                 self.throw_away(machine);
@@ -233,7 +204,7 @@ impl World {
         self.hosts[machine].state = State::Gone(reason);
         if let Some(member) = self.ledgers.member(machine).filter(|_| !self.hosts[machine].is_copy)
         {
-            self.clients.iter_mut().for_each(|client| client.sees_no_more(member));
+            self.operators().for_each(|operator| operator.sees_no_more(member));
         }
         // If it had taken over an address, the original gets it back.
         let place = |host: &Host| (!host.is_copy).then_some(host.place);

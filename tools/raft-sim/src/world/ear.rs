@@ -87,22 +87,11 @@ impl Ear {
         Ear { other, is_greeted: false, head: Vec::new(), wanted: GREETING_BYTES, skip: 0 }
     }
 
-    /// The bytes come from another machine than the one that was called.
-    pub(crate) const fn is_told_by(&mut self, machine: usize) {
+    /// The other end may turn out not to be the one that was called.
+    pub(crate) const fn correct(&mut self, other: Other) {
         if !self.is_greeted {
-            self.other = Other::Machine(machine);
+            self.other = other;
         }
-    }
-
-    /// The bytes go to another node than the one that was called.
-    pub(crate) const fn says_to(&mut self, node: usize) {
-        if !self.is_greeted {
-            self.other = Other::Node(node);
-        }
-    }
-
-    const fn is_told(&self) -> bool {
-        matches!(self.other, Other::Machine(_))
     }
 
     pub(crate) fn hear(&mut self, mut bytes: &[u8]) {
@@ -156,7 +145,7 @@ impl Ear {
                 let count = self.head.get(FRAME_HEADER_BYTES + 32..FRAME_HEADER_BYTES + 36);
                 36 + count.map_or(0, |count| number(count) as usize * PEER_MATCH_BYTES)
             }
-            _ if self.is_told() => 0,
+            _ if matches!(self.other, Other::Machine(_)) => 0,
             Some(Kind::Reply | Kind::AppendReply) => 25,
             Some(Kind::HeartbeatReply) => 40,
             Some(Kind::VoteReply) => 9,
@@ -231,7 +220,8 @@ impl Ear {
     }
 }
 
-fn number(field: &[u8]) -> u64 {
+/// Reads a little-endian number.
+pub(super) fn number(field: &[u8]) -> u64 {
     field.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use raft_node::kv::FEATURE_LEVEL;
 
 use super::clients::Client;
-use super::host::State;
+use super::host::{Host, State};
+use super::invariants::Seen;
 use super::network::Weather;
 use super::process::Death;
 use super::queue::Event;
@@ -41,13 +42,7 @@ impl World {
         self.note(None, || "all faults end".to_owned());
         let mut network = self.network.borrow_mut();
         network.heal();
-        network.weather = Weather {
-            delay: (50_000, 150_000),
-            spikes: 0,
-            byte_time: 1,
-            splits: 20,
-            ..network.weather.clone()
-        };
+        network.weather = Weather { window: network.weather.window, ..Weather::CALM };
         drop(network);
         let losses = self.losses();
         for machine in 0..self.hosts.len() {
@@ -76,19 +71,17 @@ impl World {
                 self.healed_at = self.healed_at.max(at);
                 self.queue.push(at, Event::Start { machine });
             } else if host.state == State::Up {
-                self.hosts[machine].turn_at = None;
+                self.hosts[machine].process.turn_at = None;
                 self.plan_turn(machine, self.now);
             }
         }
-        for client in &mut self.clients {
-            client.be_careful();
-        }
+        self.operators().for_each(|operator| operator.is_careful = true);
         self.queue.push(self.now + CHECK_UP, Event::CheckUp);
     }
 
     /// Kills the process of a machine, if there is one.
     pub(super) fn kill_if_alive(&mut self, machine: usize, death: Death) {
-        if matches!(self.hosts[machine].state, State::Up | State::Starting) {
+        if self.hosts[machine].is_alive() {
             self.kill(machine, death);
         } else if death == Death::PowerCut {
             self.hosts[machine].disk.power_cut(self.now);
@@ -119,15 +112,11 @@ impl World {
             Phase::Healed => {
                 self.has_led |= has_leader;
                 let is_mended = has_leader && !self.is_to_be_mended();
-                if is_mended && self.have_all_served() {
+                if is_mended && self.clients.iter().all(|it| it.answered_at > self.healed_at) {
                     self.note(None, || format!("serves again after {since:?}"));
                     self.phase = Phase::Quiet;
-                    for client in &mut self.clients {
-                        client.is_done = true;
-                    }
-                    for visitor in &mut self.visitors {
-                        visitor.is_done = true;
-                    }
+                    self.clients.iter_mut().for_each(|client| client.is_done = true);
+                    self.visitors.iter_mut().for_each(|visitor| visitor.is_done = true);
                 } else if since > FOR_A_LEADER * election + before_a_leader && !self.has_led {
                     return self.not_back("no node leads", since);
                 } else if since > FOR_THE_REST * election + 3 * AFTERMATH + 2 * pauses {
@@ -148,42 +137,26 @@ impl World {
     }
 
     fn not_back(&mut self, what: &str, since: Duration) {
-        let states: Vec<String> = self
-            .hosts
-            .iter()
-            .zip(&self.seen)
-            .map(|(host, seen)| {
-                format!(
-                    "{:?} term {} last {} commit {} applied {}",
-                    host.state, seen.term, seen.last, seen.commit, seen.applied.index
-                )
-            })
-            .collect();
-        self.found(format!(
-            "liveness: {what} {since:?} after the faults ended: {}",
-            states.join("; ")
-        ));
+        let state = |(host, seen): (&Host, &Seen)| {
+            let (state, Seen { term, last, commit, applied, .. }) = (&host.state, seen);
+            format!("{state:?} term {term} last {last} commit {commit} applied {}", applied.index)
+        };
+        let states = self.hosts.iter().zip(&self.seen).map(state).collect::<Vec<_>>().join("; ");
+        self.found(format!("liveness: {what} {since:?} after the faults ended: {states}"));
     }
 
     fn leader_can_commit(&self) -> bool {
-        let Some((leader, _)) = self.leader() else { return false };
-        let Some(driver) = self.hosts[leader].server.as_ref().and_then(|server| server.driver())
-        else {
-            return false;
-        };
-        let raft = driver.raft();
-        raft.leads().is_some() && raft.id(raft.commit()).map(|id| id.term) == raft.leads()
-    }
-
-    fn have_all_served(&mut self) -> bool {
-        let healed_at = self.healed_at;
-        self.clients.iter().all(|client| client.answered_at > healed_at)
+        let Some(raft) = self.leading() else { return false };
+        raft.id(raft.commit()).map(|id| id.term) == raft.leads()
     }
 
     /// Whether all running nodes have the same state and know it.
     fn are_alike(&self) -> bool {
-        let Some((leader, last)) = self.leader() else { return false };
-        self.change_is_over(leader)
+        let (Some(leader), Some(raft)) = (self.leader(), self.leading()) else { return false };
+        let (last, (_, members)) = (raft.last(), raft.configuration());
+        // A change of the members that has begun must finish.
+        !members.is_joint()
+            && !members.is_prepared()
             && self.has_newest_level(leader)
             && (0..self.hosts.len()).filter(|machine| self.is_needed(*machine)).all(|machine| {
                 let seen = &self.seen[machine];
@@ -204,27 +177,13 @@ impl World {
         !host.is_gone() && !is_lost && self.is_member(machine)
     }
 
-    /// Whether no change of the members is in progress. A change that has begun must finish.
-    fn change_is_over(&self, leader: usize) -> bool {
-        let driver = self.hosts[leader].server.as_ref().and_then(|server| server.driver());
-        driver.is_some_and(|driver| {
-            let (_, members) = driver.raft().configuration();
-            !members.is_joint() && !members.is_prepared()
-        })
-    }
-
     /// The checks at the end.
     fn last_look(&mut self) {
         self.phase = Phase::Over;
         let mut hashes = Vec::new();
         let mut contents = None;
         for (machine, host) in self.hosts.iter().enumerate() {
-            if !self.is_needed(machine) {
-                continue;
-            }
-            let Some(driver) = host.server.as_ref().and_then(|server| server.driver()) else {
-                continue;
-            };
+            let Some(driver) = host.driver().filter(|_| self.is_needed(machine)) else { continue };
             hashes.push(driver.state_hash());
             if self.scenario.runs_store() {
                 let store = raft_node::kv_server::store_of(driver);
@@ -251,13 +210,8 @@ impl World {
         }
         let cluster = &self.cluster;
         let is_committed = |index, term| cluster.committed_term(index) == Some(term);
-        if let Some(wrong) = self.visits.check(is_committed) {
-            self.found(wrong);
-        }
-        if let Some(wrong) = self.history.payments.check() {
-            self.found(wrong);
-        }
-        if let Some(wrong) = self.history.leaders.check() {
+        let wrong = self.visits.check(is_committed).or_else(|| self.history.payments.check());
+        if let Some(wrong) = wrong.or_else(|| self.history.leaders.check()) {
             self.found(wrong);
         }
     }

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use raft_node::model::Index;
-
 use super::host::State;
 use super::process::Death;
 use super::queue::Event;
@@ -13,51 +11,39 @@ use super::{Fault, Phase, Scenario, World, journal};
 /// The faults that keep a node from hearing the others.
 const ABSENCES: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
+/// The faults that last for a whole world, or have times of their own.
+const OTHERWISE_TIMED: [Fault; 9] = [
+    Fault::Delays,
+    Fault::DiskErrors,
+    Fault::FullDisks,
+    Fault::Changes,
+    Fault::Walls,
+    Fault::Losses,
+    Fault::Latecomers,
+    Fault::Bootstraps,
+    Fault::Upgrades,
+];
+
 #[derive(Debug)]
 pub(super) struct Faults {
-    random: Random,
+    pub(super) random: Random,
     /// The kinds that happen at random times.
     kinds: Vec<Fault>,
     pause: u64,
     /// How long the next fault lasts, if that isn't random.
     length: Option<u64>,
-    election: u64,
+    /// The election timeout, in nanoseconds.
+    pub(super) election: u64,
     /// The machine that the last fault was meant for.
     last: usize,
     /// The machines whose disks may lose durable data. They are a minority, so each committed entry
     /// has a good copy in every quorum of the others.
-    victims: Vec<usize>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum FaultEnd {
-    /// A link works again.
-    Cut { from: usize, to: usize },
+    pub(super) victims: Vec<usize>,
 }
 
 impl Faults {
     pub(super) fn new(scenario: &Scenario) -> Faults {
-        let timed = |fault: &Fault| {
-            matches!(
-                fault,
-                Fault::Breaks
-                    | Fault::Cuts
-                    | Fault::Crashes
-                    | Fault::PowerCuts
-                    | Fault::Pauses
-                    | Fault::Clocks
-                    | Fault::Stops
-                    | Fault::SlowDisks
-                    | Fault::Rot
-                    | Fault::Misdirects
-                    | Fault::LostFiles
-                    | Fault::Wipes
-                    | Fault::Moves
-                    | Fault::Backups
-                    | Fault::Clones
-                    | Fault::Interruptions
-            )
-        };
+        let timed = |fault: &Fault| !OTHERWISE_TIMED.contains(fault);
         let mut random = Random::stream(scenario.seed, "faults");
         // If all nodes were wiped, they would correctly form a new cluster.
         let most = match scenario.has_atlas {
@@ -84,18 +70,19 @@ impl Faults {
     pub(super) fn draw_victim(&mut self) -> Option<usize> {
         self.random.pick(&self.victims).copied()
     }
-
-    /// Whether this machine's disk may lose durable data.
-    pub(super) fn is_victim(&self, machine: usize) -> bool {
-        self.victims.contains(&machine)
-    }
-
-    pub(super) const fn random(&mut self) -> &mut Random {
-        &mut self.random
-    }
 }
 
 impl World {
+    /// Whether the world has this fault, and faults haven't ended.
+    pub(super) fn may_strike(&self, fault: Fault) -> bool {
+        self.phase == Phase::Faulty && self.scenario.has(fault)
+    }
+
+    /// Plans to kill the present process of a machine.
+    pub(super) fn plan_kill(&mut self, machine: usize, at: u64, death: Death) {
+        self.queue.push(at, Event::Kill { machine, epoch: self.hosts[machine].epoch, death });
+    }
+
     pub(super) fn plan_fault(&mut self) {
         if self.faults.kinds.is_empty() || self.phase != Phase::Faulty {
             return;
@@ -130,8 +117,7 @@ impl World {
         if has_interruptions && !self.scenario.has_short_logs && self.faults.random.permille(300) {
             return self.silence_leader();
         }
-        let kinds = self.faults.kinds.clone();
-        let Some(kind) = self.faults.random.pick(&kinds).copied() else { return };
+        let Some(kind) = self.faults.random.pick(&self.faults.kinds).copied() else { return };
         let machine = self.faults.random.below(self.hosts.len() as u64) as usize;
         let machine = self.worth_most().unwrap_or(machine);
         self.strike(kind, machine);
@@ -140,7 +126,7 @@ impl World {
     /// A node other than the leader is away so long that it needs a snapshot, and returns while
     /// there are still faults.
     fn send_away(&mut self) {
-        let leader = self.leader().map(|(leader, _)| leader);
+        let leader = self.leader();
         let others: Vec<usize> =
             (0..self.scenario.nodes).filter(|machine| Some(*machine) != leader).collect();
         let Some(machine) = self.faults.random.pick(&others).copied() else { return };
@@ -176,7 +162,10 @@ impl World {
             }
             Fault::Cuts => self.cut_links(machine),
             Fault::Crashes => self.crash_at_moment(machine, Death::Killed),
-            Fault::SlowDisks => self.stall(machine),
+            Fault::SlowDisks => {
+                let until = self.now + self.length();
+                self.stall(machine, until);
+            }
             Fault::Rot => self.rot(),
             Fault::Misdirects => self.misdirect(),
             Fault::LostFiles => self.lose_file(),
@@ -200,7 +189,7 @@ impl World {
     /// faults in a row.
     fn worth_most(&mut self) -> Option<usize> {
         match self.faults.random.below(10) {
-            0..5 => self.leader().map(|(leader, _)| leader),
+            0..5 => self.leader(),
             5..7 => Some(self.faults.last),
             _ => None,
         }
@@ -244,25 +233,29 @@ impl World {
 
     pub(super) fn cut(&mut self, from: usize, to: usize, until: u64) {
         self.network.borrow_mut().cut(from, to, true);
-        self.queue.push(until, Event::FaultEnds(FaultEnd::Cut { from, to }));
+        self.queue.push(until, Event::CutEnds { from, to });
         self.note(None, || format!("cuts the way from {} to {}", from + 1, to + 1));
+    }
+
+    /// Cuts a machine off from the first `count` machines, in both directions.
+    pub(super) fn isolate(&mut self, machine: usize, count: usize, until: u64) {
+        for other in (0..count).filter(|other| *other != machine) {
+            self.cut(machine, other, until);
+            self.cut(other, machine, until);
+        }
     }
 
     /// Kills a process, in half of the cases exactly when its disk is doing something.
     fn crash_at_moment(&mut self, machine: usize, death: Death) {
-        let host = &self.hosts[machine];
-        let epoch = host.epoch;
-        let random = &mut self.faults.random;
-        let at = host.disk.moment_after(self.now, random).filter(|_| random.permille(500));
-        match at {
-            Some(at) => self.queue.push(at, Event::Kill { machine, epoch, death }),
+        let at = self.hosts[machine].disk.moment_after(self.now, &mut self.faults.random);
+        match at.filter(|_| self.faults.random.permille(500)) {
+            Some(at) => self.plan_kill(machine, at, death),
             None => self.crash(machine, death),
         }
     }
 
-    fn stall(&mut self, machine: usize) {
-        let until = self.now + self.length();
-        self.hosts[machine].disk.stall(until);
+    pub(super) fn stall(&mut self, machine: usize, until: u64) {
+        self.hosts[machine].disk.stall_until(until);
         self.note(Some(machine), || format!("has a disk that stalls until {until} ns"));
     }
 
@@ -270,7 +263,7 @@ impl World {
     /// needed.
     pub(super) fn losses(&mut self) -> Vec<usize> {
         let is_lossy = self.scenario.has(Fault::Losses) && self.scenario.has_atlas;
-        if !is_lossy || self.cluster.committed() <= Index(1) {
+        if !is_lossy || !self.has_formed() {
             return Vec::new();
         }
         let Faults { victims, random, .. } = &mut self.faults;
@@ -278,7 +271,7 @@ impl World {
     }
 
     pub(super) fn crash(&mut self, machine: usize, death: Death) {
-        if !matches!(self.hosts[machine].state, State::Up | State::Starting) {
+        if !self.hosts[machine].is_alive() {
             return;
         }
         self.note(Some(machine), || match death {
@@ -296,16 +289,16 @@ impl World {
         if !self.faults.random.permille(250) {
             return;
         }
-        let deaths = [(Fault::Crashes, Death::Killed), (Fault::PowerCuts, Death::PowerCut)];
-        let deaths: Vec<Death> = deaths
-            .into_iter()
-            .filter(|(fault, _)| self.scenario.has(*fault))
-            .map(|(_, death)| death)
-            .collect();
-        let Some(death) = self.faults.random.pick(&deaths).copied() else { return };
+        let Some(death) = self.draw_death() else { return };
         let soon = self.faults.random.spread(100_000, 2 * self.faults.election);
-        let epoch = self.hosts[machine].epoch;
-        self.queue.push(starts_at + soon, Event::Kill { machine, epoch, death });
+        self.plan_kill(machine, starts_at + soon, death);
+    }
+
+    /// Chooses one of the ways in which processes of this world die.
+    pub(super) fn draw_death(&mut self) -> Option<Death> {
+        let mut deaths = vec![(Fault::Crashes, Death::Killed), (Fault::PowerCuts, Death::PowerCut)];
+        deaths.retain(|(fault, _)| self.scenario.has(*fault));
+        self.faults.random.pick(&deaths).map(|(_, death)| *death)
     }
 
     /// Cuts the power of one machine, or of all.
@@ -334,10 +327,7 @@ impl World {
         self.note(Some(machine), || format!("is paused for {pause:?}"));
         if is_moved {
             let until = goes_on + self.length() / 4;
-            for other in (0..self.hosts.len()).filter(|other| *other != machine) {
-                self.cut(machine, other, until);
-                self.cut(other, machine, until);
-            }
+            self.isolate(machine, self.hosts.len(), until);
             self.keep_unaware(machine, goes_on);
         }
     }
@@ -345,7 +335,7 @@ impl World {
     /// How long a process is paused that has just read the clock, if it is. What it reads next may
     /// have arrived long after that.
     pub(super) fn paused_now(&mut self) -> Option<u64> {
-        let happens = self.phase == Phase::Faulty && self.scenario.has(Fault::Pauses);
+        let happens = self.may_strike(Fault::Pauses);
         let random = &mut self.faults.random;
         let election = self.faults.election;
         (happens && random.below(2000) == 0).then(|| random.spread(election / 10, 4 * election))
@@ -359,8 +349,8 @@ impl World {
             let random = &mut self.faults.random;
             if self.clients[client].may_ask(id) && random.permille(500) {
                 let before = random.spread(500_000, self.faults.election / 2);
-                self.clients[client].look_later(goes_on - before);
-                self.plan_look(client);
+                self.clients[client].alarm.set(goes_on - before);
+                self.plan_alarm(client);
             }
         }
     }
@@ -388,13 +378,6 @@ impl World {
         match result {
             Ok(()) => self.plan_turn(machine, self.now),
             Err(exit) => self.ended(machine, &exit),
-        }
-    }
-
-    pub(super) fn fault_ends(&mut self, end: FaultEnd) {
-        let FaultEnd::Cut { from, to } = end;
-        if self.phase == Phase::Faulty {
-            self.network.borrow_mut().cut(from, to, false);
         }
     }
 }

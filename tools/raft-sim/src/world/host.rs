@@ -6,24 +6,25 @@ use std::time::Duration;
 
 use raft_node::config::{self, Config, Overrides};
 use raft_node::model::NodeId;
+use raft_node::node::driver::Driver;
 use raft_node::node::{Begin, Readiness, Report, Server, Store};
+use raft_node::raft::Raft;
 
 use super::admission::Admission;
 use super::bootstraps::initial_begin;
 use super::clock::Clock;
-use super::disks::{DATA, HostDisk};
+use super::disks::DATA;
 use super::network::address;
 use super::outside::Surroundings;
 use super::scenario::Scenario;
+use crate::disk::SimulatedDisk;
 
 /// The state of a machine's process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum State {
-    /// It doesn't run.
     Off,
     /// It reads its disk and then begins to run.
     Starting,
-    /// It runs.
     Up,
     /// It has ended for good, for this reason.
     Gone(String),
@@ -40,29 +41,17 @@ pub(crate) struct Host {
     pub(crate) is_thrown: bool,
     /// The highest feature level that the program on this machine supports.
     pub(crate) feature_level: u32,
-    pub(crate) disk: HostDisk,
+    pub(crate) disk: SimulatedDisk,
     pub(crate) clock: Rc<Cell<Clock>>,
     pub(crate) state: State,
     pub(crate) server: Option<Box<Server<Surroundings>>>,
+    pub(crate) process: Process,
     /// Counts the processes of this machine.
     pub(crate) epoch: u64,
-    /// The time of the next turn, and its number. Turns with an earlier number are cancelled.
-    pub(crate) turn_at: Option<u64>,
+    /// The number of the next turn. Turns with an earlier number are cancelled.
     pub(crate) turn: u64,
     pub(crate) busy_until: u64,
     pub(crate) paused_until: u64,
-    /// How long the process said that it would wait.
-    pub(crate) waited: Option<Duration>,
-    /// Whether it is paused in the middle of a turn.
-    pub(crate) is_in_turn: bool,
-    pub(crate) ready: Vec<(usize, Readiness)>,
-    pub(crate) is_called: bool,
-    pub(crate) reports: Vec<Report>,
-    /// The next reports of the log thread and the file thread.
-    pub(crate) log_report: Option<Report>,
-    pub(crate) file_report: Option<Report>,
-    /// Since when the log thread has been busy, if it is.
-    pub(crate) log_since: Option<u64>,
     /// Until when all files except the log are slow.
     pub(crate) files_slow_until: u64,
     /// When the last present operation of its disk ends.
@@ -76,64 +65,61 @@ pub(crate) struct Host {
     pub(crate) lacks_file: bool,
     /// How many writes to its log were misdirected since the last start.
     pub(crate) astray: usize,
-    /// What its process must know of the other nodes.
+}
+
+/// What ends with a process, beside its server.
+#[derive(Default)]
+pub(crate) struct Process {
+    pub(crate) turn_at: Option<u64>,
+    /// How long the process said that it would wait.
+    pub(crate) waited: Option<Duration>,
+    /// Whether it is paused in the middle of a turn.
+    pub(crate) is_in_turn: bool,
+    pub(crate) ready: Vec<(usize, Readiness)>,
+    pub(crate) is_called: bool,
+    pub(crate) reports: Vec<Report>,
+    /// The next reports of the log thread and the file thread.
+    pub(crate) log_report: Option<Report>,
+    pub(crate) file_report: Option<Report>,
+    /// Since when the log thread has been busy, if it is.
+    pub(crate) log_since: Option<u64>,
+    /// What it must know of the other nodes.
     pub(crate) admission: Admission,
     /// What it has read from its disk and doesn't use yet.
     pub(crate) store: Option<Store>,
-    /// Whether its process is a member of a cluster.
+    /// Whether it is a member of a cluster.
     pub(crate) serves: bool,
 }
 
 impl Host {
-    pub(crate) fn new(scenario: &Scenario, machine: usize, disk: HostDisk) -> Host {
+    pub(crate) fn new(scenario: &Scenario, machine: usize) -> Host {
         let id = NodeId::new(machine as u16 + 1).expect("machines are counted from 0");
         let waits = (scenario.nodes..scenario.nodes + scenario.spares).contains(&machine);
+        // Initial members know each other; a node that waits to be added knows all nodes.
+        let known = scenario.nodes + if waits { scenario.spares } else { 0 };
         Host {
             id,
-            config: configuration(scenario, machine, &initial_addresses(scenario, waits)),
+            config: configuration(scenario, machine, &Vec::from_iter(0..known)),
             place: machine,
             begin: if waits { Begin::Join(None) } else { initial_begin(scenario) },
             is_thrown: false,
             feature_level: scenario.feature_level_of(machine),
-            disk,
+            disk: SimulatedDisk::of(scenario, machine),
             clock: Rc::default(),
             state: State::Off,
             server: None,
             epoch: 0,
-            turn_at: None,
+            process: Process::default(),
             turn: 0,
             busy_until: 0,
             paused_until: 0,
-            waited: None,
-            is_in_turn: false,
-            ready: Vec::new(),
-            is_called: false,
-            reports: Vec::new(),
-            log_report: None,
-            file_report: None,
-            log_since: None,
             files_slow_until: 0,
             disk_until: 0,
             may_end: false,
             is_copy: false,
             lacks_file: false,
             astray: 0,
-            admission: Admission::default(),
-            store: None,
-            serves: false,
         }
-    }
-
-    /// The machine begins with an empty directory and waits to be added.
-    pub(crate) fn begin_as_joiner(&mut self, scenario: &Scenario, places: &[usize]) {
-        self.is_told_of(scenario, places);
-        self.begin = Begin::Join(None);
-        self.is_thrown = false;
-    }
-
-    /// Its raft.ini now names all nodes, at these addresses.
-    pub(crate) fn is_told_of(&mut self, scenario: &Scenario, places: &[usize]) {
-        self.config = configuration(scenario, self.number(), places);
     }
 
     /// The address of its node.
@@ -152,33 +138,23 @@ impl Host {
         matches!(self.state, State::Gone(_))
     }
 
-    /// Removes the process and everything that it had in memory.
-    pub(crate) fn drop_process(&mut self) {
-        self.server = None;
-        self.serves = false;
-        self.admission = Admission::default();
-        self.epoch += 1;
-        self.turn_at = None;
-        self.waited = None;
-        self.is_in_turn = false;
-        self.ready.clear();
-        self.reports.clear();
-        self.is_called = false;
-        self.log_report = None;
-        self.file_report = None;
-        self.log_since = None;
-        self.disk_until = 0;
+    /// Whether it has a process.
+    pub(crate) const fn is_alive(&self) -> bool {
+        matches!(self.state, State::Up | State::Starting)
+    }
+
+    /// The driver, once the process is a member of a cluster.
+    pub(crate) fn driver(&self) -> Option<&Driver> {
+        self.server.as_ref()?.driver()
+    }
+
+    pub(crate) fn raft(&self) -> Option<&Raft> {
+        Some(self.driver()?.raft())
     }
 }
 
-/// The addresses in the first raft.ini of a node. Initial members know each other; a node that
-/// waits to be added knows all nodes.
-fn initial_addresses(scenario: &Scenario, waits: bool) -> Vec<usize> {
-    (0..scenario.nodes + if waits { scenario.spares } else { 0 }).collect()
-}
-
 /// The raft.ini of a node, with sizes that the file wouldn't allow. The nodes have these addresses.
-fn configuration(scenario: &Scenario, machine: usize, places: &[usize]) -> Config {
+pub(super) fn configuration(scenario: &Scenario, machine: usize, places: &[usize]) -> Config {
     let mut text = format!("[Cluster]\nName = simulated\nDataDirectory = {DATA}\n[Nodes]\n");
     for number in 1..=places.len() {
         text += &format!("Node{number} = N{number}\n");

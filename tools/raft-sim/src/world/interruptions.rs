@@ -4,8 +4,7 @@
 use raft_node::storage::{FileReport, LogWork, StorageError};
 
 use super::process::Death;
-use super::queue::Event;
-use super::{Fault, Phase, World};
+use super::{Fault, World};
 
 /// How long a log takes at most to begin anew, in nanoseconds, if its disk is fast.
 const RESET: u64 = 10_000_000;
@@ -19,10 +18,10 @@ impl World {
     /// these are replaced as soon as they are written, and nothing lies between them and what replaces
     /// them.
     pub(super) fn silence_leader(&mut self) {
-        let Some((leader, _)) = self.leader() else { return };
-        let election = self.scenario.election_timeout.as_nanos() as u64;
-        let until = self.now + self.faults.random().between(election * 3 / 2, election * 5 / 2);
-        self.hosts[leader].disk.stall(until + RECONNECTION);
+        let Some(leader) = self.leader() else { return };
+        let election = self.faults.election;
+        let until = self.now + self.faults.random.between(election * 3 / 2, election * 5 / 2);
+        self.hosts[leader].disk.stall_until(until + RECONNECTION);
         for other in (0..self.hosts.len()).filter(|other| *other != leader) {
             self.cut(leader, other, until);
         }
@@ -37,8 +36,7 @@ impl World {
     /// A node has replaced the end of its log at this time. The next start must not find the replaced
     /// entries.
     pub(super) fn has_replaced(&mut self, machine: usize, at: u64) {
-        let election = self.scenario.election_timeout.as_nanos() as u64;
-        self.interrupt(machine, at, election);
+        self.interrupt(machine, at, self.faults.election);
     }
 
     /// The file thread has finished some work on the disk at `from`, which is reported at `until`.
@@ -57,11 +55,9 @@ impl World {
 
     /// In worlds with interruptions, a process is often killed within this time after `from`.
     fn interrupt(&mut self, machine: usize, from: u64, within: u64) {
-        let may_be = self.scenario.has(Fault::Interruptions) && self.phase == Phase::Faulty;
-        if may_be && self.faults.random().permille(500) {
-            let at = from + self.faults.random().below(within);
-            let epoch = self.hosts[machine].epoch;
-            self.queue.push(at, Event::Kill { machine, epoch, death: Death::Killed });
+        if self.may_strike(Fault::Interruptions) && self.faults.random.permille(500) {
+            let at = from + self.faults.random.below(within);
+            self.plan_kill(machine, at, Death::Killed);
         }
     }
 }

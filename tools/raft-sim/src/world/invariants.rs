@@ -108,7 +108,7 @@ impl Cluster {
         if leads != seen.leads
             && let Some(term) = leads
         {
-            self.elected(driver, term, entered)?;
+            self.elected(raft, term, entered)?;
         }
         let top = raft.runs().next_back();
         if top != seen.top {
@@ -162,10 +162,7 @@ impl Cluster {
             ));
         }
         // Configurations in a snapshot are committed.
-        let id = raft.id(index).or_else(|| {
-            let term = self.committed_term(index)?;
-            Some(LogId::new(term, index))
-        });
+        let id = own.or_else(|| Some(LogId::new(self.committed_term(index)?, index)));
         if let Some(id) = id {
             self.configurations.entered(id, members);
         }
@@ -180,13 +177,7 @@ impl Cluster {
         self.configurations.committed_up_to(Index(committed.len() as u64), term);
     }
 
-    fn elected(
-        &mut self,
-        driver: &Driver,
-        term: Term,
-        entered: &Configuration,
-    ) -> Result<(), Broken> {
-        let raft = driver.raft();
+    fn elected(&mut self, raft: &Raft, term: Term, entered: &Configuration) -> Result<(), Broken> {
         let (_, Some(me)) = raft.term_and_leader() else {
             return Err("a leader that doesn't know itself".to_owned());
         };
@@ -194,7 +185,7 @@ impl Cluster {
         if known != me {
             return Err(format!("one leader per term: {known:?} and {me:?} lead term {term}"));
         }
-        self.has_votes(driver.raft(), me, term, entered)?;
+        self.has_votes(raft, me, term, entered)?;
         // A leader that was elected long ago and learns of it late needn't have later entries.
         let Some((_, committed)) = self.committed_in.range(..term).next_back() else {
             return Ok(());
@@ -366,10 +357,5 @@ impl Seen {
     pub(crate) fn begin(&mut self, raft: &Raft) {
         let (term, _) = raft.term_and_leader();
         *self = Seen { term, last: raft.last(), is_fresh: true, ..Seen::default() };
-    }
-
-    /// A process has ended.
-    pub(crate) fn end(&mut self) {
-        self.leads = None;
     }
 }

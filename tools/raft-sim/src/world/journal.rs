@@ -1,6 +1,7 @@
 //! Collects the log lines of the nodes for timelines and for the markers of rare states, and what
 //! was heard on their connections.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -11,11 +12,11 @@ use log::{LevelFilter, Log, Metadata, Record};
 use super::ear::Heard;
 
 thread_local! {
-    static PAGE: RefCell<Page> = const { RefCell::new(Page::new()) };
+    static PAGE: RefCell<Page> = RefCell::default();
 }
 
 /// Everything that was written in this world and not taken yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Page {
     keeps_lines: bool,
     lines: Vec<String>,
@@ -27,31 +28,14 @@ struct Page {
 /// An event of a node, and the reason that it gives.
 pub(crate) type Mark = (&'static str, &'static str);
 
-impl Page {
-    const fn new() -> Page {
-        Page {
-            keeps_lines: false,
-            lines: Vec::new(),
-            timeline: Vec::new(),
-            heard: Vec::new(),
-            markers: BTreeMap::new(),
-        }
-    }
-}
-
 struct Writer;
-
-static WRITER: Writer = Writer;
 
 /// Begins a new page. With `keeps_lines` the text of every line is kept.
 pub(crate) fn begin(keeps_lines: bool) {
     // If the log writer was already set, it is the same one.
-    let _ = log::set_logger(&WRITER);
+    let _ = log::set_logger(&Writer);
     log::set_max_level(LevelFilter::Debug);
-    PAGE.with_borrow_mut(|page| {
-        *page = Page::new();
-        page.keeps_lines = keeps_lines;
-    });
+    PAGE.set(Page { keeps_lines, ..Page::default() });
 }
 
 /// The log lines since the last call.
@@ -59,12 +43,10 @@ pub(crate) fn take_lines() -> Vec<String> {
     PAGE.with_borrow_mut(|page| std::mem::take(&mut page.lines))
 }
 
-/// Adds a line to the timeline.
 pub(crate) fn add_to_timeline(line: String) {
     PAGE.with_borrow_mut(|page| page.timeline.push(line));
 }
 
-/// Takes the timeline so far.
 pub(crate) fn take_timeline() -> Vec<String> {
     let take = |page: &RefCell<Page>| match page.try_borrow_mut() {
         Ok(mut page) => std::mem::take(&mut page.timeline),
@@ -100,19 +82,10 @@ impl Log for Writer {
     }
 
     fn log(&self, record: &Record<'_>) {
-        let text;
-        let event = match record.args().as_str() {
-            Some(event) => event,
-            None => {
-                text = record.args().to_string();
-                text.as_str()
-            }
-        };
+        let text = || Cow::Owned(record.args().to_string());
+        let event = &*record.args().as_str().map_or_else(text, Cow::Borrowed);
         PAGE.with_borrow_mut(|page| {
-            let mut pairs = Pairs::default();
-            if page.keeps_lines {
-                pairs.text = Some(String::new());
-            }
+            let mut pairs = Pairs { reason: None, text: page.keeps_lines.then(String::new) };
             let visited = record.key_values().visit(&mut pairs);
             debug_assert!(visited.is_ok(), "pairs take every value");
             if let Some(mark) = super::markers::known(event, pairs.reason.as_deref()) {
@@ -136,7 +109,6 @@ impl Log for Writer {
 }
 
 /// Reads the key-value pairs of one line.
-#[derive(Default)]
 struct Pairs {
     reason: Option<String>,
     text: Option<String>,

@@ -47,7 +47,7 @@ pub(super) struct Duties {
 
 impl World {
     pub(super) fn plan_look_at_leaders(&mut self) {
-        let pause = self.scenario.election_timeout.as_nanos() as u64 / 2;
+        let pause = self.faults.election / 2;
         self.queue.push(self.now + pause, Event::LookAtLeaders);
     }
 
@@ -63,15 +63,11 @@ impl World {
             let Duties { successor, successor_looks, still_looks, .. } = duties;
             self.duties[machine] = Duties { transfers, ..duties };
             if successor_looks > LOOKS {
-                let text = format!(
-                    "node {} doesn't finish its leadership transfer: {successor:?}",
-                    machine + 1
-                );
-                self.found(text);
+                let what = "doesn't finish its leadership transfer";
+                self.found(format!("node {} {what}: {successor:?}", machine + 1));
             }
             if still_looks > LOOKS {
-                let text = format!("node {} stays leader while its disk stalls", machine + 1);
-                self.found(text);
+                self.found(format!("node {} stays leader while its disk stalls", machine + 1));
             }
         }
         self.plan_look_at_leaders();
@@ -115,8 +111,10 @@ impl World {
 
     /// Whether the log thread of a node has been busy with the same work for an election timeout.
     fn has_stalled_disk(&self, machine: usize) -> bool {
-        let patience = self.scenario.election_timeout.as_nanos() as u64;
-        self.hosts[machine].log_since.is_some_and(|since| self.now > since + patience)
+        self.hosts[machine]
+            .process
+            .log_since
+            .is_some_and(|since| self.now > since + self.faults.election)
     }
 
     /// Whether a quorum of the others told this leader that they have more durable entries than it, and
@@ -141,8 +139,7 @@ impl World {
     /// stayed far below the limit. It doesn't count either if the snapshot was damaged.
     fn look_at_transfers(&mut self, machine: usize, last: &Duties) -> Vec<SnapshotTransfer> {
         let host = &self.hosts[machine];
-        let driver = host.server.as_ref().and_then(|server| server.driver());
-        let Some((raft, term)) = driver.and_then(|it| Some((it.raft(), it.raft().leads()?))) else {
+        let Some((raft, term)) = host.raft().and_then(|raft| Some((raft, raft.leads()?))) else {
             return Vec::new();
         };
         let status = raft.status();

@@ -4,19 +4,17 @@
 use raft_node::storage::LogWork;
 
 use super::queue::Event;
-use super::{Fault, Phase, World};
+use super::{Fault, World};
 
 impl World {
     /// A leader begins a transfer. Sometimes its message arrives so late that the successor has
     /// already given up on this leader.
     pub(super) fn disturb_leadership_transfer(&mut self, machine: usize) {
-        let is_troubled = self.phase == Phase::Faulty && self.scenario.has(Fault::Cuts);
-        let driver = self.hosts[machine].server.as_ref().and_then(|server| server.driver());
-        let successor = driver.and_then(|driver| driver.raft().status().transferring);
-        let Some(successor) = successor.filter(|_| is_troubled) else { return };
-        if self.faults.random().permille(300) {
-            let election = self.scenario.election_timeout.as_nanos() as u64;
-            let until = self.now + self.faults.random().spread(election, 4 * election);
+        let successor = self.hosts[machine].raft().and_then(|raft| raft.status().transferring);
+        let Some(successor) = successor.filter(|_| self.may_strike(Fault::Cuts)) else { return };
+        if self.faults.random.permille(300) {
+            let election = self.faults.election;
+            let until = self.now + self.faults.random.spread(election, 4 * election);
             self.cut(machine, usize::from(successor.id.number()) - 1, until);
         }
     }
@@ -26,15 +24,13 @@ impl World {
     /// meanwhile.
     pub(super) fn begins_to_write(&mut self, machine: usize, work: &LogWork) {
         let is_calm = matches!(work, LogWork::Mark) && self.seen[machine].leads.is_none();
-        let may_stand = self.phase == Phase::Faulty && self.scenario.has(Fault::SlowDisks);
-        if !is_calm || !may_stand || !self.faults.random().permille(100) {
+        if !is_calm || !self.may_strike(Fault::SlowDisks) || !self.faults.random.permille(100) {
             return;
         }
-        let election = self.scenario.election_timeout.as_nanos() as u64;
-        let until = self.now + self.faults.random().spread(3 * election, 10 * election);
-        self.hosts[machine].disk.stall(until);
-        self.note(Some(machine), || format!("has a disk that stalls until {until} ns"));
-        let at = self.now + self.faults.random().spread(election, 3 * election);
+        let election = self.faults.election;
+        let until = self.now + self.faults.random.spread(3 * election, 10 * election);
+        self.stall(machine, until);
+        let at = self.now + self.faults.random.spread(election, 3 * election);
         self.queue.push(at, Event::Upset);
     }
 }

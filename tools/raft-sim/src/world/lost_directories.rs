@@ -2,6 +2,7 @@
 //! adds them, as new members with their old numbers.
 
 use raft_node::model::{Configuration, Index, Member, MemberInfo};
+use raft_node::node::Begin;
 
 use super::host::State;
 use super::invariants::Seen;
@@ -16,9 +17,7 @@ impl World {
         let host = &self.hosts[machine];
         let Some(member) = self.ledgers.member(machine).filter(|_| !host.is_copy) else { return };
         let address = host.address();
-        for client in &mut self.clients {
-            client.sees(member, &address);
-        }
+        self.operators().for_each(|operator| operator.sees(member, &address));
     }
 
     /// Plans to delete the directories of members whose removal has become final since the last
@@ -86,7 +85,6 @@ impl World {
     pub(super) fn throw_away(&mut self, machine: usize) {
         journal::mark("world", "comes back empty");
         self.hosts[machine].state = State::Off;
-        self.empty(machine);
         self.begin_as_joiner(machine);
         let length = if self.phase == Phase::Faulty { self.length() } else { 0 };
         self.queue.push(self.now + length, Event::Start { machine });
@@ -117,9 +115,9 @@ impl World {
     /// directory when no configuration counts on the last one any more.
     pub(super) fn wipe_a_member(&mut self) {
         let machines = self.machines() as u64;
-        let machine = self.faults.random().below(machines) as usize;
+        let machine = self.faults.random.below(machines) as usize;
         let Some(member) = self.ledgers.member(machine) else { return };
-        if self.cluster.committed() <= Index(1) || !self.can_do_without(member) {
+        if !self.has_formed() || !self.can_do_without(member) {
             return;
         }
         self.crash(machine, Death::Killed);
@@ -128,13 +126,14 @@ impl World {
         }
         let is_member = self.cluster.configurations.may_be_member(member);
         journal::mark("world", if is_member { "member wiped" } else { "stranger wiped" });
-        self.empty(machine);
         self.begin_as_joiner(machine);
     }
 
+    /// The machine begins with an empty directory and waits to be added.
     fn begin_as_joiner(&mut self, machine: usize) {
-        let places = self.places();
-        self.hosts[machine].begin_as_joiner(&self.scenario, &places);
+        self.empty(machine);
+        self.tell_places(machine);
+        (self.hosts[machine].begin, self.hosts[machine].is_thrown) = (Begin::Join(None), false);
     }
 
     /// A member's machine that may lose durable data: the one that has already lost something, or
@@ -143,7 +142,7 @@ impl World {
         let machines = self.machines();
         let machine = match (0..machines).find(|machine| self.is_frail(*machine)) {
             Some(machine) => machine,
-            None => self.faults.random().below(machines as u64) as usize,
+            None => self.faults.random.below(machines as u64) as usize,
         };
         self.may_be_frail(machine).then_some(machine)
     }
@@ -158,7 +157,7 @@ impl World {
     /// Whether the node of a machine may have lost something, or may be removed together with its
     /// copy, while it may still be a member.
     fn is_frail(&self, machine: usize) -> bool {
-        let has_copy = self.copies.spare().is_some_and(|spare| {
+        let has_copy = self.spare.is_some_and(|spare| {
             !self.hosts[spare].is_gone() && self.hosts[spare].number() == machine
         });
         let Some(member) = self.ledgers.member(machine) else { return false };
@@ -190,7 +189,7 @@ impl World {
         (host.is_copy, host.may_end, host.lacks_file, host.astray) = (false, false, false, 0);
         if self.scenario.loses_members() {
             // The directory of an earlier incarnation is never restored.
-            self.copies.forget(machine);
+            self.backups.remove(&machine);
         }
         self.ledgers.is_over(machine);
         self.seen[machine] = Seen::default();
@@ -199,12 +198,8 @@ impl World {
 
     /// Whether the node of a machine is a member, according to the leader.
     pub(super) fn is_member(&self, machine: usize) -> bool {
-        let Some((leader, _)) = self.leader() else { return false };
-        let Some(driver) = self.hosts[leader].server.as_ref().and_then(|server| server.driver())
-        else {
-            return false;
-        };
-        let (_, configuration) = driver.raft().configuration();
+        let Some(leader) = self.leading() else { return false };
+        let (_, configuration) = leader.configuration();
         let member = self.ledgers.member(machine);
         member.is_some_and(|member| configuration.member(member).is_some())
     }
@@ -216,12 +211,8 @@ impl World {
         if !self.scenario.has(Fault::Changes) {
             return false;
         }
-        let Some((leader, _)) = self.leader() else { return true };
-        let driver = self.hosts[leader].server.as_ref().and_then(|server| server.driver());
-        driver.is_some_and(|driver| {
-            let (_, configuration) = driver.raft().configuration();
-            configuration.members().iter().any(|member| self.is_wrong(member))
-        })
+        let Some(leader) = self.leading() else { return true };
+        leader.configuration().1.members().iter().any(|member| self.is_wrong(member))
     }
 
     fn is_wrong(&self, info: &MemberInfo) -> bool {

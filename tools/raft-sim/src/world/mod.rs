@@ -22,6 +22,7 @@ mod leaders;
 mod leadership_transfers;
 mod ledger;
 mod ledgers;
+mod line;
 mod lost_directories;
 mod majorities;
 mod markers;
@@ -51,8 +52,6 @@ use std::time::Duration;
 use raft_node::model::Index;
 
 use self::clients::Client;
-use self::copies::Copies;
-use self::disks::HostDisk;
 use self::faults::Faults;
 pub use self::findings::{Finding, Outcome};
 use self::host::{Host, State};
@@ -60,7 +59,9 @@ use self::invariants::{Cluster, Seen};
 use self::latecomer::Latecomer;
 use self::leaders::Duties;
 use self::ledgers::Ledgers;
+use self::line::Alarm;
 use self::network::{Network, Party};
+use self::operator::Operator;
 use self::outside::SharedNetwork;
 use self::own::Invariant;
 use self::queue::{Event, Queue};
@@ -71,6 +72,7 @@ use self::visitors::{Visitor, Visits};
 use self::voters::Watched;
 use self::watcher::Watcher;
 use crate::check::History;
+use crate::disk::SimulatedDisk;
 
 /// The names of all markers, as used in the tables.
 pub fn marker_names() -> impl Iterator<Item = &'static str> {
@@ -120,7 +122,10 @@ struct World {
     hosts: Vec<Host>,
     seen: Vec<Seen>,
     ledgers: Ledgers,
-    copies: Copies,
+    /// Copies of machines' directories, to be restored later.
+    backups: BTreeMap<usize, SimulatedDisk>,
+    /// The machine on which a copy of a directory can run.
+    spare: Option<usize>,
     duties: Vec<Duties>,
     watched: Vec<Watched>,
     clients: Vec<Client>,
@@ -158,16 +163,16 @@ impl World {
         let spare = scenario.has(Fault::Clones).then_some(machines);
         let machines = machines + usize::from(spare.is_some());
         let network = Network::new(machines, weather, Random::stream(seed, "network"));
-        let host = |machine| Host::new(scenario, machine, HostDisk::new(scenario, machine));
         let watchers = watchers(scenario);
         let mut world = World {
             now: 0,
             queue: Queue::default(),
             network: Rc::new(RefCell::new(network)),
-            hosts: (0..machines).map(host).collect(),
+            hosts: (0..machines).map(|machine| Host::new(scenario, machine)).collect(),
             seen: vec![Seen::default(); machines],
             ledgers: Ledgers::new(machines, scenario.nodes + scenario.spares),
-            copies: Copies::new(spare),
+            backups: BTreeMap::new(),
+            spare,
             duties: vec![Duties::default(); machines],
             watched: vec![Watched::default(); machines],
             clients: (0..scenario.clients).map(|index| Client::new(scenario, index)).collect(),
@@ -202,11 +207,11 @@ impl World {
         }
         for client in 0..scenario.clients + world.watchers.len() {
             let at = world.random.below(200_000_000);
-            world.queue.push(at, Event::Client { client, look: 0 });
+            world.queue.push(at, Event::Client { client, alarm: 0 });
         }
         for visitor in 0..world.visitors.len() {
             let client = scenario.clients + world.watchers.len() + visitor;
-            world.queue.push(0, Event::Client { client, look: 0 });
+            world.queue.push(0, Event::Client { client, alarm: 0 });
         }
         // A node that can't be called must know whom to call, and its raft.ini lacks nodes that are
         // added later.
@@ -235,14 +240,19 @@ impl World {
 
     fn live(&mut self) {
         while self.finding.is_none() && self.phase != Phase::Over {
-            let Some((at, event)) = self.queue.pop() else {
-                return self.found("the world is stuck: no event is planned".to_owned());
-            };
-            self.now = at;
-            self.network.borrow_mut().now = at;
-            self.step(event);
-            self.settle();
+            self.advance();
         }
+    }
+
+    /// Carries out the next event.
+    fn advance(&mut self) {
+        let Some((at, event)) = self.queue.pop() else {
+            return self.found("the world is stuck: no event is planned".to_owned());
+        };
+        self.now = at;
+        self.network.borrow_mut().now = at;
+        self.step(event);
+        self.settle();
     }
 
     fn step(&mut self, event: Event) {
@@ -258,31 +268,10 @@ impl World {
             Event::Start { machine } => self.start(machine),
             Event::Renew { machine, member } => self.renew(machine, member),
             Event::Started { machine, epoch } => self.started(machine, epoch),
-            Event::Client { client, look }
-                if client >= self.clients.len() + self.watchers.len() =>
-            {
-                let visitor = client - self.clients.len() - self.watchers.len();
-                if self.visitors[visitor].look == look {
-                    self.steps += 1;
-                    self.visitors[visitor].time_passes(&self.network, &self.visits);
-                    self.plan_look_of_visitor(visitor);
-                }
-            }
-            Event::Client { client, look } if client >= self.clients.len() => {
-                let watcher = client - self.clients.len();
-                if self.watchers[watcher].look == look {
-                    self.steps += 1;
-                    self.watchers[watcher].time_passes(&self.network);
-                    self.plan_look_of_watcher(watcher);
-                }
-            }
-            Event::Client { client, look } => {
-                if self.clients[client].look == look {
-                    self.steps += 1;
-                    let (network, history) = (&self.network, &mut self.history);
-                    self.clients[client].time_passes(network, history);
-                    self.plan_look(client);
-                }
+            Event::Client { client, alarm } if self.alarm(client).number == alarm => {
+                self.steps += 1;
+                self.alarm(client).at = None;
+                self.run_client(client, None);
             }
             Event::Fault => {
                 self.fault();
@@ -293,7 +282,10 @@ impl World {
             Event::Bootstrap => self.trouble_a_bootstrap(),
             Event::Upgrade { machine } => self.upgrade(machine),
             Event::Kill { machine, epoch, death } => self.kill_at_moment(machine, epoch, death),
-            Event::FaultEnds(end) => self.fault_ends(end),
+            Event::CutEnds { from, to } if self.phase == Phase::Faulty => {
+                self.network.borrow_mut().cut(from, to, false);
+            }
+            Event::Client { .. } | Event::CutEnds { .. } => {}
             Event::LookAtLeaders => self.look_at_leaders(),
             Event::Heal => self.heal(),
             Event::CheckUp => self.check_up(),
@@ -315,54 +307,53 @@ impl World {
             for wake in wakes {
                 match wake.party {
                     Party::Host(machine) => self.wake_host(machine, wake),
-                    Party::Client(client) if client >= self.clients.len() + self.watchers.len() => {
-                        let visitor = client - self.clients.len() - self.watchers.len();
-                        let (network, visits) = (&self.network, &mut self.visits);
-                        self.visitors[visitor].wakes(network, wake.connection, visits);
-                        self.plan_look_of_visitor(visitor);
-                    }
-                    Party::Client(client) if client >= self.clients.len() => {
-                        let watcher = client - self.clients.len();
-                        self.watchers[watcher].wakes(&self.network, wake.connection);
-                        self.plan_look_of_watcher(watcher);
-                    }
-                    Party::Client(client) => {
-                        let (network, history) = (&self.network, &mut self.history);
-                        self.clients[client].wakes(network, history, wake.connection);
-                        self.plan_look(client);
-                    }
+                    Party::Client(client) => self.run_client(client, Some(wake.connection)),
                 }
             }
         }
     }
 
-    fn plan_look(&mut self, client: usize) {
-        let Client { look_at, look, .. } = self.clients[client];
-        if let Some(at) = look_at {
-            self.queue.push(at.max(self.now), Event::Client { client, look });
+    /// Runs a client, watcher or visitor, because something has happened to its connection, or else
+    /// because its time has come.
+    fn run_client(&mut self, client: usize, connection: Option<usize>) {
+        let (network, history, visits) = (&self.network, &mut self.history, &mut self.visits);
+        let watcher = client.checked_sub(self.clients.len());
+        let visitor = watcher.and_then(|watcher| watcher.checked_sub(self.watchers.len()));
+        match (visitor, watcher, connection) {
+            (Some(at), _, Some(number)) => self.visitors[at].wakes(network, number, visits),
+            (Some(at), _, None) => self.visitors[at].time_passes(network, visits),
+            (_, Some(at), Some(number)) => self.watchers[at].wakes(network, number),
+            (_, Some(at), None) => self.watchers[at].time_passes(network),
+            (_, _, Some(number)) => self.clients[client].wakes(network, history, number),
+            (_, _, None) => self.clients[client].time_passes(network, history),
         }
-        if let Some(wrong) = self.clients[client].wrong.take() {
+        self.plan_alarm(client);
+        let wrong = self.clients.iter_mut().find_map(|it| it.wrong.take());
+        if let Some(wrong) = wrong.or(self.watchers.iter_mut().find_map(|it| it.wrong.take())) {
             self.found(wrong);
         }
     }
 
-    fn plan_look_of_watcher(&mut self, watcher: usize) {
-        let Watcher { look_at, look, .. } = self.watchers[watcher];
-        if let Some(at) = look_at {
-            let client = self.clients.len() + watcher;
-            self.queue.push(at.max(self.now), Event::Client { client, look });
-        }
-        if let Some(wrong) = self.watchers[watcher].wrong.take() {
-            self.found(wrong);
+    fn alarm(&mut self, client: usize) -> &mut Alarm {
+        let clients = self.clients.iter_mut().map(|it| &mut it.alarm);
+        let watchers = self.watchers.iter_mut().map(|it| &mut it.alarm);
+        let visitors = self.visitors.iter_mut().map(|it| &mut it.alarm);
+        clients.chain(watchers).chain(visitors).nth(client).expect("the client exists")
+    }
+
+    fn plan_alarm(&mut self, client: usize) {
+        if let Alarm { at: Some(at), number } = *self.alarm(client) {
+            self.queue.push(at.max(self.now), Event::Client { client, alarm: number });
         }
     }
 
-    fn plan_look_of_visitor(&mut self, visitor: usize) {
-        let Visitor { look_at, look, .. } = self.visitors[visitor];
-        if let Some(at) = look_at {
-            let client = self.clients.len() + self.watchers.len() + visitor;
-            self.queue.push(at.max(self.now), Event::Client { client, look });
-        }
+    fn operators(&mut self) -> impl Iterator<Item = &mut Operator> {
+        self.clients.iter_mut().filter_map(|client| client.operator.as_mut())
+    }
+
+    /// Whether something after the bootstrap entry is committed.
+    fn has_formed(&self) -> bool {
+        self.cluster.committed() > Index(1)
     }
 
     fn found(&mut self, text: String) {
@@ -385,7 +376,7 @@ impl World {
         let mut markers = journal::take_markers();
         for host in &self.hosts {
             self.trace.add(host.disk.trace());
-            for (mark, count) in host.disk.marks() {
+            for (mark, count) in host.disk.marks().0 {
                 *markers.entry(("disk", mark.name())).or_default() += count;
             }
         }

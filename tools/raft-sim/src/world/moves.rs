@@ -1,8 +1,7 @@
 //! Nodes that return at another address. A known address is only a hint: a call there fails, or
 //! another node answers. The others find a moved node again because it calls them itself.
 
-use raft_node::model::Index;
-
+use super::host::configuration;
 use super::process::Death;
 use super::{Fault, World, journal};
 
@@ -18,11 +17,11 @@ impl World {
         // others, so these stay where they are.
         let walled = self.network.borrow().machines.iter().position(|machine| machine.is_walled);
         let machine = walled.unwrap_or(machine);
-        if self.cluster.committed() <= Index(1) || !self.may_move(machine) {
+        if !self.has_formed() || !self.may_move(machine) {
             return;
         }
         let machines = self.machines() as u64;
-        let random = self.faults.random();
+        let random = &mut self.faults.random;
         let swaps = random.permille(500) && walled.is_none();
         let other = random.below(machines) as usize;
         if swaps && other != machine && self.may_move(other) {
@@ -36,7 +35,7 @@ impl World {
         } else {
             let places = self.network.borrow().homes.clone();
             let free: Vec<usize> = (0..places.len()).filter(|at| places[*at].is_none()).collect();
-            let Some(place) = self.faults.random().pick(&free).copied() else { return };
+            let Some(place) = self.faults.random.pick(&free).copied() else { return };
             self.crash(machine, Death::Killed);
             journal::mark("world", "moved to another address");
             self.network.borrow_mut().homes[self.hosts[machine].place] = None;
@@ -60,14 +59,11 @@ impl World {
         self.note(Some(machine), || format!("is reached at address {} from now on", place + 1));
     }
 
-    fn tell_places(&mut self, machine: usize) {
-        let places = self.places();
-        self.hosts[machine].is_told_of(&self.scenario, &places);
-    }
-
-    /// The addresses of the machines that run nodes.
-    pub(super) fn places(&self) -> Vec<usize> {
-        self.hosts[..self.machines()].iter().map(|host| host.place).collect()
+    /// The raft.ini of a machine now names all nodes, at their present addresses.
+    pub(super) fn tell_places(&mut self, machine: usize) {
+        let places: Vec<usize> = self.hosts[..self.machines()].iter().map(|it| it.place).collect();
+        let host = &mut self.hosts[machine];
+        host.config = configuration(&self.scenario, host.number(), &places);
     }
 
     /// Adds free addresses after the present ones.

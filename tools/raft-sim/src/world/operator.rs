@@ -22,7 +22,7 @@ pub(super) struct Operator {
     /// How many of a thousand calls concern the members.
     eagerness: u64,
     /// Whether it repairs what is wrong before it does anything else.
-    is_careful: bool,
+    pub(super) is_careful: bool,
 }
 
 impl Operator {
@@ -43,11 +43,6 @@ impl Operator {
     /// A node has ended and won't start again.
     pub(super) fn sees_no_more(&mut self, member: Member) {
         self.nodes.retain(|_, (seen, _)| *seen != member);
-    }
-
-    /// From now on, repairs come first.
-    pub(super) const fn be_careful(&mut self) {
-        self.is_careful = true;
     }
 
     /// How many of a thousand calls concern the members.

@@ -71,7 +71,7 @@ impl Read for Stream {
             if let Some(machine) =
                 self.network.borrow().machine_at_other_end(self.connection, self.end)
             {
-                ear.is_told_by(machine);
+                ear.correct(Other::Machine(machine));
             }
             ear.hear(&buffer[..count]);
         }
@@ -89,7 +89,7 @@ impl Write for Stream {
         if let Some(ear) = &mut self.says {
             let network = self.network.borrow();
             if let Some(machine) = network.machine_at_other_end(self.connection, self.end) {
-                ear.says_to(network.machines[machine].node);
+                ear.correct(Other::Node(network.machines[machine].node));
             }
             let mut rest = count;
             for piece in pieces {

@@ -102,7 +102,7 @@ pub(super) type Invariant = Box<dyn Fn(&Driver) -> Result<(), String>>;
 impl World {
     /// Checks the state of a node if its turn has changed it.
     pub(super) fn check_invariant(&self, machine: usize) -> Result<(), Broken> {
-        let driver = self.hosts[machine].server.as_ref().and_then(|server| server.driver());
+        let driver = self.hosts[machine].driver();
         let (Some(invariant), Some(driver)) = (&self.invariant, driver) else { return Ok(()) };
         let applied = driver.state().applied();
         if applied == self.seen[machine].applied {

@@ -3,14 +3,15 @@
 use std::mem;
 use std::time::Duration;
 
-use raft_node::model::LogId;
 use raft_node::node::{Exit, Readiness, Report, Server, Store, open_on};
+use raft_node::raft::Raft;
 use raft_node::storage::{
     ErrorClass, FileReport, FileWork, LogDone, LogWork, RecoveryReport, Rotated,
 };
 
+use super::clock::Clock;
 use super::ear::Heard;
-use super::host::State;
+use super::host::{Host, Process, State};
 use super::invariants::Broken;
 use super::ledger::Done;
 use super::network::{Party, Wake};
@@ -39,24 +40,18 @@ impl World {
         }
         let now = self.now;
         let seed = self.random.next();
-        {
-            let mut network = self.network.borrow_mut();
-            network.machines[machine].is_up = true;
-            let host = &mut self.hosts[machine];
-            let mut clock = host.clock.get();
-            clock.origin = now;
-            host.clock.set(clock);
-            network.machines[machine].epoch = host.epoch;
-        }
         let host = &mut self.hosts[machine];
+        self.network.borrow_mut().machines[machine].is_up = true;
+        self.network.borrow_mut().machines[machine].epoch = host.epoch;
+        host.clock.set(Clock { origin: now, ..host.clock.get() });
         host.state = State::Starting;
         let mut random = Random::stream(seed, "process");
         let draws = (u128::from(random.next()) << 64 | u128::from(random.next()), random.next());
         let node = host.config.node_by_id(host.id).cloned().expect("the file names it");
         host.disk.begin(now);
         let opened =
-            open_on(host.disk.disk(), &host.config, &node, self.scenario.machine, draws, None);
-        let at = host.disk.end(now);
+            open_on(host.disk.clone(), &host.config, &node, self.scenario.machine, draws, None);
+        let at = host.disk.end().max(now);
         self.note(Some(machine), || "starts".to_owned());
         let (store, report) = match opened {
             Ok(opened) => opened,
@@ -78,10 +73,9 @@ impl World {
         };
         let server = Server::new(surroundings, host.config.clone(), host.id, &store, &host.begin);
         host.server = Some(Box::new(server));
-        host.store = Some(store);
+        host.process.store = Some(store);
         host.disk_until = at;
-        let epoch = host.epoch;
-        self.queue.push(at, Event::Started { machine, epoch });
+        self.queue.push(at, Event::Started { machine, epoch: host.epoch });
     }
 
     fn note_recovery(&mut self, machine: usize, report: &RecoveryReport) {
@@ -105,12 +99,11 @@ impl World {
         self.steps += 1;
         host.state = State::Up;
         self.network.borrow_mut().machines[machine].listens = true;
-        let store: Store = host.store.take().expect("it was opened");
+        let store: Store = host.process.store.take().expect("it was opened");
         let Some(server) = host.server.as_mut() else { return };
         let result = server.start(store);
-        if let Err(text) = self.becomes_member(machine) {
-            self.found(format!("node {}: {text}", machine + 1));
-        }
+        let checked = self.becomes_member(machine);
+        self.report(machine, checked);
         self.trace.take_journal(self.now, machine);
         if let Err(exit) = result {
             return self.ended(machine, &exit);
@@ -130,9 +123,9 @@ impl World {
             Some(token) => {
                 let Wake { readable, ended, writable, .. } = wake;
                 let readiness = Readiness { readable, ended, writable };
-                host.ready.push((token, readiness));
+                host.process.ready.push((token, readiness));
             }
-            None => host.is_called = true,
+            None => host.process.is_called = true,
         }
         self.plan_turn(machine, self.now);
     }
@@ -141,11 +134,11 @@ impl World {
     pub(super) fn plan_turn(&mut self, machine: usize, at: u64) {
         let host = &mut self.hosts[machine];
         let at = at.max(host.busy_until).max(host.paused_until).max(self.now);
-        if host.turn_at.is_some_and(|planned| planned <= at) {
+        if host.process.turn_at.is_some_and(|planned| planned <= at) {
             return;
         }
         host.turn += 1;
-        host.turn_at = Some(at);
+        host.process.turn_at = Some(at);
         self.queue.push(at, Event::Turn { machine, turn: host.turn });
     }
 
@@ -156,20 +149,19 @@ impl World {
         if host.turn != turn || host.state != State::Up {
             return;
         }
+        host.process.turn_at = None;
         if host.paused_until > now {
-            host.turn_at = None;
             return self.plan_turn(machine, now);
         }
-        host.turn_at = None;
         let Some(server) = host.server.as_mut() else { return };
-        if host.ready.is_empty() && host.reports.is_empty() {
+        if host.process.ready.is_empty() && host.process.reports.is_empty() {
             self.steps += 1;
         }
-        if !mem::take(&mut host.is_in_turn) {
-            server.begin_turn(host.waited);
+        if !mem::take(&mut host.process.is_in_turn) {
+            server.begin_turn(host.process.waited);
             if let Some(length) = self.paused_now() {
                 let host = &mut self.hosts[machine];
-                host.is_in_turn = true;
+                host.process.is_in_turn = true;
                 host.paused_until = host.paused_until.max(now + length);
                 return self.plan_turn(machine, now);
             }
@@ -178,14 +170,14 @@ impl World {
         let host = &mut self.hosts[machine];
         let Some(server) = host.server.as_mut() else { return };
         host.disk.begin(now);
-        for (token, readiness) in host.ready.drain(..) {
+        for (token, readiness) in host.process.ready.drain(..) {
             server.note(raft_node::node::ConnectionId(token), readiness);
         }
-        if mem::take(&mut host.is_called) {
+        if mem::take(&mut host.process.is_called) {
             server.may_accept();
         }
         let mut result = Ok(());
-        for report in host.reports.drain(..) {
+        for report in host.process.reports.drain(..) {
             result = result.and_then(|()| server.take_report(report));
         }
         let result = result.and_then(|()| server.end_turn());
@@ -195,7 +187,7 @@ impl World {
         let mut busy_until = now + self.random.between(TURN.0, TURN.1);
         if host.disk.is_used() {
             // The process itself has waited for the disk, as it does when it bootstraps a cluster.
-            let until = host.disk.end(now);
+            let until = host.disk.end().max(now);
             self.network.borrow_mut().put_off(first_transit, until - now);
             busy_until = busy_until.max(until);
         }
@@ -207,8 +199,8 @@ impl World {
         }
         let host = &mut self.hosts[machine];
         let Some(server) = host.server.as_mut() else { return };
-        host.waited = server.timeout();
-        if let Some(waits) = host.waited {
+        host.process.waited = server.timeout();
+        if let Some(waits) = host.process.waited {
             let at = host.clock.get().after(now, waits);
             self.plan_turn(machine, at);
         }
@@ -231,9 +223,7 @@ impl World {
     }
 
     fn give_log_work(&mut self, machine: usize, work: LogWork) {
-        if let Err(text) = self.check_levels(machine, &work) {
-            self.found(format!("node {}: {text}", machine + 1));
-        }
+        self.report(machine, self.check_levels(machine, &work));
         self.begins_to_write(machine, &work);
         let is_reset = matches!(work, LogWork::Reset { .. });
         let replaces = self.replaces(machine, &work);
@@ -244,13 +234,12 @@ impl World {
         self.visits.written(&work);
         host.disk.begin(begins);
         let result = (workers.log)(work);
-        let at = host.disk.end(begins);
+        let at = host.disk.end().max(begins);
         let took = Duration::from_nanos(at - begins);
-        host.log_report = Some(Report::Log(result, took));
-        host.log_since = Some(begins);
+        host.process.log_report = Some(Report::Log(result, took));
+        host.process.log_since = Some(begins);
         host.disk_until = host.disk_until.max(at);
-        let epoch = host.epoch;
-        self.queue.push(at, Event::LogDone { machine, epoch });
+        self.queue.push(at, Event::LogDone { machine, epoch: host.epoch });
         if is_reset {
             self.begins_anew(machine);
         } else if replaces {
@@ -268,14 +257,13 @@ impl World {
         let Some(workers) = workers else { return };
         host.disk.begin(self.now);
         let result = (workers.files)(work);
-        let ends = host.disk.end(self.now);
+        let ends = host.disk.end().max(self.now);
         let at = ends + delay;
         self.has_received(machine, &result, (ends, at));
         let host = &mut self.hosts[machine];
-        host.file_report = Some(Report::File(result));
+        host.process.file_report = Some(Report::File(result));
         host.disk_until = host.disk_until.max(at);
-        let epoch = host.epoch;
-        self.queue.push(at, Event::FileDone { machine, epoch });
+        self.queue.push(at, Event::FileDone { machine, epoch: host.epoch });
     }
 
     pub(super) fn log_done(&mut self, machine: usize, epoch: u64) {
@@ -285,19 +273,19 @@ impl World {
         }
         self.steps += 1;
         self.trace.add(self.now);
-        let Some(report) = host.log_report.take() else { return };
+        let Some(report) = host.process.log_report.take() else { return };
         self.ledgers[machine].done(match &report {
             Report::Log(Ok(_), _) => Done::All,
             Report::Log(Err(error), _) if error.class() == ErrorClass::NoSpace => Done::NoRoom,
             _ => Done::Unknown,
         });
-        host.log_since = None;
+        host.process.log_since = None;
         self.note_astray(machine);
         if let Report::Log(Ok(report), _) = &report
             && let LogDone::Written { rotated, .. } = report.done
         {
             let is_meant = |name: &str| name.ends_with(".seg") || name == "hardstate";
-            let unsynced = self.hosts[machine].disk.disk().unsynced(is_meant);
+            let unsynced = self.hosts[machine].disk.unsynced(is_meant);
             if let Some(path) = unsynced {
                 let path = path.display();
                 self.found(format!(
@@ -312,7 +300,7 @@ impl World {
                 Rotated::WithoutSpare => journal::mark("world", "segment begun without a spare"),
             }
         }
-        self.hosts[machine].reports.push(report);
+        self.hosts[machine].process.reports.push(report);
         self.plan_turn(machine, self.now);
     }
 
@@ -323,7 +311,7 @@ impl World {
         }
         self.steps += 1;
         self.trace.add(self.now);
-        let Some(report) = host.file_report.take() else { return };
+        let Some(report) = host.process.file_report.take() else { return };
         match &report {
             Report::File(Ok(FileReport::Entries { .. })) => {
                 journal::mark("world", "a follower is sent entries from disk");
@@ -335,24 +323,29 @@ impl World {
             }
             _ => {}
         }
-        host.reports.push(report);
+        host.process.reports.push(report);
         self.plan_turn(machine, self.now);
     }
 
     /// The process of a machine is now a member, with what its disk holds.
     fn becomes_member(&mut self, machine: usize) -> Result<(), Broken> {
         let host = &mut self.hosts[machine];
-        let is_member = host.server.as_ref().is_some_and(|server| server.driver().is_some());
-        if !is_member || mem::replace(&mut host.serves, true) {
+        if host.driver().is_none() || mem::replace(&mut host.process.serves, true) {
             return Ok(());
         }
         let result = self.begins_with(machine);
-        let server = self.hosts[machine].server.as_ref();
-        if let Some(driver) = server.and_then(|server| server.driver()) {
-            self.ledgers[machine].begin(driver.raft());
-            self.seen[machine].begin(driver.raft());
+        if let Some(raft) = self.hosts[machine].raft() {
+            self.ledgers[machine].begin(raft);
+            self.seen[machine].begin(raft);
         }
         result
+    }
+
+    /// Makes a finding of what a node has broken.
+    fn report(&mut self, machine: usize, checked: Result<(), Broken>) {
+        if let Err(text) = checked {
+            self.found(format!("node {}: {text}", machine + 1));
+        }
     }
 
     /// The checks after each turn.
@@ -372,8 +365,7 @@ impl World {
             self.transfers_leadership(machine);
         }
         let mut result = self.becomes_member(machine).and_then(|()| self.check_invariant(machine));
-        let host = &self.hosts[machine];
-        if let Some(driver) = host.server.as_ref().and_then(|server| server.driver()) {
+        if let Some(driver) = self.hosts[machine].driver() {
             let seen = &mut self.seen[machine];
             let looked = self.cluster.look(machine, driver, seen, &self.ledgers);
             result = result.and(looked);
@@ -384,9 +376,7 @@ impl World {
         let result = result.and_then(|()| self.check_admissions(machine, &heard));
         let result = result.and_then(|()| self.check_queues(machine));
         let result = result.and_then(|()| self.check_voters(machine));
-        if let Err(text) = result {
-            self.found(format!("node {}: {text}", machine + 1));
-        }
+        self.report(machine, result);
         self.look_for_latecomer();
         self.find_removed_members();
         self.end_for_level(machine);
@@ -404,8 +394,7 @@ impl World {
         // After the faults, somebody repairs such machines.
         let is_mended = is_read_only && self.phase != Phase::Faulty;
         self.drop_process(machine, if is_mended { Death::PowerCut } else { Death::Killed }, at);
-        let is_expected = self.is_expected(machine, exit);
-        if !is_expected {
+        if !self.is_expected(machine, exit) {
             let text = format!("node {} ends with code {}: {exit}", machine + 1, exit.code());
             return self.found(text);
         }
@@ -440,13 +429,11 @@ impl World {
                 may_end || self.is_no_member(machine)
             }
             Exit::Corrupt(_) => {
-                journal::mark(
-                    "world",
-                    match self.hosts[machine].lacks_file {
-                        true => "start refused for a lost file",
-                        false => "start refused a rotten disk",
-                    },
-                );
+                let mark = match self.hosts[machine].lacks_file {
+                    true => "start refused for a lost file",
+                    false => "start refused a rotten disk",
+                };
+                journal::mark("world", mark);
                 may_end
             }
             Exit::Disk(text) => {
@@ -466,7 +453,7 @@ impl World {
         if host.state == State::Starting {
             journal::mark("world", "crashed while starting");
         }
-        if host.log_report.is_some() {
+        if host.process.log_report.is_some() {
             journal::mark("world", "crashed with a write on its way");
         }
         if self.seen[machine].leads.is_some() {
@@ -489,15 +476,14 @@ impl World {
         if death == Death::PowerCut {
             self.network.borrow_mut().machines[machine].is_up = false;
         }
-        host.store = None;
-        host.drop_process();
-        host.state = State::Off;
+        (host.process, host.server, host.state) = (Process::default(), None, State::Off);
+        host.epoch += 1;
         match death {
             Death::Killed => host.disk.process_crash(at),
             Death::PowerCut => host.disk.power_cut(at),
         }
         host.disk_until = at;
-        self.seen[machine].end();
+        self.seen[machine].leads = None;
         self.ledgers[machine].end();
         let mut network = self.network.borrow_mut();
         network.process_gone(machine);
@@ -507,7 +493,7 @@ impl World {
 
     /// Chooses the speed and wall time of a machine's clock.
     pub(super) fn set_clock(&mut self, machine: usize) {
-        if !self.scenario.has(Fault::Clocks) || self.phase != Phase::Faulty {
+        if !self.may_strike(Fault::Clocks) {
             return;
         }
         let host = &self.hosts[machine];
@@ -520,14 +506,14 @@ impl World {
         host.clock.set(clock);
     }
 
-    /// The leader of the latest term, and the last entry of its log.
-    pub(super) fn leader(&self) -> Option<(usize, LogId)> {
-        let leads = |(machine, host): (usize, &super::Host)| {
-            let driver = host.server.as_ref()?.driver()?;
-            let term = driver.raft().leads()?;
-            Some((term, machine, driver.raft().last()))
-        };
-        let leader = self.hosts.iter().enumerate().filter_map(leads).max_by_key(|(term, ..)| *term);
-        leader.map(|(_, machine, last)| (machine, last))
+    /// The machine that leads the latest term.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let leads = |(machine, host): (usize, &Host)| Some((host.raft()?.leads()?, machine));
+        self.hosts.iter().enumerate().filter_map(leads).max().map(|(_, machine)| machine)
+    }
+
+    /// The core of that machine.
+    pub(super) fn leading(&self) -> Option<&Raft> {
+        self.hosts[self.leader()?].raft()
     }
 }

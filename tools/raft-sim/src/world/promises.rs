@@ -68,11 +68,7 @@ impl World {
         term: Term,
         index: Index,
     ) -> Result<(), Broken> {
-        let Some(driver) = self.hosts[leader].server.as_ref().and_then(|server| server.driver())
-        else {
-            return Ok(());
-        };
-        let raft = driver.raft();
+        let Some(raft) = self.hosts[leader].raft() else { return Ok(()) };
         if index == Index::ZERO || raft.leads() != Some(term) {
             return Ok(());
         }
@@ -130,12 +126,8 @@ mod tests {
             ..Choices::default()
         };
         let mut world = World::new(&Scenario::draw(5, &choices), false);
-        while world.cluster.committed() < Index(30) {
-            let (at, event) = world.queue.pop().expect("there is always something to do");
-            world.now = at;
-            world.network.borrow_mut().now = at;
-            world.step(event);
-            world.settle();
+        while world.cluster.committed() < Index(30) && world.finding.is_none() {
+            world.advance();
         }
         assert_eq!(world.finding, None);
         world
@@ -143,7 +135,7 @@ mod tests {
 
     /// The leader, its term, and a follower.
     fn places(world: &World) -> (usize, Term, usize) {
-        let (leader, _) = world.leader().expect("something was committed");
+        let leader = world.leader().expect("something was committed");
         (leader, world.seen[leader].term, (leader + 1) % 3)
     }
 

@@ -5,7 +5,6 @@ use std::collections::BinaryHeap;
 
 use raft_node::model::Member;
 
-use super::faults::FaultEnd;
 use super::network::Transit;
 use super::process::Death;
 
@@ -14,38 +13,19 @@ pub(crate) enum Event {
     /// An event in the network.
     Transit(Transit),
     /// A process has a turn. It is cancelled if another one was planned since.
-    Turn {
-        machine: usize,
-        turn: u64,
-    },
+    Turn { machine: usize, turn: u64 },
     /// The log thread has finished its work.
-    LogDone {
-        machine: usize,
-        epoch: u64,
-    },
+    LogDone { machine: usize, epoch: u64 },
     /// The file thread has finished its work.
-    FileDone {
-        machine: usize,
-        epoch: u64,
-    },
-    Start {
-        machine: usize,
-    },
+    FileDone { machine: usize, epoch: u64 },
+    /// A process starts, unless the machine has one.
+    Start { machine: usize },
     /// A machine is emptied if it has this member's directory.
-    Renew {
-        machine: usize,
-        member: Member,
-    },
+    Renew { machine: usize, member: Member },
     /// A process has read its disk.
-    Started {
-        machine: usize,
-        epoch: u64,
-    },
+    Started { machine: usize, epoch: u64 },
     /// A client is due to run. This is cancelled if another time was planned since.
-    Client {
-        client: usize,
-        look: u64,
-    },
+    Client { client: usize, alarm: u64 },
     /// The next fault begins.
     Fault,
     /// A further fault begins.
@@ -55,16 +35,12 @@ pub(crate) enum Event {
     /// The next fault begins while a cluster forms.
     Bootstrap,
     /// A node of an earlier version is upgraded.
-    Upgrade {
-        machine: usize,
-    },
+    Upgrade { machine: usize },
     /// A process ends at a chosen moment.
-    Kill {
-        machine: usize,
-        epoch: u64,
-        death: Death,
-    },
-    FaultEnds(FaultEnd),
+    Kill { machine: usize, epoch: u64, death: Death },
+    /// One cut of a link ends.
+    CutEnds { from: usize, to: usize },
+    /// The duties of leaders are checked.
     LookAtLeaders,
     /// All faults end.
     Heal,

@@ -16,6 +16,11 @@ impl Random {
         random
     }
 
+    /// The stream of a disk.
+    pub(crate) const fn of_disk(seed: u64) -> Random {
+        Random(seed ^ 0x6a09_e667_f3bc_c909)
+    }
+
     pub(crate) const fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -46,6 +51,15 @@ impl Random {
     /// Whether an event happens that has this probability, in thousandths.
     pub const fn permille(&mut self, often: u64) -> bool {
         self.below(1000) < often
+    }
+
+    /// The same in millionths. An event that never happens uses no random number.
+    pub(crate) const fn hits(&mut self, per_million: u32) -> bool {
+        per_million > 0 && self.below(1_000_000) < per_million as u64
+    }
+
+    pub(crate) const fn coin(&mut self) -> bool {
+        self.next() & 1 == 1
     }
 
     /// One of these, or `None` if there are none.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use raft_node::kv::FEATURE_LEVEL;
 use raft_node::node::MachineType;
 
@@ -10,7 +11,7 @@ use super::network::Weather;
 use super::random::Random;
 
 /// The kinds of faults. A seed has each kind or not.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum Fault {
     /// Long delays, low bandwidth, writes that arrive in pieces.
     Delays,
@@ -63,6 +64,7 @@ pub enum Fault {
     /// Nodes that form a cluster as soon as there is a quorum, while links are cut and initial
     /// members crash. Then no disk loses durable data: no node bootstraps a cluster beside nodes
     /// with data.
+    #[value(name = "foundings")]
     Bootstraps,
     /// Nodes of an earlier version, which are upgraded one by one.
     Upgrades,
@@ -73,64 +75,15 @@ pub enum Fault {
 
 impl Fault {
     /// All kinds.
-    pub const ALL: [Fault; 25] = [
-        Fault::Delays,
-        Fault::Breaks,
-        Fault::Cuts,
-        Fault::Crashes,
-        Fault::PowerCuts,
-        Fault::Pauses,
-        Fault::Clocks,
-        Fault::SlowDisks,
-        Fault::DiskErrors,
-        Fault::FullDisks,
-        Fault::Rot,
-        Fault::Misdirects,
-        Fault::LostFiles,
-        Fault::Wipes,
-        Fault::Backups,
-        Fault::Clones,
-        Fault::Stops,
-        Fault::Changes,
-        Fault::Moves,
-        Fault::Walls,
-        Fault::Losses,
-        Fault::Latecomers,
-        Fault::Bootstraps,
-        Fault::Upgrades,
-        Fault::Interruptions,
-    ];
+    #[must_use]
+    pub fn all() -> &'static [Fault] {
+        Fault::value_variants()
+    }
 
     /// The name of the fault on the command line.
     #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Fault::Delays => "delays",
-            Fault::Breaks => "breaks",
-            Fault::Cuts => "cuts",
-            Fault::Crashes => "crashes",
-            Fault::PowerCuts => "power-cuts",
-            Fault::Pauses => "pauses",
-            Fault::Clocks => "clocks",
-            Fault::SlowDisks => "slow-disks",
-            Fault::DiskErrors => "disk-errors",
-            Fault::FullDisks => "full-disks",
-            Fault::Rot => "rot",
-            Fault::Misdirects => "misdirects",
-            Fault::LostFiles => "lost-files",
-            Fault::Wipes => "wipes",
-            Fault::Backups => "backups",
-            Fault::Clones => "clones",
-            Fault::Stops => "stops",
-            Fault::Changes => "changes",
-            Fault::Moves => "moves",
-            Fault::Walls => "walls",
-            Fault::Losses => "losses",
-            Fault::Latecomers => "latecomers",
-            Fault::Bootstraps => "foundings",
-            Fault::Upgrades => "upgrades",
-            Fault::Interruptions => "interruptions",
-        }
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("none is skipped").get_name().to_owned()
     }
 
     /// The number of worlds in a thousand that have this fault.
@@ -146,18 +99,6 @@ impl Fault {
             Fault::Interruptions => 400,
             _ => 500,
         }
-    }
-
-    /// The fault with this name.
-    #[must_use]
-    pub fn of_name(name: &str) -> Option<Fault> {
-        Fault::ALL.into_iter().find(|fault| fault.name() == name)
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 
@@ -388,10 +329,10 @@ impl Scenario {
 /// again, and there are fewer other faults, so that much is written meanwhile.
 fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, bool) {
     // Each fault has its own random stream, so that a new kind doesn't affect the others.
-    let has = |fault: &Fault| Random::stream(seed, fault.name()).permille(fault.permille());
+    let has = |fault: &Fault| Random::stream(seed, &fault.name()).permille(fault.permille());
     let allowed =
         |fault: &Fault| choices.faults.as_ref().is_none_or(|faults| faults.contains(fault));
-    let mut faults: Vec<Fault> = Fault::ALL.into_iter().filter(has).collect();
+    let mut faults: Vec<Fault> = Fault::all().iter().copied().filter(has).collect();
     // Some interruptions need short logs, the others long ones.
     let has_interruptions = has(&Fault::Interruptions) && allowed(&Fault::Interruptions);
     let is_short =
@@ -441,20 +382,13 @@ fn draw_weather(random: &mut Random, election_ms: u64, delays: bool) -> Weather 
     let splits = random.spread(1, 500);
     match delays {
         true => Weather { delay: (shortest, longest), spikes, spike, byte_time, window, splits },
-        false => Weather {
-            delay: (50_000, 150_000),
-            spikes: 0,
-            spike: 1,
-            byte_time: 1,
-            window: 256 << 10,
-            splits: 20,
-        },
+        false => Weather::CALM,
     }
 }
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = self.faults.iter().map(|fault| fault.name()).collect();
+        let names: Vec<String> = self.faults.iter().map(|fault| fault.name()).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(" ") };
         write!(
             f,

@@ -3,7 +3,6 @@
 
 use raft_node::storage::FileWork;
 
-use super::process::Death;
 use super::queue::Event;
 use super::{Fault, Phase, World};
 
@@ -18,14 +17,14 @@ impl World {
             return;
         }
         self.trouble(machine);
-        if self.has_slow_files() && self.faults.random().permille(500) {
+        if self.has_slow_files() && self.faults.random.permille(500) {
             let until = self.now + self.length();
             self.hosts[machine].files_slow_until = until;
             self.note(Some(machine), || {
                 format!("is slow with all files but its log until {until}")
             });
         }
-        if let Some((leader, _)) = self.leader().filter(|_| self.faults.random().permille(500)) {
+        if let Some(leader) = self.leader().filter(|_| self.faults.random.permille(500)) {
             self.rot_snapshot(leader);
         }
     }
@@ -35,12 +34,12 @@ impl World {
         if self.phase != Phase::Faulty {
             return 0;
         }
-        let election = self.scenario.election_timeout.as_nanos() as u64;
+        let election = self.faults.election;
         if matches!(work, FileWork::LoadReceived { .. }) && self.loads_slowly(machine) {
-            return self.faults.random().spread(election, 12 * election);
+            return self.faults.random.spread(election, 12 * election);
         }
         match self.now < self.hosts[machine].files_slow_until {
-            true => self.faults.random().spread(election / 20, 3 * election),
+            true => self.faults.random.spread(election / 20, 3 * election),
             false => 0,
         }
     }
@@ -49,13 +48,12 @@ impl World {
     /// Meanwhile another leader, which has kept more of its log, may send entries that overtake the
     /// snapshot.
     fn loads_slowly(&mut self, machine: usize) -> bool {
-        if self.faults.random().permille(300) {
+        if self.faults.random.permille(300) {
             self.rot_snapshot(machine);
         }
-        let is_slow = self.has_slow_files() && self.faults.random().permille(500);
-        if is_slow && self.faults.random().permille(700) {
-            let election = self.scenario.election_timeout.as_nanos() as u64;
-            let soon = self.faults.random().spread(100_000, election);
+        let is_slow = self.has_slow_files() && self.faults.random.permille(500);
+        if is_slow && self.faults.random.permille(700) {
+            let soon = self.faults.random.spread(100_000, self.faults.election);
             self.queue.push(self.now + soon, Event::Upset);
         }
         is_slow
@@ -64,18 +62,11 @@ impl World {
     /// A node begins its log anew after the snapshot that it has received. Sometimes it crashes
     /// before that is done.
     pub(super) fn begins_anew(&mut self, machine: usize) {
-        let deaths = [(Fault::Crashes, Death::Killed), (Fault::PowerCuts, Death::PowerCut)];
-        let has = |(fault, _): &(Fault, Death)| self.scenario.has(*fault);
-        let deaths: Vec<(Fault, Death)> = deaths.into_iter().filter(has).collect();
-        let random = self.faults.random();
-        let Some((_, death)) = random.pick(&deaths).copied().filter(|_| random.permille(300))
-        else {
-            return;
-        };
-        let host = &self.hosts[machine];
-        let epoch = host.epoch;
-        let Some(at) = host.disk.moment_after(self.now, self.faults.random()) else { return };
-        self.queue.push(at, Event::Kill { machine, epoch, death });
+        let death = self.draw_death().filter(|_| self.faults.random.permille(300));
+        let Some(death) = death else { return };
+        if let Some(at) = self.hosts[machine].disk.moment_after(self.now, &mut self.faults.random) {
+            self.plan_kill(machine, at, death);
+        }
     }
 
     /// Whether the file thread may be slow. In worlds with many snapshot transfers it always may.
@@ -88,10 +79,10 @@ impl World {
     pub(super) fn upset(&mut self) {
         let kinds: Vec<Fault> =
             UPSETS.into_iter().filter(|fault| self.scenario.has(*fault)).collect();
-        let Some((leader, _)) = self.leader().filter(|_| self.phase == Phase::Faulty) else {
+        let Some(leader) = self.leader().filter(|_| self.phase == Phase::Faulty) else {
             return;
         };
-        if let Some(kind) = self.faults.random().pick(&kinds).copied() {
+        if let Some(kind) = self.faults.random.pick(&kinds).copied() {
             self.strike(kind, leader);
         }
     }
@@ -101,9 +92,7 @@ impl World {
         if !self.scenario.has(Fault::Rot) || !self.may_lose(machine) {
             return;
         }
-        let random = self.faults.random();
-        let Some(path) = self.hosts[machine].disk.rot_snapshot(self.now, random) else { return };
-        self.hosts[machine].may_end = true;
-        self.note(Some(machine), || format!("has a bit flipped in {}", path.display()));
+        let path = self.hosts[machine].disk.rot_snapshot(self.now, &mut self.faults.random);
+        self.damaged(machine, "has a bit flipped in", path);
     }
 }

@@ -37,7 +37,7 @@ impl World {
         self.note(Some(machine), || "gets the new version".to_owned());
         self.hosts[machine].feature_level = FEATURE_LEVEL;
         let is_up = self.hosts[machine].state == State::Up;
-        match is_up && self.faults.random().permille(500) {
+        match is_up && self.faults.random.permille(500) {
             true => self.stop(machine),
             false => self.crash(machine, Death::Killed),
         }
@@ -59,11 +59,8 @@ impl World {
     /// level than the cluster's, and must not raise that above what a member supports.
     pub(super) fn check_levels(&self, machine: usize, work: &LogWork) -> Result<(), Broken> {
         let LogWork::Write { batches, .. } = work else { return Ok(()) };
-        let server = self.hosts[machine].server.as_ref();
-        let driver = server.and_then(|server| server.driver());
-        let (Some(driver), true) = (driver, self.scenario.has(Fault::Upgrades)) else {
-            return Ok(());
-        };
+        let driver = self.hosts[machine].driver().filter(|_| self.scenario.has(Fault::Upgrades));
+        let Some(driver) = driver else { return Ok(()) };
         let is_own = |entry: &EntryRef<'_>| driver.raft().leads() == Some(entry.id().term);
         let mut own = batches.iter().flat_map(|batch| batch.iter()).filter(is_own);
         own.try_for_each(|entry| self.check_level(driver, &entry))
@@ -118,8 +115,7 @@ impl World {
     /// Whether the cluster has the newest feature level, unless a member is missing that would have
     /// to support it.
     pub(super) fn has_newest_level(&self, leader: usize) -> bool {
-        let server = self.hosts[leader].server.as_ref();
-        let Some(driver) = server.and_then(|server| server.driver()) else { return false };
+        let Some(driver) = self.hosts[leader].driver() else { return false };
         let (_, configuration) = driver.raft().configuration();
         let is_there = |member| self.machine_of(member).is_some_and(|machine| self.is_up(machine));
         let is_missing =

@@ -4,26 +4,23 @@
 //! exactly which requests of the guest were permitted.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use raft_node::client::Access;
-use raft_node::client::rules::{Channel, ChannelEvent, Connection, Greeting};
+use raft_node::client::rules::Greeting;
 use raft_node::kv::{
     Command, Machine, Operation, PermissionChange, Permissions, Query, Right, Role, TokenHash,
 };
 use raft_node::model::{
-    EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, NodeId, StartNumber, Term,
+    EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, StartNumber, Term,
 };
 use raft_node::storage::LogWork;
-use raft_node::wire::{Consistency, FillEnd, PERMISSION_DENIED, ReplyBody, RequestBody, Verdict};
+use raft_node::wire::{Consistency, PERMISSION_DENIED, ReplyBody, RequestBody};
 
-use super::clients::{PATIENCE, READ_BYTES};
 use super::journal;
-use super::network::{self, place_of};
-use super::outside::{SharedNetwork, Stream};
+use super::line::{Alarm, Line, News, endpoint};
+use super::outside::SharedNetwork;
 use super::random::Random;
 use super::scenario::Scenario;
 
@@ -50,12 +47,6 @@ pub(super) fn access(scenario: &Scenario) -> Access {
 
 fn with_token(token: &[u8]) -> Access {
     Access::new().token(token).expect("it has a token's length")
-}
-
-/// A channel to a node. Its hello has the greeting's token, since nobody can listen in this network.
-pub(super) fn channel(greeting: &Greeting, node: Option<NodeId>) -> Channel {
-    let connection = Connection::begin(greeting, node, io::empty(), Ipv4Addr::LOCALHOST.into());
-    connection.expect("tokens are sent to the own host").channel
 }
 
 /// The changes before permissions are in force.
@@ -161,10 +152,10 @@ fn may(permissions: &Permissions, right: Right) -> bool {
     !permissions.is_enabled() || roles.iter().any(|role| role.permits_key(right, KEY))
 }
 
+/// A request in progress.
 #[derive(Debug)]
-struct Line {
-    stream: Stream,
-    channel: Channel,
+struct Visit {
+    line: Line,
     asked: Asked,
     /// The last change of permissions that was acknowledged before the request.
     since: Index,
@@ -188,10 +179,8 @@ pub(crate) struct Visitor {
     leader: Option<u16>,
     /// How many of the first changes are done.
     done: usize,
-    line: Option<Line>,
-    /// When to run it next, and the number of that run.
-    pub(crate) look_at: Option<u64>,
-    pub(crate) look: u64,
+    visit: Option<Visit>,
+    pub(super) alarm: Alarm,
     /// Whether it sends no more requests.
     pub(crate) is_done: bool,
 }
@@ -208,18 +197,16 @@ impl Visitor {
             random: Random::stream(scenario.seed, &format!("visitor {number}")),
             leader: None,
             done: 0,
-            line: None,
-            look_at: None,
-            look: 0,
+            visit: None,
+            alarm: Alarm::default(),
             is_done: false,
         };
         (0..count).map(visitor).collect()
     }
 
-    /// The time `look_at` has come: sends a request, or gives up the present one.
+    /// Its time has come: sends a request, or gives up the present one.
     pub(super) fn time_passes(&mut self, network: &SharedNetwork, visits: &Visits) {
-        self.look_at = None;
-        if self.line.take().is_some() {
+        if self.visit.take().is_some() {
             self.leader = None;
             return self.pause(network);
         }
@@ -230,18 +217,15 @@ impl Visitor {
         let drawn = self.random.between(1, self.nodes) as u16;
         let is_for_any = matches!(asked, Asked::Read(_));
         let number = self.leader.filter(|_| !is_for_any).unwrap_or(drawn);
-        let host = [10, 0, 0, number as u8];
-        let place = place_of((host, 3111).into());
-        let party = network::Party::Client(self.party);
-        let Some(stream) = Stream::call(network, party, place, PATIENCE) else {
-            return self.pause(network);
-        };
         let access = with_token(if self.is_admin { ADMIN } else { GUEST });
         let greeting = Greeting::new(Some("simulated"), StartNumber(1)).with(&access);
-        let mut channel = channel(&greeting, None);
-        channel.request(1, Duration::from_secs(1), body);
-        self.line = Some(Line { stream, channel, asked, since: visits.acknowledged });
-        self.look_later(network.borrow().now + TIMEOUT);
+        let to = endpoint(number.into(), false);
+        let Some(mut line) = Line::open(network, self.party, to, &greeting) else {
+            return self.pause(network);
+        };
+        line.channel.request(1, Duration::from_secs(1), body);
+        self.visit = Some(Visit { line, asked, since: visits.acknowledged });
+        self.alarm.set(network.borrow().now + TIMEOUT);
     }
 
     fn draw(&mut self) -> (Asked, RequestBody) {
@@ -270,19 +254,15 @@ impl Visitor {
 
     /// Something has happened to the connection with this number.
     pub(super) fn wakes(&mut self, network: &SharedNetwork, number: usize, visits: &mut Visits) {
-        let Some(line) = self.line.as_mut().filter(|line| line.stream.connection == number) else {
-            return;
-        };
-        match line.reply() {
-            Ok(None) => return,
-            Ok(Some(reply)) => {
-                let (asked, since) = (line.asked, line.since);
-                self.told(asked, since, &reply, visits);
-            }
+        let Some(Visit { ref mut line, asked, since }) = self.visit else { return };
+        match line.poll(number) {
+            None => return,
+            Some(News::Accepted) => return self.wakes(network, number, visits),
+            Some(News::Reply(reply)) => self.told(asked, since, &reply.body, visits),
             // The outcome is unknown.
-            Err(_) => self.leader = None,
+            Some(News::Ended(_)) => self.leader = None,
         }
-        self.line = None;
+        self.visit = None;
         self.pause(network);
     }
 
@@ -315,41 +295,6 @@ impl Visitor {
     fn pause(&mut self, network: &SharedNetwork) {
         let longest = if self.is_admin { 50_000_000 } else { 100_000_000 };
         let pause = self.random.between(1_000_000, longest);
-        self.look_later(network.borrow().now + pause);
-    }
-
-    const fn look_later(&mut self, at: u64) {
-        self.look_at = Some(at);
-        self.look += 1;
-    }
-}
-
-impl Line {
-    /// The reply, if it has arrived. An error means that none will.
-    fn reply(&mut self) -> io::Result<Option<ReplyBody>> {
-        let bad = |_| io::Error::from(io::ErrorKind::InvalidData);
-        if !self.stream.has_connected()? {
-            return Ok(None);
-        }
-        self.channel.write_to(&mut self.stream)?;
-        loop {
-            let end = self.channel.read_from(&mut self.stream, READ_BYTES)?;
-            while let Some(event) = self.channel.next_event().map_err(bad)? {
-                match event {
-                    ChannelEvent::Greeted(answer) => {
-                        if let Verdict::Refused { .. } = answer.verdict {
-                            return Err(io::ErrorKind::PermissionDenied.into());
-                        }
-                    }
-                    ChannelEvent::Reply(reply) => return Ok(Some(reply.body)),
-                    ChannelEvent::Goodbye(_) => return Err(io::ErrorKind::ConnectionAborted.into()),
-                }
-            }
-            match end {
-                FillEnd::Budget => {}
-                FillEnd::Blocked => return Ok(None),
-                FillEnd::Closed => return Err(io::ErrorKind::UnexpectedEof.into()),
-            }
-        }
+        self.alarm.set(network.borrow().now + pause);
     }
 }

@@ -67,7 +67,7 @@ impl World {
         if status.transferring.is_some() || members.is_joint() || members.is_prepared() {
             return None;
         }
-        let recently = self.scenario.election_timeout.as_nanos() as u64 / 3;
+        let recently = self.faults.election / 3;
         let me = self.ledgers.member(machine)?;
         let has_heard = |member: Member| {
             (0..self.hosts.len()).any(|voter| {
@@ -85,8 +85,7 @@ impl World {
 
     /// A leader transfers leadership, for whatever reason.
     pub(super) fn transfers_leadership(&mut self, machine: usize) {
-        let driver = self.hosts[machine].server.as_ref().and_then(|server| server.driver());
-        let term = driver.and_then(|driver| driver.raft().leads());
+        let term = self.hosts[machine].raft().and_then(|raft| raft.leads());
         let watched = &mut self.watched[machine];
         (watched.steady, watched.transferred_in) = (None, term);
         self.disturb_leadership_transfer(machine);
@@ -94,8 +93,7 @@ impl World {
 
     /// Checks a node after one of its turns.
     pub(super) fn check_voters(&mut self, machine: usize) -> Result<(), Broken> {
-        let driver = self.hosts[machine].server.as_ref().and_then(|server| server.driver());
-        let Some(raft) = driver.map(|driver| driver.raft()) else { return Ok(()) };
+        let Some(raft) = self.hosts[machine].raft() else { return Ok(()) };
         let (index, configuration) = raft.configuration();
         let (leads, term) = (raft.leads(), self.seen[machine].term);
         // A node that led itself in an earlier term may not have heard this one's leader yet.

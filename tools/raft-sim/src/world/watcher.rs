@@ -2,37 +2,25 @@
 //! change was missed or reported twice. Some watches also tell which entry created each key.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::mem;
 use std::time::Duration;
 
 use raft_node::client::{
-    Channel, ChannelEvent, Endpoint, Event, Finder, Greeting, KeyDetails, KeyEvent, KeyEventKind,
-    Lost, Options, Unopened, WatchEnd, WatchNext, Watching,
+    Endpoint, Event, Finder, Greeting, KeyDetails, KeyEvent, KeyEventKind, Options, WatchEnd,
+    WatchNext, Watching,
 };
-use raft_node::config::Address;
 use raft_node::kv::{KeyRange, UNKNOWN_CREATION, WatchQuery};
 use raft_node::model::{Index, StartNumber, Time};
-use raft_node::wire::{FillEnd, Verdict};
 
-use super::clients::{PATIENCE, READ_BYTES};
 use super::journal;
-use super::network::{Party, place_of};
-use super::outside::{SharedNetwork, Stream};
+use super::line::{Alarm, Line, News, endpoint, unreachable};
+use super::outside::SharedNetwork;
 use super::random::Random;
 use super::scenario::Scenario;
-use super::visitors::{access, channel};
+use super::visitors::access;
 
 /// How long the watcher waits after its watch has ended, before it begins another one.
 const PAUSE: Duration = Duration::from_millis(100);
-
-#[derive(Debug)]
-struct Line {
-    stream: Stream,
-    channel: Channel,
-    is_connected: bool,
-    is_greeted: bool,
-}
 
 /// What a watch has reported of a key.
 #[derive(Clone, Copy, Debug)]
@@ -63,22 +51,15 @@ pub(crate) struct Watcher {
     keys: BTreeMap<Vec<u8>, Reported>,
     /// A change that can't follow the one before it.
     pub(crate) wrong: Option<String>,
-    /// When to run the watcher next, and the number of that run.
-    pub(crate) look_at: Option<u64>,
-    pub(crate) look: u64,
+    pub(super) alarm: Alarm,
 }
 
 impl Watcher {
     /// Creates a watcher, which is the client `party` for the network.
     pub(crate) fn new(scenario: &Scenario, party: usize) -> Watcher {
         let mut random = Random::stream(scenario.seed, &format!("watcher {party}"));
-        let endpoint = |number: usize| Endpoint {
-            node: None,
-            label: None,
-            address: Address { host: format!("10.0.0.{number}"), port: 3111 },
-        };
-        let endpoints: Vec<Endpoint> =
-            (1..=scenario.nodes + scenario.spares).map(endpoint).collect();
+        let numbers = 1..=scenario.nodes + scenario.spares;
+        let endpoints: Vec<Endpoint> = numbers.map(|number| endpoint(number, false)).collect();
         let timeout = Duration::from_millis(random.spread(500, 5_000));
         let options = Options { timeout, ..Options::new(endpoints.clone()) };
         let mut details = Random::stream(scenario.seed, &format!("details for watcher {party}"));
@@ -98,14 +79,12 @@ impl Watcher {
             goes_on: false,
             keys: BTreeMap::new(),
             wrong: None,
-            look_at: None,
-            look: 0,
+            alarm: Alarm::default(),
         }
     }
 
-    /// The time `look_at` has come: begins a watch, or handles a timeout of the present one.
+    /// Its time has come: begins a watch, or handles a timeout of the present one.
     pub(crate) fn time_passes(&mut self, network: &SharedNetwork) {
-        self.look_at = None;
         if self.is_over {
             self.is_over = false;
             let now = Time::from_nanos(network.borrow().now);
@@ -118,74 +97,32 @@ impl Watcher {
 
     /// Something has happened to the connection with this number.
     pub(crate) fn wakes(&mut self, network: &SharedNetwork, number: usize) {
-        while let Some(line) = self.line.as_mut().filter(|line| line.stream.connection == number) {
-            if !line.is_connected {
-                match line.stream.has_connected() {
-                    Ok(true) => line.is_connected = true,
-                    Ok(false) => return,
-                    Err(error) => return self.broken(network, error.kind()),
+        while let Some(line) = &mut self.line
+            && let Some(news) = line.poll(number)
+        {
+            match news {
+                News::Accepted => {
+                    let node = line.accepted_by.as_ref();
+                    let cluster = node.and_then(|node| Some((node.cluster?, node.epoch)));
+                    let now = Time::from_nanos(network.borrow().now);
+                    let next = self.rules.connected(&mut self.finder, now, cluster);
+                    self.follow(network, next);
                 }
-            }
-            if let Err(error) = line.channel.write_to(&mut line.stream) {
-                return self.broken(network, error.kind());
-            }
-            let end = match line.channel.read_from(&mut line.stream, READ_BYTES) {
-                Ok(end) => end,
-                Err(error) => return self.broken(network, error.kind()),
-            };
-            if !self.take(network, number) {
-                return;
-            }
-            match end {
-                FillEnd::Budget => {}
-                FillEnd::Blocked => return,
-                FillEnd::Closed => return self.broken(network, ErrorKind::UnexpectedEof),
-            }
-        }
-    }
-
-    /// Reads what has arrived. Returns whether the connection is still open.
-    fn take(&mut self, network: &SharedNetwork, number: usize) -> bool {
-        while let Some(line) = self.line.as_mut().filter(|line| line.stream.connection == number) {
-            match line.channel.next_event() {
-                Ok(None) => return true,
-                Ok(Some(ChannelEvent::Greeted(answer))) => match answer.verdict {
-                    Verdict::Accepted { .. } => {
-                        line.is_greeted = true;
-                        let cluster = answer.party.cluster.map(|id| (id, answer.party.epoch));
-                        let now = Time::from_nanos(network.borrow().now);
-                        let next = self.rules.connected(&mut self.finder, now, cluster);
-                        self.follow(network, next);
-                    }
-                    Verdict::Refused { code, text, .. } => {
-                        self.line = None;
-                        self.tell(network, Event::Unopened(Unopened::Refused { code, text }));
-                    }
-                },
-                Ok(Some(ChannelEvent::Reply(reply))) => {
-                    if [self.request, self.last_id].contains(&reply.id) {
-                        self.tell(network, Event::Replied(reply.body));
-                    }
+                News::Reply(reply) if [self.request, self.last_id].contains(&reply.id) => {
+                    self.tell(network, Event::Replied(reply.body));
                 }
-                Ok(Some(ChannelEvent::Goodbye(text))) => self.lost(network, Lost::Goodbye(text)),
-                Err(error) => self.lost(network, Lost::Malformed(error)),
+                News::Reply(_) => {}
+                News::Ended(event) => self.lost(network, event),
             }
         }
-        false
     }
 
-    fn broken(&mut self, network: &SharedNetwork, kind: ErrorKind) {
-        if self.line.as_ref().is_some_and(|line| line.is_greeted) {
-            return self.lost(network, Lost::Cut);
+    fn lost(&mut self, network: &SharedNetwork, event: Event) {
+        self.line = None;
+        if let Event::Lost(_) = event {
+            self.goes_on = !self.keys.is_empty();
         }
-        self.line = None;
-        self.tell(network, Event::Unopened(Unopened::Unreachable(kind.into())));
-    }
-
-    fn lost(&mut self, network: &SharedNetwork, lost: Lost) {
-        self.line = None;
-        self.goes_on = !self.keys.is_empty();
-        self.tell(network, Event::Lost(lost));
+        self.tell(network, event);
     }
 
     fn tell(&mut self, network: &SharedNetwork, event: Event) {
@@ -197,8 +134,14 @@ impl Watcher {
     fn follow(&mut self, network: &SharedNetwork, next: WatchNext) {
         let until = match next {
             WatchNext::Connect { endpoint, until } => {
-                self.look_later(until);
-                return self.connect(network, &endpoint);
+                self.alarm.set(until.as_nanos());
+                // The old connection is closed first.
+                self.line = None;
+                self.line = Line::open(network, self.party, endpoint, &self.greeting);
+                if self.line.is_none() {
+                    self.lost(network, unreachable());
+                }
+                return;
             }
             WatchNext::Send { until } => {
                 self.send(network);
@@ -230,23 +173,7 @@ impl Watcher {
                 Time::from_nanos(network.borrow().now) + PAUSE
             }
         };
-        self.look_later(until);
-    }
-
-    fn look_later(&mut self, at: Time) {
-        self.look_at = Some(at.as_nanos());
-        self.look += 1;
-    }
-
-    fn connect(&mut self, network: &SharedNetwork, endpoint: &Endpoint) {
-        let host = endpoint.address.host.parse().unwrap_or([0, 0, 0, 0].into());
-        let place = place_of(std::net::SocketAddr::new(host, endpoint.address.port));
-        self.line = None;
-        let Some(stream) = Stream::call(network, Party::Client(self.party), place, PATIENCE) else {
-            return self.broken(network, ErrorKind::HostUnreachable);
-        };
-        let channel = channel(&self.greeting, endpoint.node);
-        self.line = Some(Line { stream, channel, is_connected: false, is_greeted: false });
+        self.alarm.set(until.as_nanos());
     }
 
     /// If the connection doesn't take the bytes, the next wake-up shows that it is lost.
@@ -257,8 +184,8 @@ impl Watcher {
         }
         let Some(line) = &mut self.line else { return };
         self.rules.gather(&mut line.channel, self.last_id);
-        if let Err(error) = line.channel.write_to(&mut line.stream) {
-            self.broken(network, error.kind());
+        if let Some(event) = line.flush() {
+            self.lost(network, event);
         }
     }
 

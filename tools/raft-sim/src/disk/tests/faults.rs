@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use raft_node::storage::{Access, Disk, DiskFile, Region};
 
-use super::super::{DamageKind, DiskMark};
+use super::super::DiskMark;
 use super::{DiskFaults, SimulatedDisk, disk, path};
 
 const ALWAYS: u32 = 1_000_000;
@@ -28,6 +28,11 @@ fn first_byte(disk: &SimulatedDisk, access: Access) -> u8 {
     let mut byte = [0];
     disk.open(&path("a"), access).unwrap().read_at(0, &mut byte).unwrap();
     byte[0]
+}
+
+/// The damaged sectors of each page of the file, as masks.
+fn damaged(disk: &SimulatedDisk) -> Vec<u8> {
+    disk.state().files[0].pages.iter().map(|page| page.bad).collect()
 }
 
 #[test]
@@ -98,45 +103,41 @@ fn a_stall_holds_up_what_begins_before_its_end() {
     let disk = with_ones(1);
     let file = disk.open(&path("a"), Access::Write).unwrap();
     let begun = disk.end();
-    disk.stall_until(begun + 30_000_000);
+    disk.stall_until(begun + 30_000_000_000);
     file.sync().unwrap();
-    assert!(disk.end() > begun + 30_000_000);
+    assert!(disk.end() > begun + 30_000_000_000);
     disk.set_faults(DiskFaults { stall: ALWAYS, ..quiet() });
     let begun = disk.end();
     file.sync().unwrap();
-    assert!((100_000..60_100_000).contains(&(disk.end() - begun)));
+    assert!((100_000_000..60_100_000_000).contains(&(disk.end() - begun)));
 }
 
 #[test]
 fn rot_is_hidden_by_the_cache_until_that_is_dropped() {
     let disk = with_ones(1);
-    assert!(disk.is_intact(&path("a"), 0..8192));
+    assert_eq!(damaged(&disk), [0, 0]);
     disk.rot(&path("a"), disk.end(), 4196, 1).unwrap();
-    assert!(!disk.is_intact(&path("a"), 4096..8192));
-    assert!(disk.is_intact(&path("a"), 0..4096));
-    let damage = disk.take_damage();
-    assert_eq!((damage[0].kind, damage[0].offset), (DamageKind::Rot, 4096));
-    assert_eq!(damage[0].path, Some(path("a")));
-    assert_eq!(disk.contents(&path("a"), false).unwrap(), [1; 8192]);
+    assert_eq!(damaged(&disk), [0, 1]);
+    assert_eq!(disk.contents(&path("a"), false), [1; 8192]);
     disk.power_cut(disk.end());
-    assert_eq!(disk.contents(&path("a"), false).unwrap()[4196], 3);
+    assert_eq!(disk.contents(&path("a"), false)[4196], 3);
     let file = disk.open(&path("a"), Access::Write).unwrap();
     file.write_at(4096, &[1; 512]).unwrap();
     file.sync().unwrap();
-    assert!(disk.is_intact(&path("a"), 0..8192));
-    assert_eq!(disk.marks().count(DiskMark::RotHidden), 1);
+    assert_eq!(damaged(&disk), [0, 0]);
+    assert_eq!(disk.marks().0[&DiskMark::RotHidden], 1);
 }
 
 #[test]
 fn what_was_written_last_can_be_lost_by_the_device() {
     let disk = with_ones(1);
     disk.lose_written(&path("a"), disk.end(), 3584..8192).unwrap();
-    assert!(disk.is_intact(&path("a"), 0..3584) && !disk.is_intact(&path("a"), 3584..4096));
-    assert_eq!(disk.contents(&path("a"), false).unwrap(), [1; 8192], "the cache still has it");
+    assert_eq!(damaged(&disk), [0x80, 0xff]);
+    assert_eq!(disk.contents(&path("a"), false), [1; 8192], "the cache still has it");
     disk.power_cut(disk.end());
-    let bytes = disk.contents(&path("a"), false).unwrap();
+    let bytes = disk.contents(&path("a"), false);
     assert_eq!((&bytes[..3584], &bytes[3584..]), (&[1; 3584][..], &[0; 4608][..]));
-    assert_eq!(disk.marks().count(DiskMark::WriteLost), 1);
+    assert_eq!(disk.marks().0[&DiskMark::WriteLost], 1);
 }
 
 #[test]
@@ -148,30 +149,18 @@ fn a_misdirected_write_damages_two_pages() {
         file.write_at(0, &[2; 512]).unwrap();
         file.sync().unwrap();
         drop(file);
-        let damage = disk.take_damage();
+        let damage = disk.take_misdirected();
         disk.power_cut(disk.end());
-        let bytes = disk.contents(&path("a"), false).unwrap();
+        let bytes = disk.contents(&path("a"), false);
         if damage.is_empty() {
             assert_eq!((bytes[0], bytes[4096]), (2, 1));
             return false;
         }
         assert_eq!((bytes[0], bytes[4096]), (1, 2));
-        assert!(!disk.is_intact(&path("a"), 0..512) && !disk.is_intact(&path("a"), 4096..4608));
+        assert_eq!((damaged(&disk), damage), (vec![1, 1], vec![Some(path("a"))]));
         true
     });
     assert!(misdirected);
-}
-
-#[test]
-fn an_unreadable_sector_fails_until_it_is_written() {
-    let disk = with_ones(1);
-    disk.power_cut(disk.end());
-    disk.make_unreadable(&path("a"), 0).unwrap();
-    let file = disk.open(&path("a"), Access::Write).unwrap();
-    assert!(file.read_at(0, &mut [0; 8]).is_err());
-    file.write_at(0, &[1; 512]).unwrap();
-    file.sync().unwrap();
-    file.read_at(0, &mut [0; 8]).unwrap();
 }
 
 #[test]
@@ -182,11 +171,11 @@ fn a_mapped_file_keeps_its_cache_and_a_sync_takes_its_range_only() {
     region.store(0, &[2; 512]).unwrap();
     region.store(4096, &[2; 512]).unwrap();
     region.sync(4096, 10).unwrap();
-    let device = disk.contents(&path("a"), true).unwrap();
+    let device = disk.contents(&path("a"), true);
     assert_eq!((device[0], device[4096]), (1, 2));
     disk.rot(&path("a"), disk.end(), 4096, 0).unwrap();
     file.drop_cache().unwrap();
-    assert_eq!(disk.contents(&path("a"), false).unwrap()[4096], 2);
+    assert_eq!(disk.contents(&path("a"), false)[4096], 2);
 }
 
 #[test]
@@ -198,7 +187,7 @@ fn copied_files_are_durable_and_a_wiped_disk_is_empty() {
     disk.wipe();
     assert!(disk.files().is_empty());
     copy.power_cut(copy.end());
-    assert_eq!(copy.contents(&path("a"), false).unwrap()[0], 9);
+    assert_eq!(copy.contents(&path("a"), false)[0], 9);
 }
 
 #[test]

@@ -4,12 +4,23 @@ mod faults;
 mod model;
 mod storage;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::SimulatedDisk;
-use super::chance::Chance;
-use super::faults::DiskFaults;
 use raft_node::storage::Disk;
+
+use super::{DiskFaults, SimulatedDisk};
+use crate::Random;
+
+impl SimulatedDisk {
+    /// The bytes of a file, as programs see them or as the device holds them.
+    fn contents(&self, path: &Path, of_device: bool) -> Vec<u8> {
+        let state = self.state();
+        let file = &state.files[state.find(path).unwrap() as usize];
+        let mut bytes = vec![0; if of_device { file.device_length } else { file.length } as usize];
+        file.load(0, &mut bytes, of_device);
+        bytes
+    }
+}
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from("/d").join(name)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_node::storage::{Access, Disk, DiskFile};
 
-use super::{Chance, DiskFaults, SimulatedDisk, disk, path};
+use super::{DiskFaults, Random, SimulatedDisk, disk, path};
 
 const SECTORS: usize = 20;
 const SECTOR: usize = 512;
@@ -52,7 +52,7 @@ fn prepared(seed: u64) -> SimulatedDisk {
 #[test]
 fn what_was_synced_survives_and_only_lawful_bytes_follow_a_power_cut() {
     for seed in 0..400 {
-        let mut chance = Chance::new(seed);
+        let mut random = Random::of_disk(seed);
         let disk = prepared(seed);
         let mut model = Model::new();
         let mut now = disk.end();
@@ -60,30 +60,30 @@ fn what_was_synced_survives_and_only_lawful_bytes_follow_a_power_cut() {
             let file = disk.open(&path("a"), Access::Write).unwrap();
             let mut syncs: Vec<(u64, Vec<usize>)> = Vec::new();
             let begun = disk.end();
-            for _ in 0..1 + chance.below(12) {
+            for _ in 0..1 + random.below(12) {
                 let start = disk.end();
-                if chance.below(4) == 0 {
+                if random.below(4) == 0 {
                     file.sync().unwrap();
                     let upto = model.versions.iter().map(|all| all.len() - 1).collect();
                     syncs.push((disk.end(), upto));
                 } else {
-                    let sector = chance.below(SECTORS as u64) as usize;
-                    let byte = chance.bits() as u8;
+                    let sector = random.below(SECTORS as u64) as usize;
+                    let byte = random.next() as u8;
                     file.write_at((sector * SECTOR) as u64, &[byte; SECTOR]).unwrap();
                     model.versions[sector].push((start, byte));
                 }
-                let sector = chance.below(SECTORS as u64) as usize;
+                let sector = random.below(SECTORS as u64) as usize;
                 let mut read = [0; SECTOR];
                 file.read_at((sector * SECTOR) as u64, &mut read).unwrap();
                 assert_eq!(read, [model.versions[sector].last().unwrap().1; SECTOR]);
             }
-            now = begun + chance.below(disk.end() - begun + 50);
+            now = begun + random.below(disk.end() - begun + 50_000);
             for (_, upto) in syncs.into_iter().filter(|(end, _)| *end <= now) {
                 model.synced = upto;
             }
             disk.power_cut(now);
-            let found = disk.contents(&path("a"), false).unwrap();
-            assert_eq!(found, disk.contents(&path("a"), true).unwrap());
+            let found = disk.contents(&path("a"), false);
+            assert_eq!(found, disk.contents(&path("a"), true));
             for sector in 0..SECTORS {
                 let bytes = &found[sector * SECTOR..][..SECTOR];
                 let lawful = model.lawful(sector, now);
@@ -108,7 +108,7 @@ fn what_was_synced_survives_and_only_lawful_bytes_follow_a_power_cut() {
 #[test]
 fn the_end_of_a_process_loses_only_what_had_not_happened() {
     for seed in 0..200 {
-        let mut chance = Chance::new(seed);
+        let mut random = Random::of_disk(seed);
         let disk = prepared(seed);
         let file = disk.open(&path("a"), Access::Write).unwrap();
         disk.begin(disk.end());
@@ -122,9 +122,9 @@ fn the_end_of_a_process_loses_only_what_had_not_happened() {
                 file.sync().unwrap();
             }
         }
-        let now = begun + chance.below(disk.end() - begun + 5);
+        let now = begun + random.below(disk.end() - begun + 5000);
         disk.process_crash(now);
-        let found = disk.contents(&path("a"), false).unwrap();
+        let found = disk.contents(&path("a"), false);
         let done = writes.iter().filter(|(_, end, _)| *end <= now).map(|write| write.2).max();
         let under_way = writes.iter().find(|(start, end, _)| *start <= now && *end > now);
         let lawful = [done.unwrap_or(0), under_way.map_or(0, |write| write.2)];
@@ -139,7 +139,7 @@ fn names(disk: &SimulatedDisk) -> BTreeMap<String, u8> {
     let files = disk.files().into_iter();
     files
         .map(|(path, _)| {
-            let byte = disk.contents(&path, false).unwrap().first().copied().unwrap_or(0);
+            let byte = disk.contents(&path, false).first().copied().unwrap_or(0);
             (path.file_name().unwrap().to_str().unwrap().to_owned(), byte)
         })
         .collect()
@@ -178,7 +178,7 @@ fn a_power_cut_gives_every_subset_of_unsynced_sectors() {
         file.write_at(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
         file.write_at(9 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
         disk.power_cut(disk.end());
-        let bytes = disk.contents(&path("a"), true).unwrap();
+        let bytes = disk.contents(&path("a"), true);
         found.insert([2, 3, 9, 10].map(|sector| bytes[sector * SECTOR] == 7));
     }
     assert_eq!(found.len(), 16);
@@ -225,8 +225,8 @@ fn the_same_seed_gives_the_same_trace_and_another_gives_another() {
             file.write_at(u64::from(byte) * 90, &[byte; 300]).unwrap();
             file.sync().unwrap();
         }
-        disk.power_cut(disk.end() - 90);
-        (disk.trace(), disk.contents(&path("a"), true).unwrap())
+        disk.power_cut(disk.end() - 90_000);
+        (disk.trace(), disk.contents(&path("a"), true))
     };
     assert_eq!(trace(5), trace(5));
     assert_ne!(trace(5).0, trace(6).0);

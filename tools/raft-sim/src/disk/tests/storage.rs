@@ -4,21 +4,20 @@
 use std::path::Path;
 
 use raft_node::model::{
-    Batch, BatchBuilder, Bootstrap, BootstrapEntry, ClusterId, Configuration, EntryHeader,
-    EntryKind, Epoch, HardState, Incarnation, Index, LogId, LogTime, MemberInfo, MemberRole,
-    NodeId, Term, WriteSeq,
+    BootstrapEntry, EntryHeader, EntryKind, HardState, Incarnation, Index, LogId, LogTime, NodeId,
+    Term, WriteSeq,
 };
 use raft_node::storage::{
     Directory, FileWork, LogWork, OpenOptions, Opened, Recovered, SnapshotSink, SyncMode,
 };
 
-use super::super::SimulatedDisk;
-use super::{Chance, DiskFaults};
+use super::{DiskFaults, Random, SimulatedDisk};
+use crate::script::{Stored, batch_of, bootstrapped, voters};
 
 fn options(seed: u64) -> OpenOptions {
     OpenOptions {
         node: NodeId::new(1).unwrap(),
-        incarnation: Incarnation(7),
+        incarnation: Incarnation(1),
         seed,
         segment_bytes: 16_384,
         sync: SyncMode::Always,
@@ -26,29 +25,8 @@ fn options(seed: u64) -> OpenOptions {
     }
 }
 
-fn batch(kind: EntryKind, id: LogId, payload: &[u8]) -> Batch {
-    let mut builder = BatchBuilder::default();
-    builder.push(EntryHeader { kind, id, time: LogTime(1000) }, payload);
-    builder.take().unwrap()
-}
-
 fn bootstrap() -> BootstrapEntry {
-    let configuration = Configuration::new(vec![MemberInfo {
-        id: NodeId::new(1).unwrap(),
-        incarnation: Some(Incarnation(7)),
-        standing: MemberRole::Voter,
-        address: "127.0.0.1:3111".to_owned(),
-    }]);
-    let bootstrap = Bootstrap {
-        cluster: ClusterId(5),
-        epoch: Epoch(0),
-        founder: NodeId::new(1).unwrap(),
-        name: "test".to_owned(),
-        configuration,
-        settings: vec![9; 20],
-        restored: None,
-    };
-    BootstrapEntry::make(bootstrap, LogTime(5))
+    BootstrapEntry::new(batch_of(&bootstrapped(&voters(1)).entries)).unwrap()
 }
 
 fn start(disk: &SimulatedDisk, seed: u64) -> Box<Recovered<SimulatedDisk>> {
@@ -63,7 +41,7 @@ fn start(disk: &SimulatedDisk, seed: u64) -> Box<Recovered<SimulatedDisk>> {
 #[test]
 fn nothing_that_a_finished_report_covered_is_lost_by_any_crash() {
     for seed in 0..60 {
-        let mut chance = Chance::new(seed);
+        let mut random = Random::of_disk(seed);
         let faults = DiskFaults { writeback: 200_000, ..DiskFaults::default() };
         let disk = SimulatedDisk::new(seed, faults);
         let mut acknowledged = Index(0);
@@ -71,29 +49,24 @@ fn nothing_that_a_finished_report_covered_is_lost_by_any_crash() {
         for life in 0..8 {
             disk.begin(now);
             let mut node = start(&disk, seed * 100 + life);
-            assert!(
-                node.restored.last >= acknowledged,
-                "seed {seed}: {} of {acknowledged}",
-                node.restored.last
-            );
-            acknowledged = node.restored.last;
+            let restored = node.restored.last;
+            assert!(restored >= acknowledged, "seed {seed}: {restored} of {acknowledged}");
+            acknowledged = restored;
             now = disk.end();
             let mut last = LogId::new(node.restored.runs.last().unwrap().term, node.restored.last);
             let mut reports = Vec::new();
             let mut files_free = now;
-            for _ in 0..1 + chance.below(20) {
+            for _ in 0..1 + random.below(20) {
                 disk.begin(now);
                 let id = LogId::new(Term(1), last.index + 1);
-                let hard_state = (last.term < Term(1)).then_some(HardState {
-                    term: Term(1),
-                    vote: None,
-                    ..HardState::default()
-                });
-                let payload = vec![3; chance.below(4000) as usize];
-                let batches = vec![batch(EntryKind::COMMAND, id, &payload)];
+                let hard_state = HardState { term: Term(1), ..HardState::default() };
+                let hard_state = (last.term < Term(1)).then_some(hard_state);
+                let payload = vec![3; random.below(4000) as usize];
+                let header = EntryHeader { kind: EntryKind::COMMAND, id, time: LogTime(1000) };
+                let batches = vec![batch_of(&[Stored { header, payload }])];
                 let work = LogWork::Write { seq: WriteSeq(1), hard_state, keep: last, batches };
                 node.writer.perform(work).unwrap();
-                if files_free <= now && chance.coin() {
+                if files_free <= now && random.coin() {
                     let log_ends = disk.end();
                     disk.begin(now);
                     node.files.perform(FileWork::MakeSpare).unwrap();
@@ -106,7 +79,7 @@ fn nothing_that_a_finished_report_covered_is_lost_by_any_crash() {
                 reports.push((now, id.index));
             }
             let begun = reports.len().checked_sub(2).map_or(0, |at| reports[at].0);
-            let crash = begun + chance.below(now.saturating_sub(begun) + 50);
+            let crash = begun + random.below(now.saturating_sub(begun) + 50_000);
             let crash = crash.max(reports.iter().rev().nth(1).map_or(now, |report| report.0));
             for (end, index) in reports {
                 if end <= crash {
@@ -114,7 +87,7 @@ fn nothing_that_a_finished_report_covered_is_lost_by_any_crash() {
                 }
             }
             now = crash;
-            match chance.below(3) {
+            match random.below(3) {
                 0 => disk.process_crash(now),
                 _ => disk.power_cut(now),
             }

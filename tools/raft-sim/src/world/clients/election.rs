@@ -243,7 +243,7 @@ impl Client {
         }
         let pause = self.leading.told(result, leaders);
         if !pause.is_zero() {
-            self.look_later(now + pause.as_nanos() as u64);
+            self.alarm.set(now + pause.as_nanos() as u64);
         }
     }
 }

@@ -90,7 +90,7 @@ impl Client {
             ));
         }
         self.expiring.known = Known::Expires(index, end);
-        self.look_later(now + end.0.saturating_sub(log_time.0));
+        self.alarm.set(now + end.0.saturating_sub(log_time.0));
     }
 }
 

@@ -168,14 +168,10 @@ impl Network {
             self.connections[number] = None;
             return;
         }
-        let has_power = match party {
-            Party::Host(host) => self.machines[host].is_up,
-            Party::Client(_) => true,
-        };
         if !is_established {
             return;
         }
-        if had_failed || !has_power {
+        if had_failed || !self.has_power(party) {
             return self.leave_unnoticed(number, end);
         }
         if leaves_something {

@@ -140,15 +140,15 @@ impl Network {
     }
 
     fn passes(&self, from: Party, to: Party) -> bool {
-        let up = |party| match party {
-            Party::Host(host) => self.machines[host].is_up,
-            Party::Client(_) => true,
-        };
         let is_cut = match (from, to) {
             (Party::Host(from), Party::Host(to)) => self.cuts[from * self.machines.len() + to] > 0,
             _ => false,
         };
-        up(from) && up(to) && !is_cut
+        self.has_power(from) && self.has_power(to) && !is_cut
+    }
+
+    fn has_power(&self, party: Party) -> bool {
+        !matches!(party, Party::Host(host) if !self.machines[host].is_up)
     }
 
     fn delay(&mut self) -> u64 {
@@ -239,14 +239,7 @@ mod tests {
     use super::*;
 
     fn calm() -> Network {
-        let weather = Weather {
-            delay: (50_000, 150_000),
-            spikes: 0,
-            spike: 1,
-            byte_time: 1,
-            window: 256 << 10,
-            splits: 0,
-        };
+        let weather = Weather { splits: 0, ..Weather::CALM };
         let mut network = Network::new(2, weather, Random::stream(1, "network"));
         for machine in &mut network.machines {
             (machine.is_up, machine.listens) = (true, true);

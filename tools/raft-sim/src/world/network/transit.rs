@@ -26,6 +26,18 @@ pub(crate) struct Weather {
     pub(crate) splits: u64,
 }
 
+impl Weather {
+    /// A network without the fault `delays`.
+    pub(crate) const CALM: Weather = Weather {
+        delay: (50_000, 150_000),
+        spikes: 0,
+        spike: 1,
+        byte_time: 1,
+        window: 256 << 10,
+        splits: 20,
+    };
+}
+
 /// An event in the network.
 #[derive(Debug)]
 pub(crate) enum Transit {

@@ -1,0 +1,140 @@
+//! What clients, watchers and visitors share: a connection to a node, and the time of their next run.
+
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr};
+
+use raft_node::client::{
+    Channel, ChannelEvent, Connection, Endpoint, Event, Greeting, Lost, Unopened,
+};
+use raft_node::config::Address;
+use raft_node::model::NodeId;
+use raft_node::wire::{self, FillEnd, Reply, Verdict};
+
+use super::network::{Party, address, place_of};
+use super::outside::{SharedNetwork, Stream};
+
+/// How long bytes that a client sent may stay unacknowledged.
+const PATIENCE: u64 = 5_000_000_000;
+
+/// The most bytes of one read.
+const READ_BYTES: usize = 64 << 10;
+
+/// When to run a client next, and the number of that run. Runs with an earlier number are cancelled.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Alarm {
+    pub(super) at: Option<u64>,
+    pub(super) number: u64,
+}
+
+impl Alarm {
+    pub(super) const fn set(&mut self, at: u64) {
+        *self = Alarm { at: Some(at), number: self.number + 1 };
+    }
+}
+
+/// The first address of the node with this number. With `is_named`, no other node may answer there.
+pub(super) fn endpoint(number: usize, is_named: bool) -> Endpoint {
+    let address = address(number - 1);
+    let address = Address { host: address.ip().to_string(), port: address.port() };
+    Endpoint { node: NodeId::new(number as u16).filter(|_| is_named), label: None, address }
+}
+
+/// What a client is told if no machine has the address that it calls.
+pub(super) fn unreachable() -> Event {
+    Event::Unopened(Unopened::Unreachable(ErrorKind::HostUnreachable.into()))
+}
+
+#[derive(Debug)]
+pub(super) struct Line {
+    stream: Stream,
+    pub(super) channel: Channel,
+    pub(super) address: Address,
+    /// The node that has accepted the handshake.
+    pub(super) accepted_by: Option<wire::Party>,
+    /// How the last read has ended, until its bytes are handled.
+    read: Option<FillEnd>,
+}
+
+/// What has happened to a line.
+pub(super) enum News {
+    Accepted,
+    Reply(Reply),
+    /// It is of no more use: [`Event::Unopened`] or [`Event::Lost`].
+    Ended(Event),
+}
+
+impl Line {
+    /// Calls a node, if a machine has its address.
+    pub(super) fn open(
+        network: &SharedNetwork,
+        client: usize,
+        to: Endpoint,
+        greeting: &Greeting,
+    ) -> Option<Line> {
+        let place = place_of(SocketAddr::new(to.address.host.parse().ok()?, to.address.port));
+        let stream = Stream::call(network, Party::Client(client), place, PATIENCE)?;
+        // The hello has the greeting's token, since nobody can listen in this network.
+        let begun = Connection::begin(greeting, to.node, io::empty(), Ipv4Addr::LOCALHOST.into());
+        let channel = begun.expect("tokens are sent to the own host").channel;
+        Some(Line { stream, channel, address: to.address, accepted_by: None, read: None })
+    }
+
+    /// The next news, if this is the connection with that number. Ask until there is none.
+    pub(super) fn poll(&mut self, connection: usize) -> Option<News> {
+        while self.stream.connection == connection {
+            match self.channel.next_event() {
+                Ok(None) => {}
+                Ok(Some(event)) => return Some(self.news(event)),
+                Err(error) => return Some(News::Ended(Event::Lost(Lost::Malformed(error)))),
+            }
+            match self.exchange() {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => return Some(News::Ended(self.broken(error))),
+            }
+        }
+        None
+    }
+
+    /// Sends the channel's output. Returns how the line has ended if that fails.
+    pub(super) fn flush(&mut self) -> Option<Event> {
+        self.channel.write_to(&mut self.stream).err().map(|error| self.broken(error))
+    }
+
+    /// Writes and reads. Returns false if there is nothing to do until the next wake-up.
+    fn exchange(&mut self) -> io::Result<bool> {
+        match self.read.take() {
+            Some(FillEnd::Closed) => Err(ErrorKind::UnexpectedEof.into()),
+            Some(FillEnd::Blocked) => Ok(false),
+            _ if !self.stream.has_connected()? => Ok(false),
+            _ => {
+                self.channel.write_to(&mut self.stream)?;
+                self.read = Some(self.channel.read_from(&mut self.stream, READ_BYTES)?);
+                Ok(true)
+            }
+        }
+    }
+
+    fn news(&mut self, event: ChannelEvent) -> News {
+        match event {
+            ChannelEvent::Greeted(answer) => match answer.verdict {
+                Verdict::Accepted { .. } => {
+                    self.accepted_by = Some(answer.party);
+                    News::Accepted
+                }
+                Verdict::Refused { code, text, .. } => {
+                    News::Ended(Event::Unopened(Unopened::Refused { code, text }))
+                }
+            },
+            ChannelEvent::Reply(reply) => News::Reply(reply),
+            ChannelEvent::Goodbye(text) => News::Ended(Event::Lost(Lost::Goodbye(text))),
+        }
+    }
+
+    fn broken(&self, error: io::Error) -> Event {
+        match self.accepted_by {
+            Some(_) => Event::Lost(Lost::Cut),
+            None => Event::Unopened(Unopened::Unreachable(error)),
+        }
+    }
+}
