@@ -7,9 +7,10 @@ use bytes::{BufMut, BytesMut};
 
 use super::command::SessionPart;
 use super::fields::MAX_COMMAND_BYTES;
+use super::state::Replicated;
 use super::users::read_name;
 use super::{Chunks, Context, Error, Native, StateMachine};
-use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
+use crate::model::{ByteReader, EntryRef, LogTime, Malformed, PutBytes};
 
 /// The first byte.
 pub(crate) const OWN: u8 = 48;
@@ -199,6 +200,25 @@ impl<M: StateMachine> Own<M> {
             (Some(name), rest) if name == M::NAME => Ok(rest),
             (other, _) => Err(format!("it is for {}", describe(other)).into()),
         }
+    }
+}
+
+/// A machine with its sessions, and without a node. The simulator compares the nodes' answers with its.
+#[derive(Default)]
+pub struct Model<M>(Replicated<Own<M>>);
+
+impl<M: StateMachine> Model<M> {
+    /// Applies the next entry, and returns the answer that a node sends for it.
+    pub fn apply(&mut self, entry: EntryRef<'_>) -> Result<BytesMut, Error> {
+        let mut answer = BytesMut::new();
+        self.0.apply(entry, &mut answer).map(|_| answer)
+    }
+
+    /// The answer that a node sends for a query of the machine.
+    pub fn query(&self, query: &[u8]) -> Result<BytesMut, Error> {
+        let (mut named, mut answer) = (Vec::new(), BytesMut::new());
+        encode_query(M::NAME, query, &mut named);
+        self.0.query_as(None, &named, &mut answer).map(|()| answer)
     }
 }
 

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use raft_node::model::{
-    Append, Body, Boot, Configuration, HardState, Index, LogId, LogTime, MemberRole, Message, Term,
-    TermRun, Time,
+    Append, Body, Boot, HardState, Index, LogId, LogTime, Message, Term, TermRun, Time,
 };
 use raft_node::raft::{Input, Raft, Restored, RoleKind};
 use raft_sim::script::{config, member, voters};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_node::model::{Configuration, Member, MemberRole};
+use raft_node::model::Member;
 use raft_node::raft::{Input, RoleKind, Token};
 use raft_sim::script::{Host, bootstrapped, config, member, voters};
 

@@ -13,5 +13,5 @@ pub mod world;
 #[doc(inline)]
 pub use raft_node::machine::own::to_cbor;
 
-pub use self::world::own::{Failure, Summary, simulate};
+pub use self::world::own::{Failure, Request, Summary, simulate};
 pub use self::world::random::Random;

@@ -8,13 +8,15 @@ mod payments;
 mod proposals;
 mod workload;
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use raft_node::client::{
     Call, Endpoint, Event, Failure, Finder, Greeting, Next, Numbering, Options, Reason, Session,
 };
 use raft_node::kv::Answer;
-use raft_node::model::{LogTime, NodeId, StartNumber, Time};
+use raft_node::model::{Index, LogTime, NodeId, StartNumber, Time};
 use raft_node::wire::ReplyBody;
 
 use self::election::Leading;
@@ -46,8 +48,8 @@ enum Purpose {
     Leading,
     /// Ask for the outcome of another client's request.
     Outcome,
-    /// Propose a command of a program's own machine.
-    Proposal,
+    /// A command or a query of a program's own machine, and the last entry that a client had been told of.
+    Own { query: Option<Vec<u8>>, since: Index },
     /// Transfer leadership.
     Transfer,
     /// Read or change the members.
@@ -94,8 +96,8 @@ pub(crate) struct Client {
     /// All nodes that exist.
     nodes: Vec<NodeId>,
     pub(super) operator: Option<Operator>,
-    /// The commands for a program's own machine. With them, it asks nothing of the store.
-    pub(super) workload: Option<Workload>,
+    /// The requests for a program's own machine. With them, it asks nothing of the store.
+    pub(super) workload: Option<Rc<RefCell<Workload>>>,
     pub(super) alarm: Alarm,
     /// Whether it begins no new calls.
     pub(crate) is_done: bool,
@@ -302,7 +304,7 @@ impl Client {
                 }
                 self.begin(log_time);
             }
-            (Purpose::Proposal, result) => self.proposed(now, result),
+            (Purpose::Own { query, since }, result) => self.told_own(now, query, since, result),
             (Purpose::Recorded(call), result) => self.record(history, now / 1000, call, result),
             (Purpose::Payment { number, called_us }, result) => {
                 self.paid(&mut history.payments, number, (called_us, now / 1000), result);

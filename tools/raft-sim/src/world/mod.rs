@@ -49,7 +49,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_node::model::Index;
+use raft_node::model::{Batch, Index};
 
 use self::clients::Client;
 use self::faults::Faults;
@@ -138,6 +138,8 @@ struct World {
     cluster: Cluster,
     /// What must be true of a program's own machine.
     invariant: Option<Invariant>,
+    /// With such a machine, all entries that any node has written.
+    written: Vec<Batch>,
     faults: Faults,
     latecomer: Option<Latecomer>,
     /// The index of the committed configuration that was last checked.
@@ -182,6 +184,7 @@ impl World {
             history: History::new(),
             cluster: Cluster::default(),
             invariant: None,
+            written: Vec::new(),
             faults: Faults::new(scenario),
             latecomer: Latecomer::draw(scenario),
             members_at: Index::ZERO,

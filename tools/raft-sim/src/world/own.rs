@@ -1,9 +1,13 @@
 //! Worlds in which the nodes run a program's own state machine.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use raft_node::machine::StateMachine;
+use raft_node::machine::own::{Model, decode_reply};
+use raft_node::model::{Batch, Index, LogId};
 use raft_node::node::MachineType;
 use raft_node::node::driver::Driver;
 
@@ -15,43 +19,50 @@ use crate::explore::panics;
 /// Runs a cluster of the machine `M` through crashes, power cuts, partitions and snapshots, in
 /// simulated time. The same seed leads to the same run. docs/simulator.md has a longer example.
 ///
-/// `workload` makes the next command, as [`StateMachine::decode`] reads it; for a
-/// [`SerdeMachine`](raft_node::machine::SerdeMachine), use [`to_cbor`](crate::to_cbor). Three clients
-/// send the commands in sessions and retry them, so each takes effect at most once. `invariant` gets a
-/// replica's state whenever that has applied entries or loaded a snapshot.
+/// `workload` makes the next [`Request`]. Three clients send the commands in sessions and retry them, so
+/// each takes effect at most once. `invariant` gets a replica's state whenever that has applied entries
+/// or loaded a snapshot. At the end, a new `M` applies the committed log once. Every reply and every
+/// answer that a client got must equal, byte for byte, the one that this machine gives at that entry.
 ///
 /// The simulator reads the nodes' log events, so the test must not install a logger.
 ///
 /// # Errors
 ///
 /// The first thing that goes wrong: the invariant fails, two replicas have different state hashes at
-/// one entry, a snapshot can't be restored, `decode` refuses a command, something panics, or a client
-/// gets no command through after the faults have ended.
+/// one entry, a snapshot can't be restored, a reply or an answer is wrong, the machine refuses a request,
+/// something panics, or a client gets no command through after the faults have ended.
 ///
 /// # Panics
 ///
 /// If [`StateMachine::NAME`] isn't a valid name.
 pub fn simulate<M: StateMachine>(
     seed: u64,
-    workload: impl FnMut(&mut Random) -> Vec<u8> + 'static,
+    workload: impl FnMut(&mut Random) -> Request + 'static,
     invariant: impl Fn(&M) -> Result<(), String> + 'static,
 ) -> Result<Summary, Failure> {
     journal::begin(false);
     let mut world = World::new(&Scenario::for_own(MachineType::of::<M>(), seed), false);
-    let workload = Workload { machine: M::NAME, draw: Rc::new(RefCell::new(workload)) };
+    let workload = Workload { machine: M::NAME, draw: Box::new(workload), told: BTreeMap::new() };
+    let workload = Rc::new(RefCell::new(workload));
     for client in &mut world.clients {
-        client.workload = Some(workload.clone());
+        client.workload = Some(Rc::clone(&workload));
     }
     world.invariant =
         Some(Box::new(move |driver| invariant(driver.machine().expect("the nodes run it"))));
-    if let Err(panic) = panics::attempt(|| world.live()) {
-        world.found(panic);
+    let checked = panics::attempt(|| {
+        world.live();
+        if world.finding.is_some() { Ok(()) } else { world.replay::<M>(&workload.borrow()) }
+    });
+    if let Err(text) | Ok(Err(text)) = checked {
+        world.found(text);
     }
+    let queries = workload.borrow().told.values().flatten().filter(|it| it.query.is_some()).count();
     let marks = journal::take_markers();
     let count = |event, reason| marks.get(&(event, reason)).copied().unwrap_or_default();
     let outcome = world.outcome();
     let summary = Summary {
         commands: outcome.answered,
+        queries: queries as u64,
         crashes: count("world", "crashed"),
         partitions: count("world", "partitioned"),
         snapshots: count("snapshot", ""),
@@ -61,12 +72,25 @@ pub fn simulate<M: StateMachine>(
     outcome.finding.map_or(Ok(summary), |finding| Err(Failure { seed, finding }))
 }
 
+/// What a client of [`simulate`] sends, encoded as the machine reads it. For a
+/// [`SerdeMachine`](raft_node::machine::SerdeMachine), use [`to_cbor`](crate::to_cbor).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Request {
+    /// A command, for [`StateMachine::decode`].
+    Command(Vec<u8>),
+    /// A linearizable query, for [`StateMachine::query`].
+    Query(Vec<u8>),
+}
+
 /// What happened in a run of [`simulate`] that found nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Summary {
     /// How many commands were acknowledged to the clients.
     pub commands: u64,
+    /// How many queries were answered.
+    pub queries: u64,
     /// How often a node was killed or lost its power.
     pub crashes: u64,
     /// How often links between nodes were cut.
@@ -88,18 +112,50 @@ pub struct Failure {
     pub finding: Finding,
 }
 
-type Draw = dyn FnMut(&mut Random) -> Vec<u8>;
-
-/// Makes the commands of all clients.
-#[derive(Clone)]
+/// What all clients share.
 pub(super) struct Workload {
     pub(super) machine: &'static str,
-    pub(super) draw: Rc<RefCell<Draw>>,
+    pub(super) draw: Box<dyn FnMut(&mut Random) -> Request>,
+    /// What they were told, by the index of the command's entry or of the state that was read.
+    pub(super) told: BTreeMap<Index, Vec<Told>>,
+}
+
+/// The answer to a query, or else the reply to a command.
+pub(super) struct Told {
+    pub(super) query: Option<Vec<u8>>,
+    pub(super) answer: Bytes,
 }
 
 pub(super) type Invariant = Box<dyn Fn(&Driver) -> Result<(), String>>;
 
 impl World {
+    /// Applies the committed log to a machine that never crashes, and compares its answers with those
+    /// that the clients got.
+    fn replay<M: StateMachine>(&self, workload: &Workload) -> Result<(), Broken> {
+        let driver = self.hosts.iter().find_map(|host| host.driver()).expect("it has recovered");
+        let batches = self.written.iter().chain([driver.bootstrap().batch()]);
+        let is_committed = |id: LogId| self.cluster.committed_term(id.index) == Some(id.term);
+        let entries = batches.flat_map(Batch::iter).filter(|entry| is_committed(entry.id()));
+        let mut model = Model::<M>::default();
+        for (index, entry) in BTreeMap::from_iter(entries.map(|entry| (entry.id().index, entry))) {
+            let failed = |error| format!("the replay of the log fails at entry {index}: {error}");
+            let reply = model.apply(entry).map_err(failed)?;
+            for Told { query, answer } in workload.told.get(&index).into_iter().flatten() {
+                let (what, expected) = match query {
+                    Some(query) => ("answer to a query after", model.query(query).map_err(failed)?),
+                    None => ("reply to the command in", reply.clone()),
+                };
+                if *answer != expected {
+                    return Err(format!(
+                        "the {what} entry {index} {}",
+                        difference(answer, &expected)
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the state of a node if its turn has changed it.
     pub(super) fn check_invariant(&self, machine: usize) -> Result<(), Broken> {
         let driver = self.hosts[machine].driver();
@@ -111,4 +167,15 @@ impl World {
         invariant(driver)
             .map_err(|text| format!("the invariant fails after entry {}: {text}", applied.index))
     }
+}
+
+/// Shows two answers around the first byte in which they differ.
+fn difference(answer: &[u8], expected: &[u8]) -> String {
+    let [answer, expected] = [answer, expected].map(|it| decode_reply(it).unwrap_or(it));
+    let same = answer.iter().zip(expected).take_while(|(one, other)| one == other).count();
+    let around = |bytes: &[u8]| {
+        bytes[same.saturating_sub(20)..bytes.len().min(same + 20)].escape_ascii().to_string()
+    };
+    let (answer, expected) = (around(answer), around(expected));
+    format!("has \"{answer}\" around byte {same}, and a replay of the log gives \"{expected}\"")
 }

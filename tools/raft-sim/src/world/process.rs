@@ -231,7 +231,10 @@ impl World {
         let workers = host.server.as_mut().and_then(|server| server.outside().workers.as_mut());
         let Some(workers) = workers else { return };
         self.ledgers[machine].give(&work);
-        self.visits.written(&work);
+        if let LogWork::Write { batches, .. } = &work {
+            self.visits.written(batches);
+            self.written.extend(batches.iter().filter(|_| self.invariant.is_some()).cloned());
+        }
         host.disk.begin(begins);
         let result = (workers.log)(work);
         let at = host.disk.end().max(begins);

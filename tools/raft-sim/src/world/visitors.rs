@@ -13,9 +13,8 @@ use raft_node::kv::{
     Command, Machine, Operation, PermissionChange, Permissions, Query, Right, Role, TokenHash,
 };
 use raft_node::model::{
-    EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, StartNumber, Term,
+    Batch, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, StartNumber, Term,
 };
-use raft_node::storage::LogWork;
 use raft_node::wire::{Consistency, PERMISSION_DENIED, ReplyBody, RequestBody};
 
 use super::journal;
@@ -96,8 +95,7 @@ enum Told {
 
 impl Visits {
     /// A node writes to its log.
-    pub(super) fn written(&mut self, work: &LogWork) {
-        let LogWork::Write { batches, .. } = work else { return };
+    pub(super) fn written(&mut self, batches: &[Batch]) {
         for batch in batches {
             self.last = self.last.max(batch.last().index);
             let is_change = |entry: &EntryRef<'_>| entry.kind() == EntryKind::PERMISSIONS;

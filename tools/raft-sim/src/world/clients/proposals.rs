@@ -1,28 +1,56 @@
-//! A client of a program's own machine, which proposes the commands of a workload in a session.
+//! A client of a program's own machine, which sends the requests of a workload in a session.
 
 use raft_node::client::{Ask, Failure, Reason};
-use raft_node::wire::{RefusalCode, ReplyBody};
+use raft_node::model::Index;
+use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
 
 use super::{Client, Purpose};
-use crate::world::own::Workload;
+use crate::world::own::{Request, Told, Workload};
 
 impl Client {
-    pub(super) fn draw_proposal(&mut self, workload: &Workload) -> (Ask, Purpose) {
+    pub(super) fn draw_own(&mut self, workload: &mut Workload) -> (Ask, Purpose) {
         if self.session.is_none() {
             return self.draw_opening();
         }
-        let command = workload.draw.borrow_mut()(&mut self.random);
-        let ask = self.numbering.propose(workload.machine, &command);
-        (ask.expect("the workload's command isn't too long"), Purpose::Proposal)
+        let machine = workload.machine;
+        let (ask, query) = match (workload.draw)(&mut self.random) {
+            Request::Command(command) => (self.numbering.propose(machine, &command), None),
+            Request::Query(query) => {
+                (Ask::query_bytes(machine, &query, Consistency::Linearizable), Some(query))
+            }
+        };
+        let since = workload.told.keys().next_back().copied().unwrap_or_default();
+        (ask.expect("the workload's request isn't too long"), Purpose::Own { query, since })
     }
 
-    pub(super) fn proposed(&mut self, now: u64, result: Result<ReplyBody, Failure>) {
-        let Err(failure) = result else { return self.is_answered(now / 1000) };
-        if let Failure::Refused(refused) = &failure
-            && let Reason::Node { code: RefusalCode::BadRequest, .. } = refused.reason
-        {
-            self.wrong = Some(format!("the workload made an invalid command: {failure}"));
+    pub(super) fn told_own(
+        &mut self,
+        now: u64,
+        query: Option<Vec<u8>>,
+        since: Index,
+        result: Result<ReplyBody, Failure>,
+    ) {
+        let (index, answer) = match result {
+            Ok(ReplyBody::Done { at, answer }) => {
+                self.is_answered(now / 1000);
+                (at.index, answer)
+            }
+            Ok(ReplyBody::Answer { read_index, answer, .. }) => (read_index, answer),
+            Err(Failure::Refused(refused))
+                if matches!(refused.reason, Reason::Node { code: RefusalCode::BadRequest, .. }) =>
+            {
+                let what = if query.is_some() { "query" } else { "command" };
+                self.wrong =
+                    Some(format!("the workload made an invalid {what}: {}", refused.reason));
+                return;
+            }
+            _ => return self.end_session(),
+        };
+        if index < since {
+            self.wrong =
+                Some(format!("a request is answered as of entry {index}, after one as of {since}"));
         }
-        self.end_session();
+        let workload = self.workload.as_ref().expect("it has made the request");
+        workload.borrow_mut().told.entry(index).or_default().push(Told { query, answer });
     }
 }

@@ -11,7 +11,7 @@ use crate::world::operator::Operator;
 impl Client {
     pub(super) fn draw(&mut self, now: u64, history: &mut History) -> (Ask, Purpose) {
         if let Some(workload) = self.workload.clone() {
-            return self.draw_proposal(&workload);
+            return self.draw_own(&mut workload.borrow_mut());
         }
         if self.transfers_leadership && self.random.permille(40) {
             let to = self.random.pick(&self.nodes).copied().filter(|_| self.random.permille(500));
