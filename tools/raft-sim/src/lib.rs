@@ -4,7 +4,7 @@
 //! To test a state machine of your own, call [`simulate`].
 
 pub mod check;
-pub mod disk;
+mod disk;
 pub mod explore;
 pub mod mutants;
 pub mod script;
@@ -13,5 +13,5 @@ pub mod world;
 #[doc(inline)]
 pub use raft_node::machine::own::to_cbor;
 
-pub use self::world::own::{Failure, Summary, simulate};
+pub use self::world::own::{Failure, Request, Summary, simulate};
 pub use self::world::random::Random;
