@@ -3,16 +3,21 @@
 //! Each client has one entry in flight. In each round all waiting entries are proposed, replicated,
 //! reported as durable, committed and reported as applied. Then the next ones follow.
 
+#[path = "../tests/driver_parts/mod.rs"]
+#[expect(dead_code, reason = "other benchmarks need more of it")]
+mod driver_parts;
+
 use std::collections::VecDeque;
 use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use driver_parts::{member, voter};
 use mimalloc::MiMalloc;
+use raft_node as library;
 use raft_node::model::{
     Append, Batch, BatchBuilder, Body, Boot, Configuration, ENTRY_HEADER_BYTES, EntryKind,
-    HardState, Incarnation, Index, LogId, LogTime, Member, MemberInfo, MemberRole, Message, NodeId,
-    Span, Term, TermRun, Time,
+    HardState, Index, LogId, LogTime, Message, Span, Term, TermRun, Time,
 };
 use raft_node::raft::{Config, Input, Output, Raft, Restored, Token};
 
@@ -42,38 +47,19 @@ struct Cluster {
     applied: Index,
 }
 
-fn member(number: u16) -> Member {
-    let id = NodeId::new(number).expect("nodes are counted from 1");
-    Member { id, incarnation: Incarnation(number.into()) }
-}
-
-fn config(me: Member) -> Config {
+fn config(number: u16) -> Config {
     Config {
-        me,
-        election_timeout: Duration::from_millis(500),
-        heartbeat_interval: Duration::from_millis(50),
-        pre_vote: true,
-        check_quorum: true,
-        max_inflight_bytes: 16 << 20,
-        max_inflight_messages: 4096,
         max_batch_bytes: 4 << 20,
-        max_unpersisted_bytes: 64 << 20,
         recent_bytes: 1 << 20,
         max_waiting_reads: 1,
         keep_entries: 0,
-        lease_reads: false,
+        ..driver_parts::config(number)
     }
 }
 
 /// A log that contains only the bootstrap entry.
 fn bootstrapped() -> Restored {
-    let info = |number| MemberInfo {
-        id: member(number).id,
-        incarnation: Some(member(number).incarnation),
-        standing: MemberRole::Voter,
-        address: format!("host{number}:3111"),
-    };
-    let configuration = Configuration::new((1..=NODES).map(info).collect());
+    let configuration = Configuration::new((1..=NODES).map(voter).collect());
     Restored {
         hard_state: HardState::default(),
         base: LogId::ORIGIN,
@@ -89,8 +75,8 @@ fn bootstrapped() -> Restored {
 }
 
 impl Node {
-    fn new(me: Member) -> Node {
-        let raft = Raft::new(config(me), bootstrapped(), Time::ZERO, me.id.number().into());
+    fn new(number: u16) -> Node {
+        let raft = Raft::new(config(number), bootstrapped(), Time::ZERO, number.into());
         let recent = VecDeque::new();
         Node { raft, builder: BatchBuilder::default(), recent, inputs: Vec::new() }
     }
@@ -105,7 +91,7 @@ impl Node {
 impl Cluster {
     /// A cluster whose first node leads.
     fn leading() -> Cluster {
-        let nodes = (1..=NODES).map(|number| Node::new(member(number))).collect();
+        let nodes = (1..=NODES).map(Node::new).collect();
         let (messages, applied) = (VecDeque::new(), Index::ZERO);
         let mut cluster = Cluster { now: Time::ZERO, nodes, messages, applied };
         cluster.nodes[0].raft.handle(Time::ZERO, Input::Campaign);

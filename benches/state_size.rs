@@ -7,6 +7,10 @@
 //! `cargo bench --bench state_size -- turns 10000000` measures how much an image of the state adds
 //! to a turn of the event loop, without the delays caused by the machine.
 
+#[path = "snapshots/turns.rs"]
+#[expect(dead_code, reason = "the benchmark of snapshots needs more of it")]
+mod turns;
+
 use std::process::Command as Process;
 use std::time::Duration;
 use std::{env, fs, process};
@@ -17,7 +21,7 @@ use raft_node::kv::{Command, Loader, Machine, Operation};
 use raft_node::model::{
     Batch, BatchBuilder, EntryHeader, EntryKind, LogId, LogTime, MAX_CHUNK_BYTES, Term,
 };
-use rustix::time::{ClockId, clock_gettime};
+use turns::{mixed, processor_time};
 
 /// The same allocator as in `raft`.
 #[global_allocator]
@@ -52,14 +56,6 @@ impl Order {
         };
         *text.as_bytes().first_chunk().expect("it has 16 bytes")
     }
-}
-
-/// A permutation of the 64-bit numbers.
-fn mixed(mut number: u64) -> u64 {
-    for factor in [0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb] {
-        number = (number ^ (number >> 30)).wrapping_mul(factor);
-    }
-    number ^ (number >> 31)
 }
 
 /// A state machine, and the next position in its log.
@@ -104,12 +100,6 @@ impl Log {
         }
         self.builder.take().expect("there are entries")
     }
-}
-
-/// The processor time that this thread has used. Other programs don't increase it.
-fn processor_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// The resident memory of this process, in bytes.

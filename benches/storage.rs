@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use mimalloc::MiMalloc;
+use raft_node as library;
 use raft_node::model::{
     Batch, BatchBuilder, BootstrapEntry, EntryHeader, EntryKind, HardState, LogId, LogTime, Term,
     WriteSeq,
 };
 use raft_node::storage::{
-    Directory, Disk, LogWork, LogWriter, MemoryDisk, OpenOptions, Opened, RealDisk, SnapshotSink,
-    SyncMode,
+    Disk, LogWork, LogWriter, MemoryDisk, OpenOptions, RealDisk, Recovered, SyncMode,
 };
 
-#[path = "../tests/lone_driver/mod.rs"]
+#[path = "../tests/driver_parts/mod.rs"]
 #[expect(dead_code, reason = "other benchmarks need more of it")]
-mod lone_driver;
+mod driver_parts;
 
 /// The same allocator as in `raft`.
 #[global_allocator]
@@ -35,17 +35,10 @@ const COMMAND_BYTES: usize = 2 + 4 + 16 + 4 + 256;
 
 const HARD_STATE: HardState = HardState { term: Term(1), vote: None, pledge: Duration::ZERO };
 
-fn open<D: Disk>(disk: D, path: &Path) -> Opened<D> {
-    let options = OpenOptions {
-        node: lone_driver::member().id,
-        incarnation: lone_driver::member().incarnation,
-        seed: 1,
-        segment_bytes: SEGMENT_BYTES,
-        sync: SyncMode::Rarely,
-        min_free_bytes: 0,
-    };
-    let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("there are no snapshots") };
-    Directory::open(disk, path, options, &mut sinks).expect("the disk is good")
+/// Opens a log. A new one contains only its bootstrap entry.
+fn open<D: Disk>(disk: D, path: &Path) -> Recovered<D> {
+    let options = OpenOptions { sync: SyncMode::Rarely, ..driver_parts::options(1, SEGMENT_BYTES) };
+    driver_parts::open(disk, path, options)
 }
 
 /// The batches that fill a segment after the bootstrap entry.
@@ -62,16 +55,6 @@ fn blocks() -> Vec<Batch> {
         builder.take().expect("there are entries")
     };
     (0..BLOCKS).map(|_| block()).collect()
-}
-
-/// The writer of a log that contains only its bootstrap entry.
-fn writer<D: Disk>(disk: D, path: &Path) -> LogWriter<D> {
-    match open(disk, path) {
-        Opened::Unformed(unformed) => {
-            unformed.bootstrap(&lone_driver::bootstrap()).expect("the disk is good").writer
-        }
-        Opened::Formed(_) => unreachable!("the disk is new"),
-    }
 }
 
 /// Appends these blocks, and returns how long that took.
@@ -103,26 +86,20 @@ fn storage(criterion: &mut Criterion) {
             let (mut left, mut took) = (iterations as usize, Duration::ZERO);
             while left > 0 {
                 let count = left.min(BLOCKS);
-                took += append(
-                    &mut writer(MemoryDisk::default(), Path::new("/data")),
-                    &blocks[..count],
-                );
+                let mut writer = open(MemoryDisk::default(), Path::new("/data")).writer;
+                took += append(&mut writer, &blocks[..count]);
                 left -= count;
             }
             took
         });
     });
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room");
-    append(&mut writer(RealDisk, directory.path()), &blocks);
+    append(&mut open(RealDisk, directory.path()).writer, &blocks);
     group.throughput(Throughput::Bytes(block_bytes * BLOCKS as u64));
     group.sample_size(10);
     group.bench_function("recover_64_mib", |bencher| {
-        bencher.iter(|| match open(RealDisk, directory.path()) {
-            Opened::Formed(recovered) => {
-                assert_eq!(recovered.restored.last, blocks[BLOCKS - 1].last().index)
-            }
-            Opened::Unformed(_) => unreachable!("it was bootstrapped"),
-        });
+        let last = blocks[BLOCKS - 1].last().index;
+        bencher.iter(|| assert_eq!(open(RealDisk, directory.path()).restored.last, last));
     });
     group.finish();
 }

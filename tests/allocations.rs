@@ -1,24 +1,20 @@
 //! Counts the memory allocations for each write once a node has warmed up, and holds them to a
 //! limit.
 
-mod lone_driver;
+mod driver_parts;
 
 use std::path::Path;
 use std::time::Duration;
 
 use allocation_counter::measure;
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{Command, FEATURE_LEVEL, KeyRange, Operation};
+use raft_node as library;
+use raft_node::kv::{Command, KeyRange, Operation};
 use raft_node::model::Time;
-use raft_node::node::driver::{About, ClientId, Driver, DriverInput, DriverOutput, Limits, Parts};
-use raft_node::raft::{Config, Raft};
-use raft_node::storage::{
-    Directory, FileWorker, LogWork, LogWriter, MemoryDisk, OpenOptions, Opened, Recovered,
-    SnapshotSink, SyncMode,
-};
-use raft_node::wire::{Request, RequestBody, StorageKind};
-
-use lone_driver::{ADDRESS, ON_REQUEST, bootstrap, member};
+use raft_node::node::driver::{ClientId, Driver, DriverInput, DriverOutput};
+use raft_node::raft::Config;
+use raft_node::storage::{FileWorker, LogWork, LogWriter, MemoryDisk};
+use raft_node::wire::{Request, RequestBody};
 
 const CLIENT: ClientId = ClientId(9);
 
@@ -38,85 +34,22 @@ struct Node {
     files: FileWorker<MemoryDisk>,
     log_works: Vec<LogWork>,
     last_request: u64,
-    answered: u64,
     /// The allocations of the driver, and those of the log thread.
     counts: [u64; 2],
 }
 
-fn open() -> Recovered<MemoryDisk> {
-    let options = OpenOptions {
-        node: member().id,
-        incarnation: member().incarnation,
-        seed: 1,
-        segment_bytes: 16 << 20,
-        sync: SyncMode::Always,
-        min_free_bytes: 0,
-    };
-    let disk = MemoryDisk::default();
-    let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("the disk is new") };
-    let opened = Directory::open(disk, Path::new("/data"), options, &mut sinks);
-    match opened.expect("the disk is good") {
-        Opened::Unformed(unformed) => unformed.bootstrap(&bootstrap()).expect("the disk is good"),
-        Opened::Formed(_) => unreachable!("the disk is new"),
-    }
-}
-
-fn config() -> Config {
-    Config {
-        me: member(),
-        election_timeout: Duration::from_millis(100),
-        heartbeat_interval: Duration::from_millis(10),
-        pre_vote: true,
-        check_quorum: true,
-        lease_reads: false,
-        max_inflight_bytes: 1 << 20,
-        max_inflight_messages: 64,
-        max_batch_bytes: 64 << 10,
-        max_unpersisted_bytes: 16 << 20,
-        recent_bytes: 1 << 20,
-        max_waiting_reads: 100,
-        keep_entries: 0,
-    }
-}
-
-fn about(recovered: &Recovered<MemoryDisk>) -> About {
-    About {
-        me: member(),
-        label: "A".to_owned(),
-        address: ADDRESS.to_owned(),
-        version: "0".to_owned(),
-        feature_level: FEATURE_LEVEL,
-        boot: recovered.restored.boot,
-        cluster_name: "raft".to_owned(),
-        cluster: recovered.cluster,
-        epoch: recovered.epoch,
-        storage: StorageKind::Memory,
-        election_timeout: Duration::from_millis(100),
-        log_bytes: recovered.log_bytes,
-        segments: 1,
-    }
-}
-
 impl Node {
     fn leading() -> Node {
-        let recovered = open();
-        let about = about(&recovered);
-        let parts = Parts {
-            about,
-            limits: Limits {
-                max_value_bytes: 64 << 10,
-                request_timeout: Duration::from_secs(10),
-                history_bytes: 1 << 20,
-                max_memory: Some(1 << 30),
-                excess_memory: None,
-            },
-            bootstrap: recovered.bootstrap.clone(),
-            raft: Raft::new(config(), recovered.restored.clone(), Time::ZERO, 1),
-            machine: raft_node::kv_server::STORE.empty(),
-            max_batch_bytes: 1 << 20,
-            snapshot_rules: ON_REQUEST,
-            snapshots: Vec::new(),
+        let options = driver_parts::options(1, 16 << 20);
+        let recovered = driver_parts::open(MemoryDisk::default(), Path::new("/data"), options);
+        let config = Config {
+            election_timeout: Duration::from_millis(100),
+            heartbeat_interval: Duration::from_millis(10),
+            recent_bytes: 1 << 20,
+            ..driver_parts::config(1)
         };
+        let mut parts = driver_parts::parts(&recovered, config, Time::ZERO, 1);
+        parts.limits.max_memory = Some(1 << 30);
         let mut node = Node {
             now: Time::ZERO,
             driver: Driver::new(parts, Time::ZERO),
@@ -124,7 +57,6 @@ impl Node {
             files: recovered.files,
             log_works: Vec::with_capacity(8),
             last_request: 0,
-            answered: 0,
             counts: [0; 2],
         };
         node.driver.handle(Time::ZERO, DriverInput::ClientConnected(CLIENT));
@@ -179,7 +111,6 @@ impl Node {
                 let (client, bytes) = (CLIENT, chunk.len());
                 drop(chunk);
                 self.driver.handle(self.now, DriverInput::ClientSent { client, bytes });
-                self.answered += 1;
             }
         });
         for work in file_works {

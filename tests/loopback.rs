@@ -48,8 +48,9 @@ impl Client {
 
     /// Waits for some bytes.
     fn fill(&mut self) {
-        let mut once = Once { stream: &self.stream, is_read: false };
-        self.reader.fill(&mut once, usize::MAX).expect("the node answers");
+        let ready = self.stream.peek(&mut [0; 64 << 10]).expect("the node answers");
+        assert!(ready > 0, "the node has closed the connection");
+        self.reader.fill(&mut self.stream, ready).expect("they have arrived");
     }
 
     fn send(&mut self, body: RequestBody) -> u64 {
@@ -70,21 +71,6 @@ impl Client {
             }
             self.fill();
         }
-    }
-}
-
-/// Reads once from the socket, then reports that reading would block.
-struct Once<'a> {
-    stream: &'a TcpStream,
-    is_read: bool,
-}
-
-impl Read for Once<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if std::mem::replace(&mut self.is_read, true) {
-            return Err(ErrorKind::WouldBlock.into());
-        }
-        self.stream.read(buffer)
     }
 }
 

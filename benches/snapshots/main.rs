@@ -12,8 +12,8 @@
 //! directory of such a node, with 8 million keys and 1 GiB of log. Two more numbers change the keys
 //! and the MiB of log.
 
-#[path = "../../tests/lone_driver/mod.rs"]
-mod lone_driver;
+#[path = "../../tests/driver_parts/mod.rs"]
+mod driver_parts;
 mod node;
 mod start;
 mod turns;
@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use mimalloc::MiMalloc;
 use node::{Figures, Node, UNDER_WAY, VALUE_BYTES};
+use raft_node as library;
 use turns::Spread;
 
 /// The same allocator as in `raft`.

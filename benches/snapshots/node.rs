@@ -7,21 +7,13 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raft_node::kv::{Command, FEATURE_LEVEL, Operation};
+use raft_node::kv::{Command, Operation};
 use raft_node::model::Time;
-use raft_node::node::driver::{
-    About, ClientId, Driver, DriverInput, DriverOutput, Limits, Notice, Parts,
-};
-use raft_node::raft::{Config, Raft};
-use raft_node::storage::{
-    Directory, FileReport, FileWork, LogReport, LogWork, OpenOptions, Opened, RealDisk, Recovered,
-    SnapshotSink, SyncMode,
-};
-use raft_node::wire::{
-    FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, StorageKind, Traffic,
-};
+use raft_node::node::driver::{ClientId, Driver, DriverInput, DriverOutput, Notice};
+use raft_node::storage::{FileWork, LogWork, OpenOptions, RealDisk, Recovered};
+use raft_node::wire::{FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, Traffic};
 
-use crate::lone_driver::{ADDRESS, ON_REQUEST, bootstrap, member};
+use crate::driver_parts::{config, open, options, parts};
 use crate::turns::{Turn, mixed, processor_time};
 
 const WRITER: ClientId = ClientId(9);
@@ -34,13 +26,8 @@ pub(crate) const VALUE_BYTES: usize = 100;
 /// How many writes are in flight: as many as from 64 clients with 32 each.
 pub(crate) const UNDER_WAY: u64 = 64 * 32;
 
-const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// A report to the loop.
-enum Report {
-    Log(LogReport, Duration),
-    File(FileReport),
-}
+/// The longest wait of a driver without a deadline.
+const MAX_WAIT: Duration = Duration::from_millis(500);
 
 /// The results of a measurement.
 #[derive(Default)]
@@ -70,7 +57,7 @@ pub(crate) struct Node {
     log: Sender<LogWork>,
     files: Sender<FileWork>,
     threads: [JoinHandle<()>; 2],
-    reports: Receiver<Report>,
+    reports: Receiver<DriverInput>,
     inputs: VecDeque<DriverInput>,
     replies: FrameReader,
     last_request: u64,
@@ -82,80 +69,10 @@ pub(crate) struct Node {
     is_repeated: bool,
 }
 
-fn open(path: &Path) -> Recovered<RealDisk> {
-    let options = OpenOptions {
-        node: member().id,
-        incarnation: member().incarnation,
-        seed: 1,
-        segment_bytes: 64 << 20,
-        sync: SyncMode::Always,
-        min_free_bytes: 256 << 20,
-    };
-    let mut sinks = || -> Box<dyn SnapshotSink> { unreachable!("the directory is new") };
-    let opened = Directory::open(RealDisk, path, options, &mut sinks);
-    match opened.expect("the directory can be opened") {
-        Opened::Unformed(unformed) => unformed.bootstrap(&bootstrap()).expect("the disk is good"),
-        Opened::Formed(_) => unreachable!("the directory is new"),
-    }
-}
-
-/// The configuration of an empty raft.ini.
-fn config() -> Config {
-    Config {
-        me: member(),
-        election_timeout: ELECTION_TIMEOUT,
-        heartbeat_interval: Duration::from_millis(50),
-        pre_vote: true,
-        check_quorum: true,
-        lease_reads: false,
-        max_inflight_bytes: 16 << 20,
-        max_inflight_messages: 4096,
-        max_batch_bytes: 64 << 10,
-        max_unpersisted_bytes: 64 << 20,
-        recent_bytes: 64 << 20,
-        max_waiting_reads: 4096,
-        keep_entries: 10_000,
-    }
-}
-
-fn parts(recovered: &Recovered<RealDisk>) -> Parts {
-    let about = About {
-        me: member(),
-        label: "A".to_owned(),
-        address: ADDRESS.to_owned(),
-        version: "0".to_owned(),
-        feature_level: FEATURE_LEVEL,
-        boot: recovered.restored.boot,
-        cluster_name: "raft".to_owned(),
-        cluster: recovered.cluster,
-        epoch: recovered.epoch,
-        storage: StorageKind::Synced,
-        election_timeout: ELECTION_TIMEOUT,
-        log_bytes: recovered.log_bytes,
-        segments: 1,
-    };
-    Parts {
-        about,
-        limits: Limits {
-            max_value_bytes: 1 << 20,
-            request_timeout: Duration::from_secs(3600),
-            history_bytes: 64 << 20,
-            max_memory: None,
-            excess_memory: None,
-        },
-        bootstrap: recovered.bootstrap.clone(),
-        raft: Raft::new(config(), recovered.restored.clone(), Time::ZERO, 1),
-        machine: raft_node::kv_server::STORE.empty(),
-        max_batch_bytes: 4 << 20,
-        snapshot_rules: ON_REQUEST,
-        snapshots: Vec::new(),
-    }
-}
-
 /// Starts a thread that does one piece of work after the other.
 fn start<W: Send + 'static>(
-    reports: &Sender<Report>,
-    mut perform: impl FnMut(W) -> Report + Send + 'static,
+    reports: &Sender<DriverInput>,
+    mut perform: impl FnMut(W) -> DriverInput + Send + 'static,
 ) -> (Sender<W>, JoinHandle<()>) {
     let (works_in, works) = channel::<W>();
     let reports = reports.clone();
@@ -172,16 +89,20 @@ fn start<W: Send + 'static>(
 impl Node {
     /// Starts a node on a new directory and waits until it leads.
     pub(crate) fn leading(path: &Path) -> Node {
-        let recovered = open(path);
-        let driver = Driver::new(parts(&recovered), Time::ZERO);
+        let options = OpenOptions { min_free_bytes: 256 << 20, ..options(1, 64 << 20) };
+        let recovered = open(RealDisk, path, options);
+        let mut parts = parts(&recovered, config(1), Time::ZERO, 1);
+        parts.limits.request_timeout = Duration::from_secs(3600);
+        let driver = Driver::new(parts, Time::ZERO);
         let Recovered { mut writer, mut files, .. } = recovered;
         let (reports_in, reports) = channel();
         let (log, log_thread) = start(&reports_in, move |work| {
             let begun = Instant::now();
-            Report::Log(writer.perform(work).expect("the disk is good"), begun.elapsed())
+            let report = writer.perform(work).expect("the disk is good");
+            DriverInput::LogDone { report, took: begun.elapsed() }
         });
         let (files, file_thread) = start(&reports_in, move |work| {
-            Report::File(files.perform(work).expect("the disk is good"))
+            DriverInput::FileDone(files.perform(work).expect("the disk is good"))
         });
         let clients = [WRITER, TRIGGER].map(DriverInput::ClientConnected);
         let mut node = Node {
@@ -229,7 +150,7 @@ impl Node {
         let mut reports = Vec::new();
         if self.inputs.is_empty() {
             let due = self.driver.deadline().map(|due| due.since(self.now()));
-            match self.reports.recv_timeout(due.unwrap_or(ELECTION_TIMEOUT)) {
+            match self.reports.recv_timeout(due.unwrap_or(MAX_WAIT)) {
                 Ok(report) => reports.push(report),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => unreachable!("the node holds the threads"),
@@ -238,16 +159,7 @@ impl Node {
         let before = self.driver.state().applied().index;
         let (now, start) = (self.now(), processor_time());
         reports.extend(self.reports.try_iter());
-        for report in reports {
-            self.driver.handle(
-                now,
-                match report {
-                    Report::Log(report, took) => DriverInput::LogDone { report, took },
-                    Report::File(report) => DriverInput::FileDone(report),
-                },
-            );
-        }
-        for input in self.inputs.drain(..) {
+        for input in reports.into_iter().chain(self.inputs.drain(..)) {
             self.driver.handle(now, input);
         }
         self.driver.handle(now, DriverInput::Tick);

@@ -26,11 +26,8 @@ pub(super) fn cluster(shape: Shape) -> (Cluster, u16) {
 
 /// A cluster with the same users, in which permissions aren't in force.
 fn with_users(shape: Shape) -> (Cluster, u16) {
-    let mut cluster = Cluster::new(shape);
-    let leader = cluster.elect();
-    cluster.until("users are supported", |cluster| {
-        cluster.nodes[&leader].driver.state().feature_level() >= PERMISSIONS_LEVEL
-    });
+    let (mut cluster, leader) = Cluster::elected(shape);
+    cluster.until("users are supported", |it| it.feature_level(leader) >= PERMISSIONS_LEVEL);
     for change in users() {
         assert_eq!(ask(&mut cluster, CLIENT, leader, changed(&change)), "done");
     }
@@ -38,8 +35,7 @@ fn with_users(shape: Shape) -> (Cluster, u16) {
 }
 
 pub(super) fn introduce(cluster: &mut Cluster) {
-    let numbers: Vec<u16> = cluster.nodes.keys().copied().collect();
-    for number in numbers {
+    for number in cluster.nodes.keys().copied().collect::<Vec<_>>() {
         cluster.identify(ALICE, number, &Identity::Token(token("alice")));
         cluster.identify(ROOT, number, &Identity::Token(token("root")));
     }
@@ -98,10 +94,7 @@ fn a_client_may_ask_which_user_it_is_whatever_it_may_do() {
         for number in [leader, leader % 3 + 1] {
             let body = RequestBody::Read { consistency, query: query.clone() };
             let request = cluster.ask_as(client, number, 0, body);
-            cluster.until("the answer", |cluster| cluster.replies.contains_key(&request));
-            let ReplyBody::Answer { answer, .. } = &cluster.replies[&request].body else {
-                panic!("{:?}", cluster.replies[&request]);
-            };
+            let ReplyBody::Answer { answer, .. } = &cluster.reply(request) else { panic!() };
             let known = KnownUsers::decode_answer(answer).unwrap();
             assert_eq!((known.is_enabled, known.client.as_deref()), (true, user));
             assert_eq!(cluster.node(number).driver.user_of(client).as_deref(), user);
@@ -118,8 +111,7 @@ fn only_an_admin_may_ask_a_node_about_itself() {
     for number in [leader, leader % 3 + 1] {
         assert_eq!(ask(&mut cluster, ALICE, number, asked()), "unsupported");
         let request = cluster.ask_as(ROOT, number, 0, asked());
-        cluster.until("the answer", |cluster| cluster.replies.contains_key(&request));
-        let ReplyBody::Answer { answer, .. } = &cluster.replies[&request].body else { panic!() };
+        let ReplyBody::Answer { answer, .. } = &cluster.reply(request) else { panic!() };
         assert_eq!(answer, &b"Clients"[..]);
     }
 }
@@ -240,7 +232,7 @@ fn a_change_that_a_snapshot_has_replaced_holds_up_no_write() {
 
 #[test]
 fn a_node_that_has_just_started_lets_nobody_in_by_an_earlier_state() {
-    let (mut cluster, _) = cluster(Shape { nodes: 1, ..Shape::default() });
+    let (mut cluster, _) = cluster(Shape::lone());
     cluster.kill(1);
     cluster.start(1);
     assert_eq!(cluster.applied(1), Index::ZERO, "it has to apply the log first");
@@ -278,7 +270,7 @@ fn a_node_without_a_majority_answers_if_permissions_were_never_turned_on() {
 
 #[test]
 fn an_operator_who_is_locked_out_gets_in_at_a_node_that_ignores_permissions() {
-    let (mut cluster, _) = cluster(Shape { nodes: 1, ..Shape::default() });
+    let (mut cluster, _) = cluster(Shape::lone());
     assert_eq!(ask(&mut cluster, CLIENT, 1, revoke()), "unsupported");
     cluster.node(1).driver.ignore_permissions();
     let lost = PermissionChange::AddToken { user: "root", token: TokenHash::of(b"new") };

@@ -7,9 +7,7 @@ use crate::wire::{Consistency, ReplyBody};
 
 #[test]
 fn a_former_leader_tells_since_when_its_state_may_be_old() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     let isolated = cluster.now;
     cluster.isolate(leader);
     cluster.until("it leads no more", |cluster| {
@@ -17,8 +15,7 @@ fn a_former_leader_tells_since_when_its_state_may_be_old() {
     });
     cluster.run(500);
     let stale = cluster.get(leader, "k", Consistency::Stale);
-    cluster.wait_for(stale);
-    let ReplyBody::Answer { heard_ago: Some(ago), .. } = cluster.replies[&stale].body else {
+    let ReplyBody::Answer { heard_ago: Some(ago), .. } = cluster.reply(stale) else {
         panic!("it has led since it was started");
     };
     let silence = cluster.now.since(isolated);
@@ -30,20 +27,16 @@ fn a_former_leader_tells_since_when_its_state_may_be_old() {
 fn what_has_waited_for_a_paused_node_does_not_make_its_state_look_new() {
     let age = |cluster: &mut Cluster, number| {
         let stale = cluster.get(number, "k", Consistency::Stale);
-        cluster.wait_for(stale);
-        let ReplyBody::Answer { heard_ago, .. } = cluster.replies[&stale].body else { panic!() };
+        let ReplyBody::Answer { heard_ago, .. } = cluster.reply(stale) else { panic!() };
         heard_ago.expect("it has heard a leader")
     };
     for is_leader in [true, false] {
-        let mut cluster = Cluster::new(Shape::default());
-        let leader = cluster.elect();
-        cluster.run(20);
+        let (mut cluster, leader) = Cluster::settled(Shape::default());
         let paused = if is_leader { leader } else { leader % 3 + 1 };
-        let others: Vec<u16> = (1..=3).filter(|number| *number != paused).collect();
         cluster.paused.insert(paused);
         cluster.run(1000);
         // All that the others have sent it is ten seconds old when it goes on.
-        cluster.paused.extend(&others);
+        cluster.paused.extend(cluster.others(paused));
         cluster.run(10_000);
         cluster.paused.remove(&paused);
         for _ in 0..10 {

@@ -42,9 +42,7 @@ fn leader_that_has_to_read() -> (Cluster, u16, u16, u16) {
 }
 
 fn tells_of_a_bad_read(cluster: &Cluster, node: u16) -> bool {
-    let tells =
-        |(who, notice): &(u16, Notice)| *who == node && matches!(notice, Notice::BadRead(_));
-    cluster.notices.iter().any(tells)
+    cluster.notices_of(node).any(|notice| matches!(notice, Notice::BadRead(_)))
 }
 
 #[test]
@@ -63,8 +61,7 @@ fn a_leader_that_reads_damage_sends_none_of_it_hands_over_and_ends() {
     assert_ne!(new, old);
     cluster.kill(old);
     cluster.converge();
-    let get = cluster.get(away, "k7", Consistency::Stale);
-    assert_eq!(cluster.wait_for(get), "v".repeat(200));
+    assert_eq!(cluster.read(away, "k7", Consistency::Stale), "v".repeat(200));
 }
 
 #[test]
@@ -96,11 +93,8 @@ fn a_leader_that_reads_damage_ends_also_where_nobody_can_take_over() {
 /// A damaged node asks this one for the first entries of its log, and gets none.
 fn lends_nothing(cluster: &mut Cluster, node: u16) {
     let behind = vec![cluster.node(node).driver.raft().base()];
-    let asked = cluster.ask(node, 0, RequestBody::Log(LogQuestion { behind, until: None }));
-    cluster.until("an answer", |cluster| cluster.replies.contains_key(&asked));
-    let ReplyBody::Log(part) = &cluster.replies[&asked].body else {
-        panic!("{:?}", cluster.replies[&asked]);
-    };
+    let reply = cluster.call(node, RequestBody::Log(LogQuestion { behind, until: None }));
+    let ReplyBody::Log(part) = reply else { panic!("{reply:?}") };
     assert!(part.behind.is_none() && part.entries.is_empty(), "{part:?}");
 }
 
@@ -113,8 +107,7 @@ fn a_follower_that_reads_damage_for_another_node_says_so_and_goes_on() {
         assert!(tells_of_a_bad_read(&cluster, follower));
         // Without this follower there would be no majority.
         cluster.kill(away);
-        let put = cluster.put(leader, "k", "v");
-        assert_eq!(cluster.wait_for(put), "done");
+        assert_eq!(cluster.write(leader, "k", "v"), "done");
         assert_eq!(cluster.halts, []);
     }
 }
@@ -127,8 +120,7 @@ fn a_leader_that_reads_damage_for_another_node_hands_over_and_goes_on() {
     lends_nothing(&mut cluster, old);
     cluster.until("another one leads", |cluster| cluster.leader() == Some(next));
     cluster.elect();
-    let put = cluster.put(next, "k", "v");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(next, "k", "v"), "done");
     assert_eq!(cluster.halts, []);
 }
 

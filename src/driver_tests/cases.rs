@@ -2,40 +2,39 @@
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, Shape, id, member};
-use crate::kv::CheckpointReport;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use super::cluster::{CLIENT, Cluster, Shape, id, member};
+use super::permissions::put;
+use super::snapshots::state_hash;
+use crate::kv::{Answer, CheckpointReport};
 use crate::model::{Index, Time};
 use crate::node::driver::{DriverInput, Halt, Notice};
+use crate::raft::Event;
 use crate::wire::{Consistency, ReplyBody, RequestBody, StatusRole};
 
 #[test]
 fn a_write_is_done_when_a_majority_has_it_and_can_be_read_back() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     let put = cluster.put(leader, "k", "v");
     assert_eq!(cluster.outcome(put), None, "not before it is durable anywhere");
     assert_eq!(cluster.wait_for(put), "done");
-    let get = cluster.get(leader, "k", Consistency::Linearizable);
-    assert_eq!(cluster.wait_for(get), "v");
+    assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), "v");
     cluster.converge();
     let follower = leader % 3 + 1;
-    let stale = cluster.get(follower, "k", Consistency::Stale);
-    assert_eq!(cluster.wait_for(stale), "v");
+    assert_eq!(cluster.read(follower, "k", Consistency::Stale), "v");
 }
 
 #[test]
 fn a_single_node_is_a_cluster() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
-    let put = cluster.put(leader, "k", "v");
-    assert_eq!(cluster.wait_for(put), "done");
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
+    assert_eq!(cluster.write(leader, "k", "v"), "done");
 }
 
 #[test]
 fn all_requests_of_one_turn_are_one_write_and_one_read_round() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     let before = cluster.node(leader).driver.raft().last().index;
     let puts: Vec<u64> = (0..100).map(|n| cluster.put(leader, &format!("k{n}"), "v")).collect();
     let gets: Vec<u64> = (0..100)
@@ -55,9 +54,7 @@ fn all_requests_of_one_turn_are_one_write_and_one_read_round() {
 
 #[test]
 fn a_follower_sends_its_clients_to_the_leader() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     let follower = leader % 3 + 1;
     let put = cluster.put(follower, "k", "v");
     assert_eq!(cluster.wait_for(put), "not_leader");
@@ -69,8 +66,7 @@ fn a_follower_sends_its_clients_to_the_leader() {
 
 #[test]
 fn a_write_is_unknown_and_never_refused_if_its_leader_is_cut_off() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.isolate(leader);
     let put = cluster.put(leader, "k", "lost");
     let get = cluster.get(leader, "k", Consistency::Linearizable);
@@ -78,22 +74,17 @@ fn a_write_is_unknown_and_never_refused_if_its_leader_is_cut_off() {
     assert_eq!(cluster.wait_for(get), "leadership_lost");
     cluster.until("another leader", |cluster| cluster.leader() != Some(leader));
     let next = cluster.elect();
-    let put = cluster.put(next, "k", "new");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(next, "k", "new"), "done");
     cluster.heal();
     cluster.converge();
-    assert!(cluster.notices.iter().any(|(node, notice)| {
-        *node == leader && matches!(notice, Notice::Core(crate::raft::Event::Replaced { .. }))
-    }));
-    let stale = cluster.get(leader, "k", Consistency::Stale);
-    assert_eq!(cluster.wait_for(stale), "new");
+    let is_replaced = |notice: &Notice| matches!(notice, Notice::Core(Event::Replaced { .. }));
+    assert!(cluster.notices_of(leader).any(is_replaced));
+    assert_eq!(cluster.read(leader, "k", Consistency::Stale), "new");
 }
 
 #[test]
 fn what_is_committed_is_answered_even_if_leadership_is_lost_in_the_same_turn() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     // The write is committed shortly before the node loses its leadership.
     let put = cluster.put(leader, "k", "v");
     cluster.step();
@@ -107,54 +98,44 @@ fn what_is_committed_is_answered_even_if_leadership_is_lost_in_the_same_turn() {
 
 #[test]
 fn a_read_sees_every_write_that_was_done_before() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     for number in 0..50 {
         let value = number.to_string();
-        let put = cluster.put(leader, "k", &value);
-        assert_eq!(cluster.wait_for(put), "done");
-        let get = cluster.get(leader, "k", Consistency::Linearizable);
-        assert_eq!(cluster.wait_for(get), value);
+        assert_eq!(cluster.write(leader, "k", &value), "done");
+        assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), value);
     }
 }
 
 #[test]
 fn an_answer_shows_nothing_newer_than_its_read_index() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
-    let first = cluster.put(leader, "k", "v");
-    cluster.wait_for(first);
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
+    cluster.write(leader, "k", "v");
     for consistency in [Consistency::Stale, Consistency::Linearizable] {
         // The state machine applies another write in the turn in which the read is answered.
         cluster.put(leader, "k", "w");
         let get = cluster.get(leader, "k", consistency);
-        cluster.wait_for(get);
-        let (read_index, written) = cluster.indexes(get);
+        let ReplyBody::Answer { read_index, answer, .. } = cluster.reply(get) else { panic!() };
+        let Ok(Answer::Values(items)) = Answer::decode(&answer) else { panic!("it was a get") };
+        let written = items[0].expect("the key is there").mod_index;
         assert!(written <= read_index, "written at {written}, read at {read_index}");
     }
 }
 
 #[test]
 fn a_deposed_leader_that_does_not_know_it_answers_no_read() {
-    let mut cluster = Cluster::new(Shape::default());
-    let old = cluster.elect();
-    let put = cluster.put(old, "k", "old");
-    assert_eq!(cluster.wait_for(put), "done");
+    let (mut cluster, old) = Cluster::elected(Shape::default());
+    assert_eq!(cluster.write(old, "k", "old"), "done");
     cluster.isolate(old);
     cluster.until("another leader", |cluster| cluster.leader() != Some(old));
     let new = cluster.elect();
-    let put = cluster.put(new, "k", "new");
-    assert_eq!(cluster.wait_for(put), "done");
-    let get = cluster.get(old, "k", Consistency::Linearizable);
-    assert!(
-        ["no_leader", "leadership_lost", "not_leader"].contains(&cluster.wait_for(get).as_str())
-    );
+    assert_eq!(cluster.write(new, "k", "new"), "done");
+    let read = cluster.read(old, "k", Consistency::Linearizable);
+    assert!(["no_leader", "leadership_lost", "not_leader"].contains(&read.as_str()));
 }
 
 #[test]
 fn a_restarted_node_applies_its_log_again_and_goes_on() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     for number in 0..200 {
         cluster.put(leader, &format!("k{number}"), "v");
     }
@@ -168,37 +149,30 @@ fn a_restarted_node_applies_its_log_again_and_goes_on() {
         assert!(cluster.applied(number) > Index(200));
     }
     let leader = cluster.elect();
-    let get = cluster.get(leader, "k199", Consistency::Linearizable);
-    assert_eq!(cluster.wait_for(get), "v");
+    assert_eq!(cluster.read(leader, "k199", Consistency::Linearizable), "v");
 }
 
 #[test]
 fn all_nodes_killed_at_once_lose_nothing_that_was_acknowledged() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     let puts: Vec<u64> = (0..300).map(|n| cluster.put(leader, &format!("k{n}"), "v")).collect();
     cluster.run(3);
     let done: Vec<usize> =
         (0..300).filter(|n| cluster.outcome(puts[*n]).as_deref() == Some("done")).collect();
     assert!(!done.is_empty());
-    for number in 1..=3 {
-        cluster.kill(number);
-    }
-    for number in 1..=3 {
-        cluster.start(number);
-    }
+    (1..=3).for_each(|number| cluster.kill(number));
+    (1..=3).for_each(|number| cluster.start(number));
     let leader = cluster.elect();
     for number in done {
-        let get = cluster.get(leader, &format!("k{number}"), Consistency::Linearizable);
-        assert_eq!(cluster.wait_for(get), "v");
+        assert_eq!(cluster.read(leader, &format!("k{number}"), Consistency::Linearizable), "v");
     }
 }
 
 /// A cluster with a member that has just returned and needs entries that the others no longer hold
 /// in memory.
 fn back_after_long() -> (Cluster, u16) {
-    let mut cluster = Cluster::new(Shape { recent_bytes: 8 << 10, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) =
+        Cluster::elected(Shape { recent_bytes: 8 << 10, ..Shape::default() });
     let away = leader % 3 + 1;
     cluster.kill(away);
     let value = "x".repeat(200);
@@ -229,9 +203,8 @@ fn a_member_whose_connection_is_renewed_while_it_is_served_from_disk_is_served_o
 
 #[test]
 fn above_its_limit_a_leader_refuses_writes_as_busy_and_loses_none() {
-    let mut cluster = Cluster::new(Shape { max_unpersisted_bytes: 16 << 10, ..Shape::default() });
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) =
+        Cluster::settled(Shape { max_unpersisted_bytes: 16 << 10, ..Shape::default() });
     let value = "x".repeat(1000);
     let puts: Vec<u64> = (0..50).map(|n| cluster.put(leader, &format!("k{n}"), &value)).collect();
     let outcomes: Vec<String> = puts.into_iter().map(|put| cluster.wait_for(put)).collect();
@@ -239,15 +212,12 @@ fn above_its_limit_a_leader_refuses_writes_as_busy_and_loses_none() {
     let busy = outcomes.iter().filter(|outcome| *outcome == "busy").count();
     assert!(done >= 10 && busy >= 10 && done + busy == 50, "{done} done, {busy} busy");
     cluster.run(50);
-    let put = cluster.put(leader, "later", "v");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(leader, "later", "v"), "done");
 }
 
 #[test]
 fn the_length_of_waiting_queries_is_limited() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     cluster.isolate(leader);
     let query = bytes::Bytes::from(vec![0; 1 << 20]);
     let ask = |cluster: &mut Cluster| {
@@ -266,9 +236,7 @@ fn the_length_of_waiting_queries_is_limited() {
 
 #[test]
 fn a_leader_with_a_stalled_disk_transfers_leadership() {
-    let mut cluster = Cluster::new(Shape::default());
-    let old = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, old) = Cluster::settled(Shape::default());
     cluster.still.insert(old);
     let put = cluster.put(old, "k", "v");
     cluster.until("another leader", |cluster| cluster.leader().is_some_and(|leader| leader != old));
@@ -280,17 +248,11 @@ fn a_leader_with_a_stalled_disk_transfers_leadership() {
 
 #[test]
 fn a_disk_that_is_stalled_for_twenty_seconds_ends_the_node() {
-    let mut cluster = Cluster::new(Shape::default());
-    let node = cluster.elect();
+    let (mut cluster, node) = Cluster::elected(Shape::default());
     cluster.still.insert(node);
     cluster.put(node, "k", "v");
     cluster.run(5000);
-    assert!(
-        cluster
-            .notices
-            .iter()
-            .any(|(who, notice)| { *who == node && matches!(notice, Notice::DiskWaits(_)) })
-    );
+    assert!(cluster.notices_of(node).any(|notice| matches!(notice, Notice::DiskWaits(_))));
     assert_eq!(cluster.halts, []);
     cluster.run(20_000);
     assert!(matches!(cluster.halts[..], [(who, Halt::DiskStill(_)), ..] if who == node));
@@ -298,16 +260,10 @@ fn a_disk_that_is_stalled_for_twenty_seconds_ends_the_node() {
 
 #[test]
 fn no_client_waits_beyond_its_timeout() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    for other in (1..=3).filter(|other| *other != leader) {
-        cluster.still.insert(other);
-    }
-    let mut command = bytes::BytesMut::new();
-    let operation = crate::kv::Operation::Put { key: b"k", value: b"v" };
-    crate::kv::Command::Change { session: None, operation }.encode(&mut command);
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
+    cluster.still.extend(cluster.others(leader));
     let begun = cluster.now;
-    let put = cluster.ask(leader, 30, RequestBody::Write(command.freeze()));
+    let put = cluster.ask(leader, 30, put(b"k"));
     assert_eq!(cluster.wait_for(put), "unknown");
     let waited = cluster.now.since(begun);
     assert!(waited >= Duration::from_millis(30) && waited < Duration::from_millis(40));
@@ -315,67 +271,40 @@ fn no_client_waits_beyond_its_timeout() {
 
 #[test]
 fn malformed_commands_never_reach_the_log() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     let before = cluster.node(leader).driver.raft().last();
     let garbage = RequestBody::Write(bytes::Bytes::from_static(b"\xff\xff"));
-    let request = cluster.ask(leader, 0, garbage);
-    assert_eq!(cluster.wait_for(request), "bad_request");
+    assert_eq!(cluster.request(leader, garbage), "bad_request");
     let value = "x".repeat(65 << 10);
-    let request = cluster.put(leader, "k", &value);
-    assert_eq!(cluster.wait_for(request), "too_large");
+    assert_eq!(cluster.write(leader, "k", &value), "too_large");
     let query = bytes::Bytes::from_static(b"\xff");
     let consistency = Consistency::Stale;
-    let request = cluster.ask(leader, 0, RequestBody::Read { consistency, query });
-    assert_eq!(cluster.wait_for(request), "bad_request");
+    assert_eq!(cluster.request(leader, RequestBody::Read { consistency, query }), "bad_request");
     assert_eq!(cluster.node(leader).driver.raft().last(), before);
 }
 
 #[test]
 fn all_replicas_report_the_same_state_at_checkpoints() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.put(leader, "k", "v");
     cluster.run(1500);
     cluster.converge();
-    for number in 1..=3 {
-        let request = cluster.ask(number, 0, RequestBody::Status);
-        cluster.wait_for(request);
-    }
-    let checkpoints: Vec<(Index, u128)> = cluster
-        .replies
-        .values()
-        .filter_map(|reply| match &reply.body {
-            ReplyBody::Status(status) => Some((status.state_hash_index, status.state_hash)),
-            _ => None,
-        })
-        .collect();
-    assert_eq!(checkpoints.len(), 3);
-    assert!(
-        checkpoints
-            .iter()
-            .all(|checkpoint| *checkpoint == checkpoints[0] && checkpoint.0 > Index::ZERO)
-    );
+    let checkpoints = [1, 2, 3].map(|number| state_hash(&mut cluster, number));
+    assert!(checkpoints[0].0 > Index::ZERO && checkpoints == [checkpoints[0]; 3]);
     assert_eq!(cluster.halts, []);
 }
 
 #[test]
 fn a_node_whose_state_differs_transfers_leadership_and_stops() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.until("the feature level is raised", |cluster| {
-        cluster.node(leader).driver.state().feature_level() > 0
-    });
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
+    cluster.upgrade(leader);
     cluster.put(leader, "k", "v");
     cluster.converge();
     // The others report another state at the leader's next checkpoint.
-    let others: Vec<u16> = (1..=3).filter(|other| *other != leader).collect();
     let checkpoint = cluster.node(leader).driver.raft().last().index.next();
-    for other in others {
-        let (now, report) = (cluster.now, CheckpointReport { index: checkpoint, hash: 4711 });
-        let input = DriverInput::CheckpointReport { from: member(other), report };
-        cluster.node(leader).driver.handle(now, input);
+    for other in cluster.others(leader) {
+        let report = CheckpointReport { index: checkpoint, hash: 4711 };
+        cluster.handle(leader, DriverInput::CheckpointReport { from: member(other), report });
     }
     cluster.until("the node stops", |cluster| !cluster.halts.is_empty());
     assert!(matches!(&cluster.halts[..], [(who, Halt::Differs(_))] if *who == leader));
@@ -384,14 +313,11 @@ fn a_node_whose_state_differs_transfers_leadership_and_stops() {
 
 #[test]
 fn a_shutdown_answers_requests_transfers_leadership_and_closes_the_log() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     let put = cluster.put(leader, "k", "v");
-    let (now, by) = (cluster.now, cluster.now + Duration::from_secs(5));
-    cluster.node(leader).driver.handle(now, DriverInput::Stop { by });
-    let late = cluster.put(leader, "late", "v");
-    assert_eq!(cluster.wait_for(late), "stopping");
+    let now = cluster.now;
+    cluster.stop(leader, Duration::from_secs(5));
+    assert_eq!(cluster.write(leader, "late", "v"), "stopping");
     assert_eq!(cluster.wait_for(put), "done");
     cluster.until("it has stopped", |cluster| cluster.stopped.contains(&leader));
     let next = cluster.leader().expect("another one leads");
@@ -401,14 +327,11 @@ fn a_shutdown_answers_requests_transfers_leadership_and_closes_the_log() {
 
 #[test]
 fn nodes_that_shut_down_together_do_not_wait_for_each_other() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.run(50);
     let term = cluster.node(leader).driver.raft().term_and_leader().0;
-    let (now, by) = (cluster.now, cluster.now + Duration::from_secs(600));
-    for number in [1, 2, 3] {
-        cluster.node(number).driver.handle(now, DriverInput::Stop { by });
-    }
+    let now = cluster.now;
+    (1..=3).for_each(|number| cluster.stop(number, Duration::from_secs(600)));
     cluster.until("all have stopped", |cluster| {
         for number in cluster.stopped.clone() {
             if cluster.nodes.contains_key(&number) {
@@ -424,12 +347,11 @@ fn nodes_that_shut_down_together_do_not_wait_for_each_other() {
 
 #[test]
 fn leadership_goes_to_another_node_if_the_target_of_the_transfer_is_killed() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.run(50);
-    let (now, by) = (cluster.now, cluster.now + Duration::from_secs(5));
-    cluster.node(leader).driver.handle(now, DriverInput::Stop { by });
-    cluster.node(leader).driver.handle(now, DriverInput::Tick);
+    let now = cluster.now;
+    cluster.stop(leader, Duration::from_secs(5));
+    cluster.handle(leader, DriverInput::Tick);
     while cluster.node(leader).driver.poll().is_some() {}
     let target =
         cluster.node(leader).driver.raft().status().transferring.expect("it transfers leadership");
@@ -443,9 +365,7 @@ fn leadership_goes_to_another_node_if_the_target_of_the_transfer_is_killed() {
 
 #[test]
 fn leadership_goes_to_the_requested_node() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     let target = leader % 3 + 1;
     let request = cluster.ask(leader, 0, RequestBody::Transfer(Some(id(target))));
     assert_eq!(cluster.wait_for(request), format!("leader {target}"));
@@ -454,8 +374,7 @@ fn leadership_goes_to_the_requested_node() {
 
 #[test]
 fn the_caller_gets_the_match_indexes_that_a_leader_sends_to_its_members() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.run(50);
     let last = cluster.nodes[&leader].driver.raft().last().index;
     let told = |other: u16| {
@@ -468,14 +387,9 @@ fn the_caller_gets_the_match_indexes_that_a_leader_sends_to_its_members() {
 
 #[test]
 fn a_node_reports_its_status() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.run(50);
-    let request = cluster.ask(leader, 0, RequestBody::Status);
-    cluster.wait_for(request);
-    let ReplyBody::Status(status) = &cluster.replies[&request].body else {
-        panic!("a status is asked for");
-    };
+    let ReplyBody::Status(status) = cluster.call(leader, RequestBody::Status) else { panic!() };
     assert_eq!(status.role, StatusRole::Leader);
     assert_eq!(status.leader, Some(id(leader)));
     assert_eq!((status.peers.len(), status.configuration.members().len()), (2, 3));
@@ -485,15 +399,12 @@ fn a_node_reports_its_status() {
 
 #[test]
 fn no_more_is_read_from_a_client_that_does_not_read_its_replies() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     let value = "x".repeat(60 << 10);
-    let put = cluster.put(leader, "k", &value);
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(leader, "k", &value), "done");
     let gets: Vec<u64> = (0..200).map(|_| cluster.get(leader, "k", Consistency::Stale)).collect();
-    let now = cluster.now;
+    cluster.handle(leader, DriverInput::Tick);
     let driver = &mut cluster.node(leader).driver;
-    driver.handle(now, DriverInput::Tick);
     // The socket takes none of the replies, so the driver must stop producing them.
     let mut made = 0;
     let mut held = Vec::new();
@@ -504,42 +415,34 @@ fn no_more_is_read_from_a_client_that_does_not_read_its_replies() {
         }
     }
     assert!(made > 1 << 20 && made < 2 << 20, "{made} bytes");
-    assert!(!driver.has_room(super::cluster::CLIENT));
+    assert!(!driver.has_room(CLIENT));
     // When the client reads again, it gets the other replies.
-    cluster.deliver_replies(leader, &held);
+    held.iter().for_each(|replies| cluster.read_replies(leader, CLIENT, replies));
     for get in gets {
         assert_eq!(cluster.wait_for(get), value);
     }
-    assert!(cluster.node(leader).driver.has_room(super::cluster::CLIENT));
+    assert!(cluster.node(leader).driver.has_room(CLIENT));
 }
 
 #[test]
 fn a_cluster_with_failing_nodes_and_links_loses_nothing_and_converges() {
     for seed in 1..=8 {
         let mut cluster = Cluster::new(Shape { seed, recent_bytes: 4 << 10, ..Shape::default() });
-        let mut chance = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut draw = |bound: u64| {
-            chance ^= chance << 13;
-            chance ^= chance >> 7;
-            chance ^= chance << 17;
-            chance % bound
-        };
+        let mut chance = SmallRng::seed_from_u64(seed);
+        let mut draw = |bound: u16| chance.random_range(0..bound);
         let mut puts = Vec::new();
         for round in 0..60 {
             match draw(6) {
-                0 => {
-                    let node = draw(3) as u16 + 1;
-                    cluster.isolate(node);
-                }
+                0 => cluster.isolate(draw(3) + 1),
                 1 => {
-                    let node = draw(3) as u16 + 1;
+                    let node = draw(3) + 1;
                     cluster.heal();
                     cluster.kill(node);
-                    cluster.run(draw(50) as u32);
+                    cluster.run(draw(50).into());
                     cluster.start(node);
                 }
                 2 => {
-                    cluster.still.insert(draw(3) as u16 + 1);
+                    cluster.still.insert(draw(3) + 1);
                 }
                 _ => {
                     cluster.heal();
@@ -551,7 +454,7 @@ fn a_cluster_with_failing_nodes_and_links_loses_nothing_and_converges() {
                     let key = format!("{round}-{number}");
                     puts.push((key.clone(), cluster.put(leader, &key, &key)));
                 }
-                cluster.run(draw(20) as u32);
+                cluster.run(draw(20).into());
             }
         }
         cluster.heal();
@@ -562,8 +465,11 @@ fn a_cluster_with_failing_nodes_and_links_loses_nothing_and_converges() {
         for (key, put) in puts {
             if cluster.outcome(put).as_deref() == Some("done") {
                 let leader = cluster.leader().unwrap_or(leader);
-                let get = cluster.get(leader, &key, Consistency::Linearizable);
-                assert_eq!(cluster.wait_for(get), key, "seed {seed}");
+                assert_eq!(
+                    cluster.read(leader, &key, Consistency::Linearizable),
+                    key,
+                    "seed {seed}"
+                );
             }
         }
     }
@@ -571,8 +477,7 @@ fn a_cluster_with_failing_nodes_and_links_loses_nothing_and_converges() {
 
 #[test]
 fn an_idle_driver_knows_when_its_next_turn_is_due() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.run(200);
     let now = cluster.now;
     let deadline = cluster.node(leader).driver.deadline().expect("a heartbeat is due");

@@ -1,6 +1,9 @@
 //! A cluster of drivers, with its network, disks and clients.
 
 mod clients;
+#[expect(dead_code, reason = "benchmarks need more of it")]
+#[path = "../../tests/driver_parts/mod.rs"]
+mod driver_parts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -10,28 +13,23 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use self::clients::next_frame;
-
-use crate::kv::{FEATURE_LEVEL, Machine, Settings};
+pub(super) use self::driver_parts::{ON_REQUEST, id, member, voter};
+use crate as library;
+use crate::kv::{FEATURE_LEVEL, Machine};
 use crate::kv_server::{STORE, store_of};
-use crate::model::{
-    Batch, Boot, Bootstrap, BootstrapEntry, ClusterId, Configuration, Epoch, Incarnation, Index,
-    LogTime, Member, MemberInfo, MemberRole, Message, NodeId, PeerMatch, SnapshotId, Time,
-};
+use crate::model::{Batch, Boot, Index, Member, Message, PeerMatch, SnapshotId, Time};
 use crate::node::data::directory::loaded;
 use crate::node::driver::content::Loading;
 use crate::node::driver::{
-    About, ClientId, Driver, DriverInput, DriverOutput, Halt, Limits, MachineType, Notice, Parts,
-    SnapshotRules,
+    ClientId, Driver, DriverInput, DriverOutput, Halt, MachineType, Notice, SnapshotRules,
 };
-use crate::raft::{Config, Raft, RoleKind};
+use crate::raft::{Config, RoleKind};
 use crate::storage::{
-    Directory, FileReport, FileWork, FileWorker, LogWork, LogWriter, MemoryDisk, OpenOptions,
-    Opened, Recovered, StorageError, SyncMode,
+    Directory, FileReport, FileWork, FileWorker, LogWork, LogWriter, MemoryDisk, Recovered,
+    StorageError,
 };
 use crate::wire::{FrameReader, Incoming, Reply, StorageKind, Traffic};
 
-const ELECTION: Duration = Duration::from_millis(100);
-const HEARTBEAT: Duration = Duration::from_millis(10);
 const STEP: Duration = Duration::from_millis(1);
 
 /// The client that sends requests unless a test names another one.
@@ -57,6 +55,12 @@ pub(super) struct Shape {
     pub(super) storage: StorageKind,
 }
 
+impl Shape {
+    pub(super) fn lone() -> Shape {
+        Shape { nodes: 1, ..Shape::default() }
+    }
+}
+
 impl Default for Shape {
     fn default() -> Shape {
         Shape {
@@ -66,12 +70,7 @@ impl Default for Shape {
             recent_bytes: 1 << 20,
             max_unpersisted_bytes: 1 << 20,
             segment_bytes: 1 << 20,
-            snapshot_rules: SnapshotRules {
-                min_log_bytes: u64::MAX,
-                log_ratio: 1,
-                max_age: Duration::MAX,
-                max_lag_bytes: 0,
-            },
+            snapshot_rules: ON_REQUEST,
             lease_reads: false,
             max_memory: None,
             storage: StorageKind::Memory,
@@ -79,12 +78,12 @@ impl Default for Shape {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Cluster {
     shape: Shape,
     pub(super) now: Time,
     pub(super) nodes: BTreeMap<u16, Node>,
     pub(super) disks: BTreeMap<u16, MemoryDisk>,
-    bootstrap: BootstrapEntry,
     /// Pairs of nodes without a connection.
     cut: BTreeSet<(u16, u16)>,
     /// Nodes whose process is paused. What is sent to them waits.
@@ -134,55 +133,6 @@ pub(super) struct Node {
     clients: BTreeMap<ClientId, FrameReader>,
 }
 
-pub(super) fn id(number: u16) -> NodeId {
-    NodeId::new(number).expect("nodes are counted from 1")
-}
-
-pub(super) fn member(number: u16) -> Member {
-    Member { id: id(number), incarnation: Incarnation(1000 + u128::from(number)) }
-}
-
-fn found(nodes: u16) -> BootstrapEntry {
-    let info = |number| MemberInfo {
-        id: id(number),
-        incarnation: Some(member(number).incarnation),
-        standing: MemberRole::Voter,
-        address: format!("host{number}:3111"),
-    };
-    let bootstrap = Bootstrap {
-        cluster: ClusterId(7),
-        epoch: Epoch(1),
-        founder: id(1),
-        name: "raft".to_owned(),
-        configuration: Configuration::new((1..=nodes).map(info).collect()),
-        settings: Settings::default().encode(),
-        restored: None,
-    };
-    BootstrapEntry::make(bootstrap, LogTime(1_000_000_000))
-}
-
-fn open(
-    disk: &MemoryDisk,
-    number: u16,
-    bootstrap: &BootstrapEntry,
-    Shape { machine, segment_bytes, .. }: Shape,
-) -> Recovered<MemoryDisk> {
-    let options = OpenOptions {
-        node: id(number),
-        incarnation: member(number).incarnation,
-        seed: u64::from(number),
-        segment_bytes,
-        sync: SyncMode::Always,
-        min_free_bytes: 0,
-    };
-    let opened =
-        Directory::open(disk.clone(), Path::new("/data"), options, &mut || Loading::sink(machine));
-    match opened.expect("the disk is good") {
-        Opened::Unformed(unformed) => unformed.bootstrap(bootstrap).expect("the disk is good"),
-        Opened::Formed(recovered) => *recovered,
-    }
-}
-
 impl Node {
     pub(super) fn store(&self) -> &Machine {
         store_of(&self.driver)
@@ -191,47 +141,39 @@ impl Node {
 
 impl Cluster {
     pub(super) fn new(shape: Shape) -> Cluster {
-        let mut cluster = Cluster {
-            shape,
-            now: Time::ZERO,
-            nodes: BTreeMap::new(),
-            disks: (1..=shape.nodes).map(|number| (number, MemoryDisk::default())).collect(),
-            bootstrap: found(shape.nodes),
-            cut: BTreeSet::new(),
-            paused: BTreeSet::new(),
-            still: BTreeSet::new(),
-            files_still: BTreeSet::new(),
-            full: BTreeSet::new(),
-            full_of_chunks: BTreeSet::new(),
-            full_of_snapshots: BTreeSet::new(),
-            removed: BTreeMap::new(),
-            memory_of: BTreeMap::new(),
-            renewed: Vec::new(),
-            last_request: 0,
-            replies: BTreeMap::new(),
-            parts: BTreeMap::new(),
-            silent: BTreeSet::new(),
-            held: Vec::new(),
-            notices: Vec::new(),
-            matches: Vec::new(),
-            halts: Vec::new(),
-            stopped: BTreeSet::new(),
-        };
+        let disks = (1..=shape.nodes).map(|number| (number, MemoryDisk::default())).collect();
+        let mut cluster = Cluster { shape, disks, ..Cluster::default() };
         for number in 1..=shape.nodes {
             cluster.start(number);
         }
         cluster
     }
 
+    /// A cluster with a leader that can commit, and that leader.
+    pub(super) fn elected(shape: Shape) -> (Cluster, u16) {
+        let mut cluster = Cluster::new(shape);
+        let leader = cluster.elect();
+        (cluster, leader)
+    }
+
+    /// The same 20 ms later, when all nodes have the leader's first entries.
+    pub(super) fn settled(shape: Shape) -> (Cluster, u16) {
+        let (mut cluster, leader) = Cluster::elected(shape);
+        cluster.run(20);
+        (cluster, leader)
+    }
+
     /// Starts a node from its disk and connects it to the running ones.
     pub(super) fn start(&mut self, number: u16) {
-        let recovered = open(&self.disks[&number], number, &self.bootstrap, self.shape);
+        let Shape { machine, segment_bytes, nodes, .. } = self.shape;
+        let (disk, path) = (self.disks[&number].clone(), Path::new("/data"));
+        let options = driver_parts::options(number, segment_bytes);
+        let opened = Directory::open(disk, path, options, &mut || Loading::sink(machine));
+        let recovered = driver_parts::formed(opened, nodes);
         let boot = recovered.restored.boot;
         let node = self.make(number, recovered);
         self.nodes.insert(number, node);
-        let others: Vec<u16> =
-            self.nodes.keys().copied().filter(|other| *other != number).collect();
-        for other in others {
+        for other in self.others(number) {
             self.connect(number, other, Boot(1));
             self.connect(other, number, boot);
         }
@@ -239,11 +181,8 @@ impl Cluster {
 
     fn make(&self, number: u16, recovered: Recovered<MemoryDisk>) -> Node {
         let config = Config {
-            me: member(number),
-            election_timeout: ELECTION,
-            heartbeat_interval: HEARTBEAT,
-            pre_vote: true,
-            check_quorum: true,
+            election_timeout: Duration::from_millis(100),
+            heartbeat_interval: Duration::from_millis(10),
             lease_reads: self.shape.lease_reads,
             max_inflight_bytes: 64 << 10,
             max_inflight_messages: 64,
@@ -252,48 +191,20 @@ impl Cluster {
             recent_bytes: self.shape.recent_bytes,
             max_waiting_reads: 100,
             keep_entries: 0,
-        };
-        let restored = recovered.restored.clone();
-        let about = About {
-            me: member(number),
-            label: number.to_string(),
-            address: format!("host{number}:3111"),
-            version: "0".to_owned(),
-            feature_level: FEATURE_LEVEL,
-            boot: recovered.restored.boot,
-            cluster_name: "raft".to_owned(),
-            cluster: recovered.cluster,
-            epoch: recovered.epoch,
-            storage: self.shape.storage,
-            election_timeout: ELECTION,
-            log_bytes: recovered.log_bytes,
-            segments: 1,
-        };
-        let limits = Limits {
-            max_value_bytes: 64 << 10,
-            request_timeout: Duration::from_secs(10),
-            history_bytes: self.shape.recent_bytes as usize,
-            max_memory: self.shape.max_memory,
-            excess_memory: None,
+            ..driver_parts::config(number)
         };
         let seed = self.shape.seed.wrapping_mul(31) + u64::from(number) + recovered.restored.boot.0;
-        let raft = Raft::new(config, restored, self.now, seed);
-        let (machine, snapshots) = loaded(
+        let mut parts = driver_parts::parts(&recovered, config, self.now, seed);
+        parts.about.storage = self.shape.storage;
+        parts.limits.max_memory = self.shape.max_memory;
+        parts.max_batch_bytes = 256 << 10;
+        parts.snapshot_rules = self.shape.snapshot_rules;
+        (parts.machine, parts.snapshots) = loaded(
             self.shape.machine,
             recovered.snapshot,
             &recovered.restored.snapshots,
             recovered.older_time,
         );
-        let parts = Parts {
-            about,
-            limits,
-            bootstrap: recovered.bootstrap.clone(),
-            raft,
-            machine,
-            max_batch_bytes: 256 << 10,
-            snapshot_rules: self.shape.snapshot_rules,
-            snapshots,
-        };
         let mut driver = Driver::new(parts, self.now);
         driver.permissions_are_in(recovered.permissions);
         Node {
@@ -310,42 +221,36 @@ impl Cluster {
     /// Kills the node's process. Only what was synced is certain to remain.
     pub(super) fn kill(&mut self, number: u16) {
         self.nodes.remove(&number);
-        for (other, node) in &mut self.nodes {
-            if *other != number {
-                node.inbound.remove(&number);
-                node.driver.handle(self.now, DriverInput::PeerDisconnected(member(number)));
-            }
+        for other in self.others(number) {
+            self.disconnect(other, number);
         }
     }
 
     /// Gives `number` a new connection to `other`.
     fn connect(&mut self, number: u16, other: u16, boot: Boot) {
-        let now = self.now;
         let reader = FrameReader::behind_greeting(Traffic::Peers);
-        let node = self.node(number);
-        node.inbound.insert(other, (BytesMut::new(), reader));
+        self.node(number).inbound.insert(other, (BytesMut::new(), reader));
         let address = format!("host{other}:3111");
         let (peer, supports) = (member(other), FEATURE_LEVEL);
         let max_memory = self.memory_of.get(&other).copied();
         let input = DriverInput::PeerConnected { peer, boot, address, supports, max_memory };
-        self.node(number).driver.handle(now, input);
+        self.handle(number, input);
+    }
+
+    fn disconnect(&mut self, number: u16, other: u16) {
+        self.node(number).inbound.remove(&other);
+        self.handle(number, DriverInput::PeerDisconnected(member(other)));
     }
 
     /// Cuts the connections between two nodes until [`Cluster::heal`] is called.
     pub(super) fn cut(&mut self, one: u16, other: u16) {
         self.cut.extend([(one, other), (other, one)]);
-        for (number, gone) in [(one, other), (other, one)] {
-            let now = self.now;
-            let node = self.node(number);
-            node.inbound.remove(&gone);
-            node.driver.handle(now, DriverInput::PeerDisconnected(member(gone)));
-        }
+        self.disconnect(one, other);
+        self.disconnect(other, one);
     }
 
     pub(super) fn isolate(&mut self, number: u16) {
-        let others: Vec<u16> =
-            self.nodes.keys().copied().filter(|other| *other != number).collect();
-        for other in others {
+        for other in self.others(number) {
             self.cut(number, other);
         }
     }
@@ -362,6 +267,16 @@ impl Cluster {
         self.nodes.get_mut(&number).expect("the node runs")
     }
 
+    /// The running nodes except this one.
+    pub(super) fn others(&self, number: u16) -> Vec<u16> {
+        self.nodes.keys().copied().filter(|other| *other != number).collect()
+    }
+
+    pub(super) fn handle(&mut self, number: u16, input: DriverInput) {
+        let now = self.now;
+        self.node(number).driver.handle(now, input);
+    }
+
     /// Lets a millisecond pass: each node receives what is in flight to it and has one turn.
     pub(super) fn step(&mut self) {
         self.now = self.now + STEP;
@@ -375,13 +290,11 @@ impl Cluster {
                 && let Some((other, is_told)) = self.renewed.pop()
             {
                 if is_told {
-                    let (now, gone) = (self.now, DriverInput::PeerDisconnected(member(other)));
-                    self.node(number).driver.handle(now, gone);
+                    self.handle(number, DriverInput::PeerDisconnected(member(other)));
                 }
                 self.connect(number, other, Boot(2));
             }
-            let now = self.now;
-            self.node(number).driver.handle(now, DriverInput::Tick);
+            self.handle(number, DriverInput::Tick);
             self.drain(number);
         }
     }
@@ -400,8 +313,7 @@ impl Cluster {
 
     /// Tells the node to shut down in good order.
     pub(super) fn stop(&mut self, number: u16, within: Duration) {
-        let (now, by) = (self.now, self.now + within);
-        self.node(number).driver.handle(now, DriverInput::Stop { by });
+        self.handle(number, DriverInput::Stop { by: self.now + within });
     }
 
     pub(super) fn run(&mut self, milliseconds: u32) {
@@ -497,9 +409,8 @@ impl Cluster {
                     self.matches.extend(matches.into_iter().map(|peer_match| (number, peer_match)));
                 }
                 DriverOutput::Question { client, request, question } => {
-                    let (now, answer) = (self.now, Ok(format!("{question:?}").into_bytes()));
-                    let answer = DriverInput::Answer { client, request, answer };
-                    self.node(number).driver.handle(now, answer);
+                    let answer = Ok(format!("{question:?}").into_bytes());
+                    self.handle(number, DriverInput::Answer { client, request, answer });
                 }
                 DriverOutput::Notice(notice) => self.notices.push((number, notice)),
                 DriverOutput::Stopped => {
@@ -518,13 +429,6 @@ impl Cluster {
         let Some((bytes, _)) = node.inbound.get_mut(&from) else { return };
         for chunk in chunks {
             bytes.extend_from_slice(&chunk);
-        }
-    }
-
-    /// Delivers replies that were held back.
-    pub(super) fn deliver_replies(&mut self, number: u16, replies: &[Bytes]) {
-        for chunk in replies {
-            self.read_replies(number, CLIENT, chunk);
         }
     }
 
@@ -568,6 +472,21 @@ impl Cluster {
         let hashes: BTreeSet<u128> =
             self.nodes.values().map(|node| node.driver.state_hash()).collect();
         assert_eq!(hashes.len(), 1, "the states differ");
+    }
+
+    pub(super) fn feature_level(&self, number: u16) -> u32 {
+        self.nodes[&number].driver.state().feature_level()
+    }
+
+    /// Waits until the node has applied the present feature level.
+    #[track_caller]
+    pub(super) fn upgrade(&mut self, number: u16) {
+        self.until("the feature level", |cluster| cluster.feature_level(number) == FEATURE_LEVEL);
+    }
+
+    /// The notices of a node so far.
+    pub(super) fn notices_of(&self, number: u16) -> impl Iterator<Item = &Notice> {
+        self.notices.iter().filter(move |(node, _)| *node == number).map(|(_, notice)| notice)
     }
 
     pub(super) fn applied(&self, number: u16) -> Index {

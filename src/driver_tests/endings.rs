@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use super::cluster::{Cluster, Shape};
-use crate::kv::{Action, Command, Lifetime, MAX_STEPS, Operation, TransactionBuilder};
-use crate::wire::RequestBody;
+use super::permissions::transaction;
+use crate::kv::{Action, Lifetime, MAX_STEPS, Operation, TransactionBuilder};
 
 #[test]
 fn many_keys_that_expire_at_once_take_several_turns() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     for number in 0..20_000 {
         let (key, lifetime) = (format!("k{number}"), Lifetime::TimeToLive(Duration::from_secs(1)));
         cluster.change(leader, Operation::PutFor { key: key.as_bytes(), value: b"v", lifetime });
@@ -41,21 +38,16 @@ fn many_keys_that_expire_at_once_take_several_turns() {
 
 #[test]
 fn many_long_transactions_take_several_turns() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     let mut builder = TransactionBuilder::default();
     for number in 0..MAX_STEPS {
         let key = format!("k{number}");
         builder.then_do(&Action::Change(Operation::Put { key: key.as_bytes(), value: b"v" }));
     }
-    let mut command = BytesMut::new();
-    let transaction = builder.transaction().unwrap();
-    Command::Transact { session: None, transaction }.encode(&mut command);
-    let command = command.freeze();
     let mut before = cluster.applied(leader).0;
     let last = before + 100;
     for _ in 0..100 {
-        cluster.ask(leader, 0, RequestBody::Write(command.clone()));
+        cluster.ask(leader, 0, transaction(&builder));
     }
     cluster.until("all to be applied", |cluster| {
         let applied = cluster.applied(leader).0;

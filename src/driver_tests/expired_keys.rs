@@ -2,19 +2,17 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use super::cluster::{Cluster, Shape};
+use super::permissions::read;
 use crate::kv::{Answer, KeyEnd, Lifetime, Operation, Query, Scan};
 use crate::model::LogTime;
-use crate::wire::{Consistency, ReplyBody, RequestBody};
+use crate::wire::{Consistency, ReplyBody};
 
 const FRESH: Consistency = Consistency::Linearizable;
 
 /// A cluster with its leader and one of its followers.
 fn cluster(lease_reads: bool) -> (Cluster, u16, u16) {
-    let mut cluster = Cluster::new(Shape { lease_reads, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape { lease_reads, ..Shape::default() });
     cluster.run(30);
     (cluster, leader, leader % 3 + 1)
 }
@@ -29,13 +27,6 @@ fn put_short(cluster: &mut Cluster, leader: u16, key: &str) -> LogTime {
         Some(KeyEnd::At(end)) => end,
         other => panic!("it has a time to live: {other:?}"),
     }
-}
-
-fn query(cluster: &mut Cluster, number: u16, timeout_ms: u32, query: &Query<'_>) -> u64 {
-    let mut bytes = BytesMut::new();
-    query.encode(&mut bytes);
-    let body = RequestBody::Read { consistency: FRESH, query: bytes.freeze() };
-    cluster.ask(number, timeout_ms, body)
 }
 
 /// The log time of an answer, and whether it shows the key.
@@ -80,11 +71,10 @@ fn a_read_finds_a_key_deleted_that_expired_while_nobody_read() {
         cluster.until("the follower knows that its time has come", |cluster| {
             cluster.nodes[&follower].driver.raft().log_time() >= end
         });
-        let stale = cluster.get(number, "k", Consistency::Stale);
-        assert_eq!(cluster.wait_for(stale), "v", "no entry has deleted it");
+        assert_eq!(cluster.read(number, "k", Consistency::Stale), "v", "no entry has deleted it");
         let before = cluster.applied(leader);
         let get = cluster.get(number, "k", FRESH);
-        let lifetime = query(&mut cluster, number, 0, &Query::Lifetime { key: b"k" });
+        let lifetime = cluster.ask(number, 0, read(&Query::Lifetime { key: b"k" }));
         cluster.run(20);
         assert_eq!(cluster.outcome(get).as_deref(), Some("absent"));
         let ReplyBody::Answer { answer, .. } = &cluster.replies[&lifetime].body else {
@@ -113,12 +103,9 @@ fn a_read_waits_for_all_entries_that_it_takes_to_delete_many_keys() {
     let scan = Query::Scan(Scan::ALL);
     for number in [leader, follower] {
         let get = cluster.get(number, &key(2999), FRESH);
-        let scan = query(&mut cluster, number, 0, &scan);
+        let scan = cluster.ask(number, 0, read(&scan));
         assert_eq!(cluster.wait_for(get), "absent");
-        cluster.until("the page", |cluster| cluster.replies.contains_key(&scan));
-        let ReplyBody::Answer { answer, .. } = &cluster.replies[&scan].body else {
-            panic!("not an answer")
-        };
+        let ReplyBody::Answer { answer, .. } = &cluster.reply(scan) else { panic!("no page") };
         let empty = Answer::Page { items: Vec::new(), cursor: None };
         assert_eq!(Answer::decode(answer), Ok(empty));
     }
@@ -129,8 +116,7 @@ fn a_read_waits_for_all_entries_that_it_takes_to_delete_many_keys() {
 /// has expired since.
 fn stalled() -> (Cluster, u16, u16) {
     let (mut cluster, leader, follower) = cluster(false);
-    let put = cluster.put(leader, "other", "v");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(leader, "other", "v"), "done");
     put_short(&mut cluster, leader, "k");
     cluster.run(20);
     cluster.still.extend([1, 2, 3]);
@@ -142,7 +128,7 @@ fn stalled() -> (Cluster, u16, u16) {
 fn only_the_reads_of_an_expired_key_wait_and_no_longer_than_their_timeout() {
     let (mut cluster, leader, follower) = stalled();
     for number in [leader, follower] {
-        let held = query(&mut cluster, number, 30, &Query::Get { keys: vec![b"k"] });
+        let held = cluster.ask(number, 30, read(&Query::Get { keys: vec![b"k"] }));
         let other = cluster.get(number, "other", FRESH);
         cluster.run(20);
         assert_eq!(cluster.outcome(other).as_deref(), Some("v"));

@@ -12,18 +12,14 @@ fn unready(cluster: &mut Cluster, number: u16) -> String {
 
 #[test]
 fn requests_commits_syncs_and_round_trips_are_timed() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     for n in 0..5 {
-        let put = cluster.put(leader, &format!("k{n}"), "v");
-        assert_eq!(cluster.wait_for(put), "done");
+        assert_eq!(cluster.write(leader, &format!("k{n}"), "v"), "done");
     }
     for consistency in [Consistency::Linearizable, Consistency::Stale] {
-        let get = cluster.get(leader, "k0", consistency);
-        assert_eq!(cluster.wait_for(get), "v");
+        assert_eq!(cluster.read(leader, "k0", consistency), "v");
     }
-    let refused = cluster.put(if leader == 1 { 2 } else { 1 }, "k", "v");
-    assert_eq!(cluster.wait_for(refused), "not_leader");
+    assert_eq!(cluster.write(if leader == 1 { 2 } else { 1 }, "k", "v"), "not_leader");
     for number in 1..=3 {
         let figures = cluster.node(number).driver.figures();
         let counts = [&figures.writes, &figures.commits, &figures.reads].map(|one| one.count());
@@ -68,20 +64,16 @@ fn a_node_is_ready_while_it_has_a_leader_and_keeps_up() {
 
 #[test]
 fn a_write_whose_outcome_stays_unknown_has_failed() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.isolate(leader);
-    let put = cluster.put(leader, "k", "v");
-    assert_eq!(cluster.wait_for(put), "unknown");
+    assert_eq!(cluster.write(leader, "k", "v"), "unknown");
     let figures = cluster.node(leader).driver.figures();
     assert_eq!((figures.failed_writes, figures.writes.count()), (1, 0));
 }
 
 #[test]
 fn health_warns_before_clients_have_used_up_the_file_descriptors() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    cluster.elect();
-    let now = cluster.now;
+    let (mut cluster, _) = Cluster::elected(Shape::lone());
     let warns = |cluster: &mut Cluster| {
         let reasons = cluster.node(1).driver.status().reasons;
         reasons.iter().any(|reason| reason.code == "few_descriptors")
@@ -89,9 +81,9 @@ fn health_warns_before_clients_have_used_up_the_file_descriptors() {
     for client in 0..9 {
         assert!(!warns(&mut cluster), "{client} clients");
         cluster.ask_as(ClientId(100 + client), 1, 0, RequestBody::Ping);
-        cluster.node(1).driver.handle(now, DriverInput::FewDescriptors(Some(10)));
+        cluster.handle(1, DriverInput::FewDescriptors(Some(10)));
     }
     assert!(warns(&mut cluster), "9 of 10 are connected");
-    cluster.node(1).driver.handle(now, DriverInput::FewDescriptors(None));
+    cluster.handle(1, DriverInput::FewDescriptors(None));
     assert!(!warns(&mut cluster), "MaxConnections is the limit again");
 }

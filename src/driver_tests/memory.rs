@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-
-use super::cluster::{Cluster, Shape, id};
-use crate::kv::{
-    Action, Command, Condition, FEATURE_LEVEL, Lifetime, Operation, SessionId, TransactionBuilder,
-};
+use super::cluster::{Cluster, ON_REQUEST, Shape, id};
+use super::permissions::{command, transaction};
+use crate::kv::{Action, Command, Condition, Lifetime, Operation, SessionId, TransactionBuilder};
 use crate::model::LogTime;
 use crate::node::driver::{Halt, Limits, Notice, SnapshotRules};
 use crate::wire::{Consistency, MEMORY_FULL, ReplyBody, RequestBody, StorageKind};
@@ -59,38 +56,26 @@ fn change_if(
     nested.require(condition).then_do(action);
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Nested(nested.transaction().unwrap()));
-    let transaction = builder.transaction().unwrap();
-    write(cluster, leader, &Command::Transact { session: None, transaction })
-}
-
-fn write(cluster: &mut Cluster, leader: u16, command: &Command<'_>) -> String {
-    let mut encoded = BytesMut::new();
-    command.encode(&mut encoded);
-    let request = cluster.ask(leader, 0, RequestBody::Write(encoded.freeze()));
-    cluster.wait_for(request)
+    cluster.request(leader, transaction(&builder))
 }
 
 #[test]
 fn without_memory_data_is_refused_and_deletions_make_room_for_more() {
-    let mut cluster = Cluster::new(with_memory(SMALL));
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
     let (written, refusal) = fill(&mut cluster, leader);
     assert!((45..60).contains(&written), "{written}");
     assert!(refusal.starts_with(MEMORY_FULL), "{refusal}");
     let put = cluster.put(leader, "long", &"v".repeat(VALUE));
     assert_eq!(cluster.wait_for(put), "disk_full", "older clients know this code");
-    let get = cluster.get(leader, "k000", Consistency::Linearizable);
-    assert_eq!(cluster.wait_for(get).len(), VALUE);
+    assert_eq!(cluster.read(leader, "k000", Consistency::Linearizable).len(), VALUE);
     let follower = leader % 3 + 1;
-    let misled = cluster.put(follower, "k", "v");
-    assert_eq!(cluster.wait_for(misled), "not_leader");
+    assert_eq!(cluster.write(follower, "k", "v"), "not_leader");
     cluster.converge();
     for number in 1..=3 {
         assert_eq!(reasons(&mut cluster, number), ["memory_full"], "node {number}");
     }
     delete(&mut cluster, leader, "k000");
-    let put = cluster.put(leader, "k000", "v");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(leader, "k000", "v"), "done");
     cluster.run(10);
     assert_eq!(reasons(&mut cluster, leader), ["memory_low"]);
     for number in 1..40 {
@@ -98,20 +83,14 @@ fn without_memory_data_is_refused_and_deletions_make_room_for_more() {
     }
     cluster.run(10);
     assert_eq!(reasons(&mut cluster, leader), Vec::<String>::new());
-    let told = |notice: &&(u16, Notice)| {
-        notice.0 == leader && matches!(notice.1, Notice::MemoryFull(_) | Notice::MemoryHasRoom)
-    };
-    let told: Vec<&(u16, Notice)> = cluster.notices.iter().filter(told).collect();
-    assert!(
-        matches!(told[..], [(_, Notice::MemoryFull(_)), (_, Notice::MemoryHasRoom)]),
-        "{told:?}"
-    );
+    let is_told = |it: &&Notice| matches!(it, Notice::MemoryFull(_) | Notice::MemoryHasRoom);
+    let told: Vec<&Notice> = cluster.notices_of(leader).filter(is_told).collect();
+    assert!(matches!(told[..], [Notice::MemoryFull(_), Notice::MemoryHasRoom]), "{told:?}");
 }
 
 #[test]
 fn the_member_with_the_least_memory_counts_also_while_it_is_away() {
-    let mut cluster = Cluster::new(with_memory(1 << 30));
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(with_memory(1 << 30));
     let small = leader % 3 + 1;
     cluster.isolate(small);
     cluster.memory_of.insert(small, SMALL);
@@ -123,14 +102,12 @@ fn the_member_with_the_least_memory_counts_also_while_it_is_away() {
     assert_eq!(reasons(&mut cluster, leader), Vec::<String>::new(), "it has memory itself");
     cluster.memory_of.insert(small, 1 << 30);
     cluster.heal();
-    let put = cluster.put(leader, "k", "v");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(leader, "k", "v"), "done");
 }
 
 #[test]
 fn a_member_whose_process_takes_too_much_gets_no_more_data_until_it_takes_less() {
-    let mut cluster = Cluster::new(with_memory(1 << 30));
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(with_memory(1 << 30));
     for excess_memory in [Some(2 << 30), None] {
         let (max_value_bytes, request_timeout) = (64 << 10, Duration::from_secs(10));
         let (history_bytes, max_memory) = (256 << 10, Some(1 << 30));
@@ -151,10 +128,8 @@ fn a_member_whose_process_takes_too_much_gets_no_more_data_until_it_takes_less()
     cluster.isolate(other);
     cluster.memory_of.insert(other, 0);
     cluster.heal();
-    let put = cluster.put(leader, "other", "v");
-    assert_eq!(cluster.wait_for(put), "disk_full", "the other one can't take it");
-    let put = cluster.put(leader, "k", "w");
-    assert_eq!(cluster.wait_for(put), "done", "it takes the place of the value before");
+    assert_eq!(cluster.write(leader, "other", "v"), "disk_full", "the other one can't take it");
+    assert_eq!(cluster.write(leader, "k", "w"), "done", "it takes the place of the value before");
     cluster.isolate(other);
     let put = cluster.put(leader, "other", "v");
     assert_eq!(cluster.wait_for(put), "done", "its process may have ended, and takes nothing then");
@@ -162,16 +137,12 @@ fn a_member_whose_process_takes_too_much_gets_no_more_data_until_it_takes_less()
 
 #[test]
 fn without_memory_values_are_replaced_by_those_of_the_same_length() {
-    let mut cluster = Cluster::new(with_memory(SMALL));
-    let leader = cluster.elect();
-    cluster.until("the feature level", |cluster| {
-        cluster.nodes[&leader].driver.state().feature_level() == FEATURE_LEVEL
-    });
+    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
+    cluster.upgrade(leader);
     fill(&mut cluster, leader);
     let lengths = [(VALUE, "done"), (VALUE - 1, "disk_full"), (VALUE + 1, "disk_full")];
     for (length, expected) in lengths {
-        let put = cluster.put(leader, "k000", &"w".repeat(length));
-        assert_eq!(cluster.wait_for(put), expected, "{length}");
+        assert_eq!(cluster.write(leader, "k000", &"w".repeat(length)), expected, "{length}");
     }
     let value = vec![b'w'; VALUE];
     for (key, expected) in [("k001", "done"), ("none", "disk_full")] {
@@ -184,18 +155,14 @@ fn without_memory_values_are_replaced_by_those_of_the_same_length() {
 
 #[test]
 fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_up() {
-    let mut cluster = Cluster::new(with_memory(SMALL));
-    let leader = cluster.elect();
-    cluster.until("the feature level", |cluster| {
-        cluster.nodes[&leader].driver.state().feature_level() == FEATURE_LEVEL
-    });
+    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
+    cluster.upgrade(leader);
     let operation = Operation::Increment { key: b"counter", by: 9 };
-    let increment = Command::Change { session: None, operation };
-    assert_eq!(write(&mut cluster, leader, &increment), "done");
-    let put = cluster.put(leader, "state", "a leads");
-    assert_eq!(cluster.wait_for(put), "done");
+    let increment = command(Command::Change { session: None, operation });
+    assert_eq!(cluster.request(leader, increment.clone()), "done");
+    assert_eq!(cluster.write(leader, "state", "a leads"), "done");
     fill(&mut cluster, leader);
-    assert_eq!(write(&mut cluster, leader, &increment), "done", "the number becomes longer");
+    assert_eq!(cluster.request(leader, increment.clone()), "done", "the number becomes longer");
     for (key, value, expected) in [
         ("small", "v", "disk_full"),
         ("state", "b leads, and a follows", "done"),
@@ -203,13 +170,12 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
         // Otherwise a value could become long step by step.
         ("state", &*"v".repeat(200), "disk_full"),
     ] {
-        let put = cluster.put(leader, key, value);
-        assert_eq!(cluster.wait_for(put), expected, "{key}: {value}");
+        assert_eq!(cluster.write(leader, key, value), expected, "{key}: {value}");
     }
 
     let id = SessionId { name: b"lease", opened_at: LogTime(1) };
     let open = Command::OpenSession { id, timeout: None };
-    assert_eq!(write(&mut cluster, leader, &open), "done");
+    assert_eq!(cluster.request(leader, command(open)), "done");
     let (key, value) = (b"leased", b"v");
     let leased = Action::PutWithSession { key, value, session: id.name };
     assert_eq!(change_if(&mut cluster, leader, &Condition::absent(key), &leased), "done");
@@ -231,10 +197,8 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
 
 #[test]
 fn values_move_together_if_the_process_takes_much_more_than_they_need() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..with_memory(SMALL) });
-    cluster.elect();
-    let put = cluster.put(1, "k", &"v".repeat(VALUE));
-    assert_eq!(cluster.wait_for(put), "done");
+    let (mut cluster, _) = Cluster::elected(Shape { nodes: 1, ..with_memory(SMALL) });
+    assert_eq!(cluster.write(1, "k", &"v".repeat(VALUE)), "done");
     cluster.run(2000);
     let now = cluster.now;
     let is_due = |cluster: &mut Cluster| cluster.node(1).driver.deadline() == Some(now);
@@ -244,8 +208,7 @@ fn values_move_together_if_the_process_takes_much_more_than_they_need() {
     cluster.run(3);
     let now = cluster.now;
     assert!(cluster.node(1).driver.deadline() > Some(now), "it has ended");
-    let get = cluster.get(1, "k", Consistency::Linearizable);
-    assert_eq!(cluster.wait_for(get).len(), VALUE);
+    assert_eq!(cluster.read(1, "k", Consistency::Linearizable).len(), VALUE);
     for (expected, reason) in [
         (true, "the process still takes as much"),
         (false, "it didn't help the last time either, so the pause is longer"),
@@ -260,15 +223,13 @@ fn values_move_together_if_the_process_takes_much_more_than_they_need() {
 
 /// Puts a key with a long value. Returns how that ended.
 fn put(cluster: &mut Cluster, leader: u16, number: u32) -> String {
-    let put = cluster.put(leader, &format!("k{number}"), &"v".repeat(VALUE));
-    cluster.wait_for(put)
+    cluster.write(leader, &format!("k{number}"), &"v".repeat(VALUE))
 }
 
 /// A cluster whose leader has 32 long values and has begun a snapshot, which its disk doesn't take yet.
 /// Returns the leader, and the request for the snapshot.
 fn with_slow_snapshot() -> (Cluster, u16, u64) {
-    let mut cluster = Cluster::new(with_memory(SMALL));
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
     for number in 0..32 {
         assert_eq!(put(&mut cluster, leader, number), "done");
     }
@@ -285,7 +246,7 @@ fn while_a_snapshot_is_written_what_changes_counts_twice() {
     assert!(refused.is_some_and(|number| number > 10), "{refused:?}");
     delete(&mut cluster, leader, "k0");
     cluster.files_still.clear();
-    cluster.until("the snapshot", |cluster| cluster.replies.contains_key(&snapshot));
+    cluster.reply(snapshot);
     assert_eq!(put(&mut cluster, leader, 1), "done");
 }
 
@@ -301,8 +262,7 @@ fn a_key_that_changes_again_and_again_while_a_snapshot_is_written_is_not_refused
 
 #[test]
 fn keys_that_expire_need_more_memory() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..with_memory(1 << 30) });
-    cluster.elect();
+    let (mut cluster, _) = Cluster::elected(Shape { nodes: 1, ..with_memory(1 << 30) });
     cluster.run(30);
     let hour = Lifetime::TimeToLive(Duration::from_secs(3600));
     let mut needed = vec![cluster.node(1).driver.needed_memory()];
@@ -321,8 +281,7 @@ fn keys_that_expire_need_more_memory() {
 
 #[test]
 fn a_leader_whose_log_was_cut_since_its_start_takes_data() {
-    let mut cluster = Cluster::new(with_memory(SMALL));
-    let first = cluster.elect();
+    let (mut cluster, first) = Cluster::elected(with_memory(SMALL));
     for number in 0..36 {
         assert_eq!(put(&mut cluster, first, number), "done");
     }
@@ -341,20 +300,14 @@ fn a_leader_whose_log_was_cut_since_its_start_takes_data() {
     assert_eq!(cluster.wait_for(transfer), format!("leader {first}"));
     assert_eq!(cluster.elect(), first);
     cluster.converge();
-    let put = cluster.put(first, "k", "v");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(first, "k", "v"), "done");
 }
 
 #[test]
 fn a_node_without_memory_takes_no_snapshot_before_it_has_applied_its_log() {
-    let rules = SnapshotRules {
-        min_log_bytes: 1_000_000,
-        log_ratio: 1,
-        max_age: Duration::MAX,
-        max_lag_bytes: 0,
-    };
-    let mut cluster = Cluster::new(Shape { nodes: 1, snapshot_rules: rules, ..with_memory(SMALL) });
-    cluster.elect();
+    let rules = SnapshotRules { min_log_bytes: 1_000_000, ..ON_REQUEST };
+    let (mut cluster, _) =
+        Cluster::elected(Shape { nodes: 1, snapshot_rules: rules, ..with_memory(SMALL) });
     cluster.full_of_snapshots.insert(1);
     let (written, _) = fill(&mut cluster, 1);
     cluster.kill(1);
@@ -362,12 +315,10 @@ fn a_node_without_memory_takes_no_snapshot_before_it_has_applied_its_log() {
     cluster.notices.clear();
     cluster.start(1);
     cluster.elect();
-    let is_saved = |notice: &(u16, Notice)| matches!(notice.1, Notice::SnapshotSaved { .. });
-    cluster.until("a snapshot", |cluster| cluster.notices.iter().any(is_saved));
-    let order: Vec<&Notice> = cluster.notices.iter().map(|(_, notice)| notice).collect();
-    let caught_up = order.iter().position(|notice| matches!(notice, Notice::CaughtUp { .. }));
-    let saved = order.iter().position(|notice| matches!(notice, Notice::SnapshotSaved { .. }));
-    assert!(caught_up < saved, "{order:?}");
+    let is_saved = |notice: &Notice| matches!(notice, Notice::SnapshotSaved { .. });
+    cluster.until("a snapshot", |cluster| cluster.notices_of(1).any(is_saved));
+    let caught_up = cluster.notices_of(1).position(|it| matches!(it, Notice::CaughtUp { .. }));
+    assert!(caught_up < cluster.notices_of(1).position(is_saved), "{:?}", cluster.notices);
     let get = cluster.get(1, &format!("k{:03}", written - 1), Consistency::Linearizable);
     assert_eq!(cluster.wait_for(get).len(), VALUE);
 }
@@ -376,12 +327,10 @@ fn a_node_without_memory_takes_no_snapshot_before_it_has_applied_its_log() {
 /// that node.
 fn with_one_far_behind(storage: StorageKind) -> (Cluster, u16) {
     let shape = Shape { segment_bytes: 64 << 10, storage, ..with_memory(SMALL) };
-    let mut cluster = Cluster::new(shape);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(shape);
     let (written, _) = fill(&mut cluster, leader);
     let take = |cluster: &mut Cluster| {
-        let snapshot = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
-        cluster.until("a snapshot", |cluster| cluster.replies.contains_key(&snapshot));
+        cluster.call(leader, RequestBody::TakeSnapshot);
         cluster.run(100);
     };
     take(&mut cluster);

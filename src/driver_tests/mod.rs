@@ -26,13 +26,11 @@ use self::cluster::{Cluster, Shape};
 /// A cluster of three nodes, one of which was cut off while the leader committed a hundred entries.
 /// Returns the leader and the node that lags.
 fn cluster_with_one_that_lags(shape: Shape) -> (Cluster, u16, u16) {
-    let mut cluster = Cluster::new(shape);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(shape);
     let away = if leader == 1 { 2 } else { 1 };
     cluster.isolate(away);
     for n in 0..100 {
-        let put = cluster.put(leader, &format!("k{n}"), &"v".repeat(200));
-        assert_eq!(cluster.wait_for(put), "done");
+        assert_eq!(cluster.write(leader, &format!("k{n}"), &"v".repeat(200)), "done");
     }
     (cluster, leader, away)
 }

@@ -6,17 +6,16 @@ use super::access::{self, ALICE, ROOT, ask};
 use super::cluster::{Cluster, Shape};
 use super::permissions::{changed, put, watch};
 use super::snapshots::{installs, often};
-use crate::kv::{FEATURE_LEVEL, PermissionChange, Right, Role};
+use crate::kv::{PermissionChange, Right, Role};
 use crate::machine::own::{decode_reply, encode_query};
 use crate::machine::tests::{Notes, command};
 use crate::node::driver::{Halt, MachineType};
 use crate::wire::{Consistency, ReplyBody, RequestBody};
 
 fn cluster(shape: Shape) -> (Cluster, u16) {
-    let mut cluster = Cluster::new(Shape { machine: MachineType::of::<Notes>(), ..shape });
-    let leader = cluster.elect();
-    cluster
-        .until("the level", |it| it.node(leader).driver.state().feature_level() == FEATURE_LEVEL);
+    let (mut cluster, leader) =
+        Cluster::elected(Shape { machine: MachineType::of::<Notes>(), ..shape });
+    cluster.upgrade(leader);
     (cluster, leader)
 }
 
@@ -32,8 +31,7 @@ fn query(machine: &str, text: &[u8]) -> RequestBody {
 
 /// The machine's reply to a request, or the node's text.
 fn reply_to(cluster: &mut Cluster, request: u64) -> String {
-    cluster.until("a reply", |cluster| cluster.replies.contains_key(&request));
-    match &cluster.replies[&request].body {
+    match &cluster.reply(request) {
         ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. } => {
             String::from_utf8_lossy(decode_reply(answer).unwrap()).into_owned()
         }

@@ -2,7 +2,7 @@
 
 use super::access::{ALICE, ROOT, ask, cluster, introduce};
 use super::cluster::{Cluster, Shape};
-use super::permissions::{changed, encoded, read, token, users, watch};
+use super::permissions::{changed, command, read, token, users, watch};
 use crate::kv::{Command, KeyRange, Operation, PermissionChange, Query, SessionId, SessionPart};
 use crate::model::LogTime;
 use crate::node::driver::{ClientId, Identity};
@@ -21,19 +21,14 @@ const fn id(name: &[u8]) -> SessionId<'_> {
     SessionId { name, opened_at: LogTime(5) }
 }
 
-fn write(command: Command<'_>) -> RequestBody {
-    RequestBody::Write(encoded(|out| command.encode(out)))
-}
-
 fn put(name: &[u8], number: u64, value: &[u8]) -> RequestBody {
     let session = Some(SessionPart { id: id(name), number, lowest: 1 });
-    write(Command::Change { session, operation: Operation::Put { key: b"a/b/1", value } })
+    command(Command::Change { session, operation: Operation::Put { key: b"a/b/1", value } })
 }
 
 fn reply(cluster: &mut Cluster, client: ClientId, number: u16, body: RequestBody) -> ReplyBody {
     let request = cluster.ask_as(client, number, 0, body);
-    cluster.until("a reply", |cluster| cluster.replies.contains_key(&request));
-    cluster.replies[&request].body.clone()
+    cluster.reply(request)
 }
 
 fn is_foreign(reply: &ReplyBody) -> bool {
@@ -59,8 +54,8 @@ fn of_two_users_who_open_a_name_at_the_same_time_the_second_is_refused() {
 fn an_admin_may_read_and_close_the_session_of_another_user_and_nothing_else() {
     let (mut cluster, leader) = start();
     assert_eq!(ask(&mut cluster, ALICE, leader, put(b"job", 1, b"v")), "done");
-    let open = write(Command::OpenSession { id: id(b"job"), timeout: None });
-    let close = write(Command::CloseSession(id(b"job")));
+    let open = command(Command::OpenSession { id: id(b"job"), timeout: None });
+    let close = command(Command::CloseSession(id(b"job")));
     let outcome = read(&Query::Outcome { name: b"job", number: 1 });
     for (request, [by_user, by_admin]) in [
         (put(b"job", 2, b"v"), [false, false]),
@@ -94,7 +89,7 @@ fn a_leader_that_has_just_started_lets_nobody_into_the_session_of_another_user()
         cluster.ask_as(ALICE, leader, 0, put(b"earlier", 1, b"v"));
     }
     cluster.start(3);
-    cluster.until("the upgrade", |it| it.node(leader).driver.state().feature_level() > 5);
+    cluster.until("the upgrade", |it| it.feature_level(leader) > 5);
     assert_eq!(ask(&mut cluster, ALICE, leader, put(b"job", 1, b"v")), "done");
     assert_eq!(ask(&mut cluster, ROOT, leader, put(b"earlier", 2, b"v")), "done", "it goes on");
     cluster.converge();

@@ -21,9 +21,16 @@ pub(super) fn encoded(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
     bytes.freeze()
 }
 
-pub(super) fn write(operation: Operation<'_>) -> RequestBody {
-    let command = Command::Change { session: None, operation };
+pub(super) fn command(command: Command<'_>) -> RequestBody {
     RequestBody::Write(encoded(|out| command.encode(out)))
+}
+
+pub(super) fn write(operation: Operation<'_>) -> RequestBody {
+    command(Command::Change { session: None, operation })
+}
+
+pub(super) fn transaction(builder: &TransactionBuilder) -> RequestBody {
+    command(Command::Transact { session: None, transaction: builder.transaction().unwrap() })
 }
 
 pub(super) fn put(key: &[u8]) -> RequestBody {
@@ -58,9 +65,7 @@ fn transact(
     }
     let mut outer = TransactionBuilder::default();
     outer.then_do(&Action::Nested(builder.transaction().unwrap()));
-    let whole = if is_nested { &outer } else { &builder };
-    let command = Command::Transact { session: None, transaction: whole.transaction().unwrap() };
-    RequestBody::Write(encoded(|out| command.encode(out)))
+    transaction(if is_nested { &outer } else { &builder })
 }
 
 /// The changes that make these users: `root` may do everything, `alice` may read `a/` and write
@@ -111,7 +116,7 @@ fn put_in_session(number: u64, key: &[u8]) -> RequestBody {
     let id = SessionId { name: b"s", opened_at: LogTime(5) };
     let session = Some(SessionPart { id, number, lowest: 1 });
     let operation = Operation::PutFor { key, value: b"v", lifetime: Lifetime::Session };
-    RequestBody::Write(encoded(|out| Command::Change { session, operation }.encode(out)))
+    command(Command::Change { session, operation })
 }
 
 fn apply(machine: &mut Machine, request: &RequestBody) {
@@ -290,7 +295,7 @@ fn examples() -> Vec<RequestBody> {
     all.extend(operations.map(write));
     all.extend(actions.iter().chain(&others).map(|action| transact(None, Some(action), false)));
     all.extend(actions.iter().map(|action| transact(None, Some(action), true)));
-    all.extend(sessions.map(|one| RequestBody::Write(encoded(|out| one.encode(out)))));
+    all.extend(sessions.map(command));
     all.extend(queries.iter().map(read));
     all.extend(users().iter().map(changed));
     all.extend(
@@ -344,7 +349,7 @@ fn a_permission_covers_the_keys_with_its_prefix_and_a_refusal_names_the_key() {
 
 fn open_session(name: &[u8]) -> RequestBody {
     let id = SessionId { name, opened_at: LogTime(5) };
-    RequestBody::Write(encoded(|out| Command::OpenSession { id, timeout: None }.encode(out)))
+    command(Command::OpenSession { id, timeout: None })
 }
 
 /// A transaction that does nothing, as a command of this session.
@@ -352,8 +357,7 @@ fn in_session(name: &[u8]) -> RequestBody {
     let id = SessionId { name, opened_at: LogTime(5) };
     let session = Some(SessionPart { id, number: 1 << 63, lowest: 1 << 63 });
     let builder = TransactionBuilder::default();
-    let command = Command::Transact { session, transaction: builder.transaction().unwrap() };
-    RequestBody::Write(encoded(|out| command.encode(out)))
+    command(Command::Transact { session, transaction: builder.transaction().unwrap() })
 }
 
 #[test]

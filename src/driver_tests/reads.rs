@@ -7,18 +7,18 @@ use crate::wire::{Consistency, ReplyBody, RequestBody};
 
 const FRESH: Consistency = Consistency::Linearizable;
 
-fn log_time(cluster: &Cluster, request: u64) -> LogTime {
-    match &cluster.replies[&request].body {
-        ReplyBody::Answer { log_time, .. } => *log_time,
+/// The log time of the answer to a read at this node.
+fn log_time(cluster: &mut Cluster, number: u16) -> LogTime {
+    let get = cluster.get(number, "k", FRESH);
+    match cluster.reply(get) {
+        ReplyBody::Answer { log_time, .. } => log_time,
         other => panic!("not an answer: {other:?}"),
     }
 }
 
 /// A cluster with its leader and one of its followers.
 fn cluster() -> (Cluster, u16, u16) {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (cluster, leader) = Cluster::settled(Shape::default());
     (cluster, leader, leader % 3 + 1)
 }
 
@@ -27,10 +27,8 @@ fn a_read_at_a_follower_sees_every_write_that_was_done_before() {
     let (mut cluster, leader, follower) = cluster();
     for number in 0..50 {
         let value = number.to_string();
-        let put = cluster.put(leader, "k", &value);
-        assert_eq!(cluster.wait_for(put), "done");
-        let get = cluster.get(follower, "k", FRESH);
-        assert_eq!(cluster.wait_for(get), value);
+        assert_eq!(cluster.write(leader, "k", &value), "done");
+        assert_eq!(cluster.read(follower, "k", FRESH), value);
     }
 }
 
@@ -38,11 +36,7 @@ fn a_read_at_a_follower_sees_every_write_that_was_done_before() {
 fn log_time_never_goes_back_from_the_leader_to_a_follower() {
     let (mut cluster, leader, follower) = cluster();
     for _ in 0..30 {
-        let before = cluster.get(leader, "k", FRESH);
-        cluster.wait_for(before);
-        let then = cluster.get(follower, "k", FRESH);
-        cluster.wait_for(then);
-        assert!(log_time(&cluster, before) <= log_time(&cluster, then));
+        assert!(log_time(&mut cluster, leader) <= log_time(&mut cluster, follower));
     }
 }
 
@@ -66,31 +60,25 @@ fn a_follower_that_is_cut_off_from_its_leader_refuses_reads_at_once() {
 fn when_its_leader_is_killed_a_follower_refuses_reads_until_it_knows_the_next_one() {
     let (mut cluster, leader, follower) = cluster();
     cluster.kill(leader);
-    let get = cluster.get(follower, "k", FRESH);
-    assert_eq!(cluster.wait_for(get), "not_leader");
+    assert_eq!(cluster.read(follower, "k", FRESH), "not_leader");
     cluster.until("no leader is known", |cluster| {
         cluster.nodes[&follower].driver.raft().term_and_leader().1.is_none()
     });
-    let get = cluster.get(follower, "k", FRESH);
-    assert_eq!(cluster.wait_for(get), "no_leader");
+    assert_eq!(cluster.read(follower, "k", FRESH), "no_leader");
     let next = cluster.elect();
     cluster.run(20);
-    let put = cluster.put(next, "k", "new");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(next, "k", "new"), "done");
     for number in [1, 2, 3].into_iter().filter(|number| *number != leader) {
-        let get = cluster.get(number, "k", FRESH);
-        assert_eq!(cluster.wait_for(get), "new");
+        assert_eq!(cluster.read(number, "k", FRESH), "new");
     }
 }
 
 #[test]
 fn a_leader_with_a_lease_answers_in_the_same_turn_and_one_without_asks_a_quorum() {
     for lease_reads in [true, false] {
-        let mut cluster = Cluster::new(Shape { lease_reads, ..Shape::default() });
-        let leader = cluster.elect();
+        let (mut cluster, leader) = Cluster::elected(Shape { lease_reads, ..Shape::default() });
         cluster.run(30);
-        let put = cluster.put(leader, "k", "v");
-        assert_eq!(cluster.wait_for(put), "done");
+        assert_eq!(cluster.write(leader, "k", "v"), "done");
         let get = cluster.get(leader, "k", Consistency::Lease);
         let fresh = cluster.get(leader, "k", FRESH);
         cluster.step();
@@ -103,8 +91,7 @@ fn a_leader_with_a_lease_answers_in_the_same_turn_and_one_without_asks_a_quorum(
 
 #[test]
 fn a_lease_ends_before_another_node_can_lead() {
-    let mut cluster = Cluster::new(Shape { lease_reads: true, ..Shape::default() });
-    let old = cluster.elect();
+    let (mut cluster, old) = Cluster::elected(Shape { lease_reads: true, ..Shape::default() });
     cluster.run(30);
     cluster.isolate(old);
     cluster.until("another leader", |cluster| {
@@ -128,8 +115,7 @@ fn only_a_leader_answers_reads_by_its_lease() {
 
 #[test]
 fn queries_of_many_keys_take_several_turns() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     cluster.run(30);
     let names: Vec<String> = (0..1024).map(|number| format!("nothing here {number}")).collect();
     let mut query = Vec::new();

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, Shape};
-use crate::node::driver::DriverInput;
 use crate::wire::RequestBody;
 
 #[test]
 fn a_node_with_a_full_disk_waits_instead_of_spinning() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     cluster.full.insert(leader);
     let put = cluster.put(leader, "k", "v");
     cluster.run(200);
@@ -22,22 +20,17 @@ fn a_node_with_a_full_disk_waits_instead_of_spinning() {
 
 #[test]
 fn a_leader_with_a_full_disk_refuses_writes_and_transfers_leadership() {
-    let mut cluster = Cluster::new(Shape::default());
-    let old = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, old) = Cluster::settled(Shape::default());
     cluster.full.insert(old);
     let first = cluster.put(old, "k", "v");
     cluster.run(5);
-    let refused = cluster.put(old, "k", "w");
-    assert_eq!(cluster.wait_for(refused), "disk_full");
+    assert_eq!(cluster.write(old, "k", "w"), "disk_full");
     cluster.until("another leader", |cluster| cluster.leader().is_some_and(|leader| leader != old));
     assert_eq!(cluster.wait_for(first), "done", "the others had it durably");
-    let misled = cluster.put(old, "k", "w");
-    assert_eq!(cluster.wait_for(misled), "not_leader", "the new leader has space");
+    assert_eq!(cluster.write(old, "k", "w"), "not_leader", "the new leader has space");
     let term = cluster.node(old).driver.raft().term_and_leader().0;
     let new = cluster.leader().unwrap();
-    let put = cluster.put(new, "k", "x");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(new, "k", "x"), "done");
     cluster.run(1000);
     assert_eq!(cluster.node(new).driver.raft().leads(), Some(term), "no other node disturbs it");
     cluster.full.clear();
@@ -46,14 +39,11 @@ fn a_leader_with_a_full_disk_refuses_writes_and_transfers_leadership() {
 
 #[test]
 fn nodes_with_full_disks_vote_and_follow_and_recover_when_there_is_space() {
-    let mut cluster = Cluster::new(Shape::default());
-    let old = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, old) = Cluster::settled(Shape::default());
     let full = if old == 1 { 2 } else { 1 };
     let new = 6 - old - full;
     cluster.full.insert(full);
-    let put = cluster.put(old, "k", "v");
-    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.write(old, "k", "v"), "done");
     cluster.run(20);
     cluster.kill(old);
     cluster.until("the full one has voted", |cluster| cluster.leader() == Some(new));
@@ -69,15 +59,12 @@ fn nodes_with_full_disks_vote_and_follow_and_recover_when_there_is_space() {
 
 #[test]
 fn if_all_disks_are_full_the_leader_stays_and_refuses_writes_until_there_is_space() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     cluster.full.extend([1, 2, 3]);
     let first = cluster.put(leader, "k", "v");
     cluster.run(3000);
     for _ in 0..1100 {
-        let refused = cluster.put(leader, "k", "w");
-        assert_eq!(cluster.wait_for(refused), "disk_full", "also while it tries again");
+        assert_eq!(cluster.write(leader, "k", "w"), "disk_full", "also while it tries again");
         cluster.step();
     }
     assert_eq!(cluster.leader(), Some(leader));
@@ -89,27 +76,21 @@ fn if_all_disks_are_full_the_leader_stays_and_refuses_writes_until_there_is_spac
 
 #[test]
 fn a_request_for_a_snapshot_is_refused_while_the_log_has_no_space() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     cluster.full.extend([1, 2, 3]);
     for when in ["before it is known", "afterwards"] {
-        let request = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
-        assert_eq!(cluster.wait_for(request), "disk_full", "{when}");
+        assert_eq!(cluster.request(leader, RequestBody::TakeSnapshot), "disk_full", "{when}");
     }
 }
 
 #[test]
 fn a_node_with_a_full_disk_shuts_down_in_good_order() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    cluster.run(20);
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
     cluster.full.extend([1, 2, 3]);
     cluster.put(leader, "k", "v");
     cluster.run(20);
     let follower = if leader == 1 { 2 } else { 1 };
-    let (now, by) = (cluster.now, cluster.now + Duration::from_secs(5));
-    cluster.node(follower).driver.handle(now, DriverInput::Stop { by });
+    cluster.stop(follower, Duration::from_secs(5));
     cluster.run(100);
     assert!(cluster.stopped.contains(&follower));
 }

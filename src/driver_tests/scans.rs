@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use super::cluster::{CLIENT, Cluster, Shape};
+use super::permissions::encoded;
 use crate::kv::{Answer, InspectedPage, InspectedPart, Inspection, Query, RangeQuery, Scan};
 use crate::model::Index;
 use crate::node::driver::ClientId;
@@ -18,8 +17,7 @@ const SMALL_PAGES: Scan<'static> = Scan { max_bytes: 10_000, ..Scan::ALL };
 
 /// A single node with this many keys. Each value has 1,000 bytes.
 fn node_with(keys: u32) -> Cluster {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     let value = "v".repeat(1000);
     for key in 0..keys {
         cluster.put(leader, &format!("k{key:05}"), &value);
@@ -32,9 +30,8 @@ fn node_with(keys: u32) -> Cluster {
 }
 
 fn request(scan: &Scan<'_>) -> RequestBody {
-    let mut query = BytesMut::new();
-    Query::Scan(*scan).encode(&mut query);
-    RequestBody::Scan { consistency: Consistency::Linearizable, query: query.freeze() }
+    let query = encoded(|out| Query::Scan(*scan).encode(out));
+    RequestBody::Scan { consistency: Consistency::Linearizable, query }
 }
 
 /// The keys and the read indexes of all replies so far, and whether the last reply has arrived.
@@ -95,8 +92,7 @@ fn the_limit_of_a_scan_counts_for_all_pages_together() {
     let (keys, indexes, _) = told(&cluster, scan);
     assert_eq!(keys.len(), 700);
     assert!(indexes.len() >= 14, "{} replies", indexes.len());
-    let last = cluster.streamed(scan).last().map(|reply| reply.body.clone());
-    let Some(ReplyBody::Answer { answer, .. }) = last else { panic!("no last page") };
+    let ReplyBody::Answer { answer, .. } = cluster.reply(scan) else { panic!("no last page") };
     let Ok(Answer::Page { cursor, .. }) = Answer::decode(&answer) else { panic!("no page") };
     assert_eq!(cursor, Some(b"k00700".as_slice()), "there are more keys");
 }
@@ -108,8 +104,7 @@ fn no_pages_are_produced_for_a_client_that_does_not_read_them() {
     let scan = cluster.ask_as(SLOW, 1, 0, request(&Scan::ALL));
     cluster.run(200);
     assert!(cluster.held_bytes() < 600 << 10, "{} bytes wait for it", cluster.held_bytes());
-    let put = cluster.put(1, "other", "value");
-    assert_eq!(cluster.wait_for(put), "done", "others go on meanwhile");
+    assert_eq!(cluster.write(1, "other", "value"), "done", "others go on meanwhile");
     cluster.listen(SLOW);
     cluster.until("the last page", |cluster| told(cluster, scan).2);
     assert_eq!(told(&cluster, scan).0.len(), 3000);
@@ -163,9 +158,8 @@ fn an_inspection_tells_several_ranges_at_one_index_whatever_is_written_meanwhile
     let mut cluster = node_with(1000);
     let (all, few) = (RangeQuery::new(b"", b""), RangeQuery::new(b"k00500", b"k00510"));
     let inspection = Inspection { ranges: vec![all, few], sessions: Vec::new() };
-    let mut query = BytesMut::new();
-    inspection.encode(&mut query);
-    let body = RequestBody::Scan { consistency: Consistency::Linearizable, query: query.freeze() };
+    let query = encoded(|out| inspection.encode(out));
+    let body = RequestBody::Scan { consistency: Consistency::Linearizable, query };
     let inspected = cluster.ask(1, 0, body);
     cluster.until("the last page", |cluster| {
         cluster.put(1, "k00505", "new");
@@ -195,12 +189,10 @@ fn an_inspection_tells_several_ranges_at_one_index_whatever_is_written_meanwhile
 #[test]
 fn other_queries_are_refused() {
     let mut cluster = node_with(1);
-    let mut query = BytesMut::new();
-    Query::Get { keys: vec![b"k"] }.encode(&mut query);
-    for query in [query.freeze(), bytes::Bytes::from_static(b"\x02\x09")] {
+    let get = encoded(|out| Query::Get { keys: vec![b"k"] }.encode(out));
+    for query in [get, bytes::Bytes::from_static(b"\x02\x09")] {
         let body = RequestBody::Scan { consistency: Consistency::Stale, query };
-        let request = cluster.ask(1, 0, body);
-        assert_eq!(cluster.wait_for(request), "bad_request");
+        assert_eq!(cluster.request(1, body), "bad_request");
     }
 }
 
@@ -227,8 +219,7 @@ fn a_client_that_leaves_makes_room_for_the_scans_of_others() {
         }
     }
     cluster.run(50);
-    let refused = cluster.ask(1, 0, request(&Scan::ALL));
-    assert_eq!(cluster.wait_for(refused), "busy");
+    assert_eq!(cluster.request(1, request(&Scan::ALL)), "busy");
     cluster.leave(1, clients[3]);
     let scan = cluster.ask(1, 0, request(&Scan::ALL));
     cluster.until("the last page", |cluster| told(cluster, scan).2);

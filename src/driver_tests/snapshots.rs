@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::cluster::{Cluster, Shape, member};
+use super::cluster::{Cluster, ON_REQUEST, Shape, member};
 use crate::kv::CheckpointReport;
 use crate::model::{Hash128, Index, SnapshotId};
 use crate::node::driver::{DriverInput, Notice, SnapshotRules};
@@ -13,33 +13,19 @@ use crate::wire::{Consistency, KeptSnapshot, RefusalCode, ReplyBody, RequestBody
 
 /// A cluster that takes snapshots often, with small segments and few entries in memory.
 pub(super) fn often() -> Shape {
-    let rules = SnapshotRules {
-        min_log_bytes: 10_000,
-        log_ratio: 1,
-        max_age: Duration::MAX,
-        max_lag_bytes: 0,
-    };
-    Shape {
-        recent_bytes: 4 << 10,
-        segment_bytes: 16 << 10,
-        snapshot_rules: rules,
-        ..Shape::default()
-    }
+    let snapshot_rules = SnapshotRules { min_log_bytes: 10_000, ..ON_REQUEST };
+    Shape { recent_bytes: 4 << 10, segment_bytes: 16 << 10, snapshot_rules, ..Shape::default() }
 }
 
 fn kept(cluster: &mut Cluster, number: u16) -> Vec<KeptSnapshot> {
-    let request = cluster.ask(number, 0, RequestBody::Snapshots);
-    cluster.until("a list of snapshots", |cluster| cluster.replies.contains_key(&request));
-    match &cluster.replies[&request].body {
-        ReplyBody::Snapshots(kept) => kept.clone(),
+    match cluster.call(number, RequestBody::Snapshots) {
+        ReplyBody::Snapshots(kept) => kept,
         other => panic!("{other:?}"),
     }
 }
 
 pub(super) fn take(cluster: &mut Cluster, leader: u16) -> SnapshotId {
-    let request = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
-    cluster.until("a snapshot", |cluster| cluster.replies.contains_key(&request));
-    match &cluster.replies[&request].body {
+    match cluster.call(leader, RequestBody::TakeSnapshot) {
         ReplyBody::Snapshots(taken) => taken[0].id,
         other => panic!("{other:?}"),
     }
@@ -48,8 +34,7 @@ pub(super) fn take(cluster: &mut Cluster, leader: u16) -> SnapshotId {
 fn put_many(cluster: &mut Cluster, leader: u16, keys: u32, bytes: usize) {
     let value = "v".repeat(bytes);
     for number in 0..keys {
-        let put = cluster.put(leader, &format!("key{number}"), &value);
-        assert_eq!(cluster.wait_for(put), "done");
+        assert_eq!(cluster.write(leader, &format!("key{number}"), &value), "done");
     }
 }
 
@@ -67,26 +52,21 @@ fn first(cluster: &mut Cluster, number: u16) -> Index {
 }
 
 /// The last checkpoint that a node has reached, and the hash of its state there.
-fn state_hash(cluster: &mut Cluster, number: u16) -> (Index, u128) {
-    let request = cluster.ask(number, 0, RequestBody::Status);
-    cluster.until("its status", |cluster| cluster.replies.contains_key(&request));
-    match &cluster.replies[&request].body {
+pub(super) fn state_hash(cluster: &mut Cluster, number: u16) -> (Index, u128) {
+    match cluster.call(number, RequestBody::Status) {
         ReplyBody::Status(status) => (status.state_hash_index, status.state_hash),
         other => panic!("{other:?}"),
     }
 }
 
 pub(super) fn installs(cluster: &Cluster, number: u16) -> usize {
-    let installed = |notice: &&(u16, Notice)| {
-        notice.0 == number && matches!(notice.1, Notice::Core(Event::Installed { .. }))
-    };
-    cluster.notices.iter().filter(installed).count()
+    let is_install = |notice: &&Notice| matches!(notice, Notice::Core(Event::Installed { .. }));
+    cluster.notices_of(number).filter(is_install).count()
 }
 
 #[test]
 fn all_nodes_take_a_requested_snapshot_at_the_same_entry_and_get_the_same_file() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     put_many(&mut cluster, leader, 10, 100);
     let taken = take(&mut cluster, leader);
     cluster.converge();
@@ -99,9 +79,9 @@ fn all_nodes_take_a_requested_snapshot_at_the_same_entry_and_get_the_same_file()
 
 #[test]
 fn a_snapshot_that_is_due_is_taken_once() {
-    let rules = SnapshotRules { min_log_bytes: 15_000, ..often().snapshot_rules };
-    let mut cluster = Cluster::new(Shape { snapshot_rules: rules, ..Shape::default() });
-    let leader = cluster.elect();
+    let rules = SnapshotRules { min_log_bytes: 15_000, ..ON_REQUEST };
+    let (mut cluster, leader) =
+        Cluster::elected(Shape { snapshot_rules: rules, ..Shape::default() });
     put_many(&mut cluster, leader, 20, 400);
     cluster.run(20);
     assert_eq!(kept(&mut cluster, leader).len(), 1);
@@ -112,8 +92,7 @@ fn a_requested_snapshot_contains_writes_that_an_earlier_leader_acknowledged_afte
     let mut cluster = Cluster::new(Shape::default());
     let (first, old) = (cluster.elect(), 3);
     if first != old {
-        let transfer = cluster.ask(first, 0, RequestBody::Transfer(Some(member(old).id)));
-        assert_eq!(cluster.wait_for(transfer), "leader 3");
+        assert_eq!(cluster.request(first, RequestBody::Transfer(Some(member(old).id))), "leader 3");
         assert_eq!(cluster.elect(), old);
     }
     cluster.converge();
@@ -138,8 +117,7 @@ fn a_requested_snapshot_contains_writes_that_an_earlier_leader_acknowledged_afte
 
 #[test]
 fn a_snapshot_requested_during_a_failed_leadership_transfer_is_taken() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.converge();
     // A node that is shutting down doesn't take over leadership.
     let other = leader % 3 + 1;
@@ -148,18 +126,15 @@ fn a_snapshot_requested_during_a_failed_leadership_transfer_is_taken() {
     let transfer = cluster.ask(leader, 0, RequestBody::Transfer(to));
     let request = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
     assert_eq!(cluster.wait_for(transfer), "transfer_failed");
-    cluster.until("a snapshot", |cluster| cluster.replies.contains_key(&request));
-    assert!(matches!(cluster.replies[&request].body, ReplyBody::Snapshots(_)));
+    assert!(matches!(cluster.reply(request), ReplyBody::Snapshots(_)));
 }
 
 #[test]
 fn without_space_a_requested_snapshot_is_refused_and_taken_when_there_is_space() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     let other = leader % 3 + 1;
     cluster.full_of_snapshots.extend([leader, other]);
-    let request = cluster.ask(leader, 0, RequestBody::TakeSnapshot);
-    assert_eq!(cluster.wait_for(request), "disk_full");
+    assert_eq!(cluster.request(leader, RequestBody::TakeSnapshot), "disk_full");
     for _ in 0..2 {
         cluster.run(10_000);
         assert_eq!((kept(&mut cluster, leader), kept(&mut cluster, other)), (vec![], vec![]));
@@ -175,9 +150,9 @@ fn without_space_a_requested_snapshot_is_refused_and_taken_when_there_is_space()
 
 #[test]
 fn small_writes_count_with_their_overhead_in_the_log() {
-    let rules = SnapshotRules { min_log_bytes: 15_000, ..often().snapshot_rules };
-    let mut cluster = Cluster::new(Shape { snapshot_rules: rules, ..Shape::default() });
-    let leader = cluster.elect();
+    let rules = SnapshotRules { min_log_bytes: 15_000, ..ON_REQUEST };
+    let (mut cluster, leader) =
+        Cluster::elected(Shape { snapshot_rules: rules, ..Shape::default() });
     // Each write takes a sector of its own.
     put_many(&mut cluster, leader, 40, 1);
     cluster.run(20);
@@ -186,25 +161,24 @@ fn small_writes_count_with_their_overhead_in_the_log() {
 
 #[test]
 fn a_follower_does_not_take_snapshots_on_request() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
-    let request = cluster.ask(leader % 3 + 1, 0, RequestBody::TakeSnapshot);
-    assert_eq!(cluster.wait_for(request), "not_leader");
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
+    assert_eq!(cluster.request(leader % 3 + 1, RequestBody::TakeSnapshot), "not_leader");
 }
 
 #[test]
 fn the_file_can_be_read_chunk_by_chunk_and_has_the_hash_of_its_name() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     put_many(&mut cluster, leader, 30, 10_000);
     let snapshot = take(&mut cluster, leader);
     let mut file = Vec::new();
     while (file.len() as u64) < snapshot.bytes {
         let offset = file.len() as u64;
-        let request = cluster.ask(leader, 0, RequestBody::SnapshotPiece { snapshot, offset });
-        cluster.until("a chunk", |cluster| cluster.replies.contains_key(&request));
-        let ReplyBody::Piece(bytes) = &cluster.replies[&request].body else { panic!("no chunk") };
-        file.extend_from_slice(bytes);
+        let ReplyBody::Piece(bytes) =
+            cluster.call(leader, RequestBody::SnapshotPiece { snapshot, offset })
+        else {
+            panic!("no chunk")
+        };
+        file.extend_from_slice(&bytes);
     }
     // The footer contains the hash and isn't hashed itself.
     let hashed = &file[..file.len() - 64];
@@ -216,8 +190,7 @@ fn the_file_can_be_read_chunk_by_chunk_and_has_the_hash_of_its_name() {
 
 #[test]
 fn a_log_with_snapshots_stays_short_and_a_node_starts_from_them() {
-    let mut cluster = Cluster::new(often());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(often());
     put_many(&mut cluster, leader, 200, 400);
     cluster.converge();
     cluster.run(100);
@@ -231,8 +204,7 @@ fn a_log_with_snapshots_stays_short_and_a_node_starts_from_them() {
         assert_eq!(installs(&cluster, number), 0, "it has its own");
     }
     let leader = cluster.elect();
-    let get = cluster.get(leader, "key199", Consistency::Linearizable);
-    assert_eq!(cluster.wait_for(get), "v".repeat(400));
+    assert_eq!(cluster.read(leader, "key199", Consistency::Linearizable), "v".repeat(400));
 }
 
 #[test]
@@ -266,7 +238,7 @@ fn a_member_that_needs_removed_entries_gets_a_snapshot() {
 #[test]
 fn a_member_that_lags_100_000_entries_in_hundreds_of_segments_gets_them_all() {
     for (min_log_bytes, snapshots) in [(u64::MAX, 0), (100_000, 1)] {
-        let rules = SnapshotRules { min_log_bytes, ..often().snapshot_rules };
+        let rules = SnapshotRules { min_log_bytes, ..ON_REQUEST };
         let mut cluster = Cluster::new(Shape { snapshot_rules: rules, ..often() });
         let (leader, away) = cut_off(&mut cluster, 1, 10);
         for round in 0..500 {
@@ -295,9 +267,8 @@ fn a_disputed_snapshot_is_not_sent_until_a_majority_has_its_state() {
     let (reported, hash) = state_hash(&mut cluster, leader);
     assert_eq!(reported, index);
     let report = |cluster: &mut Cluster, hash| {
-        let (now, from) = (cluster.now, member(6 - leader - away));
-        let report = CheckpointReport { index, hash };
-        cluster.node(leader).driver.handle(now, DriverInput::CheckpointReport { from, report });
+        let (from, report) = (member(6 - leader - away), CheckpointReport { index, hash });
+        cluster.handle(leader, DriverInput::CheckpointReport { from, report });
     };
     report(&mut cluster, hash ^ 1);
     cluster.heal();
@@ -316,12 +287,9 @@ fn a_client_gets_no_disputed_snapshot_until_a_majority_has_its_state() {
     cluster.run(50);
     let (index, hash) = state_hash(&mut cluster, leader);
     let read = |cluster: &mut Cluster, hash| {
-        let (now, from) = (cluster.now, member(6 - leader - away));
-        let report = CheckpointReport { index, hash };
-        cluster.node(leader).driver.handle(now, DriverInput::CheckpointReport { from, report });
-        let request = cluster.ask(leader, 0, RequestBody::SnapshotPiece { snapshot, offset: 0 });
-        cluster.until("a chunk", |cluster| cluster.replies.contains_key(&request));
-        cluster.replies[&request].body.clone()
+        let (from, report) = (member(6 - leader - away), CheckpointReport { index, hash });
+        cluster.handle(leader, DriverInput::CheckpointReport { from, report });
+        cluster.call(leader, RequestBody::SnapshotPiece { snapshot, offset: 0 })
     };
     let refused = read(&mut cluster, hash ^ 1);
     assert!(matches!(refused, ReplyBody::Refused { code: RefusalCode::NotYet, .. }), "{refused:?}");
@@ -330,7 +298,7 @@ fn a_client_gets_no_disputed_snapshot_until_a_majority_has_its_state() {
 
 #[test]
 fn an_interrupted_snapshot_transfer_continues_where_it_stopped() {
-    let rules = SnapshotRules { min_log_bytes: 400_000, ..often().snapshot_rules };
+    let rules = SnapshotRules { min_log_bytes: 400_000, ..ON_REQUEST };
     let mut cluster = Cluster::new(Shape { snapshot_rules: rules, ..often() });
     let (leader, away) = cut_off(&mut cluster, 100, 10_000);
     take(&mut cluster, leader);
@@ -362,8 +330,7 @@ fn an_interrupted_snapshot_transfer_continues_where_it_stopped() {
 
 #[test]
 fn a_partly_received_snapshot_is_deleted_when_the_entries_arrive_first() {
-    let rules = SnapshotRules { min_log_bytes: u64::MAX, ..often().snapshot_rules };
-    let mut cluster = Cluster::new(Shape { snapshot_rules: rules, ..often() });
+    let mut cluster = Cluster::new(Shape { snapshot_rules: ON_REQUEST, ..often() });
     let (leader, away) = cut_off(&mut cluster, 100, 10_000);
     // The third node takes no snapshots, so it keeps its whole log.
     cluster.full_of_snapshots.insert(6 - leader - away);
@@ -409,8 +376,7 @@ fn a_snapshot_transfer_continues_when_the_disk_has_space_again() {
     cluster.heal();
     cluster.elect();
     cluster.until("no space for a chunk", |cluster| {
-        let mut notices = cluster.notices.iter();
-        notices.any(|notice| matches!(notice, (_, Notice::NoRoomForChunk(_))))
+        cluster.notices_of(away).any(|notice| matches!(notice, Notice::NoRoomForChunk(_)))
     });
     cluster.run(300);
     cluster.full_of_chunks.clear();

@@ -16,13 +16,15 @@ fn leader_that_cannot_read() -> (Cluster, u16) {
     (cluster, leader)
 }
 
+fn disk_waits(cluster: &Cluster, number: u16) -> usize {
+    cluster.notices_of(number).filter(|notice| matches!(notice, Notice::DiskWaits(_))).count()
+}
+
 #[test]
 fn a_stalled_read_is_reported_and_then_ends_the_node() {
     let (mut cluster, leader) = leader_that_cannot_read();
     cluster.run(5000);
-    let told =
-        |(who, notice): &&(u16, Notice)| *who == leader && matches!(notice, Notice::DiskWaits(_));
-    assert_eq!(cluster.notices.iter().filter(told).count(), 1);
+    assert_eq!(disk_waits(&cluster, leader), 1);
     assert_eq!(cluster.halts, []);
     cluster.run(20_000);
     assert!(matches!(cluster.halts[..], [(who, Halt::DiskStill(_)), ..] if who == leader));
@@ -48,25 +50,24 @@ fn a_pause_of_the_process_does_not_count_as_a_stalled_disk() {
     let now = cluster.now;
     cluster.node(leader).driver.was_away(now);
     cluster.run(15);
-    let told =
-        |(who, notice): &(u16, Notice)| *who == leader && matches!(notice, Notice::DiskWaits(_));
-    assert!(!cluster.notices.iter().any(told));
+    assert_eq!(disk_waits(&cluster, leader), 0);
     assert!(!cluster.halts.iter().any(|(who, _)| *who == leader));
 }
 
 #[test]
 fn a_missing_spare_segment_holds_nothing_up() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     cluster.run(50);
     cluster.files_still.insert(leader);
     for n in 0..100 {
-        let put = cluster.put(leader, &format!("k{n}"), &"v".repeat(60 << 10));
-        assert_eq!(cluster.wait_for(put), "done", "put {n}");
+        assert_eq!(
+            cluster.write(leader, &format!("k{n}"), &"v".repeat(60 << 10)),
+            "done",
+            "put {n}"
+        );
     }
     cluster.run(25_000);
-    let told = |(_, notice): &(u16, Notice)| matches!(notice, Notice::DiskWaits(_));
-    assert!(cluster.notices.iter().any(told), "a spare is being made");
+    assert!(disk_waits(&cluster, leader) > 0, "a spare is being made");
     assert_eq!(cluster.halts, []);
     let now = cluster.now;
     let deadline = cluster.node(leader).driver.deadline();

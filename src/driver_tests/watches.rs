@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use super::cluster::{CLIENT, Cluster, Shape};
+use super::permissions::{encoded, transaction};
 use super::snapshots::{cut_off, installs, often};
 use crate::kv::{
-    Action, Command, DetailedEvent, Event, EventKind, FEATURE_LEVEL, KeyRange, Operation,
-    TransactionBuilder, WatchQuery,
+    Action, DetailedEvent, Event, EventKind, KeyRange, Operation, TransactionBuilder, WatchQuery,
 };
 use crate::model::Index;
 use crate::node::driver::ClientId;
@@ -40,9 +38,7 @@ fn watch_as(
     number: u16,
     (from, keys): (Option<u64>, &KeyRange),
 ) -> u64 {
-    let mut encoded = BytesMut::new();
-    keys.encode(&mut encoded);
-    let body = RequestBody::Watch { from: from.map(Index), keys: encoded.freeze() };
+    let body = RequestBody::Watch { from: from.map(Index), keys: encoded(|out| keys.encode(out)) };
     cluster.ask_as(client, number, 0, body)
 }
 
@@ -58,17 +54,12 @@ fn told(cluster: &Cluster, request: u64) -> Told {
             assert!(told.events.last().is_none_or(|(last, ..)| *last <= index.0), "out of order");
             assert!(index > told.through, "{index} was told already");
             assert!(index <= through.next(), "{index} is beyond {through}");
-            let key = String::from_utf8_lossy(key).into_owned();
-            told.events.push((
-                index.0,
-                key,
-                match kind {
-                    EventKind::Put { version, value } => {
-                        Some((version, String::from_utf8_lossy(&value).into_owned()))
-                    }
-                    EventKind::Deleted | EventKind::Expired => None,
-                },
-            ));
+            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+            let put = match kind {
+                EventKind::Put { version, value } => Some((version, text(&value))),
+                EventKind::Deleted | EventKind::Expired => None,
+            };
+            told.events.push((index.0, text(key), put));
         }
         told.through = through;
     }
@@ -96,8 +87,7 @@ fn put(index: u64, key: &str, version: u64, value: &str) -> Change {
 
 #[test]
 fn a_watch_is_told_of_every_change_of_its_keys_and_of_no_other() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.converge();
     let follower = leader % 3 + 1;
     let watches = [leader, follower]
@@ -124,8 +114,7 @@ fn a_watch_is_told_of_every_change_of_its_keys_and_of_no_other() {
 
 #[test]
 fn a_watch_from_the_past_gets_past_changes_first_and_then_new_ones() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     puts(&mut cluster, leader, 1000, 10);
     let past = watch(&mut cluster, leader, Some(1), &KeyRange::key(b"k7"));
     puts(&mut cluster, leader, 100, 10);
@@ -136,8 +125,7 @@ fn a_watch_from_the_past_gets_past_changes_first_and_then_new_ones() {
 
 #[test]
 fn a_watch_that_is_ahead_of_the_node_waits() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     cluster.run(1500);
     let applied = cluster.applied(leader).0;
     let ahead = watch(&mut cluster, leader, Some(applied + 3), &KeyRange::all());
@@ -149,8 +137,7 @@ fn a_watch_that_is_ahead_of_the_node_waits() {
 
 #[test]
 fn who_waits_for_other_keys_hears_how_far_the_log_is() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     let quiet = watch(&mut cluster, leader, None, &KeyRange::key(b"quiet"));
     cluster.run(10);
     let begun = cluster.now;
@@ -169,8 +156,7 @@ fn who_waits_for_other_keys_hears_how_far_the_log_is() {
 
 #[test]
 fn a_slow_watch_ends_with_the_first_known_entry_and_delays_no_others() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     cluster.silent.insert(OTHER);
     let slow = watch_as(&mut cluster, OTHER, leader, (None, &KeyRange::all()));
     let quick = watch(&mut cluster, leader, None, &KeyRange::all());
@@ -192,8 +178,7 @@ fn a_slow_watch_ends_with_the_first_known_entry_and_delays_no_others() {
 
 #[test]
 fn a_slow_watch_that_is_not_too_slow_misses_nothing() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     let slow = watch_as(&mut cluster, OTHER, leader, (None, &KeyRange::all()));
     for _ in 0..10 {
         cluster.silent.insert(OTHER);
@@ -207,8 +192,7 @@ fn a_slow_watch_that_is_not_too_slow_misses_nothing() {
 
 #[test]
 fn a_node_that_hears_no_leader_sends_its_watches_elsewhere() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     cluster.converge();
     let follower = leader % 3 + 1;
     let before = watch(&mut cluster, follower, None, &KeyRange::all());
@@ -221,8 +205,7 @@ fn a_node_that_hears_no_leader_sends_its_watches_elsewhere() {
 
 #[test]
 fn a_node_that_leaves_says_so() {
-    let mut cluster = Cluster::new(Shape::default());
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::default());
     let watch = watch(&mut cluster, leader, None, &KeyRange::all());
     cluster.run(5);
     cluster.stop(leader, Duration::from_secs(1));
@@ -248,8 +231,7 @@ fn a_node_that_is_sent_a_snapshot_does_not_know_what_led_to_it() {
 
 #[test]
 fn many_who_watch_the_same_key_do_not_make_a_turn_long() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     let clients = (100..500).map(ClientId);
     let watches: Vec<u64> = clients
         .clone()
@@ -272,8 +254,7 @@ fn many_who_watch_the_same_key_do_not_make_a_turn_long() {
 
 #[test]
 fn more_changes_than_are_sorted_at_once_still_arrive_in_order() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     let watches: Vec<u64> = (100..600)
         .map(|client| watch_as(&mut cluster, ClientId(client), leader, (None, &KeyRange::all())))
         .collect();
@@ -286,8 +267,7 @@ fn more_changes_than_are_sorted_at_once_still_arrive_in_order() {
 
 #[test]
 fn many_watches_from_the_past_take_several_turns() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     puts(&mut cluster, leader, 400, 1);
     cluster.run(5);
     for client in 100..104 {
@@ -307,8 +287,7 @@ fn many_watches_from_the_past_take_several_turns() {
 
 #[test]
 fn one_client_cannot_have_all_the_watches() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
     for _ in 0..1024 {
         watch_as(&mut cluster, OTHER, leader, (None, &KeyRange::key(b"k1")));
     }
@@ -376,8 +355,7 @@ fn followed(events: &[Change]) -> BTreeMap<&str, (u64, &str, u64)> {
 #[test]
 fn who_follows_a_watch_through_leaders_that_fall_has_neither_gap_nor_double() {
     for seed in 1..=6 {
-        let mut cluster = Cluster::new(Shape { seed, ..Shape::default() });
-        cluster.elect();
+        let (mut cluster, _) = Cluster::elected(Shape { seed, ..Shape::default() });
         let mut followers: Vec<Follower> = [KeyRange::all(), KeyRange::prefix(b"k1")]
             .into_iter()
             .map(|keys| Follower::new(&mut cluster, 1, keys))
@@ -428,11 +406,8 @@ fn who_follows_a_watch_through_leaders_that_fall_has_neither_gap_nor_double() {
 
 #[test]
 fn a_detailed_watch_knows_who_created_keys_that_are_gone_by_now() {
-    let mut cluster = Cluster::new(Shape { nodes: 1, ..Shape::default() });
-    let leader = cluster.elect();
-    cluster.until("the level is raised", |cluster| {
-        cluster.nodes[&leader].driver.state().feature_level() == FEATURE_LEVEL
-    });
+    let (mut cluster, leader) = Cluster::elected(Shape::lone());
+    cluster.upgrade(leader);
     let first = cluster.applied(leader).0 + 1;
     let (key, value) = (b"k".as_slice(), b"7".as_slice());
     change(&mut cluster, leader, Operation::Put { key, value });
@@ -440,14 +415,9 @@ fn a_detailed_watch_knows_who_created_keys_that_are_gone_by_now() {
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::DeleteRange { from: b"a", to: b"", most: 3 });
     builder.then_do(&Action::Replace { key, value });
-    let mut command = BytesMut::new();
-    let transaction = builder.transaction().unwrap();
-    Command::Transact { session: None, transaction }.encode(&mut command);
-    let request = cluster.ask(leader, 0, RequestBody::Write(command.freeze()));
-    assert_eq!(cluster.wait_for(request), "done");
-    let mut keys = BytesMut::new();
-    WatchQuery { keys: KeyRange::all(), is_detailed: true }.encode(&mut keys);
-    let body = RequestBody::Watch { from: Some(Index(first)), keys: keys.freeze() };
+    assert_eq!(cluster.request(leader, transaction(&builder)), "done");
+    let keys = encoded(|out| WatchQuery { keys: KeyRange::all(), is_detailed: true }.encode(out));
+    let body = RequestBody::Watch { from: Some(Index(first)), keys };
     let watch = cluster.ask(leader, 0, body);
     let mut told: Vec<(EventKind<'static>, Option<u64>)> = Vec::new();
     cluster.until("all changes", |cluster| {

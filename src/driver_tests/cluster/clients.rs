@@ -3,8 +3,8 @@
 use bytes::{Buf, BytesMut};
 
 use super::{CLIENT, Cluster};
-use crate::kv::{Answer, Command, Operation, Query};
-use crate::model::Index;
+use crate::driver_tests::permissions::{encoded, write};
+use crate::kv::{Answer, Operation, Query};
 use crate::node::driver::{ClientId, DriverInput, Identity};
 use crate::wire::{
     Consistency, Frame, FrameReader, Incoming, Reply, ReplyBody, Request, RequestBody, Traffic,
@@ -12,7 +12,7 @@ use crate::wire::{
 
 impl Cluster {
     /// The client reads its replies again, beginning with those that wait for it.
-    pub(in super::super) fn listen(&mut self, client: ClientId) {
+    pub(crate) fn listen(&mut self, client: ClientId) {
         self.silent.remove(&client);
         for (number, of, piece) in std::mem::take(&mut self.held) {
             match of == client {
@@ -23,11 +23,11 @@ impl Cluster {
     }
 
     /// How many bytes of replies wait for clients that don't read them.
-    pub(in super::super) fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.held.iter().map(|(_, _, piece)| piece.len()).sum()
     }
 
-    pub(super) fn read_replies(&mut self, number: u16, client: ClientId, bytes: &[u8]) {
+    pub(crate) fn read_replies(&mut self, number: u16, client: ClientId, bytes: &[u8]) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&number) else { return };
         let Some(reader) = node.clients.get_mut(&client) else { return };
@@ -47,13 +47,13 @@ impl Cluster {
     }
 
     /// All replies to a request so far.
-    pub(in super::super) fn streamed(&self, request: u64) -> Vec<Reply> {
+    pub(crate) fn streamed(&self, request: u64) -> Vec<Reply> {
         let parts = self.parts.get(&request).into_iter().flatten();
         parts.chain(self.replies.get(&request)).cloned().collect()
     }
 
     /// Disconnects the client from the node.
-    pub(in super::super) fn leave(&mut self, number: u16, client: ClientId) {
+    pub(crate) fn leave(&mut self, number: u16, client: ClientId) {
         let (now, node) = (self.now, self.node(number));
         if node.clients.remove(&client).is_some() {
             node.driver.handle(now, DriverInput::ClientGone(client));
@@ -61,12 +61,12 @@ impl Cluster {
     }
 
     /// Sends a request to a node. Returns the request's number.
-    pub(in super::super) fn ask(&mut self, number: u16, timeout_ms: u32, body: RequestBody) -> u64 {
+    pub(crate) fn ask(&mut self, number: u16, timeout_ms: u32, body: RequestBody) -> u64 {
         self.ask_as(CLIENT, number, timeout_ms, body)
     }
 
     /// Like [`Cluster::ask`], for another client.
-    pub(in super::super) fn ask_as(
+    pub(crate) fn ask_as(
         &mut self,
         client: ClientId,
         number: u16,
@@ -85,36 +85,27 @@ impl Cluster {
     }
 
     /// Tells the node how the client has proved who it is.
-    pub(in super::super) fn identify(&mut self, client: ClientId, number: u16, is: &Identity) {
-        let (now, identity) = (self.now, is.clone());
+    pub(crate) fn identify(&mut self, client: ClientId, number: u16, is: &Identity) {
         self.ask_as(client, number, 0, RequestBody::Ping);
-        self.node(number).driver.handle(now, DriverInput::ClientIs { client, identity });
+        self.handle(number, DriverInput::ClientIs { client, identity: is.clone() });
     }
 
-    pub(in super::super) fn put(&mut self, number: u16, key: &str, value: &str) -> u64 {
+    pub(crate) fn put(&mut self, number: u16, key: &str, value: &str) -> u64 {
         self.change(number, Operation::Put { key: key.as_bytes(), value: value.as_bytes() })
     }
 
-    pub(in super::super) fn change(&mut self, number: u16, operation: Operation<'_>) -> u64 {
-        let mut command = BytesMut::new();
-        Command::Change { session: None, operation }.encode(&mut command);
-        self.ask(number, 0, RequestBody::Write(command.freeze()))
+    pub(crate) fn change(&mut self, number: u16, operation: Operation<'_>) -> u64 {
+        self.ask(number, 0, write(operation))
     }
 
-    pub(in super::super) fn get(
-        &mut self,
-        number: u16,
-        key: &str,
-        consistency: Consistency,
-    ) -> u64 {
-        let mut query = BytesMut::new();
-        Query::Get { keys: vec![key.as_bytes()] }.encode(&mut query);
-        self.ask(number, 0, RequestBody::Read { consistency, query: query.freeze() })
+    pub(crate) fn get(&mut self, number: u16, key: &str, consistency: Consistency) -> u64 {
+        let query = encoded(|out| Query::Get { keys: vec![key.as_bytes()] }.encode(out));
+        self.ask(number, 0, RequestBody::Read { consistency, query })
     }
 
     /// The outcome of a request in a word, if it has one yet: `done`, the value that was read
     /// (`absent` if there is none), `unknown`, or the name of the refusal.
-    pub(in super::super) fn outcome(&self, request: u64) -> Option<String> {
+    pub(crate) fn outcome(&self, request: u64) -> Option<String> {
         Some(match &self.replies.get(&request)?.body {
             ReplyBody::Done { .. } => "done".to_owned(),
             ReplyBody::Answer { answer, .. } => value_of(answer),
@@ -126,18 +117,44 @@ impl Cluster {
     }
 
     #[track_caller]
-    pub(in super::super) fn wait_for(&mut self, request: u64) -> String {
-        self.until("a reply", |cluster| cluster.replies.contains_key(&request));
+    pub(crate) fn wait_for(&mut self, request: u64) -> String {
+        self.reply(request);
         self.outcome(request).expect("there is a reply")
     }
 
-    /// The read index in the answer to a get, and the index at which the value was written.
-    pub(in super::super) fn indexes(&self, request: u64) -> (Index, Index) {
-        let ReplyBody::Answer { read_index, answer, .. } = &self.replies[&request].body else {
-            panic!("it was a read that was answered")
-        };
-        let Ok(Answer::Values(items)) = Answer::decode(answer) else { panic!("it was a get") };
-        (*read_index, items[0].expect("the key is there").mod_index)
+    /// Waits for the last reply to a request.
+    #[track_caller]
+    pub(crate) fn reply(&mut self, request: u64) -> ReplyBody {
+        self.until("a reply", |cluster| cluster.replies.contains_key(&request));
+        self.replies[&request].body.clone()
+    }
+
+    /// Sends a request, and waits for its reply.
+    #[track_caller]
+    pub(crate) fn call(&mut self, number: u16, body: RequestBody) -> ReplyBody {
+        let request = self.ask(number, 0, body);
+        self.reply(request)
+    }
+
+    /// Sends a request, and waits for its outcome.
+    #[track_caller]
+    pub(crate) fn request(&mut self, number: u16, body: RequestBody) -> String {
+        let request = self.ask(number, 0, body);
+        self.wait_for(request)
+    }
+
+    /// Puts a value, and waits for the outcome.
+    #[track_caller]
+    pub(crate) fn write(&mut self, number: u16, key: &str, value: &str) -> String {
+        let request = self.put(number, key, value);
+        self.wait_for(request)
+    }
+
+    /// Gets a value, and waits for the outcome.
+    #[track_caller]
+    pub(crate) fn read(&mut self, number: u16, key: &str, consistency: Consistency) -> String {
+        let request = self.get(number, key, consistency);
+        self.wait_for(request)
     }
 }
 
