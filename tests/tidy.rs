@@ -330,7 +330,6 @@ const NEEDS: &[(&str, &str)] = &[
     ("Image::mount", "root"),
     ("Python::start", "redis-py"),
     ("Redis::start", "redis-server"),
-    ("SmallDisk::mount", "root"),
     (" python()", "redis-py"),
     ("(python()", "redis-py"),
     ("new(\"redis-cli\")", "redis-cli"),

@@ -1,18 +1,18 @@
 //! The async client with real nodes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use raft_node::client::{AsyncClient, Options, Swap};
+use raft_node::client::{AsyncClient, Swap};
 use raft_node::kv::{Action, Condition, Expected, Lifetime, Operation, Scan, TransactionBuilder};
 use tokio::task::JoinSet;
 
-use crate::bench::{Cluster, PATIENCE, Shape, wait_for};
+use crate::bench::{Cluster, Shape, wait_for_more};
 
 async fn client_in_a_session(cluster: &Cluster) -> AsyncClient {
-    let client = AsyncClient::new(Options { timeout: PATIENCE, ..cluster.options(cluster.ids()) });
+    let client = AsyncClient::new(cluster.patient());
     client.open_session(b"async").await.expect("there is a leader");
     client
 }
@@ -47,7 +47,7 @@ async fn every_call_does_what_the_blocking_one_does() {
 async fn writes_of_many_tasks_take_effect_once_while_futures_are_dropped_and_leaders_killed() {
     let mut cluster = Cluster::start(&Shape::default());
     let client = client_in_a_session(&cluster).await;
-    let (done, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let mut tasks = JoinSet::new();
     for task in 0..16 {
         let (client, done, stop) = (client.clone(), Arc::clone(&done), Arc::clone(&stop));
@@ -67,8 +67,7 @@ async fn writes_of_many_tasks_take_effect_once_while_futures_are_dropped_and_lea
     }
     let killer = thread::spawn(move || {
         for kills in (0..3).rev() {
-            let enough = done.load(Ordering::Relaxed) + 100;
-            wait_for("writes", || (done.load(Ordering::Relaxed) >= enough).then_some(()));
+            wait_for_more(&done, 100);
             if kills > 0 {
                 let leader = cluster.wait_for_leader();
                 cluster.node(leader).kill();

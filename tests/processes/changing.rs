@@ -3,12 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::process::Stdio;
 
 use raft_node::model::{MemberInfo, MemberRole};
 use raft_node::wire::{StatusReply, StatusRole};
 
-use crate::bench::{Cluster, Load, Shape, Tap, Taps, Withheld, raft_ctl, wait_for};
+use crate::bench::{Cluster, Load, Shape, Tap, Taps, Withheld, label, wait_for, wait_until};
 
 /// A membership change that an operator asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,18 +41,18 @@ pub(crate) struct Tapped {
 }
 
 impl Tapped {
-    pub(crate) fn start(nodes: u16) -> Tapped {
-        let cluster = Cluster::new(&Shape { nodes, spares: 1, ..Shape::default() });
+    pub(crate) fn start(shape: Shape) -> Tapped {
+        let cluster = Cluster::new(&Shape { spares: 1, ..shape });
         let taps = Taps::default();
         let tap = |id| {
             let (host, port) = cluster.address(id);
             let behind = cluster.another_port();
-            let listen = format!("Node.{}.Listen={host}:{behind}", char::from(b'A' + id as u8 - 1));
+            let listen = format!("Node.{}.Listen={host}:{behind}", label(id));
             (id, (taps.tap((host, port), (host, behind)), listen))
         };
         let tapped = cluster.ids().map(tap).collect();
         let mut tapped = Tapped { taps, nodes: tapped, cluster };
-        for id in 1..=nodes {
+        for id in 1..=shape.nodes {
             tapped.start_node(id, &[]);
         }
         tapped.cluster.wait_for_leader();
@@ -97,38 +96,34 @@ impl Tapped {
 }
 
 impl Procedure {
-    /// Prepares the change. Returns the arguments for `raft-ctl members`, and the voters after the
+    /// Prepares the change. Returns the arguments for `raft-ctl`, and the voters after the
     /// change.
-    fn prepare(self, tapped: &mut Tapped) -> (Vec<String>, Vec<u16>) {
+    fn prepare(self, tapped: &mut Tapped) -> (String, Vec<u16>) {
         let leader = tapped.cluster.wait_for_leader();
-        let (all, newcomer) = (1..newcomer(tapped), newcomer(tapped));
+        let newcomer = tapped.cluster.ids().last().expect("there is a spare node");
+        let all = 1..newcomer;
         let follower = all.clone().rfind(|id| *id != leader).expect("there are several");
         match self {
             Procedure::Add => {
                 tapped.start_node(newcomer, &["--join"]);
-                wait_for("the new one to answer", || tapped.cluster.status(newcomer));
+                tapped.cluster.wait_for_status(newcomer);
                 let (host, port) = tapped.cluster.address(newcomer);
-                (vec!["add".to_owned(), format!("{host}:{port}")], (1..=newcomer).collect())
+                (format!("members add {host}:{port}"), (1..=newcomer).collect())
             }
             Procedure::Remove => {
                 let rest = all.filter(|id| *id != follower);
-                (vec!["rm".to_owned(), follower.to_string()], rest.collect())
+                (format!("members rm {follower}"), rest.collect())
             }
             Procedure::Replace => {
                 tapped.cluster.node(follower).kill();
                 let lost = tapped.cluster.data_directory(follower);
                 fs::remove_dir_all(lost).expect("it can be removed");
                 tapped.start_node(follower, &["--join"]);
-                wait_for("the new one to answer", || tapped.cluster.status(follower));
-                (vec!["replace".to_owned(), follower.to_string()], all.collect())
+                tapped.cluster.wait_for_status(follower);
+                (format!("members replace {follower}"), all.collect())
             }
         }
     }
-}
-
-/// The spare node.
-fn newcomer(tapped: &Tapped) -> u16 {
-    tapped.cluster.ids().last().expect("there are several")
 }
 
 /// Kills the leader when it has appended the entry that is withheld, so that no other node has it.
@@ -137,20 +132,16 @@ fn the_leader_dies(procedure: Procedure, withheld: Withheld, end: End) {
 }
 
 fn the_leader_dies_of(nodes: u16, procedure: Procedure, withheld: Withheld, end: End) {
-    let mut tapped = Tapped::start(nodes);
-    let load = Load::start(&tapped.cluster, 2);
-    load.wait_for_writes(30);
+    // The test must kill the leader before the others miss it.
+    let mut tapped = Tapped::start(Shape { nodes, election_timeout: "2s", ..Shape::USUAL });
+    let load = Load::running(&tapped.cluster);
     let (words, voters) = procedure.prepare(&mut tapped);
     let before = tapped.committed_members();
     tapped.taps.withhold(Some(withheld));
-    let mut asked = raft_ctl(&tapped.cluster);
-    asked.arg("members").args(&words).arg("--no-wait");
-    let asked = asked.stdout(Stdio::null()).stderr(Stdio::null());
-    let mut operator = asked.spawn().expect("raft-ctl starts");
+    let operator = tapped.cluster.start_ctl(&format!("{words} --no-wait"));
     let leader = wait_for("an entry to be withheld", || tapped.taps.withheld_from());
     // Otherwise it would retry at the next leader.
-    let _ = operator.kill();
-    operator.wait().expect("a child of ours can be waited for");
+    drop(operator);
     if matches!(withheld, Withheld::EntriesFor(_)) {
         wait_for("the change to be prepared", || {
             let leader = tapped.leader().filter(|leader| leader.configuration.is_prepared())?;
@@ -183,12 +174,9 @@ fn the_leader_dies_of(nodes: u16, procedure: Procedure, withheld: Withheld, end:
     ask_again(&tapped, &words);
 }
 
-fn ask_again(tapped: &Tapped, words: &[String]) {
-    wait_for("the change to be done", || {
-        let mut command = raft_ctl(&tapped.cluster);
-        let output = command.arg("members").args(words).output().expect("raft-ctl starts");
-        output.status.success().then_some(())
-    });
+fn ask_again(tapped: &Tapped, words: &str) {
+    let line = format!("{words} --timeout 10s");
+    wait_until("the change to be done", || tapped.cluster.try_ctl(&line).code == 0);
 }
 
 #[test]

@@ -1,41 +1,31 @@
 //! How `raft` treats its command line.
 
-use std::process::Output;
+use crate::bench::{Cluster, Ran, Shape, assert_contains, raft, run};
 
-use crate::bench::{Cluster, Shape, raft};
-
-fn run(flags: &[&str]) -> Output {
-    raft().args(flags).output().expect("raft starts")
-}
-
-fn text(bytes: &[u8]) -> &str {
-    std::str::from_utf8(bytes).expect("UTF-8")
+/// Runs `raft` in the directory of a cluster.
+fn run_in(cluster: &Cluster, line: &str) -> Ran {
+    run(raft().current_dir(cluster.directory()).args(line.split(' ')))
 }
 
 #[test]
 fn a_wrong_command_line_exits_with_2() {
     for flags in [&["--all", "-n", "1"][..], &["--no-such-flag"], &[], &["-n"]] {
-        let output = run(flags);
-        assert_eq!(output.status.code(), Some(2), "{flags:?}");
-        assert!(text(&output.stderr).contains("--help"), "{flags:?}");
+        let ran = run(raft().args(flags));
+        assert!(ran.code == 2 && ran.errors.contains("--help"), "{flags:?}: {ran:?}");
     }
 }
 
 #[test]
 fn the_effective_configuration_is_printed_and_reads_back_the_same() {
     let cluster = Cluster::new(&Shape::default());
-    let path = cluster.config_path().display().to_string();
-    let first = run(&["-c", &path, "--check-config", "--set", "Cluster.PreVote=False"]);
-    assert_eq!(first.status.code(), Some(0));
+    let printed =
+        run_in(&cluster, "-c raft.ini --check-config --set Cluster.PreVote=False").expect(0);
     let values = |text: &str| -> Vec<String> {
         text.lines().filter(|line| !line.starts_with(';')).map(str::to_owned).collect()
     };
-    let printed = text(&first.stdout).to_owned();
     assert!(printed.contains("PreVote = False"), "{printed}");
-    let again = cluster.directory().join("effective.ini");
-    std::fs::write(&again, &printed).expect("a file can be written");
-    let second = run(&["-c", &again.display().to_string(), "--check-config"]);
-    assert_eq!(values(&printed), values(text(&second.stdout)));
+    cluster.write_config(&printed);
+    assert_eq!(values(&printed), values(&run_in(&cluster, "-c raft.ini --check-config").out));
 }
 
 #[test]
@@ -45,23 +35,18 @@ fn the_environment_stands_above_the_file_and_below_the_flag() {
     command.arg("-c").arg(cluster.config_path()).arg("--check-config");
     command.env("RAFT_CLUSTER_ELECTIONTIMEOUT", "3s").env("RAFT_CLUSTER_NAME", "from outside");
     command.args(["--set", "Cluster.Name=from the flag"]);
-    let output = command.output().expect("raft starts");
-    let printed = text(&output.stdout);
-    assert!(printed.contains("ElectionTimeout = 3s"), "{printed}");
-    assert!(printed.contains("Name = from the flag"), "{printed}");
+    assert_contains(&run(&mut command).out, &["ElectionTimeout = 3s", "Name = from the flag"]);
 }
 
 #[test]
 fn all_mistakes_of_a_file_are_reported_in_one_run_and_nothing_is_started() {
     let cluster = Cluster::new(&Shape::default());
-    let path = cluster.config_path();
     let wrong = "[Cluster]\nHeartBeatIntervall = 5\n[Nodes]\nNode1 = A\nNode4 = D\n\
                  [Node.A]\nHost = 127.0.0.1\nPort = 99999\n";
-    std::fs::write(&path, wrong).expect("a file can be written");
-    for flags in [&["--check-config"][..], &["-n", "1"], &["--all"]] {
-        let output = raft().arg("-c").arg(&path).args(flags).output().expect("raft starts");
-        assert_eq!(output.status.code(), Some(78), "{flags:?}");
-        let errors = text(&output.stderr);
+    cluster.write_config(wrong);
+    for flags in ["--check-config", "-n 1", "--all"] {
+        let Ran { code, errors, .. } = run_in(&cluster, &format!("-c raft.ini {flags}"));
+        assert_eq!(code, 78, "{flags}");
         assert!(errors.contains("raft.ini:8:8: error: Port = 99999"), "{errors}");
         assert!(errors.contains("did you mean \"HeartbeatInterval\"?"), "{errors}");
         assert!(errors.contains("Node4 = D, but there is no section [Node.D]"), "{errors}");
@@ -73,28 +58,22 @@ fn all_mistakes_of_a_file_are_reported_in_one_run_and_nothing_is_started() {
 #[test]
 fn a_node_that_the_file_does_not_have_is_refused_with_those_that_it_has() {
     let cluster = Cluster::new(&Shape::default());
-    let output = raft().arg("-c").arg(cluster.config_path()).args(["-n", "Z"]).output();
-    let output = output.expect("raft starts");
-    assert_eq!(output.status.code(), Some(78));
-    let errors = text(&output.stderr);
-    assert!(
-        errors.contains("there is no node \"Z\"; the nodes are 1 (A), 2 (B), 3 (C)"),
-        "{errors}"
-    );
+    let ran = run_in(&cluster, "-c raft.ini -n Z");
+    assert_eq!(ran.code, 78);
+    assert_contains(&ran.errors, &["there is no node \"Z\"; the nodes are 1 (A), 2 (B), 3 (C)"]);
 }
 
 #[test]
 fn a_file_that_cannot_be_read_is_named() {
-    let output = run(&["-c", "/no/such/raft.ini", "--all"]);
-    assert_eq!(output.status.code(), Some(78));
-    let errors = text(&output.stderr);
-    assert!(errors.contains("/no/such/raft.ini: error: can't be read: No such file"), "{errors}");
+    let ran = run(raft().args(["-c", "/no/such/raft.ini", "--all"]));
+    assert_eq!(ran.code, 78);
+    assert_contains(&ran.errors, &["/no/such/raft.ini: error: can't be read: No such file"]);
 }
 
 #[test]
 fn the_troubleshooting_page_lists_the_exit_codes_that_there_are() {
-    let help = run(&["--help"]);
-    let (_, codes) = text(&help.stdout).split_once("Exit codes:\n").expect("help lists them");
+    let help = run(raft().arg("--help")).out;
+    let (_, codes) = help.split_once("Exit codes:\n").expect("help lists them");
     let codes: Vec<(&str, &str)> =
         codes.lines().filter_map(|line| line.trim().split_once("  ")).collect();
     assert!(codes.len() >= 10, "{codes:?}");
@@ -112,7 +91,7 @@ fn the_troubleshooting_page_lists_the_exit_codes_that_there_are() {
 
 #[test]
 fn a_room_of_the_log_can_have_a_level_of_its_own() {
-    let mut cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
+    let mut cluster = Cluster::new(&Shape::LONE);
     cluster.start_node_with(1, &["--log", "off,wire=debug"]);
     cluster.wait_for_leader();
     cluster.node(1).wait_for_output("client_gone");
@@ -123,8 +102,7 @@ fn a_room_of_the_log_can_have_a_level_of_its_own() {
 #[test]
 fn the_manual_page_and_the_completions_are_made_from_the_help() {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    let output = raft().arg("--pages").arg(directory.path()).output().expect("raft starts");
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
+    run(raft().arg("--pages").arg(directory.path())).expect(0);
     let read = |name| std::fs::read_to_string(directory.path().join(name)).expect("it was written");
     assert!(read("raft.1").contains("\n  134  a bug\n"));
     for name in ["raft.bash", "raft.fish", "_raft"] {

@@ -6,7 +6,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,12 +20,9 @@ use raft_node::kv::{
 use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term};
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, PATIENCE, Process, Shape, raft_ctl, wait_for};
-
-/// The options of a client that retries until the result of a call is known.
-fn patient(cluster: &Cluster) -> Options {
-    Options { timeout: PATIENCE, ..cluster.options(cluster.ids()) }
-}
+use crate::bench::{
+    Cluster, PATIENCE, Shape, assert_contains, raft_ctl, run, wait_for, wait_for_more, wait_until,
+};
 
 /// Pauses or kills the leader by turns, `times` times, and calls `goes_on` before each time and at
 /// the end.
@@ -35,18 +32,7 @@ fn trouble_leaders(cluster: &mut Cluster, times: u32, mut goes_on: impl FnMut())
         let leader = cluster.wait_for_leader();
         if round % 2 == 0 {
             cluster.node(leader).signal(Signal::STOP);
-            let others = cluster.ids().filter(|id| *id != leader);
-            let others: Vec<u16> = others.collect();
-            wait_for("another leader", || {
-                others
-                    .iter()
-                    .any(|id| {
-                        cluster
-                            .status(*id)
-                            .is_some_and(|it| it.leader.is_some_and(|it| it.number() != leader))
-                    })
-                    .then_some(())
-            });
+            cluster.wait_for_successor(leader);
             cluster.node(leader).signal(Signal::CONT);
         } else {
             cluster.node(leader).kill();
@@ -87,33 +73,27 @@ fn payment(number: u32) -> TransactionBuilder {
 
 /// The answer to each step as a client got it, to be compared with that of the replay.
 fn told(answers: &[Changed]) -> Vec<String> {
-    answers
-        .iter()
-        .map(|answer| match answer {
-            Changed::Incremented(sum) => format!("{} v{}", sum.value, sum.version),
-            Changed::Found(Sight::Absent) => "absent".to_owned(),
-            Changed::Found(Sight::Value(found)) => {
-                let value = String::from_utf8_lossy(&found.value);
-                format!("{value} v{} @{}", found.version, found.mod_index)
-            }
-            other => panic!("no step is answered so: {other:?}"),
-        })
-        .collect()
+    let text = |answer: &Changed| match answer {
+        Changed::Incremented(sum) => format!("{} v{}", sum.value, sum.version),
+        Changed::Found(Sight::Absent) => "absent".to_owned(),
+        Changed::Found(Sight::Value(it)) => {
+            format!("{:?} v{} @{}", it.value, it.version, it.mod_index)
+        }
+        other => panic!("no step is answered so: {other:?}"),
+    };
+    answers.iter().map(text).collect()
 }
 
 fn answered(answers: &[Answer<'_>]) -> Vec<String> {
-    answers
-        .iter()
-        .map(|answer| match answer {
-            Answer::Incremented { value, version } => format!("{value} v{version}"),
-            Answer::Found(kv::Found::Absent) => "absent".to_owned(),
-            Answer::Found(kv::Found::Value(item)) => {
-                let value = String::from_utf8_lossy(item.value);
-                format!("{value} v{} @{}", item.version, item.mod_index)
-            }
-            other => panic!("no step is answered so: {other:?}"),
-        })
-        .collect()
+    let text = |answer: &Answer<'_>| match answer {
+        Answer::Incremented { value, version } => format!("{value} v{version}"),
+        Answer::Found(kv::Found::Absent) => "absent".to_owned(),
+        Answer::Found(kv::Found::Value(it)) => {
+            format!("{:?} v{} @{}", it.value, it.version, it.mod_index)
+        }
+        other => panic!("no step is answered so: {other:?}"),
+    };
+    answers.iter().map(text).collect()
 }
 
 /// Applies commands at the indexes that they had in the cluster.
@@ -145,23 +125,23 @@ impl Replay {
 #[test]
 fn transactions_are_one_sequence_that_all_clients_agree_on_whatever_happens_to_leaders() {
     let mut cluster = Cluster::start(&Shape::default());
-    let mut client = Client::new(patient(&cluster));
+    let mut client = cluster.patient_client();
     client.open_session(b"bank").expect("a cluster is there");
     let mut opened = Vec::new();
     for key in ACCOUNTS {
         opened.push((client.put(key, b"100").expect("it is done").id.index, key));
     }
-    let (stop, count) = (Arc::new(AtomicBool::default()), Arc::new(AtomicU32::default()));
+    let (stop, count) = (Arc::new(AtomicBool::default()), Arc::new(AtomicU64::default()));
     let clients: Vec<_> = (0..4_u32)
         .map(|number| {
-            let (options, stop, count) = (patient(&cluster), Arc::clone(&stop), Arc::clone(&count));
+            let (options, stop, count) = (cluster.patient(), Arc::clone(&stop), Arc::clone(&count));
             thread::spawn(move || {
                 let mut client = Client::new(options);
                 let name = format!("payer-{number}");
                 client.open_session(name.as_bytes()).expect("the cluster comes back");
                 let mut seen = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    let asked = payment(count.fetch_add(1, Ordering::Relaxed));
+                    let asked = payment(count.fetch_add(1, Ordering::Relaxed) as u32);
                     let transaction = asked.transaction().expect("it is well-formed");
                     let called = Instant::now();
                     let done = client.transact(&transaction).expect("the cluster comes back");
@@ -172,10 +152,7 @@ fn transactions_are_one_sequence_that_all_clients_agree_on_whatever_happens_to_l
             })
         })
         .collect();
-    trouble_leaders(&mut cluster, 6, || {
-        let goal = count.load(Ordering::Relaxed) + 50;
-        wait_for("payments", || (count.load(Ordering::Relaxed) >= goal).then_some(()));
-    });
+    trouble_leaders(&mut cluster, 6, || wait_for_more(&count, 50));
     stop.store(true, Ordering::Relaxed);
     let mut seen: Vec<Seen> =
         clients.into_iter().flat_map(|client| client.join().expect("it doesn't fail")).collect();
@@ -247,7 +224,7 @@ fn counters_come_to_what_was_asked_though_a_third_of_the_answers_is_lost() {
     const CLIENTS: i64 = 4;
     const ADDITIONS: i64 = 100;
     // The clients know only one node, which must lead all the time.
-    let cluster = Cluster::start(&Shape { election_timeout: "3s", ..Shape::default() });
+    let cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
     let endpoint =
         Endpoint { node: None, label: None, address: lose_replies(cluster.address(leader)) };
@@ -269,19 +246,21 @@ fn counters_come_to_what_was_asked_though_a_third_of_the_answers_is_lost() {
     for client in clients {
         client.join().expect("it doesn't fail");
     }
-    let sum = cluster.library_client().increment(b"all", 0).expect("the node is up").answer.value;
+    let sum = cluster.patient_client().increment(b"all", 0).expect("the node is up").answer.value;
     assert_eq!(sum, CLIENTS * ADDITIONS);
 }
 
 #[test]
 fn a_session_that_is_kept_alive_outlives_a_pause_of_its_leader_and_of_all_nodes() {
-    let mut cluster = Cluster::start(&Shape::default());
+    let mut cluster = Cluster::elected(&Shape::default());
     let time_to_live = Duration::from_secs(4);
     // The client must give up on a paused node before the session expires.
     let timeout = Duration::from_secs(3);
-    let mut client = Client::new(Options { timeout, ..patient(&cluster) });
-    client.open_session_for(b"alive", Some(time_to_live)).expect("a cluster is there");
-    client.put_for(b"mine", b"", Lifetime::Session).expect("a cluster is there");
+    let mut client = Client::new(Options { timeout, ..cluster.patient() });
+    wait_for("a session with a key", || {
+        client.open_session_for(b"alive", Some(time_to_live)).ok()?;
+        client.put_for(b"mine", b"", Lifetime::Session).ok()
+    });
     let leader = cluster.wait_for_leader();
     cluster.node(leader).signal(Signal::STOP);
     let paused_at = Instant::now();
@@ -300,22 +279,15 @@ fn a_session_that_is_kept_alive_outlives_a_pause_of_its_leader_and_of_all_nodes(
     cluster.node(leader).signal(Signal::CONT);
     keep();
 
-    for id in 1..=3 {
-        cluster.node(id).signal(Signal::STOP);
-    }
+    (1..=3).for_each(|id| cluster.node(id).signal(Signal::STOP));
     // This tests the pause itself, which is longer than the session's time to live.
     let paused_at = Instant::now();
-    wait_for("the pause to be over", || (paused_at.elapsed() > time_to_live).then_some(()));
-    for id in 1..=3 {
-        cluster.node(id).signal(Signal::CONT);
-    }
+    wait_until("the pause to be over", || paused_at.elapsed() > time_to_live);
+    (1..=3).for_each(|id| cluster.node(id).signal(Signal::CONT));
     keep();
-    assert!(client.get(&[b"mine"]).expect("a cluster is there").answer[0].is_some());
+    assert!(cluster.client().get("mine").is_some());
     drop(client);
-    let mut other = cluster.library_client();
-    wait_for("the session to end", || {
-        other.get(&[b"mine"]).is_ok_and(|seen| seen.answer[0].is_none()).then_some(())
-    });
+    wait_until("the session to end", || cluster.client().get("mine").is_none());
     cluster.wait_until_all_have_caught_up();
 }
 
@@ -325,7 +297,7 @@ fn a_lock_has_one_holder_at_a_time_and_its_tokens_rise_while_leaders_fail() {
     let rounds = Arc::new(AtomicU32::default());
     let holders: Vec<_> = (0..3)
         .map(|_| {
-            let (options, rounds) = (patient(&cluster), Arc::clone(&rounds));
+            let (options, rounds) = (cluster.patient(), Arc::clone(&rounds));
             thread::spawn(move || {
                 let mut tokens = Vec::new();
                 for _ in 0..10 {
@@ -356,7 +328,7 @@ fn a_lock_has_one_holder_at_a_time_and_its_tokens_rise_while_leaders_fail() {
         .collect();
     trouble_leaders(&mut cluster, 2, || {
         let goal = (rounds.load(Ordering::Relaxed) + 5).min(30);
-        wait_for("the lock to go on", || (rounds.load(Ordering::Relaxed) >= goal).then_some(()));
+        wait_until("the lock to go on", || rounds.load(Ordering::Relaxed) >= goal);
     });
     let tokens = holders.into_iter().flat_map(|holder| holder.join().expect("it doesn't fail"));
     let counts: BTreeMap<u64, u32> = tokens.collect();
@@ -365,16 +337,16 @@ fn a_lock_has_one_holder_at_a_time_and_its_tokens_rise_while_leaders_fail() {
 
 #[test]
 fn who_keeps_a_lock_hears_before_it_is_lost_that_nobody_answers() {
-    let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
-    let time_to_live = Duration::from_secs(6);
-    let lock = Lock::queue_up(patient(&cluster), b"lock", b"", time_to_live);
+    let mut cluster = Cluster::elected(&Shape::LONE);
+    // `keep` leaves half of the last quarter, which must outlast a pause of a busy machine.
+    let time_to_live = Duration::from_secs(16);
+    let lock = Lock::queue_up(cluster.patient(), b"lock", b"", time_to_live);
     let mut lock = lock.expect("the cluster is there");
     assert!(lock.acquire(PATIENCE).expect("it is there"));
     cluster.node(1).signal(Signal::STOP);
     // The time that is left is shorter than the usual timeout of a call.
     let left = |lock: &Lock| lock.alive_until().saturating_duration_since(Instant::now());
-    wait_for("the last moments", || (left(&lock) < time_to_live / 4).then_some(()));
+    wait_until("the last moments", || left(&lock) < time_to_live / 4);
     lock.keep().expect_err("the node stands still");
     assert!(left(&lock) > Duration::ZERO, "there is no time to stop");
     cluster.node(1).signal(Signal::CONT);
@@ -382,26 +354,24 @@ fn who_keeps_a_lock_hears_before_it_is_lost_that_nobody_answers() {
 
 #[test]
 fn a_lock_is_not_believed_to_live_longer_than_any_session_does() {
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
+    let cluster = Cluster::elected(&Shape::LONE);
     let hour = Duration::from_secs(3600);
-    let lock = Lock::queue_up(patient(&cluster), b"lock", b"", hour * 24);
+    let lock = Lock::queue_up(cluster.patient(), b"lock", b"", hour * 24);
     let lock = lock.expect("the cluster is there");
     assert!(lock.alive_until() < Instant::now() + hour);
 }
 
 #[test]
 fn a_holder_hears_at_once_that_its_key_was_deleted() {
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
+    let cluster = Cluster::elected(&Shape::LONE);
     let hour = Duration::from_secs(3600);
-    let queue_up = || Lock::queue_up(patient(&cluster), b"lock", b"", hour);
+    let queue_up = || Lock::queue_up(cluster.patient(), b"lock", b"", hour);
     let mut lock = queue_up().expect("the cluster is there");
     assert!(lock.acquire(PATIENCE).expect("it is there"));
     let mut place = lock.place();
     assert!(!place.is_gone_within(Duration::ZERO));
     let waiting = thread::spawn(move || place.is_gone_within(PATIENCE));
-    cluster.library_client().delete(lock.key()).expect("the cluster is there");
+    cluster.patient_client().delete(lock.key()).expect("the cluster is there");
     assert!(waiting.join().expect("it doesn't fail"));
     assert!(lock.keep().expect_err("the key is gone").is_by_end_of_session());
     let mut next = queue_up().expect("the cluster is there");
@@ -410,14 +380,13 @@ fn a_holder_hears_at_once_that_its_key_was_deleted() {
 
 #[test]
 fn a_place_is_one_as_long_as_its_session_is_open() {
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
+    let cluster = Cluster::elected(&Shape::LONE);
     // Every version writes keys of this form, and respects them.
     let (key, session) = (b"lock/lock-00000000000000aa", b"lock-00000000000000aa");
-    let mut first = cluster.library_client();
+    let mut first = cluster.patient_client();
     first.open_session(session).expect("the cluster is there");
     first.put_for(key, b"", Lifetime::Session).expect("it is there");
-    let second = Lock::queue_up(patient(&cluster), b"lock", b"", Duration::from_secs(3));
+    let second = Lock::queue_up(cluster.patient(), b"lock", b"", Duration::from_secs(3));
     let mut second = second.expect("it is there");
     assert!(!second.acquire(Duration::ZERO).expect("it is there"));
     // The key stays when the session ends.
@@ -440,31 +409,24 @@ fn delete_place(client: &mut Client, count: usize) {
 
 #[test]
 fn a_command_ends_when_the_key_of_its_lock_is_deleted() {
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
-    let mut client = cluster.library_client();
+    let cluster = Cluster::elected(&Shape::LONE);
+    let mut client = cluster.patient_client();
     let start = |name: &[&str]| {
         let mut command = raft_ctl(&cluster);
         let script = "trap 'echo told; exit 0' TERM; echo runs; while :; do sleep 0.1; done";
         command.args(name).args(["--", "sh", "-c", script]);
-        Process::start(command, name[0], cluster.directory().join(name.concat()))
+        cluster.launch(command, name[0])
     };
     for name in [&["lock", "job"][..], &["elect", "job", "ann"]] {
         let mut holder = start(&[name, &["--ttl", "1h"]].concat());
         holder.wait_for_output("runs");
         let mut waiting = start(&["lock", "job", "--ttl", "3s"]);
         delete_place(&mut client, 2);
-        assert_eq!(waiting.wait(), 5);
-        let output = waiting.output();
-        assert!(output.contains("the place in the queue for the lock was lost"), "{output}");
-        assert!(
-            output.contains("the command wasn't run") && !output.contains("session"),
-            "{output}"
-        );
+        let lost = "the place in the queue for the lock was lost";
+        waiting.ends_with(5, &[lost, "the command wasn't run"]);
+        assert!(!waiting.output().contains("session"));
         delete_place(&mut client, 1);
-        assert_eq!(holder.wait(), 5);
-        let output = holder.output();
-        assert!(output.contains("told") && output.contains("the lock was lost"), "{output}");
+        holder.ends_with(5, &["told", "the lock was lost"]);
     }
 }
 
@@ -477,8 +439,7 @@ pub(crate) fn example(name: &str) -> PathBuf {
 
 #[test]
 fn the_examples_do_what_they_say() {
-    let cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
+    let cluster = Cluster::elected(&Shape::STEADY);
     let addresses = cluster.ids().map(|id| cluster.address(id));
     let nodes: Vec<String> = addresses.map(|(host, port)| format!("{host}:{port}")).collect();
     for (name, expected) in [
@@ -486,9 +447,9 @@ fn the_examples_do_what_they_say() {
         ("lock", "the first worker continues, and is refused"),
         ("cache", "1 key(s), the log level is debug"),
     ] {
-        let output = Command::new(example(name)).arg(nodes.join(",")).output();
-        let output = output.expect("it was built");
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && text.contains(expected), "{name}: {output:?}");
+        assert_contains(
+            &run(Command::new(example(name)).arg(nodes.join(","))).expect(0),
+            &[expected],
+        );
     }
 }

@@ -1,13 +1,13 @@
 //! Damaged files: the node repairs itself from the other nodes' data, or refuses to start.
 
-use std::fs::{self, OpenOptions};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::fs;
 
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Shape, assert_healthy, lead, wait_for};
-use crate::snapshots::{NOTHING_STAYS, ctl};
+use crate::bench::{
+    Cluster, NOTHING_STAYS, Shape, assert_healthy, field, files, flip, lead, offset_of, wait_for,
+    wait_until,
+};
 
 /// An offset in the header of a segment's first entry: after the segment's first page, the block's
 /// header, and the entry's length and checksum. A later offset might miss the entry, whose length
@@ -17,36 +17,13 @@ const OFFSET: u64 = 4096 + 64 + 20;
 /// Where the copies of the hard state and of the identity begin.
 const COPIES: [(&str, u64); 2] = [("hardstate", 32_768), ("identity", 4096)];
 
-/// The files of the log or of the snapshots with this extension, the oldest first.
-fn files(cluster: &Cluster, id: u16, folder: &str, end: &str) -> Vec<PathBuf> {
-    let names = fs::read_dir(cluster.data_directory(id).join(folder)).expect("it is there");
-    let paths = names.map(|name| name.expect("it can be read").path());
-    let mut found: Vec<PathBuf> =
-        paths.filter(|path| path.extension().is_some_and(|found| found == end)).collect();
-    found.sort();
-    found
-}
-
-fn flip(path: &Path, offset: u64) {
-    let file = OpenOptions::new().read(true).write(true).open(path).expect("it can be opened");
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).expect("it can be read");
-    file.write_all_at(&[byte[0] ^ 1], offset).expect("it can be written");
-}
-
-/// Shuts the node down cleanly.
-fn stop(cluster: &mut Cluster, id: u16) {
-    cluster.node(id).signal(Signal::TERM);
-    assert_eq!(cluster.node(id).wait(), 0);
-}
-
 /// Damages the log of a running node, not at its end, and leaves the node stopped.
 pub(crate) fn damage_first_segment(cluster: &mut Cluster, id: u16) {
-    stop(cluster, id);
+    cluster.node(id).shut_down();
     // Each start begins a segment.
     cluster.start_node(id);
     cluster.node(id).wait_for_output("serving");
-    stop(cluster, id);
+    cluster.node(id).shut_down();
     flip(&files(cluster, id, "log", "seg")[0], OFFSET);
 }
 
@@ -74,12 +51,12 @@ fn with_segments() -> Cluster {
     for what in ["one", "two", "three"] {
         write(&cluster, what);
         cluster.wait_until_all_have_caught_up();
-        stop(&mut cluster, 2);
+        cluster.node(2).shut_down();
         cluster.start_node(2);
     }
     write(&cluster, "four");
     cluster.wait_until_all_have_caught_up();
-    stop(&mut cluster, 2);
+    cluster.node(2).shut_down();
     assert!(files(&cluster, 2, "log", "seg").len() >= 4);
     cluster
 }
@@ -103,31 +80,22 @@ fn a_flipped_bit_is_refused_without_repair_and_repaired_with_it() {
     let damaged = fs::read(&segment).expect("it can be read");
 
     cluster.start_node_with(2, &["--no-repair"]);
-    assert_eq!(cluster.node(2).wait(), 65);
-    let output = cluster.node(2).output();
-    let name = segment.file_name().expect("it has a name").to_string_lossy().into_owned();
-    for part in [&name[..], "offset 0x1", "Nothing was changed", "raft-ctl log verify"] {
-        assert!(output.contains(part), "{part}: {output}");
-    }
+    let name = segment.file_name().expect("it has a name").to_string_lossy();
+    cluster
+        .node(2)
+        .ends_with(65, &[&name, "offset 0x1", "Nothing was changed", "raft-ctl log verify"]);
     assert!(fs::read(&segment).expect("it can be read") == damaged, "the file was changed");
     write(&cluster, "meanwhile");
 
     cluster.start_node(2);
     assert_counts(&mut cluster);
     assert_written(&cluster, &["one", "two", "three", "four", "meanwhile"]);
-    assert!(cluster.node(2).output().contains("log_repaired"));
+    cluster.node(2).wait_for_output("log_repaired");
     let kept = files(&cluster, 2, "log", "bad");
     assert_eq!(kept.len(), 1);
     assert!(fs::read(&kept[0]).expect("it can be read") == damaged, "it isn't what was damaged");
-    stop(&mut cluster, 2);
-    let directory = cluster.data_directory(2).display().to_string();
-    ctl(&cluster, &["log", "verify", &directory], 0);
-}
-
-/// The value of a key that holds text.
-fn value<'a>(json: &'a str, key: &str) -> &'a str {
-    let (_, rest) = json.split_once(&format!("\"{key}\":\"")).expect("the key is there");
-    rest.split('"').next().expect("it ends")
+    cluster.node(2).shut_down();
+    cluster.ctl("log verify data/2");
 }
 
 #[test]
@@ -136,27 +104,26 @@ fn a_stopped_node_is_repaired_by_hand_as_planned_and_starts_without_any_repair()
     let segments = files(&cluster, 2, "log", "seg");
     flip(&segments[0], OFFSET);
     flip(&segments[2], OFFSET);
-    let directory = cluster.data_directory(2).display().to_string();
-    let verified = ctl(&cluster, &["log", "verify", "--json", &directory], 7);
+    let verified = cluster.try_ctl("log verify --json data/2").expect(7);
     assert_eq!(verified.matches("\"kind\":\"corrupt\"").count(), 2, "{verified}");
-    let planned = ctl(&cluster, &["repair", "plan", "--json", &directory], 0);
+    let planned = cluster.ctl("repair plan --json data/2");
     assert!(planned.contains("\"possible\":true"), "{planned}");
-    let hash = value(&planned, "hash").to_owned();
-    let shown = ctl(&cluster, &["repair", "plan", &directory], 0);
+    let hash = field(&planned, "hash").expect("a plan has one");
+    let shown = cluster.ctl("repair plan data/2");
     assert!(shown.contains(&format!("raft-ctl repair apply --plan {hash}")), "{shown}");
-    ctl(&cluster, &["repair", "apply", "--plan", "0123456789abcdef", &directory], 6);
-    ctl(&cluster, &["repair", "apply", "--dry-run", "--plan", &hash, &directory], 0);
+    cluster.try_ctl("repair apply --plan 0123456789abcdef data/2").expect(6);
+    cluster.ctl(&format!("repair apply --dry-run --plan {hash} data/2"));
     assert!(files(&cluster, 2, "log", "bad").is_empty(), "nothing was done yet");
-    let done = ctl(&cluster, &["repair", "apply", "--plan", &hash, &directory], 0);
+    let done = cluster.ctl(&format!("repair apply --plan {hash} data/2"));
     assert_eq!(done.matches("repaired").count(), 2, "{done}");
     assert_eq!(files(&cluster, 2, "log", "bad").len(), 2);
-    ctl(&cluster, &["log", "verify", &directory], 0);
-    let nothing = ctl(&cluster, &["repair", "plan", &directory], 0);
+    cluster.ctl("log verify data/2");
+    let nothing = cluster.ctl("repair plan data/2");
     assert!(nothing.contains("nothing is damaged"), "{nothing}");
     cluster.start_node_with(2, &["--no-repair"]);
     assert_counts(&mut cluster);
     assert_written(&cluster, &["one", "two", "three", "four"]);
-    ctl(&cluster, &["repair", "plan", &directory], 6);
+    cluster.try_ctl("repair plan data/2").expect(6);
 }
 
 #[test]
@@ -173,18 +140,16 @@ fn a_segment_that_is_gone_is_made_anew_whichever_it_is() {
 
 #[test]
 fn where_the_others_have_let_the_entries_go_a_snapshot_takes_their_place() {
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.configure(NOTHING_STAYS);
-    cluster.start_all();
+    let mut cluster = Cluster::start_with(&Shape::default(), NOTHING_STAYS);
     write(&cluster, "one");
     cluster.wait_until_all_have_caught_up();
-    stop(&mut cluster, 2);
+    cluster.node(2).shut_down();
     let first = files(&cluster, 2, "log", "seg")[0].clone();
     for what in ["two", "three", "four"] {
         write(&cluster, what);
-        ctl(&cluster, &["snapshot", "trigger"], 0);
+        cluster.ctl("snapshot trigger");
         for id in [1, 3] {
-            stop(&mut cluster, id);
+            cluster.node(id).shut_down();
             cluster.start_node(id);
         }
         cluster.wait_for_leader();
@@ -197,7 +162,7 @@ fn where_the_others_have_let_the_entries_go_a_snapshot_takes_their_place() {
     cluster.start_node(2);
     assert_counts(&mut cluster);
     assert_written(&cluster, &["one", "two", "three", "four"]);
-    assert!(cluster.node(2).output().contains("log_repaired"));
+    cluster.node(2).wait_for_output("log_repaired");
 }
 
 #[test]
@@ -205,9 +170,7 @@ fn two_of_three_that_are_damaged_at_different_places_are_repaired_out_of_the_thi
     let mut cluster = with_segments();
     cluster.start_node(2);
     cluster.wait_until_all_have_caught_up();
-    for id in [1, 2, 3] {
-        cluster.node(id).kill();
-    }
+    cluster.end_all(Signal::KILL);
     let last = files(&cluster, 1, "log", "seg").pop().expect("it has one");
     flip(&last, OFFSET);
     flip(&files(&cluster, 2, "log", "seg")[1], OFFSET);
@@ -221,7 +184,7 @@ fn a_leader_that_reads_damage_sends_none_of_it_hands_over_and_repairs_itself_whe
     let (election_timeout, cluster) = ("2s", "RecentBytes = 1MiB");
     let mut cluster = Cluster::start(&Shape { election_timeout, cluster, ..Shape::default() });
     cluster.wait_until_all_have_caught_up();
-    stop(&mut cluster, 3);
+    cluster.node(3).shut_down();
     write(&cluster, "one");
     // So much that the leader must read older entries from its disk.
     let mut client = cluster.client();
@@ -230,34 +193,26 @@ fn a_leader_that_reads_damage_sends_none_of_it_hands_over_and_repairs_itself_whe
     }
     lead(&cluster, 1);
     let segment = files(&cluster, 1, "log", "seg")[0].clone();
-    let bytes = fs::read(&segment).expect("it can be read");
-    let place = bytes.windows(6).position(|bytes| bytes == b"one-17").expect("it was put");
-    flip(&segment, place as u64);
+    flip(&segment, offset_of(&segment, "one-17"));
     cluster.start_node(3);
-    assert_eq!(cluster.node(1).wait(), 65, "{}", cluster.node(1).output());
-    let output = cluster.node(1).output();
-    for part in ["bad_read", " transfer ", "raft-ctl log verify"] {
-        assert!(output.contains(part), "{part}: {output}");
-    }
+    cluster.node(1).ends_with(65, &["bad_read", " transfer ", "raft-ctl log verify"]);
     write(&cluster, "two");
     cluster.start_node(1);
     assert_counts(&mut cluster);
-    assert!(cluster.node(1).output().contains("log_repaired"));
+    cluster.node(1).wait_for_output("log_repaired");
     assert_written(&cluster, &["one", "two"]);
 }
 
 #[test]
 fn who_is_alone_refuses_and_says_so() {
-    let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+    let mut cluster = Cluster::start(&Shape::LONE);
     write(&cluster, "one");
     cluster.node(1).kill();
     let segment = files(&cluster, 1, "log", "seg")[0].clone();
     flip(&segment, OFFSET);
     let damaged = fs::read(&segment).expect("it can be read");
     cluster.start_node(1);
-    assert_eq!(cluster.node(1).wait(), 65);
-    let output = cluster.node(1).output();
-    assert!(output.contains("It couldn't be repaired: no other node"), "{output}");
+    cluster.node(1).ends_with(65, &["It couldn't be repaired: no other node"]);
     assert!(fs::read(&segment).expect("it can be read") == damaged, "the file was changed");
     flip(&segment, OFFSET);
     cluster.start_node(1);
@@ -274,7 +229,7 @@ fn who_waits_for_others_that_are_not_there_can_be_told_to_stop() {
     flip(&files(&cluster, 2, "log", "seg")[0], OFFSET);
     cluster.start_node(2);
     cluster.node(2).wait_for_output("repair_waits");
-    stop(&mut cluster, 2);
+    cluster.node(2).shut_down();
     cluster.start_all();
     cluster.wait_until_all_have_caught_up();
     assert_written(&cluster, &["one", "two", "three", "four"]);
@@ -284,21 +239,17 @@ fn who_waits_for_others_that_are_not_there_can_be_told_to_stop() {
 fn one_bad_copy_of_the_hard_state_or_the_identity_does_no_harm_and_two_are_refused() {
     let mut cluster = with_segments();
     for (name, second) in COPIES {
-        let path = cluster.data_directory(2).join(name);
-        for offset in [70, second + 70] {
+        let (path, offsets) = (cluster.data_directory(2).join(name), [70, second + 70]);
+        for offset in offsets {
             flip(&path, offset);
             cluster.start_node(2);
             cluster.wait_until_all_have_caught_up();
-            stop(&mut cluster, 2);
+            cluster.node(2).shut_down();
         }
-        for offset in [70, second + 70] {
-            flip(&path, offset);
-        }
+        offsets.iter().for_each(|offset| flip(&path, *offset));
         cluster.start_node(2);
         assert_eq!(cluster.node(2).wait(), 65, "{name}");
-        for offset in [70, second + 70] {
-            flip(&path, offset);
-        }
+        offsets.iter().for_each(|offset| flip(&path, *offset));
     }
     cluster.start_node(2);
     cluster.wait_until_all_have_caught_up();
@@ -307,21 +258,19 @@ fn one_bad_copy_of_the_hard_state_or_the_identity_does_no_harm_and_two_are_refus
 
 #[test]
 fn whichever_snapshots_are_damaged_the_node_comes_back() {
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.configure(NOTHING_STAYS);
-    cluster.start_all();
+    let mut cluster = Cluster::start_with(&Shape::default(), NOTHING_STAYS);
     for what in ["one", "two", "three"] {
         write(&cluster, what);
-        ctl(&cluster, &["snapshot", "trigger"], 0);
+        cluster.ctl("snapshot trigger");
         cluster.wait_until_all_have_caught_up();
         for id in 1..=3 {
-            stop(&mut cluster, id);
+            cluster.node(id).shut_down();
             cluster.start_node(id);
         }
         cluster.wait_until_all_have_caught_up();
     }
     for which in ["the newest", "the others", "all"] {
-        stop(&mut cluster, 2);
+        cluster.node(2).shut_down();
         let snapshots = files(&cluster, 2, "snapshots", "snap");
         let (newest, others) = snapshots.split_last().expect("there are some");
         assert!(!others.is_empty(), "{snapshots:?}");
@@ -337,11 +286,9 @@ fn whichever_snapshots_are_damaged_the_node_comes_back() {
         // Afterwards there are two snapshots again.
         for what in ["more", "and more"] {
             write(&cluster, what);
-            ctl(&cluster, &["snapshot", "trigger"], 0);
+            cluster.ctl("snapshot trigger");
         }
-        wait_for("two snapshots", || {
-            (files(&cluster, 2, "snapshots", "snap").len() >= 2).then_some(())
-        });
+        wait_until("two snapshots", || files(&cluster, 2, "snapshots", "snap").len() >= 2);
         cluster.wait_until_all_have_caught_up();
     }
     assert_healthy(&cluster);

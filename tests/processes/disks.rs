@@ -1,6 +1,8 @@
 //! Disks that fill up or stall, and power failures.
 
-use crate::bench::{Cluster, Image, Load, Shape, lead, wait_for};
+use rustix::process::Signal;
+
+use crate::bench::{Cluster, Image, Load, Shape, lead, wait_until};
 
 /// How many power failures the test simulates. `RAFT_POWER_CUTS=50` asks for more.
 const POWER_CUTS: u32 = 3;
@@ -20,7 +22,7 @@ fn the_power_goes_under_all_nodes_at_once_and_nothing_acknowledged_is_lost() {
     cluster.wait_for_leader();
     let load = Load::start(&cluster, 4);
     for cut in 0..cuts.unwrap_or(POWER_CUTS) {
-        load.wait_for_writes(40 + 17 * (cut as usize % 7));
+        load.wait_for_writes(40 + 17 * u64::from(cut % 7));
         Image::cut_power(&images);
         for id in cluster.ids() {
             // A node that has nothing to write doesn't notice.
@@ -34,27 +36,16 @@ fn the_power_goes_under_all_nodes_at_once_and_nothing_acknowledged_is_lost() {
     load.wait_for_writes(20);
     load.stop_and_check(&cluster);
     cluster.wait_until_all_have_caught_up();
-    for id in cluster.ids() {
-        cluster.node(id).kill();
-    }
+    cluster.end_all(Signal::KILL);
 }
 
 #[test]
 #[ignore = "needs root"]
 fn a_full_ext4_refuses_by_name_hands_over_and_goes_on_with_room() {
-    let mut cluster = Cluster::new(&Shape::default());
-    let image = Image::mount(&cluster.data_directory(1), 96);
-    cluster.start_all();
+    let (mut cluster, image) = Cluster::start_on(&Shape::USUAL, Image::mount);
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");
-    image.fill();
-    let value = "v".repeat(900_000);
-    let mut number = 0;
-    wait_for("the disk to be full", || {
-        client.put_until_done(&format!("key-{number}"), &value);
-        number += 1;
-        cluster.node(1).output().contains("disk_full").then_some(())
-    });
+    cluster.fill(&image);
     for number in 0..10 {
         client.put_until_done(&format!("key-{number}"), "small");
     }
@@ -64,10 +55,10 @@ fn a_full_ext4_refuses_by_name_hands_over_and_goes_on_with_room() {
         cluster.node(1).kill();
         cluster.start_node(1);
         cluster.node(1).wait_for_output("the log takes no entries until there is room");
-        wait_for("its vote", || {
+        wait_until("its vote", || {
             lead(&cluster, 2);
             lead(&cluster, 3);
-            cluster.node(1).output().contains(" voted candidate=").then_some(())
+            cluster.node(1).output().contains(" voted candidate=")
         });
     }
     client.put_until_done("greeting", "hello to two");
@@ -81,22 +72,14 @@ fn a_full_ext4_refuses_by_name_hands_over_and_goes_on_with_room() {
 #[test]
 #[ignore = "needs root"]
 fn a_disk_that_stands_still_under_a_leader_costs_the_leadership_and_under_a_follower_nothing() {
-    let mut cluster = Cluster::new(&Shape::default());
-    let image = Image::mount(&cluster.data_directory(1), 96);
-    cluster.start_all();
-    let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
+    let (mut cluster, image) = Cluster::start_on(&Shape::USUAL, Image::mount);
     let load = Load::start(&cluster, 2);
     for leads in [true, false] {
         lead(&cluster, if leads { 1 } else { 2 });
         load.wait_for_writes(10);
         image.freeze();
         if leads {
-            wait_for("another leader", || {
-                let others = [2, 3].into_iter().filter_map(|id| cluster.status(id));
-                let leader = others.filter_map(|status| status.leader).max()?;
-                (leader.number() != 1).then_some(())
-            });
+            cluster.wait_for_successor(1);
         }
         load.wait_for_writes(20);
         image.thaw();
@@ -111,12 +94,9 @@ fn a_disk_that_stands_still_under_a_leader_costs_the_leadership_and_under_a_foll
 #[test]
 #[ignore = "needs root"]
 fn a_disk_that_stands_still_for_too_long_ends_the_node_with_a_code_of_its_own() {
-    let mut cluster = Cluster::new(&Shape::default());
-    let image = Image::mount(&cluster.data_directory(1), 96);
-    cluster.start_all();
+    let (mut cluster, image) = Cluster::start_on(&Shape::USUAL, Image::mount);
     lead(&cluster, 2);
-    let load = Load::start(&cluster, 2);
-    load.wait_for_writes(10);
+    let load = Load::running(&cluster);
     image.freeze();
     cluster.node(1).wait_for_output("the disk has not finished an operation");
     // The process can't end while a thread of it waits for the disk.

@@ -2,25 +2,20 @@
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::path::Path;
+use std::net::TcpListener;
 
-use raft_node::wire::{Request, RequestBody, VersionRange};
+use raft_node::wire::{RequestBody, VersionRange};
 
 use crate::bench::raw::{self, changed_hello};
-use crate::bench::{Cluster, PATIENCE, Shape};
+use crate::bench::{Cluster, Shape, copy};
 
 #[test]
 fn a_second_process_on_one_directory_is_refused() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape::default());
     let port = cluster.another_port().to_string();
     let mut second = cluster.spawn_node(1, &["--port", &port]);
-    assert_eq!(second.wait(), 75);
-    let output = second.output();
-    assert!(output.contains("another process uses this directory"), "{output}");
-    let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
+    second.ends_with(75, &["another process uses this directory"]);
+    cluster.client().put_until_done("greeting", "hello");
     assert!(cluster.runs(1));
 }
 
@@ -29,10 +24,8 @@ fn a_port_that_is_taken_is_named() {
     let mut cluster = Cluster::new(&Shape::default());
     let taken = TcpListener::bind(cluster.address(1)).expect("the port is free");
     cluster.start_node(1);
-    assert_eq!(cluster.node(1).wait(), 75);
     let address = taken.local_addr().expect("it is bound").to_string();
-    let output = cluster.node(1).output();
-    assert!(output.contains(&address) && output.contains("nothing was changed"), "{output}");
+    cluster.node(1).ends_with(75, &[&address, "nothing was changed"]);
     assert!(!cluster.data_directory(1).exists());
 }
 
@@ -41,9 +34,7 @@ fn a_host_that_is_another_machine_is_told_apart_from_a_port_that_is_taken() {
     let mut cluster = Cluster::new(&Shape::default());
     // This address belongs to a block that is reserved for documentation.
     cluster.start_node_with(1, &["--host", "192.0.2.1"]);
-    assert_eq!(cluster.node(1).wait(), 75);
-    let output = cluster.node(1).output();
-    assert!(output.contains("isn't an address of this machine"), "{output}");
+    cluster.node(1).ends_with(75, &["isn't an address of this machine"]);
     assert!(!cluster.data_directory(1).exists());
 }
 
@@ -54,9 +45,7 @@ fn a_node_of_another_cluster_is_refused_and_the_cluster_goes_on() {
     client.put_until_done("greeting", "hello");
     // A cluster with the same addresses but another name and another directory.
     let mut stranger = Cluster::new(&Shape { name: "another", ..Shape::default() });
-    let text = fs::read_to_string(cluster.config_path()).expect("the file is there");
-    let text = text.replace("Name = test", "Name = another");
-    stranger.write_config(&text);
+    stranger.write_config(&cluster.config().replace("Name = test", "Name = another"));
     cluster.node(3).kill();
     let elsewhere = stranger.data_directory(3).display().to_string();
     stranger.start_node_with(3, &["--data", &elsewhere]);
@@ -78,28 +67,14 @@ fn a_node_whose_directory_was_wiped_is_refused_and_told_how_to_come_back() {
     let kept = cluster.directory().join("kept");
     fs::rename(cluster.data_directory(2), &kept).expect("the directory can be moved");
     cluster.start_node(2);
-    assert_eq!(cluster.node(2).wait(), 6, "{}", cluster.node(2).output());
-    let output = cluster.node(2).output();
-    for text in ["refuses this node", "a different data directory", "Put the old"] {
-        assert!(output.contains(text), "{output}");
-    }
+    cluster
+        .node(2)
+        .ends_with(6, &["refuses this node", "a different data directory", "Put the old"]);
     client.put_until_done("greeting", "hello again");
     fs::remove_dir_all(cluster.data_directory(2)).expect("the new directory can be removed");
     fs::rename(&kept, cluster.data_directory(2)).expect("the directory can be put back");
     cluster.start_node(2);
     cluster.wait_until_all_have_caught_up();
-}
-
-pub(crate) fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a directory can be made");
-    for entry in fs::read_dir(from).expect("it is a directory") {
-        let path = entry.expect("it is readable").path();
-        let to = to.join(path.file_name().expect("it has a name"));
-        match path.is_dir() {
-            true => copy(&path, &to),
-            false => fs::copy(&path, &to).map(drop).expect("a file can be copied"),
-        }
-    }
 }
 
 #[test]
@@ -115,10 +90,8 @@ fn a_copy_of_a_directory_that_runs_beside_the_original_is_noticed() {
     cluster.wait_until_all_have_caught_up();
     let (port, data) = (cluster.another_port().to_string(), elsewhere.display().to_string());
     let mut second = cluster.spawn_node(3, &["--port", &port, "--data", &data]);
-    assert_eq!(second.wait(), 6, "{}", second.output());
-    let output = second.output();
     // A copy that is as new as the original is reported as a clone, any other as an older copy.
-    assert!(output.contains("copy of its directory"), "{output}");
+    second.ends_with(6, &["copy of its directory"]);
     client.put_until_done("greeting", "hello again");
     assert!(cluster.runs(3), "the original goes on");
     cluster.wait_until_all_have_caught_up();
@@ -126,8 +99,7 @@ fn a_copy_of_a_directory_that_runs_beside_the_original_is_noticed() {
 
 /// Sends bytes to a node and waits until it closes the connection. Returns what it answered.
 fn speak(cluster: &Cluster, id: u16, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(cluster.address(id)).expect("the node listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
+    let mut stream = raw::connect(cluster, id);
     // The node may close before it has read everything.
     let _ = stream.write_all(bytes);
     let mut answer = Vec::new();
@@ -140,7 +112,7 @@ fn speak(cluster: &Cluster, id: u16, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn what_is_not_our_protocol_closes_its_own_connection_and_nothing_else() {
-    let mut cluster = Cluster::start(&Shape { election_timeout: "3s", ..Shape::default() });
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");
@@ -164,15 +136,13 @@ fn what_is_not_our_protocol_closes_its_own_connection_and_nothing_else() {
 
 #[test]
 fn who_is_refused_and_goes_on_talking_holds_nobody_up() {
-    let cluster = Cluster::start(&Shape { election_timeout: "3s", ..Shape::default() });
+    let cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");
     let another_version = VersionRange { lowest: 999, highest: 999 };
     let mut requests = changed_hello(|hello| hello.party.protocol = another_version);
-    for id in 0..20_000 {
-        Request { id, timeout_ms: 0, body: RequestBody::Ping }.encode(&mut requests);
-    }
+    requests.extend(raw::requests(20_000, &RequestBody::Ping));
     for id in cluster.ids() {
         // The answer to the hello arrives, whatever the client sends after it.
         let mut stream = raw::connect(&cluster, id);

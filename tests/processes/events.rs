@@ -4,19 +4,17 @@ use std::fs;
 use std::io::Write;
 
 use bytes::BytesMut;
-use raft_node::wire::{Consistency, FrameReader, NodeQuestion, Request, RequestBody, Traffic};
+use raft_node::wire::{Consistency, FrameReader, NodeQuestion, RequestBody, Traffic};
 use rustix::process::Signal;
 
-use crate::bench::raw::{self, client_hello};
-use crate::bench::{Cluster, Process, Shape, raft_ctl, wait_for};
+use crate::bench::{Cluster, Shape, raw, wait_for, wait_until};
 
-/// What `raft-ctl events` prints.
+/// What `raft-ctl events` prints with these further words.
 #[track_caller]
-fn events(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = raft_ctl(cluster).arg("events").args(arguments).output().expect("it starts");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments:?}: {errors}");
-    String::from_utf8(output.stdout).expect("it writes UTF-8") + &errors
+fn events(cluster: &Cluster, words: &str) -> String {
+    let ran = cluster.try_ctl(&format!("events {words}"));
+    assert_eq!(ran.code, 0, "{ran:?}");
+    ran.all()
 }
 
 /// How many of these lines are this event of this node, with this text in it.
@@ -28,7 +26,7 @@ fn count(lines: &str, node: u16, event: &str, text: &str) -> usize {
 
 #[test]
 fn the_events_of_a_killed_leader_outlive_it_and_stand_among_those_of_the_others() {
-    let mut cluster = Cluster::start(&Shape::default());
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let killed = cluster.wait_for_leader();
     cluster.client().put_until_done("key", "value");
     let leads = "\"role\":\"leader\"";
@@ -39,25 +37,24 @@ fn the_events_of_a_killed_leader_outlive_it_and_stand_among_those_of_the_others(
     });
     cluster.node(killed).kill();
     let next = cluster.wait_for_leader();
-    let directory = cluster.data_directory(killed).display().to_string();
     let missing = format!("the events of node {killed} are missing: ");
-    assert!(events(&cluster, &[]).contains(&missing));
-    let found = events(&cluster, &["--json", &directory]);
+    assert!(cluster.try_ctl("events").all().contains(&missing));
+    let found = events(&cluster, &format!("--json data/{killed}"));
     assert!(!found.contains(&missing), "{found}");
     let before = count(&found, killed, "role", leads);
     assert!(before > 0 && count(&found, next, "role", leads) > 0, "{found}");
 
     cluster.start_node(killed);
     cluster.wait_until_all_answer();
-    let found = events(&cluster, &["--json", "--level", "debug"]);
+    let found = events(&cluster, "--json --level debug");
     assert_eq!(count(&found, killed, "role", leads), before, "{found}");
     assert_eq!(count(&found, killed, "node_started", "\"boot\":"), 2, "{found}");
     // The present node still has all that its directory has, and each event is shown once.
-    let again = events(&cluster, &["--json", "--level", "debug", &directory]);
+    let again = events(&cluster, &format!("--json --level debug data/{killed}"));
     assert!(found.lines().all(|line| again.matches(line).count() == 1), "{found}\n{again}");
     let times = found.lines().map(|line| line.split("\"time\":").nth(1).expect("a time"));
     assert!(times.map(|rest| &rest[..26]).is_sorted(), "{found}");
-    let text = events(&cluster, &["--level", "warn", "--since", "1d"]);
+    let text = events(&cluster, "--level warn --since 1d");
     assert!(text.lines().all(|line| !line.contains(" info ")), "{text}");
 }
 
@@ -65,16 +62,14 @@ fn the_events_of_a_killed_leader_outlive_it_and_stand_among_those_of_the_others(
 fn events_are_followed_through_the_restart_of_a_node() {
     let mut cluster = Cluster::start(&Shape::default());
     let leader = cluster.wait_for_leader();
-    let mut command = raft_ctl(&cluster);
-    command.args(["events", "--follow", "--json"]);
-    let mut follower = Process::start(command, "events", cluster.directory().join("events"));
+    let mut follower = cluster.start_ctl("events --follow --json");
     follower.wait_for_output("\"event\"");
     cluster.node(leader).kill();
     follower.wait_for_output(&format!("the events of node {leader} are missing: "));
     cluster.start_node(leader);
-    wait_for("its second start", || {
+    wait_until("its second start", || {
         let output = follower.output();
-        (count(&output, leader, "node_started", "\"boot\":2") == 1).then_some(())
+        count(&output, leader, "node_started", "\"boot\":2") == 1
     });
     cluster.wait_until_all_have_caught_up();
     let output = follower.output();
@@ -87,25 +82,21 @@ fn events_are_followed_through_the_restart_of_a_node() {
 
 #[test]
 fn a_node_that_does_not_answer_delays_no_events_of_the_others() {
-    let mut cluster = Cluster::start(&Shape::default());
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
-    let mut command = raft_ctl(&cluster);
     // Longer than this test waits for anything.
-    command.args(["--timeout", "1h", "events", "--follow", "--json"]);
-    let follower = Process::start(command, "events", cluster.directory().join("events"));
+    let follower = cluster.start_ctl("events --follow --json --timeout 1h");
     let roles = |output: &str, node| count(output, node, "role", "");
     let elections = |output: &str| output.matches("won the vote").count();
-    wait_for("the leader's election", || {
-        (count(&follower.output(), leader, "leader_ready", "") > 0).then_some(())
+    wait_until("the leader's election", || {
+        count(&follower.output(), leader, "leader_ready", "") > 0
     });
     let before = follower.output();
     cluster.node(leader).signal(Signal::STOP);
-    wait_for("the next election", || {
-        (elections(&follower.output()) > elections(&before)).then_some(())
-    });
+    wait_until("the next election", || elections(&follower.output()) > elections(&before));
     cluster.node(leader).signal(Signal::CONT);
-    wait_for("the events of the node that was stopped", || {
-        (roles(&follower.output(), leader) > roles(&before, leader)).then_some(())
+    wait_until("the events of the node that was stopped", || {
+        roles(&follower.output(), leader) > roles(&before, leader)
     });
 }
 
@@ -114,8 +105,7 @@ fn a_node_tells_its_events_before_it_has_a_cluster_and_without_a_disk() {
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node_with(1, &["--set", "Cluster.StorageClass=InMemoryStorage"]);
     let found = wait_for("the node to say for whom it waits", || {
-        let output = raft_ctl(&cluster).args(["events", "--node", "1", "--json"]).output();
-        let found = String::from_utf8_lossy(&output.expect("it starts").stdout).into_owned();
+        let found = cluster.try_ctl("events --node 1 --json").out;
         (count(&found, 1, "waiting_to_form", "node 3") > 0).then_some(found)
     });
     assert_eq!(count(&found, 1, "node_started", "\"data\":null"), 1, "{found}");
@@ -124,49 +114,35 @@ fn a_node_tells_its_events_before_it_has_a_cluster_and_without_a_disk() {
 
 #[test]
 fn how_a_node_has_ended_is_found_in_its_directory() {
-    let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape::LONE);
     let directory = cluster.data_directory(1);
-    cluster.node(1).signal(rustix::process::Signal::TERM);
-    cluster.node(1).wait();
-    // Without a configuration, too.
-    let ended = |cluster: &Cluster| {
-        let mut command = raft_ctl(cluster);
-        command.args(["events", "--json"]).arg(&directory);
-        String::from_utf8_lossy(&command.output().expect("it starts").stdout).into_owned()
-    };
-    assert_eq!(count(&ended(&cluster), 1, "stopped", "\"code\":0"), 1);
+    cluster.node(1).shut_down();
+    assert_eq!(count(&cluster.try_ctl("events --json data/1").out, 1, "stopped", "\"code\":0"), 1);
     for name in ["events.jsonl", "events.old.jsonl"] {
         let _ = fs::remove_file(directory.join(name));
     }
-    let found = events(&cluster, &[&directory.display().to_string()]);
+    let found = events(&cluster, "data/1");
     assert!(found.contains("a version that didn't record them"), "{found}");
     cluster.start_node(1);
     cluster.wait_for_leader();
-    assert_eq!(count(&events(&cluster, &["--json"]), 1, "node_started", ""), 1);
+    assert_eq!(count(&events(&cluster, "--json"), 1, "node_started", ""), 1);
 }
 
 #[test]
 fn many_requests_for_events_at_once_take_little_memory() {
-    let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape::LONE);
     cluster.node(1).kill();
     let line = format!("{{\"text\":\"{}\"}}\n", "x".repeat(1000));
     let file = cluster.data_directory(1).join("events.jsonl");
     fs::write(file, line.repeat(500)).expect("the directory is there");
     cluster.start_node(1);
     cluster.wait_for_leader();
-    let (mut query, mut requests) = (BytesMut::new(), BytesMut::new());
+    let mut query = BytesMut::new();
     NodeQuestion::Events { from: 0 }.encode(&mut query);
-    let query = query.freeze();
-    for id in 0..1000 {
-        let body = RequestBody::Read { consistency: Consistency::Stale, query: query.clone() };
-        Request { id, timeout_ms: 0, body }.encode(&mut requests);
-    }
-    let mut stream = raw::connect(&cluster, 1);
-    stream.write_all(&client_hello()).expect("the node reads");
+    let body = RequestBody::Read { consistency: Consistency::Stale, query: query.freeze() };
+    let mut stream = raw::greet(&cluster, 1);
     raw::answer(&mut stream).expect("there is room for a client");
-    stream.write_all(&requests).expect("the node reads");
+    stream.write_all(&raw::requests(1000, &body)).expect("the node reads");
     let mut reader = FrameReader::after_handshake(Traffic::Replies);
     let (mut answers, mut bytes) = (0, 0);
     wait_for("all answers", || {

@@ -7,7 +7,7 @@ use raft_node::client::{Client, KeyLife, Options};
 use raft_node::kv::Lifetime;
 use raft_node::model::LogTime;
 
-use crate::bench::{Cluster, Shape, wait_for};
+use crate::bench::{Cluster, PATIENCE, Shape, wait_for};
 
 /// Puts the key so that it expires soon. Returns when it does.
 fn put_short(client: &mut Client) -> LogTime {
@@ -24,9 +24,9 @@ fn put_short(client: &mut Client) -> LogTime {
 fn no_node_shows_a_key_whose_time_has_come() {
     let cluster = Cluster::start(&Shape::default());
     let leader = cluster.wait_for_leader();
-    let mut writer = cluster.library_client();
+    let mut writer = cluster.patient_client();
     let mut readers = [leader, leader % 3 + 1]
-        .map(|id| Client::new(Options { fixed: true, ..cluster.options([id]) }));
+        .map(|id| Client::new(Options { fixed: true, timeout: PATIENCE, ..cluster.options([id]) }));
     for _ in 0..10 {
         let end = put_short(&mut writer);
         thread::scope(|scope| {

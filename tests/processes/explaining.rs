@@ -8,34 +8,28 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Load, Process, Shape, Withheld, lead, raft_ctl, wait_for};
+use crate::bench::{Cluster, Image, Load, Process, Shape, Withheld, lead, raft_ctl, run, wait_for};
 use crate::changing::Tapped;
 use crate::members::change;
-use crate::room::SmallDisk;
 
 /// Waits until `explain` names this cause in the first line about some incident. Returns all that it
 /// says.
 #[track_caller]
 fn wait_for_cause(cluster: &Cluster, directories: &[PathBuf], cause: &str) -> String {
     wait_for(&format!("this cause: {cause}"), || {
-        let mut explain = raft_ctl(cluster);
-        let output = explain.args(["explain", "--since", "1h"]).args(directories).output();
-        let text = String::from_utf8_lossy(&output.expect("raft-ctl starts").stdout).into_owned();
+        let text = run(raft_ctl(cluster).args(["explain", "--since", "1h"]).args(directories)).out;
         let is_said = text.lines().any(|line| !line.starts_with(' ') && line.contains(cause));
         is_said.then_some(text)
     })
 }
 
-/// A cluster whose nodes have all found each other.
-fn start() -> Cluster {
-    let cluster = Cluster::start(&Shape::default());
+/// A cluster whose nodes have all found each other, and its leader. That stays until the test causes
+/// its trouble, even if the machine is busy.
+fn start() -> (Cluster, u16) {
+    let cluster = Cluster::start(&Shape { election_timeout: "1s", ..Shape::USUAL });
     cluster.wait_until_all_have_caught_up();
-    cluster
-}
-
-/// Waits until another node than `old` leads.
-fn wait_for_another_leader(cluster: &Cluster, old: u16) -> u16 {
-    wait_for("another leader", || Some(cluster.wait_for_leader()).filter(|leader| *leader != old))
+    let leader = cluster.wait_for_leader();
+    (cluster, leader)
 }
 
 /// Lets each sync of a node take 1.5 s longer, until the returned process ends.
@@ -44,16 +38,15 @@ fn slow_down_disk(cluster: &mut Cluster, id: u16) -> Process {
     strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync,msync", "-e"]);
     strace.arg("inject=fsync,fdatasync,msync:delay_exit=1500000");
     strace.arg("-p").arg(cluster.node(id).pid().as_raw_pid().to_string());
-    Process::start(strace, "strace", cluster.directory().join(format!("strace-{id}")))
+    cluster.launch(strace, "strace")
 }
 
 #[test]
 fn a_leader_that_is_killed_is_named_while_it_is_down_and_when_it_is_back() {
-    let mut cluster = start();
+    let (mut cluster, leader) = start();
     cluster.client().put_until_done("key", "value");
-    let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
-    let new = wait_for_another_leader(&cluster, leader);
+    let new = cluster.wait_for_successor(leader).node.id;
     let killed = format!("node {leader}, the leader, ended without shutting down");
     let text = wait_for_cause(&cluster, &[], &killed);
     for said in [
@@ -72,11 +65,9 @@ fn a_leader_that_is_killed_is_named_while_it_is_down_and_when_it_is_back() {
 
 #[test]
 fn a_leader_that_is_told_to_stop_is_named_as_such() {
-    let mut cluster = start();
-    let leader = cluster.wait_for_leader();
-    cluster.node(leader).signal(Signal::TERM);
-    cluster.node(leader).wait();
-    wait_for_another_leader(&cluster, leader);
+    let (mut cluster, leader) = start();
+    cluster.node(leader).shut_down();
+    cluster.wait_for_successor(leader);
     let told = format!("node {leader}, the leader, was told to stop");
     wait_for_cause(&cluster, &[], &told);
     wait_for_cause(&cluster, &[cluster.data_directory(leader)], &told);
@@ -85,12 +76,11 @@ fn a_leader_that_is_told_to_stop_is_named_as_such() {
 #[test]
 #[ignore = "needs root and strace"]
 fn a_slow_disk_is_named_with_the_time_that_it_took() {
-    let mut cluster = start();
+    let (mut cluster, _) = start();
     lead(&cluster, 1);
-    let load = Load::start(&cluster, 2);
-    load.wait_for_writes(10);
+    let _load = Load::running(&cluster);
     let mut strace = slow_down_disk(&mut cluster, 1);
-    wait_for_another_leader(&cluster, 1);
+    cluster.wait_for_successor(1);
     wait_for_cause(&cluster, &[], "the disk of node 1, the leader, ");
     strace.signal(Signal::TERM);
     strace.wait();
@@ -100,18 +90,9 @@ fn a_slow_disk_is_named_with_the_time_that_it_took() {
 #[test]
 #[ignore = "needs root"]
 fn a_full_disk_is_named() {
-    let mut cluster = Cluster::new(&Shape::default());
-    let disk = SmallDisk::mount(&cluster.data_directory(1), 96);
-    cluster.start_all();
-    cluster.wait_for_leader();
+    let (mut cluster, disk) = Cluster::start_on(&Shape::STEADY, Image::mount_tmpfs);
     lead(&cluster, 1);
-    disk.fill();
-    let (mut client, value, mut number) = (cluster.client(), "v".repeat(900_000), 0);
-    wait_for("the disk to be full", || {
-        client.put_until_done(&format!("key-{number}"), &value);
-        number += 1;
-        cluster.node(1).output().contains("disk_full").then_some(())
-    });
+    cluster.fill(&disk);
     wait_for_cause(&cluster, &[], "the disk of node 1, the leader, has been full since ");
     disk.make_room();
     wait_for_cause(&cluster, &[], "the disk of node 1, the leader, was full from ");
@@ -120,7 +101,7 @@ fn a_full_disk_is_named() {
 
 #[test]
 fn a_link_that_is_cut_in_one_direction_is_named_with_the_direction() {
-    let tapped = Tapped::start(3);
+    let tapped = Tapped::start(Shape::USUAL);
     let leader = tapped.cluster.wait_for_leader();
     tapped.taps.withhold(Some(Withheld::From(leader)));
     let lost = format!("the network lost what node {leader}, the leader, sent to node");
@@ -130,10 +111,9 @@ fn a_link_that_is_cut_in_one_direction_is_named_with_the_direction() {
 
 #[test]
 fn a_process_that_was_paused_is_named_with_the_time() {
-    let mut cluster = start();
-    let leader = cluster.wait_for_leader();
+    let (mut cluster, leader) = start();
     cluster.node(leader).signal(Signal::STOP);
-    wait_for_another_leader(&cluster, leader);
+    cluster.wait_for_successor(leader);
     wait_for_cause(&cluster, &[], &format!("node {leader}, the leader, fell silent"));
     cluster.node(leader).signal(Signal::CONT);
     let text = wait_for_cause(&cluster, &[], &format!("node {leader}, the leader, stood still"));
@@ -158,33 +138,27 @@ fn an_overloaded_host_is_named() {
     lead(&cluster, 1);
     // From now on node 1 only gets what others leave of its processor, and they leave nothing.
     let pid = cluster.node(1).pid().as_raw_pid().to_string();
-    let idle = Command::new("chrt").args(["--all-tasks", "--idle", "--pid", "0", &pid]).status();
-    assert!(idle.is_ok_and(|status| status.success()), "node 1 gets a lower priority");
-    let spin = |number: u16| {
+    run(Command::new("chrt").args(["--all-tasks", "--idle", "--pid", "0", &pid])).expect(0);
+    let spin = |_| {
         let mut command = Command::new(pinned[0]);
         command.args(&pinned[1..]).args(["sh", "-c", "while :; do :; done"]);
-        Process::start(command, "others", cluster.directory().join(format!("others-{number}")))
+        cluster.launch(command, "others")
     };
     let others: Vec<Process> = (0..16).map(spin).collect();
-    wait_for_another_leader(&cluster, 1);
+    cluster.wait_for_successor(1);
     drop(others);
     wait_for_cause(&cluster, &[], "because its host was overloaded: it waited ");
 }
 
 #[test]
 fn a_restart_of_all_nodes_is_named() {
-    let mut cluster = start();
+    let (mut cluster, _) = start();
     cluster.client().put_until_done("key", "value");
     for (signal, cause) in [
         (Signal::TERM, "all nodes were told to stop, and were started again"),
         (Signal::KILL, "all nodes ended without shutting down, as when the power fails"),
     ] {
-        for id in cluster.ids() {
-            cluster.node(id).signal(signal);
-        }
-        for id in cluster.ids() {
-            cluster.node(id).wait();
-        }
+        cluster.end_all(signal);
         cluster.start_all();
         cluster.wait_for_leader();
         wait_for_cause(&cluster, &[], cause);
@@ -193,16 +167,14 @@ fn a_restart_of_all_nodes_is_named() {
 
 #[test]
 fn a_transfer_that_a_client_asked_for_is_named() {
-    let cluster = start();
-    let old = cluster.wait_for_leader();
+    let (cluster, old) = start();
     lead(&cluster, old % 3 + 1);
     wait_for_cause(&cluster, &[], &format!("a client asked node {old} to transfer leadership"));
 }
 
 #[test]
 fn a_leader_that_was_removed_is_named_although_its_events_are_missing() {
-    let cluster = start();
-    let leader = cluster.wait_for_leader();
+    let (cluster, leader) = start();
     change(&cluster, &["rm", &leader.to_string()]);
     let cause = format!("node {leader}, the leader, was removed from the cluster's voters");
     wait_for_cause(&cluster, &[], &cause);
@@ -210,8 +182,7 @@ fn a_leader_that_was_removed_is_named_although_its_events_are_missing() {
 
 #[test]
 fn a_leader_that_lost_its_directory_is_named_with_the_command_that_helps() {
-    let mut cluster = start();
-    let leader = cluster.wait_for_leader();
+    let (mut cluster, leader) = start();
     cluster.node(leader).kill();
     fs::remove_dir_all(cluster.data_directory(leader)).expect("it can be removed");
     cluster.start_node(leader);
@@ -222,8 +193,7 @@ fn a_leader_that_lost_its_directory_is_named_with_the_command_that_helps() {
 
 #[test]
 fn a_majority_that_is_lost_is_named_while_there_is_no_leader_and_afterwards() {
-    let mut cluster = start();
-    let leader = cluster.wait_for_leader();
+    let (mut cluster, leader) = start();
     let others: Vec<u16> = cluster.ids().filter(|id| *id != leader).collect();
     for id in &others {
         cluster.node(*id).kill();
@@ -259,9 +229,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 fn clock_library(directory: &Path) -> PathBuf {
     let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
     fs::write(&source, CLOCK).expect("a file can be written");
-    let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source);
-    assert!(compiler.status().is_ok_and(|status| status.success()), "a C compiler is there");
+    run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source)).expect(0);
     library
 }
 
@@ -280,7 +248,7 @@ fn a_clock_that_is_set_confuses_nothing_and_is_told() {
         fs::read_to_string(&events).ok().filter(|text| text.contains("clock_set"))
     });
     cluster.node(1).kill();
-    wait_for_another_leader(&cluster, 1);
+    cluster.wait_for_successor(1);
     let cause = "node 1, the leader, ended without shutting down";
     let text = wait_for_cause(&cluster, &[cluster.data_directory(1)], cause);
     let set = "The clock of node 1 was set forward by 1h 0m. Elections don't depend on it.";

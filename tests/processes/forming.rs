@@ -7,23 +7,17 @@ use rustix::process::Signal;
 use raft_node::kv::FEATURE_LEVEL;
 use raft_node::model::Member;
 
-use crate::bench::{Cluster, Pretender, Shape, raft_ctl, wait_for};
+use crate::bench::{Cluster, Pretender, Shape, wait_for};
 
 #[test]
-fn three_nodes_form_a_cluster_elect_a_leader_and_keep_what_is_put() {
-    let cluster = Cluster::start(&Shape::default());
-    let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
-    assert_eq!(client.get("greeting").as_deref(), Some("hello"));
-    assert_eq!(client.get("nothing"), None);
-}
-
-#[test]
-fn one_node_alone_is_a_cluster() {
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
-    assert_eq!(client.get("greeting").as_deref(), Some("hello"));
+fn three_nodes_or_one_alone_form_a_cluster_elect_a_leader_and_keep_what_is_put() {
+    for shape in [Shape::USUAL, Shape::LONE] {
+        let cluster = Cluster::start(&shape);
+        let mut client = cluster.client();
+        client.put_until_done("greeting", "hello");
+        assert_eq!(client.get("greeting").as_deref(), Some("hello"), "{} nodes", shape.nodes);
+        assert_eq!(client.get("nothing"), None);
+    }
 }
 
 #[test]
@@ -41,8 +35,7 @@ fn a_quorum_forms_a_cluster_where_it_is_told_to() {
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node_with(1, &["--form"]);
     cluster.start_node_with(2, &["--form"]);
-    let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
+    cluster.client().put_until_done("greeting", "hello");
     wait_for_level(&cluster, FEATURE_LEVEL);
     cluster.start_node(3);
     cluster.wait_until_all_have_caught_up();
@@ -56,12 +49,7 @@ fn all_nodes_come_back_with_all_they_had() {
         client.put_until_done(&format!("key-{number}"), &format!("value-{number}"));
     }
     for signal in [Signal::KILL, Signal::TERM] {
-        for id in cluster.ids() {
-            cluster.node(id).signal(signal);
-        }
-        for id in cluster.ids() {
-            cluster.node(id).wait();
-        }
+        cluster.end_all(signal);
         cluster.start_all();
         let mut client = cluster.client();
         for number in 0..100 {
@@ -79,21 +67,16 @@ fn nodes_without_a_disk_form_a_cluster_and_say_that_they_keep_nothing() {
     let mut client = cluster.client();
     client.put_until_done("greeting", "hello");
     assert_eq!(client.get("greeting").as_deref(), Some("hello"));
-    assert!(cluster.node(1).output().contains("InMemoryStorage"));
+    cluster.node(1).wait_for_output("InMemoryStorage");
     assert!(!cluster.data_directory(1).exists());
 }
 
 #[test]
 fn nodes_that_form_and_stop_together_give_no_reason_to_worry() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
-    let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
+    let mut cluster = Cluster::elected(&Shape::default());
+    cluster.client().put_until_done("greeting", "hello");
+    assert_eq!(cluster.end_all(Signal::TERM), [0; 3]);
     for id in cluster.ids() {
-        cluster.node(id).signal(Signal::TERM);
-    }
-    for id in cluster.ids() {
-        assert_eq!(cluster.node(id).wait(), 0);
         let output = cluster.node(id).output();
         let is_worrying = |line: &&str| {
             let level = line.split_whitespace().nth(1);
@@ -108,8 +91,7 @@ fn a_quorum_does_not_form_a_cluster_whose_id_is_fixed() {
     let line = "ClusterId = 0123456789abcdef0123456789abcdef";
     let mut cluster = Cluster::new(&Shape { cluster: line, ..Shape::default() });
     cluster.start_node_with(1, &["--form"]);
-    assert_eq!(cluster.node(1).wait(), 78);
-    assert!(cluster.node(1).output().contains("Remove ClusterId"));
+    cluster.node(1).ends_with(78, &["Remove ClusterId"]);
     cluster.start_all();
     cluster.wait_for_leader();
     // The flag has no effect once the cluster has formed.
@@ -152,7 +134,7 @@ fn a_cluster_that_loses_a_node_as_it_forms_gets_its_feature_level() {
 /// The identity of node 3, which is empty. It doesn't run afterwards.
 fn empty_third(cluster: &mut Cluster) -> Member {
     cluster.start_node(3);
-    let status = wait_for("node 3 to answer", || cluster.status(3));
+    let status = cluster.wait_for_status(3);
     cluster.node(3).kill();
     status.node
 }
@@ -178,11 +160,9 @@ fn of_two_that_bootstrapped_at_the_same_time_one_gives_way_even_if_it_crashes_me
     cluster.node(2).kill();
     cluster.start_node(2);
     cluster.start_node(3);
-    let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
+    cluster.client().put_until_done("greeting", "hello");
     cluster.wait_until_all_have_caught_up();
-    let clusters = cluster.ids().map(|id| cluster.status(id).and_then(|status| status.cluster));
-    let clusters: Vec<_> = clusters.collect();
+    let clusters: Vec<_> = cluster.ids().map(|id| cluster.wait_for_status(id).cluster).collect();
     assert!(clusters.iter().all(|id| id.is_some() && *id == clusters[0]), "{clusters:?}");
 }
 
@@ -223,14 +203,8 @@ fn nodes_that_can_not_elect_a_leader_without_an_initial_member_say_whom_they_lac
     );
     cluster.node(left).wait_for_output(&why);
     cluster.node(3).wait_for_output(&why);
-    let run = |command: &str| {
-        let output = raft_ctl(&cluster).args(command.split(' ')).output().expect("raft-ctl starts");
-        let text = [output.stdout, output.stderr].concat();
-        let text = String::from_utf8(text).expect("it writes UTF-8");
-        text.split_whitespace().collect::<Vec<_>>().join(" ")
-    };
-    for command in ["health", "status", "put a b --timeout 2s"] {
-        let told = run(command);
+    for command in ["health", "status", "put a b --timeout 5s"] {
+        let told = cluster.try_ctl(command).all().split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(told.matches(&why).count(), 1, "{command}: {told}");
     }
     // Nothing is lost, and the advice in the message works.
@@ -245,15 +219,15 @@ fn nodes_that_can_not_elect_a_leader_without_an_initial_member_say_whom_they_lac
 fn a_node_that_is_given_another_number_is_told_where_its_data_lies() {
     let mut cluster = Cluster::start(&Shape::default());
     cluster.client().put_until_done("greeting", "hello");
+    cluster.wait_until_all_have_caught_up();
     cluster.node(1).kill();
     cluster.node(2).kill();
     // The disk of the host that was node 1.
     let disk = cluster.directory().join("disk");
     fs::create_dir(&disk).expect("a directory can be made");
     fs::rename(cluster.data_directory(1), disk.join("1")).expect("the node has ended");
-    let usual = fs::read_to_string(cluster.config_path()).expect("the file is there");
     let (host, _) = cluster.address(2);
-    let mut swapped = usual;
+    let mut swapped = cluster.config();
     for (from, to) in [
         ("Node1 = A", "Node1 = B".to_owned()),
         ("Node2 = B", "Node2 = A".to_owned()),

@@ -2,14 +2,14 @@
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
 use rustix::process::{Signal, kill_process_group};
 use tempfile::TempDir;
 
-use crate::bench::{Process, deadline, program, tool, wait_for};
+use crate::bench::{Process, Ran, deadline, program, run, tool, wait_until};
 
 const README: &str = include_str!("../../README.md");
 
@@ -132,7 +132,7 @@ fn the_readme_works_from_top_to_bottom() {
     let (mut run, _) = machine.run();
     assert_eq!(machine.output("redis-cli -p 6390 get greeting"), "hello\n");
     run.kill();
-    wait_for("the nodes and the gate to end", || machine.listeners().is_empty().then_some(()));
+    wait_until("the nodes and the gate to end", || machine.listeners().is_empty());
 }
 
 #[test]
@@ -174,32 +174,30 @@ fn checkout_without(missing: &[&str]) -> Checkout {
     checkout
 }
 
-fn run_tests(checkout: &Checkout) -> (Option<i32>, String) {
-    let mut script = program(&checkout.path("tools/test"));
-    let output = script.env("PATH", checkout.path("bin")).output();
-    let Output { status, stdout, stderr } = output.expect("it starts");
-    (status.code(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
+fn run_tests(checkout: &Checkout) -> (i32, String) {
+    let ran = run(program(&checkout.path("tools/test")).env("PATH", checkout.path("bin")));
+    (ran.code, ran.all())
 }
 
 #[test]
 fn the_test_command_names_what_it_cannot_install_and_runs_nothing() {
     let checkout = checkout_without(&["strace", "etcd"]);
     let (code, output) = run_tests(&checkout);
-    assert_eq!(code, Some(1), "{output}");
+    assert_eq!(code, 1, "{output}");
     assert!(output.ends_with(": strace etcd-server\n") && !output.contains("cargo"), "{output}");
 
     checkout.write_script("bin/id", "echo 1000");
     let (code, output) = run_tests(&checkout);
-    assert!(code == Some(1) && output.contains("need root, and sudo is missing"), "{output}");
+    assert!(code == 1 && output.contains("need root, and sudo is missing"), "{output}");
 }
 
 #[test]
 fn the_test_command_runs_the_ignored_tests_too_and_fails_with_them() {
     let checkout = checkout_without(&[]);
     let all = "cargo test --locked --workspace --no-fail-fast -- --include-ignored\n";
-    assert_eq!(run_tests(&checkout), (Some(0), all.to_owned()));
+    assert_eq!(run_tests(&checkout), (0, all.to_owned()));
     checkout.write_script("bin/cargo", "exit 101");
-    assert_eq!(run_tests(&checkout).0, Some(101));
+    assert_eq!(run_tests(&checkout).0, 101);
 }
 
 #[test]
@@ -213,14 +211,14 @@ fn a_user_installs_through_sudo_and_runs_only_the_tests_that_need_root_through_i
         "#[ignore = \"needs root\"]\nfn mounts() {}\n#[ignore = \"needs jq\"]\nfn other() {}\n";
     fs::write(checkout.path("tests/some.rs"), tests).expect("a file can be written");
     let (code, output) = run_tests(&checkout);
-    assert_eq!(code, Some(0), "{output}");
+    assert_eq!(code, 0, "{output}");
     let runs: Vec<&str> = output.lines().filter(|line| line.starts_with("cargo")).collect();
     let [of_user, of_root] = runs[..] else { panic!("{output}") };
     assert!(of_user.ends_with("--no-fail-fast -- --include-ignored --skip=mounts"), "{of_user}");
     assert!(of_root.contains("sudo") && of_root.ends_with("-- --ignored mounts"), "{of_root}");
 
     checkout.write_script("bin/cargo", "case $* in *--skip*) exit 101; esac");
-    assert_eq!(run_tests(&checkout).0, Some(101));
+    assert_eq!(run_tests(&checkout).0, 101);
 }
 
 #[test]
@@ -239,8 +237,7 @@ fn a_test_that_waits_for_ever_fails_by_name_and_leaves_no_process() {
     let name = std::thread::current().name().expect("a test has one").to_owned();
     let mut test = program(&env::current_exe().expect("it is running"));
     // The pipes close only when `sleep` has ended, too.
-    let output = test.args(["--exact", &name]).env(CHILD, "1").output().expect("it starts");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(101), "{errors}");
+    let Ran { code, errors, .. } = run(test.args(["--exact", &name]).env(CHILD, "1"));
+    assert_eq!(code, 101, "{errors}");
     assert!(errors.contains(&format!("test {name} FAILED: it still runs")), "{errors}");
 }

@@ -4,7 +4,7 @@ use raft_node::client::Client;
 use raft_node::kv::Operation;
 use raft_sim::check::{Check, CheckReport, Freshness};
 
-use crate::bench::{Cluster, Recorder, Shape, wait_for};
+use crate::bench::{Cluster, Recorder, Shape, wait_until};
 
 const KEY: &[u8] = b"key";
 
@@ -22,16 +22,14 @@ fn answered_by_one_that_was_left_behind(freshness: Freshness) -> CheckReport {
     cluster.node(2).kill();
     cluster.start_node(3);
     let mut stale = cluster.stale_client_of([3]);
-    wait_for("node 3 to answer", || {
-        recorder.get_as(&mut stale, 2, &[KEY], freshness).then_some(())
-    });
+    wait_until("node 3 to answer", || recorder.get_as(&mut stale, 2, &[KEY], freshness));
     cluster.start_all();
     recorder.check(&mut client, KEY)
 }
 
 fn put(recorder: &Recorder, client: &mut Client, value: &[u8]) {
     let put = Operation::Put { key: KEY, value };
-    wait_for("a put to be done", || recorder.change(client, 1, put).then_some(()));
+    wait_until("a put to be done", || recorder.change(client, 1, put));
 }
 
 #[test]

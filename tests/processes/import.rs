@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::bench::{Cluster, PATIENCE, Shape, raft_ctl, wait_for};
+use crate::bench::{Cluster, Ran, Shape, run, wait_until};
 
 /// Records in the format that import reads, and their keys and values.
 struct Records {
@@ -35,12 +35,10 @@ fn records(count: usize) -> Records {
 
 #[test]
 fn an_import_outlives_two_leaders_and_comes_out_as_it_went_in() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape::default());
     let records = records(3000);
     let output = cluster.directory().join("import");
-    let mut import = raft_ctl(&cluster);
-    import.args(["--timeout", &format!("{}s", PATIENCE.as_secs()), "import", "-"]);
+    let mut import = cluster.ctl_command("import -");
     let file = File::create(&output).expect("a file can be made");
     import.stdin(Stdio::piped()).stdout(file.try_clone().expect("a descriptor")).stderr(file);
     let mut import = import.spawn().expect("raft-ctl starts");
@@ -53,7 +51,7 @@ fn an_import_outlives_two_leaders_and_comes_out_as_it_went_in() {
             // Some records of this batch have arrived, and the others are on their way.
             let goal = part * 1000 + 100;
             let mut client = cluster.client();
-            wait_for("records to arrive", || (client.scan().len() >= goal).then_some(()));
+            wait_until("records to arrive", || client.scan().len() >= goal);
             let leader = cluster.wait_for_leader();
             cluster.node(leader).kill();
             cluster.start_node(leader);
@@ -65,14 +63,10 @@ fn an_import_outlives_two_leaders_and_comes_out_as_it_went_in() {
     assert!(status.success(), "{status}: {said}");
     assert!(cluster.client().scan() == records.meaning, "what is stored isn't what was imported");
 
-    let exported = raft_ctl(&cluster).arg("export").output().expect("raft-ctl starts");
-    assert!(exported.status.success(), "{}", String::from_utf8_lossy(&exported.stderr));
-    let other = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+    let other = Cluster::elected(&Shape::LONE);
     let file = other.directory().join("exported.jsonl");
-    std::fs::write(&file, &exported.stdout).expect("a file can be written");
-    other.wait_for_leader();
-    let imported = raft_ctl(&other).arg("import").arg(&file).output().expect("raft-ctl starts");
-    assert!(imported.status.success(), "{}", String::from_utf8_lossy(&imported.stderr));
+    std::fs::write(file, cluster.ctl("export")).expect("a file can be written");
+    other.ctl("import exported.jsonl");
     assert!(other.client().scan() == records.meaning, "what was exported isn't what was stored");
 }
 
@@ -80,8 +74,7 @@ fn an_import_outlives_two_leaders_and_comes_out_as_it_went_in() {
 #[ignore = "needs jq"]
 fn exports_of_consul_and_etcd_arrive_decoded_if_the_advice_is_followed() {
     const ETCD: &str = r#"[{"key":"YXBwL2Ri","create_revision":2,"mod_revision":2,"version":1,"value":"cG9zdGdyZXM6Ly94"},{"key":"ZW1wdHk=","create_revision":3,"mod_revision":3,"version":1}]"#;
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
+    let cluster = Cluster::elected(&Shape::LONE);
     let file = cluster.directory().join("keys.json");
     for export in [
         "[\n\t{\n\t\t\"key\": \"app/db\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"cG9zdGdyZXM6Ly94\"\n\t},\n\t\
@@ -92,24 +85,21 @@ fn exports_of_consul_and_etcd_arrive_decoded_if_the_advice_is_followed() {
     ] {
         std::fs::write(&file, export).expect("a file can be written");
         for attempt in 0.. {
-            let ran = raft_ctl(&cluster).arg("import").arg(&file).output().expect("it starts");
-            if ran.status.success() {
+            let Ran { code, errors: said, .. } = cluster.try_ctl("import keys.json");
+            if code == 0 {
                 break;
             }
-            let said = String::from_utf8_lossy(&ran.stderr);
-            assert!(attempt < 2 && ran.status.code() == Some(2), "{export}: {said}");
+            assert!(attempt < 2 && code == 2, "{export}: {said}");
             let advice = said.split('`').nth(1).expect("it advises a command");
             let mut shell = Command::new("sh");
             shell.args(["-c", advice]).stdin(File::open(&file).expect("it was written"));
-            let converted = shell.output().expect("the shell starts");
-            assert!(converted.status.success(), "{advice}: {converted:?}");
-            std::fs::write(&file, converted.stdout).expect("a file can be written");
+            std::fs::write(&file, run(&mut shell).expect(0)).expect("a file can be written");
         }
         let expected = [("app/db", "postgres://x"), ("empty", "")];
         let expected = BTreeMap::from(expected.map(|(key, value)| (key.into(), value.into())));
         assert_eq!(cluster.client().scan(), expected, "{export}");
         for key in expected.keys() {
-            cluster.library_client().delete(key.as_bytes()).expect("the node answers");
+            cluster.patient_client().delete(key.as_bytes()).expect("the node answers");
         }
     }
 }

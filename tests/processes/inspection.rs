@@ -1,26 +1,18 @@
 //! The tools that inspect a running cluster, on a real one.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use raft_node::client::{Client, Options};
 use raft_node::wire::NodeQuestion;
 
-use crate::bench::{Cluster, PATIENCE, Process, Shape, raft_ctl, wait_for};
-
-fn start(cluster: &Cluster, name: &str, arguments: &[&str]) -> Process {
-    let mut command: Command = raft_ctl(cluster);
-    command.args(arguments);
-    Process::start(command, name, cluster.directory().join(name))
-}
+use crate::bench::{Cluster, Shape, number_after, wait_for, wait_until};
 
 #[test]
 fn a_log_is_followed_while_its_node_writes_it_and_after_it_was_killed() {
     let mut cluster = Cluster::start(&Shape::default());
     let leader = cluster.wait_for_leader();
-    let directory = cluster.data_directory(leader).display().to_string();
-    let arguments = ["log", "tail", "--lines", "1", "--follow", "--json", &directory];
-    let mut follower = start(&cluster, "tail", &arguments);
+    let mut follower =
+        cluster.start_ctl(&format!("log tail --lines 1 --follow --json data/{leader}"));
     follower.wait_for_output("\"index\":");
     cluster.client().put_until_done("first", "1");
     follower.wait_for_output("\"key\":\"first\",\"value\":\"1\"");
@@ -40,9 +32,9 @@ fn a_log_is_followed_while_its_node_writes_it_and_after_it_was_killed() {
 
 #[test]
 fn the_cluster_is_watched_through_the_loss_of_nodes_and_of_the_quorum() {
-    let mut cluster = Cluster::start(&Shape::default());
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
-    let mut watch = start(&cluster, "watch", &["status", "--watch=50ms"]);
+    let mut watch = cluster.start_ctl("status --watch=50ms");
     watch.wait_for_output("healthy");
     watch.wait_for_output(&format!("leader {leader} \""));
     cluster.node(leader).kill();
@@ -50,8 +42,7 @@ fn the_cluster_is_watched_through_the_loss_of_nodes_and_of_the_quorum() {
     watch.wait_for_output("DOWN");
     let next = cluster.wait_for_leader();
     // The present leader has never heard from the node that is down.
-    let status = raft_ctl(&cluster).args(["status", "--json"]).output().expect("it starts");
-    let status = String::from_utf8_lossy(&status.stdout).into_owned();
+    let status = cluster.try_ctl("status --json").out;
     let down = status.split("\"up\":false").nth(1).expect("one is down");
     let down = down.split("waits_for").next().expect("it has fields");
     assert!(down.contains("\"matched\":null,\"round_trip_seconds\":null"), "{status}");
@@ -65,44 +56,36 @@ fn the_cluster_is_watched_through_the_loss_of_nodes_and_of_the_quorum() {
     cluster.start_all();
     cluster.wait_for_leader();
     let before = watch.output().len();
-    wait_for("it to be well again", || {
-        watch.output()[before..].contains("voters 3/3 up").then_some(())
-    });
+    wait_until("it to be well again", || watch.output()[before..].contains("voters 3/3 up"));
     assert!(watch.runs(), "{}", watch.output());
 }
 
 #[test]
 fn what_a_node_logs_is_changed_while_it_runs() {
-    let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
-    let log_level = |cluster: &Cluster, arguments: &[&str]| {
-        let output = raft_ctl(cluster).arg("log-level").args(arguments).output();
-        String::from_utf8_lossy(&output.expect("it starts").stdout).into_owned()
-    };
-    let first = log_level(&cluster, &["--json"]);
+    let mut cluster = Cluster::elected(&Shape::LONE);
+    let first = cluster.ctl("log-level --json");
     assert!(!first.contains("wire=debug"), "{first}");
     assert!(!cluster.node(1).output().contains(" client_gone "));
-    let changed = log_level(&cluster, &["wire=debug", "--json"]);
+    let changed = cluster.ctl("log-level wire=debug --json");
     assert!(changed.contains(",wire=debug\""), "{changed}");
     cluster.client().put_until_done("key", "value");
     cluster.node(1).wait_for_output(" client_gone ");
-    assert_eq!(log_level(&cluster, &["--json"]), changed);
-    assert_eq!(log_level(&cluster, &["--reset", "--json"]), first);
+    assert_eq!(cluster.ctl("log-level --json"), changed);
+    assert_eq!(cluster.ctl("log-level --reset --json"), first);
 }
 
 #[test]
 fn a_node_lists_its_busiest_clients() {
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
-    // A busy disk may delay a write for longer than clients usually wait.
-    let client = || Client::new(Options { timeout: PATIENCE, ..cluster.options([1]) });
-    let mut busy = client();
+    let cluster = Cluster::elected(&Shape::LONE);
+    // A new leader may refuse a write for a moment, which would count as a request.
+    cluster.patient_client().put(b"key", b"").expect("the node serves");
+    let mut busy = cluster.patient_client();
     for _ in 0..50 {
         busy.put(b"key", &[b'v'; 1000]).expect("the node serves");
     }
-    let mut idle = client();
+    let mut idle = cluster.patient_client();
     idle.ping().expect("the node answers");
-    let mut asking = client();
+    let mut asking = cluster.patient_client();
     // The client that asks isn't listed. Earlier ones are until the node has seen that they left.
     let text = wait_for("two clients to be listed", || {
         let answer = asking.ask_node(&NodeQuestion::Clients).expect("the node answers");
@@ -111,24 +94,19 @@ fn a_node_lists_its_busiest_clients() {
     });
     let groups: Vec<&str> = text.split("\n\n").collect();
     assert!(groups[0].contains("process_resident_memory_bytes="), "{text}");
-    assert!(groups[0].contains("\nwrites=50"), "{text}");
-    let value = |group: &str, name: &str| -> u64 {
-        let line = group.lines().find_map(|line| line.strip_prefix(name)).expect("it is told");
-        line.parse().expect("a number")
-    };
-    // A new leader may refuse a write for a moment, and the client repeats it.
-    assert!((50..55).contains(&value(groups[1], "requests=")), "{text}");
-    assert!((50_000..60_000).contains(&value(groups[1], "bytes_in=")), "{text}");
-    assert!(value(groups[1], "bytes_out=") > 1000, "{text}");
-    assert!(value(groups[2], "requests=") < 5, "{text}");
+    assert!(groups[0].contains("\nwrites=51"), "{text}");
+    assert!((50..55).contains(&number_after(groups[1], "\nrequests=")), "{text}");
+    assert!((50_000..60_000).contains(&number_after(groups[1], "\nbytes_in=")), "{text}");
+    assert!(number_after(groups[1], "\nbytes_out=") > 1000, "{text}");
+    assert!(number_after(groups[2], "\nrequests=") < 5, "{text}");
 }
 
 #[test]
 fn a_shell_goes_on_at_the_next_leader() {
-    let mut cluster = Cluster::start(&Shape::default());
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
-    let mut command = raft_ctl(&cluster);
-    command.args(["--timeout", "60s", "shell"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut command = cluster.ctl_command("shell");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut shell = command.spawn().expect("it starts");
     let mut input = shell.stdin.take().expect("it is piped");
     let mut output = BufReader::new(shell.stdout.take().expect("it is piped")).lines();

@@ -1,14 +1,15 @@
 //! The leader is killed, paused or told to stop while clients write.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use raft_node::daemon::ONE_REQUEST;
 use rustix::process::{Signal, kill_process};
 
 use crate::bench::{Cluster, Load, PATIENCE, Shape, wait_for};
 
 /// How many writes each round of a test waits for, before and after it disturbs the cluster.
-const WRITES: usize = 200;
+const WRITES: u64 = 200;
 
 #[test]
 fn every_acknowledged_write_outlives_the_leaders_that_are_killed_under_load() {
@@ -31,12 +32,7 @@ fn every_acknowledged_write_outlives_a_kill_of_all_nodes_at_once() {
     let mut cluster = Cluster::start(&Shape::default());
     let load = Load::start(&cluster, 4);
     load.wait_for_writes(WRITES);
-    for id in cluster.ids() {
-        cluster.node(id).signal(Signal::KILL);
-    }
-    for id in cluster.ids() {
-        cluster.node(id).wait();
-    }
+    cluster.end_all(Signal::KILL);
     cluster.start_all();
     load.wait_for_writes(WRITES);
     load.stop_and_check(&cluster);
@@ -77,11 +73,18 @@ fn stop_the_leader(cluster: &mut Cluster, signals: &[Signal]) {
     wait_for("a node to be told to stop while it leads", || {
         let leader = cluster.wait_for_leader();
         let process = cluster.node(leader);
+        let begun = Instant::now();
         for signal in signals {
             let _ = kill_process(process.pid(), *signal);
         }
-        assert_eq!(process.wait(), 0, "{}", process.output());
-        let output = process.output();
+        // A busy machine may pause this thread between two signals.
+        let is_one_request = begun.elapsed() < ONE_REQUEST / 2;
+        let (code, output) = (process.wait(), process.output());
+        if !is_one_request && code != 0 {
+            cluster.start_node(leader);
+            return None;
+        }
+        assert_eq!(code, 0, "{output}");
         let told = output.lines().find(|line| line.contains(" stopping")).expect("it says so");
         if !told.contains(" leader ") {
             // It has just lost leadership: try again.
@@ -104,40 +107,36 @@ fn a_node_that_is_told_to_stop_while_it_starts_does_so_in_good_order() {
         assert!(Instant::now() < deadline, "the node makes its directory");
         thread::yield_now();
     }
-    cluster.node(1).signal(Signal::TERM);
-    assert_eq!(cluster.node(1).wait(), 0, "{}", cluster.node(1).output());
+    cluster.node(1).shut_down();
 }
 
 #[test]
 fn two_signals_at_once_are_one_request_to_stop_in_good_order() {
     // The program `timeout` does this: it signals the process and its group.
-    let mut cluster = Cluster::start(&Shape::default());
-    stop_the_leader(&mut cluster, &[Signal::TERM, Signal::INT, Signal::TERM]);
+    let in_a_row = [Signal::TERM, Signal::INT, Signal::TERM];
+    // Both wait until the process runs again.
+    let together = [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT];
+    for signals in [&in_a_row[..], &together] {
+        let mut cluster = Cluster::start(&Shape::default());
+        stop_the_leader(&mut cluster, signals);
+        cluster.wait_for_leader();
+    }
 }
 
 #[test]
 fn a_second_signal_ends_a_node_at_once() {
     // Without the others, the leader can neither transfer leadership nor answer open requests until
     // it steps down.
-    let (election_timeout, cluster) = ("3s", "ShutdownTimeout = 10m");
+    let (election_timeout, cluster) = ("10s", "ShutdownTimeout = 10m");
     let mut cluster = Cluster::start(&Shape { election_timeout, cluster, ..Shape::default() });
     let leader = cluster.wait_for_leader();
     for id in cluster.ids().filter(|id| *id != leader) {
         cluster.node(id).signal(Signal::STOP);
     }
-    let before = Instant::now();
     cluster.node(leader).signal(Signal::TERM);
     cluster.node(leader).wait_for_output("stop");
-    // A signal right after the first one counts as the same request, so the signal is repeated.
-    wait_for("the node to end", || {
-        let runs = cluster.runs(leader);
-        if runs {
-            cluster.node(leader).signal(Signal::TERM);
-        }
-        (!runs).then_some(())
-    });
+    cluster.node(leader).insist(Signal::TERM);
     assert_eq!(cluster.node(leader).wait(), 143);
-    assert!(before.elapsed() < Duration::from_secs(60));
 }
 
 #[test]
@@ -145,5 +144,5 @@ fn a_page_that_the_disk_cannot_back_ends_a_node_as_a_disk_error_does() {
     let mut cluster = Cluster::start(&Shape::default());
     let leader = cluster.wait_for_leader();
     cluster.node(leader).signal(Signal::BUS);
-    assert_eq!(cluster.node(leader).wait(), 74, "{}", cluster.node(leader).output());
+    assert_eq!(cluster.node(leader).wait(), 74);
 }

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -11,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raft_node::kv::Query;
-use raft_node::wire::{Consistency, Request, RequestBody};
+use raft_node::wire::{Consistency, RequestBody};
 use rustix::process::Signal;
 
-use crate::bench::raw::{self, client_hello};
-use crate::bench::{Cluster, Shape, raft_ctl, wait_for};
+use crate::bench::{Cluster, Shape, raw, wait_for, wait_until};
 
 /// Repeats something on its own thread until it is dropped.
 struct Flood {
@@ -45,7 +43,7 @@ impl Drop for Flood {
 
 #[test]
 fn idle_connections_keep_neither_members_nor_clients_out() {
-    let mut cluster = Cluster::start(&Shape { election_timeout: "3s", ..Shape::default() });
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
     let address = cluster.address(leader);
     let mut idle: Vec<TcpStream> = Vec::new();
@@ -66,22 +64,16 @@ fn idle_connections_keep_neither_members_nor_clients_out() {
     cluster.wait_until_all_have_caught_up();
     assert_eq!(client.get("greeting").as_deref(), Some("hello"));
     assert_eq!(cluster.wait_for_leader(), leader, "nobody else was elected meanwhile");
+    cluster.node(leader).wait_for_output("too many connections haven't sent a hello");
     drop(flood);
-    let output = cluster.node(leader).output();
-    assert!(output.contains("too many connections haven't sent a hello"), "{output}");
 }
 
 #[test]
 fn clients_that_all_come_at_once_are_all_let_in() {
-    let mut cluster = Cluster::start(&Shape { election_timeout: "3s", ..Shape::default() });
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let node = if cluster.wait_for_leader() == 1 { 2 } else { 1 };
     cluster.node(node).signal(Signal::STOP);
-    let greet = |_| {
-        let mut stream = raw::connect(&cluster, node);
-        stream.write_all(&client_hello()).expect("the kernel takes it");
-        stream
-    };
-    let mut clients: Vec<TcpStream> = (0..150).map(greet).collect();
+    let mut clients: Vec<TcpStream> = (0..150).map(|_| raw::greet(&cluster, node)).collect();
     cluster.node(node).signal(Signal::CONT);
     for client in &mut clients {
         raw::answer(client).expect("there is room for it");
@@ -90,68 +82,50 @@ fn clients_that_all_come_at_once_are_all_let_in() {
 
 #[test]
 fn a_node_takes_as_many_descriptors_as_it_may_have() {
-    let cluster = Cluster::new(&Shape::default());
-    let limited = ["-c", "ulimit -S -n 200; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_raft"), "-c"];
-    let mut command = Command::new("sh");
-    command.args(limited).arg(cluster.config_path()).args(["-n", "1"]);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut node = command.spawn().expect("there is a shell");
-    wait_for("the limit to be raised", || {
-        let limits = fs::read_to_string(format!("/proc/{}/limits", node.id())).ok()?;
-        let line = limits.lines().find(|line| line.starts_with("Max open files"))?;
-        let mut numbers = line.split_whitespace().skip(3);
-        (numbers.next() == numbers.next()).then_some(())
-    });
-    node.kill().expect("it is a child of ours");
-    node.wait().expect("it is a child of ours");
+    let mut cluster = Cluster::new(&Shape::default());
+    cluster.start_node_under(1, &["sh", "-c", "ulimit -S -n 200; exec \"$@\"", "sh"]);
+    cluster.wait_for_status(1);
+    let limits = fs::read_to_string(format!("/proc/{}/limits", cluster.node(1).pid()));
+    let limits = limits.expect("it runs");
+    let line = limits.lines().find(|line| line.starts_with("Max open files"));
+    let mut numbers = line.expect("Linux has it").split_whitespace().skip(3);
+    assert_eq!(numbers.next(), numbers.next(), "{limits}");
 }
 
 #[test]
 fn health_tells_of_a_node_whose_places_for_clients_are_all_taken() {
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.configure("[Client]\nMaxConnections = 8");
-    cluster.start_all();
+    let cluster = Cluster::start_with(&Shape::default(), "[Client]\nMaxConnections = 8");
     let leader = cluster.wait_for_leader();
     let greet = |_| {
-        let mut stream = raw::connect(&cluster, leader);
-        stream.write_all(&client_hello()).expect("the node reads");
+        let mut stream = raw::greet(&cluster, leader);
         raw::answer(&mut stream).expect("there is a place");
         stream
     };
     let reason = format!("\"code\":\"clients_full\",\"node\":{leader},");
     let finds_it = || {
-        let health = raft_ctl(&cluster).args(["health", "--json"]).output().expect("it starts");
-        let text = String::from_utf8_lossy(&health.stdout).into_owned();
-        let is_full = text.contains(&reason);
-        assert!(!is_full || health.status.code() == Some(1), "{text}");
+        let health = cluster.try_ctl("health --json");
+        let is_full = health.out.contains(&reason);
+        assert!(!is_full || health.code == 1, "{health:?}");
         is_full
     };
     // Connections from the start of the cluster may still be open.
-    wait_for("places to be free", || (!finds_it()).then_some(()));
+    wait_until("places to be free", || !finds_it());
     let clients: Vec<TcpStream> = (0..8).map(greet).collect();
     assert!(finds_it(), "every other client is refused");
-    let mut events = raft_ctl(&cluster);
-    let events = events.args(["events", "--node", &leader.to_string()]).output();
-    assert!(events.expect("it starts").status.success(), "they help to find the reason");
+    // The events help to find the reason.
+    cluster.ctl(&format!("events --node {leader}"));
     drop(clients);
-    wait_for("places to be free again", || (!finds_it()).then_some(()));
+    wait_until("places to be free again", || !finds_it());
 }
 
 #[test]
 fn clients_beyond_their_number_are_told_so_and_members_still_come_in() {
-    let mut cluster = Cluster::new(&Shape::default());
-    cluster.configure("[Client]\nMaxConnections = 8");
-    cluster.start_all();
+    let mut cluster = Cluster::start_with(&Shape::default(), "[Client]\nMaxConnections = 8");
     let leader = cluster.wait_for_leader();
-    let greet = || {
-        let mut stream = raw::connect(&cluster, leader);
-        stream.write_all(&client_hello()).expect("the node reads");
-        let answer = raw::answer(&mut stream);
-        (stream, answer)
-    };
     let mut clients = Vec::new();
     let refusal = wait_for("a client to be refused", || {
-        let (stream, answer) = greet();
+        let mut stream = raw::greet(&cluster, leader);
+        let answer = raw::answer(&mut stream);
         clients.push(stream);
         answer.err()
     });
@@ -164,23 +138,17 @@ fn clients_beyond_their_number_are_told_so_and_members_still_come_in() {
         cluster.status(follower).and_then(|status| status.leader)
     });
     clients.clear();
-    let mut client = cluster.client();
-    client.put_until_done("greeting", "hello");
+    cluster.client().put_until_done("greeting", "hello");
 }
 
 #[test]
 fn clients_that_never_stop_talking_hold_up_neither_members_nor_others() {
-    let cluster = Cluster::start(&Shape { election_timeout: "3s", ..Shape::default() });
+    let cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
     let term = cluster.wait_for_status(leader).term;
-    let mut pings = BytesMut::new();
-    for id in 0..10_000 {
-        Request { id, timeout_ms: 0, body: RequestBody::Ping }.encode(&mut pings);
-    }
-    let pings = pings.freeze();
+    let pings = raw::requests(10_000, &RequestBody::Ping).freeze();
     let talk = |_| {
-        let mut stream = raw::connect(&cluster, leader);
-        stream.write_all(&client_hello()).expect("the node reads");
+        let mut stream = raw::greet(&cluster, leader);
         stream.set_write_timeout(Some(Duration::from_millis(5))).expect("it can be set");
         stream.set_read_timeout(Some(Duration::from_millis(1))).expect("it can be set");
         let (pings, mut sent) = (pings.clone(), 0);
@@ -207,24 +175,17 @@ fn clients_that_never_stop_talking_hold_up_neither_members_nor_others() {
 fn gets() -> BytesMut {
     let mut query = BytesMut::new();
     Query::Get { keys: vec![b"long".as_slice()] }.encode(&mut query);
-    let query = query.freeze();
-    let mut requests = BytesMut::new();
-    for id in 0..1000 {
-        let body =
-            RequestBody::Read { consistency: Consistency::Linearizable, query: query.clone() };
-        Request { id, timeout_ms: 0, body }.encode(&mut requests);
-    }
-    requests
+    let consistency = Consistency::Linearizable;
+    raw::requests(1000, &RequestBody::Read { consistency, query: query.freeze() })
 }
 
 #[test]
 fn a_client_that_reads_no_reply_for_half_a_minute_is_dropped_and_others_go_on() {
-    let cluster = Cluster::start(&Shape { election_timeout: "3s", ..Shape::default() });
+    let cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
     let mut client = cluster.client();
     client.put_until_done("long", &"v".repeat(500_000));
-    let mut stream = raw::connect(&cluster, leader);
-    stream.write_all(&client_hello()).expect("the node reads");
+    let mut stream = raw::greet(&cluster, leader);
     let asked = Instant::now();
     stream.write_all(&gets()).expect("the node reads");
     // The two clients, and the one that asks for the status.
@@ -248,16 +209,8 @@ fn a_client_that_reads_no_replies_is_not_read_either_before_there_is_a_cluster()
     let mut cluster = Cluster::new(&Shape::default());
     cluster.start_node(1);
     cluster.node(1).wait_for_output("waiting_to_form");
-    let mut requests = BytesMut::new();
-    for id in 0..20_000 {
-        Request { id, timeout_ms: 0, body: RequestBody::Status }.encode(&mut requests);
-    }
-    let connect = || {
-        let mut stream = raw::connect(&cluster, 1);
-        stream.write_all(&client_hello()).expect("the node reads");
-        stream
-    };
-    let mut stream = connect();
+    let requests = raw::requests(20_000, &RequestBody::Status);
+    let mut stream = raw::greet(&cluster, 1);
     stream.set_write_timeout(Some(Duration::from_millis(20))).expect("it can be set");
     let mut sent = 0;
     wait_for("the one that does not read to be dropped", || {
@@ -271,12 +224,12 @@ fn a_client_that_reads_no_replies_is_not_read_either_before_there_is_a_cluster()
     // At most what fits into the socket buffers.
     assert!(sent < 10 << 20, "{sent} bytes were taken of it");
     // A client that reads its replies gets all of them.
-    let mut stream = connect();
+    let mut stream = raw::greet(&cluster, 1);
     stream.write_all(&requests).expect("it fits between the two");
     let mut replies = vec![0; 1 << 20];
     let mut taken = 0;
-    wait_for("the replies", || {
+    wait_until("the replies", || {
         taken += stream.read(&mut replies).expect("there are more");
-        (taken > 20_000 * 100).then_some(())
+        taken > 20_000 * 100
     });
 }

@@ -2,32 +2,30 @@
 //! docs/membership.md while clients write.
 
 use std::fs;
-use std::process::Output;
 
 use raft_node::model::{Member, MemberInfo, MemberRole};
 
-use crate::bench::{Cluster, Load, Shape, assert_healthy, raft_ctl, wait_for};
+use crate::bench::{
+    Cluster, Load, Ran, Shape, assert_contains, assert_healthy, lead, wait_for, wait_until,
+};
 
 pub(crate) const GROWING: Shape = Shape { spares: 2, ..Shape::USUAL };
 
 /// Runs `raft-ctl members` with these arguments.
-pub(crate) fn members(cluster: &Cluster, words: &[&str]) -> Output {
-    let mut command = raft_ctl(cluster);
-    command.args(["--timeout", "60s", "members"]).args(words);
-    command.output().expect("raft-ctl starts")
+fn members(cluster: &Cluster, words: &[&str]) -> Ran {
+    cluster.try_ctl(&format!("members {}", words.join(" ")))
 }
 
 /// The same, and it must succeed.
 #[track_caller]
 pub(crate) fn change(cluster: &Cluster, words: &[&str]) -> String {
-    let output = members(cluster, words);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{words:?}: {text}{}", errors(&output));
-    text
+    members(cluster, words).expect(0)
 }
 
-pub(crate) fn errors(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
+/// Starts a node that waits to be added. Returns its identity.
+pub(crate) fn start_empty(cluster: &mut Cluster, id: u16) -> Member {
+    cluster.start_node_with(id, &["--join"]);
+    identity(cluster, id)
 }
 
 pub(crate) fn place(cluster: &Cluster, id: u16) -> String {
@@ -55,20 +53,17 @@ pub(crate) fn identity(cluster: &Cluster, id: u16) -> Member {
 fn wait_until_it_is_written_down(cluster: &Cluster, id: u16, port: u16) {
     let (host, _) = cluster.address(id);
     let moved = format!("{host}:{port}");
-    wait_for("the new address to be written down", || {
-        member_infos(cluster).iter().any(|member| member.address == moved).then_some(())
+    wait_until("the new address to be written down", || {
+        member_infos(cluster).iter().any(|member| member.address == moved)
     });
 }
 
 #[test]
 fn a_cluster_grows_from_three_to_five_while_clients_write() {
     let mut cluster = Cluster::start(&GROWING);
-    cluster.wait_for_leader();
-    let load = Load::start(&cluster, 2);
-    load.wait_for_writes(100);
+    let load = Load::running(&cluster);
     for id in [4, 5] {
-        cluster.start_node_with(id, &["--join"]);
-        identity(&cluster, id);
+        start_empty(&mut cluster, id);
         change(&cluster, &["add", &place(&cluster, id)]);
         load.wait_for_writes(50);
     }
@@ -86,8 +81,7 @@ fn a_cluster_grows_from_three_to_five_while_clients_write() {
 
 #[test]
 fn a_node_finds_the_cluster_through_one_address_alone() {
-    let mut cluster = Cluster::start(&Shape { spares: 1, ..GROWING });
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape { spares: 1, ..GROWING });
     let alone = cluster.only_in_a_file_of_its_own(4);
     let contact = place(&cluster, 2);
     cluster.start_node_from(4, &alone, &["--join", &contact]);
@@ -108,16 +102,12 @@ fn a_node_finds_the_cluster_through_one_address_alone() {
 
 #[test]
 fn a_node_that_joins_waits_and_says_what_to_run_and_one_that_does_not_is_refused() {
-    let mut cluster = Cluster::start(&Shape { spares: 1, ..GROWING });
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape { spares: 1, ..GROWING });
     cluster.start_node(4);
-    assert_eq!(cluster.node(4).wait(), 6);
     let hint = format!("members add {}", place(&cluster, 4));
-    assert!(cluster.node(4).output().contains(&hint), "{}", cluster.node(4).output());
+    cluster.node(4).ends_with(6, &[&hint]);
     cluster.start_node_with(4, &["--join"]);
-    wait_for("node 4 to say what to run", || {
-        cluster.node(4).output().contains(&hint).then_some(())
-    });
+    cluster.node(4).wait_for_output(&hint);
     assert!(cluster.runs(4));
     // It was started with `--join`, so it doesn't advise that.
     assert!(!cluster.node(4).output().contains("start it with --join"));
@@ -125,19 +115,15 @@ fn a_node_that_joins_waits_and_says_what_to_run_and_one_that_does_not_is_refused
 }
 
 #[test]
-fn adding_a_node_again_that_is_down_meanwhile_tells_that_it_was_taken_in_and_goes_on_when_it_is_back()
- {
-    let mut cluster = Cluster::start(&GROWING);
-    cluster.wait_for_leader();
-    cluster.start_node_with(4, &["--join"]);
-    identity(&cluster, 4);
+fn adding_a_node_again_that_is_down_says_that_it_was_added_and_goes_on_when_it_is_back() {
+    let mut cluster = Cluster::elected(&GROWING);
+    start_empty(&mut cluster, 4);
     let place = place(&cluster, 4);
     change(&cluster, &["add", &place, "--learner-only"]);
     cluster.node(4).kill();
     let again = members(&cluster, &["add", &place]);
-    assert!(!again.status.success());
-    let text = errors(&again);
-    assert!(text.contains(&format!("node 4 was added at {place} before")), "{text}");
+    assert_ne!(again.code, 0);
+    assert_contains(&again.errors, &[&format!("node 4 was added at {place} before")]);
     cluster.start_node(4);
     identity(&cluster, 4);
     change(&cluster, &["add", &place]);
@@ -147,20 +133,15 @@ fn adding_a_node_again_that_is_down_meanwhile_tells_that_it_was_taken_in_and_goe
 #[test]
 fn a_machine_that_was_lost_is_replaced_while_clients_write() {
     let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
-    let load = Load::start(&cluster, 2);
-    load.wait_for_writes(100);
+    let load = Load::running(&cluster);
     let lost = identity(&cluster, 3);
     cluster.node(3).kill();
     let old = cluster.directory().join("old");
     fs::rename(cluster.data_directory(3), &old).expect("it can be moved");
     load.wait_for_writes(50);
-    cluster.start_node_with(3, &["--join"]);
-    let new = identity(&cluster, 3);
+    let new = start_empty(&mut cluster, 3);
     assert_ne!(lost, new);
-    let health = raft_ctl(&cluster).arg("health").output().expect("raft-ctl starts");
-    let told = String::from_utf8_lossy(&health.stdout);
-    assert!(health.status.code() == Some(1) && told.contains("data_lost"), "{told}");
+    assert_contains(&cluster.try_ctl("health").expect(1), &["data_lost"]);
     change(&cluster, &["replace", "3"]);
     load.wait_for_writes(50);
     let now: Vec<Option<Member>> =
@@ -173,16 +154,14 @@ fn a_machine_that_was_lost_is_replaced_while_clients_write() {
     fs::remove_dir_all(cluster.data_directory(3)).expect("it can be removed");
     fs::rename(&old, cluster.data_directory(3)).expect("it can be moved");
     cluster.start_node(3);
-    assert_eq!(cluster.node(3).wait(), 6, "{}", cluster.node(3).output());
+    assert_eq!(cluster.node(3).wait(), 6);
     cluster.client().put_until_done("after", "all");
 }
 
 #[test]
 fn a_node_that_comes_back_elsewhere_is_found_again() {
     let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
-    let load = Load::start(&cluster, 2);
-    load.wait_for_writes(50);
+    let load = Load::running(&cluster);
     cluster.node(2).kill();
     let port = cluster.another_port();
     cluster.start_node_with(2, &["--port", &port.to_string()]);
@@ -196,25 +175,19 @@ fn a_node_that_comes_back_elsewhere_is_found_again() {
     load.wait_for_writes(50);
     load.stop_and_check(&cluster);
     wait_for("all nodes to be found, though the file names the old place", || {
-        let output = raft_ctl(&cluster).args(["status", "--json"]).output();
-        let status = output.expect("raft-ctl starts").stdout;
-        String::from_utf8_lossy(&status).matches("\"up\":true").nth(2).map(drop)
+        cluster.try_ctl("status --json").out.matches("\"up\":true").nth(2).map(drop)
     });
 }
 
 #[test]
 fn a_node_that_comes_back_elsewhere_finds_a_leader_that_came_while_it_was_away() {
-    let mut cluster = Cluster::start(&Shape { spares: 1, ..GROWING });
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape { spares: 1, ..GROWING });
     cluster.node(3).kill();
-    cluster.start_node_with(4, &["--join"]);
-    identity(&cluster, 4);
+    start_empty(&mut cluster, 4);
     change(&cluster, &["add", &place(&cluster, 4)]);
     change(&cluster, &["rm", "1"]);
     assert_eq!(voters(&cluster), [2, 3, 4]);
-    let output = raft_ctl(&cluster).args(["transfer-leader", "4"]).output();
-    let output = output.expect("raft-ctl starts");
-    assert!(output.status.success(), "{}", errors(&output));
+    lead(&cluster, 4);
     // Of the present members, node 3 knows only node 2.
     let port = cluster.another_port();
     cluster.start_node_with(3, &["--port", &port.to_string()]);
@@ -225,27 +198,20 @@ fn a_node_that_comes_back_elsewhere_finds_a_leader_that_came_while_it_was_away()
 
 #[test]
 fn a_leader_that_is_taken_out_finishes_the_change_and_another_one_leads() {
-    let mut cluster = Cluster::start(&GROWING);
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
-    let load = Load::start(&cluster, 2);
-    load.wait_for_writes(100);
+    let load = Load::running(&cluster);
     change(&cluster, &["rm", &leader.to_string()]);
     let rest: Vec<u16> = [1, 2, 3].into_iter().filter(|id| *id != leader).collect();
-    wait_for("another leader", || {
-        rest.iter().copied().find(|id| {
-            cluster.status(*id).is_some_and(|status| status.leader == Some(status.node.id))
-        })
-    });
+    cluster.wait_for_successor(leader);
     load.wait_for_writes(50);
     assert_eq!(voters(&cluster), rest);
     load.stop_and_check(&cluster);
     // The removed node is told so, and the others don't miss it, though the file names it.
     assert_eq!(cluster.node(leader).wait(), 6);
-    let outputs = rest.iter().map(|id| cluster.node(*id).output()).collect::<String>();
-    assert!(
-        outputs.contains("the leader transfers leadership"),
-        "nobody led for a while: {outputs}"
-    );
+    wait_until("the record that leadership was transferred, not lost", || {
+        rest.iter().any(|id| cluster.node(*id).output().contains("the leader transfers leadership"))
+    });
     assert_healthy(&cluster);
     cluster.client().put_until_done("still", "led");
 }
@@ -253,13 +219,10 @@ fn a_leader_that_is_taken_out_finishes_the_change_and_another_one_leads() {
 #[test]
 fn all_members_are_replaced_by_others_in_one_change() {
     let mut cluster = Cluster::start(&Shape { nodes: 1, spares: 3, ..GROWING });
-    cluster.wait_for_leader();
-    let load = Load::start(&cluster, 2);
-    load.wait_for_writes(50);
+    let load = Load::running(&cluster);
     let places: Vec<String> = [2, 3, 4].map(|id| place(&cluster, id)).to_vec();
     for id in [2, 3, 4] {
-        cluster.start_node_with(id, &["--join"]);
-        identity(&cluster, id);
+        start_empty(&mut cluster, id);
     }
     let words: Vec<&str> = ["set"].into_iter().chain(places.iter().map(String::as_str)).collect();
     change(&cluster, &words);
@@ -274,8 +237,7 @@ fn a_change_goes_on_when_its_leader_is_killed() {
     let mut cluster = Cluster::start(&GROWING);
     let leader = cluster.wait_for_leader();
     let load = Load::start(&cluster, 2);
-    cluster.start_node_with(4, &["--join"]);
-    identity(&cluster, 4);
+    start_empty(&mut cluster, 4);
     change(&cluster, &["add", &place(&cluster, 4), "--no-wait"]);
     cluster.node(leader).kill();
     // Repeating the command waits for the change.
@@ -287,12 +249,10 @@ fn a_change_goes_on_when_its_leader_is_killed() {
 
 #[test]
 fn of_two_operators_one_is_told_that_the_members_have_changed() {
-    let mut cluster = Cluster::start(&GROWING);
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape { spares: 2, ..Shape::STEADY });
     let load = Load::start(&cluster, 2);
     for id in [4, 5] {
-        cluster.start_node_with(id, &["--join"]);
-        identity(&cluster, id);
+        start_empty(&mut cluster, id);
     }
     let results = std::thread::scope(|scope| {
         let add = |id| {
@@ -301,10 +261,7 @@ fn of_two_operators_one_is_told_that_the_members_have_changed() {
         };
         [add(4), add(5)].map(|thread| thread.join().expect("it doesn't panic"))
     });
-    for output in &results {
-        let code = output.status.code();
-        assert!([Some(0), Some(4), Some(6)].contains(&code), "{code:?}: {}", errors(output));
-    }
+    assert!(results.iter().all(|ran| [0, 4, 6].contains(&ran.code)), "{results:?}");
     // Repeat the changes that were refused.
     for id in [4, 5] {
         change(&cluster, &["add", &place(&cluster, id)]);
@@ -315,41 +272,31 @@ fn of_two_operators_one_is_told_that_the_members_have_changed() {
 
 #[test]
 fn what_would_leave_no_live_majority_is_refused_with_the_numbers() {
-    let mut cluster = Cluster::start(&Shape::default());
+    let mut cluster = Cluster::start(&Shape::STEADY);
     let leader = cluster.wait_for_leader();
     let dead = if leader == 3 { 2 } else { 3 };
     cluster.node(dead).kill();
     let (leader, dead) = (leader.to_string(), dead.to_string());
     let refused = wait_for("the leader to notice", || {
-        let output = members(&cluster, &["set", &leader, &dead, "--dry-run"]);
-        assert!(output.status.success(), "{}", errors(&output));
-        let output = members(&cluster, &["set", &leader, &dead]);
-        (output.status.code() == Some(6)).then_some(output)
+        change(&cluster, &["set", &leader, &dead, "--dry-run"]);
+        Some(members(&cluster, &["set", &leader, &dead])).filter(|ran| ran.code == 6)
     });
-    let text = errors(&refused);
-    assert!(
-        text.contains("only 1 of the 2 future voters can be reached, and 2 are needed"),
-        "{text}"
-    );
+    let numbers = "only 1 of the 2 future voters can be reached, and 2 are needed";
+    assert_contains(&refused.errors, &[numbers]);
     assert_eq!(voters(&cluster), [1, 2, 3]);
 }
 
 #[test]
 fn a_dry_run_shows_what_would_be_and_changes_nothing() {
-    let cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
+    let cluster = Cluster::elected(&Shape::default());
     let shown = change(&cluster, &["rm", "3", "--dry-run", "--json"]);
     let figures = r#""voters_before":3,"voters_after":2,"tolerated_before":1,"tolerated_after":0"#;
     assert!(shown.contains(figures), "{shown}");
     let there = change(&cluster, &["rm", &place(&cluster, 3), "--dry-run", "--json"]);
     assert_eq!(there, shown, "an address names a member as well as its number");
     for (to, code, said) in [("2", 0, "node 2"), ("9", 2, "node 9 isn't a member")] {
-        let mut command = raft_ctl(&cluster);
-        let output = command.args(["transfer-leader", to, "--dry-run"]).output();
-        let output = output.expect("raft-ctl starts");
-        let text = String::from_utf8_lossy(&output.stdout).into_owned() + &errors(&output);
-        assert_eq!(output.status.code(), Some(code), "{text}");
-        assert!(text.contains(said), "{text}");
+        let ran = cluster.try_ctl(&format!("transfer-leader {to} --dry-run"));
+        assert!(ran.code == code && ran.all().contains(said), "{ran:?}");
     }
     assert_eq!(voters(&cluster), [1, 2, 3]);
 }
@@ -358,9 +305,7 @@ fn a_dry_run_shows_what_would_be_and_changes_nothing() {
 fn a_node_without_a_disk_that_was_stopped_comes_back_as_a_new_member_by_itself() {
     let shape = Shape { cluster: "StorageClass = InMemoryStorage", ..Shape::default() };
     let mut cluster = Cluster::start(&shape);
-    cluster.wait_for_leader();
-    let load = Load::start(&cluster, 2);
-    load.wait_for_writes(50);
+    let load = Load::running(&cluster);
     for id in [1, 2, 3] {
         let before = identity(&cluster, id);
         cluster.node(id).kill();

@@ -1,30 +1,15 @@
 //! Nodes whose data needs as much memory as they may take.
 
-use std::fs;
-
 use redis::Commands;
 use rustix::process::Signal;
 
-use crate::bench::{Cluster, Outcome, Shape, raft_ctl, wait_for};
+use crate::bench::{Cluster, Outcome, Shape, assert_contains, wait_until};
 use crate::gate::Gate;
-
-/// Sets the limit in raft.ini.
-fn limit(cluster: &Cluster, from: &str, to: &str) {
-    let text = fs::read_to_string(cluster.config_path()).expect("the file is there");
-    assert!(text.contains(from), "{text}");
-    cluster.write_config(&text.replace(from, to));
-}
-
-/// What `raft-ctl` prints for scripts, and its exit code.
-fn ctl(cluster: &Cluster, arguments: &[&str]) -> (String, Option<i32>) {
-    let output = raft_ctl(cluster).args(arguments).arg("--json").output().expect("it starts");
-    (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.code())
-}
 
 #[test]
 fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_work() {
-    let mut cluster = Cluster::new(&Shape::default());
-    limit(&cluster, "MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
+    let mut cluster = Cluster::new(&Shape::STEADY);
+    cluster.reconfigure("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
     cluster.start_all();
     let value = "v".repeat(200_000);
     let key = |number: usize| format!("key-{number}");
@@ -33,24 +18,22 @@ fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_wor
     let written = (0..1000).find(|number| client.put(&key(*number), &value) == Outcome::Refused);
     let written = written.expect("there is a limit");
     assert!((90..150).contains(&written), "{written}");
-    let (text, code) = ctl(&cluster, &["put", "key", &value[..5000]]);
-    assert!(code == Some(4) && text.contains("\"code\":\"memory_full\""), "{text}");
-    let (text, code) = ctl(&cluster, &["health"]);
-    assert!(code == Some(1) && text.contains("\"code\":\"memory_full\",\"node\":"), "{text}");
+    let refused = cluster.try_ctl(&format!("put key {} --json", &value[..5000])).expect(4);
+    assert_contains(&refused, &["\"code\":\"memory_full\""]);
+    let health = cluster.try_ctl("health --json").expect(1);
+    assert_contains(&health, &["\"code\":\"memory_full\",\"node\":"]);
 
-    for id in 1..=3 {
-        cluster.node(id).kill();
-    }
+    cluster.end_all(Signal::KILL);
     cluster.start_all();
     cluster.wait_until_all_have_caught_up();
     let mut client = cluster.client();
     assert_eq!(client.get(&key(written - 1)), Some(value.clone()), "it was acknowledged");
     // After a start, there are fewer recent entries in memory.
     let mut more = 0;
-    wait_for("the data to need all memory again", || {
+    wait_until("the data to need all memory again", || {
         more += 1;
         let is_refused = client.put(&format!("more-{more}"), &value) == Outcome::Refused;
-        (is_refused && ctl(&cluster, &["health"]).0.contains("\"code\":\"memory_")).then_some(())
+        is_refused && cluster.try_ctl("health --json").out.contains("\"code\":\"memory_")
     });
     let gate = Gate::start(&cluster);
     let mut redis = gate.connect();
@@ -66,10 +49,10 @@ fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_wor
     }
     client.put_until_done("key", &value);
 
-    limit(&cluster, "MaxMemory = 64MiB", "MaxMemory = 1GiB");
+    cluster.reconfigure("MaxMemory = 64MiB", "MaxMemory = 1GiB");
     cluster.ids().for_each(|id| cluster.node(id).signal(Signal::HUP));
-    wait_for("the leader to hear of more memory", || {
+    wait_until("the leader to hear of more memory", || {
         let written = (0..20).filter(|number| client.put(&key(*number), &value) == Outcome::Done);
-        (written.count() == 20).then_some(())
+        written.count() == 20
     });
 }

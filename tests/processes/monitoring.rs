@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
-use crate::bench::{Cluster, PATIENCE, Shape, raft_ctl, wait_for};
+use crate::bench::{Cluster, PATIENCE, Shape, label, wait_for, wait_until};
 
 /// A cluster whose nodes answer HTTP.
 struct Monitored {
@@ -17,8 +17,7 @@ struct Monitored {
 impl Monitored {
     fn start(nodes: u16) -> Monitored {
         // What a node has counted is compared with what it did as the leader.
-        let election_timeout = "3s";
-        let cluster = Cluster::new(&Shape { nodes, election_timeout, ..Shape::default() });
+        let cluster = Cluster::new(&Shape { nodes, ..Shape::STEADY });
         let ports: Vec<u16> = cluster.ids().map(|_| cluster.another_port()).collect();
         let mut monitored = Monitored { ports, cluster };
         monitored.cluster.ids().for_each(|id| monitored.start_node(id));
@@ -27,7 +26,7 @@ impl Monitored {
 
     fn start_node(&mut self, id: u16) {
         let (host, _) = self.cluster.address(id);
-        let (label, port) = (char::from(b'A' + id as u8 - 1), self.ports[usize::from(id) - 1]);
+        let (label, port) = (label(id), self.ports[usize::from(id) - 1]);
         self.cluster.start_node_with(id, &["--set", &format!("Node.{label}.Http={host}:{port}")]);
     }
 
@@ -99,7 +98,7 @@ fn a_node_that_waits_for_others_is_alive_and_not_ready() {
 
 #[test]
 fn a_node_serves_clients_without_http_if_that_port_is_in_use() {
-    let cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
+    let cluster = Cluster::new(&Shape::LONE);
     let ports = vec![cluster.another_port()];
     let _other = TcpListener::bind((cluster.address(1).0, ports[0])).expect("the port is free");
     let mut monitored = Monitored { ports, cluster };
@@ -115,9 +114,9 @@ fn a_node_has_the_metrics_of_raft_ctl_and_those_that_only_it_knows() {
     let leader = monitored.cluster.wait_for_leader();
     let mut client = monitored.cluster.client();
     (0..20).for_each(|n| client.put_until_done(&format!("key{n}"), "value"));
+    // A sample may appear at any time, so the page comes second.
+    let told = monitored.cluster.ctl(&format!("-n {leader} metrics"));
     let page = monitored.page(leader, "/metrics");
-    let output = raft_ctl(&monitored.cluster).args(["-n", &leader.to_string(), "metrics"]).output();
-    let told = String::from_utf8(output.expect("raft-ctl starts").stdout).expect("text");
     let mut compared = 0;
     for line in told.lines().filter(|line| !line.starts_with("raft_problem")) {
         let sample = line.rsplit_once(' ').expect("a value").0;
@@ -136,9 +135,7 @@ fn a_node_has_the_metrics_of_raft_ctl_and_those_that_only_it_knows() {
     let other = leader % 3 + 1;
     let round_trips = format!("raft_heartbeat_round_trip_seconds_count{{{own},to=\"{other}\"}}");
     // While clients write, a node may need no heartbeats.
-    wait_for("a heartbeat", || {
-        (value(&monitored.page(leader, "/metrics"), &round_trips) > 0.0).then_some(())
-    });
+    wait_until("a heartbeat", || value(&monitored.page(leader, "/metrics"), &round_trips) > 0.0);
 
     let page = monitored.page(leader, "/metrics?names=etcd");
     for name in [

@@ -5,23 +5,11 @@ use std::path::{Path, PathBuf};
 
 use raft_node::model::{Epoch, Index, MemberRole};
 use raft_node::wire::StatusReply;
-use rustix::process::Signal;
 
-use crate::bench::{Cluster, Shape, wait_for};
-use crate::doors::copy;
-use crate::snapshots::{KEYS, NOTHING_STAYS, ctl, put_many};
+use crate::bench::{Cluster, NOTHING_STAYS, Shape, assert_contains, copy, field, wait_for};
+use crate::snapshots::{KEYS, put_many};
 
 const FIVE: Shape = Shape { nodes: 5, ..Shape::USUAL };
-
-fn text(path: &Path) -> String {
-    path.display().to_string()
-}
-
-/// The hash of a plan, from the output of `--json`.
-fn hash(plan: &str) -> String {
-    let (_, rest) = plan.split_once("\"hash\":\"").expect("a plan has a hash");
-    rest.split('"').next().expect("it ends").to_owned()
-}
 
 /// All files of a directory and their bytes.
 fn bytes_of(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -76,34 +64,27 @@ fn two_of_five_go_on_without_the_others_and_what_they_held_is_there() {
     }
     let all = settled(&cluster, &[1, 3, 4, 5]);
     lose(&mut cluster, &[3, 4, 5]);
-    let directories = [1, 2].map(|id| text(&cluster.data_directory(id)));
-    let [one, two] = &directories;
 
     // The tool refuses to work while a node is running.
-    let refused = ctl(&cluster, &["recover", "plan", "--json", one, two], 6);
+    let refused = cluster.try_ctl("recover plan --json data/1 data/2").expect(6);
     assert!(refused.contains("\"code\":\"in_use\""), "{refused}");
-    cluster.node(1).signal(Signal::TERM);
-    assert_eq!(cluster.node(1).wait(), 0);
+    cluster.node(1).shut_down();
     let before = [1, 2].map(|id| bytes_of(&cluster.data_directory(id)));
-    let shown = ctl(&cluster, &["recover", "plan", one, two], 0);
-    let plan = ctl(&cluster, &["recover", "plan", "--json", one, two], 0);
-    let hash = hash(&plan);
-    for part in [&hash[..], "epoch 1 ends, epoch 2 begins", "given up for good", "lost"] {
-        assert!(shown.contains(part), "{part}: {shown}");
-    }
-    for part in ["\"base\":1,", "\"may_lose\":true", "\"epoch\":2,"] {
-        assert!(plan.contains(part), "{part}: {plan}");
-    }
-    let refused = ctl(&cluster, &["recover", "apply", "--plan", "0123", one, two, "--json"], 6);
+    let shown = cluster.ctl("recover plan data/1 data/2");
+    let plan = cluster.ctl("recover plan --json data/1 data/2");
+    let hash = field(&plan, "hash").expect("a plan has one");
+    assert_contains(&shown, &[hash, "epoch 1 ends, epoch 2 begins", "given up for good", "lost"]);
+    assert_contains(&plan, &["\"base\":1,", "\"may_lose\":true", "\"epoch\":2,"]);
+    let refused = cluster.try_ctl("recover apply --plan 0123 data/1 data/2 --json").expect(6);
     assert!(refused.contains("\"code\":\"plan_changed\""), "{refused}");
-    let apply = ["recover", "apply", "--plan", &hash, one, two];
-    ctl(&cluster, &[&apply[..], &["--dry-run"]].concat(), 0);
+    let apply = format!("recover apply --plan {hash} data/1 data/2");
+    cluster.ctl(&format!("{apply} --dry-run"));
     assert!([1, 2].map(|id| bytes_of(&cluster.data_directory(id))) == before, "it was changed");
 
-    let applied = ctl(&cluster, &apply, 0);
+    let applied = cluster.ctl(&apply);
     assert!(applied.contains("start raft on nodes 1 and 2"), "{applied}");
     // Doing it again does no harm.
-    let again = ctl(&cluster, &apply, 0);
+    let again = cluster.ctl(&apply);
     assert!(again.contains("was begun before"), "{again}");
     cluster.start_node(1);
     cluster.start_node(2);
@@ -118,24 +99,23 @@ fn two_of_five_go_on_without_the_others_and_what_they_held_is_there() {
     }
     client.put_until_done("greeting", "hello");
 
-    let status = ctl(&cluster, &["status"], 0);
+    let status = cluster.ctl("status");
     assert!(status.contains(" epoch 2  leader "), "{status}");
 
     // A lost node that comes back with its old directory is refused, says why, and stops.
     copy(&cluster.directory().join("copy-4"), &cluster.data_directory(4));
     cluster.start_node(4);
-    assert_eq!(cluster.node(4).wait(), 6);
-    let output = cluster.node(4).output();
-    for part in ["epoch 2 of this cluster was begun without this node", "add the node again"] {
-        assert!(output.contains(part), "{part}: {output}");
-    }
+    cluster.node(4).ends_with(
+        6,
+        &["epoch 2 of this cluster was begun without this node", "add the node again"],
+    );
     client.put_until_done("greeting", "hello again");
     let statuses = settled(&cluster, &[1, 2]);
     let voters = statuses[0].configuration.members();
     assert!(voters.len() == 2 && voters.iter().all(|member| member.standing == MemberRole::Voter));
 
     // The new epoch outlives restarts and snapshots.
-    ctl(&cluster, &["snapshot", "trigger"], 0);
+    cluster.ctl("snapshot trigger");
     for id in [1, 2] {
         cluster.node(id).kill();
         cluster.start_node(id);
@@ -146,9 +126,9 @@ fn two_of_five_go_on_without_the_others_and_what_they_held_is_there() {
     // New nodes can join it.
     fs::remove_dir_all(cluster.data_directory(4)).expect("it can be removed");
     cluster.start_node_with(4, &["--join"]);
-    wait_for("node 4 to answer", || cluster.status(4));
+    cluster.wait_for_status(4);
     let (host, port) = cluster.address(4);
-    ctl(&cluster, &["--timeout", "60s", "members", "add", &format!("{host}:{port}")], 0);
+    cluster.ctl(&format!("members add {host}:{port}"));
     cluster.node(4).kill();
     cluster.start_node(4);
     assert!(settled(&cluster, &[1, 2, 4]).iter().all(|status| status.epoch == Epoch(2)));
@@ -156,16 +136,14 @@ fn two_of_five_go_on_without_the_others_and_what_they_held_is_there() {
 
 #[test]
 fn hosts_that_share_nothing_but_a_plan_go_on_and_who_was_far_behind_is_sent_the_state() {
-    let mut cluster = Cluster::new(&FIVE);
-    cluster.configure(NOTHING_STAYS);
-    cluster.start_all();
+    let mut cluster = Cluster::start_with(&FIVE, NOTHING_STAYS);
     cluster.client().put_until_done("greeting", "hello");
     cluster.wait_until_all_have_caught_up();
     cluster.node(2).kill();
     let mut pipeline = cluster.pipeline("loader");
     for _ in 0..2 {
         put_many(&mut pipeline, KEYS, 20_000);
-        ctl(&cluster, &["snapshot", "trigger"], 0);
+        cluster.ctl("snapshot trigger");
     }
     wait_for("node 1 to have let go what node 2 needs", || {
         let had = cluster.status(1)?;
@@ -177,21 +155,16 @@ fn hosts_that_share_nothing_but_a_plan_go_on_and_who_was_far_behind_is_sent_the_
     cluster.node(1).kill();
 
     // On each host.
-    let file = |name: &str| text(&cluster.directory().join(name));
-    let surveys = [1, 2].map(|id| file(&format!("node-{id}.json")));
-    let directories = [1, 2].map(|id| text(&cluster.data_directory(id)));
-    for (directory, survey) in directories.iter().zip(&surveys) {
-        ctl(&cluster, &["recover", "survey", directory, "--save", survey], 0);
+    for id in [1, 2] {
+        cluster.ctl(&format!("recover survey data/{id} --save node-{id}.json"));
     }
     // On one of them.
-    let saved = file("plan.json");
-    let [one, two] = &surveys;
-    let plan = ctl(&cluster, &["recover", "plan", one, two, "--save", &saved, "--json"], 0);
-    let hash = hash(&plan);
+    let plan = cluster.ctl("recover plan node-1.json node-2.json --save plan.json --json");
+    let hash = field(&plan, "hash").expect("a plan has one");
     // On each of them.
-    for directory in &directories {
-        let command = ["recover", "apply", "--plan", &hash, "--from", &saved, directory];
-        let applied = ctl(&cluster, &command, 0);
+    for id in [1, 2] {
+        let applied =
+            cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/{id}"));
         assert!(applied.contains("the same command with --from, on node"), "{applied}");
     }
     cluster.start_node(1);
@@ -212,14 +185,12 @@ fn nothing_is_given_up_while_a_majority_is_left_or_one_of_the_lost_answers() {
     let mut cluster = Cluster::start(&Shape::default());
     cluster.client().put_until_done("greeting", "hello");
     cluster.wait_until_all_have_caught_up();
-    for id in [1, 2] {
-        cluster.node(id).kill();
-    }
-    let [one, two] = [1, 2].map(|id| text(&cluster.data_directory(id)));
-    let refused = ctl(&cluster, &["recover", "plan", &one, &two, "--json"], 6);
+    cluster.node(1).kill();
+    cluster.node(2).kill();
+    let refused = cluster.try_ctl("recover plan data/1 data/2 --json").expect(6);
     assert!(refused.contains("\"code\":\"not_lost\""), "{refused}");
     assert!(refused.contains("2 of 3 voters survive"), "{refused}");
-    let refused = ctl(&cluster, &["recover", "plan", &one, "--json"], 6);
+    let refused = cluster.try_ctl("recover plan data/1 --json").expect(6);
     assert!(refused.contains("something listens"), "{refused}");
     assert!(refused.contains("node 3"), "{refused}");
     cluster.start_node(1);
@@ -233,21 +204,16 @@ fn one_of_the_planned_for_that_was_forgotten_stops_and_comes_in_when_the_plan_is
     cluster.client().put_until_done("greeting", "hello");
     cluster.wait_until_all_have_caught_up();
     lose(&mut cluster, &[3, 4, 5]);
-    for id in [1, 2] {
-        cluster.node(id).kill();
-    }
-    let [one, two] = [1, 2].map(|id| text(&cluster.data_directory(id)));
-    let saved = text(&cluster.directory().join("plan.json"));
-    let plan = ctl(&cluster, &["recover", "plan", &one, &two, "--save", &saved, "--json"], 0);
-    let hash = hash(&plan);
-    ctl(&cluster, &["recover", "apply", "--plan", &hash, "--from", &saved, &one], 0);
+    cluster.node(1).kill();
+    cluster.node(2).kill();
+    let plan = cluster.ctl("recover plan data/1 data/2 --save plan.json --json");
+    let hash = field(&plan, "hash").expect("a plan has one");
+    cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/1"));
     cluster.start_node(1);
     cluster.start_node(2);
-    assert_eq!(cluster.node(2).wait(), 6);
-    let output = cluster.node(2).output();
-    assert!(output.contains("run `raft-ctl recover apply`"), "{output}");
+    cluster.node(2).ends_with(6, &["run `raft-ctl recover apply`"]);
     // It has run since the plan was made, and holds the same entries.
-    ctl(&cluster, &["recover", "apply", "--plan", &hash, "--from", &saved, &two], 0);
+    cluster.ctl(&format!("recover apply --plan {hash} --from plan.json data/2"));
     cluster.start_node(2);
     cluster.client().put_until_done("greeting", "hello again");
     settled(&cluster, &[1, 2]);

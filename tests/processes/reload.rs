@@ -1,14 +1,12 @@
 //! SIGHUP reloads the configuration.
 
-use std::fs;
-
 use rustix::process::Signal;
 
 use crate::bench::{Cluster, Outcome, Shape};
 
 #[test]
 fn limits_change_while_a_node_runs_and_what_needs_a_restart_is_told() {
-    let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+    let mut cluster = Cluster::start(&Shape::LONE);
     let mut client = cluster.client();
     let value = "v".repeat(2000);
     client.put_until_done("key", &value);
@@ -19,10 +17,8 @@ fn limits_change_while_a_node_runs_and_what_needs_a_restart_is_told() {
     assert_eq!(client.put("key", &value), Outcome::Refused);
     client.put_until_done("key", "short");
 
-    let text = fs::read_to_string(cluster.config_path()).expect("the file is there");
-    let text = text.replace("ElectionTimeout = 500ms", "ElectionTimeout = 900ms");
-    let text = text.replace("MaxValueSize = 1KiB", "MaxValueSize = 4KiB");
-    cluster.write_config(&text);
+    cluster.reconfigure("ElectionTimeout = 500ms", "ElectionTimeout = 900ms");
+    cluster.reconfigure("MaxValueSize = 1KiB", "MaxValueSize = 4KiB");
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("other changes need a restart");
     client.put_until_done("key", &value);
@@ -30,8 +26,7 @@ fn limits_change_while_a_node_runs_and_what_needs_a_restart_is_told() {
 
 #[test]
 fn another_http_address_needs_a_restart() {
-    let mut cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape::LONE);
     // The file ends with the section of the node.
     let (host, _) = cluster.address(1);
     cluster.configure(&format!("Http = {host}:{}", cluster.another_port()));
@@ -41,24 +36,18 @@ fn another_http_address_needs_a_restart() {
 
 #[test]
 fn a_wrong_file_is_reported_and_the_old_one_stays_in_force() {
-    let mut cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
-    cluster.configure("[Client]\nMaxValueSize = 1KiB");
-    cluster.start_all();
+    let mut cluster = Cluster::start_with(&Shape::LONE, "[Client]\nMaxValueSize = 1KiB");
     let mut client = cluster.client();
     client.put_until_done("key", "short");
-    let good = fs::read_to_string(cluster.config_path()).expect("the file is there");
 
-    let wrong = good.replace("MaxValueSize = 1KiB", "MaxValueSize = 4KiB\nMaxConections = 1");
-    cluster.write_config(&wrong);
+    let good = cluster.config();
+    cluster.reconfigure("MaxValueSize = 1KiB", "MaxValueSize = 4KiB\nMaxConections = 1");
     cluster.node(1).signal(Signal::HUP);
-    cluster.node(1).wait_for_output("not_reloaded");
-    let output = cluster.node(1).output();
-    assert!(output.contains("MaxConections") && output.contains("MaxConnections"), "{output}");
-    assert!(output.contains("the previous settings stay in force"), "{output}");
-    assert!(!output.contains("nothing was started"), "{output}");
+    let stays = "the previous settings stay in force";
+    cluster.node(1).wait_for_outputs(&["not_reloaded", "MaxConections", "MaxConnections", stays]);
+    assert!(!cluster.node(1).output().contains("nothing was started"));
 
-    let without = good.replace("Node1 = A", "Node7 = A");
-    cluster.write_config(&without);
+    cluster.write_config(&good.replace("Node1 = A", "Node7 = A"));
     cluster.node(1).signal(Signal::HUP);
     cluster.node(1).wait_for_output("raft.ini has no node 1 any more");
 

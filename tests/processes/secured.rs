@@ -6,33 +6,20 @@ use raft_node::config::{self, Overrides};
 use raft_node::kv::KeyRange;
 use redis::Commands;
 
-use crate::bench::{Cluster, PATIENCE, Process, Shape, raft, raft_ctl, wait_for};
+use crate::bench::{Cluster, PATIENCE, Shape, raft, wait_for, wait_until};
 use crate::damage::damage_first_segment;
 use crate::gate::Gate;
 use crate::members::place;
 
-#[track_caller]
-fn ctl(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = raft_ctl(cluster).args(arguments).output().expect("raft-ctl starts");
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    String::from_utf8(output.stdout).expect("it prints text")
-}
-
 #[test]
 fn one_command_makes_what_the_nodes_and_all_clients_need() {
-    let cluster = Cluster::new(&Shape::default());
-    let directory = cluster.directory().join("tls");
-    cluster.configure(&format!("[Tls]\nMode = require\nDirectory = {}", directory.display()));
-    ctl(&cluster, &["tls", "init"]);
-    let mut command = raft();
-    command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--all"]);
-    let output = cluster.directory().join("output-all");
-    let mut nodes = Process::start(command, "all nodes", output);
+    let cluster = Cluster::secured(&Shape::STEADY, "require");
+    let mut nodes = cluster.supervise(raft(), &[]);
     // It has asked them with TLS, too.
     nodes.wait_for_output("3 nodes are up");
 
-    ctl(&cluster, &["put", "a", "1"]);
-    assert_eq!(ctl(&cluster, &["get", "a"]), "1\n");
+    cluster.ctl("put a 1");
+    assert_eq!(cluster.ctl("get a"), "1\n");
     let gate = Gate::start(&cluster);
     let increased: i64 = gate.connect().incr("a", 1).expect("the gate reaches the cluster");
     assert_eq!(increased, 2);
@@ -41,7 +28,7 @@ fn one_command_makes_what_the_nodes_and_all_clients_need() {
     let loaded = config::load(&cluster.config_path(), &Overrides::default(), environment);
     let loaded = loaded.expect("the file is right");
     let access = AccessFiles::default().load(Some(loaded.tls())).expect("the files are right");
-    let setup = cluster.options(cluster.ids()).with(&access);
+    let setup = cluster.patient().with(&access);
     let mut watch =
         Watch::open_with(setup.clone(), KeyRange::all(), None).expect("a node serves it");
     Client::with(setup).put(b"b", b"2").expect("the cluster serves");
@@ -54,26 +41,17 @@ fn one_command_makes_what_the_nodes_and_all_clients_need() {
 
 #[test]
 fn a_node_joins_and_a_damaged_one_is_repaired() {
-    let mut cluster = Cluster::new(&Shape { spares: 1, ..Shape::default() });
-    let directory = cluster.directory().join("tls");
-    cluster.configure(&format!("[Tls]\nMode = require\nDirectory = {}", directory.display()));
-    ctl(&cluster, &["tls", "init"]);
-    ctl(&cluster, &["tls", "issue", "node-4"]);
+    let mut cluster = Cluster::secured(&Shape { spares: 1, ..Shape::USUAL }, "require");
+    cluster.ctl("tls issue node-4");
     cluster.start_all();
-    wait_for("the cluster to serve", || {
-        let put = raft_ctl(&cluster).args(["put", "key", "one"]).output().expect("it starts");
-        put.status.success().then_some(())
-    });
+    wait_until("the cluster to serve", || cluster.try_ctl("put key one").code == 0);
 
-    let directory = format!("Tls.Directory={}", directory.display());
-    cluster.start_node_with(4, &["--join", "--set", "Tls.Mode=require", "--set", &directory]);
-    ctl(&cluster, &["--timeout", "60s", "members", "add", &place(&cluster, 4)]);
+    cluster
+        .start_node_with(4, &["--join", "--set", "Tls.Mode=require", "--set", "Tls.Directory=tls"]);
+    cluster.ctl(&format!("members add {}", place(&cluster, 4)));
 
     damage_first_segment(&mut cluster, 2);
     cluster.start_node(2);
     cluster.node(2).wait_for_output("log_repaired");
-    wait_for("the repaired node to serve", || {
-        let get = raft_ctl(&cluster).args(["--node", "2", "get", "key"]).output();
-        (get.expect("it starts").stdout == b"one\n").then_some(())
-    });
+    wait_until("the repaired node to serve", || cluster.try_ctl("--node 2 get key").out == "one\n");
 }

@@ -4,29 +4,28 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::bench::{Cluster, Process, Shape, raft, raft_ctl, wait_for};
+use crate::bench::{
+    Cluster, Process, Shape, label, number_after, raft, raft_under, wait_for, wait_until,
+};
 
 /// Starts all nodes of the cluster under one supervisor and waits for a leader.
 fn start_all(cluster: &Cluster, flags: &[&str]) -> Process {
-    let mut command = raft();
-    command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--all"]).args(flags);
-    let output = cluster.directory().join("output-all");
-    let supervisor = Process::start(command, "all nodes", output);
+    let supervisor = cluster.supervise(raft(), flags);
     cluster.wait_for_leader();
     supervisor
 }
 
 /// The process id of a node, from the supervisor's output.
 fn process_of(supervisor: &Process, id: u16) -> Pid {
-    let output = supervisor.output();
-    let line = output.lines().find(|line| line.contains(&format!("started node={id} ")));
-    let line = line.unwrap_or_else(|| panic!("node {id} was started: {output}"));
-    let (_, number) = line.rsplit_once("process=").expect("the line names the process");
-    Pid::from_raw(number.trim().parse().expect("a number")).expect("a process id")
+    let line = wait_for("the record of the node's start", || {
+        let output = supervisor.output();
+        let (_, rest) = output.split_once(&format!("started node={id} "))?;
+        Some(rest.split_once('\n')?.0.to_owned())
+    });
+    Pid::from_raw(number_after(&line, "process=") as i32).expect("a process id")
 }
 
 /// Whether the process has ended. A zombie counts as ended.
@@ -37,7 +36,7 @@ fn is_gone(pid: Pid) -> bool {
 
 #[track_caller]
 fn wait_until_gone(processes: &[Pid]) {
-    wait_for("all nodes to be gone", || processes.iter().all(|pid| is_gone(*pid)).then_some(()));
+    wait_until("all nodes to be gone", || processes.iter().all(|pid| is_gone(*pid)));
 }
 
 fn kill(pid: Pid, signal: Signal) {
@@ -70,19 +69,17 @@ fn disk_bytes(path: &Path) -> u64 {
 
 #[test]
 fn a_first_start_says_in_a_few_lines_when_the_cluster_serves_and_takes_little_room() {
-    let cluster = Cluster::new(&Shape { nodes: 5, ..Shape::default() });
-    let mut command = raft();
-    command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--all"]);
+    let cluster = Cluster::new(&Shape { nodes: 5, ..Shape::STEADY });
     // As in the raft.ini that comes with the project.
-    command.args(["--set", "Storage.SegmentSize=64MiB"]);
-    let output = cluster.directory().join("output-all");
-    let mut supervisor = Process::start(command, "all nodes", output);
+    let mut supervisor = cluster.supervise(raft(), &["--set", "Storage.SegmentSize=64MiB"]);
     supervisor.wait_for_output(" leads; try: raft-ctl put greeting hello\n");
-    let put = ["--timeout", "20s", "put", "greeting", "hello"];
-    assert!(raft_ctl(&cluster).args(put).status().expect("raft-ctl starts").success());
+    cluster.ctl("put greeting hello");
     let output = supervisor.output();
-    assert!(output.lines().count() <= 20, "{output}");
-    assert!(output.lines().last().expect("lines").starts_with("5 nodes are up, "), "{output}");
+    let is_by_load =
+        |line: &str| ["slow_sync", "disk_waits", "was_away"].iter().any(|it| line.contains(it));
+    let lines: Vec<&str> = output.lines().filter(|line| !is_by_load(line)).collect();
+    assert!(lines.len() <= 20, "{output}");
+    assert!(lines.last().expect("lines").starts_with("5 nodes are up, "), "{output}");
     assert!(!output.contains("refused"), "{output}");
     let data = cluster.data_directory(1).display().to_string();
     assert!(data.starts_with('/') && output.contains(&data), "{output}");
@@ -91,27 +88,17 @@ fn a_first_start_says_in_a_few_lines_when_the_cluster_serves_and_takes_little_ro
 
     let leader = cluster.wait_for_leader();
     kill(process_of(&supervisor, leader), Signal::KILL);
-    supervisor.wait_for_output("4 nodes are up, ");
-    let next = cluster.wait_for_leader();
-    let next = char::from(b'A' - 1 + u8::try_from(next).expect("one of five"));
-    let output = supervisor.output();
-    assert!(output.contains(&format!("4 nodes are up, {next} leads; to start node {leader}")));
-    supervisor.signal(Signal::TERM);
-    assert_eq!(supervisor.wait(), 0);
+    let next = label(cluster.wait_for_leader());
+    supervisor.wait_for_output(&format!("4 nodes are up, {next} leads; to start node {leader}"));
+    supervisor.shut_down();
 }
 
 #[test]
 fn a_new_cluster_whose_port_is_taken_leaves_nothing_behind() {
     let cluster = Cluster::new(&Shape::default());
     let _taken = TcpListener::bind(cluster.address(2)).expect("the port is free");
-    let mut command = raft();
-    command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--all"]);
-    let output = cluster.directory().join("output-all");
-    let mut supervisor = Process::start(command, "all nodes", output);
-    assert_eq!(supervisor.wait(), 75);
-    let output = supervisor.output();
-    assert!(output.contains("not_started node=2 label=B"), "{output}");
-    assert!(output.contains("nothing was started or changed"), "{output}");
+    let texts = ["not_started node=2 label=B", "nothing was started or changed"];
+    cluster.supervise(raft(), &[]).ends_with(75, &texts);
     assert!(!cluster.directory().join("data").exists());
 }
 
@@ -119,18 +106,12 @@ fn a_new_cluster_whose_port_is_taken_leaves_nothing_behind() {
 fn a_second_start_says_that_the_nodes_already_run_and_leaves_them_alone() {
     let cluster = Cluster::new(&Shape::default());
     let mut first = start_all(&cluster, &[]);
-    let mut command = raft();
-    command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--all"]);
-    let output = cluster.directory().join("output-second");
-    let mut second = Process::start(command, "all nodes again", output);
-    assert_eq!(second.wait(), 75);
+    let mut second = cluster.supervise(raft(), &[]);
+    let texts = ["not_started node=1 label=A", "Address already in use", "the nodes run already"];
+    second.ends_with(75, &texts);
     let output = second.output();
-    assert!(output.contains("not_started node=1 label=A"), "{output}");
-    assert!(output.contains("Address already in use"), "{output}");
-    assert!(output.contains("the nodes run already"), "{output}");
     assert!(!output.contains(" up, ") && !output.contains("start node"), "{output}");
-    first.signal(Signal::TERM);
-    assert_eq!(first.wait(), 0);
+    first.shut_down();
 }
 
 #[test]
@@ -140,8 +121,7 @@ fn a_node_that_dies_is_reported_and_the_others_go_on() {
     kill(process_of(&supervisor, 2), Signal::KILL);
     supervisor.wait_for_output("ended node=2 label=B how=\"killed by signal 9\" left=2");
     cluster.wait_for_leader();
-    supervisor.signal(Signal::TERM);
-    assert_eq!(supervisor.wait(), 0);
+    supervisor.shut_down();
 }
 
 #[test]
@@ -152,14 +132,7 @@ fn a_second_signal_stops_even_a_node_that_stands_still() {
     kill(process_of(&supervisor, 3), Signal::STOP);
     supervisor.signal(Signal::INT);
     supervisor.wait_for_output("left=1");
-    // A signal that comes right after the first one counts as the same request.
-    wait_for("a second signal to be one", || {
-        let runs = supervisor.runs();
-        if runs {
-            supervisor.signal(Signal::INT);
-        }
-        (!runs).then_some(())
-    });
+    supervisor.insist(Signal::INT);
     assert_eq!(supervisor.wait(), 128 + 9);
     wait_until_gone(&processes);
 }
@@ -176,26 +149,16 @@ fn nodes_end_when_their_supervisor_does() {
 #[test]
 fn the_end_of_nodes_is_seen_where_the_caller_ignores_those_of_its_children() {
     let cluster = Cluster::new(&Shape::default());
-    let raft = raft();
-    let mut command = Command::new("env");
-    for name in raft.get_envs().filter(|(_, value)| value.is_none()).map(|(name, _)| name) {
-        command.env_remove(name);
-    }
-    command.arg("--ignore-signal=CHLD").arg(raft.get_program());
-    command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--all"]);
-    let output = cluster.directory().join("output-all");
-    let mut supervisor = Process::start(command, "all nodes", output);
+    let mut supervisor = cluster.supervise(raft_under(&["env", "--ignore-signal=CHLD"]), &[]);
     cluster.wait_for_leader();
-    supervisor.signal(Signal::TERM);
-    assert_eq!(supervisor.wait(), 0);
+    supervisor.shut_down();
 }
 
 #[test]
 fn every_line_is_json_where_programs_read_the_log() {
     let cluster = Cluster::new(&Shape::default());
     let mut supervisor = start_all(&cluster, &["--log-format", "json"]);
-    supervisor.signal(Signal::TERM);
-    assert_eq!(supervisor.wait(), 0);
+    supervisor.shut_down();
     for line in supervisor.output().lines() {
         assert!(line.starts_with("{\"v\":1,") && line.ends_with('}'), "{line}");
     }
@@ -204,18 +167,11 @@ fn every_line_is_json_where_programs_read_the_log() {
 #[test]
 fn nodes_of_other_hosts_are_not_started() {
     let cluster = Cluster::new(&Shape::default());
-    let text = fs::read_to_string(cluster.config_path()).expect("the file is there");
-    let (first, rest) = text.split_once("[Node.B]\nHost = ").expect("node B has a host");
-    let (_, rest) = rest.split_once('\n').expect("the line ends");
-    let text = format!("{first}[Node.B]\nHost = 192.0.2.7\n{rest}");
-    cluster.write_config(&text);
-    let mut command = raft();
-    command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--all"]);
-    let output = cluster.directory().join("output-all");
-    let mut supervisor = Process::start(command, "all nodes", output);
+    let (host, _) = cluster.address(2);
+    cluster.reconfigure(&format!("[Node.B]\nHost = {host}"), "[Node.B]\nHost = 192.0.2.7");
+    let mut supervisor = cluster.supervise(raft(), &[]);
     supervisor.wait_for_output("not_started node=2 label=B host=192.0.2.7");
     supervisor.wait_for_output("started node=3");
-    supervisor.signal(Signal::TERM);
-    assert_eq!(supervisor.wait(), 0);
+    supervisor.shut_down();
     assert!(!supervisor.output().contains(" started node=2"));
 }

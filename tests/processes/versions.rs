@@ -16,7 +16,7 @@ use raft_node::wire::{
     FrameReader, HelloAnswer, HelloVerdict, Incoming, Purpose, Reply, ReplyBody, Traffic,
 };
 
-use crate::bench::{Cluster, PATIENCE, Shape, raft_ctl, raw};
+use crate::bench::{Cluster, Shape, raw, run};
 
 /// The folder of each version.
 fn versions() -> Vec<PathBuf> {
@@ -35,8 +35,7 @@ fn stored(version: &Path, name: &str) -> Cluster {
     let parent = data.parent().expect("it is in a directory");
     fs::create_dir_all(parent).expect("a directory can be made");
     let archive = version.join(format!("{name}.tar.gz"));
-    let done = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(parent).status();
-    assert!(done.is_ok_and(|status| status.success()), "the archive can be unpacked");
+    run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(parent)).expect(0);
     cluster
 }
 
@@ -54,10 +53,9 @@ fn listing(version: &Path, name: &str) -> BTreeMap<String, String> {
 
 /// What the present version prints for this command.
 fn printed(cluster: &Cluster, command: &str) -> String {
-    let output = raft_ctl(cluster).args(command.split(' ')).output().expect("raft-ctl starts");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.stdout.is_empty(), "raft-ctl {command}: {errors}");
-    String::from_utf8(output.stdout).expect("it writes UTF-8").trim_end().to_owned()
+    let ran = cluster.try_ctl(command);
+    assert!(!ran.out.is_empty(), "raft-ctl {command}: {ran:?}");
+    ran.out.trim_end().to_owned()
 }
 
 /// JSON without the fields that depend on when it was asked for, or that a later version has added.
@@ -221,9 +219,7 @@ fn recorded_requests_get_the_same_replies() {
                 continue;
             }
             if first == "connect" {
-                let stream = raw::connect(&cluster, 1);
-                stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
-                connections.push((stream, true));
+                connections.push((raw::connect(&cluster, 1), true));
                 continue;
             }
             let digits = words.next().expect("the bytes of a message").as_bytes();

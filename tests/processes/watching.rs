@@ -2,8 +2,6 @@
 //! others.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -13,11 +11,10 @@ use bytes::BytesMut;
 use raft_node::client::{KeyEvent, KeyEventKind, Watch, WatchEnd};
 use raft_node::kv::{KeyRange, Scan};
 use raft_node::model::Index;
-use raft_node::wire::{FrameReader, Incoming, Purpose, Reply, ReplyBody, Request, RequestBody};
+use raft_node::wire::{ReplyBody, RequestBody};
 use rustix::process::Signal;
 
-use crate::bench::raw::{self, client_hello};
-use crate::bench::{Cluster, Load, Process, Shape, raft_ctl, wait_for};
+use crate::bench::{Cluster, Load, Shape, raw, wait_for, wait_until};
 
 /// The prefix of all keys of a load.
 const PREFIX: &[u8] = b"load/";
@@ -66,15 +63,15 @@ fn follower(cluster: &Cluster, until: &Arc<AtomicU64>) -> JoinHandle<Followed> {
 
 #[test]
 fn who_looks_at_a_watch_without_waiting_is_told_too_whichever_node_fails() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
-    let keys = KeyRange::all();
-    let mut watch = Watch::open(cluster.options(cluster.ids()), keys, None).expect("a node tells");
+    let mut cluster = Cluster::elected(&Shape::default());
+    let options = cluster.options(cluster.ids());
+    let mut watch =
+        wait_for("a watch", || Watch::open(options.clone(), KeyRange::all(), None).ok());
     for id in cluster.ids() {
         let put = wait_for("a write", || cluster.library_client().put(b"k", b"v").ok());
-        wait_for("the change", || {
+        wait_until("the change", || {
             let _ = watch.next(Duration::ZERO);
-            (watch.next_index() > put.id.index).then_some(())
+            watch.next_index() > put.id.index
         });
         cluster.node(id).kill();
         cluster.start_node(id);
@@ -84,8 +81,7 @@ fn who_looks_at_a_watch_without_waiting_is_told_too_whichever_node_fails() {
 
 #[test]
 fn watches_have_neither_gap_nor_double_through_twenty_changes_of_the_leader() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
+    let mut cluster = Cluster::elected(&Shape::default());
     let until = Arc::new(AtomicU64::new(u64::MAX));
     let followers: Vec<_> = (0..3).map(|_| follower(&cluster, &until)).collect();
     let load = Load::start(&cluster, 4);
@@ -98,8 +94,7 @@ fn watches_have_neither_gap_nor_double_through_twenty_changes_of_the_leader() {
             cluster.start_node(leader);
             cluster.wait_until_all_answer();
         } else {
-            let output = raft_ctl(&cluster).arg("transfer-leader").output();
-            output.expect("raft-ctl starts");
+            cluster.try_ctl("transfer-leader --timeout 5s");
         }
     }
     load.stop_and_check(&cluster);
@@ -120,83 +115,49 @@ fn watches_have_neither_gap_nor_double_through_twenty_changes_of_the_leader() {
     }
 }
 
-/// The last reply to the watch on this connection.
-fn end_of_watch(stream: &mut impl Read) -> ReplyBody {
-    let mut reader = FrameReader::calling(Purpose::Client);
-    let mut is_greeted = false;
-    wait_for("the end of the watch", || {
-        reader.fill(stream, 1 << 20).expect("the node tells");
-        is_greeted = is_greeted || reader.answer().expect("it is an answer").is_some();
-        if !is_greeted {
-            return None;
-        }
-        while let Some(frame) = reader.frame().expect("a node sends good frames") {
-            match frame.decode().expect("as above") {
-                Incoming::Reply(Reply { body: ReplyBody::Events { .. }, .. }) => {}
-                Incoming::Reply(Reply { body, .. }) => return Some(body),
-                other => panic!("{other:?}"),
-            }
-        }
-        None
-    })
-}
-
 #[test]
 fn a_reader_that_is_too_slow_is_told_where_to_start_again_and_nobody_waits_for_it() {
     let shape = Shape { nodes: 1, cluster: "RecentBytes = 1MiB", ..Shape::default() };
     let cluster = Cluster::start(&shape);
     let leader = cluster.wait_for_leader();
-    let mut slow = raw::connect(&cluster, leader);
-    slow.write_all(&client_hello()).expect("the node reads");
-    let mut request = BytesMut::new();
+    let mut slow = raw::Client::connect(&cluster, leader, &raw::client_hello());
     let mut keys = BytesMut::new();
     KeyRange::all().encode(&mut keys);
-    let body = RequestBody::Watch { from: None, keys: keys.freeze() };
-    Request { id: 7, timeout_ms: 0, body }.encode(&mut request);
-    slow.write_all(&request).expect("the node reads");
+    slow.send(RequestBody::Watch { from: None, keys: keys.freeze() });
     // More than the socket buffers and the node's memory of recent changes can hold.
     let mut client = cluster.client();
     let value = "v".repeat(200_000);
     for number in 0..200 {
         client.put_until_done(&format!("key-{}", number % 10), &value);
     }
-    slow.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");
-    let ReplyBody::Gone { first } = end_of_watch(&mut slow) else { panic!("it isn't over") };
+    let mut replies = std::iter::repeat_with(|| slow.reply().body);
+    let end = replies.find(|body| !matches!(body, ReplyBody::Events { .. }));
+    let Some(ReplyBody::Gone { first }) = end else { panic!("{end:?}") };
     assert!(first > Index(100), "{first}");
 }
 
 #[test]
 fn the_tool_prints_changes_until_it_is_stopped() {
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_for_leader();
+    let cluster = Cluster::elected(&Shape::LONE);
     let mut client = cluster.client();
     client.put_until_done("user:1", "ann");
     client.put_until_done("other", "value");
-    let mut command: Command = raft_ctl(&cluster);
-    command.args(["watch", "user:", "--since", "1", "--json"]);
-    let output = cluster.directory().join("watched");
-    let mut watch = Process::start(command, "raft-ctl watch", output);
+    let mut watch = cluster.start_ctl("watch user: --since 1 --json");
     watch.wait_for_output("\"key\":\"user:1\",\"type\":\"put\",\"value\":\"ann\",\"version\":1}");
     client.put_until_done("user:2", "ben");
     watch.wait_for_output("\"key\":\"user:2\",\"type\":\"put\",\"value\":\"ben\",\"version\":1}");
     watch.signal(Signal::INT);
-    assert_eq!(watch.wait(), 0, "{}", watch.output());
+    assert_eq!(watch.wait(), 0);
     assert_eq!(watch.output().lines().count(), 2, "{}", watch.output());
 }
 
 #[test]
 fn the_tool_says_that_the_entry_to_begin_with_is_not_there_yet() {
-    let cluster = Cluster::start(&Shape::default());
-    cluster.wait_for_leader();
+    let cluster = Cluster::start(&Shape::STEADY);
     cluster.client().put_until_done("k", "v");
     cluster.wait_until_all_have_caught_up();
-    let last = cluster.library_client().get(&[b"k"]).expect("it is read").read_index;
-    let watch = |since: Index| {
-        let mut command = raft_ctl(&cluster);
-        command.args(["watch", "--json", "--since", &since.to_string()]);
-        let output = cluster.directory().join(format!("watched-{since}"));
-        Process::start(command, "raft-ctl watch", output)
-    };
+    let last = cluster.patient_client().get(&[b"k"]).expect("it is read").read_index;
+    let watch = |since: Index| cluster.start_ctl(&format!("watch --json --since {since}"));
     let far = Index(last.0 + 1000);
     let mut ahead = watch(far);
     ahead.wait_for_output(&format!("entry {far} isn't there yet"));
@@ -207,6 +168,6 @@ fn the_tool_says_that_the_entry_to_begin_with_is_not_there_yet() {
     assert!(!next.output().contains("waiting"), "{}", next.output());
     for watch in [&mut ahead, &mut next] {
         watch.signal(Signal::INT);
-        assert_eq!(watch.wait(), 0, "{}", watch.output());
+        assert_eq!(watch.wait(), 0);
     }
 }

@@ -9,7 +9,7 @@ use raft_node::kv::Scan;
 use raft_node::model::NodeId;
 use raft_node::wire::{Consistency, StatusReply, StatusRole};
 
-use super::{Cluster, wait_for};
+use super::{Cluster, PATIENCE, wait_for, wait_until};
 
 /// How a change ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,7 +31,7 @@ impl Client {
     /// Repeats a put until it is acknowledged. Putting the same value again is harmless.
     #[track_caller]
     pub(crate) fn put_until_done(&mut self, key: &str, value: &str) {
-        wait_for("a put to be done", || (self.put(key, value) == Outcome::Done).then_some(()));
+        wait_until("a put to be done", || self.put(key, value) == Outcome::Done);
     }
 
     /// The present value of `key`. Retries until there is an answer.
@@ -84,6 +84,15 @@ impl Cluster {
     /// The same, but the library's own type.
     pub(crate) fn library_client(&self) -> client::Client {
         client::Client::new(self.options(self.ids()))
+    }
+
+    /// The options of a client that retries until the result of a call is known.
+    pub(crate) fn patient(&self) -> Options {
+        Options { timeout: PATIENCE, ..self.options(self.ids()) }
+    }
+
+    pub(crate) fn patient_client(&self) -> client::Client {
+        client::Client::new(self.patient())
     }
 
     /// A client that allows stale reads from these nodes.
@@ -149,8 +158,17 @@ impl Cluster {
     /// Waits until every node answers.
     #[track_caller]
     pub(crate) fn wait_until_all_answer(&self) {
-        let all = || self.ids().all(|id| self.status(id).is_some()).then_some(());
-        wait_for("all nodes to answer", all);
+        wait_until("all nodes to answer", || self.ids().all(|id| self.status(id).is_some()));
+    }
+
+    /// Waits until another node than `old` leads. Returns its status. `old` isn't asked, since it may
+    /// be paused.
+    #[track_caller]
+    pub(crate) fn wait_for_successor(&self, old: u16) -> StatusReply {
+        wait_for("another leader", || {
+            let mut others = self.ids().filter(|id| *id != old).filter_map(|id| self.status(id));
+            others.find(|status| status.role == StatusRole::Leader)
+        })
     }
 
     /// Waits until all nodes know a leader and have applied the same entries, and checks that they have

@@ -6,15 +6,19 @@ use std::path::{Path, PathBuf};
 use std::process::{self, Command};
 use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{Process, ctl, program, raft};
+use super::{Process, ctl, program, raft, raft_under};
 
 /// The name of the configuration that the cluster is formed with.
 const USUAL: &str = "raft.ini";
 
 /// The name of the configuration that contains the spare nodes, too.
 const GROWN: &str = "grown.ini";
+
+/// No entries before a snapshot stay in the log, not even for followers that lag.
+pub(crate) const NOTHING_STAYS: &str = "[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B";
 
 /// How a cluster differs from the usual one.
 #[derive(Clone)]
@@ -36,6 +40,9 @@ pub(crate) struct Shape {
 impl Shape {
     pub(crate) const USUAL: Shape =
         Shape { nodes: 3, spares: 0, name: "test", election_timeout: "500ms", cluster: "" };
+    pub(crate) const LONE: Shape = Shape { nodes: 1, ..Shape::USUAL };
+    /// No election happens only because the machine is busy.
+    pub(crate) const STEADY: Shape = Shape { election_timeout: "3s", ..Shape::USUAL };
 }
 
 impl Default for Shape {
@@ -55,7 +62,7 @@ pub(crate) struct Cluster {
     /// The search for free ports goes on here.
     next_port: AtomicU16,
     host: IpAddr,
-    starts: u32,
+    starts: AtomicU32,
 }
 
 impl Cluster {
@@ -78,20 +85,56 @@ impl Cluster {
         }
         let nodes = ports.iter().map(|_| None).collect();
         let initial_members = shape.nodes;
-        Cluster { nodes, initial_members, directory, ports, next_port, host, starts: 0 }
+        Cluster { nodes, initial_members, directory, ports, next_port, host, starts: 0.into() }
     }
 
     /// Adds lines to the configuration. A running node reads them only when it is told to.
     pub(crate) fn configure(&self, lines: &str) {
-        let text = fs::read_to_string(self.config_path()).expect("the file is there");
-        self.write_config(&format!("{text}\n{lines}\n"));
+        self.write_config(&format!("{}\n{lines}\n", self.config()));
+    }
+
+    /// Replaces a text in the configuration.
+    #[track_caller]
+    pub(crate) fn reconfigure(&self, from: &str, to: &str) {
+        assert!(self.config().contains(from), "{from}");
+        self.write_config(&self.config().replace(from, to));
+    }
+
+    /// A cluster with this mode of TLS and the files of `raft-ctl tls init`. No node runs yet.
+    pub(crate) fn secured(shape: &Shape, mode: &str) -> Cluster {
+        let cluster = Cluster::new(shape);
+        let directory = cluster.directory().join("tls");
+        cluster.configure(&format!("[Tls]\nMode = {mode}\nDirectory = {}", directory.display()));
+        cluster.ctl("tls init");
+        cluster
     }
 
     /// A cluster whose nodes have all been started.
     pub(crate) fn start(shape: &Shape) -> Cluster {
+        Cluster::start_with(shape, "")
+    }
+
+    /// The same with further lines in the configuration.
+    pub(crate) fn start_with(shape: &Shape, lines: &str) -> Cluster {
         let mut cluster = Cluster::new(shape);
+        cluster.configure(lines);
         cluster.start_all();
         cluster
+    }
+
+    /// A cluster that has a leader.
+    #[track_caller]
+    pub(crate) fn elected(shape: &Shape) -> Cluster {
+        let cluster = Cluster::start(shape);
+        cluster.wait_for_leader();
+        cluster
+    }
+
+    /// Sends all nodes a signal at once. Returns their exit codes.
+    #[track_caller]
+    pub(crate) fn end_all(&mut self, signal: Signal) -> Vec<i32> {
+        self.ids().for_each(|id| self.node(id).signal(signal));
+        self.ids().map(|id| self.node(id).wait()).collect()
     }
 
     /// Starts all nodes that aren't running, except the spare ones.
@@ -115,42 +158,34 @@ impl Cluster {
 
     /// Starts a node with another configuration.
     pub(crate) fn start_node_from(&mut self, id: u16, file: &str, flags: &[&str]) {
-        assert!(!self.runs(id), "node {id} runs already");
-        let process = self.spawn_node_from(id, file, flags);
-        self.nodes[usize::from(id) - 1] = Some(process);
+        self.start_as(raft(), id, file, flags);
     }
 
     /// Starts a node of another version, whose program is at this path.
     pub(crate) fn start_node_of(&mut self, id: u16, path: &Path) {
-        assert!(!self.runs(id), "node {id} runs already");
-        let process = self.spawn(program(path), id, USUAL, &[]);
-        self.nodes[usize::from(id) - 1] = Some(process);
+        self.start_as(program(path), id, USUAL, &[]);
     }
 
     /// Starts a node through another program, which gets the node's command line as its last
     /// arguments. The program must replace itself with the node, so that ending this process ends
     /// the node.
     pub(crate) fn start_node_under(&mut self, id: u16, program: &[&str]) {
+        self.start_as(raft_under(program), id, USUAL, &[]);
+    }
+
+    fn start_as(&mut self, command: Command, id: u16, file: &str, flags: &[&str]) {
         assert!(!self.runs(id), "node {id} runs already");
-        let node = raft();
-        let mut command = Command::new(program[0]);
-        command.args(&program[1..]).arg(node.get_program());
-        command.envs(node.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        for (name, _) in node.get_envs().filter(|(_, value)| value.is_none()) {
-            command.env_remove(name);
-        }
-        let process = self.spawn(command, id, USUAL, &[]);
-        self.nodes[usize::from(id) - 1] = Some(process);
+        self.nodes[usize::from(id) - 1] = Some(self.spawn(command, id, file, flags));
     }
 
     /// Writes a configuration that contains only this node.
     pub(crate) fn only_in_a_file_of_its_own(&self, id: u16) -> String {
         let (host, port) = self.address(id);
-        let lines = fs::read_to_string(self.config_path()).expect("the file is there");
+        let lines = self.config();
         let (head, _) = lines.split_once("[Nodes]").expect("it has nodes");
         let text = format!(
             "{head}[Nodes]\nNode{id} = {0}\n\n[Node.{0}]\nHost = {host}\nPort = {port}\n",
-            char::from(b'A' + id as u8 - 1)
+            label(id)
         );
         let file = format!("only-{id}.ini");
         fs::write(self.directory.path().join(&file), text).expect("a file can be written");
@@ -159,20 +194,26 @@ impl Cluster {
 
     /// A process that is started as node `id`, in addition to the cluster's own node `id`.
     pub(crate) fn spawn_node(&mut self, id: u16, flags: &[&str]) -> Process {
-        self.spawn_node_from(id, USUAL, flags)
+        self.spawn(raft(), id, USUAL, flags)
     }
 
-    fn spawn_node_from(&mut self, id: u16, file: &str, flags: &[&str]) -> Process {
-        self.spawn(raft(), id, file, flags)
-    }
-
-    fn spawn(&mut self, mut command: Command, id: u16, file: &str, flags: &[&str]) -> Process {
-        self.starts += 1;
-        let name = format!("node {id}, start {}", self.starts);
-        let output = self.directory.path().join(format!("output-{}", self.starts));
-        command.current_dir(self.directory.path());
+    fn spawn(&self, mut command: Command, id: u16, file: &str, flags: &[&str]) -> Process {
         command.args(["-c", file, "-n", &id.to_string()]).args(flags);
-        Process::start(command, &name, output)
+        self.launch(command, &format!("node {id}"))
+    }
+
+    /// Starts all nodes under one supervisor, which this command runs.
+    pub(crate) fn supervise(&self, mut command: Command, flags: &[&str]) -> Process {
+        command.args(["-c", USUAL, "--all"]).args(flags);
+        self.launch(command, "all nodes")
+    }
+
+    /// Starts any program in the cluster's directory.
+    pub(crate) fn launch(&self, mut command: Command, name: &str) -> Process {
+        let start = self.starts.fetch_add(1, Ordering::Relaxed) + 1;
+        command.current_dir(self.directory());
+        let output = self.directory().join(format!("output-{start}"));
+        Process::start(command, &format!("{name}, start {start}"), output)
     }
 
     /// The process of a node that has been started.
@@ -196,6 +237,10 @@ impl Cluster {
 
     pub(crate) fn config_path(&self) -> PathBuf {
         self.directory.path().join("raft.ini")
+    }
+
+    pub(crate) fn config(&self) -> String {
+        fs::read_to_string(self.config_path()).expect("the file is there")
     }
 
     /// Replaces raft.ini at once, so that a node that is starting doesn't read half of it.
@@ -261,6 +306,6 @@ fn configuration(shape: &Shape, host: IpAddr, ports: &[u16], data: &Path) -> Str
 }
 
 /// Node 1 is A, as in the raft.ini that comes with the project.
-fn label(id: u8) -> char {
-    char::from(b'A' + id - 1)
+pub(crate) fn label(id: u16) -> char {
+    char::from(b'A' + id as u8 - 1)
 }

@@ -4,9 +4,65 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use super::{Cluster, deadline, program, wait_for};
+use super::{Cluster, PATIENCE, Process, deadline, program, wait_until};
 
-/// The tool, set to use the nodes of `cluster`.
+/// The exit code of a program, and what it has printed.
+#[derive(Debug)]
+pub(crate) struct Ran {
+    pub(crate) code: i32,
+    pub(crate) out: String,
+    pub(crate) errors: String,
+}
+
+impl Ran {
+    /// Checks the exit code, and returns the standard output.
+    #[track_caller]
+    pub(crate) fn expect(self, code: i32) -> String {
+        assert_eq!(self.code, code, "{}", self.all());
+        self.out
+    }
+
+    /// The standard output, then the standard error.
+    pub(crate) fn all(&self) -> String {
+        format!("{}{}", self.out, self.errors)
+    }
+}
+
+/// Runs a program to its end.
+#[track_caller]
+pub(crate) fn run(command: &mut Command) -> Ran {
+    let output =
+        command.output().unwrap_or_else(|error| panic!("this test needs {command:?}: {error}"));
+    let [out, errors] =
+        [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("UTF-8"));
+    Ran { code: output.status.code().expect("no signal ends it"), out, errors }
+}
+
+impl Cluster {
+    /// `raft-ctl` with the words of this line. Without `--timeout` in it, no answer comes too late
+    /// only because the machine is busy.
+    pub(crate) fn ctl_command(&self, line: &str) -> Command {
+        let mut command = raft_ctl(self);
+        command.env("RAFT_TIMEOUT", format!("{}s", PATIENCE.as_secs())).args(line.split(' '));
+        command
+    }
+
+    pub(crate) fn try_ctl(&self, line: &str) -> Ran {
+        run(&mut self.ctl_command(line))
+    }
+
+    /// Runs `raft-ctl`, which must succeed. Returns its standard output.
+    #[track_caller]
+    pub(crate) fn ctl(&self, line: &str) -> String {
+        self.try_ctl(line).expect(0)
+    }
+
+    pub(crate) fn start_ctl(&self, line: &str) -> Process {
+        self.launch(self.ctl_command(line), line)
+    }
+}
+
+/// The tool, set to use the nodes of `cluster` and to run in its directory.
 pub(crate) fn raft_ctl(cluster: &Cluster) -> Command {
     raft_ctl_of(cluster, &tool("raft-ctl"))
 }
@@ -14,29 +70,30 @@ pub(crate) fn raft_ctl(cluster: &Cluster) -> Command {
 /// The same for the `raft-ctl` at this path.
 pub(crate) fn raft_ctl_of(cluster: &Cluster, path: &Path) -> Command {
     let mut command = program(path);
-    command.arg("--config").arg(cluster.config_path());
+    command.current_dir(cluster.directory()).arg("--config").arg(cluster.config_path());
     command
 }
 
 /// Transfers leadership to a node, and waits until it leads.
 #[track_caller]
 pub(crate) fn lead(cluster: &Cluster, id: u16) {
-    wait_for("the node to lead", || {
-        let transfer = ["transfer-leader", &id.to_string()];
-        raft_ctl(cluster).args(transfer).output().expect("raft-ctl starts");
-        (cluster.wait_for_leader() == id).then_some(())
+    wait_until("the node to lead", || {
+        cluster.try_ctl(&format!("transfer-leader {id} --timeout 5s"));
+        cluster.wait_for_leader() == id
     });
 }
 
 /// Checks that `raft-ctl health` finds nothing except slow syncs, which are due to other tests on
-/// the same machine.
+/// the same machine. They may cause an election, too, so it asks again.
 #[track_caller]
 pub(crate) fn assert_healthy(cluster: &Cluster) {
-    let output = raft_ctl(cluster).args(["health", "--json"]).output().expect("raft-ctl starts");
-    let found = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(found.contains("\"healthy\":"), "{found}{}", String::from_utf8_lossy(&output.stderr));
-    let reasons = found.matches("\"code\":").count();
-    assert_eq!(reasons, found.matches("\"code\":\"slow_sync\"").count(), "{found}");
+    wait_until("the cluster to be healthy", || {
+        let found = cluster.try_ctl("health --json").all();
+        print!("{found}");
+        let [all, slow] =
+            ["\"code\":", "\"code\":\"slow_sync\""].map(|it| found.matches(it).count());
+        found.contains("\"healthy\":") && all == slow
+    });
 }
 
 /// Cargo, without the variables that it sets for the tests. The build of `ring` looks at them: it would run
@@ -68,9 +125,7 @@ pub(crate) fn tool(name: &str) -> PathBuf {
         if folder.ends_with("release") {
             cargo.arg("--release");
         }
-        let output = cargo.output().expect("cargo starts");
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "the tools can't be built: {errors}");
+        run(&mut cargo).expect(0);
         folder.to_owned()
     });
     folder.join(name)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use super::{Cluster, ctl, deadline};
+use super::{Cluster, ctl, deadline, run};
 
 /// A released version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -69,7 +69,7 @@ impl Earlier {
                 cargo.args(["--config", &format!("profile.dev.package.{package}.{setting}")]);
             }
         }
-        succeed(&mut cargo);
+        run(&mut cargo).expect(0);
     }
 
     /// Compiles its examples with the present library, and the `raft-ctl` of version 0.1. The tools of
@@ -99,7 +99,7 @@ impl Earlier {
         } else {
             link(&root.join("tools/raft-ctl"), &mixed.join("tools/raft-ctl"));
         }
-        succeed(&mut cargo);
+        run(&mut cargo).expect(0);
     }
 
     /// Compares its library with the present one. Fails if a program that uses it would have to change.
@@ -118,20 +118,14 @@ impl Earlier {
             cargo.args(["--", "--output-format", "json", "--document-hidden-items"]);
             cargo.args(["--cap-lints", "allow", "-Zunstable-options"]);
             // Otherwise only a nightly compiler describes a library in JSON.
-            succeed(cargo.env("RUSTC_BOOTSTRAP", "1"));
+            run(cargo.env("RUSTC_BOOTSTRAP", "1")).expect(0);
             // Cargo gives each description the same name.
             let description = self.folder.join(name);
             fs::rename(shared.join("doc/raft_node.json"), &description).expect("it was written");
             description
         });
-        let compared = Command::new("python3")
-            .arg(root.join("tests/versions/library.py"))
-            .args(described)
-            .output()
-            .expect("python3 starts");
-        let changed = String::from_utf8_lossy(&compared.stdout);
-        let errors = String::from_utf8_lossy(&compared.stderr);
-        assert!(compared.status.success(), "{changed}{errors}");
+        run(Command::new("python3").arg(root.join("tests/versions/library.py")).args(described))
+            .expect(0);
     }
 
     /// The text of one of its files.
@@ -189,7 +183,7 @@ fn unpack(release: Release) -> Earlier {
             archived.as_ref().is_ok_and(|output| output.status.success()),
             "this test needs the git history: use a clone, and `git fetch --unshallow`: {archived:?}"
         );
-        succeed(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&unpacked));
+        run(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&unpacked)).expect(0);
         fs::rename(unpacked, &sources).expect("it can be renamed");
     }
     Earlier { release, folder }
@@ -199,11 +193,4 @@ fn link(target: &Path, name: &Path) {
     let made = symlink(target, name);
     let is_there = made.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists);
     assert!(made.is_ok() || is_there, "{}: {made:?}", name.display());
-}
-
-#[track_caller]
-fn succeed(command: &mut Command) {
-    let output = command.output().expect("the program starts");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {errors}");
 }

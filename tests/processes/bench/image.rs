@@ -1,15 +1,14 @@
-//! File systems in image files, which can be frozen, shut down and filled.
+//! Small file systems, which can be frozen, shut down and filled.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::wait_for;
+use super::{Cluster, Shape, wait_until};
 
-/// An ext4 file system in a file, mounted.
+/// A mounted file system: ext4 in a file, or tmpfs.
 pub(crate) struct Image {
-    file: PathBuf,
     mounted: PathBuf,
 }
 
@@ -31,13 +30,23 @@ impl Image {
         image.set_len(mebibytes << 20).expect("it can be given its length");
         let made = quietly(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&file));
         assert!(made, "this test needs mkfs.ext4; tools/test installs it");
-        let image = Image { file, mounted: path.to_owned() };
+        let image = Image { mounted: path.to_owned() };
         assert!(image.try_mount(), "this test needs root, with the right to mount a loop device");
         image
     }
 
+    /// The same in memory. It can only be filled.
+    pub(crate) fn mount_tmpfs(path: &Path, mebibytes: u64) -> Image {
+        fs::create_dir_all(path).expect("a directory can be made");
+        let options = ["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "raft-test"];
+        let mounted = quietly(Command::new("mount").args(options).arg(path));
+        assert!(mounted, "this test needs root, with the right to mount a file system");
+        Image { mounted: path.to_owned() }
+    }
+
     fn try_mount(&self) -> bool {
-        quietly(Command::new("mount").args(["-o", "loop"]).arg(&self.file).arg(&self.mounted))
+        let file = self.mounted.with_extension("ext4");
+        quietly(Command::new("mount").args(["-o", "loop"]).arg(file).arg(&self.mounted))
     }
 
     /// Brings the power back: unmounts the file system and mounts it again, which replays its
@@ -45,8 +54,8 @@ impl Image {
     pub(crate) fn remount(&self) {
         // The kernel may still be closing the files of a process that has ended.
         let unmount = || quietly(Command::new("umount").arg(&self.mounted));
-        wait_for("the file system not to be busy", || unmount().then_some(()));
-        wait_for("the file system to be mounted", || self.try_mount().then_some(()));
+        wait_until("the file system not to be busy", || unmount());
+        wait_until("the file system to be mounted", || self.try_mount());
     }
 
     /// Cuts the power of all of these at once.
@@ -66,7 +75,7 @@ impl Image {
     }
 
     /// Fills the free space.
-    pub(crate) fn fill(&self) {
+    fn fill(&self) {
         let mut file = File::create(self.filler()).expect("a file can be made");
         for piece in [1 << 20, 4096] {
             while file.write_all(&vec![0; piece]).is_ok() {}
@@ -79,6 +88,28 @@ impl Image {
 
     fn filler(&self) -> PathBuf {
         self.mounted.join("filler")
+    }
+}
+
+impl Cluster {
+    /// A running cluster whose node 1 has a small file system of its own.
+    pub(crate) fn start_on(shape: &Shape, mount: fn(&Path, u64) -> Image) -> (Cluster, Image) {
+        let mut cluster = Cluster::new(shape);
+        let image = mount(&cluster.data_directory(1), 96);
+        cluster.start_all();
+        cluster.wait_for_leader();
+        (cluster, image)
+    }
+
+    /// Fills that file system, and then the files that node 1 has allocated already.
+    #[track_caller]
+    pub(crate) fn fill(&mut self, image: &Image) {
+        image.fill();
+        let (mut client, value) = (self.client(), "v".repeat(900_000));
+        wait_until("the disk to be full", || {
+            client.put("key", &value);
+            self.node(1).output().contains("disk_full")
+        });
     }
 }
 

@@ -2,14 +2,14 @@
 //! have given these answers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use raft_node::client::Client;
 use raft_node::kv::{Expected, Operation, Scan};
 
 use super::recorder::Recorder;
-use super::{Cluster, wait_for};
+use super::{Cluster, wait_for_more};
 
 /// Clients on separate threads, which all use the same few keys.
 pub(crate) struct Load {
@@ -20,7 +20,7 @@ pub(crate) struct Load {
 struct Shared {
     recorder: Recorder,
     /// How many changes were acknowledged.
-    acknowledged: AtomicUsize,
+    acknowledged: AtomicU64,
     stop: AtomicBool,
 }
 
@@ -35,7 +35,7 @@ impl Load {
     pub(crate) fn start(cluster: &Cluster, clients: u32) -> Load {
         let shared = Arc::new(Shared {
             recorder: Recorder::new(),
-            acknowledged: AtomicUsize::default(),
+            acknowledged: AtomicU64::default(),
             stop: AtomicBool::default(),
         });
         let begin = |number| {
@@ -48,12 +48,18 @@ impl Load {
         Load { shared, clients }
     }
 
+    /// Two clients whose first changes have been acknowledged.
+    #[track_caller]
+    pub(crate) fn running(cluster: &Cluster) -> Load {
+        let load = Load::start(cluster, 2);
+        load.wait_for_writes(100);
+        load
+    }
+
     /// Waits until this many further changes have been acknowledged.
     #[track_caller]
-    pub(crate) fn wait_for_writes(&self, count: usize) {
-        let acknowledged = || self.shared.acknowledged.load(Ordering::Relaxed);
-        let goal = acknowledged() + count;
-        wait_for("writes to be acknowledged", || (acknowledged() >= goal).then_some(()));
+    pub(crate) fn wait_for_writes(&self, count: u64) {
+        wait_for_more(&self.shared.acknowledged, count);
     }
 
     /// Ends the load, reads what `cluster` contains, and checks that a correct store could have

@@ -6,6 +6,7 @@ mod ctl;
 #[path = "../../deadline/mod.rs"]
 pub(crate) mod deadline;
 mod earlier;
+mod files;
 mod image;
 mod load;
 mod pretender;
@@ -15,9 +16,10 @@ mod recorder;
 mod tap;
 
 pub(crate) use client::Outcome;
-pub(crate) use cluster::{Cluster, Shape};
-pub(crate) use ctl::{assert_healthy, lead, raft_ctl, tool};
+pub(crate) use cluster::{Cluster, NOTHING_STAYS, Shape, label};
+pub(crate) use ctl::{Ran, assert_healthy, lead, raft_ctl, run, tool};
 pub(crate) use earlier::{Earlier, Release};
+pub(crate) use files::{copy, files, flip, offset_of};
 pub(crate) use image::Image;
 pub(crate) use load::Load;
 pub(crate) use pretender::Pretender;
@@ -27,6 +29,7 @@ pub(crate) use tap::{Tap, Taps, Withheld};
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -45,6 +48,47 @@ pub(crate) fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) 
         assert!(Instant::now() < deadline, "waited {PATIENCE:?} for {what}");
         thread::sleep(Duration::from_millis(10)); // polls
     }
+}
+
+/// Waits until `condition` holds.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, || condition().then_some(()));
+}
+
+/// Waits until other threads have counted so many more successes.
+#[track_caller]
+pub(crate) fn wait_for_more(successes: &AtomicU64, count: u64) {
+    let goal = successes.load(Ordering::Relaxed) + count;
+    wait_until("more successes", || successes.load(Ordering::Relaxed) >= goal);
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in {text}");
+    }
+}
+
+/// The first field of this name in JSON that is a string.
+pub(crate) fn field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = json.split_once(&format!("\"{name}\":\""))?;
+    rest.split('"').next()
+}
+
+/// The whole number that follows the first `name` in a text.
+#[track_caller]
+pub(crate) fn number_after(text: &str, name: &str) -> u64 {
+    let (_, rest) = text.split_once(name).expect(text);
+    let digits: String = rest.trim_start().chars().take_while(char::is_ascii_digit).collect();
+    digits.parse().expect(text)
+}
+
+/// The binary under test, started by a program that gets it as its last argument.
+pub(crate) fn raft_under(starter: &[&str]) -> Command {
+    let mut command = program(Path::new(starter[0]));
+    command.args(&starter[1..]).arg(raft().get_program());
+    command
 }
 
 /// The binary under test.

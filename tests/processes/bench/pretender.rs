@@ -1,6 +1,6 @@
 //! A fake node, with which a test decides what the node receives and sends.
 
-use std::io::{Error, ErrorKind, Read, Write};
+use std::io::Write;
 use std::net::{IpAddr, TcpListener, TcpStream};
 
 use bytes::BytesMut;
@@ -12,6 +12,7 @@ use raft_node::wire::{
     Verdict, encode_message,
 };
 
+use super::raw::fill;
 use super::{PATIENCE, wait_for};
 
 /// A fake member that listens on the address of a node that doesn't run.
@@ -43,7 +44,7 @@ impl Pretender {
 
     /// Accepts the bootstrap entry that it is offered, and votes for the founder. Returns the
     /// connection.
-    pub(crate) fn joins_and_votes(mut self) -> impl Drop {
+    pub(crate) fn joins_and_votes(mut self) -> TcpStream {
         loop {
             let mut call = self.answer();
             while let Some(incoming) = call.next() {
@@ -63,7 +64,7 @@ impl Pretender {
                     }
                     Incoming::Message { term, body: Body::Vote { .. } } => {
                         call.send(term, &Body::VoteReply { granted: true });
-                        return call;
+                        return call.stream;
                     }
                     _ => {}
                 }
@@ -81,7 +82,7 @@ impl Pretender {
             if let Some(hello) = call.reader.hello().expect("a node speaks the protocol") {
                 break hello;
             }
-            assert!(call.fill(), "closed before it said hello");
+            assert!(fill(&mut call.reader, &call.stream), "closed before it said hello");
         };
         let mut bytes = BytesMut::new();
         self.accepts(&hello).encode(&mut bytes);
@@ -128,7 +129,7 @@ impl Call {
             if let Some(frame) = frame {
                 return Some(frame.decode().expect("a node speaks the protocol"));
             }
-            if !self.fill() {
+            if !fill(&mut self.reader, &self.stream) {
                 return None;
             }
         }
@@ -143,45 +144,5 @@ impl Call {
     fn say(&mut self, bytes: &[u8]) {
         // The other node may have closed the connection. Then it connects again.
         let _ = self.stream.write_all(bytes);
-    }
-
-    /// Waits for some bytes. Returns whether there may be more.
-    fn fill(&mut self) -> bool {
-        let mut once = Once { stream: &self.stream, end: false, is_read: false };
-        match self.reader.fill(&mut once, usize::MAX) {
-            Ok(_) => !once.end,
-            Err(error) => {
-                assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
-                false
-            }
-        }
-    }
-}
-
-impl Drop for Call {
-    fn drop(&mut self) {
-        let _ = self.stream.shutdown(std::net::Shutdown::Both);
-    }
-}
-
-/// Reads once from the socket, then reports that reading would block.
-struct Once<'a> {
-    stream: &'a TcpStream,
-    end: bool,
-    is_read: bool,
-}
-
-impl Read for Once<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if std::mem::replace(&mut self.is_read, true) {
-            return Err(ErrorKind::WouldBlock.into());
-        }
-        let waited_in_vain = |error: Error| match error.kind() {
-            ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
-            _ => error,
-        };
-        let count = self.stream.read(buffer).map_err(waited_in_vain)?;
-        self.end = count == 0;
-        Ok(count)
     }
 }

@@ -67,6 +67,30 @@ impl Process {
         self.wait();
     }
 
+    /// Repeats a signal until it has ended: one right after the first counts as the same request.
+    #[track_caller]
+    pub(crate) fn insist(&mut self, signal: Signal) {
+        wait_for("a second signal to end it", || {
+            // Until it is waited for, the id is its own even if it has just ended.
+            let runs = self.runs() && kill_process(self.pid(), signal).is_ok();
+            (!runs).then_some(())
+        });
+    }
+
+    /// Tells it to stop, and waits until it has done so in good order.
+    #[track_caller]
+    pub(crate) fn shut_down(&mut self) {
+        self.signal(Signal::TERM);
+        self.ends_with(0, &[]);
+    }
+
+    /// Waits until it has ended. It must have this exit code, and have written these texts.
+    #[track_caller]
+    pub(crate) fn ends_with(&mut self, code: i32, texts: &[&str]) {
+        assert_eq!(self.wait(), code, "the exit code of {}", self.name);
+        self.wait_for_outputs(texts);
+    }
+
     /// Waits until it has ended, and returns the exit code: 128 plus the signal if it was killed.
     #[track_caller]
     pub(crate) fn wait(&mut self) -> i32 {
@@ -74,6 +98,14 @@ impl Process {
         wait_for(&what, || (!self.runs()).then_some(()));
         let status = self.status.expect("it has ended");
         status.code().or(status.signal().map(|signal| 128 + signal)).expect("one of the two")
+    }
+
+    /// Waits until it has written all of these texts.
+    #[track_caller]
+    pub(crate) fn wait_for_outputs(&mut self, texts: &[&str]) {
+        for text in texts {
+            self.wait_for_output(text);
+        }
     }
 
     /// Waits until it has written `text`.

@@ -1,14 +1,17 @@
 //! Raw connections, for what no client of the library does.
 
+use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use raft_node::client::rules::{Channel, Greeting};
 use raft_node::model::StartNumber;
-use raft_node::wire::{FrameReader, Hello, HelloAnswer, Purpose, Verdict};
+use raft_node::wire::{
+    FrameReader, Hello, HelloAnswer, Incoming, Purpose, Reply, Request, RequestBody, Verdict,
+};
 
-use super::{Cluster, wait_for};
+use super::{Cluster, PATIENCE, wait_for};
 
 /// The hello of a client.
 pub(crate) fn client_hello() -> BytesMut {
@@ -30,7 +33,76 @@ pub(crate) fn changed_hello(change: impl FnOnce(&mut Hello)) -> BytesMut {
 
 /// A connection to node `id` on which nothing has been sent.
 pub(crate) fn connect(cluster: &Cluster, id: u16) -> TcpStream {
-    TcpStream::connect(cluster.address(id)).expect("the node listens")
+    let stream = TcpStream::connect(cluster.address(id)).expect("the node listens");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
+    stream
+}
+
+/// A connection to node `id` on which a client has sent its hello.
+pub(crate) fn greet(cluster: &Cluster, id: u16) -> TcpStream {
+    let mut stream = connect(cluster, id);
+    stream.write_all(&client_hello()).expect("the kernel takes it");
+    stream
+}
+
+/// The same request many times.
+pub(crate) fn requests(count: u64, body: &RequestBody) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    (0..count).for_each(|id| Request { id, timeout_ms: 0, body: body.clone() }.encode(&mut bytes));
+    bytes
+}
+
+/// Waits for some bytes of a blocking socket. Returns false once the other side has closed it.
+#[track_caller]
+pub(super) fn fill(reader: &mut FrameReader, mut stream: &TcpStream) -> bool {
+    match stream.peek(&mut [0; 64 << 10]) {
+        Err(error) if error.kind() == ErrorKind::ConnectionReset => false,
+        ready => {
+            reader.fill(&mut stream, ready.expect("it is in time")).is_ok_and(|it| it.bytes > 0)
+        }
+    }
+}
+
+/// A client that sends each request once, and reads the replies when the test wants.
+pub(crate) struct Client {
+    stream: TcpStream,
+    reader: FrameReader,
+    last_id: u64,
+}
+
+impl Client {
+    /// Connects to node `id`, which must accept this hello.
+    pub(crate) fn connect(cluster: &Cluster, id: u16, hello: &[u8]) -> Client {
+        let (mut stream, mut reader) =
+            (connect(cluster, id), FrameReader::calling(Purpose::Client));
+        stream.set_nodelay(true).expect("it can be set");
+        stream.write_all(hello).expect("the kernel takes it");
+        let answer = wait_for("the answer to a hello", || {
+            assert!(fill(&mut reader, &stream), "the node has closed the connection");
+            reader.answer().expect("it is an answer")
+        });
+        assert!(matches!(answer.verdict, Verdict::Accepted { .. }), "{answer:?}");
+        Client { stream, reader, last_id: 0 }
+    }
+
+    /// Sends a request, and returns its number.
+    pub(crate) fn send(&mut self, body: RequestBody) -> u64 {
+        self.last_id += 1;
+        let (mut bytes, timeout_ms) = (BytesMut::new(), PATIENCE.as_millis() as u32);
+        Request { id: self.last_id, timeout_ms, body }.encode(&mut bytes);
+        self.stream.write_all(&bytes).expect("the kernel takes it");
+        self.last_id
+    }
+
+    pub(crate) fn reply(&mut self) -> Reply {
+        loop {
+            match self.reader.frame().expect("nodes send good frames").map(|it| it.decode()) {
+                Some(Ok(Incoming::Reply(reply))) => return reply,
+                Some(other) => panic!("not a reply: {other:?}"),
+                None => assert!(fill(&mut self.reader, &self.stream), "it was closed"),
+            }
+        }
+    }
 }
 
 /// Waits for the answer to the hello. A refusal is an error with its text.

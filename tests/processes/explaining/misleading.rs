@@ -5,26 +5,20 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::{slow_down_disk, start, wait_for_cause};
-use crate::bench::{Cluster, Load, Shape, Withheld, lead, raft_ctl, wait_for};
+use crate::bench::{Cluster, Load, Shape, Withheld, lead, wait_for, wait_until};
 use crate::changing::Tapped;
-
-/// What `raft-ctl` prints.
-fn ctl(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = raft_ctl(cluster).args(arguments).output().expect("raft-ctl starts");
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
 
 /// Waits until `explain` says this anywhere. Returns all that it says.
 #[track_caller]
 fn wait_for_words(cluster: &Cluster, words: &str) -> String {
-    let said = || Some(ctl(cluster, &["explain", "--since", "1h"]));
+    let said = || Some(cluster.try_ctl("explain --since 1h").out);
     wait_for(words, || said().filter(|text| text.contains(words)))
 }
 
 /// Lets a trouble last for this long.
 fn let_it_last(time: Duration) {
     let begin = Instant::now();
-    wait_for("the time to pass", || (begin.elapsed() >= time).then_some(()));
+    wait_until("the time to pass", || begin.elapsed() >= time);
 }
 
 /// A cluster that node 1 leads. Its election timeout is longer than the pauses of a busy machine.
@@ -38,7 +32,7 @@ fn led_by_node_1(election_timeout: &'static str) -> Cluster {
 
 #[test]
 fn each_pause_of_a_leader_is_named_however_soon_it_follows_the_last() {
-    let mut cluster = start();
+    let (mut cluster, _) = start();
     let mut terms = Vec::new();
     for _ in 0..3 {
         lead(&cluster, 1);
@@ -51,23 +45,17 @@ fn each_pause_of_a_leader_is_named_however_soon_it_follows_the_last() {
         cluster.wait_until_all_have_caught_up();
     }
     for term in terms {
-        let text = ctl(&cluster, &["explain", "--term", &term.to_string()]);
+        let text = cluster.try_ctl(&format!("explain --term {term}")).out;
         assert!(text.contains("node 1, the leader, stood still for "), "{text}");
     }
 }
 
 #[test]
 fn a_leader_whose_certificate_was_revoked_was_not_killed() {
-    let mut cluster = Cluster::new(&Shape { election_timeout: "2s", ..Shape::default() });
-    let directory = cluster.directory().join("tls");
-    cluster.configure(&format!("[Tls]\nMode = require\nDirectory = {}", directory.display()));
-    ctl(&cluster, &["tls", "init"]);
+    let mut cluster = Cluster::secured(&Shape::STEADY, "require");
     cluster.start_all();
-    wait_for("node 1 to lead", || {
-        let transfer = raft_ctl(&cluster).args(["transfer-leader", "1"]).output();
-        transfer.expect("raft-ctl starts").status.success().then_some(())
-    });
-    ctl(&cluster, &["tls", "revoke", "node-1"]);
+    wait_until("node 1 to lead", || cluster.try_ctl("transfer-leader 1 --timeout 5s").code == 0);
+    cluster.ctl("tls revoke node-1");
     wait_for_words(&cluster, "stood because");
     let cause = "node 1, the leader, lost its connections because of a certificate";
     for directories in [vec![], vec![cluster.data_directory(1)]] {
@@ -102,7 +90,7 @@ fn the_time_without_writes_includes_that_in_which_a_paused_follower_could_not_vo
     let_it_last(PAUSE);
     cluster.node(3).signal(Signal::CONT);
     cluster.client().put_until_done("key", "value");
-    let json = ctl(&cluster, &["explain", "--json"]);
+    let json = cluster.try_ctl("explain --json").out;
     let (_, rest) = json.split_once("\"writes_stopped_seconds\":").expect(&json);
     let seconds: f64 = rest.split(',').next().and_then(|it| it.parse().ok()).expect(&json);
     assert!(seconds >= PAUSE.as_secs_f64(), "{json}");
@@ -141,7 +129,7 @@ fn a_follower_that_costs_the_leader_its_majority_again_and_again_is_named_each_t
         });
         cluster.node(follower).signal(Signal::CONT);
         cluster.client_of([1, 2]).put_until_done("key", "value");
-        let text = ctl(&cluster, &["explain", "--term", &(term + 1).to_string()]);
+        let text = cluster.try_ctl(&format!("explain --term {}", term + 1)).out;
         assert!(text.contains(&format!("node {follower} stood still")), "{text}");
         assert!(text.contains("node 3 can't be reached"), "{text}");
     }
@@ -159,7 +147,7 @@ fn writes_that_wait_are_told_although_no_event_shows_why() {
         let_it_last(Duration::from_millis(600));
         cluster.node(2).signal(Signal::CONT);
         load.wait_for_writes(1);
-        let text = ctl(&cluster, &["explain"]);
+        let text = cluster.try_ctl("explain").out;
         text.contains("node 3 couldn't be reached, so every write needed nodes 1 and 2")
             .then_some(text)
     });
@@ -168,10 +156,10 @@ fn writes_that_wait_are_told_although_no_event_shows_why() {
 
 /// A cluster that node 1 leads, and in which nothing gets from one follower to the other.
 fn with_followers_apart() -> Tapped {
-    let tapped = Tapped::start(3);
+    let tapped = Tapped::start(Shape::USUAL);
     lead(&tapped.cluster, 1);
     let follows = |id| tapped.cluster.status(id).is_some_and(|status| status.leader.is_some());
-    wait_for("both to follow", || (follows(2) && follows(3)).then_some(()));
+    wait_until("both to follow", || follows(2) && follows(3));
     tapped.taps.withhold(Some(Withheld::Between(2, 3)));
     tapped
 }

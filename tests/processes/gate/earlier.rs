@@ -6,25 +6,16 @@ use std::path::Path;
 
 use raft_node::kv::FEATURE_LEVEL;
 use redis::{RedisResult, Value};
-use rustix::process::Signal;
 
-use super::Gate;
-use super::etcd::{Client, field};
-use crate::bench::{Cluster, Earlier, Release, Shape, lead, tool, wait_for};
+use super::etcd::Client;
+use super::{Gate, PATIENT, ask};
+use crate::bench::{Cluster, Earlier, Release, Shape, field, lead, run, tool, wait_until};
 use crate::forming::wait_for_level;
 use crate::upgrade::assert_same_state;
 use crate::upgrade::interfaces::{assert_kept, fields};
 
-/// No answer in these tests is late only because the machine is busy.
-const PATIENT: [&str; 2] = ["--timeout", "50s"];
-
 /// "app/leased" in base64.
 const KEY: &str = "YXBwL2xlYXNlZA==";
-
-fn ask<T: redis::FromRedisValue>(client: &mut redis::Connection, words: &str) -> RedisResult<T> {
-    let words: Vec<&str> = words.split(' ').collect();
-    redis::cmd(words[0]).arg(&words[1..]).query(client)
-}
 
 /// A user who has logged in to both sides of a gate.
 struct User {
@@ -122,10 +113,8 @@ fn start(programs: &Earlier) -> (Cluster, [(&'static str, String); 2]) {
     let directory = cluster.directory().join("tls");
     cluster.configure(&format!("[Tls]\nMode = prefer\nDirectory = {}", directory.display()));
     let ctl = |cluster: &Cluster, words: &str| {
-        let output = programs.raft_ctl(cluster).args(words.split(' ')).args(PATIENT).output();
-        let output = output.expect("raft-ctl starts");
-        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+        let mut command = programs.raft_ctl(cluster);
+        run(command.args(words.split(' ')).args(PATIENT)).expect(0).trim_end().to_owned()
     };
     ctl(&cluster, "tls init");
     for id in cluster.ids() {
@@ -149,8 +138,7 @@ fn start_gate(cluster: &Cluster, path: &Path) -> Gate {
 
 /// Restarts a node with the present version.
 fn restart(cluster: &mut Cluster, id: u16) {
-    cluster.node(id).signal(Signal::TERM);
-    assert_eq!(cluster.node(id).wait(), 0, "{}", cluster.node(id).output());
+    cluster.node(id).shut_down();
     cluster.start_node(id);
     cluster.wait_until_all_answer();
 }
@@ -241,9 +229,9 @@ fn the_gate_keeps_its_commands_routes_and_metrics() {
         programs.build();
         // Each has a cluster of its own, since both grant the same leases.
         let both = [programs.raft_gate(), tool("raft-gate")].map(|path| {
-            let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+            let cluster = Cluster::start(&Shape::LONE);
             let gate = Gate::start_of(&cluster, &path, &PATIENT);
-            wait_for("the gate", || gate.output().contains("cluster_serves").then_some(()));
+            wait_until("the gate", || gate.output().contains("cluster_serves"));
             (gate, cluster)
         });
         let gates = both.each_ref().map(|(gate, _)| gate);

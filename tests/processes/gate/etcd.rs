@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{Gate, kill_leaders};
-use crate::bench::{Cluster, Shape, lead, wait_for};
+use super::{Gate, PATIENT, kill_leaders, start};
+use crate::bench::{Cluster, Shape, field, lead, wait_for, wait_for_more, wait_until};
 
 /// "counter" and "leader" in base64.
 const COUNTER: &str = "Y291bnRlcg==";
@@ -86,12 +86,6 @@ impl Client {
     }
 }
 
-/// The first field of this name that is a string.
-pub(super) fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = answer.split_once(&format!("\"{name}\":\""))?;
-    rest.split('"').next()
-}
-
 fn revision(answer: &str) -> u64 {
     let revision = field(answer, "revision").and_then(|revision| revision.parse().ok());
     revision.unwrap_or_else(|| panic!("no revision: {answer}"))
@@ -135,18 +129,12 @@ fn count_up(gate: &Gate, written: &AtomicU64, stop: &AtomicBool) -> Counts {
 
 #[test]
 fn transactions_of_etcd_clients_take_effect_once_while_leaders_are_killed() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = start(&[]);
     let (written, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let counts = thread::scope(|scope| {
         let count = || scope.spawn(|| count_up(&gate, &written, &stop));
         let clients = [count(), count(), count()];
-        let wait_for_changes = || {
-            let enough = written.load(Ordering::Relaxed) + 100;
-            wait_for("changes", || (written.load(Ordering::Relaxed) >= enough).then_some(()));
-        };
-        kill_leaders(&mut cluster, 3, wait_for_changes);
+        kill_leaders(&mut cluster, 3, || wait_for_more(&written, 100));
         stop.store(true, Ordering::Relaxed);
         clients.map(|client| client.join().expect("every answer was one that the gate may give"))
     });
@@ -154,7 +142,8 @@ fn transactions_of_etcd_clients_take_effect_once_while_leaders_are_killed() {
     let unknown: u64 = counts.iter().map(|counts| counts.unknown).sum();
     let distinct: HashSet<&u64> = all.iter().collect();
     assert_eq!(distinct.len(), all.len(), "two clients have written the same version");
-    let found = Client::connect(&gate).ask("kv/range", &format!(r#"{{"key":"{COUNTER}"}}"#));
+    let range = format!(r#"{{"key":"{COUNTER}"}}"#);
+    let found = Client::connect(&gate).ask_for("version", "kv/range", &range);
     let found: u64 = field(&found, "version").expect("it was written").parse().expect("a number");
     let least = all.len() as u64;
     assert!((least..=least + unknown).contains(&found), "{found}, {least} and {unknown} unknown");
@@ -162,9 +151,7 @@ fn transactions_of_etcd_clients_take_effect_once_while_leaders_are_killed() {
 
 #[test]
 fn leases_and_watches_of_etcd_clients_survive_the_leader() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = start(&PATIENT);
     let mut client = Client::connect(&gate);
     let granted = client.ask("lease/grant", r#"{"TTL":"60"}"#);
     let lease = field(&granted, "ID").expect("it was granted").to_owned();
@@ -178,20 +165,14 @@ fn leases_and_watches_of_etcd_clients_survive_the_leader() {
     assert!(taken.contains("\"succeeded\":true"), "{taken}");
     let mut watch = Client::connect(&gate);
     let from = revision(&taken);
-    watch.send(
-        "watch",
-        &format!(r#"{{"create_request":{{"key":"{LEADER}","start_revision":"{from}"}}}}"#),
-    );
+    watch.send("watch", &watch_of(LEADER, from));
     let event = watch.wait_for("\"events\"");
     assert_eq!(field(&event, "mod_revision"), Some(from.to_string().as_str()), "{event}");
     assert_eq!(field(&event, "lease"), Some(lease.as_str()), "{event}");
 
     // A client knows such a revision if the cluster was restored from a backup since.
     let (later, mut ahead) = (from + 1_000_000, Client::connect(&gate));
-    ahead.send(
-        "watch",
-        &format!(r#"{{"create_request":{{"key":"{LEADER}","start_revision":"{later}"}}}}"#),
-    );
+    ahead.send("watch", &watch_of(LEADER, later));
     let end = ahead.wait_for("\"canceled\":true");
     assert!(field(&end, "compact_revision").is_some(), "it must read the state again: {end}");
 
@@ -214,28 +195,25 @@ fn leases_and_watches_of_etcd_clients_survive_the_leader() {
 
 #[test]
 fn a_gate_goes_on_when_the_cluster_has_forgotten_its_sessions() {
-    let cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (cluster, gate) = start(&PATIENT);
     let mut client = Client::connect(&gate);
-    let put = format!(r#"{{"key":"{COUNTER}","value":"YQ=="}}"#);
-    wait_for("a put", || client.ask("kv/put", &put).contains("revision").then_some(()));
-    let mut admin = raft_node::client::Client::new(cluster.options([1, 2, 3]));
+    put_counter(&mut client);
+    let mut admin = cluster.patient_client();
     let sessions = admin.sessions(b"gate-etcd-").expect("the cluster answers").answer;
     assert!(sessions[0].0.starts_with(b"gate-etcd-"), "the gate has a session");
     for (name, _) in &sessions {
         admin.end_session(name).expect("the cluster answers");
     }
-    wait_for("another put", || client.ask("kv/put", &put).contains("revision").then_some(()));
+    put_counter(&mut client);
 }
 
 fn term(answer: &str) -> Option<u64> {
     field(answer, "raft_term").map(|term| term.parse().expect("a number"))
 }
 
-/// A request to watch the counter; 0 is from now on.
-fn watch_counter(from: u64) -> String {
-    format!(r#"{{"create_request":{{"key":"{COUNTER}","start_revision":"{from}"}}}}"#)
+/// A request to watch a key; 0 is from now on.
+fn watch_of(key: &str, from: u64) -> String {
+    format!(r#"{{"create_request":{{"key":"{key}","start_revision":"{from}"}}}}"#)
 }
 
 /// Writes the counter, and returns the answer.
@@ -245,12 +223,11 @@ fn put_counter(client: &mut Client) -> String {
 
 #[test]
 fn no_gate_tells_a_lower_term_than_another_one_has_told() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let [busy, idle, watching] = [(); 3].map(|()| Gate::start(&cluster));
+    let mut cluster = Cluster::elected(&Shape::default());
+    let [busy, idle, watching] = [(); 3].map(|()| Gate::start_with(&cluster, &[]));
     let [mut busy, mut idle, mut watch] = [&busy, &idle, &watching].map(Client::connect);
     let before = term(&put_counter(&mut idle));
-    watch.send("watch", &watch_counter(0));
+    watch.send("watch", &watch_of(COUNTER, 0));
     watch.wait_for("\"created\"");
 
     lead(&cluster, cluster.wait_for_leader() % 3 + 1);
@@ -276,26 +253,24 @@ fn no_gate_tells_a_lower_term_than_another_one_has_told() {
 fn a_watch_outlives_any_time_without_a_leader_unless_it_requires_one() {
     const HAS_LEADER: &str = "Grpc-Metadata-hasleader: true\r\n";
     const NO_LEADER: &str = r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable"}}"#;
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = start(&[]);
     let [mut client, mut early, mut late, mut from_now, mut strict] =
         [&gate; 5].map(Client::connect);
     let first = revision(&put_counter(&mut client));
-    early.send("watch", &watch_counter(0));
+    early.send("watch", &watch_of(COUNTER, 0));
     early.wait_for("\"created\"");
-    strict.send_with(HAS_LEADER, "watch", &watch_counter(0));
+    strict.send_with(HAS_LEADER, "watch", &watch_of(COUNTER, 0));
     strict.wait_for("\"created\"");
 
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
     assert_eq!(strict.wait_for("{").trim_end(), NO_LEADER);
     assert_eq!(strict.line(), "0\r\n", "the answer ends");
-    from_now.send("watch", &watch_counter(0));
-    late.send("watch", &watch_counter(first + 1));
+    from_now.send("watch", &watch_of(COUNTER, 0));
+    late.send("watch", &watch_of(COUNTER, first + 1));
     assert_eq!(late.line(), "HTTP/1.1 200 OK\r\n");
     // This takes another timeout, after which the first watch has certainly lost its node.
     let mut strict = Client::connect(&gate);
-    strict.send_with(HAS_LEADER, "watch", &watch_counter(0));
+    strict.send_with(HAS_LEADER, "watch", &watch_of(COUNTER, 0));
     assert_eq!(strict.answer(), NO_LEADER);
     client.send_with(HAS_LEADER, "cluster/member/list", "{}");
     assert_eq!(field(&client.answer(), "error"), Some("etcdserver: no leader"));
@@ -306,10 +281,10 @@ fn a_watch_outlives_any_time_without_a_leader_unless_it_requires_one() {
     for watch in [&mut early, &mut late] {
         // A put that has timed out may have taken effect, too.
         let expected = format!("\"mod_revision\":\"{}\"", revision(&missed));
-        wait_for("the event", || {
+        wait_until("the event", || {
             let message = watch.wait_for("{");
             assert!(message.contains("\"events\""), "{message}");
-            message.contains(&expected).then_some(())
+            message.contains(&expected)
         });
     }
     assert!(from_now.wait_for("{").contains("\"created\""));
@@ -319,9 +294,7 @@ fn a_watch_outlives_any_time_without_a_leader_unless_it_requires_one() {
 
 #[test]
 fn the_leader_and_the_gate_that_answers_are_members() {
-    let cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let alone = Gate::start(&cluster);
+    let (cluster, alone) = start(&PATIENT);
     let mut client = Client::connect(&alone);
     let status = client.ask_for("leader", "maintenance/status", "{}");
     let members = client.ask("cluster/member/list", "{}");

@@ -14,27 +14,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use redis::{Commands, ErrorKind, RedisError, ServerErrorKind};
+use redis::{Commands, ErrorKind, FromRedisValue, RedisError, RedisResult, ServerErrorKind};
 
-use crate::bench::{Cluster, Process, Shape, tool, wait_for};
+use crate::bench::{
+    Cluster, Process, Shape, assert_contains, number_after, run, tool, wait_for, wait_for_more,
+    wait_until,
+};
 
 /// How many successes each round waits for, before and after it kills the leader.
 const CHANGES: u64 = 100;
 
+/// With these flags, no answer of a gate is late only because the machine is busy.
+pub(crate) const PATIENT: [&str; 2] = ["--timeout", "50s"];
+
 /// A gate for a cluster. Dropping it ends the process.
 pub(crate) struct Gate {
-    process: Process,
-    host: IpAddr,
-    port: u16,
-    etcd_port: u16,
+    pub(crate) process: Process,
+    pub(crate) host: IpAddr,
+    pub(crate) port: u16,
+    pub(crate) etcd_port: u16,
 }
 
 impl Gate {
     pub(crate) fn start(cluster: &Cluster) -> Gate {
-        Gate::start_with(cluster, &[])
+        Gate::start_with(cluster, &PATIENT)
     }
 
-    fn start_with(cluster: &Cluster, arguments: &[&str]) -> Gate {
+    pub(crate) fn start_with(cluster: &Cluster, arguments: &[&str]) -> Gate {
         Gate::start_of(cluster, &tool("raft-gate"), arguments)
     }
 
@@ -43,13 +49,12 @@ impl Gate {
         let host = cluster.address(1).0;
         let (port, etcd_port) = (cluster.another_port(), cluster.another_port());
         let mut command = Command::new(path);
-        command.current_dir(cluster.directory());
-        command.arg("--config").arg(cluster.config_path());
+        command.args(["--config", "raft.ini"]);
         command.arg("--redis").arg(format!("{host}:{port}"));
         command.arg("--etcd").arg(format!("{host}:{etcd_port}")).args(arguments);
-        let output = cluster.directory().join(format!("gate-{port}"));
-        let process = Process::start(command, &path.display().to_string(), output);
-        process_serves(process, host, (port, etcd_port))
+        let mut process = cluster.launch(command, &path.display().to_string());
+        process.wait_for_output("serving");
+        Gate { process, host, port, etcd_port }
     }
 
     pub(crate) fn connect(&self) -> redis::Connection {
@@ -63,9 +68,17 @@ impl Gate {
     }
 }
 
-fn process_serves(mut process: Process, host: IpAddr, (port, etcd_port): (u16, u16)) -> Gate {
-    process.wait_for_output("serving");
-    Gate { process, host, port, etcd_port }
+/// Three nodes that have a leader, and a gate with these flags.
+fn start(flags: &[&str]) -> (Cluster, Gate) {
+    let cluster = Cluster::elected(&Shape::USUAL);
+    let gate = Gate::start_with(&cluster, flags);
+    (cluster, gate)
+}
+
+/// Sends the words of a line as a command.
+pub(crate) fn ask<T: FromRedisValue>(client: &mut redis::Connection, line: &str) -> RedisResult<T> {
+    let words: Vec<&str> = line.split(' ').collect();
+    redis::cmd(words[0]).arg(&words[1..]).query(client)
 }
 
 /// What came of the changes of one client.
@@ -129,11 +142,6 @@ fn count(answer: Result<(), RedisError>, done: &mut u64, unknown: &mut u64) {
     }
 }
 
-fn wait_for_more(successes: &AtomicU64, count: u64) {
-    let enough = successes.load(Ordering::Relaxed) + count;
-    wait_for("changes", || (successes.load(Ordering::Relaxed) >= enough).then_some(()));
-}
-
 fn in_project(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
@@ -194,11 +202,7 @@ impl Python {
     /// Ends worker.py.
     fn stop_and_count(self) -> Counts {
         let last = self.stop();
-        let number = |name: &str| {
-            let (_, rest) = last.split_once(&format!("\"{name}\": ")).expect("it has all counts");
-            let digits = rest.split(|letter: char| !letter.is_ascii_digit()).next();
-            digits.and_then(|digits| digits.parse().ok()).expect("a number")
-        };
+        let number = |name: &str| number_after(&last, &format!("\"{name}\":"));
         Counts {
             increments: number("incr"),
             unknown_increments: number("incr_unknown"),
@@ -225,22 +229,18 @@ fn kill_leaders(cluster: &mut Cluster, count: usize, wait_for_changes: impl Fn()
 #[track_caller]
 fn assert_once(gate: &Gate, name: &str, counts: Counts) {
     let mut connection = gate.connect();
-    let mut get = |key: &str| connection.get::<_, u64>(format!("{name}:{key}"));
+    let mut get = |key| -> u64 { wait_for(key, || connection.get(format!("{name}:{key}")).ok()) };
     assert_eq!(counts.doubled, 0, "{counts:?}");
-    let found = get("incr").expect("it was incremented");
-    let most = counts.increments + counts.unknown_increments;
+    let (found, most) = (get("incr"), counts.increments + counts.unknown_increments);
     assert!((counts.increments..=most).contains(&found), "{found}, {counts:?}");
-    let found = get("exec:1").expect("it was incremented");
-    let most = counts.transactions + counts.unknown_transactions;
+    let (found, most) = (get("exec:1"), counts.transactions + counts.unknown_transactions);
     assert!((counts.transactions..=most).contains(&found), "{found}, {counts:?}");
-    assert_eq!(get("exec:2").ok(), Some(found), "half of a transaction took effect");
+    assert_eq!(get("exec:2"), found, "half of a transaction took effect");
 }
 
 #[test]
 fn commands_of_redis_rs_take_effect_once_while_leaders_are_killed() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = start(&[]);
     let rust = Rust::start(&gate);
     kill_leaders(&mut cluster, 3, || wait_for_more(&rust.successes, CHANGES));
     assert_once(&gate, "rust", rust.stop());
@@ -249,9 +249,7 @@ fn commands_of_redis_rs_take_effect_once_while_leaders_are_killed() {
 #[test]
 #[ignore = "needs redis-py"]
 fn commands_of_redis_py_take_effect_once_while_leaders_are_killed() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = start(&[]);
     let python = Python::start(&gate, "worker.py", &[]);
     kill_leaders(&mut cluster, 3, || python.wait_for_changes(CHANGES));
     assert_once(&gate, "python", python.stop_and_count());
@@ -260,54 +258,43 @@ fn commands_of_redis_py_take_effect_once_while_leaders_are_killed() {
 #[test]
 #[ignore = "needs redis-py"]
 fn scripts_that_clients_send_at_once_take_effect_once_while_leaders_are_killed() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = start(&[]);
     let python = Python::start(&gate, "scripts.py", &[]);
     kill_leaders(&mut cluster, 3, || python.wait_for_changes(CHANGES));
     let last = python.stop();
     let numbers: Vec<u64> = last.split(' ').map(|word| word.parse().expect("a number")).collect();
     let [done, unknown] = numbers[..] else { panic!("{last:?} has no two numbers") };
-    let found: u64 = gate.connect().get("scripts").expect("it was incremented");
+    let found: u64 = wait_for("the sum", || gate.connect().get("scripts").ok());
     assert!((done..=done + unknown).contains(&found), "{found}, {done} done, {unknown} unknown");
 }
 
 #[test]
 #[ignore = "needs redis-cli"]
 fn redis_cli_reads_what_it_has_written_after_the_leader_is_killed() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = start(&PATIENT);
     let redis_cli = |words: &[&str]| {
         let mut command = Command::new("redis-cli");
         command.args(["-h", &gate.host.to_string(), "-p", &gate.port.to_string()]);
-        let output = command.args(words).output();
-        let output = output.expect("this test needs redis-cli; tools/test installs it");
-        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+        run(command.args(words)).out.trim_end().to_owned()
     };
     assert_eq!(redis_cli(&["set", "greeting", "hello"]), "OK");
     let leader = cluster.wait_for_leader();
     cluster.node(leader).kill();
     // The election may take longer than a command waits.
-    wait_for("the next leader to answer", || {
+    wait_until("the next leader to answer", || {
         let answer = redis_cli(&["get", "greeting"]);
         assert!(answer == "hello" || answer.starts_with("LOADING "), "{answer}");
-        (answer == "hello").then_some(())
+        answer == "hello"
     });
 }
 
 #[test]
 #[ignore = "needs redis-py"]
 fn a_holder_that_was_paused_for_longer_than_its_lock_is_refused() {
-    let cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (_cluster, gate) = start(&PATIENT);
     let python = python();
     let example = in_project("examples/redis_lock.py");
     let mut command = Command::new(python);
     command.arg(example).args([gate.host.to_string(), gate.port.to_string()]);
-    let output = command.output().expect("Python starts");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(printed.contains("the storage has: ['from the second']"), "{printed}{errors}");
+    assert_contains(&run(&mut command).all(), &["the storage has: ['from the second']"]);
 }

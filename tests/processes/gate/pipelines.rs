@@ -8,14 +8,12 @@ use std::sync::atomic::Ordering;
 use redis::Commands;
 use rustix::process::Signal;
 
-use super::{Gate, Python};
-use crate::bench::{Cluster, Shape, wait_for};
+use super::{Gate, Python, start};
+use crate::bench::{Cluster, Shape, number_after, wait_for, wait_until};
 
-/// A gate for one node, which waits for it also on a busy machine.
-fn start() -> (Cluster, Gate) {
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    cluster.wait_until_all_answer();
-    let gate = Gate::start_with(&cluster, &["--timeout", "20s"]);
+fn lone() -> (Cluster, Gate) {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let gate = Gate::start(&cluster);
     (cluster, gate)
 }
 
@@ -34,26 +32,19 @@ impl Gate {
     }
 }
 
-fn number_after(text: &str, name: &str) -> u64 {
-    let (_, rest) = text.split_once(name).expect("the name is there");
-    rest.split_whitespace().next().and_then(|word| word.parse().ok()).expect("a number follows")
-}
-
 #[test]
 #[ignore = "needs redis-py"]
 fn pipelines_that_redis_py_repeats_take_effect_once() {
-    let mut cluster = Cluster::start(&Shape::default());
-    cluster.wait_until_all_answer();
-    let gate = Gate::start(&cluster);
+    let (mut cluster, gate) = start(&[]);
     let mut python = Python::start(&gate, "pipelines.py", &["without_leader"]);
-    wait_for("connections", || (python.successes.load(Ordering::Relaxed) > 0).then_some(()));
+    wait_until("connections", || python.successes.load(Ordering::Relaxed) > 0);
     let leader = cluster.wait_for_leader();
     let followers: Vec<u16> = cluster.ids().filter(|id| *id != leader).collect();
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::STOP));
     let errors = gate.info("total_error_replies:");
     drop(python.child.stdin.take());
     // The cluster comes back while the commands after the first ones would still be waiting.
-    wait_for("errors", || (gate.info("total_error_replies:") > errors).then_some(()));
+    wait_until("errors", || gate.info("total_error_replies:") > errors);
     followers.iter().for_each(|id| cluster.node(*id).signal(Signal::CONT));
     python.stop();
 }
@@ -61,34 +52,32 @@ fn pipelines_that_redis_py_repeats_take_effect_once() {
 #[test]
 #[ignore = "needs redis-py"]
 fn a_pipeline_with_100_mb_of_replies_is_carried_out_once() {
-    let (_cluster, gate) = start();
-    let python = Python::start(&gate, "pipelines.py", &["long"]);
-    python.stop();
+    let (_cluster, gate) = lone();
+    Python::start(&gate, "pipelines.py", &["long"]).stop();
 }
 
 #[test]
 #[ignore = "needs redis-py"]
 fn the_end_of_a_pipeline_that_is_too_long_is_refused_and_nothing_is_repeated() {
-    let (_cluster, gate) = start();
-    let python = Python::start(&gate, "pipelines.py", &["too_long"]);
-    python.stop();
+    let (_cluster, gate) = lone();
+    Python::start(&gate, "pipelines.py", &["too_long"]).stop();
 }
 
 #[test]
 fn all_commands_of_a_client_that_closes_without_reading_are_carried_out() {
-    let (_cluster, gate) = start();
+    let (_cluster, gate) = lone();
     let mut connection = gate.connect();
     drop(gate.send(&"GET f\r\nINCR f\r\n".repeat(20)));
     wait_for("the first command", || connection.exists("f").ok().filter(|is: &bool| *is));
     // This connection, and the one that asks.
-    wait_for("the connection to end", || (gate.info("connected_clients:") == 2).then_some(()));
+    wait_until("the connection to end", || gate.info("connected_clients:") == 2);
     assert_eq!(connection.get("f").ok(), Some(20));
 }
 
 #[test]
 fn clients_that_ask_for_long_replies_and_never_read_stay_within_the_memory_limit() {
     const CLIENTS: u64 = 40;
-    let (_cluster, gate) = start();
+    let (_cluster, gate) = lone();
     let mut connection = gate.connect();
     let () = connection.set("k", vec![b'v'; 1_000_000]).expect("it is set");
     // Each has so many keys that it shares its lookups with no other.
@@ -96,7 +85,7 @@ fn clients_that_ask_for_long_replies_and_never_read_stay_within_the_memory_limit
     let _clients: Vec<TcpStream> = (0..CLIENTS).map(|_| gate.send(&request)).collect();
     // Eight replies of 60 MB fit.
     let expelled = || gate.output().matches("client_expelled").count() as u64;
-    wait_for("clients to be disconnected", || (expelled() >= CLIENTS - 8).then_some(()));
+    wait_until("clients to be disconnected", || expelled() >= CLIENTS - 8);
     assert_eq!(connection.strlen("k").ok(), Some(1_000_000));
     let status = format!("/proc/{}/status", gate.process.pid().as_raw_nonzero());
     let peak_mib = number_after(&fs::read_to_string(status).expect("it runs"), "VmHWM:") >> 10;

@@ -3,21 +3,15 @@
 use std::process::Command;
 
 use super::in_project;
-use crate::bench::tool;
+use crate::bench::{run, tool};
 
 #[test]
 #[ignore = "needs etcd and python3"]
 fn the_gate_answers_as_a_real_etcd_does() {
-    Command::new("etcd")
-        .arg("--version")
-        .output()
-        .expect("this test needs etcd; tools/test installs it");
+    run(Command::new("etcd").arg("--version"));
     let gate = tool("raft-gate");
     let mut command = Command::new("python3");
     command.arg(in_project("tools/raft-gate/checks/compare_etcd.py"));
     command.arg("--binaries").arg(gate.parent().expect("it is in a folder"));
-    let output = command.output().expect("Python starts");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{printed}{errors}");
+    run(&mut command).expect(0);
 }

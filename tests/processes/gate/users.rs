@@ -4,40 +4,27 @@ use std::fs;
 use std::path::Path;
 
 use super::{Gate, Python, etcd, kill_leaders};
-use crate::bench::{Cluster, Earlier, Release, Shape, raft_ctl, tool};
-
-/// Runs `raft-ctl`, and returns what it prints.
-#[track_caller]
-fn ctl(cluster: &Cluster, arguments: &str) -> String {
-    let arguments = arguments.split(' ').chain(["--timeout", "60s"]);
-    let output = raft_ctl(cluster).args(arguments).output().expect("raft-ctl starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
-}
+use crate::bench::{Cluster, Earlier, Release, Shape, tool};
 
 /// A cluster with TLS and permissions, and a gate that may do nothing itself. Returns the tokens of the
 /// users bot and cat, who may use the keys that begin with their names and a slash.
 fn start(gate: &Path) -> (Cluster, Gate, [String; 2]) {
-    let mut cluster = Cluster::new(&Shape::default());
-    let directory = cluster.directory().join("tls");
-    cluster.configure(&format!("[Tls]\nMode = prefer\nDirectory = {}", directory.display()));
-    ctl(&cluster, "tls init");
-    ctl(&cluster, "tls issue user-gate");
+    let mut cluster = Cluster::secured(&Shape::USUAL, "prefer");
+    cluster.ctl("tls issue user-gate");
     cluster.start_all();
-    ctl(&cluster, "role set root --admin");
-    ctl(&cluster, "user add admin --role root");
+    cluster.ctl("role set root --admin");
+    cluster.ctl("user add admin --role root");
     let tokens = ["bot", "cat"].map(|name| {
-        ctl(&cluster, &format!("role set {name} --read {name}/ --write {name}/"));
-        ctl(&cluster, &format!("user add {name} --role {name}"));
-        ctl(&cluster, &format!("user token {name}"))
+        cluster.ctl(&format!("role set {name} --read {name}/ --write {name}/"));
+        cluster.ctl(&format!("user add {name} --role {name}"));
+        cluster.ctl(&format!("user token {name}")).trim_end().to_owned()
     });
-    ctl(&cluster, "user enable admin");
-    assert_eq!(ctl(&cluster, "user whoami"), "admin");
-    let file = directory.join("bot.token");
-    fs::write(&file, &tokens[0]).expect("a file can be written");
-    assert_eq!(ctl(&cluster, &format!("user whoami --token-file {}", file.display())), "bot");
-    let certificate = directory.join("user-gate.pem").display().to_string();
-    let gate = Gate::start_of(&cluster, gate, &["--require-login", "--cert", &certificate]);
+    cluster.ctl("user enable admin");
+    assert_eq!(cluster.ctl("user whoami"), "admin\n");
+    fs::write(cluster.directory().join("bot.token"), &tokens[0]).expect("a file can be written");
+    assert_eq!(cluster.ctl("user whoami --token-file bot.token"), "bot\n");
+    let flags = ["--require-login", "--cert", "tls/user-gate.pem", "--timeout", "20s"];
+    let gate = Gate::start_of(&cluster, gate, &flags);
     (cluster, gate, tokens)
 }
 
@@ -70,11 +57,7 @@ fn use_own_keys(gate: &Path) {
 fn a_user_without_a_token_is_nobody() {
     let (cluster, gate, [bot, _]) = start(&tool("raft-gate"));
     let mut connection = gate.connect();
-    let ask = |connection: &mut redis::Connection, words: &str| {
-        let (name, arguments) = words.split_once(' ').expect("it has arguments");
-        let arguments: Vec<&str> = arguments.split(' ').collect();
-        redis::cmd(name).arg(arguments).query::<String>(connection)
-    };
+    let ask = super::ask::<String>;
     let code = |answer: Result<String, redis::RedisError>| {
         answer.expect_err("it is refused").code().map(str::to_owned)
     };
@@ -91,7 +74,7 @@ fn a_user_without_a_token_is_nobody() {
     let own = format!(r#""clientURLs":["http://{}:{}"]"#, gate.host, gate.etcd_port);
     assert!(gates.contains(&own), "{gates}");
 
-    ctl(&cluster, "user rm bot");
+    cluster.ctl("user rm bot");
     assert_eq!(code(ask(&mut connection, "GET bot/1")).as_deref(), Some("NOAUTH"));
     let refused = code(ask(&mut connection, &format!("AUTH bot {bot}")));
     assert_eq!(refused.as_deref(), Some("WRONGPASS"));

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::*;
-use crate::bench::raft;
+use crate::bench::{raft, run};
 
 /// Shell functions for the cases. `sign NAME ISSUER EXTENSIONS [OPTION...]` makes `NAME.pem` for `NAME.key`.
 const PRELUDE: &str = r#"
@@ -27,21 +27,20 @@ sec1 ca; root ca; sec1 node-1
 fn make(cluster: &Cluster, case: &str) {
     let mut shell = Command::new("sh");
     shell.current_dir(cluster.directory()).arg("-c").arg(format!("{PRELUDE}{case}"));
-    let output = shell.output().expect("the shell starts");
-    assert!(output.status.success(), "this test needs openssl 3; {case}: {output:?}");
+    let ran = run(&mut shell);
+    assert_eq!(ran.code, 0, "this test needs openssl 3; {case}: {ran:?}");
 }
 
 /// The exit code of `--check-config` with further arguments, and its messages.
 fn check_config(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     let mut command = raft();
     command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--check-config"]);
-    let output = command.args(arguments).output().expect("raft starts");
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    (output.status.code().expect("no signal ends it"), text)
+    let ran = run(command.args(arguments));
+    (ran.code, ran.errors)
 }
 
 fn lone_node() -> Cluster {
-    let cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
+    let cluster = Cluster::new(&Shape::LONE);
     set_mode(&cluster, "require");
     cluster
 }

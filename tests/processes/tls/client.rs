@@ -27,13 +27,13 @@ pub(crate) struct Client {
 pub(crate) struct Open {
     endpoint: Endpoint,
     channel: Channel,
-    socket: Socket,
+    socket: Box<dyn Socket>,
+    is_encrypted: bool,
 }
 
-pub(crate) enum Socket {
-    Plain(TcpStream),
-    Tls(Box<tls::Stream<TcpStream>>),
-}
+trait Socket: Read + Write + Send {}
+
+impl<S: Read + Write + Send> Socket for S {}
 
 impl Client {
     pub(crate) fn new(options: Options, credentials: Credentials) -> Client {
@@ -61,7 +61,7 @@ impl Client {
 
     /// Whether the latest request was sent with TLS.
     pub(crate) fn uses_tls(&self) -> bool {
-        matches!(&self.open, Some(Open { socket: Socket::Tls(_), .. }))
+        self.open.as_ref().is_some_and(|open| open.is_encrypted)
     }
 
     fn now(&self) -> Time {
@@ -92,7 +92,7 @@ impl Client {
         if self.open.as_ref().is_some_and(|open| open.endpoint.address == endpoint.address) {
             return Event::Connected;
         }
-        match Open::new(endpoint, Some(&self.credentials), until) {
+        match Open::new(endpoint, &self.credentials, until) {
             Ok((open, answer)) => match answer.verdict {
                 Verdict::Accepted { .. } => {
                     self.open = Some(open);
@@ -125,10 +125,10 @@ impl Client {
 }
 
 impl Open {
-    /// Connects, with TLS if there are credentials and the node speaks it.
+    /// Connects, with TLS if the node speaks it.
     pub(crate) fn new(
         endpoint: &Endpoint,
-        credentials: Option<&Credentials>,
+        credentials: &Credentials,
         until: Instant,
     ) -> io::Result<(Open, HelloAnswer)> {
         let connect = || -> io::Result<TcpStream> {
@@ -137,22 +137,16 @@ impl Open {
             Ok(socket)
         };
         let expected = Expected::new(Some("test"), endpoint.node).expect("it is a DNS name");
-        let socket = match credentials {
-            Some(credentials) => {
-                let session = credentials.call(&expected);
-                let mut stream = Box::new(tls::Stream::new(session, connect()?));
-                match stream.establish() {
-                    Ok(()) => Socket::Tls(stream),
-                    Err(error) if tls::Failure::of(&error) == Some(&tls::Failure::NoTls) => {
-                        Socket::Plain(connect()?)
-                    }
-                    Err(error) => return Err(error),
-                }
+        let mut stream = tls::Stream::new(credentials.call(&expected), connect()?);
+        let (socket, is_encrypted): (Box<dyn Socket>, _) = match stream.establish() {
+            Ok(()) => (Box::new(stream), true),
+            Err(error) if tls::Failure::of(&error) == Some(&tls::Failure::NoTls) => {
+                (Box::new(connect()?), false)
             }
-            None => Socket::Plain(connect()?),
+            Err(error) => return Err(error),
         };
         let channel = Channel::new(&Greeting::new(None, StartNumber(7)), endpoint.node);
-        let mut open = Open { endpoint: endpoint.clone(), channel, socket };
+        let mut open = Open { endpoint: endpoint.clone(), channel, socket, is_encrypted };
         match open.next_event()? {
             ChannelEvent::Greeted(answer) => Ok((open, *answer)),
             other => panic!("the answer to the hello comes first, not {other:?}"),
@@ -172,44 +166,10 @@ impl Open {
             if let Some(event) = self.channel.next_event().map_err(io::Error::other)? {
                 return Ok(event);
             }
-            let mut once = Once { socket: &mut self.socket, is_used: false };
-            if self.channel.read_from(&mut once, 64 << 10)? == FillEnd::Closed {
+            // One byte at a time, since the socket blocks if it has no more.
+            if self.channel.read_from(&mut self.socket, 1)? == FillEnd::Closed {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
-        }
-    }
-}
-
-/// A blocking socket that is read once, since a second read might wait for nothing.
-struct Once<'a> {
-    socket: &'a mut Socket,
-    is_used: bool,
-}
-
-impl Read for Once<'_> {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        if std::mem::replace(&mut self.is_used, true) {
-            return Err(ErrorKind::WouldBlock.into());
-        }
-        match self.socket {
-            Socket::Plain(socket) => socket.read(room),
-            Socket::Tls(stream) => stream.read(room),
-        }
-    }
-}
-
-impl Write for Socket {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Socket::Plain(socket) => socket.write(bytes),
-            Socket::Tls(stream) => stream.write(bytes),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        match self {
-            Socket::Plain(socket) => socket.flush(),
-            Socket::Tls(stream) => stream.flush(),
         }
     }
 }

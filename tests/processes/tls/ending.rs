@@ -9,17 +9,15 @@ const NODE: &str = "node-1.test.raft.internal";
 
 /// One node that hasn't been started, and the address for its HTTP port.
 fn lone_node(authority: &Authority) -> (Cluster, (IpAddr, u16)) {
-    let cluster = Cluster::new(&Shape { nodes: 1, ..SHAPE });
-    certify(&cluster, authority);
-    set_mode(&cluster, "require");
+    let cluster = certified(&Shape { nodes: 1, ..SHAPE }, authority, "require");
     let address = (cluster.address(1).0, cluster.another_port());
     (cluster, address)
 }
 
 fn start(cluster: &mut Cluster, (host, port): (IpAddr, u16)) {
     cluster.start_node_with(1, &["--set", &format!("Node.A.Http={host}:{port}")]);
-    wait_for("the node to be ready", || {
-        http((host, port), "GET /readyz", "").contains("can serve clients").then_some(())
+    wait_until("the node to be ready", || {
+        http((host, port), "GET /readyz", "").contains("can serve clients")
     });
 }
 

@@ -24,8 +24,7 @@ fn a_cluster_with_a_node_of_version_0_1_changes_to_tls_without_a_failed_request(
     }
     for (id, leader) in [(1, 3), (2, 3)] {
         lead(&cluster, leader);
-        cluster.node(id).signal(Signal::TERM);
-        assert_eq!(cluster.node(id).wait(), 0, "{}", cluster.node(id).output());
+        cluster.node(id).shut_down();
         cluster.start_node(id);
         cluster.wait_until_all_answer();
     }
@@ -42,8 +41,7 @@ fn a_cluster_with_a_node_of_version_0_1_changes_to_tls_without_a_failed_request(
     }
     assert_calls_node_3_without_tls(&mut cluster);
     set_mode(&cluster, "prefer");
-    cluster.node(3).signal(Signal::TERM);
-    assert_eq!(cluster.node(3).wait(), 0, "{}", cluster.node(3).output());
+    cluster.node(3).shut_down();
     cluster.start_node(3);
     change_mode(&mut cluster, "require");
     load.wait_for_writes();

@@ -1,7 +1,6 @@
 //! The token and the certificates of a gate, while it runs.
 
 use std::io::{BufRead, BufReader};
-use std::process::Command;
 use std::time::SystemTime;
 
 use raft_node::tls::{Expected, Stream};
@@ -10,39 +9,27 @@ use redis::Commands;
 use super::certificates::DAY;
 use super::ending::seconds;
 use super::*;
-use crate::bench::{Process, tool};
+use crate::gate::{Gate, PATIENT};
 
 const LONE: Shape = Shape { nodes: 1, ..SHAPE };
 
-struct Gate {
-    process: Process,
-    redis: (IpAddr, u16),
-    etcd: (IpAddr, u16),
-}
-
 impl Gate {
-    fn start(cluster: &Cluster, arguments: &[&str]) -> Gate {
-        let [redis, etcd] = [(); 2].map(|()| (cluster.address(1).0, cluster.another_port()));
-        let mut command = Command::new(tool("raft-gate"));
-        command.current_dir(cluster.directory()).args(["-c", "raft.ini", "--timeout", "20s"]);
-        command.arg("--redis").arg(format!("{}:{}", redis.0, redis.1));
-        command.arg("--etcd").arg(format!("{}:{}", etcd.0, etcd.1)).args(arguments);
-        let output = cluster.directory().join(format!("gate-{}", redis.1));
-        let mut process = Process::start(command, "the gate", output);
-        process.wait_for_output("cluster_serves");
-        Gate { process, redis, etcd }
+    /// Starts a gate, and waits until it has reached the cluster.
+    fn serving(cluster: &Cluster, flags: &[&str]) -> Gate {
+        let mut gate = Gate::start_with(cluster, &[&PATIENT, flags].concat());
+        gate.process.wait_for_output("cluster_serves");
+        gate
     }
 
-    fn connect(&self) -> redis::Connection {
-        let client = redis::Client::open(format!("redis://{}:{}/", self.redis.0, self.redis.1));
-        client.expect("the address is one").get_connection().expect("the gate accepts it")
+    fn etcd(&self) -> (IpAddr, u16) {
+        (self.host, self.etcd_port)
     }
 
     /// Puts the key `w` as an etcd client does. The value is in base64.
     #[track_caller]
     fn put(&self, value: &str) {
         let body = format!(r#"{{"key":"dw==","value":"{value}"}}"#);
-        let response = http(self.etcd, "POST /v3/kv/put", &body);
+        let response = http(self.etcd(), "POST /v3/kv/put", &body);
         assert!(response.contains(" 200 "), "{response}");
     }
 }
@@ -67,11 +54,11 @@ fn with_gate_user() -> (Cluster, String) {
 #[test]
 fn a_gate_uses_a_new_token_without_a_restart() {
     let (cluster, old) = with_gate_user();
-    let gate = Gate::start(&cluster, &["--token-file", "token"]);
+    let gate = Gate::serving(&cluster, &["--token-file", "token"]);
     let mut redis = gate.connect();
     assert_eq!(redis.incr("n", 1), Ok(1));
     assert_eq!(redis.get("n"), Ok(1));
-    let watch = send_http(gate.etcd, "POST /v3/watch", r#"{"create_request":{"key":"dw=="}}"#);
+    let watch = send_http(gate.etcd(), "POST /v3/watch", r#"{"create_request":{"key":"dw=="}}"#);
     let mut watch = BufReader::new(watch.expect("the gate listens"));
     read_until(&mut watch, "\"created\":true");
     gate.put("b25l");
@@ -89,7 +76,7 @@ fn a_gate_uses_a_new_token_without_a_restart() {
 #[test]
 fn after_sighup_a_gate_says_what_it_has_loaded_and_what_not() {
     let (cluster, _) = with_gate_user();
-    let mut gate = Gate::start(&cluster, &["--token-file", "token"]);
+    let mut gate = Gate::serving(&cluster, &["--token-file", "token"]);
     gate.process.signal(Signal::HUP);
     gate.process.wait_for_output(" reloaded ");
     assert!(!gate.process.output().contains("not_reloaded"));
@@ -105,8 +92,8 @@ fn after_sighup_a_gate_says_what_it_has_loaded_and_what_not() {
 #[test]
 fn a_gate_warns_if_everybody_is_an_admin_and_takes_the_certificate_of_another_user() {
     let cluster = with_permissions(&LONE);
-    let closed = Gate::start(&cluster, &["--require-login"]);
-    let mut gate = Gate::start(&cluster, &[]);
+    let closed = Gate::serving(&cluster, &["--require-login"]);
+    let mut gate = Gate::serving(&cluster, &[]);
     gate.process.wait_for_output("anonymous_admin user=admin");
     let mut redis = gate.connect();
     assert_eq!(redis.incr("secret", 1), Ok(1));
@@ -127,15 +114,14 @@ fn a_gate_warns_if_everybody_is_an_admin_and_takes_the_certificate_of_another_us
 
 #[test]
 fn a_gate_warns_before_its_certificates_end() {
-    let (mut cluster, authority) = (Cluster::new(&LONE), Authority::new("CA"));
-    certify(&cluster, &authority);
-    set_mode(&cluster, "require");
+    let authority = Authority::new("CA");
+    let mut cluster = certified(&LONE, &authority, "require");
     cluster.start_all();
     let (directory, end) = (cluster.directory().join("tls"), SystemTime::now() + 10 * DAY);
-    let mut gate = Gate::start(&cluster, &[]);
+    let mut gate = Gate::serving(&cluster, &[]);
     let metrics = |gate: &Gate| {
         let redis = redis::cmd("RAFT.METRICS").query(&mut gate.connect());
-        [redis.expect("it answers"), http(gate.etcd, "GET /metrics", "")]
+        [redis.expect("it answers"), http(gate.etcd(), "GET /metrics", "")]
     };
     assert!(metrics(&gate).iter().all(|page| page.contains("\nraft_gate_ending_certificates 0\n")));
     authority.issue_until("user-alice.test.raft.internal", 7, end).write(&directory, "client");
@@ -147,11 +133,11 @@ fn a_gate_warns_before_its_certificates_end() {
     }
 
     authority.issue_until("node-9.test.raft.internal", 8, end).write(&directory, "gate");
-    let mut gate = Gate::start(&cluster, &["--server-cert", "tls/gate.pem"]);
+    let mut gate = Gate::serving(&cluster, &["--server-cert", "tls/gate.pem"]);
     gate.process.wait_for_output("certificate_ends detail=\"tls/gate.pem: its certificate expires");
     // The client of this project knows only servers with the names of nodes.
     let expected = Expected::new(Some("test"), None).expect("it is a name");
-    let socket = TcpStream::connect(gate.redis).expect("the gate listens");
+    let socket = TcpStream::connect((gate.host, gate.port)).expect("the gate listens");
     socket.set_read_timeout(Some(PATIENCE)).expect("it can be set");
     let mut stream = Stream::new(credentials(&cluster, "client").call(&expected), socket);
     stream.write_all(b"RAFT.METRICS\r\nQUIT\r\n").expect("it is sent");

@@ -24,10 +24,9 @@ use rustix::process::Signal;
 
 use self::certificates::{Authority, write};
 use self::client::Client;
-use crate::bench::{Cluster, PATIENCE, Shape, raft_ctl, wait_for};
+use crate::bench::{Cluster, PATIENCE, Shape, field, wait_for, wait_until};
 
-/// Elections take long, so that none happens only because the machine is busy.
-const SHAPE: Shape = Shape { election_timeout: "3s", ..Shape::USUAL };
+const SHAPE: Shape = Shape::STEADY;
 
 /// Writes the certificates of the nodes, and of the user alice.
 fn certify(cluster: &Cluster, authority: &Authority) {
@@ -41,26 +40,35 @@ fn certify(cluster: &Cluster, authority: &Authority) {
     authority.issue_for_clients("user-alice.test.raft.internal", 100).write(&directory, "client");
 }
 
+/// A cluster in this mode with the certificates of this CA. No node runs yet.
+fn certified(shape: &Shape, authority: &Authority, mode: &str) -> Cluster {
+    let cluster = Cluster::new(shape);
+    certify(&cluster, authority);
+    set_mode(&cluster, mode);
+    cluster
+}
+
 /// The credentials of the client whose files are `NAME.pem` and `NAME.key`.
 fn credentials(cluster: &Cluster, name: &str) -> Credentials {
     let directory = cluster.directory().join("tls");
     let file = |ending: &str| directory.join(format!("{name}.{ending}"));
-    let files = Files {
-        ca: directory.join("ca.pem"),
-        own: Some((file("pem"), file("key"))),
-        revoked: None,
-        revoked_may_be_missing: true,
-    };
+    let files = Files { own: Some((file("pem"), file("key"))), ..ca_only(cluster) };
     Credentials::load(&files).expect("the files are right")
 }
 
+/// The files of a client without a certificate.
+fn ca_only(cluster: &Cluster) -> Files {
+    let ca = cluster.directory().join("tls/ca.pem");
+    Files { ca, own: None, revoked: None, revoked_may_be_missing: true }
+}
+
 fn client(cluster: &Cluster) -> Client {
-    Client::new(cluster.options(cluster.ids()), credentials(cluster, "client"))
+    Client::new(cluster.patient(), credentials(cluster, "client"))
 }
 
 /// Sets the mode in raft.ini.
 fn set_mode(cluster: &Cluster, mode: &str) {
-    let text = fs::read_to_string(cluster.config_path()).expect("the file is there");
+    let text = cluster.config();
     let (before, _) = text.split_once("\n[Tls]").unwrap_or((&text, ""));
     let text = format!("{before}\n[Tls]\nMode = {mode}\nDirectory = tls\n");
     cluster.write_config(&text);
@@ -68,11 +76,8 @@ fn set_mode(cluster: &Cluster, mode: &str) {
 
 /// Runs `raft-ctl` in the cluster's directory. Returns its exit code, and all that it prints.
 fn try_ctl(cluster: &Cluster, arguments: &str) -> (i32, String) {
-    let mut command = raft_ctl(cluster);
-    command.current_dir(cluster.directory()).args(["--timeout", "60s"]).args(arguments.split(' '));
-    let output = command.output().expect("raft-ctl starts");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    (output.status.code().expect("no signal ends it"), text)
+    let ran = cluster.try_ctl(arguments);
+    (ran.code, ran.all())
 }
 
 #[track_caller]
@@ -97,12 +102,9 @@ fn with_permissions(shape: &Shape) -> Cluster {
 /// Writes a new token of this user to the file `token`. Returns its id.
 fn new_token(cluster: &Cluster, user: &str) -> String {
     let printed = ctl(cluster, &format!("user token {user} --json"));
-    let field = |name: &str| {
-        let (_, rest) = printed.split_once(&format!("\"{name}\":\"")).expect("it has this key");
-        rest.split_once('"').expect("it is a string").0.to_owned()
-    };
-    fs::write(cluster.directory().join("token"), field("token") + "\n").expect("it is written");
-    field("id")
+    let [token, id] = ["token", "id"].map(|name| field(&printed, name).expect("it has this key"));
+    fs::write(cluster.directory().join("token"), format!("{token}\n")).expect("it is written");
+    id.to_owned()
 }
 
 /// Sends an HTTP request, such as `GET /readyz`. `None` if nothing listens there yet.
@@ -147,7 +149,7 @@ fn change_mode_of(cluster: &mut Cluster, ids: impl IntoIterator<Item = u16>, mod
     set_mode(cluster, mode);
     for id in ids {
         // Connections that don't fit the new mode may not have been replaced yet.
-        wait_for("the mode to change", || reload(cluster, id).then_some(()));
+        wait_until("the mode to change", || reload(cluster, id));
     }
 }
 
@@ -182,9 +184,9 @@ impl Load {
     /// Waits until some more writes have succeeded.
     fn wait_for_writes(&self) {
         let goal = self.written.load(Ordering::Relaxed) + 20;
-        wait_for("writes", || {
+        wait_until("writes", || {
             assert!(!self.writer.is_finished(), "a write has failed");
-            (self.written.load(Ordering::Relaxed) >= goal).then_some(())
+            self.written.load(Ordering::Relaxed) >= goal
         });
     }
 
@@ -237,9 +239,7 @@ fn a_running_cluster_changes_to_tls_and_back_without_a_failed_request() {
 
 #[test]
 fn nodes_change_to_tls_while_they_wait_for_another_one() {
-    let mut cluster = Cluster::new(&SHAPE);
-    certify(&cluster, &Authority::new("CA"));
-    set_mode(&cluster, "allow");
+    let mut cluster = certified(&SHAPE, &Authority::new("CA"), "allow");
     (1..=2).for_each(|id| cluster.start_node(id));
     // Then they are connected with each other.
     (1..=2).for_each(|id| cluster.node(id).wait_for_output("waiting_to_form detail=\"node 3 at "));
@@ -252,9 +252,7 @@ fn nodes_change_to_tls_while_they_wait_for_another_one() {
 
 #[test]
 fn a_cluster_forms_with_tls_and_survives_its_leader() {
-    let mut cluster = Cluster::new(&Shape::default());
-    certify(&cluster, &Authority::new("CA"));
-    set_mode(&cluster, "require");
+    let mut cluster = certified(&Shape::default(), &Authority::new("CA"), "require");
     cluster.start_all();
     let mut client = client(&cluster);
     let put = |client: &mut Client, value: &str| {

@@ -17,9 +17,7 @@ use crate::bench::raw::{self, changed_hello};
 
 /// One node that takes only connections with TLS.
 fn lone_node(authority: &Authority) -> Cluster {
-    let mut cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
-    certify(&cluster, authority);
-    set_mode(&cluster, "require");
+    let mut cluster = certified(&Shape::LONE, authority, "require");
     cluster.start_all();
     let mut client = client(&cluster);
     wait_for("the node to serve", || client.put("key", "value").ok());
@@ -35,15 +33,11 @@ fn refusal(cluster: &Cluster, issuer: &str, issued: Option<&Issued>) -> String {
     if let Some(issued) = issued {
         issued.write(&directory, "other");
     }
-    let files = Files {
-        ca: directory.join("both.pem"),
-        own: issued.map(|_| (directory.join("other.pem"), directory.join("other.key"))),
-        revoked: None,
-        revoked_may_be_missing: true,
-    };
+    let own = issued.map(|_| (directory.join("other.pem"), directory.join("other.key")));
+    let files = Files { ca: directory.join("both.pem"), own, ..ca_only(cluster) };
     let credentials = Credentials::load(&files).expect("the files are right");
     let endpoint = cluster.options([1]).endpoints.remove(0);
-    match Open::new(&endpoint, Some(&credentials), Instant::now() + PATIENCE) {
+    match Open::new(&endpoint, &credentials, Instant::now() + PATIENCE) {
         Ok((_, answer)) => match answer.verdict {
             HelloVerdict::Refused { text, .. } => text,
             HelloVerdict::Accepted { .. } => panic!("it was accepted"),
@@ -89,10 +83,8 @@ fn hello_as_node_7(cluster: &Cluster, authority: &Authority, name: &str) -> Hell
     std::io::Write::write_all(&mut stream, &bytes).expect("the node reads");
     let mut reader = FrameReader::calling(Purpose::Peer);
     loop {
-        let mut room = [0; 4096];
-        let count = std::io::Read::read(&mut stream, &mut room).expect("the node answers");
-        assert!(count > 0, "the node answers before it closes the connection");
-        reader.fill(&mut &room[..count], count).expect("a slice can be read");
+        let filled = reader.fill(&mut stream, 1).expect("the node answers");
+        assert!(filled.bytes > 0, "the node answers before it closes the connection");
         if let Some(answer) = reader.answer().expect("it is an answer") {
             return answer.verdict;
         }
@@ -123,18 +115,12 @@ fn a_node_must_have_the_certificate_of_its_number() {
 
 #[test]
 fn a_sender_without_a_certificate_can_stop_no_node() {
-    let mut cluster = Cluster::new(&SHAPE);
-    certify(&cluster, &Authority::new("CA"));
-    set_mode(&cluster, "require");
+    let mut cluster = certified(&SHAPE, &Authority::new("CA"), "require");
     cluster.start_all();
     let mut client = client(&cluster);
     wait_for("a write", || client.put("key", "value").ok());
     let status = wait_for("a leader", || client.status().ok());
-    let two = status
-        .configuration
-        .members()
-        .iter()
-        .find_map(|info| info.identity().filter(|member| member.id.number() == 2));
+    let two = status.configuration.members()[1].identity();
     // Without a leader, a node stops if a member is in a later epoch.
     cluster.node(2).kill();
     cluster.node(3).kill();
@@ -154,22 +140,18 @@ fn a_sender_without_a_certificate_can_stop_no_node() {
 
 /// The credentials of a client without a certificate.
 fn anonymous(cluster: &Cluster) -> Credentials {
-    let ca = cluster.directory().join("tls/ca.pem");
-    let files = Files { ca, own: None, revoked: None, revoked_may_be_missing: true };
-    Credentials::load(&files).expect("the file is right")
+    Credentials::load(&ca_only(cluster)).expect("the file is right")
 }
 
 #[test]
 fn a_client_without_a_certificate_is_disconnected_when_one_is_required() {
     let authority = Authority::new("CA");
-    let mut cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
-    certify(&cluster, &authority);
-    set_mode(&cluster, "prefer");
+    let mut cluster = certified(&Shape::LONE, &authority, "prefer");
     cluster.start_all();
     let anonymous = anonymous(&cluster);
     let endpoint = cluster.options([1]).endpoints.remove(0);
     let mut open = wait_for("a connection", || {
-        Open::new(&endpoint, Some(&anonymous), Instant::now() + PATIENCE).ok()
+        Open::new(&endpoint, &anonymous, Instant::now() + PATIENCE).ok()
     })
     .0;
     open.ping().expect("it is accepted");
@@ -194,7 +176,7 @@ fn next_event(connection: &mut Connection<TcpStream>) -> ChannelEvent {
 fn a_client_with_a_token_stays_connected_when_the_files_are_read_again() {
     let mut cluster = lone_node(&Authority::new("CA"));
     let access = Access::new().tls(credentials(&cluster, "client"));
-    let mut alice = raft_node::client::Client::with(cluster.options([1]).with(&access));
+    let mut alice = raft_node::client::Client::with(cluster.patient().with(&access));
     for change in [
         PermissionChange::SetUser { name: "bot", roles: [].into() },
         PermissionChange::AddToken { user: "bot", token: TokenHash::of(b"secret") },
@@ -229,7 +211,7 @@ fn a_connection_is_closed_when_its_certificate_is_revoked() {
     let until = Instant::now() + PATIENCE;
     let open = |name| {
         let credentials = credentials(&cluster, name);
-        Open::new(&endpoint, Some(&credentials), until).expect("it is accepted").0
+        Open::new(&endpoint, &credentials, until).expect("it is accepted").0
     };
     authority
         .issue("user-bob.test.raft.internal", 101)
@@ -243,10 +225,15 @@ fn a_connection_is_closed_when_its_certificate_is_revoked() {
     bob.ping().expect("the other connection goes on");
 }
 
-/// Everything that `health` shows about the node.
+/// Everything that `health` shows about the node, except what a busy disk causes.
 fn codes(client: &mut Client) -> Vec<String> {
     let status = client.status().expect("the node answers");
-    status.reasons.into_iter().map(|reason| reason.code).collect()
+    status
+        .reasons
+        .into_iter()
+        .map(|reason| reason.code)
+        .filter(|code| code != "slow_sync")
+        .collect()
 }
 
 #[test]
@@ -259,14 +246,12 @@ fn health_warns_while_changed_certificates_cannot_be_loaded() {
     let good = fs::read_to_string(&file).expect("the file is there");
     for is_reloaded in [false, true] {
         write(&file, "cut off");
-        wait_for("the warning", || {
-            (codes(&mut client) == ["certificates_not_loaded"]).then_some(())
-        });
+        wait_until("the warning", || codes(&mut client) == ["certificates_not_loaded"]);
         write(&file, &good);
         if is_reloaded {
             assert!(reload(&mut cluster, 1));
         }
-        wait_for("the end of the warning", || codes(&mut client).is_empty().then_some(()));
+        wait_until("the end of the warning", || codes(&mut client).is_empty());
     }
 }
 
@@ -279,15 +264,13 @@ fn health_warns_before_the_certificate_ends() {
     let soon = SystemTime::now() + 20 * DAY;
     let issued = authority.issue_until("node-1.test.raft.internal", 2, soon);
     issued.write(&cluster.directory().join("tls"), "node-1");
-    wait_for("the warning", || (codes(&mut client) == ["certificate_ends"]).then_some(()));
+    wait_until("the warning", || codes(&mut client) == ["certificate_ends"]);
 }
 
 #[test]
 fn a_node_does_not_start_with_wrong_files() {
     let authority = Authority::new("CA");
-    let mut cluster = Cluster::new(&Shape { nodes: 1, ..Shape::default() });
-    certify(&cluster, &authority);
-    set_mode(&cluster, "allow");
+    let mut cluster = certified(&Shape::LONE, &authority, "allow");
     let directory = cluster.directory().join("tls");
     let other = authority.issue("node-2.test.raft.internal", 2);
     let own = self_signed("node-1.test.raft.internal");
@@ -297,9 +280,7 @@ fn a_node_does_not_start_with_wrong_files() {
     ] {
         issued.write(&directory, "node-1");
         cluster.start_node(1);
-        assert_eq!(cluster.node(1).wait(), 78);
-        let output = cluster.node(1).output();
-        assert!(output.contains(expected), "{output}");
+        cluster.node(1).ends_with(78, &[expected]);
         assert!(!cluster.data_directory(1).exists());
     }
 }

@@ -18,7 +18,7 @@ const CLIENTS: usize = 2000;
 /// Connects as soon as the node lets it.
 fn open(endpoint: &Endpoint, credentials: &Credentials) -> Open {
     loop {
-        match Open::new(endpoint, Some(credentials), Instant::now() + PATIENCE) {
+        match Open::new(endpoint, credentials, Instant::now() + PATIENCE) {
             Ok((mut open, answer)) => {
                 let is_accepted = matches!(answer.verdict, HelloVerdict::Accepted { .. });
                 if is_accepted && open.ping().is_ok() {
@@ -45,10 +45,8 @@ fn wait_for_all(connected: &AtomicUsize) {
 #[test]
 fn many_clients_at_once_cost_no_leader_its_office() {
     raise_file_limit();
-    let mut cluster = Cluster::new(&Shape { election_timeout: "3s", ..Shape::default() });
-    certify(&cluster, &Authority::new("CA"));
+    let mut cluster = certified(&Shape::STEADY, &Authority::new("CA"), "require");
     cluster.configure("[Client]\nMaxConnections = 3000");
-    set_mode(&cluster, "require");
     cluster.start_all();
     let mut first = client(&cluster);
     wait_for("a write", || first.put("key", "value").ok());

@@ -32,9 +32,7 @@ fn a_token_that_a_waiting_node_cannot_check_gets_only_its_status_and_nothing_onc
     ctl(&cluster, "tls issue node-2");
     ctl(&cluster, "put key secret");
     cluster.start_node_with(2, &JOIN);
-    let ca = cluster.directory().join("tls/ca.pem");
-    let files = Files { ca, own: None, revoked: None, revoked_may_be_missing: true };
-    let nobody = Access::new().tls_files(files).expect("the file is right");
+    let nobody = Access::new().tls_files(ca_only(&cluster)).expect("the file is right");
     let guess = nobody.clone().token(b"a guess").expect("it has the right length");
     let options = Options { patient: false, fixed: true, ..cluster.options([2]) };
     let mut stranger = Library::with(options.clone().with(&guess));

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::Command;
 
-use crate::bench::{Cluster, Earlier, Release, Shape, program, raft_ctl, tool};
+use crate::bench::{Cluster, Earlier, Release, Shape, program, run, tool, wait_until};
+use crate::gate::PATIENT;
 
 /// Checks that everything of a release is still there, and that there was something.
 #[track_caller]
@@ -83,12 +83,6 @@ fn the_events_of_nodes_and_gates_keep_their_names() {
     }
 }
 
-/// The exit code of a program, and what it prints.
-fn run(mut program: Command, arguments: &[&str]) -> (Option<i32>, String) {
-    let output = program.args(arguments).output().expect("the program starts");
-    (output.status.code(), String::from_utf8(output.stdout).expect("it writes UTF-8"))
-}
-
 /// The options and environment variables that a help text describes.
 fn options(help: &str) -> BTreeSet<&str> {
     let lines = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
@@ -107,7 +101,7 @@ fn subcommands(help: &str) -> impl Iterator<Item = &str> {
 
 /// Compares the options of a command and of all its subcommands. Returns how many commands that were.
 fn compare_options(programs: [&Path; 2], command: &[&str]) -> usize {
-    let [before, now] = programs.map(|path| run(program(path), &[command, &["--help"]].concat()).1);
+    let [before, now] = programs.map(|path| run(program(path).args(command).arg("--help")).out);
     assert_kept(
         &format!("{} {command:?}", programs[1].display()),
         &options(&before),
@@ -133,8 +127,7 @@ fn the_programs_keep_their_commands_and_options() {
     }
 }
 
-/// Commands that change nothing, so that two programs can run them one after the other. DIR is a
-/// data directory.
+/// Commands that change nothing, so that two programs can run them one after the other.
 const QUESTIONS: &[&str] = &[
     "get greeting nothing",
     "get",
@@ -160,17 +153,17 @@ const QUESTIONS: &[&str] = &[
     "transfer-leader",
     "hash",
     "snapshot ls",
-    "log ls DIR",
-    "log dump DIR",
-    "log show DIR 1",
-    "log show DIR 999",
-    "log verify DIR",
-    "log stat DIR",
-    "log diff DIR DIR",
-    "log tail DIR",
-    "meta show DIR",
-    "repair plan DIR",
-    "recover survey DIR",
+    "log ls data/1",
+    "log dump data/1",
+    "log show data/1 1",
+    "log show data/1 999",
+    "log verify data/1",
+    "log stat data/1",
+    "log diff data/1 data/1",
+    "log tail data/1",
+    "meta show data/1",
+    "repair plan data/1",
+    "recover survey data/1",
 ];
 
 /// More of them, which version 0.1 doesn't have.
@@ -187,28 +180,26 @@ pub(crate) fn fields(json: &str) -> BTreeSet<&str> {
 fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
     for programs in Earlier::find_since(Release::V0_1) {
         programs.build();
-        let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
+        let cluster = Cluster::start(&Shape::LONE);
         cluster.client().put_until_done("greeting", "hello");
-        let directory = cluster.data_directory(1).display().to_string();
         let mut changes = vec!["--client-id job --seq 1 incr counted"];
         let mut questions = QUESTIONS.to_vec();
         if programs.release > Release::V0_1 {
             changes.extend(["role set all --admin", "user add ann --role all", "user token ann"]);
             questions.extend(LATER_QUESTIONS);
         }
+        let old = |line: &str| run(programs.raft_ctl(&cluster).args(line.split(' ')).args(PATIENT));
         for change in changes {
-            let words: Vec<&str> = change.split(' ').collect();
-            assert_eq!(run(programs.raft_ctl(&cluster), &words).0, Some(0), "{change}");
+            old(change).expect(0);
         }
         for question in questions {
-            let words =
-                question.split(' ').map(|word| if word == "DIR" { &directory } else { word });
-            let words: Vec<&str> = words.chain(["--json"]).collect();
-            let [before, now] = [programs.raft_ctl(&cluster), raft_ctl(&cluster)]
-                .map(|program| run(program, &words));
-            assert_eq!(before.0, now.0, "{question}: {} {}", before.1, now.1);
-            let gone: Vec<&str> = fields(&before.1).difference(&fields(&now.1)).copied().collect();
-            assert!(gone.is_empty(), "{question}: {gone:?} of {}", before.1);
+            let line = format!("{question} --json");
+            // A slow sync between the two runs changes what `health` and others find.
+            wait_until(&format!("the same code and keys for {question}"), || {
+                let (before, now) = (old(&line), cluster.try_ctl(&line));
+                println!("{before:?}\n{now:?}");
+                before.code == now.code && fields(&before.out).is_subset(&fields(&now.out))
+            });
         }
     }
 }

@@ -6,10 +6,10 @@ pub(crate) mod interfaces;
 use raft_node::client::{Failure, Reason};
 use raft_node::kv::{Action, FEATURE_LEVEL, TransactionBuilder};
 use raft_node::wire::RefusalCode;
-use rustix::process::Signal;
 
 use crate::bench::{
-    Cluster, Earlier, Load, Process, Release, Shape, lead, program, raft_ctl, wait_for,
+    Cluster, Earlier, Load, NOTHING_STAYS, Ran, Release, Shape, assert_contains, lead, program,
+    run, wait_for, wait_until,
 };
 use crate::forming::wait_for_level;
 
@@ -27,13 +27,10 @@ impl Old<'_> {
     #[track_caller]
     fn ctl(&self, cluster: &Cluster, arguments: &[&str]) -> String {
         wait_for("the cluster to serve an old client", || {
-            let output = self.programs.raft_ctl(cluster).args(arguments).output();
-            let output = output.expect("raft-ctl starts");
-            let errors = String::from_utf8_lossy(&output.stderr);
-            let code = output.status.code();
+            let ran = run(self.programs.raft_ctl(cluster).args(arguments));
             // While leadership changes, a request may be refused or its outcome unknown.
-            assert!(matches!(code, Some(0 | 4 | 5)), "{arguments:?}: {code:?} {errors}");
-            (code == Some(0)).then(|| String::from_utf8(output.stdout).expect("it writes UTF-8"))
+            assert!(matches!(ran.code, 0 | 4 | 5), "{arguments:?}: {ran:?}");
+            (ran.code == 0).then_some(ran.out)
         })
     }
 
@@ -59,23 +56,21 @@ fn newest(cluster: &Cluster) -> Option<Reason> {
     let mut builder = TransactionBuilder::default();
     builder.then_do(&Action::Replace { key: b"newest", value: b"yes" });
     let transaction = builder.transaction().expect("it is short");
-    match cluster.library_client().transact(&transaction) {
+    match cluster.patient_client().transact(&transaction) {
         Err(Failure::Refused(refused)) => Some(refused.reason),
         Err(Failure::Unknown(unknown)) => panic!("no leader has failed: {unknown}"),
         Ok(_) => None,
     }
 }
 
-/// Runs `NEWER` with the present `raft-ctl`, and returns its exit code and output.
-fn newer(cluster: &Cluster) -> (Option<i32>, String) {
-    let output = raft_ctl(cluster).args(["txn", NEWER, "--json"]).output().expect("it starts");
-    (output.status.code(), String::from_utf8(output.stdout).expect("it writes UTF-8"))
+/// Runs `NEWER` with the present `raft-ctl`.
+fn newer(cluster: &Cluster) -> Ran {
+    run(cluster.ctl_command("txn --json").arg(NEWER))
 }
 
 #[track_caller]
 fn assert_refused(cluster: &Cluster) {
-    let (code, output) = newer(cluster);
-    assert!(code == Some(2) && output.contains("\"unsupported\""), "{code:?} {output}");
+    assert_contains(&newer(cluster).expect(2), &["\"unsupported\""]);
     let reason = newest(cluster);
     let is_unsupported =
         matches!(reason, Some(Reason::Node { code: RefusalCode::Unsupported, .. }));
@@ -89,7 +84,7 @@ pub(crate) fn assert_same_state(cluster: &Cluster) {
     let commit = cluster.wait_for_leading().commit;
     let hashes = wait_for("all nodes to reach the same checkpoint", || {
         // A snapshot begins with a checkpoint.
-        raft_ctl(cluster).args(["snapshot", "trigger"]).output().expect("raft-ctl starts");
+        cluster.try_ctl("snapshot trigger");
         let all: Vec<_> = cluster.ids().map(|id| cluster.wait_for_status(id)).collect();
         let checkpoint = all[0].state_hash_index;
         let is_reached =
@@ -112,8 +107,7 @@ enum Version {
 fn restart(cluster: &mut Cluster, old: &Old<'_>, id: u16, version: Version, leader: u16) {
     lead(cluster, leader);
     let last = cluster.wait_for_status(id).last;
-    cluster.node(id).signal(Signal::TERM);
-    assert_eq!(cluster.node(id).wait(), 0, "{}", cluster.node(id).output());
+    cluster.node(id).shut_down();
     let (mut client, large) = (cluster.client(), "x".repeat(1 << 20));
     for _ in 0..17 {
         client.put_until_done("large", &large);
@@ -140,7 +134,7 @@ fn upgrade(programs: &Earlier) {
     programs.build();
     // The same leader must stay while a request is tried.
     let mut cluster = Cluster::new(&Shape { election_timeout: "2s", ..Shape::default() });
-    cluster.configure("[Snapshot]\nKeepEntries = 0\nMaxLagSize = 0B");
+    cluster.configure(NOTHING_STAYS);
     for id in cluster.ids() {
         cluster.start_node_of(id, &programs.raft());
     }
@@ -176,18 +170,17 @@ fn upgrade(programs: &Earlier) {
     }
     restart(&mut cluster, &old, 3, Version::Present, 1);
     wait_for_level(&cluster, FEATURE_LEVEL);
-    wait_for("the new commands", || newest(&cluster).is_none().then_some(()));
-    assert_eq!(newer(&cluster).0, Some(0));
+    wait_until("the new commands", || newest(&cluster).is_none());
+    newer(&cluster).expect(0);
     old.use_all(&cluster);
     load.wait_for_writes(30);
     load.stop_and_check(&cluster);
     cluster.wait_until_all_have_caught_up();
 
     // From now on, an old node refuses to start, and changes nothing.
-    cluster.node(1).signal(Signal::TERM);
-    assert_eq!(cluster.node(1).wait(), 0);
+    cluster.node(1).shut_down();
     cluster.start_node_of(1, &programs.raft());
-    assert_eq!(cluster.node(1).wait(), 78, "{}", cluster.node(1).output());
+    assert_eq!(cluster.node(1).wait(), 78);
     cluster.start_node(1);
     cluster.wait_until_all_have_caught_up();
 }
@@ -221,24 +214,13 @@ fn a_node_that_does_not_know_the_feature_level_is_not_added() {
         cluster.start_node_with(1, &["--form"]);
         cluster.start_node_with(2, &["--form"]);
         wait_for_level(&cluster, FEATURE_LEVEL);
-        let members = |arguments: &[&str]| {
-            let mut command = raft_ctl(&cluster);
-            command.arg("members").args(arguments).args(["--yes", "--json", "--timeout", "60s"]);
-            String::from_utf8(command.output().expect("it starts").stdout).expect("it writes UTF-8")
-        };
-        members(&["rm", "3"]);
+        cluster.try_ctl("members rm 3 --yes");
         let mut old = program(&programs.raft());
-        old.current_dir(cluster.directory())
-            .arg("-c")
-            .arg(cluster.config_path())
-            .args(["-n", "3", "--join"]);
-        let _old = Process::start(old, "the old node", cluster.directory().join("old"));
+        old.args(["-c", "raft.ini", "-n", "3", "--join"]);
+        let _old = cluster.launch(old, "the old node");
         let (host, port) = cluster.address(3);
-        let told = members(&["add", &format!("{host}:{port}")]);
-        assert!(
-            told.contains(r#""code":"unsupported""#) && told.contains("node 3 supports"),
-            "{told}"
-        );
+        let told = cluster.try_ctl(&format!("members add {host}:{port} --yes --json")).out;
+        assert_contains(&told, &[r#""code":"unsupported""#, "node 3 supports"]);
         assert_eq!(cluster.wait_for_leading().configuration.members().len(), 2);
     }
 }
@@ -248,18 +230,17 @@ fn a_node_that_does_not_know_the_feature_level_is_not_added() {
 fn an_old_client_gets_no_answer_that_it_cannot_read() {
     let programs = Earlier::find(Release::V0_1);
     programs.build();
-    let cluster = Cluster::start(&Shape { nodes: 1, ..Shape::default() });
-    wait_for("the new commands", || newest(&cluster).is_none().then_some(()));
+    let cluster = Cluster::start(&Shape::LONE);
+    wait_until("the new commands", || newest(&cluster).is_none());
     let (mut inner, mut outer) = (TransactionBuilder::default(), TransactionBuilder::default());
     inner.then_do(&Action::Get { key: b"newest" });
     outer.then_do(&Action::Nested(inner.transaction().expect("it is short")));
-    let mut client = cluster.library_client();
+    let mut client = cluster.patient_client();
     client.open_session(b"newer").expect("the cluster serves");
     client.transact(&outer.transaction().expect("it is short")).expect("the cluster serves");
     let outcomes = ["1", "2"].map(|number| {
         let mut outcome = programs.raft_ctl(&cluster);
-        outcome.args(["--client-id", "newer", "--seq", number, "outcome", "--json"]);
-        String::from_utf8(outcome.output().expect("it starts").stdout).expect("it writes UTF-8")
+        run(outcome.args(["--client-id", "newer", "--seq", number, "outcome", "--json"])).out
     });
     let is_refused = |outcome: &String| outcome.contains("\"code\":\"unsupported\"");
     assert_eq!(outcomes.iter().filter(|outcome| is_refused(outcome)).count(), 1, "{outcomes:?}");
