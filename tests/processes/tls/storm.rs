@@ -17,6 +17,7 @@ const CLIENTS: usize = 2000;
 
 /// Connects as soon as the node lets it.
 fn open(endpoint: &Endpoint, credentials: &Credentials) -> Open {
+    let mut pause_ms = 100;
     loop {
         match Open::new(endpoint, credentials, Instant::now() + PATIENCE) {
             Ok((mut open, answer)) => {
@@ -27,7 +28,9 @@ fn open(endpoint: &Endpoint, credentials: &Credentials) -> Open {
             }
             Err(error) => assert_ne!(error.kind(), ErrorKind::ConnectionRefused, "the node ended"),
         }
-        thread::sleep(Duration::from_millis(10)); // polls
+        // Without back-off, these threads would leave the node no processor for any handshake.
+        thread::sleep(Duration::from_millis(rand::random_range(0..pause_ms))); // polls
+        pause_ms = (2 * pause_ms).min(10_000);
     }
 }
 
