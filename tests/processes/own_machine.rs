@@ -18,12 +18,12 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::bench::{
-    Cluster, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl, wait_for,
+    Cluster, NOTHING_STAYS, PATIENCE, Process, Shape, assert_healthy, lead, program, raft_ctl,
+    wait_for,
 };
 use crate::coordination::example;
 use crate::damage::damage_first_segment;
 use crate::members::place;
-use crate::snapshots::NOTHING_STAYS;
 
 /// Runs a command. Returns whether it succeeded, and all that it printed.
 fn run(command: &mut Command, words: &str) -> (bool, String) {

@@ -17,8 +17,9 @@ const CLIENTS: usize = 2000;
 
 /// Connects as soon as the node lets it.
 fn open(endpoint: &Endpoint, credentials: &Credentials) -> Open {
+    let mut pause_ms = 100;
     loop {
-        match Open::new(endpoint, Some(credentials), Instant::now() + PATIENCE) {
+        match Open::new(endpoint, credentials, Instant::now() + PATIENCE) {
             Ok((mut open, answer)) => {
                 let is_accepted = matches!(answer.verdict, HelloVerdict::Accepted { .. });
                 if is_accepted && open.ping().is_ok() {
@@ -27,7 +28,9 @@ fn open(endpoint: &Endpoint, credentials: &Credentials) -> Open {
             }
             Err(error) => assert_ne!(error.kind(), ErrorKind::ConnectionRefused, "the node ended"),
         }
-        thread::sleep(Duration::from_millis(10)); // polls
+        // Without back-off, these threads would leave the node no processor for any handshake.
+        thread::sleep(Duration::from_millis(rand::random_range(0..pause_ms))); // polls
+        pause_ms = (2 * pause_ms).min(10_000);
     }
 }
 
@@ -45,10 +48,8 @@ fn wait_for_all(connected: &AtomicUsize) {
 #[test]
 fn many_clients_at_once_cost_no_leader_its_office() {
     raise_file_limit();
-    let mut cluster = Cluster::new(&Shape { election_timeout: "3s", ..Shape::default() });
-    certify(&cluster, &Authority::new("CA"));
+    let mut cluster = certified(&Shape::STEADY, &Authority::new("CA"), "require");
     cluster.configure("[Client]\nMaxConnections = 3000");
-    set_mode(&cluster, "require");
     cluster.start_all();
     let mut first = client(&cluster);
     wait_for("a write", || first.put("key", "value").ok());
