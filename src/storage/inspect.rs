@@ -1,6 +1,6 @@
 //! Reads a data directory without changing it, even while its node runs.
 
-use std::io;
+use std::io::ErrorKind::{NotFound, UnexpectedEof};
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -115,7 +115,7 @@ impl<D: Disk> Inspection<D> {
         let live =
             disk.is_locked(&layout.lock).map_err(StorageError::disk("check the lock of", path))?;
         match disk.open(&layout.identity, Access::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(error) if error.kind() == NotFound => {
                 Err(StorageError::NoDirectory { path: path.to_owned() })
             }
             Err(source) => Err(StorageError::disk("open", &layout.identity)(source)),
@@ -256,8 +256,10 @@ impl<D: Disk> Inspection<D> {
                     return Ok(log);
                 }
                 Ok(log) => seen = log.damage,
+                // A node removes segments, and shortens the last one when it starts. It may have
+                // started since the directory was opened.
                 Err(StorageError::Disk { source, .. })
-                    if self.live && source.kind() == io::ErrorKind::NotFound => {}
+                    if [NotFound, UnexpectedEof].contains(&source.kind()) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -56,6 +56,14 @@ fn a_live_directory_is_read_to_its_last_whole_block_and_says_that_it_is_live() {
 }
 
 #[test]
+fn a_segment_that_a_starting_node_shortens_meanwhile_is_read_again() {
+    let (disk, _node) = with_commands(3, 100);
+    let inspection = inspect(&disk);
+    disk.cut_behind_reader(&disk.files_with("seg")[0], 4096);
+    assert_eq!(dump(&inspection, 1, 100).len(), 4);
+}
+
+#[test]
 fn looking_changes_nothing() {
     let disk = with_commands(3, 100).0.after_process_end();
     let operations = disk.operations();

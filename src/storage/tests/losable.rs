@@ -70,6 +70,8 @@ struct FileState {
     dirty: BTreeSet<usize>,
     /// Whether the length was changed but not synced.
     length_dirty: bool,
+    /// Bytes that count for its length until a program tries to read them.
+    vanishing_bytes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -224,6 +226,13 @@ impl LosableDisk {
         let file = &mut state.files[file];
         change(&mut file.device);
         file.seen = file.device.clone();
+    }
+
+    /// The file seems longer by these bytes, which another program cuts off just before they are read.
+    pub(super) fn cut_behind_reader(&self, path: &Path, bytes: u64) {
+        let mut state = self.state();
+        let file = state.names[path];
+        state.files[file].vanishing_bytes = bytes;
     }
 
     /// Removes a file, unnoticed by programs.
@@ -432,17 +441,20 @@ impl DiskFile for LosableFile {
     type Region = LosableRegion;
 
     fn length(&self) -> io::Result<u64> {
-        Ok(self.disk.state().files[self.file].seen.len() as u64)
+        let file = &self.disk.state().files[self.file];
+        Ok(file.seen.len() as u64 + file.vanishing_bytes)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let state = self.disk.state();
-        let file = &state.files[self.file];
+        let file = &mut self.disk.state().files[self.file];
         let bytes = if self.past_cache { &file.device } else { &file.seen };
         let end = offset as usize + buffer.len();
         match bytes.get(offset as usize..end) {
             Some(found) => buffer.copy_from_slice(found),
-            None => return Err(io::ErrorKind::UnexpectedEof.into()),
+            None => {
+                file.vanishing_bytes = 0;
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
         }
         Ok(())
     }
