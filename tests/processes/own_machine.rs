@@ -82,8 +82,8 @@ const AGAIN: &str = "RUNS_ONE_TEST_AGAIN";
 
 /// The command that runs the present test in a process of its own.
 fn this_test_again() -> Command {
-    let mut command = program(&env::current_exe().unwrap());
-    command.arg("--exact").arg(std::thread::current().name().unwrap()).env(AGAIN, "1");
+    let mut command = program(&env::current_exe().expect("it runs"));
+    command.arg("--exact").arg(std::thread::current().name().expect("a test")).env(AGAIN, "1");
     command
 }
 

@@ -36,7 +36,7 @@ fn other_protocols_are_recognised_by_their_first_bytes() {
 #[test]
 fn another_protocol_that_sends_little_is_recognised_at_its_end() {
     for (stream, what) in [(&b"GE"[..], "sends text"), (b"\r\n", "sends text"), (b"\0", "bytes")] {
-        let mut reader = filled(FrameReader::accepting(), &stream);
+        let mut reader = filled(FrameReader::accepting(), stream);
         assert_eq!(reader.hello(), Ok(None));
         let error = reader.at_end().unwrap_err().to_string();
         assert!(error.contains(what), "{error}");

@@ -161,7 +161,7 @@ impl Cluster {
 
     /// Starts a node with another configuration.
     pub(crate) fn start_node_from(&mut self, id: u16, file: &str, flags: &[&str]) {
-        self.start_as(raft(), id, file, flags);
+        self.start_as(program(&self.program), id, file, flags);
     }
 
     /// Starts a node of another version, whose program is at this path.

@@ -54,7 +54,7 @@ impl Image {
     pub(crate) fn remount(&self) {
         // The kernel may still be closing the files of a process that has ended.
         let unmount = || quietly(Command::new("umount").arg(&self.mounted));
-        wait_until("the file system not to be busy", || unmount());
+        wait_until("the file system not to be busy", unmount);
         wait_until("the file system to be mounted", || self.try_mount());
     }
 
