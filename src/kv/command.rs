@@ -6,7 +6,9 @@ use super::action::Action;
 use super::fields::MAX_COMMAND_BYTES;
 use super::operation::Operation;
 use super::requirements::Requirements;
+use super::store::Store;
 use super::transaction::Transaction;
+use crate::machine::Native;
 use crate::machine::command::{Envelope, Rejected, SessionId, SessionPart, bounded};
 use crate::model::{ByteReader, Malformed, PutBytes};
 
@@ -77,7 +79,7 @@ pub fn level_of_command(bytes: &[u8], max_value_size: u64) -> Result<u32, Reject
 /// don't.
 #[must_use]
 pub fn sets_values(command: &[u8]) -> bool {
-    <super::Store as crate::machine::Native>::may_grow(command)
+    Store::may_grow(command)
 }
 
 impl<'a> Command<'a> {
