@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// A line that shows the progress of a command.
+/// A line that shows the progress of a command. It is removed when this is dropped.
 pub(crate) struct Progress {
     bar: ProgressBar,
 }

@@ -124,12 +124,14 @@ fn print(
 fn shown_wrong(imported: &Imported) -> Vec<String> {
     let (shown, more) = imported.wrong.split_at(imported.wrong.len().min(SHOWN_WRONG));
     let shown = shown.iter().map(|wrong| format!("line {}: {}", wrong.number, wrong.reason));
-    let more = (!more.is_empty()).then(|| format!("and {} more", output::count(more.len() as u64)));
+    let more = (!more.is_empty())
+        .then(|| format!("and {} more", output::count(more.len() as u64 + imported.more_wrong)));
     shown.chain(more).collect()
 }
 
 fn some_wrong(imported: &Imported, dry_run: bool) -> CliError {
-    let [wrong, lines] = [imported.wrong.len() as u64, imported.lines].map(output::count);
+    let [wrong, lines] =
+        [imported.wrong.len() as u64 + imported.more_wrong, imported.lines].map(output::count);
     let others = match dry_run {
         true => "nothing was sent".to_owned(),
         false => format!("the other {} are done", output::count(imported.done)),

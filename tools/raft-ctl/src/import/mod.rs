@@ -36,6 +36,8 @@ pub(crate) struct Imported {
     pub(crate) value_bytes: u64,
     /// Lines that can't be imported, in their order.
     pub(crate) wrong: Vec<WrongLine>,
+    /// Further wrong lines. A check reads on to the end, and only counts them.
+    pub(crate) more_wrong: u64,
     /// Whether other tools split the input into the same lines.
     pub(crate) can_be_cut: bool,
     /// Why the import ended early, if it did.
@@ -65,7 +67,12 @@ impl Imported {
     /// Counts a line that was read. Returns it unless it is wrong.
     fn count(&mut self, line: Result<Line, WrongLine>) -> Option<Line> {
         self.lines += 1;
-        line.map_err(|wrong| self.wrong.push(wrong)).ok()
+        match line {
+            Ok(line) => return Some(line),
+            Err(wrong) if self.wrong.len() < MAX_WRONG => self.wrong.push(wrong),
+            Err(_) => self.more_wrong += 1,
+        }
+        None
     }
 }
 
@@ -191,3 +198,14 @@ impl Crew {
 
 /// How often progress is reported after the input was read.
 const PROGRESS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_counts_all_wrong_lines_and_keeps_only_the_first() {
+        let checked = check("no value\n".repeat(3 * MAX_WRONG).as_bytes(), |_| ());
+        assert_eq!((checked.wrong.len(), checked.more_wrong), (MAX_WRONG, 2 * MAX_WRONG as u64));
+    }
+}
