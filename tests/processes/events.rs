@@ -38,7 +38,7 @@ fn the_events_of_a_killed_leader_outlive_it_and_stand_among_those_of_the_others(
     cluster.node(killed).kill();
     let next = cluster.wait_for_leader();
     let missing = format!("the events of node {killed} are missing: ");
-    assert!(cluster.try_ctl("events").all().contains(&missing));
+    assert!(events(&cluster, "--level info").contains(&missing));
     let found = events(&cluster, &format!("--json data/{killed}"));
     assert!(!found.contains(&missing), "{found}");
     let before = count(&found, killed, "role", leads);

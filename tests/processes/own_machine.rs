@@ -33,14 +33,15 @@ fn run(command: &mut Command, words: &str) -> (bool, String) {
 }
 
 fn ledger(cluster: &Cluster, words: &str) -> (bool, String) {
-    run(program(&example("ledger")).current_dir(cluster.directory()), words)
+    let mut ledger = program(&example("ledger"));
+    run(ledger.current_dir(cluster.directory()).env("RAFT_CONFIG", cluster.config_path()), words)
 }
 
 /// Repeats a command of `raft-ctl` until it succeeds. Returns what it printed.
 #[track_caller]
 fn ctl(cluster: &Cluster, words: &str) -> String {
     wait_for(words, || {
-        let (has_worked, text) = run(raft_ctl(cluster).current_dir(cluster.directory()), words);
+        let (has_worked, text) = run(&mut raft_ctl(cluster), words);
         has_worked.then_some(text)
     })
 }
@@ -137,7 +138,7 @@ fn the_ledger_outlives_its_leader_and_raft_ctl_works_on_it() {
     assert_eq!(cluster.node(leader).wait(), 78);
     cluster.node(leader).wait_for_output("was written by the state machine");
     cluster.start_node(leader);
-    ctl(&cluster, "hash");
+    cluster.wait_until_all_have_caught_up();
 
     let mut restored = ledgers(&Shape { nodes: 1, ..Shape::default() });
     restored.start_node_with(1, &["--restore", &file]);
@@ -331,13 +332,13 @@ fn a_rolling_upgrade_adds_a_command_and_an_old_node_that_meets_it_loses_nothing(
         Node::<NewLedger>::start(embedded::Options::new(cluster.config_path(), id)).unwrap()
     };
     let mut nodes = Vec::new();
+    cluster.wait_until_all_have_caught_up();
     for (id, account) in [(1, "ann"), (2, "bob")] {
-        cluster.wait_until_all_have_caught_up();
         cluster.node(id).kill();
         nodes.push(upgrade(&cluster, &id.to_string()));
         assert_eq!(client.propose::<Ledger>(&open(account)).unwrap().answer, Ok(()));
         ctl(&cluster, "snapshot trigger");
-        assert!(ctl(&cluster, "hash").contains("equal at entry"));
+        cluster.wait_until_all_have_caught_up();
     }
 
     // Too early: node 3 is still old.

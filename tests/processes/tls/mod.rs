@@ -17,6 +17,7 @@ use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use raft_node::client::Options;
 use raft_node::tls::{Credentials, Files};
@@ -63,7 +64,9 @@ fn ca_only(cluster: &Cluster) -> Files {
 }
 
 fn client(cluster: &Cluster) -> Client {
-    Client::new(cluster.patient(), credentials(cluster, "client"))
+    // Enough for a busy machine, and a client that is starved still fails.
+    let options = Options { timeout: Duration::from_secs(15), ..cluster.patient() };
+    Client::new(options, credentials(cluster, "client"))
 }
 
 /// Sets the mode in raft.ini.

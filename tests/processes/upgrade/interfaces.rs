@@ -170,6 +170,9 @@ const QUESTIONS: &[&str] = &[
 const LATER_QUESTIONS: &[&str] =
     &["du", "events --level info", "explain", "log-level", "user ls", "user whoami", "role ls"];
 
+/// The questions whose answers may change with a slow sync between two runs.
+const TELL_OF_SLOW_SYNCS: [&str; 5] = ["status", "health", "metrics", "events", "explain"];
+
 /// The names of all fields in lines of JSON.
 pub(crate) fn fields(json: &str) -> BTreeSet<&str> {
     json.match_indices("\":").filter_map(|(at, _)| json[..at].rsplit('"').next()).collect()
@@ -194,11 +197,13 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
         }
         for question in questions {
             let line = format!("{question} --json");
-            // A slow sync between the two runs changes what `health` and others find.
             wait_until(&format!("the same code and keys for {question}"), || {
                 let (before, now) = (old(&line), cluster.try_ctl(&line));
                 println!("{before:?}\n{now:?}");
-                before.code == now.code && fields(&before.out).is_subset(&fields(&now.out))
+                let is_kept =
+                    before.code == now.code && fields(&before.out).is_subset(&fields(&now.out));
+                assert!(is_kept || TELL_OF_SLOW_SYNCS.iter().any(|it| question.starts_with(it)));
+                is_kept
             });
         }
     }

@@ -136,6 +136,12 @@ impl World {
         let batches = self.written.iter().chain([driver.bootstrap().batch()]);
         let is_committed = |id: LogId| self.cluster.committed_term(id.index) == Some(id.term);
         let entries = batches.flat_map(Batch::iter).filter(|entry| is_committed(entry.id()));
+        let latest = workload.told.keys().next_back();
+        if let Some(index) = latest.filter(|index| **index > self.cluster.committed()) {
+            return Err(format!(
+                "a request is answered as of entry {index}, which isn't committed"
+            ));
+        }
         let mut model = Model::<M>::default();
         for (index, entry) in BTreeMap::from_iter(entries.map(|entry| (entry.id().index, entry))) {
             let failed = |error| format!("the replay of the log fails at entry {index}: {error}");
