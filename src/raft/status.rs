@@ -15,8 +15,6 @@ use crate::model::{
 pub struct Memory {
     /// All entries in memory.
     pub bytes: u64,
-    /// What they take there, roughly: these bytes and some overhead for each entry.
-    pub taken_bytes: u64,
     /// Entries that aren't durable on this node.
     /// [`Config::max_unpersisted_bytes`](super::Config::max_unpersisted_bytes) is their limit.
     pub unpersisted_bytes: u64,
@@ -212,10 +210,15 @@ impl Raft {
     pub fn memory(&self) -> Memory {
         Memory {
             bytes: self.log.bytes_in_memory(),
-            taken_bytes: self.log.taken_memory(),
             unpersisted_bytes: self.log.bytes_above(self.gates.durable_index()),
             uncommitted_bytes: self.log.bytes_above(self.commit),
         }
+    }
+
+    /// What the entries in memory take, roughly: their bytes and some overhead for each.
+    #[must_use]
+    pub fn taken_memory(&self) -> u64 {
+        self.log.taken_memory()
     }
 
     /// The present log time. On a leader, this is the time that a new entry would carry. Elsewhere

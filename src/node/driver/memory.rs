@@ -85,7 +85,7 @@ impl Driver {
     pub fn needed_memory(&self) -> u64 {
         let usage = self.replica.machine.usage();
         // The end of the log and the history are mostly the same entries.
-        let entries = self.raft.memory().taken_bytes.max(usage.history_bytes);
+        let entries = self.raft.taken_memory().max(usage.history_bytes);
         let bytes = usage.bytes + usage.overhead_bytes + self.state().answer_bytes() + entries;
         // The allocator rounds each size up, by a quarter at most.
         EMPTY_BYTES + bytes + bytes / 4
