@@ -121,7 +121,7 @@ fn adding_a_node_again_that_is_down_says_that_it_was_added_and_goes_on_when_it_i
     let place = place(&cluster, 4);
     change(&cluster, &["add", &place, "--learner-only"]);
     cluster.node(4).kill();
-    let again = members(&cluster, &["add", &place]);
+    let again = members(&cluster, &["add", &place, "--timeout", "5s"]);
     assert_ne!(again.code, 0);
     assert_contains(&again.errors, &[&format!("node 4 was added at {place} before")]);
     cluster.start_node(4);
