@@ -28,6 +28,8 @@
 //! The default features are `server`, the node; `tls`, encrypted connections; and `serde`, machines that
 //! need no encodings of their own. The feature `tokio` adds an async client.
 
+#![allow(dead_code)]
+
 #[cfg(feature = "server")]
 pub mod cli;
 pub mod client;
@@ -58,6 +60,9 @@ pub mod node;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod raft;
+#[cfg(feature = "redis")]
+#[doc(hidden)]
+pub mod redis;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod repair;

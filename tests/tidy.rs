@@ -13,6 +13,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("storage", &["model"]),
     ("machine", &["model"]),
     ("kv", &["model", "machine"]),
+    ("redis", &["model", "machine", "kv"]),
     ("config", &["model"]),
     ("tls", &["model", "config"]),
     ("metrics", &["model", "wire"]),
@@ -28,7 +29,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("embedded", &["model", "machine", "config", "daemon", "node", "client"]),
-    ("kv_server", &["model", "wire", "machine", "kv", "node"]),
+    ("kv_server", &["model", "wire", "machine", "kv", "redis", "node"]),
     ("driver_tests", &["model", "raft", "wire", "storage", "machine", "kv", "kv_server", "node"]),
     ("client", &["model", "wire", "machine", "kv", "config", "tls"]),
     // The command line of `raft`: it reads the file and starts the node, and asks the nodes of
@@ -44,7 +45,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "client", "repair",
         ],
     ),
-    ("raft-gate", &["model", "wire", "kv", "config", "tls", "daemon", "client"]),
+    ("raft-gate", &["model", "wire", "kv", "redis", "config", "tls", "daemon", "client"]),
     // The load generator for etcd: a separate package that uses nothing of this one.
     ("compare", &[]),
     (
@@ -330,6 +331,7 @@ const NEEDS: &[(&str, &str)] = &[
     ("Image::mount", "root"),
     ("Python::start", "redis-py"),
     ("Redis::start", "redis-server"),
+    ("Twin::start", "redis-server"),
     (" python()", "redis-py"),
     ("(python()", "redis-py"),
     ("new(\"redis-cli\")", "redis-cli"),

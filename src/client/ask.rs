@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::channel::milliseconds;
 use super::{Channel, Failure, Reason};
+use crate::kv::effect::EXECUTE;
 use crate::kv::{
     Command, Inspection, KeyRange, Lookup, MAX_COMMAND_BYTES, PermissionChange, Permissions, Query,
     Scan, SessionPart, UserQuery, WatchQuery, is_name,
@@ -82,6 +83,33 @@ impl Ask {
         check_machine(machine)?;
         let query = encode(|out| own::encode_query(machine, query, out))?;
         Ok(Ask(Kind::Question { query, consistency }))
+    }
+
+    /// A request that the leader executes an encoded batch of Redis commands.
+    #[doc(hidden)]
+    pub fn execute(session: Option<SessionPart<'_>>, batch: &[u8]) -> Result<Ask, Failure> {
+        let command = encode(|out| {
+            out.push(EXECUTE);
+            SessionPart::encode(session.as_ref(), out);
+            out.extend_from_slice(batch);
+        })?;
+        Ok(Ask(Kind::Change { command, once: session.is_some() }))
+    }
+
+    /// The same for a batch that changes nothing.
+    #[doc(hidden)]
+    pub fn execute_read(batch: &[u8], consistency: Consistency) -> Result<Ask, Failure> {
+        let query = encode(|out| {
+            out.push(EXECUTE);
+            out.extend_from_slice(batch);
+        })?;
+        Ok(Ask(Kind::Question { query, consistency }))
+    }
+
+    /// Whether a node executes it. Then a long answer comes in parts, which belong together.
+    pub(super) fn is_executed(&self) -> bool {
+        matches!(&self.0, Kind::Change { command: bytes, .. } | Kind::Question { query: bytes, .. }
+            if bytes.first() == Some(&EXECUTE))
     }
 
     /// A request to look up keys. It is answered with [`ReplyBody::Answer`], which
@@ -273,6 +301,7 @@ impl Ask {
     /// all the same, the node runs an earlier version.
     pub(super) fn is_well_formed(&self) -> bool {
         match &self.0 {
+            _ if self.is_executed() => true,
             Kind::Change { command, .. } => {
                 Command::decode(command).is_ok() || PermissionChange::decode(command).is_ok()
             }

@@ -73,7 +73,29 @@ struct Request<T> {
     run: Run,
     /// If it awaits a reply: when it was sent, and how long the node may be silent.
     sent: Option<(Time, Duration)>,
+    /// The beginning of an executed batch's answer, as far as this attempt has got it.
+    parts: Vec<u8>,
     tag: T,
+}
+
+impl<T> Request<T> {
+    /// Joins the parts of an executed batch's answer. `None` while more are to come.
+    fn complete(&mut self, mut body: ReplyBody) -> Option<ReplyBody> {
+        match &mut body {
+            ReplyBody::Part { answer, .. } if self.run.ask.is_executed() => {
+                self.parts.extend_from_slice(answer);
+                return None;
+            }
+            ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }
+                if !self.parts.is_empty() =>
+            {
+                self.parts.extend_from_slice(answer);
+                *answer = take(&mut self.parts).into();
+            }
+            _ => {}
+        }
+        Some(body)
+    }
 }
 
 /// A socket that the loop must open, and hand to [`Dispatcher::dialed`].
@@ -132,7 +154,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.last_id += 1;
         self.bytes += run.ask.bytes();
         self.wake_by(run.deadline);
-        self.requests.push_back(Request { id: self.last_id, run, sent: None, tag });
+        self.requests.push_back(Request {
+            id: self.last_id,
+            run,
+            sent: None,
+            parts: Vec::new(),
+            tag,
+        });
     }
 
     /// The tags of the requests that haven't ended, the oldest first.
@@ -215,10 +243,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             // Without an attempt that awaits it, the reply has come too late.
             let found = self.requests.binary_search_by_key(&id, |request| request.id).ok();
             let Some(at) = found.filter(|at| self.requests[*at].sent.is_some()) else { continue };
+            self.heard = None;
+            let Some(body) = self.requests[at].complete(body) else { continue };
             let has_more_pages = matches!(body, ReplyBody::Part { .. });
             let judged = self.requests[at].run.replied(&mut self.finder, &self.endpoint, body);
             let is_unreadable = matches!(&judged, Judged::End(Err(it)) if it.is_unreadable());
-            self.heard = None;
             self.end_attempt(at, judged);
             if is_unreadable {
                 self.disconnect();
@@ -347,7 +376,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     fn end_attempt(&mut self, at: usize, judged: Judged) {
-        self.requests[at].sent = None;
+        (self.requests[at].sent, self.requests[at].parts) = (None, Vec::new());
         self.in_flight -= 1;
         if self.is_stalled || matches!(judged, Judged::Retry(_)) {
             self.stage = Stage::Searching;

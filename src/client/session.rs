@@ -98,6 +98,12 @@ impl Numbering {
         self.ask(|session| Ask::propose(session, machine, command))
     }
 
+    /// Makes a request from an encoded batch of Redis commands, with the next number.
+    #[doc(hidden)]
+    pub fn execute(&mut self, batch: &[u8]) -> Result<Ask, Failure> {
+        self.ask(|session| Ask::execute(session, batch))
+    }
+
     fn ask(
         &mut self,
         ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,

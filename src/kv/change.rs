@@ -14,7 +14,7 @@ use super::fields::TOLD_VALUE_BYTES;
 use super::item::{Found, Item};
 use super::lifetime::{KeyEnd, Lifetime};
 use super::operation::{Expected, Operation};
-use super::store::Store;
+use super::store::{Store, Typed};
 use super::transaction::Transaction;
 use crate::machine::Context;
 use crate::model::{Index, LogTime};
@@ -156,7 +156,14 @@ impl Store {
                 }
                 Action::Attempt(operation) => {
                     if let Err(refusal) = self.carry_out(&operation, context, value_budget, out) {
-                        Answer::Refused(refusal).encode(out);
+                        // A map is no number either, but the gate must tell its clients another error.
+                        let key = operation.key();
+                        match (refusal, self.typed(key)) {
+                            (CommandRefusal::NotANumber, Some((Typed::Map(_), _))) => {
+                                Answer::Found(describe(self.get(key), value_budget)).encode(out);
+                            }
+                            _ => Answer::Refused(refusal).encode(out),
+                        }
                     }
                     Ok(())
                 }

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 use super::action::Action;
 use super::command::Command;
+use super::effect::{EXECUTED_ANSWER, Executed, put_answer};
 use super::item::CREATION_LEVEL;
 use super::requirements::Requirements;
 use super::snapshot::{self, Part};
@@ -14,20 +15,42 @@ use crate::machine::key::Key;
 use crate::machine::{Chunks, Context, Error, Native, StateMachine};
 use crate::model::{LogTime, Malformed};
 
+/// A command of an entry.
+#[derive(Debug)]
+pub enum Decoded<'a> {
+    /// The store carries it out itself.
+    Plain(Command<'a>, Requirements),
+    Executed(Executed<'a>),
+}
+
 impl StateMachine for Store {
     const NAME: &'static str = "kv";
-    type Command<'a> = (Command<'a>, Requirements);
+    type Command<'a> = Decoded<'a>;
 
     #[inline(always)]
     fn decode(command: &[u8]) -> Result<Self::Command<'_>, Error> {
-        Ok(Command::read(command)?)
+        if Executed::is_kind_of(command) {
+            return Ok(Decoded::Executed(Executed::decode(command)?));
+        }
+        let (command, required) = Command::read(command)?;
+        Ok(Decoded::Plain(command, required))
     }
 
     fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, out: &mut BytesMut) {
         self.keeps_creation = context.common.feature_level >= CREATION_LEVEL;
-        match &command.0 {
-            Command::Change { operation, .. } => self.change(operation, context, out),
-            Command::Transact { transaction, .. } => self.transact(transaction, context, out),
+        match &command {
+            Decoded::Plain(Command::Change { operation, .. }, _) => {
+                self.change(operation, context, out)
+            }
+            Decoded::Plain(Command::Transact { transaction, .. }, _) => {
+                self.transact(transaction, context, out);
+            }
+            Decoded::Executed(executed) => {
+                for (key, effect) in executed.effects() {
+                    self.apply_effect(key, effect, context.index());
+                }
+                put_answer(executed.session.as_ref(), executed.answer, out);
+            }
             other => unreachable!("{other:?} isn't for the machine"),
         }
     }
@@ -52,8 +75,8 @@ impl StateMachine for Store {
         Store::bytes(self)
     }
 
-    fn grows((_, required): &Self::Command<'_>) -> bool {
-        required.sets_values
+    fn grows(command: &Self::Command<'_>) -> bool {
+        matches!(command, Decoded::Plain(_, required) if required.sets_values)
     }
 
     fn deadline(&self) -> Option<LogTime> {
@@ -90,12 +113,19 @@ impl Native for Store {
         self.len()
     }
 
-    fn steps((_, required): &Self::Command<'_>) -> usize {
-        required.comparisons + required.range_keys + required.steps + required.deleted_keys
+    fn steps(command: &Self::Command<'_>) -> usize {
+        match command {
+            Decoded::Plain(_, it) => it.comparisons + it.range_keys + it.steps + it.deleted_keys,
+            Decoded::Executed(executed) => executed.count(),
+        }
     }
 
-    fn gives_to((command, required): &Self::Command<'_>, is_one: &dyn Fn(&[u8]) -> bool) -> bool {
-        matches!(command, Command::Transact { transaction, .. }
+    fn remembers_long(answer: &[u8]) -> bool {
+        answer.first() == Some(&EXECUTED_ANSWER)
+    }
+
+    fn gives_to(command: &Self::Command<'_>, is_one: &dyn Fn(&[u8]) -> bool) -> bool {
+        matches!(command, Decoded::Plain(Command::Transact { transaction, .. }, required)
             if required.puts_with_session && puts_with(transaction, is_one))
     }
 

@@ -12,6 +12,7 @@ mod condition;
 #[doc(hidden)]
 mod deprecated;
 mod detailed_event;
+pub(crate) mod effect;
 mod event;
 mod expirations;
 mod expired;
@@ -22,6 +23,7 @@ mod item;
 mod lifetime;
 mod lookup;
 mod machine;
+mod map;
 mod operation;
 mod query;
 mod read;
@@ -53,9 +55,15 @@ pub use query::{MAX_ANSWER_BYTES, Query, Scan};
 pub use read::PageEnd;
 pub use snapshot::Loader;
 pub use state::{Machine, State};
-#[cfg(feature = "server")]
+#[cfg(feature = "redis")]
 pub(crate) use store::Store;
 pub use transaction::{Transaction, TransactionBuilder};
+#[doc(hidden)]
+pub use {
+    effect::{Effect, Executed},
+    map::{Fields, MAPS_LEVEL, Map, MapKind},
+    store::Typed,
+};
 
 pub use crate::machine::apply::{Applied, ApplyError};
 pub use crate::machine::checkpoint::{

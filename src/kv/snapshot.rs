@@ -1,4 +1,4 @@
-//! The store's parts of a snapshot: each key, and when it expires.
+//! The store's parts of a snapshot: each key, when it expires, and the fields of its map.
 
 use std::iter;
 use std::ops::Bound;
@@ -6,7 +6,8 @@ use std::ops::Bound;
 use super::fields::{MAX_STEPS, VALUE_BOUND, read_key};
 use super::item::{CREATION_LEVEL, Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
-use super::store::{self, Store};
+use super::map::{MAPS_LEVEL, Map, MapKind, field_hash};
+use super::store::{self, Store, Typed};
 use super::{MAX_SESSION_KEYS, Machine, State, expirations};
 use crate::machine::snapshot::{self, BadPart, LoadError, require};
 use crate::machine::state::Common;
@@ -17,6 +18,7 @@ use crate::model::{ByteReader, Index, Malformed, PutBytes};
 const KEY: u8 = 4;
 const KEY_END: u8 = 6;
 const REWRITTEN_KEY: u8 = 8;
+const FIELD: u8 = 10;
 
 /// A chunk ends with the key that makes it this long. That much stays in the processor's cache.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -26,6 +28,8 @@ pub(super) enum Part<'a> {
     Key(&'a [u8], Stored<'a>),
     /// When the key before it expires.
     KeyEnd(KeyEnd<'a>),
+    /// The next field of the last key's map, and its value.
+    Field(MapKind, &'a [u8], &'a [u8]),
 }
 
 impl<'a> Part<'a> {
@@ -46,6 +50,11 @@ impl<'a> Part<'a> {
             Part::KeyEnd(end) => {
                 out.put_u8(KEY_END);
                 end.encode(out);
+            }
+            Part::Field(kind, field, value) => {
+                out.put_slice(&[FIELD, *kind as u8]);
+                out.put_long_bytes(field);
+                out.put_long_bytes(value);
             }
         }
     }
@@ -70,6 +79,11 @@ impl<'a> Part<'a> {
                 Part::Key(key, Stored { item: Item { value, version, mod_index }, created })
             }
             KEY_END => Part::KeyEnd(KeyEnd::decode(&mut reader)?),
+            FIELD => Part::Field(
+                MapKind::decode(&mut reader)?,
+                reader.long_bytes("field", VALUE_BOUND)?,
+                reader.long_bytes("value", VALUE_BOUND)?,
+            ),
             other => return Err(reader.invalid("part", 1, u64::from(other))),
         };
         Ok((part, reader.offset()))
@@ -88,24 +102,46 @@ fn read_key_and_value<'a>(reader: &mut ByteReader<'a>) -> Result<(&'a [u8], &'a 
 /// The parts of all keys. In the end, their hashes must add up to the sum that was updated with each
 /// change; otherwise memory was damaged.
 pub(super) fn chunks(store: Store) -> Chunks {
-    let (mut after, mut sum) = (Some(Vec::new()), 0);
+    let (mut position, mut sum) = (Some(Position::default()), 0);
     Box::new(iter::from_fn(move || {
         let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
-        after = put_keys(&store, &after.take()?, &mut chunk, &mut sum);
-        let is_damaged = after.is_none() && sum != store.sum();
+        position = put_keys(&store, position.take()?, &mut chunk, &mut sum);
+        let is_damaged = position.is_none() && sum != store.sum();
         Some(if is_damaged { Err("the keys don't add up to their hash".into()) } else { Ok(chunk) })
     }))
 }
 
-/// Appends the next keys, adds their hashes to `sum`, and returns the last one, if there was any.
-fn put_keys(store: &Store, after: &[u8], chunk: &mut Vec<u8>, sum: &mut u128) -> Option<Vec<u8>> {
-    let (mut last, mut count) = (None, 0);
-    for (key, stored) in store.stored(Bound::Excluded(after)) {
+/// Where the next chunk begins.
+#[derive(Default)]
+struct Position {
+    /// The last key that was written.
+    key: Vec<u8>,
+    /// How many fields of its map were, if some are left.
+    fields: Option<usize>,
+}
+
+/// Appends the next parts, and adds their hashes to `sum`. Returns `None` if there was none.
+fn put_keys(
+    store: &Store,
+    from: Position,
+    chunk: &mut Vec<u8>,
+    sum: &mut u128,
+) -> Option<Position> {
+    if let (Some(rank), Some((Typed::Map(map), _))) = (from.fields, store.typed(&from.key)) {
+        return Some(Position { fields: put_fields(map, rank, chunk, sum), ..from });
+    }
+    let (mut last, mut count, mut fields) = (None, 0, None);
+    for (key, stored, map) in store.with_maps(Bound::Excluded(&from.key)) {
         Part::Key(key, stored).encode(chunk);
         let end = store.expirations.get(key);
         if end != KeyEnd::Never {
             *sum = sum.wrapping_add(expirations::element(key, end));
             Part::KeyEnd(end).encode(chunk);
+        }
+        if let Some(map) = map {
+            // The hashes of its fields cancel this out, unless one is damaged.
+            *sum = sum.wrapping_sub(u128::from(map.sum()) << 64);
+            fields = put_fields(map, 0, chunk, sum);
         }
         (last, count) = (Some(key), count + 1);
         if chunk.len() >= CHUNK_BYTES {
@@ -113,18 +149,30 @@ fn put_keys(store: &Store, after: &[u8], chunk: &mut Vec<u8>, sum: &mut u128) ->
         }
     }
     // The values are in the processor's cache by now, so hashing them takes half the time.
-    for (key, stored) in store.stored(Bound::Excluded(after)).take(count) {
-        *sum = sum.wrapping_add(store::element(key, stored.item));
+    for (key, stored, map) in store.with_maps(Bound::Excluded(&from.key)).take(count) {
+        *sum = sum.wrapping_add(store::element_of(key, stored.item, map));
         *sum = sum.wrapping_add(store::creation_element(key, stored));
     }
-    last.map(<[u8]>::to_vec)
+    last.map(|key| Position { key: key.to_vec(), fields })
+}
+
+/// Appends fields from this rank on. Returns the next rank if the chunk is full.
+fn put_fields(map: Map<'_>, from: usize, chunk: &mut Vec<u8>, sum: &mut u128) -> Option<usize> {
+    for (rank, (field, value)) in (from..).zip(map.range(from..usize::MAX)) {
+        if chunk.len() >= CHUNK_BYTES {
+            return Some(rank);
+        }
+        *sum = sum.wrapping_add(u128::from(field_hash(field, value)) << 64);
+        Part::Field(map.kind(), field, value).encode(chunk);
+    }
+    None
 }
 
 /// A store while it is restored.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Restoring {
     keys: store::Builder,
-    /// The last key, empty once its expiration has been read. At most one can follow a key.
+    /// The last key, empty once its expiration or a field has been read. Then no expiration can follow.
     key: Vec<u8>,
 }
 
@@ -134,6 +182,13 @@ impl Restoring {
             Part::Key(key, stored) => self.take_key(key, stored, common),
             Part::KeyEnd(_) if self.key.is_empty() => Err(BadPart::Misplaced("part")),
             Part::KeyEnd(end) => self.take_key_end(end, common),
+            Part::Field(kind, field, value) => {
+                let level = common.feature_level;
+                require(level >= MAPS_LEVEL, "feature level", level.into())?;
+                self.key.clear();
+                let follows = self.keys.push_field(kind, field, value);
+                follows.then_some(()).ok_or(BadPart::Misplaced("field"))
+            }
         }
     }
 

@@ -1,23 +1,33 @@
 //! The ordered map of keys to values.
 
+mod effects;
+
 use std::convert::Infallible;
 use std::ops::Bound;
 
 use arrayvec::ArrayVec;
 use byteorder::{ByteOrder, LittleEndian};
 
+pub use self::effects::Typed;
 use super::expirations::Expirations;
 use super::item::{Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
+use super::map::{Map, MapKind};
 use super::snapshot::Restoring;
 use super::value::Value;
 use crate::machine::key::{Key, Sought};
 use crate::machine::tree::{self, Tree};
-use crate::model::{Hash128, Index};
+use crate::model::{Hash128, Index, LogTime};
 
-/// The tags of a key's element in the state hash, and of that with its creation index.
+/// The tags of a key's element in the state hash, of that of a key with a map, and of that with its
+/// creation index.
 const ELEMENT: u8 = 1;
+const MAP_ELEMENT: u8 = 12;
 const CREATION_ELEMENT: u8 = 10;
+
+/// What a key takes in addition to its own bytes and those of its value. A key that expires takes as
+/// much again, since it is also found by its end.
+const KEY_BYTES: u64 = 96;
 
 /// Finding a key takes about as long as copying this many bytes.
 const VISITED_BYTES: usize = 1024;
@@ -39,6 +49,10 @@ pub struct Store {
     pub(super) expired: Vec<Key>,
     /// How many of those it deleted before its own work.
     pub(super) expired_before: usize,
+    /// The keys that its effects have written (true) or deleted.
+    touched: Vec<(Key, bool)>,
+    /// The large maps that it has dropped. A node frees them on another thread.
+    pub(crate) garbage: Vec<Value>,
     /// The keys so far, while a snapshot is read.
     pub(super) restoring: Option<Box<Restoring>>,
     bytes: u64,
@@ -72,15 +86,22 @@ impl Record {
     fn stored(&self) -> Stored<'_> {
         Stored { item: self.item(), created: self.created }
     }
+
+    /// The hash of its element.
+    fn element(&self, key: &[u8]) -> u128 {
+        element_of(key, self.item(), self.value.map())
+    }
 }
 
 impl Store {
     /// Forgets what the last entry has done.
-    pub(super) fn forget_effects(&mut self) {
+    pub(crate) fn forget_effects(&mut self) {
         self.rewritten.clear();
         self.swept.clear();
         self.expired.clear();
         self.expired_before = 0;
+        self.touched.clear();
+        self.garbage.clear();
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Item<'_>> {
@@ -98,6 +119,14 @@ impl Store {
         bound: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Stored<'a>)> + use<'a> {
         self.map.from(bound).map(|(key, record)| (key.bytes(), record.stored()))
+    }
+
+    /// The same, with their maps.
+    pub(super) fn with_maps<'a>(
+        &'a self,
+        bound: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], Stored<'a>, Option<Map<'a>>)> + use<'a> {
+        self.map.from(bound).map(|(key, record)| (key.bytes(), record.stored(), record.value.map()))
     }
 
     /// The keys before `to`, the last one first; all keys if it is `None`.
@@ -121,7 +150,7 @@ impl Store {
     ) -> Result<u64, E> {
         let (sum, bytes) = (&mut self.sum, &mut self.bytes);
         let (keeps_creation, rewritten) = (self.keeps_creation, &mut self.rewritten);
-        let mut version = Ok(1);
+        let (mut version, garbage) = (Ok(1), &mut self.garbage);
         self.map.alter(&Sought::new(key), |mut present| {
             let value = match decide(present.as_deref().map(Record::item)) {
                 Ok(value) => value,
@@ -133,8 +162,11 @@ impl Store {
             let value = value.as_ref();
             *bytes += value.len() as u64;
             if let Some(record) = &mut present {
-                *sum = sum.wrapping_sub(element(key, record.item()));
-                *bytes -= record.value.bytes().len() as u64;
+                *sum = sum.wrapping_sub(record.element(key));
+                *bytes -= record.value.size();
+                if record.value.map().is_some() {
+                    record.value.take().discard(garbage);
+                }
                 record.value.set(value);
                 record.version += 1;
                 record.mod_index = index;
@@ -162,9 +194,10 @@ impl Store {
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
         let Some(record) = self.map.remove(&Sought::new(key)) else { return false };
         self.expirations.clear(key);
-        self.sum = self.sum.wrapping_sub(element(key, record.item()));
+        self.sum = self.sum.wrapping_sub(record.element(key));
         self.sum = self.sum.wrapping_sub(creation_element(key, record.stored()));
-        self.bytes -= (key.len() + record.value.bytes().len()) as u64;
+        self.bytes -= key.len() as u64 + record.value.size();
+        record.value.discard(&mut self.garbage);
         true
     }
 
@@ -203,13 +236,33 @@ impl Store {
         keys.into_iter().next_back()
     }
 
-    pub(super) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.map.len() as u64
     }
 
+    /// When a key that exists expires.
+    pub(crate) fn end_of(&self, key: &[u8]) -> KeyEnd<'_> {
+        self.expirations.get(key)
+    }
+
+    /// How many keys expire, by time or with their sessions.
+    pub(crate) const fn expiring_keys(&self) -> u64 {
+        self.expirations.len()
+    }
+
+    /// The earliest end of a time to live.
+    pub(crate) fn next_expiry(&self) -> Option<LogTime> {
+        self.expirations.due()
+    }
+
     /// The bytes of all keys and values.
-    pub(super) const fn bytes(&self) -> u64 {
+    pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// What the keys and values take in memory, with the structures around them.
+    pub(crate) fn size(&self) -> u64 {
+        self.bytes + (self.len() + self.expiring_keys()) * KEY_BYTES
     }
 
     /// The sum of the hashes of all keys and their expirations.
@@ -239,6 +292,21 @@ impl Builder {
         true
     }
 
+    /// Adds a field to the last key. Returns false unless that has an empty value, or a map of this kind
+    /// whose fields are all less.
+    pub(super) fn push_field(&mut self, kind: MapKind, field: &[u8], value: &[u8]) -> bool {
+        let Some((key, record)) = self.map.last_mut() else { return false };
+        let follows = |map: Map<'_>| map.kind() == kind && map.rank(field) == map.len();
+        if !record.value.map().map_or(record.value.bytes().is_empty(), follows) {
+            return false;
+        }
+        let before = (record.element(key.bytes()), record.value.size());
+        record.value = record.value.take().with_field(kind, field, value);
+        self.sum = self.sum.wrapping_sub(before.0).wrapping_add(record.element(key.bytes()));
+        self.bytes = self.bytes - before.1 + record.value.size();
+        true
+    }
+
     /// How many keys belong to this session so far.
     pub(super) fn count_of(&self, session: &[u8]) -> u32 {
         self.expirations.count(session)
@@ -258,8 +326,15 @@ impl Builder {
 /// An element of at most this many bytes is copied into one slice before it is hashed.
 const TOGETHER_BYTES: usize = 512;
 
-/// The hash of a key's element.
-pub(super) fn element(key: &[u8], item: Item<'_>) -> u128 {
+/// The hash of the element of a key, which may have a map.
+pub(super) fn element_of(key: &[u8], item: Item<'_>, map: Option<Map<'_>>) -> u128 {
+    let Some(map) = map else { return element(key, item) };
+    let head = Hash128::element(MAP_ELEMENT).u64(item.version).u64(item.mod_index.0);
+    head.bytes(&[map.kind() as u8]).u64(map.sum()).bytes(key).finish()
+}
+
+/// The hash of the element of a key with a plain value.
+fn element(key: &[u8], item: Item<'_>) -> u128 {
     let mut head = [ELEMENT; 21];
     LittleEndian::write_u64(&mut head[1..9], item.version);
     LittleEndian::write_u64(&mut head[9..17], item.mod_index.0);

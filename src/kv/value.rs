@@ -1,8 +1,11 @@
 //! The values of the map, as they are stored in memory.
 
 use std::fmt;
+use std::ops::Range;
 
 use triomphe::{Arc, ThinArc};
+
+use super::map::{Branch, Map, MapKind, Node, Packed};
 
 /// A value of at most this many bytes is stored in the map's node itself.
 const INLINE_BYTES: usize = 14;
@@ -11,9 +14,12 @@ const INLINE_BYTES: usize = 14;
 ///
 /// Counters, flags and other short values need no allocation, and reading one follows no pointer.
 #[derive(Clone)]
-pub(super) enum Value {
+pub(crate) enum Value {
     Short { length: u8, bytes: [u8; INLINE_BYTES] },
     Long(ThinArc<(), u8>),
+    // Two variants, since the kind wouldn't fit beside a `Node`.
+    SmallMap(MapKind, Packed),
+    LargeMap(MapKind, Arc<Branch>),
 }
 
 impl Value {
@@ -26,10 +32,65 @@ impl Value {
         Value::Short { length: value.len() as u8, bytes }
     }
 
+    /// The bytes of a plain value. A map has none, so readers that don't know maps see an empty value.
     pub(super) fn bytes(&self) -> &[u8] {
         match self {
             Value::Short { length, bytes } => &bytes[..usize::from(*length)],
             Value::Long(long) => &long.slice,
+            Value::SmallMap(..) | Value::LargeMap(..) => &[],
+        }
+    }
+
+    pub(super) fn map(&self) -> Option<Map<'_>> {
+        match self {
+            Value::Short { .. } | Value::Long(_) => None,
+            Value::SmallMap(kind, packed) => Some(Map::small(*kind, packed)),
+            Value::LargeMap(kind, branch) => Some(Map::large(*kind, branch)),
+        }
+    }
+
+    /// What it counts for in the size of the store.
+    pub(super) fn size(&self) -> u64 {
+        self.map().map_or(self.bytes().len() as u64, Map::bytes)
+    }
+
+    /// Takes the value, and leaves an empty one.
+    pub(super) fn take(&mut self) -> Value {
+        std::mem::replace(self, Value::new(b""))
+    }
+
+    /// The map with this field. A value of another kind counts as a map without fields.
+    pub(super) fn with_field(self, kind: MapKind, field: &[u8], value: &[u8]) -> Value {
+        let root = self.into_root().filter(|(own, _)| *own == kind);
+        let root = root.map_or_else(|| Node::new(field, value), |(_, root)| root.set(field, value));
+        Value::of_root(kind, root)
+    }
+
+    /// The map without the fields of these ranks, which are some of its fields but not all.
+    pub(super) fn without_fields(self, ranks: Range<usize>) -> Value {
+        let (kind, root) = self.into_root().expect("it is a map");
+        Value::of_root(kind, root.remove(ranks).expect("a field is left"))
+    }
+
+    fn into_root(self) -> Option<(MapKind, Node)> {
+        match self {
+            Value::Short { .. } | Value::Long(_) => None,
+            Value::SmallMap(kind, packed) => Some((kind, Node::Leaf(packed))),
+            Value::LargeMap(kind, branch) => Some((kind, Node::Branch(branch))),
+        }
+    }
+
+    fn of_root(kind: MapKind, root: Node) -> Value {
+        match root {
+            Node::Leaf(packed) => Value::SmallMap(kind, packed),
+            Node::Branch(branch) => Value::LargeMap(kind, branch),
+        }
+    }
+
+    /// Drops the value, or adds it to `garbage` if that may take long.
+    pub(super) fn discard(self, garbage: &mut Vec<Value>) {
+        if let Value::LargeMap(..) = self {
+            garbage.push(self);
         }
     }
 
@@ -52,10 +113,10 @@ impl Value {
         }
     }
 
-    /// Gives a long value another place in memory.
+    /// Gives a long value or a small map another place in memory.
     pub(super) fn relocate(&mut self) {
-        if let Value::Long(long) = self {
-            *self = Value::new(&long.slice);
+        if let Value::Long(long) | Value::SmallMap(_, long) = self {
+            *long = ThinArc::from_header_and_slice((), &long.slice);
         }
     }
 
@@ -63,14 +124,18 @@ impl Value {
     pub(super) fn count(&self) -> usize {
         match self {
             Value::Short { .. } => 0,
-            Value::Long(long) => ThinArc::strong_count(long),
+            Value::Long(long) | Value::SmallMap(_, long) => ThinArc::strong_count(long),
+            Value::LargeMap(_, branch) => Arc::strong_count(branch),
         }
     }
 }
 
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", self.bytes().escape_ascii())
+        match self.map() {
+            Some(map) => map.fmt(f),
+            None => write!(f, "\"{}\"", self.bytes().escape_ascii()),
+        }
     }
 }
 

@@ -32,10 +32,6 @@ use crate::wire::RequestBody;
 /// The key-value store, as the machine of a node.
 pub const STORE: MachineType = MachineType::new::<Store>();
 
-/// What a key takes in addition to its own bytes and those of its value. A key that expires takes as
-/// much again, since it is also found by its end.
-const KEY_BYTES: u64 = 96;
-
 /// The feature level of clients that can read the answer to a nested transaction.
 const NESTED_ANSWERS_LEVEL: u32 = 3;
 
@@ -99,7 +95,7 @@ impl Service for StoreService {
         Usage {
             keys: self.machine.keys(),
             bytes: self.machine.bytes(),
-            overhead_bytes: (self.machine.keys() + self.machine.expiring_keys()) * KEY_BYTES,
+            overhead_bytes: self.machine.machine.size() - self.machine.bytes(),
             history_bytes: self.history.bytes() as u64,
             has_views: self.scans.are_open(),
         }

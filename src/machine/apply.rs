@@ -6,13 +6,13 @@ use bytes::{BufMut, BytesMut};
 
 use super::checkpoint::{Checkpoint, CheckpointReport, FEATURE_LEVEL, FeatureLevel};
 use super::command::{CLOSE_SESSION, Envelope, OPEN_SESSION};
-use super::fields::MAX_REMOVED;
+use super::fields::{MAX_REMEMBERED_BYTES, MAX_REMOVED};
 use super::sessions::{Admission, CommandRefusal, Moment};
 use super::settings::Settings;
 use super::state::Replicated;
 use super::users::{FOREIGN_SESSION_ANSWER, PermissionChange, UserCommand};
 use super::{Context, Error, Native};
-use crate::model::{Bootstrap, EntryKind, EntryRef, LogId, Malformed};
+use crate::model::{Bootstrap, EntryKind, EntryRef, LogId, LogTime, Malformed};
 
 /// The result of applying an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -160,11 +160,7 @@ impl<M: Native> Replicated<M> {
         let id = entry.id();
         assert_eq!(id.index, self.applied.index.next(), "entries are applied one by one, in order");
         let work = Work::<M>::decode(entry).map_err(|error| undecodable(entry, error))?;
-        self.steps = 1;
-        self.common.applied = id;
-        self.common.log_time = self.log_time.max(entry.time());
-        self.expire_sessions();
-        self.call(None, None, M::expire);
+        self.begin(id, entry.time());
         Ok(match work {
             Work::Nothing => Applied::Nothing,
             Work::Bootstrap(settings) => {
@@ -175,12 +171,15 @@ impl<M: Native> Replicated<M> {
                 self.set(settings);
                 Applied::Settings
             }
-            Work::Command(command, sent) => {
-                let id = self.command(command, sent, out).unwrap_or_else(|refusal| {
-                    refusal.encode(out);
-                    id
+            Work::Command((envelope, command), sent) => {
+                self.steps += command.as_ref().map_or(0, M::steps);
+                let gives_to_foreign = sent.zip(command.as_ref()).is_some_and(|(sent, command)| {
+                    M::gives_to(command, &|name| self.is_foreign(name, sent.user))
                 });
-                self.settle();
+                let id =
+                    self.answer(envelope, sent, gives_to_foreign, out, |machine, context, out| {
+                        machine.apply(context, command.expect("the envelope isn't all of it"), out);
+                    });
                 Applied::Answered { id }
             }
             Work::Permissions(change) => {
@@ -200,6 +199,41 @@ impl<M: Native> Replicated<M> {
             }
             Work::FeatureLevel(_) => Applied::Nothing,
         })
+    }
+
+    /// Does what comes before the own work of an entry.
+    #[inline(always)]
+    pub(crate) fn begin(&mut self, id: LogId, time: LogTime) {
+        self.steps = 1;
+        self.common.applied = id;
+        self.common.log_time = self.log_time.max(time);
+        self.expire_sessions();
+        self.call(None, None, M::expire);
+    }
+
+    /// Does the work of an entry with a command, and appends the answer. `run` does the machine's part,
+    /// unless the command is refused or repeated. Returns the entry that has carried it out.
+    #[inline(always)]
+    pub(crate) fn answer(
+        &mut self,
+        envelope: Envelope<'_>,
+        sent: Option<UserCommand<'_>>,
+        gives_to_foreign: bool,
+        out: &mut BytesMut,
+        run: impl FnOnce(&mut M, &Context<'_>, &mut BytesMut),
+    ) -> LogId {
+        let id =
+            self.command(envelope, sent, gives_to_foreign, out, run).unwrap_or_else(|refusal| {
+                refusal.encode(out);
+                self.applied
+            });
+        self.settle();
+        id
+    }
+
+    /// Whether a session belongs to another user.
+    fn is_foreign(&self, session: &[u8], user: &str) -> bool {
+        self.sessions.owner(session).is_some_and(|it| it != user)
     }
 
     /// Calls a method of the machine, and counts its steps.
@@ -225,46 +259,51 @@ impl<M: Native> Replicated<M> {
     /// one if its session remembers the number.
     fn command(
         &mut self,
-        (envelope, command): Decoded<'_, M>,
+        envelope: Envelope<'_>,
         sent: Option<UserCommand<'_>>,
+        gives_to_foreign: bool,
         out: &mut BytesMut,
+        run: impl FnOnce(&mut M, &Context<'_>, &mut BytesMut),
     ) -> Result<LogId, CommandRefusal> {
         let now = Moment { id: self.applied, time: self.log_time };
         let (user, owner) = (sent.map(|it| it.user), sent.and_then(|it| it.owner()));
-        self.steps += command.as_ref().map_or(0, M::steps);
         if let Some(user) = user {
-            let is_foreign = |name: &[u8]| self.sessions.owner(name).is_some_and(|it| it != user);
-            if envelope.session_name().is_some_and(is_foreign)
-                || command.as_ref().is_some_and(|command| M::gives_to(command, &is_foreign))
-            {
+            let is_foreign = |name: &[u8]| self.is_foreign(name, user);
+            if envelope.session_name().is_some_and(is_foreign) || gives_to_foreign {
                 out.extend_from_slice(FOREIGN_SESSION_ANSWER);
                 return Ok(now.id);
             }
         }
         self.refuse_lease(&envelope, now).map_or(Ok(()), Err)?;
         let sessions = &mut self.common.sessions;
-        match (envelope, command) {
-            (Envelope::Open { id, timeout }, _) => {
+        match envelope {
+            Envelope::Open { id, timeout } => {
                 sessions.open(id, timeout, owner, now)?;
                 out.put_u8(OPEN_SESSION);
             }
-            (Envelope::Close(id), _) => {
+            Envelope::Close(id) => {
                 sessions.close(id, now)?;
                 out.put_u8(CLOSE_SESSION);
             }
-            (Envelope::Command(part), command) => {
+            Envelope::Command(part) => {
                 if let Some(part) = &part
                     && let Admission::Repeated { id, answer } = sessions.admit(part, owner, now)?
                 {
                     out.extend_from_slice(&answer);
                     return Ok(id);
                 }
-                let (start, command) = (out.len(), command.expect("the envelope isn't all of it"));
-                let session = envelope.session_name();
-                self.call(session, user, |machine, context| machine.apply(context, command, out));
+                let (start, session) = (out.len(), envelope.session_name());
+                self.call(session, user, |machine, context| run(machine, context, out));
                 if let Some(part) = &part {
                     let max_bytes = self.settings.max_answer_bytes;
-                    self.common.sessions.remember(part, now, &out[start..], max_bytes);
+                    let (answer, mut forgotten) = (&out[start..], Vec::new());
+                    if answer.len() as u64 > MAX_REMEMBERED_BYTES && !M::remembers_long(answer) {
+                        // A retry still has no effect, but its client learns only that the outcome is unknown.
+                        let lowest = part.number + 1;
+                        CommandRefusal::NumberForgotten { lowest }.encode(&mut forgotten);
+                    }
+                    let answer = if forgotten.is_empty() { answer } else { &forgotten };
+                    self.common.sessions.remember(part, now, answer, max_bytes);
                 }
             }
         }

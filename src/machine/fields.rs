@@ -23,7 +23,7 @@ pub const MAX_KEYS: u32 = 1024;
 /// others, so that no entry takes long to apply.
 pub(crate) const MAX_REMOVED: usize = 1024;
 
-/// The longest answer that a session remembers.
+/// The longest answer that a session always remembers.
 pub(crate) const MAX_REMEMBERED_BYTES: u64 = 7360;
 
 /// A reader after the first byte, which must be `kind`.

@@ -32,6 +32,12 @@ pub trait Native: StateMachine {
         0
     }
 
+    /// Whether a session remembers this answer however long it is: the leader has checked that there is
+    /// room for it.
+    fn remembers_long(_answer: &[u8]) -> bool {
+        false
+    }
+
     /// Whether a command gives a key to one of these sessions.
     fn gives_to(_command: &Self::Command<'_>, _is_one: &dyn Fn(&[u8]) -> bool) -> bool {
         false

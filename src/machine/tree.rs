@@ -4,6 +4,8 @@
 //! shares, and modifies the others in place. It can be filled from sorted keys without a search, and keys
 //! that are inserted in order leave full leaves instead of half-empty ones.
 
+mod ranks;
+
 use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::Bound;
@@ -11,6 +13,8 @@ use std::slice;
 
 use arrayvec::ArrayVec;
 use triomphe::Arc;
+
+use self::ranks::items_below;
 
 /// The most items of a leaf, and children of a branch. The items of the map of keys have 64 bytes, so
 /// a leaf just fits into the 1,024 bytes that the allocator has for it. With one more item it would
@@ -34,7 +38,8 @@ pub(crate) struct Tree<K, V> {
 #[derive(Debug)]
 enum Node<K, V> {
     Leaf(Arc<Leaf<K, V>>),
-    Branch(Arc<Branch<K, V>>),
+    /// With the number of items below it. That fits beside the variant's tag.
+    Branch(u32, Arc<Branch<K, V>>),
 }
 
 type Leaf<K, V> = ArrayVec<(K, V), WIDTH>;
@@ -55,7 +60,7 @@ impl<K, V> Value for Node<K, V> {
     fn count(&self) -> usize {
         match self {
             Node::Leaf(leaf) => Arc::strong_count(leaf),
-            Node::Branch(branch) => Arc::strong_count(branch),
+            Node::Branch(_, branch) => Arc::strong_count(branch),
         }
     }
 }
@@ -107,7 +112,7 @@ impl<K, V> Clone for Node<K, V> {
     fn clone(&self) -> Node<K, V> {
         match self {
             Node::Leaf(leaf) => Node::Leaf(Arc::clone(leaf)),
-            Node::Branch(branch) => Node::Branch(Arc::clone(branch)),
+            Node::Branch(items, branch) => Node::Branch(*items, Arc::clone(branch)),
         }
     }
 }
@@ -122,7 +127,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         loop {
             match node {
                 Node::Leaf(leaf) => return Some(&leaf[find(leaf, key).ok()?].1),
-                Node::Branch(branch) => node = &branch[child(branch, key)].1,
+                Node::Branch(_, branch) => node = &branch[child(branch, key)].1,
             }
         }
     }
@@ -136,7 +141,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
                     let at = find(leaf, key).ok()?;
                     return Some(&mut leaf[at].1);
                 }
-                Node::Branch(branch) => {
+                Node::Branch(_, branch) => {
                     let branch = make_mut(branch);
                     let at = child(branch, key);
                     node = &mut branch[at].1;
@@ -179,7 +184,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         let root = self.root.as_mut()?;
         let removed = root.remove(key)?;
         self.len -= 1;
-        while let Some(Node::Branch(branch)) = &self.root
+        while let Some(Node::Branch(_, branch)) = &self.root
             && branch.len() <= 1
         {
             let only = branch.first().map(|(_, child)| child.clone());
@@ -196,7 +201,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         loop {
             match node {
                 Node::Leaf(leaf) => return leaf.first().map(|(key, value)| (key, value)),
-                Node::Branch(branch) => node = &branch.first()?.1,
+                Node::Branch(_, branch) => node = &branch.first()?.1,
             }
         }
     }
@@ -225,7 +230,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
                     iter.items = leaf[start..].iter();
                     None
                 }
-                Node::Branch(branch) => {
+                Node::Branch(_, branch) => {
                     let at = child(branch, key);
                     iter.branches.push(branch[at + 1..].iter());
                     Some(&branch[at].1)
@@ -248,7 +253,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
                     iter.items = leaf[..end].iter();
                     None
                 }
-                Node::Branch(branch) => {
+                Node::Branch(_, branch) => {
                     let at = key.map_or(branch.len() - 1, |key| child(branch, key));
                     iter.branches.push(branch[..at].iter());
                     Some(&branch[at].1)
@@ -262,7 +267,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     fn raise(&mut self, neighbour: (K, Node<K, V>)) {
         let Some(root) = self.root.take() else { return };
         let first = (neighbour.0.clone(), root);
-        self.root = Some(Node::Branch(Arc::new(Branch::from_iter([first, neighbour]))));
+        self.root = Some(Node::branch(Branch::from_iter([first, neighbour])));
     }
 }
 
@@ -270,7 +275,7 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
     fn len(&self) -> usize {
         match self {
             Node::Leaf(leaf) => leaf.len(),
-            Node::Branch(branch) => branch.len(),
+            Node::Branch(_, branch) => branch.len(),
         }
     }
 
@@ -299,18 +304,18 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
                     }
                 }
             }
-            Node::Branch(branch) => {
+            Node::Branch(items, branch) => {
                 let branch = make_mut(branch);
                 let at = child(branch, key);
                 let is_last = is_last && at + 1 == branch.len();
-                let neighbour = match branch[at].1.alter(key, is_last, alter) {
-                    Grown::Neighbour(neighbour) => neighbour,
-                    other => return other,
-                };
+                let grown = branch[at].1.alter(key, is_last, alter);
+                *items += u32::from(!matches!(grown, Grown::Nothing));
+                let Grown::Neighbour(neighbour) = grown else { return grown };
                 match insert(branch, at + 1, neighbour, is_last) {
                     None => Grown::Item,
                     Some(right) => {
-                        Grown::Neighbour((right[0].0.clone(), Node::Branch(Arc::new(right))))
+                        *items = items_below(branch);
+                        Grown::Neighbour((right[0].0.clone(), Node::branch(right)))
                     }
                 }
             }
@@ -324,10 +329,11 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
                 let at = find(leaf, key).ok()?;
                 Some(leaf.remove(at).1)
             }
-            Node::Branch(branch) => {
+            Node::Branch(items, branch) => {
                 let branch = make_mut(branch);
                 let at = child(branch, key);
                 let removed = branch[at].1.remove(key);
+                *items -= u32::from(removed.is_some());
                 match branch[at].1.len() {
                     0 => drop(branch.remove(at)),
                     length if length < LEAST && branch.len() > 1 => refill(branch, at.max(1)),
@@ -346,11 +352,12 @@ impl<K: Ord + Clone, V: Value> Node<K, V> {
                 let right = balance(make_mut(left), Arc::unwrap_or_clone(right))?;
                 Some((right[0].0.clone(), Node::Leaf(Arc::new(right))))
             }
-            (Node::Branch(left), Node::Branch(right)) => {
+            (Node::Branch(items, left), Node::Branch(_, right)) => {
                 let mut right = Arc::unwrap_or_clone(right);
                 right[0].0 = low;
-                let right = balance(make_mut(left), right)?;
-                Some((right[0].0.clone(), Node::Branch(Arc::new(right))))
+                let right = balance(make_mut(left), right);
+                *items = items_below(left);
+                right.map(|right| (right[0].0.clone(), Node::branch(right)))
             }
             _ => unreachable!("all leaves are equally deep"),
         }
@@ -452,7 +459,7 @@ impl<'a, K, V, const BACKWARD: bool> Iter<'a, K, V, BACKWARD> {
     fn enter(&mut self, node: &'a Node<K, V>) {
         match node {
             Node::Leaf(leaf) => self.items = leaf.iter(),
-            Node::Branch(branch) => self.branches.push(branch.iter()),
+            Node::Branch(_, branch) => self.branches.push(branch.iter()),
         }
     }
 }
@@ -500,6 +507,11 @@ impl<K: Ord + Clone, V: Value> Builder<K, V> {
         true
     }
 
+    /// The item that was added last.
+    pub(crate) fn last_mut(&mut self) -> Option<(&K, &mut V)> {
+        self.leaf.last_mut().map(|(key, value)| (&*key, value))
+    }
+
     pub(crate) fn finish(mut self) -> Tree<K, V> {
         if !self.leaf.is_empty() {
             self.append();
@@ -525,15 +537,17 @@ impl<K: Ord + Clone, V: Value> Builder<K, V> {
 impl<K: Ord + Clone, V: Value> Node<K, V> {
     /// Adds a leaf at the end. If the node has no room, returns its new right neighbour.
     fn append(&mut self, leaf: (K, Node<K, V>)) -> Option<(K, Node<K, V>)> {
-        let Node::Branch(branch) = self else { return Some(leaf) };
+        let Node::Branch(items, branch) = self else { return Some(leaf) };
         let branch = make_mut(branch);
+        *items += leaf.1.items() as u32;
         let item = match branch.last_mut() {
             Some((_, last)) => last.append(leaf)?,
             None => leaf,
         };
         let low = item.0.clone();
         let right = insert(branch, branch.len(), item, true)?;
-        Some((low, Node::Branch(Arc::new(right))))
+        *items = items_below(branch);
+        Some((low, Node::branch(right)))
     }
 }
 

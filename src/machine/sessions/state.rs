@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::table::CLOSED;
-use crate::machine::fields::{MAX_REMEMBERED_BYTES, put_id, put_timeout, read_id, read_timeout};
+use crate::machine::fields::{MAX_COMMAND_BYTES, put_id, put_timeout, read_id, read_timeout};
 use crate::model::{ByteReader, LogId, LogTime, Malformed, PutBytes};
 
 /// What is remembered of a session.
@@ -58,7 +58,7 @@ impl<'a> NumberOutcome<'a> {
             1 => NumberOutcome::NotDone,
             2 => {
                 let id = read_id(reader)?;
-                let answer = reader.long_bytes("answer", MAX_REMEMBERED_BYTES as u32)?;
+                let answer = reader.long_bytes("answer", MAX_COMMAND_BYTES as u32)?;
                 NumberOutcome::Done { id, answer }
             }
             other => return Err(reader.invalid("outcome", 1, u64::from(other))),

@@ -167,14 +167,7 @@ impl Sessions {
         answer: &[u8],
         most_bytes: u64,
     ) {
-        let mut answer = Arc::<[u8]>::from(answer);
-        if answer.len() as u64 > MAX_REMEMBERED_BYTES {
-            // A retry still has no effect, but its client learns only that the outcome is unknown.
-            let mut forgotten = Vec::new();
-            CommandRefusal::NumberForgotten { lowest: part.number + 1 }.encode(&mut forgotten);
-            answer = forgotten.into();
-        }
-        let remembered = RememberedAnswer { id: now.id, answer };
+        let remembered = RememberedAnswer { id: now.id, answer: answer.into() };
         self.add_answer(part.id.name, part.number, remembered);
         if self.answer_bytes > most_bytes {
             self.drop_answers(part, self.answer_bytes - most_bytes, now);

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use crate::machine::fields::{
-    MAX_COMMAND_BYTES, MAX_REMEMBERED_BYTES, put_id, put_timeout, read_id, read_session_name,
-    read_timeout,
+    MAX_COMMAND_BYTES, put_id, put_timeout, read_id, read_session_name, read_timeout,
 };
 use crate::machine::users::read_name;
 use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
@@ -139,7 +138,7 @@ impl<'a> Part<'a> {
             ANSWER => Part::Answer(AnswerRecord {
                 number: reader.u64("number")?,
                 id: read_id(&mut reader)?,
-                answer: reader.long_bytes("answer", MAX_REMEMBERED_BYTES as u32)?,
+                answer: reader.long_bytes("answer", MAX_COMMAND_BYTES as u32)?,
             }),
             END => Part::End(End {
                 sessions: reader.u64("sessions")?,

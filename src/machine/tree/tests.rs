@@ -33,7 +33,7 @@ impl<V: Value> Node<u32, V> {
                 assert!(high.is_none_or(|high| leaf[leaf.len() - 1].0 < high));
                 0
             }
-            Node::Branch(branch) => {
+            Node::Branch(_, branch) => {
                 let lows: Vec<Option<u32>> = [low]
                     .into_iter()
                     .chain(branch[1..].iter().map(|(low, _)| Some(*low)))

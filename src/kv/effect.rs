@@ -1,0 +1,252 @@
+//! What a leader has executed: a command that holds only the resulting changes, and the reply.
+
+use bytes::{BufMut, BytesMut};
+
+use super::fields::{VALUE_BOUND, read_key};
+use super::lifetime::KeyEnd;
+use super::map::MapKind;
+use super::{CommandRefusal, SessionPart};
+use crate::machine::fields::reader_after;
+use crate::machine::users::command_of;
+use crate::model::{ByteReader, EntryRef, LogTime, Malformed, PutBytes};
+
+/// The first byte of a request that a node is to execute: a write, or a query.
+pub(crate) const EXECUTE: u8 = 12;
+
+/// The first byte of the command, and that of its answer.
+const EXECUTED: u8 = 11;
+pub(crate) const EXECUTED_ANSWER: u8 = 20;
+
+const KEY: u8 = 1;
+const PUT: u8 = 2;
+const DELETE: u8 = 3;
+const EXPIRE: u8 = 4;
+const SET_END: u8 = 5;
+const SET_FIELD: u8 = 6;
+const REMOVE_FIELDS: u8 = 7;
+const COPY_MAP: u8 = 8;
+const PUBLISH: u8 = 9;
+
+/// A change of one key. Each can be applied to any state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Effect<'a> {
+    /// Sets its value to these bytes. When it expires stays as it is.
+    Put(&'a [u8]),
+    /// Deletes it.
+    Delete,
+    /// Deletes it, because its time to live has ended.
+    Expire,
+    /// Sets when it expires, if it exists. `None` is never.
+    SetEnd(Option<LogTime>),
+    /// Sets a field of its map. A value of another kind is replaced.
+    SetField {
+        /// The kind of the map.
+        kind: MapKind,
+        /// The field.
+        field: &'a [u8],
+        /// The field's value.
+        value: &'a [u8],
+    },
+    /// Removes a range of fields of its map, and the key if none is left.
+    RemoveFields {
+        /// The first field of the range.
+        first: &'a [u8],
+        /// The last one, included.
+        last: &'a [u8],
+    },
+    /// Sets its value to the map of this other key, if that has one.
+    CopyMap(&'a [u8]),
+    /// Changes nothing. In place of a key it has a channel, whose subscribers get this message.
+    Publish(&'a [u8]),
+}
+
+/// The command that a leader makes of what it has executed. No client can send one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Executed<'a> {
+    /// The session and number of the client's request.
+    pub session: Option<SessionPart<'a>>,
+    /// The answer that a repeated request gets. Empty if there is no room to remember it.
+    pub answer: &'a [u8],
+    effects: &'a [u8],
+    count: usize,
+}
+
+impl<'a> Executed<'a> {
+    /// Whether an encoded command is of this kind.
+    #[must_use]
+    pub fn is_kind_of(command: &[u8]) -> bool {
+        command.first() == Some(&EXECUTED)
+    }
+
+    /// What the leader has executed for this entry, if it is such an entry.
+    #[must_use]
+    pub fn of(entry: EntryRef<'a>) -> Option<Executed<'a>> {
+        let command = command_of(entry).filter(|command| Executed::is_kind_of(command))?;
+        Executed::decode(command).ok()
+    }
+
+    /// The encoding. docs/state-machine.md describes it byte by byte.
+    pub(crate) fn encode(
+        session: Option<&SessionPart<'_>>,
+        answer: &[u8],
+        log: &EffectLog,
+    ) -> Vec<u8> {
+        let mut out = Vec::with_capacity(128 + answer.len() + log.bytes.len());
+        out.put_u8(EXECUTED);
+        SessionPart::encode(session, &mut out);
+        out.put_long_bytes(answer);
+        out.put_slice(&log.bytes);
+        out
+    }
+
+    /// Reads the command, and checks all its effects.
+    pub fn decode(bytes: &'a [u8]) -> Result<Executed<'a>, Malformed> {
+        let mut reader = reader_after(EXECUTED, "operation", bytes)?;
+        let session = SessionPart::decode(&mut reader)?;
+        let answer = reader.long_bytes("answer", VALUE_BOUND)?;
+        if answer.first().is_some_and(|first| *first != EXECUTED_ANSWER) {
+            return Err(reader.invalid("answer", answer.len(), answer[0].into()));
+        }
+        let (effects, mut key, mut count) = (&bytes[reader.offset()..], &[][..], 0);
+        while reader.left() > 0 {
+            read_effect(&mut reader, &mut key)?;
+            count += 1;
+        }
+        Ok(Executed { session, answer, effects, count })
+    }
+
+    /// The effects in order, each with its key.
+    pub fn effects(&self) -> impl Iterator<Item = (&'a [u8], Effect<'a>)> + use<'a> {
+        effects(self.effects)
+    }
+
+    /// How many effects there are.
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        self.count
+    }
+}
+
+/// Appends what the state machine answers to an executed command with this session and answer.
+pub(crate) fn put_answer(session: Option<&SessionPart<'_>>, answer: &[u8], out: &mut BytesMut) {
+    match session {
+        Some(part) if answer.is_empty() => {
+            CommandRefusal::NumberForgotten { lowest: part.number + 1 }.encode(out);
+        }
+        _ => out.put_slice(answer),
+    }
+}
+
+fn effects(bytes: &[u8]) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
+    let (mut reader, mut key) = (ByteReader::new(bytes), &[][..]);
+    std::iter::from_fn(move || {
+        (reader.left() > 0).then(|| read_effect(&mut reader, &mut key).expect("they were checked"))
+    })
+}
+
+/// Reads an effect. `key` is that of the effects before it, unless another is named.
+fn read_effect<'a>(
+    reader: &mut ByteReader<'a>,
+    key: &mut &'a [u8],
+) -> Result<(&'a [u8], Effect<'a>), Malformed> {
+    let mut tag = reader.u8("effect")?;
+    if tag == KEY {
+        *key = read_key(reader)?;
+        tag = reader.u8("effect")?;
+    }
+    let effect = match tag {
+        PUBLISH => {
+            let channel = reader.long_bytes("channel", VALUE_BOUND)?;
+            return Ok((channel, Effect::Publish(reader.long_bytes("message", VALUE_BOUND)?)));
+        }
+        _ if key.is_empty() => return Err(reader.invalid("effect", 1, tag.into())),
+        PUT => Effect::Put(reader.long_bytes("value", VALUE_BOUND)?),
+        DELETE => Effect::Delete,
+        EXPIRE => Effect::Expire,
+        SET_END => Effect::SetEnd(match KeyEnd::decode(reader)? {
+            KeyEnd::Never => None,
+            KeyEnd::At(time) => Some(time),
+            KeyEnd::WithSession(_) => return Err(reader.invalid("end of the key", 1, 2)),
+        }),
+        SET_FIELD => Effect::SetField {
+            kind: MapKind::decode(reader)?,
+            field: reader.long_bytes("field", VALUE_BOUND)?,
+            value: reader.long_bytes("value", VALUE_BOUND)?,
+        },
+        REMOVE_FIELDS => {
+            let first = reader.long_bytes("first field", VALUE_BOUND)?;
+            let last = reader.long_bytes("last field", VALUE_BOUND)?;
+            Effect::RemoveFields { first, last: if last.is_empty() { first } else { last } }
+        }
+        COPY_MAP => Effect::CopyMap(read_key(reader)?),
+        _ => return Err(reader.invalid("effect", 1, tag.into())),
+    };
+    Ok((key, effect))
+}
+
+/// Effects as they are made, encoded.
+#[derive(Debug, Default)]
+pub(crate) struct EffectLog {
+    bytes: Vec<u8>,
+    /// The key of the last effect; empty if the next one must name its own.
+    key: Vec<u8>,
+    /// Where the last effect begins, if it is a put.
+    last_put: Option<usize>,
+}
+
+impl EffectLog {
+    pub(crate) const fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn push(&mut self, key: &[u8], effect: Effect<'_>) {
+        let (out, last_put) = (&mut self.bytes, self.last_put.take());
+        if self.key != key && !matches!(effect, Effect::Publish(_)) {
+            key.clone_into(&mut self.key);
+            out.put_u8(KEY);
+            out.put_long_bytes(key);
+        } else if let (Effect::Put(_), Some(start)) = (effect, last_put) {
+            // A loop of `APPEND` or `INCR` logs only the value that it ends with.
+            out.truncate(start);
+        }
+        let (tag, parts): (u8, &[&[u8]]) = match effect {
+            Effect::Put(value) => {
+                self.last_put = Some(out.len());
+                (PUT, &[value])
+            }
+            Effect::Delete => (DELETE, &[]),
+            Effect::Expire => (EXPIRE, &[]),
+            Effect::SetEnd(end) => {
+                out.put_u8(SET_END);
+                return end.map_or(KeyEnd::Never, KeyEnd::At).encode(out);
+            }
+            Effect::SetField { kind, field, value } => {
+                out.put_u8(SET_FIELD);
+                (kind as u8, &[field, value])
+            }
+            Effect::RemoveFields { first, last } => {
+                (REMOVE_FIELDS, &[first, if last == first { &[] } else { last }])
+            }
+            Effect::CopyMap(source) => (COPY_MAP, &[source]),
+            Effect::Publish(message) => (PUBLISH, &[key, message]),
+        };
+        out.put_u8(tag);
+        parts.iter().for_each(|part| out.put_long_bytes(part));
+    }
+
+    /// A position to which the log can be cut.
+    pub(crate) fn mark(&mut self) -> usize {
+        self.last_put = None;
+        self.bytes.len()
+    }
+
+    /// Drops the effects after a [mark](EffectLog::mark), and returns those before it.
+    pub(crate) fn cut(&mut self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
+        self.bytes.truncate(mark);
+        self.key.clear();
+        self.last_put = None;
+        effects(&self.bytes)
+    }
+}

@@ -1,0 +1,249 @@
+//! The tree of a map's leaves. Each branch knows the number, bytes and hashes of the fields below it, so
+//! ranks, and the removal of any range, take logarithmic time. Clones share what hasn't changed.
+
+use std::ops::Range;
+
+use arrayvec::ArrayVec;
+use triomphe::Arc;
+
+use super::leaf::{Leaf, Packed};
+use crate::machine::key::Key;
+
+/// The most children of a branch.
+const WIDTH: usize = 24;
+
+/// What a leaf takes beside its own bytes: the allocation's head, and its place in a branch.
+const LEAF_OVERHEAD_BYTES: u64 = 16 + 64;
+
+#[derive(Clone)]
+pub(crate) enum Node {
+    Leaf(Packed),
+    Branch(Arc<Branch>),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum NodeRef<'a> {
+    Leaf(Leaf<'a>),
+    Branch(&'a Branch),
+}
+
+#[derive(Clone)]
+pub(crate) struct Branch {
+    children: Vec<Child>,
+    summary: Summary,
+}
+
+#[derive(Clone)]
+struct Child {
+    /// No field below the child is less, and all fields below its left neighbour are. That of a
+    /// branch's first child is never read.
+    low: Key,
+    node: Node,
+    summary: Summary,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Summary {
+    pub(super) len: usize,
+    pub(super) bytes: u64,
+    pub(super) sum: u64,
+}
+
+impl<'a> NodeRef<'a> {
+    pub(super) fn summary(self) -> Summary {
+        match self {
+            NodeRef::Leaf(leaf) => {
+                Summary { len: leaf.len(), bytes: leaf.0.len() as u64, sum: leaf.sum() }
+            }
+            NodeRef::Branch(branch) => branch.summary,
+        }
+    }
+
+    /// The leaf that `choose` leads to, and the rank of its first field. `choose` also gets the rank of
+    /// the branch's first field.
+    fn descend(mut self, choose: impl Fn(&Branch, usize) -> usize) -> (Leaf<'a>, usize) {
+        let mut first = 0;
+        loop {
+            let branch = match self {
+                NodeRef::Leaf(leaf) => return (leaf, first),
+                NodeRef::Branch(branch) => branch,
+            };
+            let (before, rest) = branch.children.split_at(choose(branch, first));
+            first += before.iter().map(|child| child.summary.len).sum::<usize>();
+            self = rest[0].node.as_ref();
+        }
+    }
+
+    pub(super) fn leaf_of(self, field: &[u8]) -> (Leaf<'a>, usize) {
+        self.descend(|branch, _| branch.child_of(field))
+    }
+
+    /// The leaf with the field of this rank, which exists.
+    pub(super) fn leaf_at(self, rank: usize) -> (Leaf<'a>, usize) {
+        self.descend(|branch, mut end| {
+            let has_it = |child: &Child| {
+                end += child.summary.len;
+                rank < end
+            };
+            branch.children.iter().position(has_it).expect("the rank is below the length")
+        })
+    }
+}
+
+impl Node {
+    pub(super) fn as_ref(&self) -> NodeRef<'_> {
+        match self {
+            Node::Leaf(packed) => NodeRef::Leaf(Leaf(&packed.slice)),
+            Node::Branch(branch) => NodeRef::Branch(branch),
+        }
+    }
+
+    /// A root with one field.
+    pub(crate) fn new(field: &[u8], value: &[u8]) -> Node {
+        Node::Leaf(Leaf::EMPTY.with(None, field, value).remove(0))
+    }
+
+    /// Sets a field below this root.
+    pub(crate) fn set(mut self, field: &[u8], value: &[u8]) -> Node {
+        let neighbours = self.set_below(field, value);
+        if neighbours.is_empty() {
+            return self;
+        }
+        Node::branch([Child::new(Key::new(b""), self)].into_iter().chain(neighbours).collect())
+    }
+
+    /// Removes the fields of these ranks, which exist, below this root. `None` if no other is left.
+    pub(crate) fn remove(mut self, ranks: Range<usize>) -> Option<Node> {
+        if ranks.len() == self.as_ref().summary().len {
+            return None;
+        }
+        self.remove_below(ranks);
+        while let Node::Branch(branch) = &self
+            && let [only] = &branch.children[..]
+        {
+            self = only.node.clone();
+        }
+        Some(self)
+    }
+
+    fn branch(children: Vec<Child>) -> Node {
+        let mut branch = Branch { children, summary: Summary::default() };
+        branch.sum_up();
+        Node::Branch(Arc::new(branch))
+    }
+
+    /// Returns the node's new right neighbours, if it had no room.
+    fn set_below(&mut self, field: &[u8], value: &[u8]) -> ArrayVec<Child, 2> {
+        let branch = match self {
+            Node::Branch(branch) => Arc::make_mut(branch),
+            Node::Leaf(packed) => {
+                let mut leaves = Leaf(&packed.slice).with(Some(packed), field, value);
+                let neighbour = |pair: &[Packed]| {
+                    Child::new(separator(&pair[0], &pair[1]), Node::Leaf(pair[1].clone()))
+                };
+                let neighbours = leaves.windows(2).map(neighbour).collect();
+                *packed = leaves.swap_remove(0);
+                return neighbours;
+            }
+        };
+        let at = branch.child_of(field);
+        let neighbours = branch.children[at].change(|node| node.set_below(field, value));
+        if !neighbours.is_empty() {
+            let end = at + 1 + neighbours.len();
+            branch.children.splice(at + 1..at + 1, neighbours);
+            branch.merge_around(at..end);
+        }
+        let right = (branch.children.len() > WIDTH).then(|| branch.children.split_off(WIDTH / 2));
+        branch.sum_up();
+        right
+            .map(|right| Child::new(right[0].low.clone(), Node::branch(right)))
+            .into_iter()
+            .collect()
+    }
+
+    /// Removes some of the node's fields, but not all.
+    fn remove_below(&mut self, ranks: Range<usize>) {
+        let branch = match self {
+            Node::Branch(branch) => Arc::make_mut(branch),
+            Node::Leaf(packed) => return *packed = Leaf(&packed.slice).without(ranks),
+        };
+        let (mut first, mut before) = (0, 0);
+        branch.children.retain_mut(|child| {
+            let len = child.summary.len;
+            let own = |rank: usize| rank.saturating_sub(first).min(len);
+            let own = own(ranks.start)..own(ranks.end);
+            first += len;
+            before += usize::from(own.start == len);
+            if (1..len).contains(&own.len()) {
+                child.change(|node| node.remove_below(own.clone()));
+            }
+            own.len() < len
+        });
+        branch.merge_around(before..before + 2);
+        branch.sum_up();
+    }
+}
+
+impl Branch {
+    fn child_of(&self, field: &[u8]) -> usize {
+        self.children[1..].partition_point(|child| child.low.bytes() <= field)
+    }
+
+    fn sum_up(&mut self) {
+        self.summary = self.children.iter().fold(Summary::default(), |all, child| Summary {
+            len: all.len + child.summary.len,
+            bytes: all.bytes + child.summary.bytes,
+            sum: all.sum.wrapping_add(child.summary.sum),
+        });
+    }
+
+    /// Merges these children with their neighbours where two fit into one.
+    fn merge_around(&mut self, changed: Range<usize>) {
+        for right in (changed.start.max(1)..=changed.end.min(self.children.len() - 1)).rev() {
+            if let Some(merged) = self.children[right - 1].merged(&self.children[right]) {
+                self.children.remove(right);
+                self.children[right - 1].change(|node| *node = merged);
+            }
+        }
+    }
+}
+
+impl Child {
+    fn new(low: Key, node: Node) -> Child {
+        let mut child = Child { low, node, summary: Summary::default() };
+        child.change(|_| ());
+        child
+    }
+
+    fn change<T>(&mut self, change: impl FnOnce(&mut Node) -> T) -> T {
+        let result = change(&mut self.node);
+        self.summary = self.node.as_ref().summary();
+        if let Node::Leaf(_) = self.node {
+            self.summary.bytes += LEAF_OVERHEAD_BYTES;
+        }
+        result
+    }
+
+    fn merged(&self, right: &Child) -> Option<Node> {
+        match (self.node.as_ref(), right.node.as_ref()) {
+            (NodeRef::Leaf(left), NodeRef::Leaf(right)) => left.merged(right).map(Node::Leaf),
+            (NodeRef::Branch(left), NodeRef::Branch(branch)) => {
+                // Well below the width, so that the next field doesn't split them again.
+                (left.children.len() + branch.children.len() <= WIDTH * 2 / 3).then(|| {
+                    let mut children = [&left.children[..], &branch.children].concat();
+                    children[left.children.len()].low = right.low.clone();
+                    Node::branch(children)
+                })
+            }
+            _ => unreachable!("all leaves are equally deep"),
+        }
+    }
+}
+
+/// The shortest beginning of the right leaf's first field that is above all fields of the left one.
+fn separator(left: &Packed, right: &Packed) -> Key {
+    let left = Leaf(&left.slice);
+    let ((last, _), (first, _)) = (left.item(left.len() - 1), Leaf(&right.slice).item(0));
+    let common = last.iter().zip(first).take_while(|(one, other)| one == other).count();
+    Key::new(&first[..=common])
+}

@@ -1,0 +1,163 @@
+//! What executed commands read of the store, and what their effects do to it.
+
+use std::ops::Bound;
+
+use super::{Record, Store, creation_element};
+use crate::kv::effect::Effect;
+use crate::kv::map::Map;
+use crate::kv::value::Value;
+use crate::kv::{DetailedEvent, Event, EventKind, KeyEnd, Written};
+use crate::machine::key::{Key, Sought};
+use crate::model::Index;
+
+/// The value of a key, of any type.
+#[derive(Clone, Copy, Debug)]
+pub enum Typed<'a> {
+    /// Plain bytes.
+    String(&'a [u8]),
+    /// An ordered map of fields.
+    Map(Map<'a>),
+}
+
+impl Typed<'_> {
+    /// The name that `TYPE` of Redis has for it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Typed::String(_) => "string",
+            Typed::Map(map) => map.kind().name(),
+        }
+    }
+}
+
+impl Record {
+    fn typed(&self) -> Typed<'_> {
+        self.value.map().map_or(Typed::String(self.value.bytes()), Typed::Map)
+    }
+}
+
+impl Store {
+    /// The value of a key, and the entry that wrote it last.
+    pub(crate) fn typed(&self, key: &[u8]) -> Option<(Typed<'_>, Index)> {
+        self.map.get(&Sought::new(key)).map(|record| (record.typed(), record.mod_index))
+    }
+
+    /// The keys from this one on, in order.
+    pub(crate) fn typed_from<'a>(
+        &'a self,
+        from: &[u8],
+    ) -> impl Iterator<Item = (&'a [u8], Typed<'a>)> + use<'a> {
+        self.map.from(Bound::Included(from)).map(|(key, record)| (key.bytes(), record.typed()))
+    }
+
+    /// How many keys are less than this one.
+    pub(crate) fn rank(&self, key: &[u8]) -> usize {
+        self.map.rank(key)
+    }
+
+    /// The key that has so many before it.
+    pub(crate) fn nth(&self, rank: usize) -> Option<&[u8]> {
+        self.map.nth(rank).map(|(key, _)| key.bytes())
+    }
+
+    /// Applies an effect of the entry at `index`.
+    pub(crate) fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>, index: Index) {
+        match effect {
+            Effect::Put(value) => self.rewrite(key, index, |_| Value::new(value)),
+            Effect::Delete => self.delete(key, index),
+            Effect::Expire if self.remove(key) => {
+                self.expired.push(Key::new(key));
+                self.expired_before = self.expired.len();
+            }
+            Effect::SetEnd(end) if self.get(key).is_some() => {
+                self.expirations.set(key, end.map_or(KeyEnd::Never, KeyEnd::At));
+            }
+            Effect::SetField { kind, field, value } => {
+                self.rewrite(key, index, |old| old.take().with_field(kind, field, value));
+            }
+            Effect::RemoveFields { first, last } => {
+                let Some((Typed::Map(map), _)) = self.typed(key) else { return };
+                let ranks = map.rank(first)..map.rank_after(last);
+                if ranks.len() == map.len() {
+                    self.delete(key, index);
+                } else if !ranks.is_empty() {
+                    self.rewrite(key, index, |old| old.take().without_fields(ranks));
+                }
+            }
+            Effect::CopyMap(source) => {
+                let source = self.map.get(source).filter(|it| it.value.map().is_some());
+                if let Some(map) = source.map(|it| it.value.clone()) {
+                    self.rewrite(key, index, |_| map);
+                }
+            }
+            Effect::Expire | Effect::SetEnd(_) | Effect::Publish(_) => {}
+        }
+    }
+
+    fn delete(&mut self, key: &[u8], index: Index) {
+        // Nobody has seen a key that this entry created.
+        let was_seen = self.map.get(key).is_some_and(|record| record.created != index);
+        if self.remove(key) && was_seen {
+            self.touched.push((Key::new(key), false));
+        }
+    }
+
+    /// Sets the value of a key to what `change` makes of it; that of an absent key is empty. The version
+    /// rises once for each entry.
+    fn rewrite(&mut self, key: &[u8], index: Index, change: impl FnOnce(&mut Value) -> Value) {
+        let Store { map, sum, bytes, touched, garbage, .. } = self;
+        let elements =
+            |it: &Record| it.element(key).wrapping_add(creation_element(key, it.stored()));
+        map.alter(&Sought::new(key), |present| {
+            let mut new = None;
+            let record = match present {
+                Some(record) => {
+                    *sum = sum.wrapping_sub(elements(record));
+                    *bytes -= record.value.size();
+                    record
+                }
+                None => {
+                    *bytes += key.len() as u64;
+                    let value = Value::new(b"");
+                    new.insert(Record { value, version: 0, mod_index: Index::ZERO, created: index })
+                }
+            };
+            if record.mod_index != index {
+                (record.version, record.mod_index) = (record.version + 1, index);
+                touched.push((Key::new(key), true));
+            }
+            let value = change(&mut record.value);
+            std::mem::replace(&mut record.value, value).discard(garbage);
+            *sum = sum.wrapping_add(elements(record));
+            *bytes += record.value.size();
+            new.map(|record| (Key::new(key), record))
+        });
+    }
+
+    /// What the effects of the last entry, at `index`, have done to keys: for each key its deletion, or
+    /// the value that it ends with, or both. A map shows as an empty value.
+    pub(crate) fn effect_events(
+        &mut self,
+        index: Index,
+    ) -> impl Iterator<Item = DetailedEvent<'_>> {
+        self.touched.sort_unstable();
+        self.touched.dedup();
+        self.touched
+            .iter()
+            .filter_map(|(key, is_written)| {
+                let key = key.bytes();
+                if !is_written {
+                    return Some((key, EventKind::Deleted, None));
+                }
+                let record = self.map.get(key)?;
+                let kind =
+                    EventKind::Put { version: record.version, value: record.value.bytes().into() };
+                let end = Some(self.expirations.get(key));
+                Some((key, kind, Some(Written { created: record.created, end })))
+            })
+            .map(move |(key, kind, written)| DetailedEvent {
+                event: Event { index, key, kind },
+                written,
+            })
+    }
+}

@@ -1,0 +1,210 @@
+//! What a gate sends to the nodes, and what they answer. docs/state-machine.md has the encodings.
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+
+use super::reply_codec::{read_bytes, read_list};
+use super::{Database, Reply};
+use crate::kv::effect::EXECUTED_ANSWER;
+use crate::kv::{KeyEnd, KeyState, MapKind};
+use crate::machine::fields::reader_after;
+use crate::model::{ByteReader, Index, LogTime, Malformed, PutBytes};
+
+/// Calls of any number of clients, which are executed in order. The node may stop after any of them, but
+/// executes at least one. Then it answers fewer outcomes, and the gate sends the rest again.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Batch {
+    /// The gate's wall clock, in milliseconds since 1970.
+    pub wall: i64,
+    /// What random choices are made from.
+    pub seed: u64,
+    /// The scripts that `EVALSHA` finds. Nodes know no others.
+    pub scripts: Vec<Script>,
+    pub calls: Vec<Call>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Script {
+    /// What `EVALSHA` names: the SHA-1 of the text, in lower-case hexadecimal digits. Nodes don't check it.
+    pub digest: Bytes,
+    pub text: Bytes,
+}
+
+/// One command, or the commands between `MULTI` and `EXEC`.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Call {
+    pub database: Database,
+    pub is_transaction: bool,
+    /// If one of these keys has changed, nothing is done, and the reply is [`Reply::NullArray`].
+    pub watched: Vec<Watched>,
+    /// The words of each command.
+    pub commands: Vec<Vec<Bytes>>,
+}
+
+/// A key of `WATCH`, as it was.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Watched {
+    /// The key in the cluster.
+    pub key: Bytes,
+    /// The entry that wrote it last; 0 if it was absent.
+    pub mod_index: Index,
+    /// When it was to expire; 0 if it had no time to live.
+    pub expires_at: LogTime,
+}
+
+/// What became of a call.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Outcome {
+    Reply(Reply),
+    /// The command found nothing. Its client waits, and the gate sends it again when a key is ready.
+    Wait(Wait),
+}
+
+/// What a command waits for. If the time passes first, the reply is [`Reply::NullArray`].
+#[derive(Clone, PartialEq, Debug)]
+pub struct Wait {
+    /// A list or sorted set is ready if it exists, a stream if it has changed.
+    pub kind: MapKind,
+    /// The keys in the cluster.
+    pub keys: Vec<Bytes>,
+    /// `None` is for ever.
+    pub timeout: Option<Duration>,
+    /// The words to send next, if they differ from the command's own: `$` of `XREAD` has become an id.
+    pub retry: Vec<Bytes>,
+}
+
+impl Watched {
+    /// A key as a lookup has found it.
+    pub fn new(key: Bytes, state: Option<&KeyState<'_>>) -> Watched {
+        let mod_index = state.map_or(Index::ZERO, |state| state.mod_index);
+        let expires_at = match state.map(|state| state.end) {
+            Some(KeyEnd::At(time)) => time,
+            _ => LogTime(0),
+        };
+        Watched { key, mod_index, expires_at }
+    }
+}
+
+impl Call {
+    /// A single command.
+    pub fn one(database: Database, words: Vec<Bytes>) -> Call {
+        Call { database, commands: vec![words], ..Call::default() }
+    }
+
+    /// The length of its encoding.
+    pub fn bytes(&self) -> usize {
+        let command = |words: &Vec<Bytes>| 4 + words.iter().map(|it| 4 + it.len()).sum::<usize>();
+        let watched: usize = self.watched.iter().map(|it| 4 + it.key.len() + 16).sum();
+        10 + watched + self.commands.iter().map(command).sum::<usize>()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u8(self.database.number());
+        out.put_bool(self.is_transaction);
+        put_list(&self.watched, out, |watched, out| {
+            out.put_long_bytes(&watched.key);
+            out.put_u64_le(watched.mod_index.0);
+            out.put_u64_le(watched.expires_at.0);
+        });
+        put_list(&self.commands, out, |words, out| put_words(words, out));
+    }
+
+    fn decode(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Call, Malformed> {
+        let number = reader.u8("database")?;
+        let invalid = |_| reader.invalid("database", 1, number.into());
+        let database = Database::new(number.into()).map_err(invalid)?;
+        let is_transaction = reader.bool("transaction")?;
+        let watched = read_list(reader, |reader| {
+            let (key, mod_index) = (read_bytes(reader, source)?, reader.u64("modification index")?);
+            let expires_at = LogTime(reader.u64("log time")?);
+            Ok(Watched { key, mod_index: Index(mod_index), expires_at })
+        })?;
+        let commands = read_list(reader, |reader| read_words(reader, source))?;
+        if !is_transaction && commands.len() != 1 {
+            return Err(reader.invalid("commands", 0, commands.len() as u64));
+        }
+        Ok(Call { database, is_transaction, watched, commands })
+    }
+}
+
+impl Batch {
+    /// The bytes that `Ask::execute` and `Ask::execute_read` take.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(24 + self.calls.iter().map(Call::bytes).sum::<usize>());
+        out.put_i64_le(self.wall);
+        out.put_u64_le(self.seed);
+        put_list(&self.scripts, &mut out, |script, out| {
+            out.put_long_bytes(&script.digest);
+            out.put_long_bytes(&script.text);
+        });
+        put_list(&self.calls, &mut out, Call::encode);
+        out
+    }
+
+    pub fn decode(source: &Bytes) -> Result<Batch, Malformed> {
+        let mut reader = ByteReader::new(source);
+        // Far from the ends of the numbers, so that no sum of times overflows.
+        let wall = reader.u64_up_to("wall clock", 1 << 52)?.cast_signed();
+        let seed = reader.u64("seed")?;
+        let scripts = read_list(&mut reader, |reader| {
+            Ok(Script { digest: read_bytes(reader, source)?, text: read_bytes(reader, source)? })
+        })?;
+        let calls = read_list(&mut reader, |reader| Call::decode(reader, source))?;
+        reader.finish()?;
+        Ok(Batch { wall, seed, scripts, calls })
+    }
+}
+
+impl Outcome {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Outcome::Reply(reply) => reply.write(out),
+            Outcome::Wait(wait) => {
+                out.put_slice(&[WAIT, wait.kind as u8]);
+                put_words(&wait.keys, out);
+                // Rounded up, since 0 is for ever.
+                let milliseconds = |time: Duration| time.as_nanos().div_ceil(1_000_000).max(1);
+                out.put_u64_le(wait.timeout.map_or(0, milliseconds).try_into().unwrap_or(u64::MAX));
+                put_words(&wait.retry, out);
+            }
+        }
+    }
+
+    /// Reads the answer to a batch: the outcomes of its first calls.
+    pub fn decode_all(answer: &Bytes) -> Result<Vec<Outcome>, Malformed> {
+        let mut reader = reader_after(EXECUTED_ANSWER, "answer", answer)?;
+        let mut outcomes = Vec::new();
+        while reader.left() > 0 {
+            outcomes.push(Outcome::decode(&mut reader, answer)?);
+        }
+        Ok(outcomes)
+    }
+
+    fn decode(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Outcome, Malformed> {
+        if source[reader.offset()] != WAIT {
+            return Reply::read(reader, source).map(Outcome::Reply);
+        }
+        reader.u8("outcome")?;
+        let (kind, keys) = (MapKind::decode(reader)?, read_words(reader, source)?);
+        let timeout =
+            Some(Duration::from_millis(reader.u64("timeout")?)).filter(|it| !it.is_zero());
+        Ok(Outcome::Wait(Wait { kind, keys, timeout, retry: read_words(reader, source)? }))
+    }
+}
+
+/// The first byte of a [`Wait`]. No reply begins with it.
+const WAIT: u8 = b'W';
+
+fn put_list<T>(items: &[T], out: &mut Vec<u8>, put: impl Fn(&T, &mut Vec<u8>)) {
+    out.put_u32_le(items.len() as u32);
+    items.iter().for_each(|item| put(item, out));
+}
+
+fn put_words(words: &[Bytes], out: &mut Vec<u8>) {
+    put_list(words, out, |word, out| out.put_long_bytes(word));
+}
+
+fn read_words(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Vec<Bytes>, Malformed> {
+    read_list(reader, |reader| read_bytes(reader, source))
+}

@@ -1,0 +1,29 @@
+//! The commands, by the type of value that they work on.
+
+mod hashes;
+mod keys;
+mod lists;
+pub(super) mod pubsub;
+pub(super) mod scripting;
+mod sets;
+mod shared;
+mod sorted_sets;
+mod streams;
+mod strings;
+
+use super::table::Entry;
+
+/// All commands, with the groups that Redis has for them.
+pub(super) const TABLES: &[(&str, &[Entry])] = &[
+    ("string", strings::COMMANDS),
+    ("bitmap", strings::BIT_COMMANDS),
+    ("generic", keys::COMMANDS),
+    ("server", keys::SERVER_COMMANDS),
+    ("hash", hashes::COMMANDS),
+    ("list", lists::COMMANDS),
+    ("set", sets::COMMANDS),
+    ("sorted-set", sorted_sets::COMMANDS),
+    ("stream", streams::COMMANDS),
+    ("pubsub", pubsub::COMMANDS),
+    ("scripting", scripting::COMMANDS),
+];

@@ -1,0 +1,284 @@
+//! Runs a batch: on the state of the next entry, or as a read.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::keyspace::{Budget, Keyspace, MAX_CHANGES, MAX_EFFECT_BYTES, Target};
+use super::stop::{Halt, MEMORY_FULL, NOT_PERMITTED, Result, Stop};
+use super::table::find;
+use super::{Batch, Call, Mistake, Outcome, Reply, Scripts, Subscriptions, Watched, Words, quoted};
+use crate::kv::effect::{EXECUTED_ANSWER, EffectLog, put_answer};
+use crate::kv::{Executed, Right, Role, SessionPart, State, Store, UserCommand};
+use crate::machine::command::Envelope;
+use crate::machine::fields::MAX_REMEMBERED_BYTES;
+use crate::model::{Index, LogId, LogTime};
+
+/// What a single call may use. That takes about a second, and no more than 64 MiB for its reply.
+const WHOLE: Budget = Budget { steps: 20_000_000, reply_bytes: 64 << 20, changes: MAX_CHANGES };
+
+/// What a read may use on the event loop: about a millisecond.
+const QUICK: Budget = Budget { steps: 20_000, reply_bytes: 2 << 20, changes: 0 };
+
+/// After so many steps, or bytes of answers and effects, a batch leaves its other calls to the next one.
+const ENOUGH_STEPS: usize = 40_000;
+const ENOUGH_BYTES: usize = 1 << 20;
+
+/// The most that a call may add if it is to count as taking a lock.
+const LOCK_BYTES: u64 = 4 << 10;
+
+/// What commands know beside the state.
+#[derive(Clone, Debug)]
+pub struct Environment {
+    /// The user's roles; `None` if permissions are off.
+    pub roles: Option<Vec<Arc<Role>>>,
+    pub max_value_bytes: u64,
+    pub spare: Spare,
+    pub subscriptions: Subscriptions,
+}
+
+/// How large the store may become, as [`Store::size`] counts it. A call that doesn't grow it always runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Spare {
+    pub max_bytes: u64,
+    /// The same with the reserve for locks.
+    pub max_bytes_for_locks: u64,
+}
+
+impl Default for Environment {
+    fn default() -> Environment {
+        let spare = Spare { max_bytes: u64::MAX, max_bytes_for_locks: u64::MAX };
+        let subscriptions = Subscriptions::default();
+        Environment { roles: None, max_value_bytes: 1 << 20, spare, subscriptions }
+    }
+}
+
+/// A batch that is to become an entry.
+#[derive(Debug)]
+pub struct Request<'a> {
+    pub session: Option<SessionPart<'a>>,
+    /// The user that the entry names, if permissions are in force. Its command is ignored.
+    pub sent: Option<UserCommand<'a>>,
+    pub batch: &'a Batch,
+}
+
+/// What has become of a request.
+#[derive(Debug)]
+pub struct Execution {
+    /// The command for the entry.
+    pub command: Vec<u8>,
+    /// The answer, once the entry is committed. `None` if nothing was executed, since the request is
+    /// repeated or its session refuses it. Then the state machine's answer counts.
+    pub answer: Option<Vec<u8>>,
+    /// Whether it was so much work that other entries should have their turn.
+    pub is_enough: bool,
+}
+
+/// Executes a request as the entry `id` with this log time. `state` becomes what every node has after
+/// that entry: sessions, expiry and eviction go through the same code.
+pub fn execute(
+    state: &mut State,
+    (id, time): (LogId, LogTime),
+    request: &Request<'_>,
+    environment: &Environment,
+    scripts: Option<&mut (dyn Scripts + 'static)>,
+) -> Execution {
+    let (session, mut log) = (request.session.as_ref(), EffectLog::default());
+    let (mut answer, mut is_remembered, mut is_enough) = (None, false, false);
+    state.0.machine.forget_effects();
+    state.0.begin(id, time);
+    let envelope = Envelope::Command(request.session);
+    state.0.answer(envelope, request.sent, false, &mut BytesMut::new(), |store, context, out| {
+        let before = store.clone();
+        let target = Target::Write(store, &mut log, id.index);
+        let mut keys =
+            Keyspace::new(target, context.time(), request.batch, environment, scripts, WHOLE);
+        let outcomes = keys.run_batch(Some(&before)).expect("only reads are left unanswered");
+        is_enough = keys.has_done_enough(WHOLE, outcomes.len());
+        // A long answer is remembered only if the entry and the sessions have room for it.
+        let (common, bytes) = (context.common, outcomes.len() as u64);
+        let has_room = common.answer_bytes() + bytes <= common.settings().max_answer_bytes
+            && outcomes.len() + log.len() <= MAX_EFFECT_BYTES;
+        is_remembered = session.is_some() && (bytes <= MAX_REMEMBERED_BYTES || has_room);
+        put_answer(session, if is_remembered { &outcomes } else { &[] }, out);
+        answer = Some(outcomes);
+    });
+    let remembered = answer.as_deref().filter(|_| is_remembered).unwrap_or_default();
+    Execution { command: Executed::encode(session, remembered, &log), answer, is_enough }
+}
+
+/// Why a read has no answer yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unanswered {
+    /// It would show a key that has expired.
+    Expired,
+    /// It is too much work for the event loop, or has a script.
+    Slow,
+}
+
+/// Answers a batch that changes nothing. Without `scripts`, which only the executor's thread has, it gives
+/// up after little work.
+pub fn read(
+    state: &State,
+    now: LogTime,
+    batch: &Batch,
+    environment: &Environment,
+    scripts: Option<&mut (dyn Scripts + 'static)>,
+) -> std::result::Result<Vec<u8>, Unanswered> {
+    let budget = if scripts.is_some() { WHOLE } else { QUICK };
+    let target = Target::Read(&state.0.machine);
+    Keyspace::new(target, now, batch, environment, scripts, budget).run_batch(None)
+}
+
+impl<'a> Keyspace<'a> {
+    fn new(
+        target: Target<'a>,
+        now: LogTime,
+        batch: &'a Batch,
+        environment: &'a Environment,
+        scripts: Option<&'a mut (dyn Scripts + 'static)>,
+        budget: Budget,
+    ) -> Keyspace<'a> {
+        Keyspace {
+            target,
+            environment,
+            batch,
+            scripts: scripts.map(|scripts| scripts as &mut dyn Scripts),
+            now,
+            database: super::Database::default(),
+            may_wait: false,
+            adds_lasting_data: false,
+            budget: Cell::new(budget),
+            random: Cell::new(batch.seed),
+        }
+    }
+
+    /// Runs the first calls, and returns the answer. `before` is the store as it is now, if it may change.
+    fn run_batch(&mut self, before: Option<&Store>) -> std::result::Result<Vec<u8>, Unanswered> {
+        let (mut answer, whole) = (vec![EXECUTED_ANSWER], self.budget.get());
+        for (at, call) in self.batch.calls.iter().enumerate() {
+            let (mark, size) = (self.mark(), self.store().size());
+            let ran = self.run_call(call);
+            let ran = ran.and_then(|outcome| self.check_memory(size).map(|()| outcome));
+            if let (Err(_), Some(before)) = (&ran, before) {
+                self.undo(before, mark);
+            }
+            let outcome = match ran {
+                Ok(outcome) => outcome,
+                // It gets the whole budget in the next batch.
+                Err(Halt::Exhausted(_) | Halt::Expired) if at > 0 => break,
+                Err(Halt::Expired) => return Err(Unanswered::Expired),
+                Err(Halt::Exhausted(_)) if whole.changes == 0 => return Err(Unanswered::Slow),
+                Err(Halt::Exhausted(why)) => Outcome::Reply(Reply::error(format_args!(
+                    "the command {why}; nothing was done"
+                ))),
+                Err(Halt::Denied) => Outcome::Reply(Reply::Error(NOT_PERMITTED.into())),
+                Err(Halt::Limit(error)) => Outcome::Reply(error),
+            };
+            outcome.encode(&mut answer);
+            if self.has_done_enough(whole, answer.len()) {
+                break;
+            }
+        }
+        Ok(answer)
+    }
+
+    fn has_done_enough(&self, whole: Budget, answer_bytes: usize) -> bool {
+        let logged = if let Target::Write(_, log, _) = &self.target { log.len() } else { 0 };
+        whole.steps - self.budget.get().steps > ENOUGH_STEPS
+            || answer_bytes + logged > ENOUGH_BYTES
+            || self.scripts.as_ref().is_some_and(|scripts| scripts.has_had_its_turn())
+    }
+
+    fn mark(&mut self) -> usize {
+        if let Target::Write(_, log, _) = &mut self.target { log.mark() } else { 0 }
+    }
+
+    /// Takes back the effects after a mark. A clone for each call would make every call copy what it
+    /// changes, so the rare one that fails applies the effects before it again.
+    fn undo(&mut self, before: &Store, mark: usize) {
+        let Target::Write(store, log, index) = &mut self.target else { return };
+        if log.len() > mark {
+            store.clone_from(before);
+            let replayed =
+                log.cut(mark).map(|(key, it)| store.apply_effect(key, it, *index)).count();
+            self.budget.update(|it| Budget { steps: it.steps.saturating_sub(8 * replayed), ..it });
+        }
+    }
+
+    /// Refuses a call that has made the store larger than it may be. It had `before` bytes.
+    fn check_memory(&self, before: u64) -> std::result::Result<(), Halt> {
+        let (size, spare) = (self.store().size(), self.environment.spare);
+        let is_lock = !self.adds_lasting_data && size <= before + LOCK_BYTES;
+        let most = if is_lock { spare.max_bytes_for_locks } else { spare.max_bytes };
+        if size <= before.max(most) {
+            Ok(())
+        } else {
+            Err(Halt::Limit(Reply::Error(MEMORY_FULL.into())))
+        }
+    }
+
+    fn run_call(&mut self, call: &Call) -> std::result::Result<Outcome, Halt> {
+        (self.database, self.may_wait) = (call.database, !call.is_transaction);
+        self.adds_lasting_data = false;
+        self.scripts.iter_mut().for_each(|scripts| scripts.begin_call());
+        let ran = match call.is_transaction {
+            true => self.run_transaction(call),
+            false => self.run(&call.commands[0]),
+        };
+        match ran {
+            Ok(reply) | Err(Stop::Error(reply)) => Ok(Outcome::Reply(reply)),
+            Err(Stop::Wait(wait)) => Ok(Outcome::Wait(*wait)),
+            Err(Stop::Refused(error)) => Err(Halt::Limit(error)),
+            Err(Stop::Halt(halt)) => Err(halt),
+        }
+    }
+
+    fn run_transaction(&mut self, call: &Call) -> Result {
+        for watched in &call.watched {
+            if self.has_changed(watched)? {
+                return Ok(Reply::NullArray);
+            }
+        }
+        let mut replies = Vec::with_capacity(call.commands.len());
+        for words in &call.commands {
+            match self.run(words) {
+                Ok(reply) | Err(Stop::Error(reply)) => replies.push(reply),
+                // Clients look for the error in the place of their command.
+                Err(Stop::Refused(error) | Stop::Halt(Halt::Limit(error))) => {
+                    let is_short = error.bytes() * call.commands.len() <= WHOLE.reply_bytes;
+                    let count = call.commands.len();
+                    let reply = if is_short { Reply::Array(vec![error; count]) } else { error };
+                    return Err(Halt::Limit(reply).into());
+                }
+                Err(other) => return Err(other),
+            }
+        }
+        Ok(Reply::Array(replies))
+    }
+
+    fn has_changed(&self, watched: &Watched) -> Result<bool> {
+        self.permit(Right::Read, &watched.key)?;
+        let now = self.peek(&watched.key)?.map_or((Index::ZERO, LogTime(0)), |(_, written)| {
+            (written, self.expires_at(&watched.key).unwrap_or_default())
+        });
+        Ok(now != (watched.mod_index, watched.expires_at))
+    }
+
+    /// Runs one command.
+    pub(super) fn run(&mut self, words: &[Bytes]) -> Result {
+        self.spend(words.len())?;
+        let name = words.first().map_or(&[][..], |name| name);
+        let Some((entry, run)) = find(name).and_then(|entry| Some((entry, entry.run?))) else {
+            return Err(Stop::Refused(Reply::error(format_args!(
+                "unknown command '{}'",
+                quoted(name)
+            ))));
+        };
+        if !entry.takes(words.len()) {
+            return Err(Mistake::Count(entry.name).into());
+        }
+        run(self, &mut Words::new(&words[1..], self.database))
+    }
+}

@@ -1,0 +1,95 @@
+//! A store with its executor and without a cluster, for tests.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::table::find;
+use super::{Batch, Call, Database, Environment, Outcome, Reply, Request, Scripts, Unanswered};
+use crate::kv::{FEATURE_LEVEL, FEATURE_LEVEL_SINCE, FeatureLevel, Machine, SessionPart};
+use crate::model::{EntryHeader, EntryKind, EntryRef, LogId, LogTime, Term};
+
+/// Does what a leader does, and commits each entry at once.
+pub struct Local {
+    pub machine: Machine,
+    pub environment: Environment,
+    pub scripts: Box<dyn Scripts>,
+    pub log_time: LogTime,
+    /// The wall clock of [`Local::call`], in milliseconds since 1970.
+    pub wall: i64,
+}
+
+impl Local {
+    pub fn new(scripts: Box<dyn Scripts>) -> Local {
+        let (machine, environment) = (Machine::new(), Environment::default());
+        let mut local =
+            Local { machine, environment, scripts, log_time: LogTime(1), wall: 1_700_000_000_000 };
+        let mut level = Vec::new();
+        FeatureLevel { level: FEATURE_LEVEL, version: FEATURE_LEVEL_SINCE }.encode(&mut level);
+        local.apply(EntryKind::FEATURE_LEVEL, &level);
+        local
+    }
+
+    pub fn pass(&mut self, time: Duration) {
+        self.log_time = self.log_time + time;
+        self.wall += time.as_millis() as i64;
+    }
+
+    fn next(&self) -> LogId {
+        LogId::new(Term(1), self.machine.applied().index.next())
+    }
+
+    /// Applies an entry, and returns its id and the answer.
+    pub fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> (LogId, Bytes) {
+        let (id, mut entry, mut answer) = (self.next(), BytesMut::new(), BytesMut::new());
+        EntryHeader { kind, id, time: self.log_time }.encode(payload, &mut entry);
+        let entry = EntryRef::read(&entry).expect("it was just encoded");
+        self.machine.apply(entry, &mut answer).expect("it is of this version");
+        (id, answer.freeze())
+    }
+
+    /// Executes a batch and applies its entry, which must give the state that the execution has left.
+    pub fn execute(&mut self, session: Option<SessionPart<'_>>, batch: &Batch) -> (LogId, Bytes) {
+        let (mut state, at) = (self.machine.view(), (self.next(), self.log_time));
+        let request = Request { session, sent: None, batch };
+        self.scripts.begin_turn();
+        let done =
+            super::execute(&mut state, at, &request, &self.environment, Some(&mut *self.scripts));
+        let (id, answer) = self.apply(EntryKind::COMMAND, &done.command);
+        assert_eq!(self.machine.state_hash(), state.state_hash(), "the effects aren't all");
+        (id, done.answer.map_or(answer, Bytes::from))
+    }
+
+    pub fn read(&mut self, batch: &Batch) -> Bytes {
+        let mut is_slow = false;
+        self.scripts.begin_turn();
+        loop {
+            let scripts = is_slow.then_some(&mut *self.scripts);
+            match super::read(&self.machine, self.log_time, batch, &self.environment, scripts) {
+                Ok(answer) => return answer.into(),
+                Err(Unanswered::Slow) => is_slow = true,
+                Err(Unanswered::Expired) => drop(self.apply(EntryKind::NOOP, &[])),
+            }
+        }
+    }
+
+    /// Runs one command in database 0, as a read if it is one.
+    pub fn outcome<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Outcome {
+        let words: Vec<Bytes> =
+            words.iter().map(|it| Bytes::copy_from_slice(it.as_ref())).collect();
+        let writes = find(&words[0]).is_none_or(|entry| entry.writes());
+        let calls = vec![Call::one(Database::default(), words)];
+        let batch =
+            Batch { wall: self.wall, seed: self.next().index.0, calls, scripts: Vec::new() };
+        let answer = if writes { self.execute(None, &batch).1 } else { self.read(&batch) };
+        Outcome::decode_all(&answer).expect("it was just encoded").remove(0)
+    }
+
+    /// The same. A command that waits gets the reply of its timeout.
+    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Reply {
+        match self.outcome(words) {
+            Outcome::Reply(reply) => reply,
+            Outcome::Wait(_) => Reply::NullArray,
+        }
+    }
+}

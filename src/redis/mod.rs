@@ -1,0 +1,32 @@
+//! What the commands of Redis do. The leader runs a [`Batch`] of them on the state at the end of its log,
+//! and the entry gets only their effects. Nothing here has a socket or a clock.
+//!
+//! A command is a function of a `Keyspace` and its words. Each module of `commands` has those of one type,
+//! and says how that type lies in the fields of a map.
+
+#![allow(missing_docs, reason = "only this project's programs use the module")]
+
+mod batch;
+mod commands;
+mod executor;
+pub mod expiry;
+pub mod glob;
+mod keyspace;
+mod local;
+mod number;
+mod reply;
+mod reply_codec;
+pub mod set_options;
+mod stop;
+pub mod table;
+mod words;
+
+pub use batch::{Batch, Call, Outcome, Script, Wait, Watched};
+pub use commands::pubsub::Subscriptions;
+pub use commands::scripting::{Invocation, Scripts};
+pub use executor::{Environment, Execution, Request, Spare, Unanswered, execute, read};
+pub use local::Local;
+pub use number::digits;
+pub use reply::{Reply, Version};
+pub use stop::{Halt, MEMORY_FULL, NOT_PERMITTED, WRONG_TYPE};
+pub use words::{DATABASES, Database, Mistake, QUOTED_BYTES, Words, integer, quoted};

@@ -1,0 +1,61 @@
+//! Numbers as text, in the form that Redis gives them.
+
+/// The shortest digits that stand for this number. Whole numbers up to 2^62 have all of their digits;
+/// others that would have many zeros, or digits far from the point, have an exponent.
+pub fn digits(number: f64) -> String {
+    const MAX_WHOLE: f64 = (1_u64 << 62) as f64;
+    if number.trunc() == number && number.abs() <= MAX_WHOLE {
+        return (number as i64).to_string();
+    }
+    let short = format!("{number:e}");
+    let Some((mantissa, exponent)) = short.split_once('e') else {
+        return short.to_ascii_lowercase();
+    };
+    let count = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let exponent: i32 = exponent.parse().expect("it was written as a number");
+    // The power of ten of the last digit.
+    let last = exponent - count + 1;
+    match last {
+        0.. if exponent < count + 7 => number.to_string(),
+        -6..0 => number.to_string(),
+        ..0 if exponent.abs() < 4 => number.to_string(),
+        _ if exponent < 0 => short,
+        _ => short.replace('e', "e+"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What Redis 8 writes, as in `fpconv_dtoa.c` and `double2ll` of its source.
+    #[test]
+    fn numbers_have_the_digits_of_redis() {
+        let cases = [
+            (0.1, "0.1"),
+            (3.0, "3"),
+            (-0.0, "0"),
+            (-1.5, "-1.5"),
+            (1e-7, "1e-7"),
+            (0.000_12, "0.00012"),
+            (0.000_123_4, "1.234e-4"),
+            (0.001_234_567_8, "0.0012345678"),
+            (0.1 + 0.2, "0.30000000000000004"),
+            (123.456_789_01, "123.45678901"),
+            (123_456.789_012_3, "1.234567890123e+5"),
+            (1e15, "1000000000000000"),
+            (1e17, "100000000000000000"),
+            (9_007_199_254_740_992.0, "9007199254740992"),
+            (4_611_686_018_427_387_904.0, "4611686018427387904"),
+            (9_223_372_036_854_775_808.0, "9223372036854776000"),
+            (5e18, "5e+18"),
+            (1e20, "1e+20"),
+            (-1.5e300, "-1.5e+300"),
+            (f64::NAN, "nan"),
+            (f64::NEG_INFINITY, "-inf"),
+        ];
+        for (number, expected) in cases {
+            assert_eq!(digits(number), expected);
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Replies, and their encodings in versions 2 and 3 of Redis' protocol.
+
+use std::borrow::Cow;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::number::digits;
+
+/// What the encoding adds to a value of up to 100 MB.
+const FRAMING_BYTES: usize = "$99999999\r\n\r\n".len();
+
+/// The version of the protocol that a connection uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Version {
+    /// What every client speaks, and a connection begins with.
+    #[default]
+    Two = 2,
+    /// What a client has asked for with `HELLO 3`.
+    Three = 3,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum Reply {
+    /// A short text, such as `OK`.
+    Status(Cow<'static, str>),
+    /// An error. Its first word is a code that clients compare.
+    Error(Cow<'static, str>),
+    Integer(i64),
+    /// Bytes: a value or a key.
+    Bulk(Bytes),
+    /// Nothing: an absent key.
+    Null,
+    /// Nothing where an array is expected: an `EXEC` that did nothing.
+    NullArray,
+    Array(Vec<Reply>),
+    /// Pairs, such as members with their scores. Version 3 has an array for each, version 2 one for all.
+    Pairs(Vec<(Reply, Reply)>),
+    /// A map in version 3, and an array for each pair in version 2.
+    Groups(Vec<(Reply, Reply)>),
+    /// What nobody has asked for: a message for a subscriber. Version 2 has an array.
+    Push(Vec<Reply>),
+    /// Pairs of a name and its value. Version 2 has one array with all of them.
+    Map(Vec<(Reply, Reply)>),
+    /// Values without an order.
+    Set(Vec<Reply>),
+    /// Yes or no. Version 2 has 1 and 0.
+    Boolean(bool),
+    /// Version 2 has its digits as bytes.
+    Double(f64),
+    /// The digits of a whole number of any length. Version 2 has them as bytes.
+    BigNumber(String),
+    /// Text for people, and the three letters that name its format. Version 2 has only the text.
+    Text([u8; 3], Bytes),
+}
+
+impl Reply {
+    pub const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
+
+    /// The reply if a node's answer doesn't belong to the question.
+    pub const UNREADABLE: Reply = Reply::Error(Cow::Borrowed(
+        "UNKNOWN the cluster's answer can't be read; the command may have been done",
+    ));
+
+    /// An error with the code that Redis has for most errors.
+    pub fn error(text: impl std::fmt::Display) -> Reply {
+        Reply::Error(format!("ERR {text}").into())
+    }
+
+    /// A count, a length or a position.
+    pub const fn count(count: usize) -> Reply {
+        Reply::Integer(count as i64)
+    }
+
+    pub fn bulk(text: impl Into<Bytes>) -> Reply {
+        Reply::Bulk(text.into())
+    }
+
+    /// Text for people, without a format.
+    pub fn text(text: impl Into<Bytes>) -> Reply {
+        Reply::Text(*b"txt", text.into())
+    }
+
+    pub fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
+        Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
+    }
+
+    /// The code of an error, and the text after it. Clients react to the code alone, also where a script
+    /// has made the error, so no type can stand in for it.
+    pub fn code(&self) -> Option<(&str, &str)> {
+        if let Reply::Error(text) = self { text.split_once(' ') } else { None }
+    }
+
+    /// How many bytes of texts and values it has.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Reply::Status(text) | Reply::Error(text) => text.len(),
+            Reply::Bulk(bytes) | Reply::Text(_, bytes) => bytes.len(),
+            Reply::BigNumber(digits) => digits.len(),
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                items.iter().map(Reply::bytes).sum()
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
+                pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum()
+            }
+            Reply::Integer(_)
+            | Reply::Null
+            | Reply::NullArray
+            | Reply::Boolean(_)
+            | Reply::Double(_) => 0,
+        }
+    }
+
+    pub fn encode(&self, version: Version, out: &mut BytesMut) {
+        match self {
+            Reply::Status(text) => line(b'+', text, out),
+            Reply::Error(text) => line(b'-', text, out),
+            Reply::Integer(number) => head(b':', *number, out),
+            Reply::Bulk(bytes) => encode_bulk(bytes, out),
+            Reply::Null if version == Version::Two => out.put_slice(b"$-1\r\n"),
+            Reply::NullArray if version == Version::Two => out.put_slice(b"*-1\r\n"),
+            Reply::Null | Reply::NullArray => out.put_slice(b"_\r\n"),
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                // Growing in steps would copy long values several times.
+                out.reserve(self.bytes() + (items.len() + 1) * FRAMING_BYTES);
+                let kind = match (self, version) {
+                    (Reply::Set(_), Version::Three) => b'~',
+                    (Reply::Push(_), Version::Three) => b'>',
+                    _ => b'*',
+                };
+                head(kind, items.len() as i64, out);
+                items.iter().for_each(|item| item.encode(version, out));
+            }
+            Reply::Boolean(value) if version == Version::Three => {
+                out.put_slice(if *value { b"#t\r\n" } else { b"#f\r\n" });
+            }
+            Reply::Boolean(value) => head(b':', i64::from(*value), out),
+            Reply::Double(number) => {
+                let is_below_zero = *number == 0.0 && number.is_sign_negative();
+                let digits = if is_below_zero { "-0".to_owned() } else { digits(*number) };
+                match version {
+                    Version::Two => encode_bulk(digits.as_bytes(), out),
+                    Version::Three => line(b',', &digits, out),
+                }
+            }
+            Reply::BigNumber(digits) => match version {
+                Version::Two => encode_bulk(digits.as_bytes(), out),
+                Version::Three => line(b'(', digits, out),
+            },
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
+                let (kind, count, nests) = match (self, version) {
+                    (Reply::Pairs(_), Version::Three) | (Reply::Groups(_), Version::Two) => {
+                        (b'*', pairs.len(), true)
+                    }
+                    (_, Version::Two) => (b'*', 2 * pairs.len(), false),
+                    (_, Version::Three) => (b'%', pairs.len(), false),
+                };
+                head(kind, count as i64, out);
+                for (name, value) in pairs {
+                    if nests {
+                        head(b'*', 2, out);
+                    }
+                    name.encode(version, out);
+                    value.encode(version, out);
+                }
+            }
+            Reply::Text(format, text) if version == Version::Three => {
+                head(b'=', text.len() as i64 + 4, out);
+                out.put_slice(format);
+                out.put_u8(b':');
+                out.put_slice(text);
+                out.put_slice(b"\r\n");
+            }
+            Reply::Text(_, text) => encode_bulk(text, out),
+        }
+    }
+}
+
+/// Appends the encoding of a key or value, which both versions have in common.
+fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
+    // Otherwise the line's end would double the memory for a long value.
+    out.reserve(bytes.len() + FRAMING_BYTES);
+    head(b'$', bytes.len() as i64, out);
+    out.put_slice(bytes);
+    out.put_slice(b"\r\n");
+}
+
+fn head(kind: u8, number: i64, out: &mut BytesMut) {
+    out.put_u8(kind);
+    out.put_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.put_slice(b"\r\n");
+}
+
+/// A text on a line of its own. A line break in it would end the reply, so it becomes a space.
+fn line(kind: u8, text: &str, out: &mut BytesMut) {
+    out.put_u8(kind);
+    out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
+    out.put_slice(b"\r\n");
+}

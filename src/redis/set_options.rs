@@ -1,0 +1,145 @@
+//! The options of `SET`. The gate reads them too, since the store carries out most forms by itself.
+
+use bytes::Bytes;
+
+use super::expiry::{Expiry, Unit};
+use super::words::{Mistake, Words, integer};
+
+type Parsed<T> = Result<T, Mistake>;
+
+/// `SET` and its older forms.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Set {
+    pub key: Bytes,
+    pub value: Bytes,
+    pub condition: Condition,
+    pub expiry: Expiry,
+    pub answer: SetAnswer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SetAnswer {
+    /// `OK`, or nothing if the condition didn't hold.
+    Done,
+    /// 1, or 0 if the condition didn't hold.
+    Number,
+    /// The value before, whether the condition held or not.
+    Old,
+}
+
+/// What must hold for a key to be changed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Condition {
+    None,
+    Absent,
+    Present,
+    /// The key has this value.
+    Equal(Bytes),
+    /// The key has another value, or none.
+    NotEqual(Bytes),
+}
+
+impl Condition {
+    /// The length of the value that is compared.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Condition::Equal(value) | Condition::NotEqual(value) => value.len(),
+            Condition::None | Condition::Absent | Condition::Present => 0,
+        }
+    }
+
+    /// Whether it holds for a key with this value.
+    pub fn holds(&self, value: Option<&[u8]>) -> bool {
+        match self {
+            Condition::None => true,
+            Condition::Absent => value.is_none(),
+            Condition::Present => value.is_some(),
+            Condition::Equal(expected) => value == Some(&expected[..]),
+            Condition::NotEqual(unwanted) => value != Some(&unwanted[..]),
+        }
+    }
+}
+
+/// Reads the words after `SET`.
+pub fn parse_set(words: &mut Words<'_>) -> Parsed<Set> {
+    let (key, value) = (words.key()?, words.next()?);
+    let (mut condition, mut answer) = (Condition::None, SetAnswer::Done);
+    let mut expiry = ExpiryOption::default();
+    while !words.is_empty() {
+        if words.takes("GET") {
+            answer = SetAnswer::Old;
+        } else if let Some(next) = condition_option(words)? {
+            let is_same = std::mem::discriminant(&condition) == std::mem::discriminant(&next);
+            if condition != Condition::None && !is_same {
+                return Err(Mistake::Syntax);
+            }
+            condition = next;
+        } else {
+            expiry.take(words, "KEEPTTL")?;
+        }
+    }
+    let expiry = expiry.read("set")?.unwrap_or(Expiry::Never);
+    Ok(Set { key, value, condition, expiry, answer })
+}
+
+/// Takes `NX`, `XX`, `IFEQ` or `IFNE`, if the next word is one of them.
+fn condition_option(words: &mut Words<'_>) -> Parsed<Option<Condition>> {
+    Ok(Some(match () {
+        () if words.takes("NX") => Condition::Absent,
+        () if words.takes("XX") => Condition::Present,
+        () if words.takes("IFEQ") => Condition::Equal(words.next()?),
+        () if words.takes("IFNE") => Condition::NotEqual(words.next()?),
+        () => return Ok(None),
+    }))
+}
+
+/// The option that says when a key expires. Redis lets clients repeat it, and the last time counts.
+#[derive(Default)]
+struct ExpiryOption {
+    name: Option<&'static str>,
+    /// Its time, which Redis reads after all options.
+    time: Bytes,
+}
+
+impl ExpiryOption {
+    /// Takes an option with a time, or this one, which has none.
+    fn take(&mut self, words: &mut Words<'_>, timeless: &'static str) -> Parsed<()> {
+        let names = [timeless, "EX", "PX", "EXAT", "PXAT"];
+        let name = names.into_iter().find(|name| words.takes(name)).ok_or(Mistake::Syntax)?;
+        if self.name.is_some_and(|before| before != name) {
+            return Err(Mistake::Syntax);
+        }
+        self.name = Some(name);
+        if name != timeless {
+            self.time = words.next()?;
+        }
+        Ok(())
+    }
+
+    /// When the key expires, if there was an option.
+    fn read(&self, command: &'static str) -> Parsed<Option<Expiry>> {
+        let Some(name) = self.name else { return Ok(None) };
+        let (unit, is_date) = match name {
+            "KEEPTTL" => return Ok(Some(Expiry::Kept)),
+            "PERSIST" => return Ok(Some(Expiry::Never)),
+            "EX" => (Unit::Seconds, false),
+            "PX" => (Unit::Milliseconds, false),
+            "EXAT" => (Unit::Seconds, true),
+            _ => (Unit::Milliseconds, true),
+        };
+        let time = integer(&self.time).ok_or(Mistake::NotAnInteger)?;
+        positive_expiry(time, unit, is_date, command).map(Some)
+    }
+}
+
+pub fn positive_expiry(
+    time: i64,
+    unit: Unit,
+    is_date: bool,
+    command: &'static str,
+) -> Parsed<Expiry> {
+    match time {
+        ..=0 => Err(Mistake::ExpireTime(command)),
+        time => Expiry::read(time, unit, is_date, command),
+    }
+}

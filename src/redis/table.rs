@@ -1,0 +1,176 @@
+//! The commands, as `COMMAND` describes them.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use super::commands::TABLES;
+use super::keyspace::Keyspace;
+use super::stop::Result;
+use super::words::{Words, integer};
+
+/// The version of Redis that clients and scripts are told. Its `SET ... IFEQ` and `DELEX` are here, and
+/// clients use them only from this version on.
+pub const VERSION: &str = "8.4.0";
+
+/// The same, with a byte for each part.
+pub const VERSION_NUMBER: u32 = 0x0008_0400;
+
+const MAX_NAME_BYTES: usize = 24;
+
+pub(super) type Run = fn(&mut Keyspace<'_>, &mut Words<'_>) -> Result;
+
+/// A command.
+#[derive(Debug)]
+pub struct Entry {
+    /// Its name, in lower case.
+    pub name: &'static str,
+    /// How many words a request has, its name included. Negative: at least that many.
+    pub arity: i8,
+    pub mode: Mode,
+    pub keys: Keys,
+    /// What follows its name.
+    pub usage: &'static str,
+    pub summary: &'static str,
+    /// `None` for a command of the gate itself.
+    pub(super) run: Option<Run>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    /// It changes nothing.
+    Read,
+    /// It may change keys or publish, so it needs an entry of the log.
+    Write,
+    /// The same, and it may wait.
+    Wait,
+}
+
+/// Which words of a request are keys. The name is word 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Keys {
+    /// The first one, the last one (negative: counted from the end), and the distance between two.
+    Range(i8, i8, i8),
+    /// This word says how many follow it.
+    Counted(usize),
+    /// Word 1, and those that word 2 counts.
+    DestinationAndCounted,
+    /// The first half of the words after `STREAMS`.
+    Streams,
+}
+
+pub const NO: Keys = Keys::Range(0, 0, 0);
+pub const ONE: Keys = Keys::Range(1, 1, 1);
+pub const TWO: Keys = Keys::Range(1, 2, 1);
+pub const ALL: Keys = Keys::Range(1, -1, 1);
+
+/// What follows a command's name, and what it does.
+type Docs = (&'static str, &'static str);
+
+pub(super) const fn read(name: &'static str, arity: i8, keys: Keys, run: Run, docs: Docs) -> Entry {
+    Entry { run: Some(run), ..Entry::of_gate(name, arity, keys, docs) }
+}
+
+pub(super) const fn write(
+    name: &'static str,
+    arity: i8,
+    keys: Keys,
+    run: Run,
+    docs: Docs,
+) -> Entry {
+    Entry { mode: Mode::Write, ..read(name, arity, keys, run, docs) }
+}
+
+pub(super) const fn wait(name: &'static str, arity: i8, keys: Keys, run: Run, docs: Docs) -> Entry {
+    Entry { mode: Mode::Wait, ..read(name, arity, keys, run, docs) }
+}
+
+/// The commands that nodes execute, each with the group that Redis has for it.
+pub fn all() -> impl Iterator<Item = (&'static str, &'static Entry)> {
+    TABLES.iter().flat_map(|(group, entries)| entries.iter().map(|entry| (*group, entry)))
+}
+
+/// Finds a command that nodes execute by its name, in upper or lower case.
+pub fn find(name: &[u8]) -> Option<&'static Entry> {
+    /// A name as a number and the rest, which compare faster than bytes.
+    fn folded(name: &[u8]) -> Option<(u128, u64, usize)> {
+        let mut lower = [0; MAX_NAME_BYTES];
+        lower.get_mut(..name.len())?.copy_from_slice(name);
+        lower.make_ascii_lowercase();
+        let (first, last) = (*lower.first_chunk()?, *lower.last_chunk()?);
+        Some((u128::from_le_bytes(first), u64::from_le_bytes(last), name.len()))
+    }
+    type Sorted = Vec<(Option<(u128, u64, usize)>, &'static Entry)>;
+    static SORTED: LazyLock<Sorted> = LazyLock::new(|| {
+        let mut sorted: Sorted = all().map(|(_, it)| (folded(it.name.as_bytes()), it)).collect();
+        sorted.sort_by_key(|(name, _)| *name);
+        sorted
+    });
+    let at = SORTED.binary_search_by_key(&folded(name), |(name, _)| *name).ok()?;
+    Some(SORTED[at].1)
+}
+
+impl Entry {
+    /// A command that the gate carries out itself.
+    pub const fn of_gate(name: &'static str, arity: i8, keys: Keys, docs: Docs) -> Entry {
+        Entry { name, arity, mode: Mode::Read, keys, usage: docs.0, summary: docs.1, run: None }
+    }
+
+    /// Whether nodes execute it.
+    pub const fn is_executed(&self) -> bool {
+        self.run.is_some()
+    }
+
+    pub const fn writes(&self) -> bool {
+        !matches!(self.mode, Mode::Read)
+    }
+
+    /// Whether a request of this many words, the name included, can be complete.
+    pub const fn takes(&self, words: usize) -> bool {
+        fits(self.arity, words)
+    }
+
+    /// The keys among the words of a request, its name included.
+    pub fn keys_of(&self, words: &[Bytes]) -> Vec<Bytes> {
+        let counted = |at: usize| {
+            let count = words.get(at).and_then(|word| integer(word));
+            words.iter().skip(at + 1).take(count.unwrap_or(0).try_into().unwrap_or(0))
+        };
+        match self.keys {
+            Keys::Range(0, ..) => Vec::new(),
+            Keys::Range(first, last, step) => {
+                let end = if last < 0 { words.len() as i64 } else { 0 } + i64::from(last) + 1;
+                let range = words.iter().take(end as usize).skip(first as usize);
+                range.step_by(step as usize).cloned().collect()
+            }
+            Keys::Counted(at) => counted(at).cloned().collect(),
+            Keys::DestinationAndCounted => words[1..2].iter().chain(counted(2)).cloned().collect(),
+            Keys::Streams => {
+                let at = words.iter().position(|word| word.eq_ignore_ascii_case(b"streams"));
+                let rest = &words[at.map_or(words.len(), |at| at + 1)..];
+                rest[..rest.len() / 2].to_vec()
+            }
+        }
+    }
+}
+
+/// Whether a request of so many words can be complete, given [`Entry::arity`].
+pub const fn fits(arity: i8, words: usize) -> bool {
+    let needed = arity.unsigned_abs() as usize;
+    if arity < 0 { words >= needed } else { words == needed }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_command_is_found_by_its_name_alone() {
+        for (_, entry) in all() {
+            assert!(std::ptr::eq(find(entry.name.to_uppercase().as_bytes()).unwrap(), entry));
+        }
+        for name in [&b""[..], b"get\0", &[b'a'; 100]] {
+            assert!(find(name).is_none());
+        }
+    }
+}

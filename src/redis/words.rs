@@ -1,0 +1,195 @@
+//! The words of a request, read one after the other.
+
+use crate::kv::MAX_KEY_BYTES;
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::Reply;
+
+/// How many databases `SELECT` offers, as Redis does.
+pub const DATABASES: u8 = 16;
+
+/// The first byte of the keys of all databases but the first one. It occurs in no text.
+const DATABASE_MARK: u8 = 0xff;
+
+/// What is wrong with a request.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Mistake {
+    #[error("syntax error")]
+    Syntax,
+    #[error("value is not an integer or out of range")]
+    NotAnInteger,
+    #[error("wrong number of arguments for '{0}' command")]
+    Count(&'static str),
+    #[error("unknown subcommand '{}'. Try {} HELP.", .0, .1.to_uppercase())]
+    Subcommand(String, &'static str),
+    #[error("Syntax error in HELLO option '{0}'")]
+    Hello(String),
+    #[error("invalid expire time in '{0}' command")]
+    ExpireTime(&'static str),
+    #[error("a key has 1 to {MAX_KEY_BYTES} bytes, with those that its database adds")]
+    Key,
+    #[error("a key can't begin with the byte 0xff: it marks the keys of other databases")]
+    MarkedKey,
+    #[error("Unsupported option {0}")]
+    Option(String),
+    #[error("Unrecognized option '{0}'")]
+    Unrecognized(String),
+    #[error("{0} cannot contain spaces, newlines or special characters.")]
+    Name(String),
+    #[error("{0}")]
+    Other(&'static str),
+    #[error("{0}")]
+    Text(String),
+}
+
+impl Mistake {
+    /// Whether Redis would accept the request.
+    pub const fn is_limit(&self) -> bool {
+        matches!(self, Mistake::Key | Mistake::MarkedKey)
+    }
+}
+
+impl From<Mistake> for Reply {
+    fn from(mistake: Mistake) -> Reply {
+        Reply::error(mistake)
+    }
+}
+
+/// The database that a connection uses. The keys of all but the first one have a prefix in the
+/// cluster: the byte 0xff, the database's number in decimal, and a slash.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Database(u8);
+
+impl Database {
+    /// The database of this number.
+    pub fn new(number: i64) -> Result<Database, Mistake> {
+        let number = u8::try_from(number).ok().filter(|number| *number < DATABASES);
+        number.map(Database).ok_or(Mistake::Other("DB index is out of range"))
+    }
+
+    pub const fn number(self) -> u8 {
+        self.0
+    }
+
+    /// What its keys begin with in the cluster.
+    pub fn prefix(self) -> Vec<u8> {
+        match self.0 {
+            0 => Vec::new(),
+            number => [&[DATABASE_MARK], number.to_string().as_bytes(), b"/"].concat(),
+        }
+    }
+
+    /// The end, excluded, of its keys in the cluster; empty if there is none.
+    pub fn end(self) -> Vec<u8> {
+        match self.0 {
+            0 => vec![DATABASE_MARK],
+            _ => Vec::new(),
+        }
+    }
+
+    /// A key of the cluster that belongs to this database, as clients name it.
+    pub fn name(self, key: &[u8]) -> &[u8] {
+        &key[self.prefix().len()..]
+    }
+
+    /// The key in the cluster.
+    pub fn key(self, word: &Bytes) -> Result<Bytes, Mistake> {
+        let fits = |length: usize| (1..=MAX_KEY_BYTES as usize).contains(&length);
+        if self.0 == 0 {
+            return match word.first() {
+                Some(&DATABASE_MARK) => Err(Mistake::MarkedKey),
+                _ if fits(word.len()) => Ok(word.clone()),
+                _ => Err(Mistake::Key),
+            };
+        }
+        let mut key = BytesMut::from(&self.prefix()[..]);
+        key.put_slice(word);
+        if word.is_empty() || !fits(key.len()) { Err(Mistake::Key) } else { Ok(key.freeze()) }
+    }
+}
+
+/// The words of a request after the command's name.
+#[derive(Debug)]
+pub struct Words<'a> {
+    rest: &'a [Bytes],
+    database: Database,
+}
+
+impl<'a> Words<'a> {
+    pub const fn new(rest: &'a [Bytes], database: Database) -> Words<'a> {
+        Words { rest, database }
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    pub const fn len(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// The database to which its keys belong.
+    pub const fn database(&self) -> Database {
+        self.database
+    }
+
+    /// The words that are left.
+    pub const fn rest(&self) -> &'a [Bytes] {
+        self.rest
+    }
+
+    #[expect(clippy::should_implement_trait, reason = "a missing word is a mistake, not an end")]
+    pub fn next(&mut self) -> Result<Bytes, Mistake> {
+        let (first, rest) = self.rest.split_first().ok_or(Mistake::Syntax)?;
+        self.rest = rest;
+        Ok(first.clone())
+    }
+
+    /// The next word, which is a key.
+    pub fn key(&mut self) -> Result<Bytes, Mistake> {
+        self.database.key(&self.next()?)
+    }
+
+    /// All words that are left, which are keys.
+    pub fn keys(&mut self) -> Result<Vec<Bytes>, Mistake> {
+        let mut keys = Vec::with_capacity(self.len());
+        while !self.is_empty() {
+            keys.push(self.key()?);
+        }
+        Ok(keys)
+    }
+
+    /// The next word, which is a number.
+    pub fn integer(&mut self) -> Result<i64, Mistake> {
+        integer(&self.next()?).ok_or(Mistake::NotAnInteger)
+    }
+
+    /// Takes the next word if it is this option, given in upper case.
+    pub fn takes(&mut self, option: &str) -> bool {
+        let Some((first, rest)) = self.rest.split_first() else { return false };
+        let is_it = first.eq_ignore_ascii_case(option.as_bytes());
+        if is_it {
+            self.rest = rest;
+        }
+        is_it
+    }
+}
+
+/// The longest part of a word that is repeated in an error.
+pub const QUOTED_BYTES: usize = 128;
+
+/// A word as errors repeat it.
+pub fn quoted(word: &[u8]) -> String {
+    String::from_utf8_lossy(&word[..word.len().min(QUOTED_BYTES)]).into_owned()
+}
+
+/// Reads a number as Redis does: decimal, without a plus sign, leading zeros or spaces.
+pub fn integer(text: &[u8]) -> Option<i64> {
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    let is_canonical = match digits {
+        [b'0'] => digits.len() == text.len(),
+        [first, ..] => (b'1'..=b'9').contains(first),
+        [] => false,
+    };
+    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
+}

@@ -1,0 +1,14 @@
+//! The commands of Redis on a store without a cluster, held against a real Redis.
+
+#![allow(dead_code)]
+
+#[path = "../deadline/mod.rs"]
+mod deadline;
+mod hashes;
+mod keys;
+mod lists;
+mod sets;
+mod sorted_sets;
+mod streams;
+mod strings;
+mod twin;
