@@ -56,7 +56,7 @@ pub use read::PageEnd;
 pub use snapshot::Loader;
 pub use state::{Machine, State};
 #[cfg(feature = "redis")]
-pub(crate) use store::Store;
+pub(crate) use store::{KEY_BYTES, Store};
 pub use transaction::{Transaction, TransactionBuilder};
 #[doc(hidden)]
 pub use {

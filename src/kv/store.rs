@@ -27,7 +27,7 @@ const CREATION_ELEMENT: u8 = 10;
 
 /// What a key takes in addition to its own bytes and those of its value. A key that expires takes as
 /// much again, since it is also found by its end.
-const KEY_BYTES: u64 = 96;
+pub(crate) const KEY_BYTES: u64 = 96;
 
 /// Finding a key takes about as long as copying this many bytes.
 const VISITED_BYTES: usize = 1024;

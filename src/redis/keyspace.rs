@@ -157,6 +157,15 @@ impl Keyspace<'_> {
         }
     }
 
+    /// Lets a read wait until the keys that have expired are deleted, so that it can count keys.
+    pub(super) fn await_expirations(&self) -> Result<()> {
+        let is_due = self.store().next_expiry().is_some_and(|end| end <= self.now);
+        match self.target {
+            Target::Read(_) if is_due => Err(Halt::Expired.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// The value of a key and the entry that wrote it last, whatever the user's rights are.
     pub(super) fn peek(&self, key: &[u8]) -> Result<Option<(Typed<'_>, Index)>> {
         self.spend(4)?;

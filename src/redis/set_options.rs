@@ -95,7 +95,7 @@ fn condition_option(words: &mut Words<'_>) -> Parsed<Option<Condition>> {
 
 /// The option that says when a key expires. Redis lets clients repeat it, and the last time counts.
 #[derive(Default)]
-struct ExpiryOption {
+pub(super) struct ExpiryOption {
     name: Option<&'static str>,
     /// Its time, which Redis reads after all options.
     time: Bytes,
@@ -103,7 +103,7 @@ struct ExpiryOption {
 
 impl ExpiryOption {
     /// Takes an option with a time, or this one, which has none.
-    fn take(&mut self, words: &mut Words<'_>, timeless: &'static str) -> Parsed<()> {
+    pub(super) fn take(&mut self, words: &mut Words<'_>, timeless: &'static str) -> Parsed<()> {
         let names = [timeless, "EX", "PX", "EXAT", "PXAT"];
         let name = names.into_iter().find(|name| words.takes(name)).ok_or(Mistake::Syntax)?;
         if self.name.is_some_and(|before| before != name) {
@@ -117,7 +117,7 @@ impl ExpiryOption {
     }
 
     /// When the key expires, if there was an option.
-    fn read(&self, command: &'static str) -> Parsed<Option<Expiry>> {
+    pub(super) fn read(&self, command: &'static str) -> Parsed<Option<Expiry>> {
         let Some(name) = self.name else { return Ok(None) };
         let (unit, is_date) = match name {
             "KEEPTTL" => return Ok(Some(Expiry::Kept)),

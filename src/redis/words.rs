@@ -18,6 +18,8 @@ pub enum Mistake {
     Syntax,
     #[error("value is not an integer or out of range")]
     NotAnInteger,
+    #[error("increment or decrement would overflow")]
+    Overflow,
     #[error("wrong number of arguments for '{0}' command")]
     Count(&'static str),
     #[error("unknown subcommand '{}'. Try {} HELP.", .0, .1.to_uppercase())]

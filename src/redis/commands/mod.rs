@@ -1,10 +1,12 @@
 //! The commands, by the type of value that they work on.
 
+mod databases;
 mod hashes;
 mod keys;
 mod lists;
 pub(super) mod pubsub;
 pub(super) mod scripting;
+mod server;
 mod sets;
 mod shared;
 mod sorted_sets;
@@ -18,7 +20,13 @@ pub(super) const TABLES: &[(&str, &[Entry])] = &[
     ("string", strings::COMMANDS),
     ("bitmap", strings::BIT_COMMANDS),
     ("generic", keys::COMMANDS),
-    ("server", keys::SERVER_COMMANDS),
+    ("generic", databases::COMMANDS),
+    ("server", databases::SERVER_COMMANDS),
+    ("server", server::COMMANDS),
+    ("connection", server::CONNECTION_COMMANDS),
+    ("transactions", server::TRANSACTION_COMMANDS),
+    ("raft", keys::RAFT_COMMANDS),
+    ("internal", databases::INTERNAL_COMMANDS),
     ("hash", hashes::COMMANDS),
     ("list", lists::COMMANDS),
     ("set", sets::COMMANDS),

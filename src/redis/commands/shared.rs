@@ -54,6 +54,12 @@ pub(super) fn timeout(word: &[u8]) -> Result<Option<Duration>> {
     }
 }
 
+/// Reads the number after `COUNT` of a scan.
+pub(super) fn scan_count(words: &mut Words<'_>) -> Result<usize> {
+    let count = usize::try_from(words.integer()?).ok().filter(|count| *count > 0);
+    Ok(count.ok_or(Mistake::Syntax)?)
+}
+
 /// `HSCAN`, `SSCAN` and `ZSCAN`, after their key.
 pub(super) struct Scan {
     cursor: u64,
@@ -77,8 +83,7 @@ impl Scan {
             if words.takes("MATCH") {
                 scan.pattern = Some(words.next()?);
             } else if words.takes("COUNT") {
-                let count = usize::try_from(words.integer()?).ok().filter(|count| *count > 0);
-                scan.count = count.ok_or(Mistake::Syntax)?;
+                scan.count = scan_count(words)?;
             } else if !other(words) {
                 return Err(Mistake::Syntax.into());
             }
