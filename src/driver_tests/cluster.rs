@@ -21,7 +21,7 @@ use crate::model::{Batch, Boot, Index, Member, Message, PeerMatch, SnapshotId, T
 use crate::node::data::directory::loaded;
 use crate::node::driver::content::Loading;
 use crate::node::driver::{
-    ClientId, Driver, DriverInput, DriverOutput, Halt, MachineType, Notice, SnapshotRules,
+    ClientId, Driver, DriverInput, DriverOutput, Halt, Job, MachineType, Notice, SnapshotRules,
 };
 use crate::raft::{Config, RoleKind};
 use crate::storage::{
@@ -92,6 +92,8 @@ pub(super) struct Cluster {
     pub(super) still: BTreeSet<u16>,
     /// Nodes whose file thread is stalled.
     pub(super) files_still: BTreeSet<u16>,
+    /// Nodes whose executor thread is stalled.
+    pub(super) executing: BTreeSet<u16>,
     /// Nodes whose disk has no space for entries.
     pub(super) full: BTreeSet<u16>,
     /// Nodes whose disk has no space for received snapshots.
@@ -127,6 +129,7 @@ pub(super) struct Node {
     files: FileWorker<MemoryDisk>,
     log_works: VecDeque<LogWork>,
     file_works: VecDeque<FileWork>,
+    pub(super) job: Option<Job>,
     /// The bytes in flight from each other node, and the reader for them.
     inbound: BTreeMap<u16, (BytesMut, FrameReader)>,
     /// The connected clients, with the readers for their replies.
@@ -213,6 +216,7 @@ impl Cluster {
             files: recovered.files,
             log_works: VecDeque::new(),
             file_works: VecDeque::new(),
+            job: None,
             inbound: BTreeMap::new(),
             clients: BTreeMap::new(),
         }
@@ -293,6 +297,11 @@ impl Cluster {
                     self.handle(number, DriverInput::PeerDisconnected(member(other)));
                 }
                 self.connect(number, other, Boot(2));
+            }
+            if !self.executing.contains(&number)
+                && let Some(job) = self.node(number).job.take()
+            {
+                self.handle(number, DriverInput::JobDone(job.run()));
             }
             self.handle(number, DriverInput::Tick);
             self.drain(number);
@@ -404,6 +413,7 @@ impl Cluster {
                 DriverOutput::SendToPeers => {}
                 DriverOutput::Log(work) => self.node(number).log_works.push_back(work),
                 DriverOutput::File(work) => self.node(number).file_works.push_back(work),
+                DriverOutput::Execute(job) => self.node(number).job = Some(job),
                 DriverOutput::Matches { term, matches, .. } => {
                     assert_eq!(self.node(number).driver.raft().leads(), Some(term));
                     self.matches.extend(matches.into_iter().map(|peer_match| (number, peer_match)));

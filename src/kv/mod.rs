@@ -58,6 +58,8 @@ pub use state::{Machine, State};
 #[cfg(feature = "redis")]
 pub(crate) use store::{KEY_BYTES, Store};
 pub use transaction::{Transaction, TransactionBuilder};
+#[cfg(feature = "server")]
+pub(crate) use value::Value;
 #[doc(hidden)]
 pub use {
     effect::{Effect, Executed},

@@ -1,5 +1,6 @@
 //! The rights that requests for keys need. docs/permissions.md lists them.
 
+use super::executor;
 use crate::kv::{
     Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation, Query, Right,
     State, Transaction, WatchQuery,
@@ -15,7 +16,7 @@ pub(super) fn request(
     state: &State,
 ) -> Result<(), Denial> {
     match request {
-        RequestBody::Write(command) => authorize_command(requester, command, state),
+        RequestBody::Write(asked) => command(requester, asked, state),
         RequestBody::Read { query: asked, .. } | RequestBody::Scan { query: asked, .. } => {
             query(requester, asked, state)
         }
@@ -26,13 +27,14 @@ pub(super) fn request(
     }
 }
 
-fn authorize_command(requester: &Requester, command: &[u8], state: &State) -> Result<(), Denial> {
-    match &Command::decode(command)? {
-        Command::Change { operation, .. } => authorize_operation(requester, operation)?,
-        Command::Transact { transaction, .. } => {
+pub(super) fn command(requester: &Requester, command: &[u8], state: &State) -> Result<(), Denial> {
+    // The executor checks each key that it uses.
+    match &(!executor::is_request(command)).then(|| Command::decode(command)).transpose()? {
+        Some(Command::Change { operation, .. }) => authorize_operation(requester, operation)?,
+        Some(Command::Transact { transaction, .. }) => {
             authorize_transaction(requester, transaction, state)?;
         }
-        Command::OpenSession { .. } | Command::CloseSession(_) => {}
+        Some(Command::OpenSession { .. } | Command::CloseSession(_)) | None => {}
     }
     // A transaction may have no keys.
     requester.any_user("write")?;
@@ -93,6 +95,9 @@ fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Resu
 }
 
 pub(super) fn query(requester: &Requester, query: &[u8], state: &State) -> Result<(), Denial> {
+    if executor::is_request(query) {
+        return requester.any_user("read");
+    }
     if let Ok(lookup) = Lookup::decode(query) {
         return lookup.keys.iter().try_for_each(|key| requester.key(Right::Read, key));
     }

@@ -7,9 +7,10 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::kv::{Applied, ApplyError, DetailedEvent, Event, EventKind, Machine};
+use crate::kv::{Applied, ApplyError, DetailedEvent, Event, EventKind, Executed, Machine};
+use crate::machine::users::command_of;
 use crate::model::{Batch, EntryKind, EntryRef, Index};
 
 /// The buffer for answers grows by this many bytes.
@@ -108,6 +109,15 @@ impl History {
             let rewritten = machine.rewritten();
             self.answers[head + 4] = rewritten.len() as u8;
             rewritten.iter().for_each(|created| self.answers.put_u64_le(created.0));
+            if is_executed(entry) {
+                // Its answer doesn't tell what has changed, so the events themselves follow.
+                let start = self.answers.len();
+                self.answers.put_u32_le(0);
+                let events = machine.state.0.machine.effect_events(entry.id().index);
+                events.for_each(|event| event.encode(&mut self.answers));
+                let length = (self.answers.len() - start - 4) as u32;
+                self.answers[start..start + 4].copy_from_slice(&length.to_le_bytes());
+            }
         } else {
             self.answers.truncate(head);
             self.answer = head..head;
@@ -204,7 +214,13 @@ impl AppliedBatch {
                 EntryKind::COMMAND | EntryKind::USER_COMMAND | EntryKind::PERMISSIONS
             ) {
                 let Told { is_repeated, answer, rewritten } = take_answer(&mut answers);
-                if !is_repeated && index >= first {
+                if is_executed(entry) {
+                    let length = answers.get_u32_le() as usize;
+                    let encoded = answers.split_off(..length).expect("they follow their length");
+                    events.extend(
+                        DetailedEvent::decode_all(encoded).expect("they were encoded here"),
+                    );
+                } else if !is_repeated && index >= first {
                     let mut rewritten = rewritten.iter().map(|it| Index(u64::from_le_bytes(*it)));
                     let mut swept = swept.iter().map(|it| &*it.key);
                     DetailedEvent::add(entry, answer, &mut rewritten, &mut swept, &mut events);
@@ -215,6 +231,10 @@ impl AppliedBatch {
         events.retain(|it| it.event.index >= first);
         events
     }
+}
+
+fn is_executed(entry: EntryRef<'_>) -> bool {
+    command_of(entry).is_some_and(Executed::is_kind_of)
 }
 
 /// Takes the keys that were deleted with this entry at this moment of it.

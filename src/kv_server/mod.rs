@@ -1,8 +1,9 @@
 //! Serves the key-value store in a node: what [`kv`](crate::kv) needs beyond
-//! [`StateMachine`](crate::machine::StateMachine). That is scans, watches, rights to keys, and the
-//! accounting of memory.
+//! [`StateMachine`](crate::machine::StateMachine). That is scans, watches, rights to keys, the
+//! accounting of memory, and the execution of Redis commands.
 
 mod authorize;
+mod executor;
 mod growth;
 mod history;
 mod interests;
@@ -19,13 +20,17 @@ use self::history::History;
 use self::scans::Scans;
 use self::streams::Budget;
 use self::watches::Watches;
-use crate::kv::{Applied, Image, Machine, State, Store, is_newer_answer, level_of_command};
+use crate::kv::{
+    Applied, Image, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value, is_newer_answer,
+    level_of_command,
+};
 use crate::machine::Error;
+use crate::machine::command::bounded;
 use crate::machine::state::{Common, Replicated};
 use crate::model::{EntryRef, LogTime};
 use crate::node::driver::{
-    Denial, Denied, Driver, Growth, Halt, Limits, MachineType, Requester, Served, Service, Usage,
-    refusal_of,
+    Denial, Denied, Driver, Executor, Growth, Halt, Limits, MachineType, Requester, Served,
+    Service, Usage, refusal_of,
 };
 use crate::wire::RequestBody;
 
@@ -52,6 +57,9 @@ struct StoreService {
     scans: Scans,
     watches: Watches,
     budget: Budget,
+    scripts: executor::SharedScripts,
+    /// The large maps that the entries of this turn have dropped.
+    garbage: Vec<Value>,
 }
 
 impl Served for Store {
@@ -62,6 +70,8 @@ impl Served for Store {
             scans: Scans::default(),
             watches: Watches::default(),
             budget: Budget::default(),
+            scripts: executor::scripts(),
+            garbage: Vec::new(),
         })
     }
 }
@@ -102,11 +112,19 @@ impl Service for StoreService {
     }
 
     fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied> {
+        if executor::is_request(command) {
+            bounded("the command", command.len(), MAX_COMMAND_BYTES as u64).map_err(refusal_of)?;
+            return executor::session_of(command)
+                .map(|_| MAPS_LEVEL)
+                .map_err(|it| refusal_of(it.into()));
+        }
         level_of_command(command, limits.max_value_bytes).map_err(refusal_of)
     }
 
     fn growth(&self, command: &[u8]) -> Option<Growth> {
-        growth::of(command, &self.machine)
+        executor::is_request(command)
+            .then(Growth::default)
+            .or_else(|| growth::of(command, &self.machine))
     }
 
     fn authorize(&self, requester: &Requester, request: &RequestBody) -> Result<(), Denial> {
@@ -115,7 +133,10 @@ impl Service for StoreService {
 
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt> {
         match self.history.apply(&mut self.machine, entry) {
-            Ok(applied) => Ok((applied, self.machine.steps())),
+            Ok(applied) => {
+                self.garbage.append(&mut self.machine.state.0.machine.garbage);
+                Ok((applied, self.machine.steps()))
+            }
             Err(error) => Err(Halt::Newer(error.to_string())),
         }
     }
@@ -133,6 +154,10 @@ impl Service for StoreService {
         self.watches.fall_behind(self.history.last());
         mem::swap(&mut self.machine, &mut loaded.machine);
         mem::swap(&mut self.history, &mut loaded.history);
+    }
+
+    fn executor(&self) -> Option<&dyn Executor> {
+        Some(self)
     }
 
     fn next_expiry(&self) -> Option<LogTime> {

@@ -76,6 +76,9 @@ impl Streams for StoreService {
     }
 
     fn applied(&mut self, host: &mut Host<'_>, entries: &Batch) {
+        if !self.garbage.is_empty() {
+            host.free(std::mem::take(&mut self.garbage));
+        }
         self.history.extend(entries, host.limits.history_bytes);
         self.watches.tell_latest(&self.history, host.clients, &mut self.budget.told_bytes);
     }

@@ -21,7 +21,7 @@ pub use crate::daemon::{ONE_REQUEST, TO_TERMINAL};
 pub use bootstrap::Begin;
 pub use connections::connection::{Callee, ConnectionId};
 pub use data::directory::{BlankStore, Formed, Store, open_on};
-pub use driver::MachineType;
+pub use driver::{Job, JobReport, MachineType};
 pub use exit::Exit;
 pub use outside::{FileThreadWorker, LogWorker, Outside, Readiness, Report, Workers};
 pub use process::banner::Banner;

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::connections::connection::{Callee, ConnectionId};
+use super::driver::{Job, JobReport};
 use crate::config::Address;
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::model::{LogTime, Time};
@@ -80,6 +81,9 @@ pub trait Outside {
 
     /// Gives work to the idle file thread. A [`Report::File`] follows.
     fn file(&mut self, work: FileWork);
+
+    /// Gives a job to the idle executor thread. A [`Report::Executed`] follows.
+    fn execute(&mut self, job: Job);
 }
 
 /// How a thread has spent its time. The rest of the time it slept, or it was stopped.
@@ -98,6 +102,8 @@ pub enum Report {
     Log(Result<LogReport, StorageError>, Duration),
     /// The result of the file thread's work.
     File(Result<FileReport, StorageError>),
+    /// The result of the executor thread's job.
+    Executed(JobReport),
     /// The IP addresses of a host name that was looked up.
     Addresses(Callee, io::Result<Vec<SocketAddr>>),
 }

@@ -79,6 +79,10 @@ impl Requester {
         self.user.as_deref()
     }
 
+    pub(crate) fn into_roles(self) -> Vec<Arc<Role>> {
+        self.roles
+    }
+
     pub(crate) fn key(&self, right: Right, key: &[u8]) -> Result<(), Denial> {
         match self.roles.iter().any(|role| role.permits_key(right, key)) {
             true => Ok(()),

@@ -107,6 +107,10 @@ impl Clients {
         }
     }
 
+    pub(crate) fn identity(&self, client: ClientId) -> Identity {
+        self.by_id.get(&client).map(|state| state.identity.clone()).unwrap_or_default()
+    }
+
     /// The client as a user with roles. `permissions` are the same as in all calls since the last
     /// [`Clients::forget_requesters`].
     pub(crate) fn requester(
@@ -154,6 +158,11 @@ impl Clients {
         }
     }
 
+    /// Answers a request with frames that were made elsewhere. They may be too long to copy here.
+    pub(crate) fn reply_with(&mut self, client: ClientId, frames: BytesMut) {
+        self.reply(client, |out| out.unsplit(frames));
+    }
+
     pub(crate) fn refuse(&mut self, client: ClientId, request: u64, code: RefusalCode, text: &str) {
         self.reply(client, |out| encode_refused(request, code, None, text, out));
     }
@@ -178,6 +187,11 @@ impl Clients {
     /// Whether a scan or watch may produce another reply for the client.
     pub(crate) fn takes_more(&self, client: ClientId) -> bool {
         self.by_id.get(&client).is_some_and(|state| state.unsent < STREAM_BYTES)
+    }
+
+    /// Whether so many replies wait for the client that it should get no long one.
+    pub(crate) fn has_unread(&self, client: ClientId) -> bool {
+        self.by_id.get(&client).is_some_and(|state| state.unsent >= UNSENT_BYTES)
     }
 
     /// Whether to read more requests from the client.

@@ -184,6 +184,14 @@ impl Driver {
         Some((RefusalCode::DiskFull, text))
     }
 
+    /// By how much the data may still grow, without and with the reserve for locks.
+    pub(super) fn spare_memory(&self) -> (u64, u64) {
+        let Some((_, limit)) = self.least_memory() else { return (u64::MAX, u64::MAX) };
+        // Without the quarter that the allocator adds.
+        let spare = |limit: u64| limit.saturating_sub(self.needed_memory()) / 5 * 4;
+        (spare(limit), spare(limit.saturating_add(limit / RESERVED_PART)))
+    }
+
     /// The lowest limit of all members, and whose it is.
     fn least_memory(&self) -> Option<(NodeId, u64)> {
         let (_, configuration) = self.raft.configuration();

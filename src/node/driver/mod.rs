@@ -19,6 +19,7 @@ mod clients;
 pub(crate) mod content;
 mod disk;
 mod disk_reads;
+mod execution;
 mod expired_keys;
 mod figures;
 mod files;
@@ -58,6 +59,7 @@ use self::age::Pause;
 use self::asked::Asked;
 use self::checkpoints::Checkpoints;
 use self::disk::DiskMonitor;
+use self::execution::Execution;
 use self::expired_keys::due_at;
 use self::files::Files;
 use self::leadership::Leadership;
@@ -86,6 +88,8 @@ pub(crate) use self::authorize::authorize;
 pub(crate) use self::authorize::{Denial, Requester};
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
+pub(crate) use self::execution::{Executed, Executor, Read, Submitted, Unread, Writes};
+pub use self::execution::{Job, JobReport};
 pub use self::figures::{Figures, PeerFigures};
 pub use self::notice::Notice;
 pub use self::requests::Limits;
@@ -149,6 +153,8 @@ pub enum DriverInput {
     LogFull { text: String },
     /// The file thread has finished its work.
     FileDone(FileReport),
+    /// The executor thread has finished its job.
+    JobDone(JobReport),
     /// Stand for election if there is no leader. For a node that has just bootstrapped the cluster.
     Campaign,
     /// Shut down in good order, by this time at the latest.
@@ -168,6 +174,8 @@ pub enum DriverOutput {
     Log(LogWork),
     /// Give this work to the file thread, which is idle.
     File(FileWork),
+    /// Give this job to the executor thread, which is idle.
+    Execute(Job),
     /// What this leader tells all members about each other, with its term and commit index. The module
     /// that checks peers needs it too.
     Matches { term: Term, commit: Index, matches: Vec<PeerMatch> },
@@ -208,6 +216,7 @@ pub struct Driver {
     snapshots: SnapshotState,
     clients: Clients,
     requests: Requests,
+    execution: Execution,
     access: Access,
     stopping: Stopping,
     facts: Facts,
@@ -267,6 +276,7 @@ impl Driver {
             snapshots: SnapshotState::new(parts.snapshot_rules, parts.snapshots),
             clients: Clients::default(),
             requests: Requests::new(parts.limits),
+            execution: Execution::default(),
             access: Access::default(),
             stopping: Stopping::No,
             facts: Facts::new(&parts.about, now),
@@ -327,6 +337,7 @@ impl Driver {
             DriverInput::LogDone { report, took } => self.log_done(report, took),
             DriverInput::LogFull { text } => self.log_full(text),
             DriverInput::FileDone(report) => self.file_done(report),
+            DriverInput::JobDone(report) => self.job_done(report),
             DriverInput::Campaign => self.core(Input::Campaign),
             DriverInput::Stop { by } => self.stop(by),
         }
@@ -364,10 +375,8 @@ impl Driver {
         if self.has_work_left() {
             return Some(self.now);
         }
-        let leader_only = self.leadership.leads.and_then(|_| {
-            let due_at = || due_at(&*self.replica.machine, &self.raft, self.now);
-            self.replica.checkpoints.deadline(due_at)
-        });
+        let due_at = || due_at(&*self.replica.machine, &self.raft, self.now);
+        let leader_only = self.may_propose().then(|| self.replica.checkpoints.deadline(due_at));
         [
             self.raft.deadline(),
             self.leadership.deadline(),
@@ -379,7 +388,8 @@ impl Driver {
             self.requests.deadline(),
             self.replica.machine.deadline(&self.clients, self.now),
             self.stopping.deadline(),
-            leader_only,
+            self.execution.deadline(),
+            leader_only.flatten(),
         ]
         .into_iter()
         .flatten()
@@ -439,6 +449,11 @@ impl Driver {
     pub fn set_limits(&mut self, limits: Limits) {
         self.raft.set_recent_bytes(limits.history_bytes as u64);
         self.requests.limits = limits;
+    }
+
+    /// Whether this node leads, and no job relies on the end of its log.
+    fn may_propose(&self) -> bool {
+        self.leadership.leads.is_some() && !self.execution.holds_log()
     }
 
     fn core(&mut self, input: Input) {

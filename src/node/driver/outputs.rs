@@ -122,6 +122,7 @@ impl Driver {
         if header.kind == EntryKind::PERMISSIONS {
             self.access.appended(header.id.index, &proposal.payload);
         }
+        let header = EntryHeader { time: proposal.time.unwrap_or(header.time), ..header };
         self.recent.append(header, &proposal.payload);
         if let Some(waiter) = proposal.waiter {
             self.requests.proposals.appended(header.id, waiter);

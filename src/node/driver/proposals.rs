@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::clients::ClientId;
-use crate::model::{Index, LogId, Span, Term, Time};
+use crate::model::{Index, LogId, LogTime, Span, Term, Time};
 
 /// The client that waits for a request, and until when.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,6 +24,8 @@ pub(crate) struct Proposal {
     /// `None` if the node itself proposes.
     pub(crate) waiter: Option<Waiter>,
     pub(crate) payload: Bytes,
+    /// The log time at which it was executed. Its entry must have the same, so that the same keys expire.
+    pub(crate) time: Option<LogTime>,
 }
 
 /// An entry in the log whose outcome a client waits for.

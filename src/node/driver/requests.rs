@@ -94,9 +94,9 @@ impl Driver {
             return self.clients.refuse(client, id, RefusalCode::Unsupported, &text);
         }
         let is_scan = matches!(body, RequestBody::Scan { .. });
-        // A read is checked when it is answered.
-        let is_read = is_scan || matches!(body, RequestBody::Read { .. });
-        if !is_read && let Err((code, text)) = self.permit(client, &body) {
+        // A read is checked when it is answered, and a write when it is its turn.
+        let is_later = is_scan || matches!(body, RequestBody::Read { .. } | RequestBody::Write(_));
+        if !is_later && let Err((code, text)) = self.permit(client, &body) {
             return self.clients.refuse(client, id, code, &text);
         }
         match body {
@@ -145,8 +145,17 @@ impl Driver {
         }
     }
 
-    fn write(&mut self, waiter: Waiter, command: Bytes) {
+    pub(super) fn write(&mut self, waiter: Waiter, command: Bytes) {
         let Waiter { client, request, .. } = waiter;
+        if self.execution.holds_log() {
+            return self.hold_write(waiter, command);
+        }
+        let body = RequestBody::Write(command);
+        if let Err((code, text)) = self.permit(client, &body) {
+            return self.clients.refuse(client, request, code, &text);
+        }
+        let RequestBody::Write(command) = body else { unreachable!("it was just made") };
+        let is_executed = self.is_executed(&command);
         let (kind, level) = match self.kind_and_level(&command) {
             Ok(found) => found,
             Err((code, text)) => return self.clients.refuse(client, request, code, &text),
@@ -160,11 +169,16 @@ impl Driver {
         }
         if self.leadership.leads.is_some()
             && let Some((code, text)) = self.refuse_for_memory(&command)
+            // Only the execution shows whether it adds data.
+            && !(is_executed && code == RefusalCode::DiskFull)
         {
             return self.clients.refuse(client, request, code, &text);
         }
         if level > self.state().feature_level() {
             return self.refuse_for_level(client, request, level);
+        }
+        if is_executed {
+            return self.queue_write(waiter, command);
         }
         if kind == EntryKind::PERMISSIONS {
             if let Err((code, text)) = self.permit_enabling(client, &command) {
@@ -177,7 +191,9 @@ impl Driver {
             _ => Ok((kind, command)),
         };
         match entry {
-            Ok((kind, payload)) => self.propose(kind, Proposal { waiter: Some(waiter), payload }),
+            Ok((kind, payload)) => {
+                self.propose(kind, Proposal { waiter: Some(waiter), payload, time: None })
+            }
             Err((code, text)) => self.clients.refuse(client, request, code, &text),
         }
     }
@@ -220,7 +236,7 @@ impl Driver {
         }
     }
 
-    fn propose(&mut self, kind: EntryKind, proposal: Proposal) {
+    pub(super) fn propose(&mut self, kind: EntryKind, proposal: Proposal) {
         let bytes = BatchBuilder::entry_bytes(&proposal.payload) as u64;
         let token = Asked::Proposal(self.requests.proposals.ask(proposal)).token();
         self.core(Input::Propose { token, kind, bytes });
@@ -235,7 +251,7 @@ impl Driver {
 
     /// Proposes an entry for the node itself.
     pub(super) fn propose_own(&mut self, kind: EntryKind, payload: BytesMut) {
-        self.propose(kind, Proposal { waiter: None, payload: payload.freeze() });
+        self.propose(kind, Proposal { waiter: None, payload: payload.freeze(), time: None });
     }
 
     pub(super) fn read(&mut self, read: ClientRead) {
@@ -268,6 +284,9 @@ impl Driver {
         let supports = self.clients.level_if_older(read.client);
         let (machine, raft) = (&self.replica.machine, &self.raft);
         let log_time = *read.log_time.get_or_insert_with(|| raft.log_time());
+        if !read.is_scan && self.is_executed(&read.query) {
+            return self.execute_read(read);
+        }
         if read.consistency != Consistency::Stale
             && machine.might_show_expired(&read.query, log_time)
         {
@@ -319,6 +338,10 @@ impl Driver {
 
     /// Answers a write that the entry `at` has carried out, with the state machine's last answer.
     pub(super) fn done(&mut self, waiter: Waiter, at: LogId) {
+        if let Some(frames) = self.execution.take_reply(self.state().applied()) {
+            self.figures.writes.record(self.now.since(waiter.since));
+            return self.clients.reply_with(waiter.client, frames);
+        }
         let answer = self.replica.machine.answer();
         if answer == FOREIGN_SESSION_ANSWER {
             let Waiter { client, request, .. } = waiter;

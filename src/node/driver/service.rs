@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use super::access::Denied;
 use super::authorize::{Denial, Requester};
 use super::clients::{ClientId, ClientRead, Clients};
+use super::execution::Executor;
 use super::files::Files;
 use super::{Driver, Halt, Limits};
 use crate::machine::apply::Applied;
@@ -46,6 +47,11 @@ pub(crate) trait Service: Streams + Any + Send {
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
     /// Takes the state of `loaded`, which is of the same type and gets the old one.
     fn install(&mut self, loaded: &mut dyn Any);
+
+    /// What executes requests before they become entries, if the machine has such requests.
+    fn executor(&self) -> Option<&dyn Executor> {
+        None
+    }
 
     /// The earliest log time from which reads may have to wait for an entry.
     fn next_expiry(&self) -> Option<LogTime> {

@@ -40,6 +40,7 @@ impl Driver {
         };
         self.core(Input::Tick);
         self.expire_requests();
+        self.expire_executions();
         let (is_cut_off, spare_memory) = (self.is_cut_off(), self.memory_for_scans());
         let (machine, mut host) = self.streams();
         machine.tick(&mut host, is_cut_off, spare_memory);
@@ -49,7 +50,7 @@ impl Driver {
         self.relocate_some();
         self.handle_arrivals();
         self.continue_stopping();
-        if self.leadership.leads.is_some() {
+        if self.may_propose() {
             let (machine, raft) = (&*self.replica.machine, &self.raft);
             let snapshot = self.snapshots.schedule.is_due(raft.log_time());
             let due_at = || due_at(machine, raft, self.now);
@@ -81,7 +82,7 @@ impl Driver {
             self.outputs.push_back(DriverOutput::Log(work));
             return true;
         }
-        if self.apply_some() || self.answer_some() {
+        if self.apply_some() || self.answer_some() || self.begin_job() {
             return true;
         }
         self.write_pending_snapshot();

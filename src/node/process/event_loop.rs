@@ -20,13 +20,14 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::certificates::{self, LOOK, Look, Watched};
 use super::descriptors::bound_clients;
 use super::signals::Signals;
-use super::threads::{DiskThreads, Mailbox, look_up};
+use super::threads::{Mailbox, Threads, look_up};
 use crate::config::{self, Address, Diagnostics, Overrides, TlsMode};
 use crate::daemon::{ONE_REQUEST, TO_TERMINAL};
 use crate::daemon::{Recorder, ServiceManager, log_levels};
 use crate::model::{LogTime, NodeId, Term, Time};
 use crate::node::connections::connection::{Callee, ConnectionId};
 use crate::node::connections::sockets;
+use crate::node::driver::Job;
 use crate::node::exit::Exit;
 use crate::node::memory::{self, MemoryWatch};
 use crate::node::monitoring::http::{self, Http, process_lines};
@@ -87,7 +88,7 @@ pub(super) struct System {
     registry: Registry,
     listeners: Vec<TcpListener>,
     mailbox: Mailbox,
-    threads: Option<DiskThreads>,
+    threads: Option<Threads>,
     recorder: Recorder,
     /// The file that says what the event loop's thread has done.
     thread_times: Option<File>,
@@ -148,10 +149,7 @@ impl EventLoop {
         }
         // The process goes on, and may open the directory again. A stuck disk would never let go.
         let threads = self.server.outside().threads.take();
-        threads
-            .filter(|_| !matches!(exit, Exit::DiskStill(_)))
-            .into_iter()
-            .for_each(DiskThreads::join);
+        threads.filter(|_| !matches!(exit, Exit::DiskStill(_))).into_iter().for_each(Threads::join);
         exit
     }
 
@@ -405,7 +403,7 @@ impl Outside for System {
     }
 
     fn start_disk(&mut self, workers: Workers) -> io::Result<()> {
-        self.threads = Some(DiskThreads::start(workers, self.mailbox.clone())?);
+        self.threads = Some(Threads::start(workers, self.mailbox.clone())?);
         Ok(())
     }
 
@@ -418,6 +416,12 @@ impl Outside for System {
     fn file(&mut self, work: FileWork) {
         if let Some(threads) = &self.threads {
             let _ = threads.files.send(work);
+        }
+    }
+
+    fn execute(&mut self, job: Job) {
+        if let Some(threads) = &self.threads {
+            let _ = threads.jobs.send(job);
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The threads beside the event loop: the log thread, the file thread for long work on the disk,
-//! and one thread for each DNS lookup, since a lookup may block for long.
+//! the executor thread, and one thread for each DNS lookup, since a lookup may block for long.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -13,6 +13,7 @@ use mio::Waker;
 
 use crate::config::Address;
 use crate::node::connections::connection::Callee;
+use crate::node::driver::Job;
 use crate::node::outside::{Report, Workers};
 use crate::storage::{FileWork, LogWork};
 
@@ -31,21 +32,23 @@ impl Mailbox {
     }
 }
 
-/// The log thread and the file thread. Each gets one piece of work at a time. Sending fails only if
+/// The log, file and executor threads. Each gets one piece of work at a time. Sending fails only if
 /// the event loop no longer reads the thread's reports.
-pub(crate) struct DiskThreads {
+pub(crate) struct Threads {
     pub(super) log: Sender<LogWork>,
     pub(super) files: Sender<FileWork>,
-    threads: [JoinHandle<()>; 2],
+    pub(super) jobs: Sender<Job>,
+    threads: [JoinHandle<()>; 3],
 }
 
-impl DiskThreads {
-    /// Starts both threads. They end when this value is dropped and their work is finished.
-    pub(crate) fn start(workers: Workers, mailbox: Mailbox) -> io::Result<DiskThreads> {
+impl Threads {
+    /// Starts the threads. They end when this value is dropped and their work is finished.
+    pub(crate) fn start(workers: Workers, mailbox: Mailbox) -> io::Result<Threads> {
         let Workers { log: mut log_worker, files: mut file_worker } = workers;
         let (log, log_works) = channel::<LogWork>();
         let (files, file_works) = channel::<FileWork>();
-        let file_mailbox = mailbox.clone();
+        let (jobs, next_jobs) = channel::<Job>();
+        let (file_mailbox, job_mailbox) = (mailbox.clone(), mailbox.clone());
         let log_thread = start_thread("raft-log", move || {
             for work in log_works {
                 let begun = Instant::now();
@@ -63,12 +66,15 @@ impl DiskThreads {
                 }
             }
         })?;
-        Ok(DiskThreads { log, files, threads: [log_thread, file_thread] })
+        let executor = start_thread("raft-executor", move || {
+            next_jobs.into_iter().all(|job| job_mailbox.send(Report::Executed(job.run())));
+        })?;
+        Ok(Threads { log, files, jobs, threads: [log_thread, file_thread, executor] })
     }
 
-    /// Waits until both threads have finished their work and closed their files.
+    /// Waits until the threads have finished their work and closed their files.
     pub(crate) fn join(self) {
-        drop((self.log, self.files));
+        drop((self.log, self.files, self.jobs));
         self.threads.into_iter().for_each(|thread| drop(thread.join()));
     }
 }

@@ -223,6 +223,7 @@ impl<O: Outside> Server<O> {
                 DriverOutput::SendToPeers => self.write_to_nodes(),
                 DriverOutput::Log(work) => self.outside.log(work),
                 DriverOutput::File(work) => self.outside.file(work),
+                DriverOutput::Execute(job) => self.outside.execute(job),
                 DriverOutput::Matches { term, commit, matches } => {
                     let (_, members) = serving.driver.raft().configuration();
                     self.handshake.learn((term, commit), &matches, members);

@@ -367,6 +367,7 @@ impl<O: Outside> Server<O> {
             Report::File(result) => {
                 self.tell_driver(DriverInput::FileDone(result.map_err(exit_of)?))
             }
+            Report::Executed(report) => self.tell_driver(DriverInput::JobDone(report)),
             Report::Addresses(callee, found) => match found {
                 Ok(addresses) if !addresses.is_empty() => {
                     self.calls.found(callee, addresses, self.now);

@@ -205,4 +205,8 @@ impl Outside for Surroundings {
     fn file(&mut self, work: FileWork) {
         assert!(self.files.replace(work).is_none(), "the file thread has one work at a time");
     }
+
+    fn execute(&mut self, _: raft_node::node::Job) {
+        unreachable!("no simulated client sends a batch");
+    }
 }

@@ -1,0 +1,201 @@
+//! Executes batches of Redis commands for the driver: with the rights of their users, and into frames.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::{Bytes, BytesMut};
+
+use super::{StoreService, authorize};
+use crate::kv::effect::EXECUTE;
+use crate::kv::{Machine, SessionPart, State, UserCommand};
+use crate::machine::fields::reader_after;
+use crate::model::{EntryKind, Index, LogId, LogTime, Malformed};
+use crate::node::driver::{
+    Denial, Denied, Executed, Executor, Job, Read, Requester, Submitted, Unread, Writes, refusal_of,
+};
+use crate::redis::{self, Batch, Environment, Scripts, Spare, Subscriptions, Unanswered};
+use crate::wire::{RefusalCode, encode_answer, encode_done, encode_refused, open_part};
+
+/// A longer query isn't even decoded on the event loop.
+const QUICK_QUERY_BYTES: usize = 512 << 10;
+
+/// A longer answer is sent in parts of this size.
+const PART_BYTES: usize = 4 << 20;
+
+/// Only the executor thread locks it.
+pub(super) type SharedScripts = Arc<Mutex<dyn Scripts>>;
+
+pub(super) fn scripts() -> SharedScripts {
+    Arc::new(Mutex::new(()))
+}
+
+pub(super) fn is_request(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&EXECUTE)
+}
+
+/// The session of a write, and where its batch begins.
+pub(super) fn session_of(command: &[u8]) -> Result<(Option<SessionPart<'_>>, usize), Malformed> {
+    let mut reader = reader_after(EXECUTE, "operation", command)?;
+    Ok((SessionPart::decode(&mut reader)?, reader.offset()))
+}
+
+impl StoreService {
+    fn environment(&self) -> Environment {
+        Environment { subscriptions: Subscriptions::default(), ..Environment::default() }
+    }
+}
+
+impl Executor for StoreService {
+    fn executes(&self, request: &[u8]) -> bool {
+        is_request(request)
+    }
+
+    fn read(&self, read: &Read) -> Result<BytesMut, Unread> {
+        if read.request.bytes.len() > QUICK_QUERY_BYTES {
+            return Err(Unread::Slow);
+        }
+        answer(&self.machine, read, self.environment(), None).map_err(|why| match why {
+            Unanswered::Expired => Unread::Expired,
+            Unanswered::Slow => Unread::Slow,
+        })
+    }
+
+    fn read_job(&self, read: Read) -> Job {
+        let (state, environment) = (self.machine.view(), self.environment());
+        let scripts = Arc::clone(&self.scripts);
+        Job(Box::new(move || {
+            let mut scripts = scripts.lock().expect("a panic ends the process");
+            scripts.begin_turn();
+            let frames = answer(&state, &read, environment, Some(&mut *scripts));
+            vec![Executed::Answered(frames.expect("no key has expired, and it has all the time"))]
+        }))
+    }
+
+    fn write_job(&self, writes: Writes) -> Job {
+        let (size, (spare, for_locks)) = (self.machine.machine.size(), writes.spare_bytes);
+        let (max_bytes, max_bytes_for_locks) =
+            (size.saturating_add(spare), size.saturating_add(for_locks));
+        let (spare, max_value_bytes) =
+            (Spare { max_bytes, max_bytes_for_locks }, writes.max_value_bytes);
+        let environment = Environment { spare, max_value_bytes, ..self.environment() };
+        let (machine, scripts) =
+            (Machine { state: self.machine.view() }, Arc::clone(&self.scripts));
+        Job(Box::new(move || {
+            let mut scripts = scripts.lock().expect("a panic ends the process");
+            scripts.begin_turn();
+            execute_all(machine, &writes, environment, &mut *scripts)
+        }))
+    }
+}
+
+/// The client as the users and roles of this state know it; `None` if it may do everything.
+fn requester(asked: &Submitted, state: &State) -> Option<Requester> {
+    let identity = asked.identity.as_ref().filter(|_| state.permissions().is_enabled())?;
+    Some(Requester::new(identity, state.permissions()))
+}
+
+fn answer(
+    state: &State,
+    read: &Read,
+    environment: Environment,
+    scripts: Option<&mut (dyn Scripts + 'static)>,
+) -> Result<BytesMut, Unanswered> {
+    let Read { request, log_time, heard_ago } = read;
+    let (index, mut frames) = (state.applied().index, BytesMut::new());
+    let roles = requester(request, state).map(Requester::into_roles);
+    match Batch::decode(&request.bytes.slice(1..)) {
+        Ok(batch) => {
+            let answer = redis::read(
+                state,
+                *log_time,
+                &batch,
+                &Environment { roles, ..environment },
+                scripts,
+            )?;
+            let last = put_parts(request.id, (index, *log_time), &answer, &mut frames);
+            encode_answer(request.id, index, *log_time, *heard_ago, last, &mut frames);
+        }
+        Err(error) => {
+            let text = format!("the query is malformed: {error}");
+            encode_refused(request.id, RefusalCode::BadRequest, None, &text, &mut frames);
+        }
+    }
+    Ok(frames)
+}
+
+/// Appends the frames for all parts of an answer but the last, and returns that.
+fn put_parts<'a>(
+    id: u64,
+    (index, time): (Index, LogTime),
+    mut answer: &'a [u8],
+    out: &mut BytesMut,
+) -> &'a [u8] {
+    out.reserve(answer.len() + answer.len() / 1024 + 64);
+    while let Some((part, rest @ [_, ..])) = answer.split_at_checked(PART_BYTES) {
+        let frame = open_part(id, index, time, None, out);
+        out.extend_from_slice(part);
+        frame.seal(false, out);
+        answer = rest;
+    }
+    answer
+}
+
+fn execute_all(
+    mut machine: Machine,
+    writes: &Writes,
+    mut environment: Environment,
+    scripts: &mut (dyn Scripts + 'static),
+) -> Vec<Executed> {
+    let mut answer = BytesMut::new();
+    for entry in writes.uncommitted.iter().flat_map(crate::model::Batch::iter) {
+        answer.clear();
+        machine.apply(entry, &mut answer).expect("this leader has made the entry");
+    }
+    let (mut state, mut results) = (machine.state, Vec::new());
+    for asked in &writes.requests {
+        let at = (LogId::new(writes.first.term, state.applied().index.next()), writes.time);
+        let (result, is_enough) = execute(&mut state, at, asked, &mut environment, scripts)
+            .unwrap_or_else(|denied| (Executed::Refused(denied), false));
+        results.push(result);
+        if is_enough {
+            break;
+        }
+    }
+    results
+}
+
+/// Executes a write as the next entry. Also returns whether other work should have its turn.
+fn execute(
+    state: &mut State,
+    at: (LogId, LogTime),
+    asked: &Submitted,
+    environment: &mut Environment,
+    scripts: &mut (dyn Scripts + 'static),
+) -> Result<(Executed, bool), Denied> {
+    let malformed = |error: Malformed| refusal_of(error.into());
+    let (session, start) = session_of(&asked.bytes).map_err(malformed)?;
+    let batch = Batch::decode(&asked.bytes.slice(start..)).map_err(malformed)?;
+    // The users may have changed since the request arrived.
+    let requester = requester(asked, state);
+    if let Some(requester) = &requester
+        && let Err(Denial::Denied(text)) = authorize::command(requester, &asked.bytes, state)
+    {
+        return Err((RefusalCode::Unsupported, text));
+    }
+    let sent = requester.as_ref().and_then(|requester| requester.sign(&asked.bytes));
+    environment.roles = requester.clone().map(Requester::into_roles);
+    let request = redis::Request { session, sent, batch: &batch };
+    let done = redis::execute(state, at, &request, environment, Some(scripts));
+    let reply = done.answer.map(|answer| {
+        let mut frames = BytesMut::new();
+        let last = put_parts(asked.id, (at.0.index, at.1), &answer, &mut frames);
+        encode_done(asked.id, at.0, last, &mut frames);
+        frames
+    });
+    let (kind, payload) = match sent {
+        Some(sent) => {
+            (EntryKind::USER_COMMAND, UserCommand { command: &done.command, ..sent }.encode())
+        }
+        None => (EntryKind::COMMAND, done.command),
+    };
+    Ok((Executed::Entry { kind, payload: Bytes::from(payload), reply }, done.is_enough))
+}
