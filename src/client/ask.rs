@@ -106,6 +106,13 @@ impl Ask {
         Ok(Ask(Kind::Question { query, consistency }))
     }
 
+    /// A request that makes the connection a gate's link to the leader, with the encoded update for that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn link(update: Vec<u8>) -> Ask {
+        Ask::new(RequestBody::Scan { consistency: Consistency::Lease, query: update.into() })
+    }
+
     /// Whether a node executes it. Then a long answer comes in parts, which belong together.
     pub(super) fn is_executed(&self) -> bool {
         matches!(&self.0, Kind::Change { command: bytes, .. } | Kind::Question { query: bytes, .. }

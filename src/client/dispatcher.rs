@@ -293,6 +293,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.close(Broken::Lost(Lost::Cut));
     }
 
+    /// Gives the connection away, after a request with many replies has got its first one and no other is
+    /// in flight. The next search begins at another node, since it follows the loss of this one.
+    pub fn take_connection(&mut self) -> Option<Connection<S>> {
+        self.finder.lost();
+        self.connection.take()
+    }
+
     pub(super) fn close(&mut self, broken: Broken) {
         if self.connection.take().is_none() {
             return;

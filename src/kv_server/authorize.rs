@@ -7,6 +7,7 @@ use crate::kv::{
 };
 use crate::machine::command::Envelope;
 use crate::node::driver::{Denial, Requester};
+use crate::redis::link::Update;
 use crate::wire::RequestBody;
 
 /// Decides about a command, a query or a watch.
@@ -95,7 +96,7 @@ fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Resu
 }
 
 pub(super) fn query(requester: &Requester, query: &[u8], state: &State) -> Result<(), Denial> {
-    if executor::is_request(query) {
+    if executor::is_request(query) || Update::is_kind_of(query) {
         return requester.any_user("read");
     }
     if let Ok(lookup) = Lookup::decode(query) {

@@ -12,7 +12,7 @@ use crate::model::{EntryKind, Index, LogId, LogTime, Malformed};
 use crate::node::driver::{
     Denial, Denied, Executed, Executor, Job, Read, Requester, Submitted, Unread, Writes, refusal_of,
 };
-use crate::redis::{self, Batch, Environment, Scripts, Spare, Subscriptions, Unanswered};
+use crate::redis::{self, Batch, Environment, Scripts, Spare, Unanswered};
 use crate::wire::{RefusalCode, encode_answer, encode_done, encode_refused, open_part};
 
 /// A longer query isn't even decoded on the event loop.
@@ -40,7 +40,7 @@ pub(super) fn session_of(command: &[u8]) -> Result<(Option<SessionPart<'_>>, usi
 
 impl StoreService {
     fn environment(&self) -> Environment {
-        Environment { subscriptions: Subscriptions::default(), ..Environment::default() }
+        Environment { subscriptions: self.hub.subscriptions(), ..Environment::default() }
     }
 }
 

@@ -187,6 +187,10 @@ impl AppliedBatch {
         self.entries.len()
     }
 
+    pub(crate) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        self.entries.iter()
+    }
+
     pub(crate) fn first(&self) -> Index {
         self.entries.first().index
     }

@@ -6,6 +6,7 @@ mod authorize;
 mod executor;
 mod growth;
 mod history;
+mod hub;
 mod interests;
 mod scans;
 mod streams;
@@ -17,6 +18,7 @@ use std::mem;
 use bytes::BytesMut;
 
 use self::history::History;
+use self::hub::Hub;
 use self::scans::Scans;
 use self::streams::Budget;
 use self::watches::Watches;
@@ -32,6 +34,7 @@ use crate::node::driver::{
     Denial, Denied, Driver, Executor, Growth, Halt, Limits, MachineType, Requester, Served,
     Service, Usage, refusal_of,
 };
+use crate::redis::link::Update;
 use crate::wire::RequestBody;
 
 /// The key-value store, as the machine of a node.
@@ -56,6 +59,7 @@ struct StoreService {
     history: History,
     scans: Scans,
     watches: Watches,
+    hub: Hub,
     budget: Budget,
     scripts: executor::SharedScripts,
     /// The large maps that the entries of this turn have dropped.
@@ -69,6 +73,7 @@ impl Served for Store {
             machine: Machine { state: State(state) },
             scans: Scans::default(),
             watches: Watches::default(),
+            hub: Hub::default(),
             budget: Budget::default(),
             scripts: executor::scripts(),
             garbage: Vec::new(),
@@ -165,7 +170,7 @@ impl Service for StoreService {
     }
 
     fn might_show_expired(&self, query: &[u8], now: LogTime) -> bool {
-        self.machine.might_show_expired(query, now)
+        !Update::is_kind_of(query) && self.machine.might_show_expired(query, now)
     }
 
     fn level_of_answer(&self, answer: &[u8]) -> u32 {

@@ -1,16 +1,18 @@
-//! Scans and watches in each turn: when they begin, reply, and end.
+//! Scans, watches and the gates' links in each turn: when they begin, reply, and end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::hub::{Context, Hub};
 use super::{StoreService, authorize, scans};
 use crate::kv::{Right, WatchQuery};
 use crate::model::{Batch, Time};
 use crate::node::driver::{
     BUSY, ClientId, ClientRead, Clients, Denial, Host, STOPPING, Streams, Watch,
 };
+use crate::redis::link::Update;
 use crate::wire::{RefusalCode, Reply, ReplyBody, encode_refused};
 
 /// The most bytes of pages that open scans get in one turn. The last page may exceed this.
@@ -26,6 +28,8 @@ const TOLD_BYTES: usize = 2 << 20;
 
 const CUT_OFF: &str =
     "the node hears from no leader, so it may miss changes; watch at another node";
+
+const NOT_LEADING: &str = "only a leader serves the link of a gate";
 
 /// What is left of this turn's budgets.
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,7 +67,7 @@ impl Streams for StoreService {
     }
 
     fn check_scan(&self, query: &[u8]) -> Result<(), String> {
-        scans::first_cursor(query).map(drop)
+        if Update::is_kind_of(query) { Ok(()) } else { scans::first_cursor(query).map(drop) }
     }
 
     fn scan(
@@ -72,6 +76,10 @@ impl Streams for StoreService {
         read: &ClientRead,
         heard_ago: Option<Duration>,
     ) -> usize {
+        if Update::is_kind_of(&read.query) {
+            self.update_link(host, read);
+            return read.query.len();
+        }
         self.scans.begin(host, read, heard_ago, self.machine.view())
     }
 
@@ -81,9 +89,11 @@ impl Streams for StoreService {
         }
         self.history.extend(entries, host.limits.history_bytes);
         self.watches.tell_latest(&self.history, host.clients, &mut self.budget.told_bytes);
+        self.with_hub(host, Hub::applied);
     }
 
     fn review(&mut self, host: &mut Host<'_>) {
+        self.hub.review(host.clients, &self.machine);
         let permissions = self.machine.permissions();
         let mut ended = BTreeSet::new();
         for (id @ (client, _), request, keys) in self.watches.all() {
@@ -110,6 +120,7 @@ impl Streams for StoreService {
             told_bytes: TOLD_BYTES,
             past_bytes: TOLD_BYTES,
         };
+        self.with_hub(host, Hub::tick);
         if self.scans.are_open() {
             self.scans.expire(host, &self.machine, spare_memory);
         }
@@ -124,10 +135,13 @@ impl Streams for StoreService {
     }
 
     fn work(&mut self, host: &mut Host<'_>) -> bool {
-        if !self.scans.are_open() && !self.watches.has_work() {
-            return false;
+        if !host.leads && !self.hub.is_idle() {
+            let ended = self.hub.end_all(host.clients, RefusalCode::NoLeader, NOT_LEADING);
+            host.free(ended);
+            return true;
         }
-        let (budget, mut has_worked) = (&mut self.budget, false);
+        let mut has_worked = self.with_hub(host, Hub::work);
+        let budget = &mut self.budget;
         while budget.pages_bytes > 0
             && let Some(bytes) = self.scans.next_page(host)
         {
@@ -153,17 +167,22 @@ impl Streams for StoreService {
         if self.scans.has_work(clients) || self.watches.has_work() {
             return Some(now);
         }
-        self.scans.deadline().into_iter().chain(self.watches.deadline()).min()
+        [self.scans.deadline(), self.watches.deadline(), self.hub.deadline(now)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn resume(&mut self, client: ClientId, clients: &Clients) {
         self.watches.resume(client, clients);
+        self.hub.resume(client);
     }
 
     fn forget(&mut self, host: &mut Host<'_>, gone: ClientId) {
         // Nobody gets the refusal.
         self.scans.end(host, |_, client, _| (client == gone).then(stopping));
         self.watches.forget(gone);
+        self.hub.end(gone, host.clients, RefusalCode::Stopping, STOPPING);
     }
 
     fn stop(&mut self, host: &mut Host<'_>) {
@@ -173,6 +192,37 @@ impl Streams for StoreService {
 }
 
 impl StoreService {
+    fn with_hub<T>(
+        &mut self,
+        host: &mut Host<'_>,
+        act: impl FnOnce(&mut Hub, &mut Context<'_>) -> T,
+    ) -> T {
+        let (now, election_timeout, clients) =
+            (host.now, host.election_timeout, &mut *host.clients);
+        let (state, history) = (&self.machine.state, &self.history);
+        act(&mut self.hub, &mut Context { now, clients, state, history, election_timeout })
+    }
+
+    fn update_link(&mut self, host: &mut Host<'_>, read: &ClientRead) {
+        let mut refuse =
+            |code, text: &str| host.clients.refuse(read.client, read.request, code, text);
+        let update = match Update::decode(&read.query) {
+            Ok(_) if !host.leads => return refuse(RefusalCode::NoLeader, NOT_LEADING),
+            Ok(update) => update,
+            Err(error) => {
+                return refuse(
+                    RefusalCode::BadRequest,
+                    &format!("the update is malformed: {error}"),
+                );
+            }
+        };
+        let permissions = self.machine.permissions();
+        let is_checked = permissions.is_enabled() && !host.ignores_permissions;
+        let requester = is_checked.then(|| host.clients.requester(read.client, permissions));
+        let id = (read.client, read.request);
+        self.with_hub(host, |hub, context| hub.update(context, id, update, requester));
+    }
+
     fn end_watches(&mut self, host: &mut Host<'_>, code: RefusalCode, text: &str) {
         self.watches.take_all().into_iter().for_each(|it| end_watch(host.clients, it, code, text));
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::executor::Environment;
 use super::expiry::Left;
+use super::link::Topic;
 use super::stop::{Halt, Result, Stop};
 use super::{Batch, Database, Reply, Wait};
 use crate::kv::effect::EffectLog;
@@ -304,9 +305,9 @@ impl Keyspace<'_> {
     }
 
     /// Sends a message to the subscribers of a channel, once the entry is committed.
-    pub(super) fn publish(&mut self, channel: &[u8], message: &[u8]) -> Result<()> {
-        self.permit(Right::Write, channel)?;
-        self.record(channel, Effect::Publish(message), 1)
+    pub(super) fn publish(&mut self, channel: &Topic, message: &[u8]) -> Result<()> {
+        self.permit(Right::Write, &channel.name)?;
+        self.record(&channel.in_entry(), Effect::Publish(message), 1)
     }
 
     fn check_length(&self, bytes: usize, slack: u64) -> Result<()> {

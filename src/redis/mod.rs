@@ -12,6 +12,7 @@ mod executor;
 pub mod expiry;
 pub mod glob;
 mod keyspace;
+pub mod link;
 mod local;
 mod number;
 mod reply;

@@ -134,6 +134,11 @@ pub(crate) struct Host<'a> {
     pub(crate) limits: &'a Limits,
     /// See [`Replica::copied`](super::replica::Replica::copied).
     pub(crate) copied: u64,
+    /// Whether this node leads, and isn't shutting down.
+    pub(crate) leads: bool,
+    /// Whether this node lets everybody do everything, whatever the permissions are.
+    pub(crate) ignores_permissions: bool,
+    pub(crate) election_timeout: Duration,
     files: &'a mut Files,
 }
 
@@ -148,7 +153,17 @@ impl Driver {
     pub(super) fn streams(&mut self) -> (&mut dyn Service, Host<'_>) {
         let Driver { now, clients, requests, replica, files, .. } = self;
         let (limits, copied) = (&requests.limits, replica.copied);
-        (&mut *replica.machine, Host { now: *now, clients, limits, copied, files })
+        let host = Host {
+            now: *now,
+            clients,
+            limits,
+            copied,
+            leads: self.leadership.leads.is_some() && !self.stopping.is_stopping(),
+            ignores_permissions: self.access.is_ignored,
+            election_timeout: self.about.election_timeout,
+            files,
+        };
+        (&mut *replica.machine, host)
     }
 }
 

@@ -1,0 +1,344 @@
+//! What a gate and the leader tell each other about waiting clients and subscribers.
+//! docs/wire-protocol.md has the encodings.
+
+use bytes::{BufMut, Bytes};
+
+use super::glob;
+use super::reply_codec::read_bytes;
+use crate::kv::{MAX_KEY_BYTES, MapKind};
+use crate::machine::fields::reader_after;
+use crate::model::{ByteReader, Index, Malformed, PutBytes};
+
+/// The first byte of an [`Update`], which is the query of a scan.
+const LINK: u8 = 13;
+
+/// The most that the changes of an update may [weigh](Change::weight) together.
+pub const MAX_UPDATE_WEIGHT: usize = 512 << 10;
+
+/// What a name takes in the leader's memory beside its bytes.
+const NAME_OVERHEAD_BYTES: usize = 192;
+
+/// What a shard channel begins with in an entry.
+const SHARD_MARK: &[u8] = b"\xffshard/";
+
+/// The three namespaces of subscriptions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum TopicKind {
+    Channel,
+    Pattern,
+    Shard,
+}
+
+/// What a client subscribes to.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Topic {
+    pub kind: TopicKind,
+    pub name: Bytes,
+}
+
+/// A client's place among those that wait: the entry of its first attempt, and its call's position there.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Ticket(pub Index, pub u32);
+
+/// When a waiting client should try again.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Awaited {
+    /// A list has an element that nobody else was woken for.
+    List,
+    /// A sorted set has one.
+    SortedSet,
+    /// A stream has changed.
+    Stream,
+    /// A stream has changed, or is gone with its consumer groups.
+    Group,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Waiter {
+    pub ticket: Ticket,
+    pub awaited: Awaited,
+    /// The entry of its last attempt.
+    pub attempt: Index,
+    /// The keys in the cluster.
+    pub keys: Vec<Bytes>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// So many clients of the link subscribe to the topic now.
+    Subscribers(Topic, u32),
+    /// A client waits, or waits again after a wake.
+    Wait(Waiter),
+    /// It no longer waits.
+    Forget(Ticket),
+}
+
+/// A gate's request. It sends the next one when this one is answered.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Update {
+    /// Makes the connection a link. The gate has all messages up to this entry; a future one means "now".
+    Open(Index),
+    /// What the gate had told the previous leader. No messages are sent yet.
+    Restore(Vec<Change>),
+    /// Its answer follows all messages from before the changes, and precedes all later ones.
+    Change(Vec<Change>),
+}
+
+/// What the leader sends on a link.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Notice {
+    /// A message, and its channel as [`Topic::of_entry`] reads it.
+    Message(Bytes, Bytes),
+    /// This client should try again. The leader has forgotten that it waits.
+    Wake(Ticket),
+    /// The leader no longer has some messages that the link may have missed.
+    Gap,
+    TopicRefused(Topic, Refusal),
+    WaitRefused(Ticket, Refusal),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    /// The user may not read the channel or key.
+    Denied,
+    /// The leader has no room for it.
+    Full,
+}
+
+impl TopicKind {
+    pub const ALL: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
+}
+
+impl Topic {
+    /// Checks a name that a client has sent.
+    pub fn new(kind: TopicKind, name: Bytes) -> Result<Topic, &'static str> {
+        match kind {
+            _ if name.len() > MAX_KEY_BYTES as usize => {
+                Err("a channel or pattern has at most 4096 bytes")
+            }
+            TopicKind::Channel if name.starts_with(SHARD_MARK) => {
+                Err("a channel can't begin with \\xffshard/: that marks shard channels")
+            }
+            _ => Ok(Topic { kind, name }),
+        }
+    }
+
+    /// The channel as an entry names it.
+    pub(super) fn in_entry(&self) -> Vec<u8> {
+        [if self.kind == TopicKind::Shard { SHARD_MARK } else { b"" }, &self.name].concat()
+    }
+
+    /// The kind and name of a channel that an entry names.
+    pub fn of_entry(channel: &[u8]) -> (TopicKind, &[u8]) {
+        let shard = channel.strip_prefix(SHARD_MARK);
+        shard.map_or((TopicKind::Channel, channel), |name| (TopicKind::Shard, name))
+    }
+
+    /// What all channels of a pattern begin with; `None` if this is a channel.
+    pub fn prefix(&self) -> Option<&[u8]> {
+        (self.kind == TopicKind::Pattern).then(|| glob::prefix(&self.name))
+    }
+
+    /// About how many bytes it takes in the leader's memory.
+    pub fn weight(&self) -> usize {
+        weight_of(&self.name)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u8(self.kind as u8);
+        out.put_long_bytes(&self.name);
+    }
+
+    fn decode(reader: &mut ByteReader<'_>) -> Result<Topic, Malformed> {
+        Ok(Topic { kind: one_of(reader, "topic", &TopicKind::ALL)?, name: read_name(reader)? })
+    }
+}
+
+impl Ticket {
+    fn encode(self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.0.0);
+        out.put_u32_le(self.1);
+    }
+
+    fn decode(reader: &mut ByteReader<'_>) -> Result<Ticket, Malformed> {
+        Ok(Ticket(Index(reader.u64("ticket")?), reader.u32("position")?))
+    }
+}
+
+impl Awaited {
+    const ALL: [Awaited; 4] = [Awaited::List, Awaited::SortedSet, Awaited::Stream, Awaited::Group];
+
+    /// What the command of this name waits for, if it waits for a key of this kind.
+    pub fn of(kind: MapKind, command: &[u8]) -> Awaited {
+        match kind {
+            MapKind::List => Awaited::List,
+            MapKind::SortedSet => Awaited::SortedSet,
+            _ if command.eq_ignore_ascii_case(b"xreadgroup") => Awaited::Group,
+            _ => Awaited::Stream,
+        }
+    }
+}
+
+impl Waiter {
+    /// About how many bytes it takes in the leader's memory.
+    pub fn weight(&self) -> usize {
+        NAME_OVERHEAD_BYTES + self.keys.iter().map(|key| weight_of(key)).sum::<usize>()
+    }
+}
+
+impl Change {
+    /// A measure of the memory and the work that it costs the leader.
+    pub fn weight(&self) -> usize {
+        match self {
+            Change::Subscribers(topic, _) => topic.weight(),
+            Change::Wait(waiter) => waiter.weight(),
+            Change::Forget(_) => NAME_OVERHEAD_BYTES,
+        }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Change::Subscribers(topic, count) => {
+                out.put_u8(1);
+                topic.encode(out);
+                out.put_u32_le(*count);
+            }
+            Change::Wait(Waiter { ticket, awaited, attempt, keys }) => {
+                out.put_u8(2);
+                ticket.encode(out);
+                out.put_u8(*awaited as u8);
+                out.put_u64_le(attempt.0);
+                out.put_u32_le(keys.len() as u32);
+                keys.iter().for_each(|key| out.put_long_bytes(key));
+            }
+            Change::Forget(ticket) => {
+                out.put_u8(3);
+                ticket.encode(out);
+            }
+        }
+    }
+
+    fn decode(reader: &mut ByteReader<'_>) -> Result<Change, Malformed> {
+        Ok(match reader.u8("change")? {
+            1 => Change::Subscribers(Topic::decode(reader)?, reader.u32("subscribers")?),
+            2 => {
+                let ticket = Ticket::decode(reader)?;
+                let awaited = one_of(reader, "awaited", &Awaited::ALL)?;
+                let attempt = Index(reader.u64("attempt")?);
+                let most = (MAX_UPDATE_WEIGHT / NAME_OVERHEAD_BYTES) as u32;
+                let keys = (0..reader.count("keys", most, 4)?).map(|_| read_name(reader));
+                let keys = keys.collect::<Result<_, _>>()?;
+                Change::Wait(Waiter { ticket, awaited, attempt, keys })
+            }
+            3 => Change::Forget(Ticket::decode(reader)?),
+            other => return Err(reader.invalid("change", 1, other.into())),
+        })
+    }
+}
+
+impl Update {
+    pub fn is_kind_of(query: &[u8]) -> bool {
+        query.first() == Some(&LINK)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let (tag, changes) = match self {
+            Update::Open(after) => return [&[LINK, 1][..], &after.0.to_le_bytes()].concat(),
+            Update::Restore(changes) => (2, changes),
+            Update::Change(changes) => (3, changes),
+        };
+        let mut out = vec![LINK, tag];
+        changes.iter().for_each(|change| change.encode(&mut out));
+        out
+    }
+
+    pub fn decode(query: &[u8]) -> Result<Update, Malformed> {
+        let mut reader = reader_after(LINK, "query", query)?;
+        let update = match reader.u8("update")? {
+            1 => Update::Open(Index(reader.u64("last entry")?)),
+            2 => Update::Restore(read_changes(&mut reader)?),
+            3 => Update::Change(read_changes(&mut reader)?),
+            other => return Err(reader.invalid("update", 1, other.into())),
+        };
+        reader.finish().map(|()| update)
+    }
+}
+
+impl Notice {
+    /// Appends a [`Notice::Message`].
+    pub fn put_message(channel: &[u8], message: &[u8], out: &mut Vec<u8>) {
+        out.put_u8(1);
+        out.put_long_bytes(channel);
+        out.put_long_bytes(message);
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Notice::Message(channel, message) => Notice::put_message(channel, message, out),
+            Notice::Wake(ticket) => {
+                out.put_u8(2);
+                ticket.encode(out);
+            }
+            Notice::Gap => out.put_u8(3),
+            Notice::TopicRefused(topic, refusal) => {
+                out.put_u8(4);
+                topic.encode(out);
+                out.put_u8(*refusal as u8);
+            }
+            Notice::WaitRefused(ticket, refusal) => {
+                out.put_u8(5);
+                ticket.encode(out);
+                out.put_u8(*refusal as u8);
+            }
+        }
+    }
+
+    /// Reads the notices of one reply.
+    pub fn decode_all(source: &Bytes) -> Result<Vec<Notice>, Malformed> {
+        let (reader, mut notices) = (&mut ByteReader::new(source), Vec::new());
+        let refusal =
+            |it: &mut ByteReader<'_>| one_of(it, "refusal", &[Refusal::Denied, Refusal::Full]);
+        while reader.left() > 0 {
+            notices.push(match reader.u8("notice")? {
+                1 => Notice::Message(read_bytes(reader, source)?, read_bytes(reader, source)?),
+                2 => Notice::Wake(Ticket::decode(reader)?),
+                3 => Notice::Gap,
+                4 => Notice::TopicRefused(Topic::decode(reader)?, refusal(reader)?),
+                5 => Notice::WaitRefused(Ticket::decode(reader)?, refusal(reader)?),
+                other => return Err(reader.invalid("notice", 1, other.into())),
+            });
+        }
+        Ok(notices)
+    }
+}
+
+const fn weight_of(name: &[u8]) -> usize {
+    name.len() + NAME_OVERHEAD_BYTES
+}
+
+fn read_changes(reader: &mut ByteReader<'_>) -> Result<Vec<Change>, Malformed> {
+    let (mut changes, mut weight) = (Vec::new(), 0);
+    while reader.left() > 0 {
+        let change = Change::decode(reader)?;
+        weight += change.weight();
+        if weight > MAX_UPDATE_WEIGHT {
+            return Err(reader.invalid("weight of the changes", 0, weight as u64));
+        }
+        changes.push(change);
+    }
+    Ok(changes)
+}
+
+/// A copy, since the name is kept for longer than the buffer that it came in.
+fn read_name(reader: &mut ByteReader<'_>) -> Result<Bytes, Malformed> {
+    reader.long_bytes("name", MAX_KEY_BYTES).map(Bytes::copy_from_slice)
+}
+
+fn one_of<T: Copy>(
+    reader: &mut ByteReader<'_>,
+    field: &'static str,
+    all: &[T],
+) -> Result<T, Malformed> {
+    let number = reader.u8(field)?;
+    all.get(usize::from(number)).copied().ok_or_else(|| reader.invalid(field, 1, number.into()))
+}
