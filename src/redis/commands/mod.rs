@@ -4,6 +4,7 @@ mod databases;
 mod hashes;
 mod keys;
 mod lists;
+mod pops;
 pub(super) mod pubsub;
 pub(super) mod scripting;
 mod server;

@@ -1,5 +1,0 @@
-//! The commands for sorted sets.
-
-use crate::redis::table::Entry;
-
-pub(super) const COMMANDS: &[Entry] = &[];
