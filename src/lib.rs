@@ -25,8 +25,9 @@
 //! To replicate a state of your own, implement a trait of [`machine`], and run it with `cli::run` or
 //! `embedded::Node`. These three modules are promised in the same way.
 //!
-//! The default features are `server`, the node; `tls`, encrypted connections; and `serde`, machines that
-//! need no encodings of their own. The feature `tokio` adds an async client.
+//! The default features are `server`, the node; `tls`, encrypted connections; `serde`, machines that need
+//! no encodings of their own; and `lua`, the scripts of the program `raft`, which a program with its own
+//! machine leaves out. The feature `tokio` adds an async client.
 
 #![allow(dead_code)]
 
@@ -49,6 +50,9 @@ pub mod kv;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod kv_server;
+#[cfg(feature = "lua")]
+#[doc(hidden)]
+pub mod lua;
 pub mod machine;
 #[cfg(feature = "server")]
 #[doc(hidden)]

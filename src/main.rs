@@ -11,5 +11,9 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
+    #[cfg(feature = "lua")]
+    if let Some(code) = raft_node::lua::serve_if_child() {
+        return code;
+    }
     raft_node::cli::run_as(raft_node::kv_server::STORE, std::env::args_os())
 }

@@ -14,6 +14,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("machine", &["model"]),
     ("kv", &["model", "machine"]),
     ("redis", &["model", "machine", "kv"]),
+    ("lua", &["model", "redis"]),
     ("config", &["model"]),
     ("tls", &["model", "config"]),
     ("metrics", &["model", "wire"]),
@@ -29,7 +30,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("embedded", &["model", "machine", "config", "daemon", "node", "client"]),
-    ("kv_server", &["model", "wire", "machine", "kv", "redis", "node"]),
+    ("kv_server", &["model", "wire", "machine", "kv", "redis", "lua", "node"]),
     ("driver_tests", &["model", "raft", "wire", "storage", "machine", "kv", "kv_server", "node"]),
     ("client", &["model", "wire", "machine", "kv", "config", "tls"]),
     // The command line of `raft`: it reads the file and starts the node, and asks the nodes of

@@ -1,0 +1,150 @@
+//! Errors of scripts, as the script that catches them and the client see them.
+
+use mlua::{Error, Lua, Result, Value};
+
+use super::limits::{Limit, MAX_MEMORY};
+
+/// The name of `prelude.lua` in errors. They belong to the line of the script that has called it.
+pub(super) const PRELUDE: &str = "prelude";
+
+/// The longest part of an error's text that a client gets.
+const MAX_ERROR_BYTES: usize = 4096;
+
+/// An error whose first word is the code that clients compare.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Coded(pub(super) String);
+
+/// An error with the code that Redis has for most errors.
+pub(super) fn coded(text: &str) -> Error {
+    Error::external(Coded(format!("ERR {text}")))
+}
+
+/// What an error says, without the functions that it came through.
+pub(super) fn reason(error: &Error) -> String {
+    match error {
+        Error::CallbackError { cause, .. } => reason(cause),
+        Error::RuntimeError(text) | Error::MemoryError(text) => {
+            text.split_once("\nstack traceback:").map_or(&text[..], |(text, _)| text).to_owned()
+        }
+        Error::SyntaxError { message, .. } => message.clone(),
+        Error::BadArgument { pos, cause, .. } => {
+            format!("bad argument #{pos} ({})", reason(cause))
+        }
+        Error::FromLuaConversionError { from, to, .. } => {
+            let to = if to == "f64" { "number" } else { to };
+            format!("{to} expected, got {from}")
+        }
+        other => other.to_string(),
+    }
+}
+
+/// The limit that has caused an error, if one has.
+pub(super) fn limit(lua: &Lua, problem: &Value) -> Option<Limit> {
+    match problem {
+        Value::Error(error) => limit_of_error(lua, error),
+        Value::String(text) => limit_of_text(lua, &beginning(&text.as_bytes())),
+        _ => None,
+    }
+}
+
+pub(super) fn limit_of_error(lua: &Lua, error: &Error) -> Option<Limit> {
+    match error {
+        Error::CallbackError { cause, .. } | Error::BadArgument { cause, .. } => {
+            limit_of_error(lua, cause)
+        }
+        Error::MemoryError(_) => Some(Limit::Memory),
+        Error::StackError if may_lack_stack(lua) => Some(Limit::Memory),
+        // `mlua` can hold some 8,000 strings and tables at once.
+        Error::StackError => Some(Limit::Arguments),
+        error => error.downcast_ref().copied(),
+    }
+}
+
+/// Only its text tells that an error of Lua is a lack of memory. Those of scripts begin with their line.
+fn limit_of_text(lua: &Lua, text: &str) -> Option<Limit> {
+    const FULL_STACK: [&str; 3] = ["too many results to", "too many arguments to", "overflow ("];
+    let lacks_stack = may_lack_stack(lua) && FULL_STACK.iter().any(|words| text.contains(words));
+    (text == "not enough memory" || lacks_stack).then_some(Limit::Memory)
+}
+
+/// Whether memory may be the reason why a stack can't grow, which doubles it.
+fn may_lack_stack(lua: &Lua) -> bool {
+    lua.used_memory() > MAX_MEMORY / 2
+}
+
+/// What an error in `prelude.lua` says after its line.
+fn after_line(text: &[u8]) -> Option<&[u8]> {
+    let rest = text.strip_prefix(PRELUDE.as_bytes())?.strip_prefix(b":")?;
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    rest[digits..].strip_prefix(b": ")
+}
+
+/// An error as a script sees it that catches it: a text, or with a code, a table with the field `err`.
+pub(super) fn caught(lua: &Lua, problem: Value) -> Result<Value> {
+    let error = match problem {
+        Value::Error(error) => error,
+        Value::String(text) => {
+            let text = match after_line(&text.as_bytes()) {
+                Some(rest) => lua.create_string(rest)?,
+                None => text,
+            };
+            return Ok(Value::String(text));
+        }
+        other => return Ok(other),
+    };
+    let text = lua.create_string(reason(&error))?;
+    if error.downcast_ref::<Coded>().is_none() {
+        return Ok(Value::String(text));
+    }
+    let table = lua.create_table()?;
+    table.raw_set("err", text)?;
+    Ok(Value::Table(table))
+}
+
+/// An error that ends the script, as its client sees it, and the line. Lua asks for it where the error
+/// occurs. It needs no memory of Lua, since there may be none.
+pub(super) fn fatal(lua: &Lua, problem: &Value) -> (String, Option<String>) {
+    let place = place(lua);
+    // Lua's own errors begin with the line.
+    let line = place.as_ref().map(|place| format!("{}: ", place.trim_start_matches('@')));
+    // A tail call leaves none.
+    let line = line.unwrap_or_default();
+    let text = match problem {
+        Value::Error(error) if error.downcast_ref::<Coded>().is_some() => reason(error),
+        Value::Error(error) => format!("ERR {line}{}", reason(error)),
+        Value::Table(table) => match table.raw_get("err") {
+            Ok(Value::String(text)) => beginning(&text.as_bytes()),
+            _ => "ERR the error is a table without the field 'err'".to_owned(),
+        },
+        Value::String(text) => match after_line(&text.as_bytes()) {
+            Some(rest) => format!("ERR {line}{}", beginning(rest)),
+            None => format!("ERR {}", beginning(&text.as_bytes())),
+        },
+        other => format!("ERR {}", other.to_string().unwrap_or_default()),
+    };
+    (text, place)
+}
+
+fn beginning(text: &[u8]) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(MAX_ERROR_BYTES)]).into_owned()
+}
+
+/// The line of the script that is carried out.
+fn place(lua: &Lua) -> Option<String> {
+    // To find a level takes as long as it is deep.
+    const MAX_LEVELS: usize = 200;
+    (1..MAX_LEVELS)
+        .map_while(|level| {
+            lua.inspect_stack(level, |frame| {
+                let line = frame.current_line()?;
+                let source = frame.source();
+                // The source of a text that the script has loaded is the text itself.
+                let name =
+                    source.source.filter(|name| name.starts_with('@')).or(source.short_src)?;
+                (name != PRELUDE).then(|| format!("{name}:{line}"))
+            })
+        })
+        .flatten()
+        .next()
+}

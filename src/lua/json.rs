@@ -1,0 +1,412 @@
+//! The library `cjson`. Texts are bytes, as everywhere in Redis, so that a value which isn't UTF-8
+//! can be encoded and comes back as it was.
+
+mod settings;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
+
+pub(super) use self::settings::Settings;
+use self::settings::Switch;
+use super::limits::{Limit, MAX_JSON_NESTING, MAX_TEXT_BYTES};
+
+/// The field of a metatable that makes an empty table an array.
+const ARRAY_MARK: &str = "__is_cjson_array";
+
+/// What all copies of the library use.
+struct Shared {
+    /// Lua's `string.format`.
+    format: Function,
+    /// Lua's `getmetatable`. That of `mlua` panics without memory.
+    metatable: Function,
+}
+
+pub(super) fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> Result<Table> {
+    let format = lua.globals().get::<Table>("string")?.get("format")?;
+    let metatable = lua.globals().get("getmetatable")?;
+    copy(lua, &Rc::new(Shared { format, metatable }), settings)
+}
+
+/// A copy of the library with these settings.
+fn copy(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result<Table> {
+    let library = lua.create_table()?;
+    let (own, chosen) = (Rc::clone(shared), Rc::clone(settings));
+    let encode = move |lua: &Lua, value| {
+        let mut writer = Writer { lua, shared: &own, settings: chosen.get(), text: Vec::new() };
+        writer.value(&value, 0)?;
+        lua.create_string(&writer.text)
+    };
+    library.set("encode", lua.create_function(encode)?)?;
+    let chosen = Rc::clone(settings);
+    let decode = move |lua: &Lua, text: LuaString| {
+        let (text, settings) = (text.as_bytes(), chosen.get());
+        let array_mark = match settings.marks_arrays {
+            Switch::On => Some(lua.create_table_from([(ARRAY_MARK, true)])?),
+            _ => None,
+        };
+        let mut reader = Reader { lua, settings, array_mark, text: &text, at: 0 };
+        let value = reader.value(0)?;
+        match reader.next() {
+            None => Ok(value),
+            Some(_) => Err(reader.expected("the end")),
+        }
+    };
+    library.set("decode", lua.create_function(decode)?)?;
+    let own = Rc::clone(shared);
+    library.set("new", lua.create_function(move |lua, ()| copy(lua, &own, &Rc::default()))?)?;
+    settings::add_to(&library, lua, settings)?;
+    library.set("null", Value::NULL)?;
+    library.set("_NAME", "cjson")?;
+    library.set("_VERSION", "2.1.0")?;
+    Ok(library)
+}
+
+struct Writer<'a> {
+    lua: &'a Lua,
+    shared: &'a Shared,
+    settings: Settings,
+    text: Vec<u8>,
+}
+
+impl Writer<'_> {
+    fn value(&mut self, value: &Value, nesting: usize) -> Result<()> {
+        self.check_room(0)?;
+        match value {
+            value if value.is_nil() || value.is_null() => self.text.extend_from_slice(b"null"),
+            Value::Boolean(true) => self.text.extend_from_slice(b"true"),
+            Value::Boolean(false) => self.text.extend_from_slice(b"false"),
+            Value::Integer(_) | Value::Number(_) => self.number(value)?,
+            Value::String(string) => self.string(&string.as_bytes())?,
+            Value::Table(table) => self.table(table, nesting + 1)?,
+            other => return Err(unsuitable(other, "type not supported")),
+        }
+        Ok(())
+    }
+
+    fn check_room(&self, bytes: usize) -> Result<()> {
+        if self.text.len() + bytes > MAX_TEXT_BYTES { Err(Limit::Text.into()) } else { Ok(()) }
+    }
+
+    fn table(&mut self, table: &Table, nesting: usize) -> Result<()> {
+        if nesting > self.settings.encode_depth {
+            return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({nesting})")));
+        }
+        if nesting > MAX_JSON_NESTING {
+            return Err(Limit::Nesting.into());
+        }
+        match self.array_length(table)? {
+            Some(length) if length > 0 || self.is_marked(table)? => {
+                self.array(table, length, nesting)
+            }
+            _ => self.object(table, nesting),
+        }
+    }
+
+    fn is_marked(&self, table: &Table) -> Result<bool> {
+        match self.shared.metatable.call(table)? {
+            Value::Table(metatable) => metatable.raw_get(ARRAY_MARK),
+            _ => Ok(false),
+        }
+    }
+
+    /// The length of a table that is an array; `None` for others.
+    fn array_length(&self, table: &Table) -> Result<Option<usize>> {
+        let (mut last, mut count) = (0, 0);
+        for pair in table.pairs::<Value, Value>() {
+            match pair?.0 {
+                Value::Integer(at @ 1..) => last = last.max(at as usize),
+                _ => return Ok(None),
+            }
+            count += 1;
+        }
+        let Settings { converts_sparse, sparse_ratio, sparse_safe, .. } = self.settings;
+        if sparse_ratio == 0 || last <= sparse_safe.max(sparse_ratio.saturating_mul(count)) {
+            return Ok(Some(last));
+        }
+        match converts_sparse {
+            Switch::On => Ok(None),
+            _ => Err(Error::runtime("Cannot serialise table: excessively sparse array")),
+        }
+    }
+
+    fn number(&mut self, value: &Value) -> Result<()> {
+        if let Some(number) = value.as_f64().filter(|number| !number.is_finite()) {
+            self.text.extend_from_slice(match self.settings.encodes_invalid {
+                Switch::Off => return Err(unsuitable(value, "must not be NaN or Inf")),
+                Switch::Null => b"null",
+                Switch::On if number.is_nan() => b"nan",
+                Switch::On if number > 0.0 => b"inf",
+                Switch::On => b"-inf",
+            });
+            return Ok(());
+        }
+        let digits = match self.settings.precision {
+            settings::MAX_PRECISION => self.lua.coerce_string(value.clone())?,
+            precision => self.shared.format.call((format!("%.{precision}g"), value))?,
+        };
+        if let Some(digits) = digits {
+            self.text.extend_from_slice(&digits.as_bytes());
+        }
+        Ok(())
+    }
+
+    fn string(&mut self, string: &[u8]) -> Result<()> {
+        self.check_room(string.len())?;
+        self.text.push(b'"');
+        for byte in string {
+            match byte {
+                b'"' | b'\\' | b'/' => self.text.extend_from_slice(&[b'\\', *byte]),
+                b'\n' => self.text.extend_from_slice(b"\\n"),
+                b'\r' => self.text.extend_from_slice(b"\\r"),
+                b'\t' => self.text.extend_from_slice(b"\\t"),
+                0x08 => self.text.extend_from_slice(b"\\b"),
+                0x0c => self.text.extend_from_slice(b"\\f"),
+                0..0x20 | 0x7f => {
+                    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+                    self.text.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
+                }
+                _ => self.text.push(*byte),
+            }
+        }
+        self.text.push(b'"');
+        Ok(())
+    }
+
+    fn array(&mut self, table: &Table, length: usize, nesting: usize) -> Result<()> {
+        self.text.push(b'[');
+        for at in 1..=length {
+            if at > 1 {
+                self.text.push(b',');
+            }
+            self.value(&table.raw_get(at)?, nesting)?;
+        }
+        self.text.push(b']');
+        Ok(())
+    }
+
+    fn object(&mut self, table: &Table, nesting: usize) -> Result<()> {
+        self.text.push(b'{');
+        for (at, pair) in table.pairs::<Value, Value>().enumerate() {
+            let (name, value) = pair?;
+            if at > 0 {
+                self.text.push(b',');
+            }
+            match &name {
+                Value::String(name) => self.string(&name.as_bytes())?,
+                Value::Integer(_) | Value::Number(_) => {
+                    self.text.push(b'"');
+                    self.number(&name)?;
+                    self.text.push(b'"');
+                }
+                other => {
+                    return Err(unsuitable(other, "table key must be a number or string"));
+                }
+            }
+            self.text.push(b':');
+            self.value(&value, nesting)?;
+        }
+        self.text.push(b'}');
+        Ok(())
+    }
+}
+
+fn unsuitable(value: &Value, reason: &str) -> Error {
+    Error::runtime(format_args!("Cannot serialise {}: {reason}", value.type_name()))
+}
+
+struct Reader<'a> {
+    lua: &'a Lua,
+    settings: Settings,
+    /// The metatable of arrays, if they get one.
+    array_mark: Option<Table>,
+    text: &'a [u8],
+    at: usize,
+}
+
+impl Reader<'_> {
+    /// The next character that isn't a space.
+    fn next(&mut self) -> Option<u8> {
+        while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.at) {
+            self.at += 1;
+        }
+        self.text.get(self.at).copied()
+    }
+
+    /// Reads the next character that isn't a space, if it is this one.
+    fn takes(&mut self, character: u8) -> bool {
+        let is_next = self.next() == Some(character);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    fn expected(&self, what: &str) -> Error {
+        let found = if self.at < self.text.len() { "invalid token" } else { "T_END" };
+        let place = self.at + 1;
+        Error::runtime(format_args!("Expected {what} but found {found} at character {place}"))
+    }
+
+    fn value(&mut self, nesting: usize) -> Result<Value> {
+        match self.next() {
+            Some(b'{') => self.object(nesting + 1),
+            Some(b'[') => self.array(nesting + 1),
+            Some(b'"') => self.string().map(Value::String),
+            _ => self.word(),
+        }
+    }
+
+    /// Reads the first character of an array or an object, and makes its table.
+    fn open(&mut self, nesting: usize) -> Result<Table> {
+        self.at += 1;
+        if nesting > self.settings.decode_depth {
+            let text = "Found too many nested data structures";
+            return Err(Error::runtime(format!("{text} ({nesting}) at character {}", self.at)));
+        }
+        if nesting > MAX_JSON_NESTING {
+            return Err(Limit::Nesting.into());
+        }
+        self.lua.create_table()
+    }
+
+    /// Reads a constant or a number.
+    fn word(&mut self) -> Result<Value> {
+        let rest = &self.text[self.at..];
+        let words = [
+            (&b"true"[..], Value::Boolean(true)),
+            (b"false", Value::Boolean(false)),
+            (b"null", Value::NULL),
+        ];
+        if let Some((word, value)) = words.into_iter().find(|(word, _)| rest.starts_with(word)) {
+            self.at += word.len();
+            return Ok(value);
+        }
+        match rest.strip_prefix(b"-").unwrap_or(rest) {
+            [b'0', b'0'..=b'9' | b'x' | b'X', ..] | [b'+' | b'i' | b'I' | b'n' | b'N', ..] => {
+                self.invalid_number()
+            }
+            _ if matches!(rest, [b'-' | b'0'..=b'9', ..]) => self.number(),
+            _ => Err(self.expected("value")),
+        }
+    }
+
+    /// Reads a number that C knows and JSON doesn't, such as `NaN`, `0x1f` or `+1`.
+    fn invalid_number(&mut self) -> Result<Value> {
+        let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+        let rest = &self.text[self.at..];
+        let word = &rest[..rest.iter().take_while(|byte| is_part(byte)).count()];
+        let number = match self.settings.decodes_invalid {
+            Switch::On => self.lua.coerce_number(Value::String(self.lua.create_string(word)?))?,
+            _ => None,
+        };
+        let number = number.ok_or_else(|| match word {
+            [b'-' | b'0', ..] => {
+                let text = "Expected value but found invalid number at character";
+                Error::runtime(format_args!("{text} {}", self.at + 1))
+            }
+            _ => self.expected("value"),
+        })?;
+        self.at += word.len();
+        Ok(Value::Number(number))
+    }
+
+    fn number(&mut self) -> Result<Value> {
+        let is_part = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        let rest = &self.text[self.at..];
+        let digits = &rest[..rest.iter().take_while(|byte| is_part(byte)).count()];
+        let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+        let number = number.ok_or_else(|| self.expected("value"))?;
+        self.at += digits.len();
+        Ok(Value::Number(number))
+    }
+
+    fn array(&mut self, nesting: usize) -> Result<Value> {
+        let table = self.open(nesting)?;
+        if let Some(mark) = &self.array_mark {
+            table.set_metatable(Some(mark.clone()))?;
+        }
+        let mut length = 0_usize;
+        while !self.takes(b']') {
+            if length > 0 && !self.takes(b',') {
+                return Err(self.expected("comma or array end"));
+            }
+            length += 1;
+            table.raw_set(length, self.value(nesting)?)?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn object(&mut self, nesting: usize) -> Result<Value> {
+        let table = self.open(nesting)?;
+        let mut is_first = true;
+        while !self.takes(b'}') {
+            if !std::mem::take(&mut is_first) && !self.takes(b',') {
+                return Err(self.expected("comma or object end"));
+            }
+            if self.next() != Some(b'"') {
+                return Err(self.expected("object key string"));
+            }
+            let name = self.string()?;
+            if !self.takes(b':') {
+                return Err(self.expected("colon"));
+            }
+            table.raw_set(name, self.value(nesting)?)?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn string(&mut self) -> Result<LuaString> {
+        self.at += 1;
+        let mut string = Vec::new();
+        loop {
+            let rest = &self.text[self.at..];
+            let length = rest.iter().position(|byte| matches!(byte, b'"' | b'\\'));
+            let length =
+                length.ok_or_else(|| Error::runtime("Expected value but found unclosed string"))?;
+            string.extend_from_slice(&rest[..length]);
+            self.at += length + 1;
+            if rest[length] == b'"' {
+                return self.lua.create_string(&string);
+            }
+            self.escaped(&mut string)?;
+        }
+    }
+
+    /// Reads what follows a backslash.
+    fn escaped(&mut self, string: &mut Vec<u8>) -> Result<()> {
+        let byte = match self.text.get(self.at) {
+            Some(byte @ (b'"' | b'\\' | b'/')) => *byte,
+            Some(b'n') => b'\n',
+            Some(b'r') => b'\r',
+            Some(b't') => b'\t',
+            Some(b'b') => 0x08,
+            Some(b'f') => 0x0c,
+            Some(b'u') => {
+                let letter = self.letter().ok_or_else(|| self.expected("unicode escape code"))?;
+                string.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                return Ok(());
+            }
+            _ => return Err(self.expected("escape code")),
+        };
+        string.push(byte);
+        self.at += 1;
+        Ok(())
+    }
+
+    /// Reads `uXXXX`, or two of them for a letter beyond U+FFFF.
+    fn letter(&mut self) -> Option<char> {
+        let unit = |at: usize| {
+            let digits = self.text.get(at..at + 4)?;
+            let digits = str::from_utf8(digits).ok().filter(|_| !digits.starts_with(b"+"))?;
+            u16::from_str_radix(digits, 16).ok()
+        };
+        let first = unit(self.at + 1)?;
+        let second = match self.text.get(self.at + 5..) {
+            Some([b'\\', b'u', ..]) if (0xd800..0xdc00).contains(&first) => unit(self.at + 7),
+            _ => None,
+        };
+        let letter = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
+        self.at += if second.is_some() { 11 } else { 5 };
+        Some(letter)
+    }
+}

@@ -1,0 +1,134 @@
+//! The functions in Rust that `prelude.lua` offers to scripts, or uses.
+
+use std::rc::Rc;
+
+use mlua::{Error, Lua, LuaString, Result, Table, Value, Variadic};
+use sha1_smol::Sha1;
+
+use super::errors::{caught, coded, fatal, limit};
+use super::limits::{Limit, MAX_SCRIPT_BYTES, MAX_TEXT_BYTES};
+use super::link::LOG;
+use super::state::State;
+use super::{bits, calls, json};
+use crate::redis::Version;
+use crate::redis::table::{VERSION, VERSION_NUMBER};
+
+pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
+    let native = lua.create_table()?;
+    native.set("bit", bits::library(lua)?)?;
+    native.set("cjson", json::library(lua, &state.json)?)?;
+    native.set("redis", redis(lua, state)?)?;
+    add_errors(&native, lua, state)?;
+    add_limits(&native, lua)?;
+    native.set("random", state.function(lua, random)?)?;
+    let seed = |_: &Lua, state: &State, seed: f64| {
+        state.seed(seed as i64 as u32);
+        Ok(())
+    };
+    native.set("randomseed", state.function(lua, seed)?)?;
+    native.set("clock", state.function(lua, |_, state, ()| Ok(state.clock().as_secs_f64()))?)?;
+    Ok(native)
+}
+
+/// Every error passes `caught` or `fatal` before the script can go on. They end it if a limit is the cause.
+fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
+    let caught = |lua: &Lua, state: &State, problem: Value| match limit(lua, &problem) {
+        Some(limit) => Err(state.end(lua, limit)),
+        None => caught(lua, problem),
+    };
+    native.set("caught", state.function(lua, caught)?)?;
+    let fatal = |lua: &Lua, state: &State, problem: Value| {
+        state.end.set(state.end.get().or(limit(lua, &problem)));
+        if state.end.get().is_none() {
+            state.failure.replace(Some(fatal(lua, &problem)));
+        }
+        Ok(())
+    };
+    native.set("fatal", state.function(lua, fatal)?)?;
+    native.set("has_ended", state.function(lua, |_, state, ()| Ok(state.end.get().is_some()))?)
+}
+
+/// The limits that the prelude checks: each is a number of bytes, and a function that fails.
+fn add_limits(native: &Table, lua: &Lua) -> Result<()> {
+    let limits =
+        [("text", MAX_TEXT_BYTES, Limit::Text), ("script", MAX_SCRIPT_BYTES, Limit::Script)];
+    for (name, bytes, limit) in limits {
+        native.set(format!("max_{name}"), bytes)?;
+        let fail = lua.create_function(move |_, ()| Err::<(), _>(limit.into()))?;
+        native.set(format!("refuse_{name}"), fail)?;
+    }
+    Ok(())
+}
+
+/// The library `redis`.
+fn redis(lua: &Lua, state: &Rc<State>) -> Result<Table> {
+    let redis = lua.create_table()?;
+    redis.set("sha1hex", lua.create_function(sha1hex)?)?;
+    redis.set("call", state.function(lua, calls::call)?)?;
+    redis.set("pcall", state.function(lua, calls::try_call)?)?;
+    redis.set("log", state.function(lua, log)?)?;
+    redis.set("REDIS_VERSION", VERSION)?;
+    redis.set("REDIS_VERSION_NUM", VERSION_NUMBER)?;
+    for (level, name) in LEVELS.iter().enumerate() {
+        redis.set(*name, level)?;
+    }
+    let set_version = |_: &Lua, state: &State, version: Option<f64>| {
+        state.version.set(match version {
+            Some(2.0) => Version::Two,
+            Some(3.0) => Version::Three,
+            Some(_) => return Err(coded("RESP version must be 2 or 3.")),
+            None => return Err(coded("redis.setresp() requires one argument.")),
+        });
+        Ok(())
+    };
+    redis.set("setresp", state.function(lua, set_version)?)?;
+    Ok(redis)
+}
+
+fn sha1hex(_: &Lua, texts: Variadic<LuaString>) -> Result<String> {
+    match &texts[..] {
+        [text] => Ok(Sha1::from(text.as_bytes()).digest().to_string()),
+        _ => Err(coded("wrong number of arguments")),
+    }
+}
+
+/// `math.random`: a number from 0 to 1, or a whole one up to a limit, or between two.
+fn random(_: &Lua, state: &State, limits: (Option<f64>, Option<f64>)) -> Result<f64> {
+    let part = state.random();
+    let (low, high) = match limits {
+        (None, _) => return Ok(part),
+        (Some(high), None) => (1.0, high.trunc()),
+        (Some(low), Some(high)) => (low.trunc(), high.trunc()),
+    };
+    if low > high {
+        return Err(Error::runtime("bad argument to 'random' (interval is empty)"));
+    }
+    Ok((part * (high - low + 1.0)).floor() + low)
+}
+
+const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
+
+/// `redis.log`. Whatever the level, the text is only for people who look for a mistake in a script.
+fn log(lua: &Lua, state: &State, (level, texts): (Value, Variadic<Value>)) -> Result<()> {
+    const MAX_LINE_BYTES: usize = 1024;
+    if texts.is_empty() {
+        return Err(coded("redis.log() requires two arguments or more."));
+    }
+    let Some(level) = lua.coerce_number(level)? else {
+        return Err(coded("First argument must be a number (log level)."));
+    };
+    let Some(name) = usize::try_from(level as i64).ok().and_then(|level| LEVELS.get(level)) else {
+        return Err(coded("Invalid log level."));
+    };
+    let mut line = name.as_bytes().to_vec();
+    for text in texts {
+        let Some(text) = lua.coerce_string(text)? else { continue };
+        line.push(b' ');
+        line.extend(text.as_bytes().iter().take(MAX_LINE_BYTES));
+        line.truncate(MAX_LINE_BYTES);
+    }
+    state.pause();
+    let sent = state.link.borrow_mut().send(LOG, |out| out.extend(line));
+    state.resume();
+    sent.map_err(|_| state.end(lua, Limit::Command))
+}

@@ -1,0 +1,84 @@
+//! What a script may use. It runs while no other command of Redis is executed.
+
+use std::time::Duration;
+
+use crate::redis::Reply;
+
+/// The longest text of a script.
+pub(super) const MAX_SCRIPT_BYTES: usize = 512 << 10;
+
+/// The longest time that Lua may compute for the scripts of a call, without their commands. It carries out
+/// more than ten million instructions in this time.
+pub(super) const MAX_TIME: Duration = Duration::from_millis(200);
+
+/// After how many instructions that is checked.
+pub(super) const INSTRUCTIONS_PER_CHECK: u32 = 1000;
+
+/// How long the node waits for the scripts of a call before it kills the interpreter. Nothing else ends
+/// a loop in C.
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
+
+/// What the kernel lets the interpreter's process have: the memory of Lua, messages, and their copies.
+pub(super) const MAX_PROCESS_BYTES: u64 = 512 << 20;
+pub(super) const STACK_BYTES: usize = 8 << 20;
+
+/// The memory of Lua.
+pub(super) const MAX_MEMORY: usize = 64 << 20;
+
+/// If Lua has more than this after a script, it begins anew. Otherwise what one script has left to be
+/// collected could be missing for the next one.
+pub(super) const MAX_MEMORY_KEPT: usize = 16 << 20;
+
+/// The longest text that a single function makes, such as `string.rep`. It is that of the longest
+/// value that a cluster can be set to accept.
+pub(super) const MAX_TEXT_BYTES: usize = 4 << 20;
+
+/// The most bytes of a command's words, of its reply, and of the script's reply.
+pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 20;
+
+/// How deep tables can be nested in a reply.
+pub(super) const MAX_NESTING: usize = 100;
+
+/// The same in a JSON text, whatever the settings of `cjson` allow. It is their default.
+pub(super) const MAX_JSON_NESTING: usize = 1000;
+
+/// A limit that ends a script, whether it catches errors or not.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum Limit {
+    #[error("the script was ended after {MAX_TIME:?}")]
+    Time,
+    #[error("the script was ended after {MAX_WAIT:?}")]
+    Wait,
+    /// The node knows why, and answers that.
+    #[error("a command has ended the script")]
+    Command,
+    #[error("not enough memory")]
+    Memory,
+    #[error("a script can have at most {MAX_SCRIPT_BYTES} bytes")]
+    Script,
+    #[error("resulting string too large")]
+    Text,
+    #[error("a command or a reply of a script can have at most {MAX_MESSAGE_BYTES} bytes")]
+    Message,
+    #[error("a function has too many or too long arguments")]
+    Arguments,
+    #[error("tables are nested too deep")]
+    Nesting,
+}
+
+impl From<Limit> for mlua::Error {
+    fn from(limit: Limit) -> mlua::Error {
+        mlua::Error::external(limit)
+    }
+}
+
+impl From<Limit> for Reply {
+    fn from(limit: Limit) -> Reply {
+        match limit {
+            Limit::Time | Limit::Wait => {
+                Reply::error(format_args!("{limit}, and nothing was done"))
+            }
+            _ => Reply::error(format_args!("{limit}; nothing was done")),
+        }
+    }
+}

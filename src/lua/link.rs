@@ -1,0 +1,123 @@
+//! The messages between a node and its interpreter. Each is a four-byte length, a kind, and the rest.
+//! Both ends are the same program, so the format can change at any time.
+
+use std::io::{self, BufReader, Read, Write};
+
+use bytes::Bytes;
+
+use crate::model::{ByteReader, Malformed, PutBytes};
+use crate::redis::Reply;
+
+/// To the interpreter: a [`Job`].
+pub(super) const RUN: u8 = b'R';
+/// To the interpreter: the reply to a command. To the node: the reply of the script.
+pub(super) const REPLY: u8 = b'=';
+/// To the interpreter, in place of a reply: the script must end. To the node: it was ended, with this error.
+pub(super) const HALT: u8 = b'!';
+/// To the node: the interpreter has started.
+pub(super) const READY: u8 = b'+';
+/// To the node: the words of a command.
+pub(super) const CALL: u8 = b'C';
+/// To the node: the level and the text of `redis.log`. It has no answer.
+pub(super) const LOG: u8 = b'L';
+/// To the node: the job needs the script's text.
+pub(super) const UNKNOWN: u8 = b'?';
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+#[derive(Debug)]
+pub(super) struct Link<S> {
+    stream: BufReader<S>,
+    out: Vec<u8>,
+}
+
+impl<S: Read + Write> Link<S> {
+    pub(super) fn new(stream: S) -> Link<S> {
+        Link { stream: BufReader::with_capacity(BUFFER_BYTES, stream), out: Vec::new() }
+    }
+
+    pub(super) fn stream(&mut self) -> &mut S {
+        self.stream.get_mut()
+    }
+
+    /// Sends a message in one write.
+    pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+        self.out.extend([0, 0, 0, 0, kind]);
+        put(&mut self.out);
+        let length = (self.out.len() - 5) as u32;
+        self.out[..4].copy_from_slice(&length.to_le_bytes());
+        let sent = self.stream.get_mut().write_all(&self.out);
+        self.out.clear();
+        self.out.shrink_to(BUFFER_BYTES);
+        sent
+    }
+
+    /// The kind and the rest of the next message.
+    pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Bytes)> {
+        let mut head = [0; 5];
+        self.stream.read_exact(&mut head)?;
+        let [length @ .., kind] = head;
+        let length = u32::from_le_bytes(length) as usize;
+        if length > max_bytes {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut rest = vec![0; length];
+        self.stream.read_exact(&mut rest)?;
+        Ok((kind, rest.into()))
+    }
+}
+
+pub(super) fn read_reply(message: &Bytes) -> io::Result<Reply> {
+    Reply::read(&mut ByteReader::new(message), message).map_err(io::Error::other)
+}
+
+pub(super) fn put_words(words: &[Bytes], out: &mut Vec<u8>) {
+    out.extend((words.len() as u32).to_le_bytes());
+    words.iter().for_each(|word| out.put_long_bytes(word));
+}
+
+pub(super) fn read_words(
+    reader: &mut ByteReader<'_>,
+    message: &Bytes,
+) -> Result<Vec<Bytes>, Malformed> {
+    let count = reader.count("words", u32::MAX, 4)?;
+    (0..count).map(|_| Ok(message.slice_ref(reader.long_bytes("word", u32::MAX)?))).collect()
+}
+
+/// A script that is to be compiled, and perhaps run.
+#[derive(Debug)]
+pub(super) struct Job<'a> {
+    /// Whether its time begins anew. Otherwise it goes on from the script before it.
+    pub(super) begins_call: bool,
+    pub(super) only_compiles: bool,
+    pub(super) seed: u32,
+    pub(super) digest: &'a [u8],
+    /// `None` if it is the one that was last sent with this digest.
+    pub(super) text: Option<&'a [u8]>,
+    pub(super) keys: &'a [Bytes],
+    pub(super) arguments: &'a [Bytes],
+}
+
+impl Job<'_> {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.extend([self.begins_call, self.only_compiles, self.text.is_some()].map(u8::from));
+        out.extend(self.seed.to_le_bytes());
+        out.put_long_bytes(self.digest);
+        out.put_long_bytes(self.text.unwrap_or_default());
+        put_words(self.keys, out);
+        put_words(self.arguments, out);
+    }
+
+    pub(super) fn read<T>(
+        message: &Bytes,
+        then: impl FnOnce(&Job<'_>) -> T,
+    ) -> Result<T, Malformed> {
+        let reader = &mut ByteReader::new(message);
+        let (begins_call, only_compiles) = (reader.bool("flag")?, reader.bool("flag")?);
+        let (has_text, seed) = (reader.bool("flag")?, reader.u32("seed")?);
+        let digest = reader.long_bytes("digest", u32::MAX)?;
+        let text = has_text.then_some(reader.long_bytes("text", u32::MAX)?);
+        let (keys, arguments) = (&read_words(reader, message)?, &read_words(reader, message)?);
+        Ok(then(&Job { begins_call, only_compiles, seed, digest, text, keys, arguments }))
+    }
+}

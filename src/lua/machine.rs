@@ -1,0 +1,107 @@
+//! The Lua that runs all scripts, one after the other.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value};
+
+use super::errors::{PRELUDE, limit, limit_of_error, reason};
+use super::library;
+use super::limits::{Limit, MAX_MEMORY, MAX_MEMORY_KEPT};
+use super::link::Job;
+use super::state::State;
+use super::values::to_reply;
+use crate::redis::{Reply, quoted};
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    lua: Lua,
+    /// The function of `prelude.lua` that compiles a script.
+    compile: Function,
+    /// The one that runs it.
+    start: Function,
+    /// The scripts that were compiled, by their digests.
+    compiled: Table,
+    state: Rc<State>,
+}
+
+impl Machine {
+    pub(super) fn new(state: &Rc<State>) -> Result<Machine> {
+        let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH;
+        let lua = Lua::new_with(libraries, LuaOptions::default())?;
+        let native = library::native(&lua, state)?;
+        let prelude = lua.load(include_str!("prelude.lua")).set_name(format!("={PRELUDE}"));
+        let (compile, start) = prelude.call(native)?;
+        let compiled = lua.create_table()?;
+        lua.set_memory_limit(MAX_MEMORY)?;
+        state.watch(&lua)?;
+        Ok(Machine { lua, compile, start, compiled, state: Rc::clone(state) })
+    }
+
+    /// Whether enough memory is left for the next script.
+    pub(super) fn has_room(&self) -> bool {
+        self.lua.used_memory() <= MAX_MEMORY_KEPT
+    }
+
+    /// The reply of the script, which may be its own error; `None` if its text is needed. The error is that
+    /// of a limit.
+    pub(super) fn run(&self, job: &Job<'_>) -> std::result::Result<Option<Reply>, Reply> {
+        let ran = self.state.begin(&self.lua, job.begins_call).and_then(|()| self.try_run(job));
+        self.state.pause();
+        match self.state.end.get() {
+            Some(limit) => Err(limit.into()),
+            None => ran.map_err(|error| {
+                let limit = limit_of_error(&self.lua, &error);
+                limit.map_or_else(|| Reply::error(reason(&error)), Reply::from)
+            }),
+        }
+    }
+
+    fn try_run(&self, job: &Job<'_>) -> Result<Option<Reply>> {
+        let digest = self.lua.create_string(job.digest)?;
+        if let Some(text) = job.text {
+            // Whatever happens, the digest no longer stands for another text.
+            self.compiled.raw_set(&digest, Value::Nil)?;
+            let (function, problem): (Value, Value) =
+                self.compile.call((self.lua.create_string(text)?, "@user_script"))?;
+            if function.is_nil() {
+                let text =
+                    format!("Error compiling script (new function): {}", problem.to_string()?);
+                return Ok(Some(Reply::error(text)));
+            }
+            self.compiled.raw_set(&digest, function)?;
+        }
+        match self.compiled.raw_get(digest)? {
+            None => Ok(None),
+            Some(_) if self.state.is_late() => Err(Limit::Time.into()),
+            Some(_) if job.only_compiles => Ok(Some(Reply::Null)),
+            Some(function) => self.call(function, job).map(Some),
+        }
+    }
+
+    fn call(&self, function: Function, job: &Job<'_>) -> Result<Reply> {
+        self.state.seed(job.seed);
+        let (keys, arguments) = (self.strings(job.keys)?, self.strings(job.arguments)?);
+        let (is_done, value): (bool, Value) = self.start.call((function, keys, arguments))?;
+        if is_done {
+            return to_reply(&value, self.state.version.get());
+        }
+        match self.state.failure.take().filter(|_| value.is_nil()) {
+            Some((text, Some(place))) => {
+                let digest = quoted(job.digest);
+                Ok(Reply::Error(format!("{text} script: {digest}, on {place}.").into()))
+            }
+            Some((text, None)) => Ok(Reply::Error(text.into())),
+            // Lua had no memory, or no stack, to ask what has happened.
+            None => match limit(&self.lua, &value) {
+                Some(limit) => Err(limit.into()),
+                None => Err(Error::runtime(value.to_string()?)),
+            },
+        }
+    }
+
+    fn strings(&self, texts: &[Bytes]) -> Result<Table> {
+        let texts = texts.iter().map(|text| mlua::LuaString::wrap(&text[..]));
+        self.lua.create_sequence_from(texts)
+    }
+}

@@ -1,0 +1,20 @@
+//! Lua scripts. They run in a child process of the node, which is killed if it takes too long, so that
+//! no script can end or hold up a node. Their commands come back over a socket.
+//!
+//! `runner` is the node's side, `link` has the messages, and the other modules are the child's.
+
+mod bits;
+mod calls;
+mod child;
+mod errors;
+mod json;
+mod library;
+mod limits;
+mod link;
+mod machine;
+mod runner;
+mod state;
+mod values;
+
+pub use child::serve_if_child;
+pub use runner::{Interpreter, Process, Runner};

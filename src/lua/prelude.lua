@@ -1,0 +1,264 @@
+-- What scripts see of Lua.
+--
+-- The functions of Lua that aren't offered reach the system or could corrupt memory. Every run has tables of
+-- its own, so that no script leaves anything to the next one.
+
+local native = ...
+local byte, find, rep, sub = string.byte, string.find, string.rep, string.sub
+local concat, modf = table.concat, math.modf
+
+-- The most results of a function in C (`LUAI_MAXCSTACK`).
+local max_results = 8000
+
+-- The globals of the script that runs.
+local environment
+
+-- An argument as C sees it: 32 bits, which wrap around. It is nil if C refuses the argument. What is
+-- checked must be given to C in place of the argument, since processors differ in the extreme cases.
+local function int(value, default)
+  if value == nil then
+    return default
+  end
+  local number = tonumber(value)
+  if number then
+    return number > -2 ^ 63 and number < 2 ^ 63 and (modf(number) + 2 ^ 31) % 2 ^ 32 - 2 ^ 31 or 0
+  end
+end
+
+math.random, math.randomseed = native.random, native.randomseed
+
+-- Methods of strings, as in ("text"):rep(2), are found in this table. So it must be out of reach.
+getmetatable('').__metatable = false
+string.dump = nil
+
+function string.rep(text, count)
+  count = int(count)
+  if text == '' and count then
+    return ''
+  elseif #tostring(text) * (count or 0) > native.max_text then
+    native.refuse_text()
+  end
+  return rep(text, count)
+end
+
+local create, resume = coroutine.create, coroutine.resume
+local function resumed(is_done, ...)
+  if is_done then
+    return true, ...
+  end
+  return false, native.caught((...))
+end
+
+function coroutine.resume(...)
+  return resumed(resume(...))
+end
+
+local function unwrap(is_done, ...)
+  if is_done then
+    return ...
+  end
+  error(native.caught((...)), 3)
+end
+
+-- Lua's own puts the line before an error, so that a lack of memory would look like any other.
+function coroutine.wrap(body)
+  local thread = create(body)
+  return function(...)
+    return unwrap(resume(thread, ...))
+  end
+end
+
+local redis = native.redis
+
+function redis.error_reply(text)
+  if type(text) ~= 'string' then
+    return { err = 'ERR wrong number or type of arguments' }
+  end
+  text = byte(text) == 45 and sub(text, 2) or text
+  return { err = find(text, ' ', 1, true) and text or 'ERR ' .. text }
+end
+
+function redis.status_reply(text)
+  if type(text) ~= 'string' then
+    return { err = 'ERR wrong number or type of arguments' }
+  end
+  return { ok = text }
+end
+
+function redis.replicate_commands()
+  return true
+end
+
+-- All nodes have what a script changes, whatever it chooses here.
+redis.REPL_NONE, redis.REPL_AOF, redis.REPL_ALL = 0, 1, 3
+redis.REPL_SLAVE, redis.REPL_REPLICA = 2, 2
+function redis.set_repl() end
+
+local function refuse()
+  error('Attempt to modify a readonly table', 2)
+end
+
+-- The libraries of Redis. A script gets an empty table with one of these metatables, which is cheap.
+local guards = {}
+for _, name in ipairs({ 'bit', 'cjson', 'redis' }) do
+  guards[name] = { __index = native[name], __newindex = refuse, __metatable = false }
+end
+
+-- Those of Lua. A script gets copies.
+local libraries = {
+  coroutine = coroutine,
+  math = math,
+  os = { clock = native.clock },
+  string = string,
+  table = table,
+}
+
+local functions = {
+  _VERSION = _VERSION,
+  assert = assert,
+  error = error,
+  getmetatable = getmetatable,
+  ipairs = ipairs,
+  next = next,
+  pairs = pairs,
+  rawequal = rawequal,
+  rawget = rawget,
+  rawset = rawset,
+  select = select,
+  setmetatable = setmetatable,
+  tonumber = tonumber,
+  tostring = tostring,
+  type = type,
+}
+
+-- Lua's own crashes if the number of results overflows (CVE-2025-46817).
+function functions.unpack(list, first, last)
+  if first == nil and last == nil or type(list) ~= 'table' then
+    return unpack(list)
+  end
+  local from, to = int(first, 1), int(last, #list)
+  if from and to and to - from >= max_results then
+    error('too many results to unpack', 2)
+  end
+  return unpack(list, from or first, to or last)
+end
+
+-- Lua's `pcall` has too little room on its stack for more than some 20 results, which a debug build
+-- checks. So they come in a table.
+local function pack(...)
+  return { count = select('#', ...), ... }
+end
+
+local function collect(called, ...)
+  return pack(called(...))
+end
+
+function functions.pcall(...)
+  local is_done, result = pcall(collect, ...)
+  if is_done then
+    return true, unpack(result, 1, result.count)
+  end
+  -- The error of a command is a table for the function that `xpcall` gives it to, but a text here.
+  result = native.caught(result)
+  if type(result) == 'table' and type(result.err) == 'string' then
+    result = result.err
+  end
+  return false, result
+end
+
+function functions.xpcall(called, handle)
+  local is_done, result = xpcall(function()
+    return collect(called)
+  end, function(problem)
+    -- After a failed check of the time, nothing would check it in this function.
+    if not native.has_ended() then
+      return (handle(native.caught(problem)))
+    end
+  end)
+  if is_done then
+    return true, unpack(result, 1, result.count)
+  end
+  -- No handler is called for a lack of memory.
+  return false, native.caught(result)
+end
+
+-- Compiling can take time that grows with the square of the text's length. So the compiler gets the
+-- text in short pieces, between which the time is checked.
+local function compile(text, name)
+  local piece_bytes, from = 256, nil
+  local function read()
+    if not from then
+      -- No bytecode begins with a space. And the next piece isn't asked for until the compiler has
+      -- put `name` out of the garbage collector's reach (CVE-2025-49844).
+      from = 1
+      return ' '
+    end
+    from = from + piece_bytes
+    return sub(text, from - piece_bytes, from - 1)
+  end
+  local is_done, chunk, problem = pcall(load, read, name)
+  if is_done and chunk then
+    return chunk
+  end
+  return nil, native.caught(problem or chunk)
+end
+
+function functions.loadstring(text, name)
+  text = tostring(text)
+  if #text > native.max_script then
+    native.refuse_script()
+  end
+  local chunk, problem = compile(text, sub(name or text, 1, 100))
+  return chunk and setfenv(chunk, environment), problem
+end
+
+function functions.load(read, name)
+  local parts = {}
+  repeat
+    local part = read()
+    if part and type(part) ~= 'string' then
+      return nil, 'reader function must return a string'
+    end
+    parts[#parts + 1] = part
+  until not part or part == ''
+  return functions.loadstring(concat(parts), name or '=(load)')
+end
+
+-- The other options would last beyond the script.
+function functions.collectgarbage(option)
+  return (option == nil or option == 'collect' or option == 'count') and collectgarbage(option) or 0
+end
+
+local function copy(library)
+  local copied = {}
+  for name, value in next, library do
+    copied[name] = value
+  end
+  return copied
+end
+
+-- Finds a global when a script first uses it.
+local finder = {}
+function finder.__index(globals, name)
+  local found = functions[name]
+    or guards[name] and setmetatable({}, guards[name])
+    or libraries[name] and copy(libraries[name])
+  if not found then
+    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  end
+  globals[name] = found
+  return found
+end
+
+-- Runs a script. Returns whether it has succeeded, and its result.
+local function run(script, keys, arguments)
+  local globals = { KEYS = keys, ARGV = arguments, redis = setmetatable({}, guards.redis), _G = false }
+  environment = setmetatable({}, { __index = globals, __newindex = refuse, __metatable = false })
+  setmetatable(globals, finder)._G = environment
+  setfenv(script, environment)
+  return xpcall(function()
+    return (script())
+  end, native.fatal)
+end
+
+return compile, run

@@ -1,0 +1,195 @@
+//! Replies as values of Lua, and values of Lua as replies.
+
+use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
+
+use super::limits::{Limit, MAX_MESSAGE_BYTES, MAX_NESTING};
+use crate::redis::{Reply, Version, digits};
+
+/// How many bytes a message may still have. A small table can stand for a huge reply, if it contains
+/// the same text many times.
+pub(super) struct Room(usize);
+
+impl Room {
+    pub(super) const fn new() -> Room {
+        Room(MAX_MESSAGE_BYTES)
+    }
+
+    /// Uses room for a text of this length.
+    pub(super) fn take(&mut self, length: usize) -> std::result::Result<(), Limit> {
+        /// What a value needs besides its text.
+        const VALUE_BYTES: usize = 32;
+        self.0 = self.0.checked_sub(length + VALUE_BYTES).ok_or(Limit::Message)?;
+        Ok(())
+    }
+}
+
+/// The reply to a command as a value of Lua, in the types of this version of the protocol.
+pub(super) fn to_lua(lua: &Lua, reply: &Reply, version: Version) -> Result<Value> {
+    Builder { lua, is_three: version == Version::Three, room: Room::new() }.value(reply)
+}
+
+struct Builder<'a> {
+    lua: &'a Lua,
+    is_three: bool,
+    room: Room,
+}
+
+impl Builder<'_> {
+    fn value(&mut self, reply: &Reply) -> Result<Value> {
+        let (lua, is_three) = (self.lua, self.is_three);
+        let field = |name: &str, value| lua.create_table_from([(name, value)]).map(Value::Table);
+        match reply {
+            Reply::Status(text) => field("ok", self.string(text.as_bytes())?),
+            Reply::Error(text) => field("err", self.string(text.as_bytes())?),
+            Reply::Integer(number) => Ok(Value::Integer(*number)),
+            Reply::Null | Reply::NullArray if is_three => Ok(Value::Nil),
+            Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
+            Reply::Boolean(value) if is_three => Ok(Value::Boolean(*value)),
+            Reply::Boolean(value) => Ok(Value::Integer((*value).into())),
+            Reply::Double(number) if is_three => field("double", Value::Number(*number)),
+            Reply::Double(number) if number.to_bits() == (-0_f64).to_bits() => self.string(b"-0"),
+            Reply::Double(number) => self.string(digits(*number).as_bytes()),
+            Reply::BigNumber(text) if is_three => {
+                field("big_number", self.string(text.as_bytes())?)
+            }
+            Reply::BigNumber(text) => self.string(text.as_bytes()),
+            Reply::Text(format, text) if is_three => {
+                let fields = [("format", self.string(format)?), ("string", self.string(text)?)];
+                field("verbatim_string", lua.create_table_from(fields)?.into_lua(lua)?)
+            }
+            Reply::Bulk(bytes) | Reply::Text(_, bytes) => self.string(bytes),
+            Reply::Set(items) if is_three => {
+                field("set", self.map(items.iter().map(|item| (item, &Reply::Boolean(true))))?)
+            }
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                self.list(items.iter(), Self::value)
+            }
+            Reply::Map(pairs) | Reply::Groups(pairs) if is_three => {
+                field("map", self.map(pairs.iter().map(|(name, value)| (name, value)))?)
+            }
+            Reply::Groups(pairs) => self.list(pairs.iter(), Self::pair),
+            Reply::Pairs(pairs) if is_three => self.list(pairs.iter(), Self::pair),
+            Reply::Map(pairs) | Reply::Pairs(pairs) => {
+                self.list(pairs.iter().flat_map(|(name, value)| [name, value]), Self::value)
+            }
+        }
+    }
+
+    fn string(&mut self, bytes: &[u8]) -> Result<Value> {
+        self.room.take(bytes.len())?;
+        self.lua.create_string(bytes).map(Value::String)
+    }
+
+    fn pair(&mut self, (name, value): &(Reply, Reply)) -> Result<Value> {
+        self.list([name, value].into_iter(), Self::value)
+    }
+
+    fn list<T>(
+        &mut self,
+        items: impl Iterator<Item = T>,
+        convert: fn(&mut Self, T) -> Result<Value>,
+    ) -> Result<Value> {
+        let table = self.lua.create_table_with_capacity(items.size_hint().0, 0)?;
+        for (at, item) in items.enumerate() {
+            table.raw_set(at + 1, convert(self, item)?)?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn map<'r>(&mut self, pairs: impl Iterator<Item = (&'r Reply, &'r Reply)>) -> Result<Value> {
+        let table = self.lua.create_table()?;
+        for (name, value) in pairs {
+            table.raw_set(self.value(name)?, self.value(value)?)?;
+        }
+        Ok(Value::Table(table))
+    }
+}
+
+/// A number of Lua. `mlua` has another kind of value for whole ones, which its `as_f64` doesn't take.
+pub(super) const fn number(value: &Value) -> Option<f64> {
+    match value {
+        Value::Integer(number) => Some(*number as f64),
+        Value::Number(number) => Some(*number),
+        _ => None,
+    }
+}
+
+/// What a script returns, as the reply to its client.
+pub(super) fn to_reply(value: &Value, version: Version) -> Result<Reply> {
+    Converter { version, room: Room::new() }.reply(value, 0)
+}
+
+struct Converter {
+    version: Version,
+    room: Room,
+}
+
+impl Converter {
+    fn reply(&mut self, value: &Value, nesting: usize) -> Result<Reply> {
+        self.room.take(0)?;
+        Ok(match value {
+            Value::String(string) => {
+                let bytes = string.as_bytes();
+                self.room.take(bytes.len())?;
+                Reply::Bulk(bytes.to_vec().into())
+            }
+            Value::Integer(number) => Reply::Integer(*number),
+            Value::Number(number) => Reply::Integer(*number as i64),
+            Value::Boolean(value) if self.version == Version::Three => Reply::Boolean(*value),
+            Value::Boolean(true) => Reply::Integer(1),
+            Value::Table(_) if nesting == MAX_NESTING => return Err(Limit::Nesting.into()),
+            Value::Table(table) => self.table(table, nesting + 1)?,
+            _ => Reply::Null,
+        })
+    }
+
+    /// A table is an array, unless it has a field that names another kind of reply.
+    fn table(&mut self, table: &Table, nesting: usize) -> Result<Reply> {
+        if let Value::String(text) = table.raw_get("err")? {
+            return Ok(Reply::Error(self.line(&text)?.into()));
+        }
+        if let Value::String(text) = table.raw_get("ok")? {
+            return Ok(Reply::Status(self.line(&text)?.into()));
+        }
+        if let Some(number) = number(&table.raw_get("double")?) {
+            return Ok(Reply::Double(number));
+        }
+        if let Value::String(digits) = table.raw_get("big_number")? {
+            return Ok(Reply::BigNumber(self.line(&digits)?.replace(['\r', '\n'], " ")));
+        }
+        if let Value::Table(text) = table.raw_get("verbatim_string")?
+            && let Value::String(format) = text.raw_get("format")?
+            && let Value::String(text) = text.raw_get("string")?
+        {
+            self.room.take(text.as_bytes().len())?;
+            let format = format.as_bytes();
+            let letter = |at| format.get(at).copied().unwrap_or(b' ');
+            let format = [letter(0), letter(1), letter(2)];
+            return Ok(Reply::Text(format, text.as_bytes().to_vec().into()));
+        }
+        if let Value::Table(table) = table.raw_get("map")? {
+            let pairs = table.pairs().map(|pair| {
+                let (name, value) = pair?;
+                Ok((self.reply(&name, nesting)?, self.reply(&value, nesting)?))
+            });
+            return pairs.collect::<Result<_>>().map(Reply::Map);
+        }
+        if let Value::Table(table) = table.raw_get("set")? {
+            let items = table.pairs::<Value, Value>().map(|pair| self.reply(&pair?.0, nesting));
+            return items.collect::<Result<_>>().map(Reply::Set);
+        }
+        let mut items = Vec::new();
+        loop {
+            match table.raw_get(items.len() + 1)? {
+                Value::Nil => return Ok(Reply::Array(items)),
+                value => items.push(self.reply(&value, nesting)?),
+            }
+        }
+    }
+
+    fn line(&mut self, text: &LuaString) -> Result<String> {
+        let text = text.to_string_lossy();
+        self.room.take(text.len())?;
+        Ok(text)
+    }
+}
