@@ -25,6 +25,9 @@ const PART_BYTES: usize = 4 << 20;
 pub(super) type SharedScripts = Arc<Mutex<dyn Scripts>>;
 
 pub(super) fn scripts() -> SharedScripts {
+    #[cfg(feature = "lua")]
+    return Arc::new(Mutex::new(crate::lua::Process::default()));
+    #[cfg(not(feature = "lua"))]
     Arc::new(Mutex::new(()))
 }
 
