@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::keyspace::{Budget, Keyspace, MAX_CHANGES, MAX_EFFECT_BYTES, Target};
 use super::stop::{Halt, MEMORY_FULL, NOT_PERMITTED, Result, Stop};
 use super::table::find;
-use super::{Batch, Call, Mistake, Outcome, Reply, Scripts, Subscriptions, Watched, Words, quoted};
+use super::{Batch, Call, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
 use crate::kv::effect::{EXECUTED_ANSWER, EffectLog, put_answer};
 use crate::kv::{Executed, Right, Role, SessionPart, State, Store, UserCommand};
 use crate::machine::command::Envelope;
@@ -237,7 +237,7 @@ impl<'a> Keyspace<'a> {
 
     fn run_transaction(&mut self, call: &Call) -> Result {
         for watched in &call.watched {
-            if self.has_changed(watched)? {
+            if self.watch(&watched.key)? != (watched.mod_index, watched.expires_at) {
                 return Ok(Reply::NullArray);
             }
         }
@@ -258,12 +258,12 @@ impl<'a> Keyspace<'a> {
         Ok(Reply::Array(replies))
     }
 
-    fn has_changed(&self, watched: &Watched) -> Result<bool> {
-        self.permit(Right::Read, &watched.key)?;
-        let now = self.peek(&watched.key)?.map_or((Index::ZERO, LogTime(0)), |(_, written)| {
-            (written, self.expires_at(&watched.key).unwrap_or_default())
-        });
-        Ok(now != (watched.mod_index, watched.expires_at))
+    /// What `WATCH` compares of a key: the entry that wrote it, and when it expires.
+    pub(super) fn watch(&self, key: &[u8]) -> Result<(Index, LogTime)> {
+        self.permit(Right::Read, key)?;
+        Ok(self.peek(key)?.map_or((Index::ZERO, LogTime(0)), |(_, written)| {
+            (written, self.expires_at(key).unwrap_or_default())
+        }))
     }
 
     /// Runs one command.

@@ -43,6 +43,7 @@ pub(super) const INTERNAL_COMMANDS: &[Entry] = &[
     write("raft.flush", 3, NO, flush_page, ("ALL|DB cursor", "Deletes a page of keys, and tells the next cursor.")),
     read("raft.keyspace", 1, NO, keyspace,
         ("", "Tells the size of the store, and counts the keys that expire and those of each database.")),
+    read("raft.watch", -2, NO, watch, ("key [key ...]", "Tells the two numbers that WATCH compares of each key.")),
 ];
 
 /// Some keys of the cluster.
@@ -170,6 +171,15 @@ fn randomkey(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 fn dbsize(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let ranks = Area::new(words.database(), b"").ranks(keys, b"")?;
     keys.await_expirations().map(|()| Reply::count(ranks.len()))
+}
+
+fn watch(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let mut numbers = Vec::new();
+    while !words.is_empty() {
+        let (written, expires_at) = keys.watch(&words.key()?)?;
+        numbers.extend([written.0, expires_at.0].map(|it| Reply::Integer(it.cast_signed())));
+    }
+    Ok(Reply::Array(numbers))
 }
 
 fn keyspace(keys: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
