@@ -42,8 +42,8 @@ const CLIENTS: usize = FIRST_UPSTREAM + UPSTREAMS;
 /// How much is read from a client in one turn.
 const READ_BYTES: usize = 64 << 10;
 
-/// How long clients are served in one turn, and as long, scripts run. Those that are left come first in
-/// the next turn. The last one can take longer.
+/// How long clients are served in one turn. Those that are left come first in the next turn.
+/// The last one can take longer.
 const TURN_TIME: Duration = Duration::from_millis(5);
 
 /// How many connections are accepted in one turn.
@@ -72,8 +72,6 @@ pub(crate) struct Server {
     listener: Option<TcpListener>,
     /// What clients are shown if they must use TLS.
     certificate: Option<ServerCertificate>,
-    /// When scripts may run again.
-    scripts_from: Time,
     /// When all clients are checked next.
     next_check: Time,
     /// Whether there may be connections to accept.
@@ -124,15 +122,14 @@ impl Server {
         registry.register(&mut signals, SIGNALS, Interest::READABLE)?;
         let dialer = Dialer::new(Waker::new(registry, WAKER)?);
         let greeting = Greeting::new(options.cluster.as_deref(), StartNumber(rand::random()));
-        let now = now().time;
+        let now = now();
         Ok(Server {
             polls,
             signals,
             manager: ServiceManager::find(),
             listener: listener.transpose()?,
             certificate,
-            scripts_from: now,
-            next_check: now,
+            next_check: now.time,
             has_arrivals: false,
             max_clients,
             accept_failed: None,
@@ -167,7 +164,6 @@ impl Server {
             }
             self.accept();
             self.let_time_pass(now);
-            self.run_programs(now);
             self.read_clients(now);
             self.give_work(now);
             self.write_clients(now);
@@ -182,8 +178,7 @@ impl Server {
             return Duration::ZERO;
         }
         let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
-        let scripts = self.gate.has_programs().then_some(self.scripts_from);
-        let others = [self.gate.deadline(), self.stops_by(), scripts].into_iter().flatten();
+        let others = [self.gate.deadline(), self.stops_by()].into_iter().flatten();
         upstreams.chain(others).fold(self.next_check, Time::min).since(now().time)
     }
 
@@ -331,6 +326,8 @@ impl Server {
             return;
         }
         let client = self.gate.connect(address.to_string());
+        let local_address = stream.local_addr().map(|address| address.to_string());
+        self.gate.clients[client.place].local_address = local_address.unwrap_or_default();
         let token = Token(CLIENTS + client.place);
         let interest = Interest::READABLE | Interest::WRITABLE;
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
@@ -349,20 +346,6 @@ impl Server {
         self.sockets[client.place] = Some(Socket::new(stream, session, now().time));
     }
 
-    /// Runs scripts and other programs whose keys were read. If that takes long, everything else then has
-    /// as much time.
-    fn run_programs(&mut self, now: Now) {
-        if now.time < self.scripts_from {
-            return;
-        }
-        let began = Instant::now();
-        while self.gate.run_program(now) && began.elapsed() < TURN_TIME {}
-        let taken = began.elapsed();
-        if taken >= TURN_TIME {
-            self.scripts_from = now.time + 2 * taken;
-        }
-    }
-
     /// Reads once from each client that has sent something, and begins what it asks for.
     fn read_clients(&mut self, now: Now) {
         while let Some(client) = self.gate.woken.pop() {
@@ -378,6 +361,10 @@ impl Server {
         {
             let Some(Some(socket)) = self.sockets.get_mut(place) else { continue };
             socket.is_busy = false;
+            if self.gate.clients[place].is_killed {
+                self.close(place, None);
+                continue;
+            }
             if !reads {
                 let client = &mut self.gate.clients[place];
                 client.is_ending = true;

@@ -1,9 +1,10 @@
-//! The side for Redis clients. `resp` has the protocol, `command` what each command does, and `script` runs
-//! Lua. `gate` connects them, `socket` has a client's connection, and `upstream` those to the cluster.
+//! The side for Redis clients. `resp` reads their requests, `command` has the commands that the gate knows, and
+//! `scripts` the texts of Lua. `gate` connects them, `socket` has a client's connection, and `upstream` those to
+//! the cluster. What commands do is in `raft_node::redis`.
 
 mod command;
 pub(crate) mod gate;
 pub(crate) mod resp;
-mod script;
+mod scripts;
 pub(crate) mod socket;
 pub(crate) mod upstream;

@@ -1,29 +1,80 @@
-//! What each command takes and does, as `COMMAND DOCS` tells it. redis-cli shows that while a user types.
+//! `COMMAND`: what each command takes and does. redis-cli shows that while a user types.
 
-use super::COMMANDS;
-use super::subcommand::of;
-use crate::redis::resp::Reply;
+use bytes::Bytes;
+use raft_node::redis::table::{Entry, Keys};
+use raft_node::redis::{Mistake, Reply, Words};
 
-/// The groups of commands, in the order of the reply.
-const GROUPS: [&str; 7] =
-    ["string", "generic", "transactions", "scripting", "connection", "server", "raft"];
+use super::subcommand::{help, of, subcommand};
+use super::table::{all, find};
 
-/// The docs of the commands that `is_wanted` chooses by their names.
-pub(crate) fn docs(is_wanted: impl Fn(&str) -> bool) -> Reply {
-    let all = GROUPS.iter().flat_map(|group| COMMANDS.iter().filter(|it| it.docs.0 == *group));
-    let wanted = all.filter(|entry| is_wanted(entry.name));
-    Reply::Map(wanted.map(|entry| about(entry.name, entry.docs)).collect())
+pub(crate) fn about_commands(words: &mut Words<'_>) -> Result<Reply, Mistake> {
+    let name = if words.is_empty() { "command|info" } else { subcommand("command", words)? };
+    let (entries, wanted) = (all().map(|(_, entry)| entry), words.rest());
+    Ok(match name {
+        "command|count" => Reply::count(entries.count()),
+        "command|list" => Reply::Array(entries.map(|entry| Reply::bulk(entry.name)).collect()),
+        "command|info" if wanted.is_empty() => Reply::Array(entries.map(describe).collect()),
+        "command|info" => {
+            let found = wanted.iter().map(|name| find(name).map_or(Reply::NullArray, describe));
+            Reply::Array(found.collect())
+        }
+        "command|getkeys" => keys(wanted)?,
+        "command|docs" => {
+            let named: Vec<_> = wanted.iter().filter_map(|name| Some(find(name)?.name)).collect();
+            let found = all().filter(|(_, it)| wanted.is_empty() || named.contains(&it.name));
+            let found = found.map(|(group, it)| docs(it.name, group, it.usage, it.summary));
+            Reply::Map(found.collect())
+        }
+        _ => help("command"),
+    })
 }
 
-fn about(name: &'static str, docs: (&'static str, &'static str, &'static str)) -> (Reply, Reply) {
-    let (group, usage, summary) = docs;
+fn keys(words: &[Bytes]) -> Result<Reply, Mistake> {
+    let entry = find(&words[0]).ok_or(Mistake::Other("Invalid command specified"))?;
+    if !entry.takes(words.len()) {
+        return Err(Mistake::Other("Invalid number of arguments specified for command"));
+    }
+    let keys = entry.keys_of(words);
+    if keys.is_empty() {
+        return Err(Mistake::Other("The command has no key arguments"));
+    }
+    Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
+}
+
+/// A command, in the form of `COMMAND INFO`.
+fn describe(entry: &'static Entry) -> Reply {
+    let (first, last, step) = match entry.keys {
+        Keys::Range(first, last, step) => (first, last, step),
+        Keys::DestinationAndCounted => (1, 1, 1),
+        Keys::Counted(_) | Keys::Streams => (0, 0, 0),
+    };
+    let mut flags = vec![Reply::Status(if entry.writes() { "write" } else { "readonly" }.into())];
+    if !matches!(entry.keys, Keys::Range(..)) {
+        flags.push(Reply::Status("movablekeys".into()));
+    }
+    Reply::Array(vec![
+        Reply::bulk(entry.name),
+        Reply::Integer(entry.arity.into()),
+        Reply::Set(flags),
+        Reply::Integer(first.into()),
+        Reply::Integer(last.into()),
+        Reply::Integer(step.into()),
+    ])
+}
+
+fn docs(
+    name: &'static str,
+    group: &'static str,
+    usage: &'static str,
+    summary: &'static str,
+) -> (Reply, Reply) {
     let mut fields = vec![("summary", Reply::bulk(summary)), ("group", Reply::bulk(group))];
     // redis-cli shows the name of an argument as it is, so one can stand for all.
     if !usage.is_empty() {
         let argument = [("name", Reply::bulk(usage)), ("type", Reply::bulk("string"))];
         fields.push(("arguments", Reply::Array(vec![Reply::map(argument)])));
     }
-    let own = of(name).map(|(_, it)| about(it.name, (group, it.usage.trim_start(), it.summary)));
+    let own = of(name).map(|(_, it)| docs(it.name, group, it.usage.trim_start(), it.summary));
     let own: Vec<(Reply, Reply)> = own.collect();
     if !own.is_empty() {
         fields.push(("subcommands", Reply::Map(own)));

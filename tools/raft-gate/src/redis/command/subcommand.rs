@@ -1,13 +1,12 @@
 //! The subcommands, such as `CLIENT ID`, and the help that lists them.
 
-use super::table::fits;
-use super::words::{Mistake, Words, quoted};
-use crate::redis::resp::Reply;
+use raft_node::redis::table::fits;
+use raft_node::redis::{Mistake, Reply, Words, quoted};
 
 pub(super) struct Subcommand {
     /// The name of the command and its own, as in `client|id`.
     pub(super) name: &'static str,
-    /// How many words a request has, as in [`Entry::arity`](super::Entry::arity).
+    /// How many words a request has, as in `Entry::arity`.
     arity: i8,
     /// What follows its name.
     pub(super) usage: &'static str,
@@ -31,6 +30,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     new("client|getname", 2, "", "Return the name of the current connection."),
     new("client|id", 2, "", "Return the ID of the current connection."),
     new("client|info", 2, "", "Return information about the current connection."),
+    new("client|kill", -3, " <ip:port> | <filter> <value> ...", "End connections of this user."),
     new("client|list", -2, " [TYPE <type> | ID <id> ...]", "Return information about connections."),
     new("client|no-evict", 3, " (ON|OFF)", "Accepted, and has no effect."),
     new("client|no-touch", 3, " (ON|OFF)", "Accepted, and has no effect."),

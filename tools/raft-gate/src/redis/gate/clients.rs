@@ -1,18 +1,14 @@
 //! What the gate knows of each connection.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
-use raft_node::model::Time;
+use raft_node::redis::{Database, Reply, Version};
 
-use super::batch::Lookups;
+use super::batch::{Kind, Part};
 use super::login::Login;
 use super::pipeline::Pipeline;
-use super::program::{Gathered, Program, Queued};
+use super::transactions::{Queue, Watches};
 use super::users::UserId;
-use super::walk::Walk;
-use crate::redis::command::{Database, Record};
-use crate::redis::resp::{Buffer, Reader, Reply, Request, Version};
+use crate::redis::resp::{Buffer, Reader, Request};
 
 /// A connection. Its place may be used again, but never its number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -26,6 +22,8 @@ pub(crate) struct ClientId {
 pub(crate) struct Client {
     pub(crate) id: ClientId,
     pub(crate) address: String,
+    /// The address to which it has connected.
+    pub(crate) local_address: String,
     /// The user as which it acts.
     pub(super) user: UserId,
     /// Whether it must log in first.
@@ -41,13 +39,12 @@ pub(crate) struct Client {
     pub(super) last_command: &'static str,
     /// The commands after `MULTI`.
     pub(super) queue: Option<Queue>,
-    /// The keys that must not change before `EXEC`, as they were.
-    pub(super) watched: Vec<(Bytes, Option<Record>)>,
+    pub(super) watched: Watches,
     pub(super) stage: Stage,
-    /// The next requests, which wait until those before them are done.
-    pub(super) held: VecDeque<Request>,
-    /// How many of them aren't gathered with others, since together they were refused.
-    pub(super) singles: usize,
+    /// The next request, which waits until those before it are done.
+    pub(super) held: Option<Request>,
+    /// Whether that waits because it needs another kind of batch than they do.
+    pub(super) has_changed_kind: bool,
     pub(crate) backlog: Backlog,
     pub(super) pipeline: Pipeline,
     /// How many requests were dropped and wait for their error, if the client has sent too much without
@@ -58,8 +55,6 @@ pub(crate) struct Client {
     pub(super) was_denied: bool,
     /// About how much memory the requests take that are under way.
     pub(super) begun_bytes: usize,
-    /// The memory for the values found so far, if the keys of a command come in several answers.
-    pub(super) found_bytes: usize,
     /// About how much memory the connection took when it was weighed last.
     pub(super) held_bytes: usize,
     /// The memory that its socket takes.
@@ -67,6 +62,8 @@ pub(crate) struct Client {
     /// Whether the connection ends when everything is answered: the client has said so, or has
     /// stopped sending.
     pub(crate) is_ending: bool,
+    /// Whether it ends at once, because of `CLIENT KILL`.
+    pub(crate) is_killed: bool,
 }
 
 /// What has arrived from a connection and wasn't begun.
@@ -89,36 +86,16 @@ pub(super) enum Stage {
     Free,
     /// Its commands are in the batch of this number. More may be added before that is sent.
     InBatch(u64),
-    /// What it sends now begins together, at the end of its turn.
-    Gathering(Box<Gathered>),
-    /// A program needs to see keys, or commits what it has done.
-    Program(Box<Program>),
-    /// A command goes through many keys.
-    Walk(Box<Walk>),
-    /// These keys are looked up once the client has read its replies.
-    Unread(Box<Lookups>),
+    /// Its commands are in a batch, and its next ones wait for their end.
+    Awaiting,
+    /// These go in a batch of this kind once the client has read its replies.
+    Unread(Kind, Vec<Part>),
     /// The cluster is asked who the client is.
     Login(Box<Login>),
 }
 
-/// Each of these takes what a stage of its kind holds, and frees the connection. Other stages stay.
 impl Stage {
-    pub(super) fn program(&mut self) -> Option<Box<Program>> {
-        match std::mem::take(self) {
-            Stage::Program(taken) => return Some(taken),
-            other => *self = other,
-        }
-        None
-    }
-
-    pub(super) fn unread(&mut self) -> Option<Box<Lookups>> {
-        match std::mem::take(self) {
-            Stage::Unread(taken) => return Some(taken),
-            other => *self = other,
-        }
-        None
-    }
-
+    /// Takes the login and frees the connection. Other stages stay.
     pub(super) fn login(&mut self) -> Option<Box<Login>> {
         match std::mem::take(self) {
             Stage::Login(taken) => return Some(taken),
@@ -126,23 +103,6 @@ impl Stage {
         }
         None
     }
-
-    pub(super) fn walk(&mut self) -> Option<Box<Walk>> {
-        match std::mem::take(self) {
-            Stage::Walk(taken) => return Some(taken),
-            other => *self = other,
-        }
-        None
-    }
-}
-
-/// The commands after `MULTI`.
-#[derive(Debug, Default)]
-pub(super) struct Queue {
-    pub(super) commands: Vec<Queued>,
-    pub(super) bytes: usize,
-    /// Whether one of them was refused, so that none will be carried out.
-    pub(super) is_broken: bool,
 }
 
 impl Client {
@@ -159,45 +119,18 @@ impl Client {
         matches!(self.stage, Stage::Free)
     }
 
-    pub(super) const fn is_gathering(&self) -> bool {
-        matches!(self.stage, Stage::Gathering(_))
-    }
-
-    pub(super) const fn has_program(&self) -> bool {
-        matches!(self.stage, Stage::Program(_))
-    }
-
-    /// The keys that are looked up once the client has read its replies.
-    pub(super) fn unread(&mut self, since: Time, with_values: bool) -> &mut Lookups {
-        if !matches!(self.stage, Stage::Unread(_)) {
-            self.stage = Stage::Unread(Box::new(Lookups::new(0, self.user, since, with_values)));
-        }
-        let Stage::Unread(lookups) = &mut self.stage else { unreachable!("it was just set") };
-        lookups
-    }
-
     /// Whether nothing of this connection is under way or waits to begin.
     pub(crate) fn is_done(&self) -> bool {
-        self.is_free() && self.held.is_empty() && self.backlog == Backlog::Empty
+        self.is_free() && self.held.is_none() && self.backlog == Backlog::Empty
     }
 
     /// Frees the memory of what was parsed and sent, and returns about how much the connection takes.
     pub(super) fn weigh(&mut self) -> usize {
         self.input.release();
         self.output.release();
-        let stage = match &self.stage {
-            Stage::Program(program) => program.held_bytes(),
-            Stage::Walk(walk) => walk.held_bytes(),
-            Stage::Free
-            | Stage::InBatch(_)
-            | Stage::Gathering(_)
-            | Stage::Unread(_)
-            | Stage::Login(_) => 0,
-        };
-        let watched: usize = self.watched.iter().map(|(key, _)| key.len()).sum();
         let queue = self.queue.as_ref().map_or(0, |queue| queue.bytes);
-        let held = self.held.iter().map(Request::held_bytes).sum::<usize>();
+        let held = self.held.as_ref().map_or(0, Request::held_bytes);
         let buffers = self.input.held_bytes() + self.output.held_bytes() + self.socket_bytes;
-        buffers + held + self.begun_bytes + self.found_bytes + queue + watched + stage
+        buffers + held + self.begun_bytes + queue + self.watched.bytes
     }
 }

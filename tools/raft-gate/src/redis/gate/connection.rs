@@ -2,24 +2,26 @@
 
 use std::collections::HashSet;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use raft_node::kv::MAX_KEY_BYTES;
+use raft_node::redis::table::VERSION;
+use raft_node::redis::{Database, Mistake, Reply, Version, Words, glob, integer, quoted};
 
+use super::calls::takes_mode;
 use super::clients::Client;
-use super::glob;
-use super::info::{about, describe};
+use super::info::about;
 use super::login::{HELLO_NEEDS_LOGIN, Hello};
-use super::program::Source;
-use super::requests::Handled;
-use super::walk::{Area, Task, pattern};
+use super::requests::{Handled, Outcome};
+use super::users::UserId;
 use super::{Gate, Now};
-use crate::redis::command::{
-    COMMANDS, Database, Mistake, VERSION, Words, docs, find, help, quoted, subcommand,
-};
-use crate::redis::resp::{Reader, Reply, Version};
-use crate::redis::script::Invocation;
+use crate::redis::command::{about_commands, help, subcommand};
+use crate::redis::resp::Reader;
+use crate::redis::scripts::Scripts;
+
+type Answered = Result<Reply, Mistake>;
 
 impl Gate {
-    /// Carries out a command that isn't about single keys.
+    /// Carries out a command of the gate itself. The client's earlier commands are done.
     pub(super) fn other(
         &mut self,
         place: usize,
@@ -27,15 +29,9 @@ impl Gate {
         words: &mut Words<'_>,
         now: Now,
     ) -> Handled {
-        let client = &mut self.clients[place];
         match name {
-            "select" => {
-                client.database = Database::new(words.integer()?)?;
-                Ok(Reply::OK.into())
-            }
             "quit" => {
-                client.is_ending = true;
-                client.input = Reader::default();
+                self.clients[place].quit();
                 Ok(Reply::OK.into())
             }
             "reset" => {
@@ -48,42 +44,49 @@ impl Gate {
                 [name, token] => self.log_in(place, Some(name), token, None, now),
                 _ => Err(Mistake::Syntax),
             },
-            "acl" => match subcommand("acl", words)? {
-                "acl|help" => Ok(help("acl").into()),
-                _ => Ok(Reply::bulk(self.users[client.user].name.clone()).into()),
-            },
-            "client" => self.about_client(place, words),
-            "command" => about_commands(words),
-            "config" => about_settings(words),
-            "info" => Ok(self.info(words.rest(), now).into()),
-            "raft.metrics" => Ok(Reply::text(self.metrics(now)).into()),
-            "multi" => self.multi(place),
-            "exec" => self.exec(place, now),
-            "discard" => self.discard(place),
-            "watch" => self.watch(place, words, now),
+            "info" => Ok(self.begin_info(place, words.rest(), now)),
+            "raft.once" => self.once(place, words, now),
+            _ => self.answer(place, name, words, now).map(Outcome::Reply),
+        }
+    }
+
+    /// Carries out a command that the gate answers at once.
+    pub(super) fn answer(
+        &mut self,
+        place: usize,
+        name: &str,
+        words: &mut Words<'_>,
+        now: Now,
+    ) -> Answered {
+        let client = &mut self.clients[place];
+        Ok(match name {
+            "ping" if words.is_empty() => Reply::Status("PONG".into()),
+            "ping" if words.len() > 1 => return Err(Mistake::Count("ping")),
+            "ping" | "echo" => Reply::Bulk(words.next()?),
+            "time" => {
+                let parts = [now.wall / 1000, now.wall % 1000 * 1000];
+                Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into())
+            }
+            "select" => {
+                client.database = Database::new(words.integer()?)?;
+                Reply::OK
+            }
             "unwatch" => {
                 client.watched.clear();
-                Ok(Reply::OK.into())
+                Reply::OK
             }
-            "eval" | "evalsha" => match self.invocation(place, name == "eval", words)? {
-                Ok(script) => Ok(self.program(place, Source::Script(script))),
-                Err(reply) => Ok(reply.into()),
+            "acl" => match subcommand("acl", words)? {
+                "acl|help" => help("acl"),
+                _ => Reply::bulk(self.users[client.user].name.clone()),
             },
-            "script" => self.about_scripts(place, words),
-            "raft.once" => self.once(place, words, now),
-            "scan" => self.scan(place, words, now),
-            "keys" => {
-                let area = Area::new(client.database, Some(pattern(words)?));
-                let task = Task::Keys { count: 0, found: BytesMut::new() };
-                Ok(self.walk(place, task, area, now))
-            }
-            "dbsize" => {
-                let area = Area::new(client.database, None);
-                Ok(self.walk(place, Task::Count { count: 0 }, area, now))
-            }
-            "flushdb" | "flushall" => self.flush(place, name == "flushall", words, now),
-            _ => Err(Mistake::Other("this command isn't there yet")),
-        }
+            "client" => self.about_client(place, words)?,
+            "command" => about_commands(words)?,
+            "config" => about_settings(words)?,
+            "script" => self.about_scripts(words)?,
+            "info" => self.info(words.rest(), None, now),
+            "raft.metrics" => Reply::text(self.metrics(now)),
+            _ => return Err(Mistake::Other("this command isn't there yet")),
+        })
     }
 
     fn hello(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
@@ -115,36 +118,78 @@ impl Gate {
         }
     }
 
-    fn about_client(&mut self, place: usize, words: &mut Words<'_>) -> Handled {
+    fn about_client(&mut self, place: usize, words: &mut Words<'_>) -> Answered {
         let subcommand = subcommand("client", words)?;
         let client = &mut self.clients[place];
         match subcommand {
-            "client|getname" if client.name.is_empty() => return Ok(Reply::Null.into()),
-            "client|getname" => return Ok(Reply::Bulk(client.name.clone()).into()),
-            "client|id" => return Ok(Reply::Integer(client.id.number.cast_signed()).into()),
-            "client|info" => {
-                let user = &self.users[client.user].name;
-                return Ok(Reply::text(about(client, user)).into());
-            }
+            "client|getname" if client.name.is_empty() => return Ok(Reply::Null),
+            "client|getname" => return Ok(Reply::Bulk(client.name.clone())),
+            "client|id" => return Ok(Reply::Integer(client.id.number.cast_signed())),
+            "client|info" => return Ok(Reply::text(about(client, &self.users[client.user].name))),
+            "client|kill" => return self.kill_clients(place, words),
             "client|list" => return self.list_clients(words),
-            "client|help" => return Ok(help("client").into()),
+            "client|help" => return Ok(help("client")),
             "client|setname" => client.name = plain_name(words, "Client names")?,
             "client|setinfo" => set_library(client, words)?,
             // They are about memory that the gate doesn't have: `NO-EVICT` and `NO-TOUCH`.
             _ if !words.takes("ON") && !words.takes("OFF") => return Err(Mistake::Syntax),
             _ => {}
         }
-        Ok(Reply::OK.into())
+        Ok(Reply::OK)
     }
 
-    fn list_clients(&self, words: &mut Words<'_>) -> Handled {
+    /// Ends connections that act as the same user as this one.
+    fn kill_clients(&mut self, place: usize, words: &mut Words<'_>) -> Answered {
+        let name = |user: UserId| (user != UserId::GATE).then(|| &self.users[user].name);
+        let (own, user) = (self.clients[place].id, self.clients[place].user);
+        let (mut id, mut address, mut local_address) = (None, None, None);
+        let (is_old_form, mut is_of_kind, mut is_of_user) = (words.len() == 1, true, true);
+        let mut skips_own = !is_old_form;
+        if is_old_form {
+            address = Some(words.next()?);
+        }
+        while !words.is_empty() {
+            match &words.next()?.to_ascii_lowercase()[..] {
+                b"id" => {
+                    let number = integer(&words.next()?).filter(|number| *number > 0);
+                    id = Some(number.ok_or(Mistake::Other("client-id should be greater than 0"))?);
+                }
+                b"addr" => address = Some(words.next()?),
+                b"laddr" => local_address = Some(words.next()?),
+                b"type" => is_of_kind = is_normal(&words.next()?)?,
+                b"user" => is_of_user = words.next()? == self.users[user].name,
+                b"skipme" if words.takes("YES") => skips_own = true,
+                b"skipme" if words.takes("NO") => skips_own = false,
+                _ => return Err(Mistake::Syntax),
+            }
+        }
+        let is_meant = |client: &&Client| {
+            (is_of_kind && is_of_user && name(client.user) == name(user))
+                && !(client.is_killed || skips_own && client.id == own)
+                && id.is_none_or(|id| id.cast_unsigned() == client.id.number)
+                && address.as_ref().is_none_or(|it| *it == client.address)
+                && local_address.as_ref().is_none_or(|it| *it == client.local_address)
+        };
+        let meant = self.clients.iter().map(|(_, client)| client).filter(is_meant);
+        let meant: Vec<_> = meant.map(|client| client.id).collect();
+        for id in &meant {
+            match *id == own {
+                true => self.clients[place].quit(),
+                false => self.clients[id.place].is_killed = true,
+            }
+            self.wake(*id);
+        }
+        match is_old_form {
+            true if meant.is_empty() => Err(Mistake::Other("No such client")),
+            true => Ok(Reply::OK),
+            false => Ok(Reply::count(meant.len())),
+        }
+    }
+
+    fn list_clients(&self, words: &mut Words<'_>) -> Answered {
         let (mut has_normal, mut ids) = (true, None);
         if words.takes("TYPE") {
-            let kind = words.next()?.to_ascii_lowercase();
-            if !matches!(&kind[..], b"normal" | b"master" | b"replica" | b"slave" | b"pubsub") {
-                return Err(Mistake::Other("Unknown client type"));
-            }
-            has_normal = kind == b"normal";
+            has_normal = is_normal(&words.next()?)?;
         } else if words.takes("ID") {
             let mut some = HashSet::with_capacity(words.len());
             while !words.is_empty() {
@@ -161,161 +206,58 @@ impl Gate {
         };
         let clients = self.clients.iter().map(|(_, client)| client).filter(is_wanted);
         let lines = clients.map(|client| about(client, &self.users[client.user].name));
-        Ok(Reply::text(lines.collect::<String>()).into())
+        Ok(Reply::text(lines.collect::<String>()))
     }
 
-    /// Reads `EVAL` or `EVALSHA`. The inner error is the reply if there is no such script.
-    pub(super) fn invocation(
-        &mut self,
-        place: usize,
-        has_text: bool,
-        words: &mut Words<'_>,
-    ) -> Result<Result<Invocation, Reply>, Mistake> {
-        let script = words.next()?;
-        let count = words.integer()?;
-        let count = usize::try_from(count)
-            .map_err(|_| Mistake::Other("Number of keys can't be negative"))?;
-        let Some((names, arguments)) = words.rest().split_at_checked(count) else {
-            return Err(Mistake::Other("Number of keys can't be greater than number of args"));
-        };
-        let database = self.clients[place].database;
-        let keys = Words::new(names, database).keys()?;
-        let (names, arguments) = (names.to_vec(), arguments.to_vec());
-        let script = match has_text {
-            true => self.scripts.add(&script),
-            false => self.scripts.find(&script).ok_or_else(|| {
-                Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())
-            }),
-        };
-        let seed = rand::random();
-        Ok(script.map(|script| Invocation { script, seed, names, keys, arguments, database }))
-    }
-
-    fn about_scripts(&mut self, place: usize, words: &mut Words<'_>) -> Handled {
-        let reply = match subcommand("script", words)? {
-            "script|load" => match self.scripts.load(&words.next()?) {
-                Ok(script) => return Ok(self.program(place, Source::Load(script))),
-                Err(error) => error,
-            },
+    /// The subcommands of `SCRIPT` but `LOAD`.
+    fn about_scripts(&mut self, words: &mut Words<'_>) -> Answered {
+        match subcommand("script", words)? {
             "script|exists" => {
                 let mut is_known = |digest| i64::from(self.scripts.find(digest).is_some());
                 let found = words.rest().iter().map(|digest| Reply::Integer(is_known(digest)));
-                Reply::Array(found.collect())
+                Ok(Reply::Array(found.collect()))
             }
-            "script|help" => help("script"),
+            "script|help" => Ok(help("script")),
+            // Scripts that are queued or under way continue.
             _ if takes_mode(words) => {
-                self.scripts.flush();
-                Reply::OK
+                self.scripts = Scripts::default();
+                Ok(Reply::OK)
             }
-            _ => return Err(Mistake::Other("SCRIPT FLUSH only support SYNC|ASYNC option")),
-        };
-        Ok(reply.into())
-    }
-
-    fn scan(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
-        let page = std::str::from_utf8(&words.next()?).ok().and_then(|text| text.parse().ok());
-        let page = page.ok_or(Mistake::Other("invalid cursor"))?;
-        let from = self.cursors.key(page);
-        let from = from.ok_or(Mistake::Other("invalid cursor; begin again with 0"))?;
-        let (mut wanted, mut count, mut has_other_type) = (None, 10, false);
-        while !words.is_empty() {
-            if words.takes("MATCH") {
-                wanted = Some(pattern(words)?);
-            } else if words.takes("COUNT") {
-                count = u32::try_from(words.integer()?).map_err(|_| Mistake::Syntax)?;
-            } else if words.takes("TYPE") {
-                has_other_type = !words.next()?.eq_ignore_ascii_case(b"string");
-            } else {
-                return Err(Mistake::Syntax);
-            }
+            _ => Err(Mistake::Other("SCRIPT FLUSH only support SYNC|ASYNC option")),
         }
-        if count == 0 {
-            return Err(Mistake::Syntax);
-        }
-        if has_other_type {
-            return Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]).into());
-        }
-        let mut area = Area::new(self.clients[place].database, wanted);
-        area.from = from;
-        Ok(self.walk(place, Task::Scan { count, page }, area, now))
-    }
-
-    fn flush(&mut self, place: usize, all: bool, words: &mut Words<'_>, now: Now) -> Handled {
-        if !takes_mode(words) {
-            return Err(Mistake::Syntax);
-        }
-        if !self.settings.allows_flush {
-            let text =
-                "this command deletes all keys and is off; raft-gate --allow-flush turns it on";
-            return Err(Mistake::Other(text));
-        }
-        let database = self.clients[place].database;
-        let area = if all { Area::default() } else { Area::new(database, None) };
-        Ok(self.walk(place, Task::Flush, area, now))
     }
 }
 
-/// Takes how a command deletes, `ASYNC` or `SYNC`, if that is said: here it makes no difference. Returns
-/// false if there is anything else.
-fn takes_mode(words: &mut Words<'_>) -> bool {
-    words.is_empty() || (words.takes("ASYNC") || words.takes("SYNC")) && words.is_empty()
-}
-
-fn about_commands(words: &mut Words<'_>) -> Handled {
-    let all = || Reply::Array(COMMANDS.iter().map(describe).collect());
-    if words.is_empty() {
-        return Ok(all().into());
+/// Whether a type of clients is that of the gate's.
+fn is_normal(kind: &[u8]) -> Result<bool, Mistake> {
+    match &kind.to_ascii_lowercase()[..] {
+        b"normal" => Ok(true),
+        b"master" | b"replica" | b"slave" | b"pubsub" => Ok(false),
+        _ => Err(Mistake::Text(format!("Unknown client type '{}'", quoted(kind)))),
     }
-    let reply = match subcommand("command", words)? {
-        "command|count" => Reply::Integer(COMMANDS.len() as i64),
-        "command|list" => {
-            Reply::Array(COMMANDS.iter().map(|entry| Reply::bulk(entry.name)).collect())
-        }
-        "command|info" if words.is_empty() => all(),
-        "command|info" => {
-            let found =
-                words.rest().iter().map(|name| find(name).map_or(Reply::NullArray, describe));
-            Reply::Array(found.collect())
-        }
-        "command|getkeys" => {
-            let entry = find(&words.rest()[0]);
-            let entry = entry.ok_or(Mistake::Other("Invalid command specified"))?;
-            if !entry.takes(words.len()) {
-                return Err(Mistake::Other("Invalid number of arguments specified for command"));
-            }
-            let keys = entry.keys_of(words.rest());
-            if keys.is_empty() {
-                return Err(Mistake::Other("The command has no key arguments"));
-            }
-            Reply::Array(keys.into_iter().map(Reply::Bulk).collect())
-        }
-        "command|docs" => {
-            let wanted = words.rest();
-            let is_named = |name: &str| {
-                wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(name.as_bytes()))
-            };
-            docs(|name| wanted.is_empty() || is_named(name))
-        }
-        _ => help("command"),
-    };
-    Ok(reply.into())
 }
 
 /// The settings that clients ask for, with the values of a Redis that keeps data as a cluster does.
-const SETTINGS: [(&str, &str); 4] =
-    [("appendfsync", "always"), ("appendonly", "yes"), ("databases", "16"), ("save", "")];
+const SETTINGS: [(&str, &str); 6] = [
+    ("appendfsync", "always"),
+    ("appendonly", "yes"),
+    ("databases", "16"),
+    ("maxmemory", "0"),
+    ("maxmemory-policy", "noeviction"),
+    ("save", ""),
+];
 
-fn about_settings(words: &mut Words<'_>) -> Handled {
+fn about_settings(words: &mut Words<'_>) -> Answered {
     if subcommand("config", words)? == "config|help" {
-        return Ok(help("config").into());
+        return Ok(help("config"));
     }
-    let mut patterns = Vec::new();
-    while !words.is_empty() {
-        patterns.push(pattern(words)?.to_ascii_lowercase());
+    if words.rest().iter().any(|pattern| pattern.len() > MAX_KEY_BYTES as usize) {
+        return Err(Mistake::Other("the pattern is longer than any key"));
     }
+    let patterns: Vec<_> = words.rest().iter().map(|it| it.to_ascii_lowercase()).collect();
     let is_wanted = |name: &str| patterns.iter().any(|it| glob::matches(it, name.as_bytes()));
     let found = SETTINGS.into_iter().filter(|(name, _)| is_wanted(name));
-    Ok(Reply::map(found.map(|(name, value)| (name, Reply::bulk(value)))).into())
+    Ok(Reply::map(found.map(|(name, value)| (name, Reply::bulk(value)))))
 }
 
 /// A name that can be part of a line of `CLIENT LIST`. `what` it names is for the error.
@@ -343,6 +285,12 @@ fn set_library(client: &mut Client, words: &mut Words<'_>) -> Result<(), Mistake
 }
 
 impl Client {
+    /// Ends the connection after the reply to this command.
+    fn quit(&mut self) {
+        self.is_ending = true;
+        self.input = Reader::default();
+    }
+
     /// Carries out a `HELLO`, and returns what the gate tells of itself.
     pub(super) fn greet(&mut self, hello: Hello) -> Reply {
         self.version = hello.version;

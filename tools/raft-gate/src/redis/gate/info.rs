@@ -1,14 +1,17 @@
-//! What the gate says of itself: `INFO`, its metrics, and the list of its commands.
+//! What the gate says of itself: `INFO` and its metrics.
 
 use bytes::Bytes;
 use raft_node::daemon;
+use raft_node::redis::Reply;
+use raft_node::redis::table::VERSION;
 
+use super::batch::Kind;
+use super::calls::{After, Job};
 use super::clients::Client;
+use super::requests::Outcome;
 use super::{Gate, Now};
 use crate::files::certificate_metrics;
 use crate::metrics::prometheus;
-use crate::redis::command::{Entry, VERSION};
-use crate::redis::resp::Reply;
 
 /// What the gate has done since it started.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,12 +28,22 @@ pub(crate) struct Counters {
 }
 
 impl Gate {
-    /// The answer to `INFO`. Clients look for some of its lines.
-    pub(super) fn info(&self, wanted: &[Bytes], now: Now) -> Reply {
-        let is_named =
-            |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-        let wants_all =
-            wanted.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+    /// Begins `INFO` for these sections. Only the nodes can count the keys.
+    pub(super) fn begin_info(&mut self, place: usize, wanted: &[Bytes], now: Now) -> Outcome {
+        let client = &self.clients[place];
+        if !is_wanted(wanted, "Keyspace") || client.pipeline.refusal().is_some() {
+            return self.info(wanted, None, now).into();
+        }
+        let job =
+            Job::new(client.database, vec!["raft.keyspace".into()], After::Info(wanted.into()));
+        self.submit(place, Kind::Info, job, now)
+    }
+
+    /// The answer to `INFO`, given the reply to `RAFT.KEYSPACE`. Clients look for some of its lines.
+    pub(super) fn info(&self, wanted: &[Bytes], counted: Option<&Reply>, now: Now) -> Reply {
+        let (dataset, keyspace) = counted.and_then(keyspace).unzip();
+        let dataset =
+            dataset.map_or_else(String::new, |it| format!("used_memory_dataset:{it}\r\n"));
         let Counters { connections, commands, errors, input_bytes, output_bytes, .. } =
             self.counters;
         let seconds = now.time.since(self.started).as_secs();
@@ -40,16 +53,24 @@ impl Gate {
                 format!(
                     "redis_version:{VERSION}\r\nredis_mode:standalone\r\narch_bits:{}\r\n\
                      raft_version:{}\r\n\
-                     process_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{seconds}\r\n",
+                     process_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{seconds}\r\n\
+                     uptime_in_days:{}\r\n",
                     usize::BITS,
                     env!("CARGO_PKG_VERSION"),
                     std::process::id(),
                     self.settings.port,
+                    seconds / 86_400,
                 ),
             ),
-            ("Clients", format!("connected_clients:{}\r\n", self.clients.len())),
-            ("Memory", memory()),
-            ("Persistence", "loading:0\r\n".to_owned()),
+            (
+                "Clients",
+                format!("connected_clients:{}\r\nblocked_clients:0\r\n", self.clients.len()),
+            ),
+            ("Memory", memory() + &dataset + "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n"),
+            (
+                "Persistence",
+                "loading:0\r\nrdb_bgsave_in_progress:0\r\naof_rewrite_in_progress:0\r\n".to_owned(),
+            ),
             (
                 "Stats",
                 format!(
@@ -62,7 +83,8 @@ impl Gate {
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
             ("Etcd", self.settings.etcd.as_ref().map_or_else(String::new, |it| it.lines())),
         ];
-        let sections = sections.iter().filter(|(name, _)| wants_all || is_named(name));
+        let sections = sections.into_iter().chain(keyspace.map(|lines| ("Keyspace", lines)));
+        let sections = sections.filter(|(name, _)| is_wanted(wanted, name));
         let texts: Vec<_> = sections.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect();
         Reply::text(texts.join("\r\n"))
     }
@@ -97,7 +119,27 @@ impl Gate {
     }
 }
 
-/// The memory that the process takes. The section is empty if the system doesn't tell it.
+/// Whether `INFO` with these words has this section.
+fn is_wanted(wanted: &[Bytes], section: &str) -> bool {
+    let is_named = |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    wanted.is_empty() || [section, "all", "default", "everything"].into_iter().any(is_named)
+}
+
+/// The bytes of the store, and a line for each database that has keys.
+fn keyspace(counted: &Reply) -> Option<(i64, String)> {
+    let Reply::Array(numbers) = counted else { return None };
+    let mut numbers = numbers.iter().map(|it| if let Reply::Integer(it) = it { *it } else { 0 });
+    let (bytes, mut expiring) = (numbers.next()?, numbers.next()?);
+    let lines = numbers.enumerate().filter(|(_, keys)| *keys > 0).map(|(database, keys)| {
+        // Nodes know only the sum for all databases.
+        let expires = expiring.min(keys);
+        expiring -= expires;
+        format!("db{database}:keys={keys},expires={expires},avg_ttl=0\r\n")
+    });
+    Some((bytes, lines.collect()))
+}
+
+/// The memory that the process takes. It is empty if the system doesn't tell it.
 fn memory() -> String {
     daemon::resident_bytes().map_or_else(String::new, |bytes| {
         format!("used_memory:{bytes}\r\nused_memory_human:{}\r\n", human(bytes))
@@ -117,33 +159,20 @@ fn human(bytes: u64) -> String {
 /// A client, as a line of `CLIENT LIST`.
 pub(super) fn about(client: &Client, user: &str) -> String {
     let text = String::from_utf8_lossy;
-    let multi = client.queue.as_ref().map_or(-1, |queue| queue.commands.len() as i64);
+    let multi = client.queue.as_ref().map_or(-1, |queue| queue.len() as i64);
     format!(
-        "id={} addr={} name={} flags={} db={} sub=0 psub=0 ssub=0 multi={multi} watch={} cmd={} \
+        "id={} addr={} laddr={} name={} flags={} db={} sub=0 psub=0 ssub=0 multi={multi} watch={} cmd={} \
          user={user} redir=-1 resp={} lib-name={} lib-ver={}\n",
         client.id.number,
         client.address,
+        client.local_address,
         text(&client.name),
         if multi < 0 { "N" } else { "x" },
         client.database.number(),
-        client.watched.len(),
+        client.watched.keys.len(),
         client.last_command,
         client.version as u8,
         text(&client.library.0),
         text(&client.library.1),
     )
-}
-
-/// A command, in the form of `COMMAND INFO`.
-pub(super) fn describe(entry: &'static Entry) -> Reply {
-    let (first, last, step) = entry.keys;
-    let flag = Reply::Status(if entry.writes { "write" } else { "readonly" }.into());
-    Reply::Array(vec![
-        Reply::bulk(entry.name),
-        Reply::Integer(entry.arity.into()),
-        Reply::Set(vec![flag]),
-        Reply::Integer(first.into()),
-        Reply::Integer(last.into()),
-        Reply::Integer(step.into()),
-    ])
 }

@@ -4,13 +4,12 @@ use bytes::Bytes;
 use raft_node::client::Access;
 use raft_node::kv::{KnownUsers, MAX_KEYS, TokenHash, UserQuery};
 use raft_node::model::Time;
+use raft_node::redis::{Database, Reply, Version};
 
 use super::clients::{ClientId, Stage};
 use super::requests::{Handled, Outcome};
 use super::users::UserId;
 use super::{Gate, Now, Work};
-use crate::redis::command::Database;
-use crate::redis::resp::{Reply, Version};
 
 /// The name that clients send if they have only a password.
 const NO_NAME: &[u8] = b"default";
@@ -40,7 +39,7 @@ pub(super) struct Hello {
 pub(crate) struct Logins {
     clients: Vec<ClientId>,
     pub(crate) query: UserQuery,
-    pub(super) since: Time,
+    pub(super) deadline: Time,
 }
 
 impl Gate {
@@ -58,7 +57,7 @@ impl Gate {
         let name = name.map(Bytes::copy_from_slice);
         let client = &mut self.clients[place];
         client.stage = Stage::Login(Box::new(Login { name, token, access, hello }));
-        self.logins.push_back((client.id, now.time));
+        self.logins.push_back((client.id, now.time + self.settings.timeout));
         Ok(Outcome::Begun)
     }
 
@@ -67,7 +66,7 @@ impl Gate {
         if self.checks_logins {
             return None;
         }
-        let since = self.logins.front()?.1;
+        let deadline = self.logins.front()?.1;
         let (mut clients, mut tokens) = (Vec::new(), Vec::new());
         while tokens.len() < MAX_KEYS as usize
             && let Some((id, _)) = self.logins.pop_front()
@@ -81,7 +80,7 @@ impl Gate {
             return None;
         }
         self.checks_logins = true;
-        Some(Work::Logins(Logins { clients, query: UserQuery { tokens }, since }))
+        Some(Work::Logins(Logins { clients, query: UserQuery { tokens }, deadline }))
     }
 
     /// The cluster has told whose tokens these are.

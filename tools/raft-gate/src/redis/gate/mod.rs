@@ -6,25 +6,22 @@
 
 mod answers;
 mod batch;
+mod calls;
 mod clients;
-mod commit;
 mod connection;
-mod glob;
+mod cursors;
 mod info;
 mod login;
 mod once;
 mod outbox;
 mod parts;
 mod pipeline;
-mod program;
-mod programs;
 mod requests;
 #[cfg(test)]
 mod tests;
 mod transactions;
 mod turns;
 mod users;
-mod walk;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,23 +29,19 @@ use std::time::Duration;
 
 use slab::Slab;
 
-pub(crate) use batch::{Changes, Lookups};
+pub(crate) use batch::{Batch, Kind};
 pub(crate) use clients::{Client, ClientId};
 pub(crate) use info::Counters;
 pub(crate) use login::Logins;
-pub(crate) use once::Once;
 use raft_node::client::{Access, Failure, Reason};
 use raft_node::model::Time;
+use raft_node::redis::{MEMORY_FULL, NOT_PERMITTED, Reply};
 use raft_node::wire::{FOREIGN_SESSION, HelloRefusal};
 pub(crate) use users::{UserId, Users};
 
-use self::clients::Stage;
-use self::outbox::Outbox;
-use self::walk::Cursors;
-pub(crate) use self::walk::Page;
+use self::cursors::Cursors;
 use crate::etcd::Metrics;
-use crate::redis::resp::Reply;
-use crate::redis::script::Scripts;
+use crate::redis::scripts::Scripts;
 
 /// What doesn't change while the gate runs.
 #[derive(Clone, Debug)]
@@ -81,35 +74,26 @@ pub(crate) struct Now {
 
 /// Something to ask the cluster.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all work is a batch")]
 pub(crate) enum Work {
-    Changes(Changes),
-    Lookups(Lookups),
-    /// A page of keys for this client.
-    Page(Page),
-    Once(Once),
+    Batch(Batch),
     /// Who the clients are that log in.
     Logins(Logins),
 }
 
 impl Work {
-    /// When the first of its commands arrived.
-    pub(crate) const fn since(&self) -> Time {
+    /// When its first command has taken as long as it may.
+    pub(crate) const fn deadline(&self) -> Time {
         match self {
-            Work::Changes(batch) => batch.since,
-            Work::Lookups(batch) => batch.since,
-            Work::Page(page) => page.since,
-            Work::Once(once) => once.since,
-            Work::Logins(logins) => logins.since,
+            Work::Batch(batch) => batch.deadline,
+            Work::Logins(logins) => logins.deadline,
         }
     }
 
     /// The user for whom it is.
     pub(crate) const fn user(&self) -> UserId {
         match self {
-            Work::Changes(batch) => batch.user,
-            Work::Lookups(batch) => batch.user,
-            Work::Page(page) => page.user,
-            Work::Once(once) => once.user,
+            Work::Batch(batch) => batch.user,
             Work::Logins(_) => UserId::GATE,
         }
     }
@@ -122,14 +106,10 @@ pub(crate) struct Gate {
     /// The number of the next connection.
     next_client: u64,
     pub(crate) users: Users,
-    /// The connections that log in, and since when.
+    /// The connections that log in, and their deadlines.
     logins: VecDeque<(ClientId, Time)>,
     /// Whether the cluster was asked about some of them. Others wait, so guesses can't flood it.
     checks_logins: bool,
-    /// The connections whose program has waited for the outcome of others, which is known now.
-    settled: Vec<ClientId>,
-    /// The connections whose program can run, since its keys were read.
-    programs: VecDeque<ClientId>,
     next_batch: u64,
     scripts: Scripts,
     cursors: Cursors,
@@ -139,12 +119,12 @@ pub(crate) struct Gate {
     held_bytes: usize,
     pub(crate) counters: Counters,
     started: Time,
-    /// The time of the present turn.
-    now: Time,
+    /// The clock of the present turn.
+    now: Now,
 }
 
 impl Gate {
-    pub(crate) fn new(settings: Settings, now: Time) -> Gate {
+    pub(crate) fn new(settings: Settings, now: Now) -> Gate {
         Gate {
             users: Users::new(settings.access.clone()),
             settings,
@@ -152,15 +132,13 @@ impl Gate {
             next_client: 1,
             logins: VecDeque::new(),
             checks_logins: false,
-            settled: Vec::new(),
-            programs: VecDeque::new(),
             next_batch: 1,
             scripts: Scripts::default(),
             cursors: Cursors::default(),
             woken: Vec::new(),
             held_bytes: 0,
             counters: Counters::default(),
-            started: now,
+            started: now.time,
             now,
         }
     }
@@ -197,73 +175,42 @@ impl Gate {
     /// `full`, it may pay to wait for more that can go with them.
     pub(crate) fn next_change(&mut self, user: UserId, full: bool) -> Option<Work> {
         let outbox = &mut self.users[user].outbox;
-        let work = if full { outbox.next_full_change() } else { outbox.next_change() };
-        self.counters.changes += u64::from(work.is_some());
-        work
+        let batch = (!full || outbox.has_full_change()).then(|| outbox.changes.pop_front())??;
+        self.counters.changes += 1;
+        Some(self.seal(batch))
     }
 
     /// The next question of this user for the cluster: the one that has waited longest.
     pub(crate) fn next_read(&mut self, user: UserId) -> Option<Work> {
         let logins = if user == UserId::GATE { self.next_logins() } else { None };
         let work = logins
-            .or_else(|| self.next_page(user))
-            .or_else(|| self.users[user].outbox.lookups.pop_front().map(Work::Lookups));
+            .or_else(|| self.users[user].outbox.reads.pop_front().map(|batch| self.seal(batch)));
         self.counters.reads += u64::from(work.is_some());
         work
     }
 
-    /// The next page of keys, if its client has waited longer than those that look keys up.
-    fn next_page(&mut self, user: UserId) -> Option<Work> {
-        let since = self.users[user].outbox.lookups.front().map(|batch| batch.since);
-        let is_first = |page: &(ClientId, Time)| since.is_none_or(|since| page.1 < since);
-        while let Some((id, _)) = pop_if(&mut self.users[user].outbox.pages, is_first) {
-            if let Some(Stage::Walk(walk)) = self.client(id).map(|client| &client.stage) {
-                return Some(Work::Page(walk.page(id, user)));
-            }
-        }
-        None
+    fn seal(&self, mut batch: Batch) -> Work {
+        (batch.calls.wall, batch.calls.seed) = (self.now.wall, rand::random());
+        Work::Batch(batch)
     }
 
     /// Gives up what has waited for longer than the timeout. None of it was sent.
     pub(crate) fn expire(&mut self, now: Now) {
-        self.now = now.time;
-        let timeout = self.settings.timeout;
-        let is_late = |since: Time| now.time.since(since) >= timeout;
-        while let Some((id, _)) = pop_if(&mut self.logins, |(_, since)| is_late(*since)) {
+        self.now = now;
+        while let Some(&(id, _)) = self.logins.front().filter(|(_, deadline)| *deadline <= now.time)
+        {
+            self.logins.pop_front();
             self.finish(id, &not_ready());
         }
-        let late = self.users.iter_mut().flat_map(|user| user.outbox.give_up(now.time));
-        self.programs.extend(late);
-        while let Some(user) = self.users.first_waiting(is_late) {
-            let outbox = &mut self.users[user].outbox;
-            let changes = outbox.changes.iter().position(|batch| is_late(batch.since));
-            let changes = changes.and_then(|at| outbox.changes.remove(at));
-            let lookups = outbox.lookups.iter().position(|batch| is_late(batch.since));
-            let lookups = lookups.and_then(|at| outbox.lookups.remove(at));
-            let once = pop_if(&mut outbox.once, |once| is_late(once.since));
-            let page = pop_if(&mut outbox.pages, |(_, since)| is_late(*since));
-            let (changes, lookups) = (changes.map(Work::Changes), lookups.map(Work::Lookups));
-            let all = [changes, lookups, once.map(Work::Once)];
-            all.into_iter().flatten().for_each(|work| self.fail(work, &not_ready()));
-            if let Some((id, _)) = page {
-                self.finish_failed(id, &not_ready());
-            }
+        while let Some(batch) = self.users.take_late(now.time) {
+            self.fail(batch, &not_ready(), now);
         }
-        self.look_up_again(now);
     }
 
     /// When [`Gate::expire`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let users = self.users.iter().filter_map(|user| user.outbox.waits_since());
-        let logins = self.logins.front().map(|(_, since)| *since);
-        let first = users.chain(logins).min().map(|since| since + self.settings.timeout);
-        let programs = self.users.iter().filter_map(|user| user.outbox.deadline());
-        programs.chain(first).min()
-    }
-
-    /// What waits to be sent for the user of this client.
-    fn outbox(&mut self, place: usize) -> &mut Outbox {
-        &mut self.users[self.clients[place].user].outbox
+        let users = self.users.iter().filter_map(|user| user.outbox.deadline());
+        users.chain(self.logins.front().map(|(_, deadline)| *deadline)).min()
     }
 
     /// The client of this number, unless it has gone.
@@ -275,11 +222,6 @@ impl Gate {
         self.next_batch += 1;
         self.next_batch - 1
     }
-}
-
-/// Takes the first item of a queue if the condition holds for it.
-fn pop_if<T>(queue: &mut VecDeque<T>, condition: impl FnOnce(&T) -> bool) -> Option<T> {
-    if queue.front().is_some_and(condition) { queue.pop_front() } else { None }
 }
 
 /// The reply if the cluster can't do anything at the moment, and nothing was done. Redis clients
@@ -320,10 +262,3 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
 
 /// The reply to a client that must log in first, in the words of Redis.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
-
-/// The reply if the nodes have no memory for more data, in the words of Redis.
-const MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-
-/// The reply if the user may not do that, in the words of Redis.
-const NOT_PERMITTED: &str =
-    "NOPERM this user has no permissions to access one of the keys used as arguments";

@@ -1,16 +1,20 @@
-//! Commands that went together, of which the cluster has refused one and so all.
+//! Batches that go to the cluster in several parts.
 //!
-//! They are sent again in smaller parts, one after the other, until the refused command is alone. So a
-//! client that may not do something leaves the others alone that act as the same user.
+//! If the cluster refuses one command of a direct batch, it refuses all. They are sent again in halves, one
+//! after the other, until the refused command is alone. So a client that may not do something leaves the others
+//! alone that act as the same user.
+//!
+//! Of a batch of calls, the leader may execute only the first ones, and the others are sent again.
+
+use std::collections::BTreeSet;
 
 use raft_node::client::{Failure, Reason};
-use raft_node::kv::MAX_KEYS;
 use raft_node::wire::RefusalCode;
 
-use super::batch::{Changes, Lookups};
-use super::clients::Stage;
+use super::batch::{Batch, Kind, Part};
+use super::clients::{ClientId, Stage};
+use super::users::UserId;
 use super::{Gate, Now};
-use crate::redis::resp::Reply;
 
 /// Whether perhaps only one of several commands was refused.
 pub(super) fn is_about_one(failure: &Failure) -> bool {
@@ -22,49 +26,64 @@ pub(super) fn is_about_one(failure: &Failure) -> bool {
 }
 
 impl Gate {
-    /// Sends several changes again, in parts.
-    pub(super) fn part_changes(&mut self, batch: Changes) {
-        let first = batch.halve();
-        if let Some(user) = self.users.get_mut(first.user) {
-            user.outbox.changes.push_front(first);
+    /// Sends a half of a direct batch next.
+    pub(super) fn send_half(&mut self, half: Batch) {
+        for id in half.clients() {
+            // Its earlier commands may have been answered.
+            self.client(id).into_iter().for_each(|client| client.stage = Stage::Awaiting);
+        }
+        if let Some(user) = self.users.get_mut(half.user) {
+            user.outbox.changes.push_front(half);
         }
     }
 
-    /// The changes before these ones were answered, so it is their turn.
-    pub(super) fn send_rest(&mut self, rest: Option<Box<Changes>>) {
-        let Some(rest) = rest else { return };
-        for slot in &rest.slots {
-            // Its earlier commands were answered.
-            if let Some(client) = self.client(slot.client).filter(|client| client.is_free()) {
-                client.stage = Stage::InBatch(rest.number);
+    /// Sends the calls again that the leader has left. Those of the clients that it has `served` come last, so
+    /// that no pipeline holds up others. Clients that must read their replies first are taken out: otherwise
+    /// the values of a thousand keys could be sent to a client that reads none.
+    pub(super) fn send_rest(
+        &mut self,
+        (user, kind): (UserId, Kind),
+        mut rest: Vec<(ClientId, Part)>,
+        served: &BTreeSet<ClientId>,
+        now: Now,
+    ) {
+        rest.sort_by_key(|(id, _)| served.contains(id));
+        let mut batch = Batch::new(self.number_batch(), user, kind, now.time + self.timeout());
+        // Nobody joins, since that would mean waiting for all of these.
+        batch.is_closed = true;
+        let (max_output, mut waiting) = (self.max_output(), BTreeSet::new());
+        for (id, part) in rest {
+            let Some(client) = self.client(id) else { continue };
+            match (part, &mut client.stage) {
+                (Part::Say(reply), _) if !waiting.contains(&id) => {
+                    self.finish(id, &reply);
+                    continue;
+                }
+                (part, Stage::Unread(_, parts)) => parts.push(part),
+                (part, stage) if client.output.len() >= max_output => {
+                    *stage = Stage::Unread(kind, vec![part]);
+                }
+                (part, stage) => {
+                    *stage = Stage::Awaiting;
+                    batch.add(id, part);
+                }
             }
+            waiting.insert(id);
         }
-        if let Some(user) = self.users.get_mut(rest.user) {
-            user.outbox.changes.push_front(*rest);
+        if batch.commands() > 0 {
+            self.users[user].outbox.queue(kind).push_back(batch);
         }
     }
 
-    /// Asks again for fewer keys. If those of a single command were refused, that is its reply, and the
-    /// others follow.
-    pub(super) fn part_lookups(&mut self, mut batch: Lookups, error: &Reply, now: Now) {
-        let Some(slot) = batch.slots.front() else { return };
-        let (client, keys) = (slot.client, slot.keys);
-        let left = keys - batch.found.len();
-        let asked = batch.next().keys.len();
-        if asked > left {
-            batch.most = left.max(asked / 2);
-            batch.is_rest = true;
-            if let Some(user) = self.users.get_mut(batch.user) {
-                user.outbox.lookups.push_front(batch);
-            }
-            return;
-        }
-        self.note_failed_lookup(slot);
-        batch.skip_first();
-        batch.most = MAX_KEYS as usize;
-        self.fail_lookup(client, error, now);
-        if !batch.slots.is_empty() {
-            self.look_up_rest(batch, now);
+    /// Sends what had to wait until the client has read its replies.
+    pub(super) fn send_unread(&mut self, place: usize, now: Now) {
+        let has_read = self.clients[place].output.len() < self.max_output();
+        let client = &mut self.clients[place];
+        if has_read && let Stage::Unread(kind, parts) = &mut client.stage {
+            let (id, kind, parts) = (client.id, *kind, std::mem::take(parts));
+            let batch = self.new_batch(place, kind, now);
+            batch.is_closed = true;
+            parts.into_iter().for_each(|part| batch.add(id, part));
         }
     }
 }

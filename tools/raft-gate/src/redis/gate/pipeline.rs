@@ -8,10 +8,10 @@
 use std::borrow::Cow;
 
 use raft_node::model::Time;
+use raft_node::redis::Reply;
 
 use super::clients::Client;
 use super::{Gate, not_ready};
-use crate::redis::resp::Reply;
 
 /// A pipeline that is shorter fits into one packet, so it arrives at once.
 const PACKET_BYTES: usize = 1024;
@@ -151,8 +151,8 @@ impl Gate {
     fn has_whole_pipeline(&self, place: usize) -> bool {
         let client = &self.clients[place];
         let is_single =
-            client.pipeline.commands <= 1 && client.held.is_empty() && client.input.is_empty();
-        let is_silent = self.now.since(client.pipeline.arrived) >= self.settings.timeout / 4;
+            client.pipeline.commands <= 1 && client.held.is_none() && client.input.is_empty();
+        let is_silent = self.now.time.since(client.pipeline.arrived) >= self.settings.timeout / 4;
         is_single || is_silent && !self.is_ahead(place)
     }
 }

@@ -1,23 +1,72 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_node::kv::{Action, MAX_STEPS, TransactionBuilder};
-use raft_node::model::Malformed;
+use raft_node::model::{Index, LogTime};
+use raft_node::redis::table::{Entry, Mode};
+use raft_node::redis::{Call, Database, Mistake, Reply, Script, Watched, Words, integer};
 
-use super::batch::{AfterChange, AfterLookup, ChangeSlot};
-use super::clients::{Queue, Stage};
-use super::program::{Queued, Source};
+use super::batch::Kind;
+use super::calls::{After, Job, NO_SCRIPT, is_call};
+use super::clients::Client;
 use super::requests::{Handled, Outcome};
 use super::{Gate, Now};
-use crate::redis::command::{
-    Command, Direct, Entry, Mistake, Record, Words, check_offset, direct, parse,
-};
-use crate::redis::resp::Reply;
+use crate::redis::command::mode;
 
-/// The most memory that commands between `MULTI` and `EXEC` take. An entry of the log takes less.
-const MAX_QUEUE_BYTES: usize = 8 << 20;
+/// The most memory that commands between `MULTI` and `EXEC` take, and the most that watched keys take.
+const MAX_BYTES: usize = 8 << 20;
+
+/// The most commands of the gate itself in a transaction. Some of them have long replies.
+const MAX_OWN: usize = 32;
+
+/// The commands after `MULTI`.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    /// Those that nodes execute.
+    commands: Vec<Vec<Bytes>>,
+    own: Vec<Own>,
+    scripts: BTreeMap<Bytes, Script>,
+    writes: bool,
+    selects: bool,
+    lacks_script: bool,
+    pub(super) bytes: usize,
+    /// Whether one of them was refused, so that none will be carried out.
+    pub(super) is_broken: bool,
+}
+
+/// A command of a transaction that the gate carries out itself, after the nodes have executed the others.
+#[derive(Debug)]
+pub(super) struct Own {
+    /// The place of its reply.
+    at: usize,
+    name: &'static str,
+    words: Vec<Bytes>,
+}
+
+/// The keys that must not change before `EXEC`, as they were.
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    pub(super) keys: BTreeMap<Bytes, (Index, LogTime)>,
+    /// About how much memory they take.
+    pub(super) bytes: usize,
+}
+
+impl Queue {
+    pub(super) const fn len(&self) -> usize {
+        self.commands.len() + self.own.len()
+    }
+}
+
+impl Watches {
+    pub(super) fn clear(&mut self) {
+        *self = Watches::default();
+    }
+
+    const fn bytes_of(key: &Bytes) -> usize {
+        key.len() + size_of::<Watched>()
+    }
+}
 
 impl Gate {
     pub(super) fn multi(&mut self, place: usize) -> Handled {
@@ -30,62 +79,38 @@ impl Gate {
     }
 
     /// Adds a command to the transaction that is being gathered.
-    pub(super) fn queue(&mut self, place: usize, entry: &'static Entry, words: &[Bytes]) -> Reply {
+    pub(super) fn queue(&mut self, place: usize, entry: &Entry, words: &[Bytes]) -> Handled {
+        let (is_call, name) = (is_call(entry, words), entry.name);
+        let is_own = matches!(
+            name,
+            "acl" | "client" | "command" | "config" | "info" | "raft.metrics" | "script"
+        );
+        if !is_call && !is_own {
+            return Err(Mistake::Text(format!("{name} can't be used in a transaction")));
+        }
         // The request's own words would keep its whole memory.
-        let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        let bytes: usize = words.iter().map(|word| word.len() + size_of::<Bytes>()).sum();
-        // A mistaken command is only answered when the transaction is carried out.
-        let command = self.queued(place, entry, &words);
-        let command = command.unwrap_or_else(|mistake| match mistake.is_limit() {
-            true => Some(Queued::Refused(mistake.into())),
-            false => Some(Queued::Command(Command::Answer(mistake.into()))),
-        });
-        let (too_long, bytes) = match &command {
-            Some(Queued::Command(command)) => (self.check_size(command), bytes),
-            Some(Queued::Script(script)) => (None, script.bytes()),
-            Some(Queued::Refused(_)) => (None, bytes),
-            None => (None, 0),
-        };
-        let bytes = bytes + size_of::<Queued>();
-        let client = &mut self.clients[place];
-        let queue = client.queue.as_mut().expect("MULTI was called");
-        if let Some(reply) = too_long {
-            queue.is_broken = true;
-            return reply;
+        let mut words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        let mut scripts = Vec::new();
+        let has_script = !is_call || self.prepare(entry, &mut words, &mut scripts)?;
+        let queue = self.clients[place].queue.as_mut().expect("MULTI was called");
+        queue.bytes += size_of::<Own>();
+        queue.bytes += words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
+        for script in scripts {
+            let bytes = script.text.len();
+            queue.bytes += queue.scripts.insert(script.digest.clone(), script).map_or(bytes, |_| 0);
         }
-        let Some(command) = command else {
-            queue.is_broken = true;
-            return Reply::error(format!("{} can't be used in a transaction", entry.name));
-        };
-        if queue.bytes + bytes > MAX_QUEUE_BYTES {
-            queue.is_broken = true;
-            queue.commands = Vec::new();
-            return Reply::error("the transaction is too long");
+        queue.lacks_script |= !has_script;
+        queue.writes |= mode(entry, &words) != Mode::Read;
+        queue.selects |= name == "select";
+        match is_call {
+            true => queue.commands.push(words),
+            false => queue.own.push(Own { at: queue.len(), name, words }),
         }
-        queue.bytes += bytes;
-        queue.commands.push(command);
-        Reply::Status("QUEUED".into())
-    }
-
-    /// Reads a command of a transaction. `None`: it can't be in one.
-    fn queued(
-        &mut self,
-        place: usize,
-        entry: &'static Entry,
-        words: &[Bytes],
-    ) -> Result<Option<Queued>, Mistake> {
-        let database = self.clients[place].database;
-        match parse(entry, words, database)? {
-            None if matches!(entry.name, "eval" | "evalsha") => {
-                let words = &mut Words::new(words, database);
-                let script = self.invocation(place, entry.name == "eval", words)?;
-                Ok(Some(script.map_or_else(Queued::Refused, Queued::Script)))
-            }
-            None => Ok(None),
-            Some(command) => {
-                Ok(Some(check_offset(&command).map_or(Queued::Command(command), Queued::Refused)))
-            }
+        if queue.bytes > MAX_BYTES || queue.own.len() > MAX_OWN {
+            *queue = Queue::default();
+            return Err(Mistake::Other("the transaction is too long"));
         }
+        Ok(Reply::Status("QUEUED".into()).into())
     }
 
     pub(super) fn discard(&mut self, place: usize) -> Handled {
@@ -95,126 +120,120 @@ impl Gate {
         Ok(Reply::OK.into())
     }
 
-    pub(super) fn watch(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
-        if self.clients[place].queue.is_some() {
+    pub(super) fn watch(&mut self, place: usize, words: &[Bytes], now: Now) -> Handled {
+        let Client { queue, watched, database, .. } = &self.clients[place];
+        if queue.is_some() {
             return Ok(Reply::error("WATCH inside MULTI is not allowed").into());
         }
-        let watched = &self.clients[place].watched;
-        let is_new = |key: &&Bytes| watched.iter().all(|(other, _)| other != *key);
-        // A request's words would keep its whole memory.
-        let keys = words.keys()?;
-        let copies = keys.iter().filter(is_new).map(|key| Bytes::copy_from_slice(key));
-        let keys: BTreeSet<Bytes> = copies.collect();
-        if watched.len() + keys.len() > MAX_STEPS {
-            let text = format!("a connection can watch at most {MAX_STEPS} keys");
-            return Ok(Reply::error(text).into());
+        let (mut keys, mut asked) = (BTreeSet::new(), vec![Bytes::from("raft.watch")]);
+        let mut new = Vec::new();
+        for word in words {
+            // A request's words would keep its whole memory.
+            let key = database.key(&Bytes::copy_from_slice(word))?;
+            if !watched.keys.contains_key(&key) && keys.insert(word) {
+                asked.push(word.clone());
+                new.push(key);
+            }
         }
-        if keys.is_empty() {
+        if watched.bytes + new.iter().map(Watches::bytes_of).sum::<usize>() > MAX_BYTES {
+            return Err(Mistake::Other("a connection can watch at most 8 MiB of keys"));
+        }
+        if new.is_empty() {
             return Ok(Reply::OK.into());
         }
-        Ok(self.look_up(place, keys.into_iter().collect(), false, AfterLookup::Watch, now))
+        // Never in an entry: a later call of the same entry could change a key and leave its index.
+        Ok(self.submit(place, Kind::Read, Job::new(*database, asked, After::Watch(new)), now))
     }
 
     pub(super) fn exec(&mut self, place: usize, now: Now) -> Handled {
+        let client = &self.clients[place];
+        let queue = client.queue.as_ref().ok_or(Mistake::Other("EXEC without MULTI"))?;
+        let bytes = queue.bytes + client.watched.bytes;
+        let kind = self.kind_for(place, if queue.writes { Kind::Executed } else { Kind::Read });
+        // It can't be put back once it is taken, so it must be sure of its room.
+        if !self.clients[place].is_free()
+            && self.join(place, kind, |batch| batch.has_room(0, bytes), now).is_none()
+        {
+            return Ok(Outcome::Wait);
+        }
+        Ok(match self.take_transaction(place)? {
+            Ok(Job { call, after: After::Reply, .. })
+                if call.commands.is_empty() && call.watched.is_empty() =>
+            {
+                Reply::Array(Vec::new()).into()
+            }
+            Ok(job) => self.submit(place, kind, job, now),
+            Err(reply) => reply.into(),
+        })
+    }
+
+    /// Ends the client's transaction. The inner error is the reply if it can't be carried out.
+    pub(super) fn take_transaction(&mut self, place: usize) -> Result<Result<Job, Reply>, Mistake> {
         let client = &mut self.clients[place];
         let queue = client.queue.take().ok_or(Mistake::Other("EXEC without MULTI"))?;
+        let watches = std::mem::take(&mut client.watched);
         if queue.is_broken {
-            client.watched.clear();
             let text = "EXECABORT Transaction discarded because of previous errors.";
-            return Ok(Reply::Error(text.into()).into());
+            return Ok(Err(Reply::Error(text.into())));
         }
-        if queue.commands.is_empty() && client.watched.is_empty() {
-            return Ok(Reply::Array(Vec::new()).into());
+        if queue.lacks_script {
+            // Clients look for the error in the place of their command.
+            return Ok(Err(Reply::Array(vec![NO_SCRIPT; queue.len()])));
         }
-        let whole = match client.is_gathering() {
-            false => Whole::new(&client.watched, &queue.commands, now.wall),
-            true => Ok(None),
-        };
-        let is_begun = match whole {
-            Ok(Some(whole)) => self.exec_directly(place, whole, now),
-            Ok(None) => {
-                let keys = queue.commands.iter().map(|command| command.keys().len()).sum();
-                if self.takes_program(place, keys) {
-                    return Ok(self.program(place, Source::Queue(queue.commands)));
-                }
-                false
-            }
-            Err(error) => return Ok(Reply::error(error).into()),
-        };
-        if is_begun {
-            return Ok(Outcome::Begun);
-        }
-        self.clients[place].queue = Some(queue);
-        Ok(Outcome::Wait)
+        client.begun_bytes += queue.bytes + watches.bytes;
+        let watched = watches.keys.into_iter();
+        let watched =
+            watched.map(|(key, (mod_index, expires_at))| Watched { key, mod_index, expires_at });
+        let Queue { commands, own, scripts, selects, .. } = queue;
+        let (database, watched) = (client.database, watched.collect());
+        Ok(Ok(Job {
+            call: Call { database, is_transaction: true, watched, commands },
+            scripts: scripts.into_values().collect(),
+            after: if selects || !own.is_empty() { After::Exec(own) } else { After::Reply },
+        }))
     }
 
-    /// Sends a transaction as it is. Returns false if it must wait for the client's earlier commands.
-    fn exec_directly(&mut self, place: usize, whole: Whole, now: Now) -> bool {
-        let Whole { transaction, nests, commands, size, bytes } = whole;
-        let client = self.clients[place].id;
-        let number = if nests {
-            // A step of an entry can't have steps that have steps.
-            if !self.clients[place].is_free() {
-                return false;
+    /// Does what a transaction has for the gate, if the nodes have executed their part.
+    pub(super) fn complete_exec(
+        &mut self,
+        place: usize,
+        call: &Call,
+        own: Vec<Own>,
+        reply: &mut Reply,
+        now: Now,
+    ) {
+        let Reply::Array(replies) = reply else { return };
+        for (words, reply) in call.commands.iter().zip(&*replies) {
+            if words[0].eq_ignore_ascii_case(b"select")
+                && *reply == Reply::OK
+                && let Some(Ok(database)) = integer(&words[1]).map(Database::new)
+            {
+                self.clients[place].database = database;
             }
-            let batch = self.changes_alone(place, now.time);
-            batch.transaction = transaction;
-            let then = AfterChange::TellAll(commands);
-            batch.slots.push(ChangeSlot { client, steps: usize::MAX, then });
-            batch.number
-        } else {
-            let Some(at) = self.changes_for(place, size, bytes, now) else { return false };
-            let batch = &mut self.outbox(place).changes[at];
-            let nested = transaction.transaction().expect("it was checked");
-            batch.transaction.then_do(&Action::Nested(nested));
-            batch.use_room(size, bytes);
-            let then = AfterChange::TellStep(commands);
-            batch.slots.push(ChangeSlot { client, steps: 1, then });
-            batch.number
-        };
-        let client = &mut self.clients[place];
-        client.watched.clear();
-        client.stage = Stage::InBatch(number);
-        true
+        }
+        for Own { at, name, words } in own {
+            let words = &mut Words::new(&words[1..], call.database);
+            let reply = self.answer(place, name, words, now).unwrap_or_else(Reply::from);
+            replies.insert(at.min(replies.len()), reply);
+        }
     }
 }
 
-/// A transaction that the cluster can carry out as it is.
-struct Whole {
-    transaction: TransactionBuilder,
-    /// Whether some of its steps have steps themselves.
-    nests: bool,
-    commands: Vec<Direct>,
-    /// How much room it needs in an entry.
-    size: usize,
-    bytes: usize,
-}
-
-impl Whole {
-    /// `None` if a command must see keys first, or there are too many of them.
-    fn new(
-        watched: &[(Bytes, Option<Record>)],
-        queued: &[Queued],
-        wall: i64,
-    ) -> Result<Option<Whole>, Malformed> {
-        let mut transaction = TransactionBuilder::default();
-        for (key, record) in watched {
-            transaction.require(&Record::unchanged(key, record.as_ref()));
-        }
-        let mut commands = Vec::with_capacity(queued.len());
-        let (mut size, mut bytes) = (watched.len(), 0);
-        for command in queued {
-            let Queued::Command(command) = command else { return Ok(None) };
-            let (steps, own) = command.size();
-            (size, bytes) = (size + steps, bytes + own);
-            if size > MAX_STEPS {
-                return Ok(None);
+impl Client {
+    /// Takes what the nodes have said of these keys, and returns the reply to `WATCH`.
+    pub(super) fn watch(&mut self, keys: Vec<Bytes>, reply: Reply) -> Reply {
+        let Reply::Array(states) = reply else {
+            // The transaction must not run without it.
+            self.pipeline.has_failed_watch = true;
+            return reply;
+        };
+        for (key, state) in keys.into_iter().zip(states.chunks(2)) {
+            if let [Reply::Integer(index), Reply::Integer(time)] = state {
+                self.watched.bytes += Watches::bytes_of(&key);
+                let state = (Index(index.cast_unsigned()), LogTime(time.cast_unsigned()));
+                self.watched.keys.insert(key, state);
             }
-            let Some(direct) = direct(command, wall, &mut transaction)? else { return Ok(None) };
-            commands.push(direct);
         }
-        let has_steps = |action| matches!(action, Action::Nested(_));
-        let nests = transaction.transaction()?.actions(true).any(has_steps);
-        Ok(Some(Whole { transaction, nests, commands, size, bytes }))
+        Reply::OK
     }
 }

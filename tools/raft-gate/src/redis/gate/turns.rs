@@ -2,13 +2,9 @@
 
 use std::io::{self, Read};
 
-use super::batch::Changes;
-use super::clients::{Backlog, Stage};
+use super::clients::Backlog;
 use super::{Gate, Now};
 use crate::redis::resp::{Filled, Request};
-
-/// The most commands that are sent together. Those without steps take no room in an entry.
-const MAX_COMMANDS: usize = 1024;
 
 /// The most requests of a client that begin in one turn.
 const TURN_REQUESTS: usize = 1024;
@@ -60,14 +56,14 @@ impl Gate {
     /// Begins what has arrived from a client, as far as that is possible now, and no more than is fair to
     /// the others. [`Backlog`] says what is left.
     pub(crate) fn serve(&mut self, place: usize, now: Now) {
-        self.look_up_unread(place, now);
+        self.now = now;
+        self.send_unread(place, now);
         let client = &mut self.clients[place];
         if client.is_free() {
             client.begun_bytes = 0;
         }
         let enough = client.output.len() + TURN_OUTPUT_BYTES;
         let backlog = self.begin_some(place, enough.min(self.max_output()), now);
-        self.begin_gathered(place, now);
         self.clients[place].backlog = backlog;
     }
 
@@ -82,18 +78,16 @@ impl Gate {
             }
             let Some(request) = self.next_request(place) else { return Backlog::Empty };
             if let Err(request) = self.begin(place, request, now) {
-                self.clients[place].held.push_front(request);
+                self.clients[place].held = Some(request);
                 return Backlog::Waits;
             }
-            let client = &mut self.clients[place];
-            client.singles = client.singles.saturating_sub(1);
         }
         Backlog::NextTurn
     }
 
     fn next_request(&mut self, place: usize) -> Option<Request> {
         let client = &mut self.clients[place];
-        if let Some(request) = client.held.pop_front() {
+        if let Some(request) = client.held.take() {
             return Some(request);
         }
         client.end_refusal();
@@ -111,25 +105,8 @@ impl Gate {
     }
 
     /// Whether another request of this client can begin, or join those that were gathered.
-    fn can_begin(&self, place: usize) -> bool {
-        match self.clients[place].stage {
-            Stage::Free => true,
-            Stage::InBatch(number) => {
-                let outbox = &self.users[self.clients[place].user].outbox;
-                // Some commands of changes that were refused may be in their rest.
-                let has_room = |batch: &Changes| {
-                    batch.number == number
-                        && batch.rest.is_none()
-                        && batch.commands() < MAX_COMMANDS
-                };
-                outbox.changes.iter().any(has_room)
-                    || outbox.lookups.iter().any(|batch| batch.number == number)
-            }
-            Stage::Gathering(ref gathered) => {
-                gathered.is_open() && self.clients[place].singles == 0
-            }
-            Stage::Program(_) | Stage::Walk(_) | Stage::Unread(_) | Stage::Login(_) => false,
-        }
+    fn can_begin(&mut self, place: usize) -> bool {
+        self.clients[place].is_free() || self.open_batch(place).is_some_and(|it| it.has_room(0, 0))
     }
 
     /// Whether the clients take so much memory that each gets less.

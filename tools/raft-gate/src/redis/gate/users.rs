@@ -8,6 +8,7 @@ use raft_node::kv::TokenHash;
 use raft_node::model::Time;
 use slab::Slab;
 
+use super::batch::Batch;
 use super::outbox::Outbox;
 
 /// A user for whom the gate acts. Its place may be used again, but never its number.
@@ -88,24 +89,19 @@ impl Users {
         self.all.get_mut(id.place).filter(|user| user.id == id)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut User> {
-        self.all.iter_mut().map(|(_, user)| user)
-    }
-
     pub(super) fn iter(&self) -> impl Iterator<Item = &User> {
         self.all.iter().map(|(_, user)| user)
     }
 
-    /// A user for whom something waits to be sent since such a time.
-    pub(super) fn first_waiting(&self, is_meant: impl Fn(Time) -> bool) -> Option<UserId> {
-        let waits = |user: &&User| user.outbox.waits_since().is_some_and(&is_meant);
-        self.iter().find(waits).map(|user| user.id)
+    /// Takes a batch whose deadline has come.
+    pub(super) fn take_late(&mut self, now: Time) -> Option<Batch> {
+        self.all.iter_mut().find_map(|(_, user)| user.outbox.take_late(now))
     }
 
     /// The users as which clients have logged in and for whom something waits to be sent, in the order
     /// of their turns: those after `last` come first.
     pub(crate) fn waiting(&self, last: UserId) -> Vec<UserId> {
-        let waits = |user: &&User| user.outbox.waits_since().is_some() && user.id != UserId::GATE;
+        let waits = |user: &&User| user.outbox.deadline().is_some() && user.id != UserId::GATE;
         let mut waiting: Vec<UserId> = self.iter().filter(waits).map(|user| user.id).collect();
         let next = waiting.partition_point(|id| *id <= last);
         waiting.rotate_left(next);

@@ -7,12 +7,12 @@ use mio::{Interest, Registry, Token};
 use raft_node::client::rules::{Ask, Greeting, Numbering, Session};
 use raft_node::client::{Access, Dispatcher, Failure, Options, Reason, Refused, Seen};
 use raft_node::daemon;
-use raft_node::kv::{Answer, Query};
+use raft_node::kv::Answer;
 use raft_node::model::{Index, LogTime, Malformed, Time};
 use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
 
 use super::dialer::{Dialed, Dialer};
-use crate::redis::gate::Work;
+use crate::redis::gate::{self, Batch, Work};
 
 /// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle
 /// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
@@ -103,7 +103,7 @@ impl Upstream {
     /// How many commands the batch of changes holds that is under way.
     pub(super) fn commands(&self) -> usize {
         match &self.work {
-            Some(Work::Changes(batch)) => batch.commands(),
+            Some(Work::Batch(batch)) if self.kind == Kind::Changes => batch.commands(),
             _ => 0,
         }
     }
@@ -136,8 +136,8 @@ impl Upstream {
         self.work = Some(work);
         self.used = io.now;
         let is_fresh = |used: Time| io.now.since(used) < FRESH_SESSION;
-        if let Some(Work::Once(once)) = &self.work {
-            return self.submit(Session::ask(&once.session), Purpose::AskNumber, io);
+        if let Some(Work::Batch(Batch { once: Some((session, _)), .. })) = &self.work {
+            return self.submit(Session::ask(session), Purpose::AskNumber, io);
         }
         if self.kind == Kind::Changes && !self.session_used.is_some_and(is_fresh) {
             self.numbering.end();
@@ -181,16 +181,13 @@ impl Upstream {
     /// Sends the work itself.
     fn begin_work(&mut self, io: &Io<'_>) -> Option<Ended> {
         let ask = match self.work.as_ref().expect("it has work") {
-            Work::Changes(batch) => match batch.transaction.transaction() {
-                Ok(transaction) => {
-                    self.session_used = Some(io.now);
-                    self.numbering.transact(&transaction)
-                }
-                Err(error) => Err(too_large(&error)),
-            },
-            Work::Lookups(batch) => Ask::lookup(&batch.next(), Consistency::Lease),
-            Work::Once(_) => unreachable!("it has a number of its own"),
-            Work::Page(page) => Ask::query(&Query::Scan(page.scan()), Consistency::Lease),
+            Work::Batch(batch) if self.kind == Kind::Reads => {
+                Ask::execute_read(&batch.calls.encode(), Consistency::Lease)
+            }
+            Work::Batch(batch) => {
+                self.session_used = Some(io.now);
+                change(batch, &mut self.numbering)
+            }
             Work::Logins(logins) => Ok(Ask::known_users(&logins.query, Consistency::Lease)),
         };
         self.submit(ask, Purpose::Work, io)
@@ -206,9 +203,8 @@ impl Upstream {
             Ok(ask) => ask,
             Err(failure) => return self.end(Err(failure), io),
         };
-        let since = self.work.as_ref().map_or(io.now, Work::since);
         // What has waited for its turn has less time left.
-        let left = self.timeout.saturating_sub(io.now.since(since));
+        let left = self.work.as_ref().map_or(self.timeout, |work| work.deadline().since(io.now));
         self.dispatcher.submit(ask, purpose, io.now, left.max(LEAST_TIMEOUT));
         self.advance(io)
     }
@@ -242,7 +238,7 @@ impl Upstream {
 
     fn end(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_>) -> Option<Ended> {
         let work = self.work.take()?;
-        let is_own = !matches!(work, Work::Once(_));
+        let is_own = !matches!(work, Work::Batch(Batch { once: Some(_), .. }));
         if let Err(failure) = &result
             && is_own
             && failure.is_by_end_of_session()
@@ -250,7 +246,7 @@ impl Upstream {
             // The cluster has evicted the session, or was restored from an earlier backup. If that was
             // the answer to the first attempt, nothing was done.
             self.session_used = None;
-            let has_time = io.now.since(work.since()) < self.timeout;
+            let has_time = io.now < work.deadline();
             if failure.tried().is_empty() && has_time {
                 return self.begin(work, io);
             }
@@ -261,7 +257,10 @@ impl Upstream {
     /// Gives a client's command the number that the client has chosen. `answer` says what the cluster
     /// remembers of the session.
     fn number(&self, answer: &[u8], log_time: LogTime) -> Result<Ask, Failure> {
-        let Some(Work::Once(once)) = &self.work else { panic!("{:?} has no number", self.work) };
+        let Some(Work::Batch(batch @ Batch { once: Some((session, number)), .. })) = &self.work
+        else {
+            panic!("{:?} has no number", self.work)
+        };
         let state = match Answer::decode(answer) {
             Ok(Answer::Session(state)) => state,
             _ => None,
@@ -269,8 +268,8 @@ impl Upstream {
         let (read_index, heard_ago) = (Index::ZERO, None);
         let seen = Seen { read_index, log_time, heard_ago, answer: state };
         let mut numbering = Numbering::default();
-        numbering.number_next(&once.session, once.number, &seen)?;
-        numbering.transact(&once.transaction.transaction().map_err(|error| too_large(&error))?)
+        numbering.number_next(session, *number, &seen)?;
+        change(batch, &mut numbering)
     }
 
     /// The failure of work that was never sent, because no session could be opened.
@@ -296,6 +295,14 @@ impl Upstream {
 
 /// A request gets at least this long, whatever its work has waited.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The request for a batch of changes, with the next number.
+fn change(batch: &Batch, numbering: &mut Numbering) -> Result<Ask, Failure> {
+    if batch.kind != gate::Kind::Direct {
+        return numbering.execute(&batch.calls.encode());
+    }
+    numbering.transact(&batch.transaction.transaction().map_err(|error| too_large(&error))?)
+}
 
 /// The failure of changes that no transaction can hold. Each step was checked when it was added, so they
 /// are too many or too long together.

@@ -1,0 +1,218 @@
+//! Commands that nodes execute: what is sent for them, and what becomes of their replies.
+
+use bytes::Bytes;
+use raft_node::model::Index;
+use raft_node::redis::table::{Entry, Mode};
+use raft_node::redis::{Call, Database, Mistake, Reply, Script, Wait, Words};
+
+use super::batch::{Batch, Kind, Part};
+use super::clients::{ClientId, Stage};
+use super::requests::{Handled, Outcome};
+use super::transactions::Own;
+use super::{Gate, Now};
+use crate::redis::command::mode;
+
+/// A call of a client.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) call: Call,
+    /// The scripts that it needs.
+    pub(super) scripts: Vec<Script>,
+    pub(super) after: After,
+}
+
+/// What happens with the reply to a call.
+#[derive(Debug)]
+pub(super) enum After {
+    /// The client gets it.
+    Reply,
+    /// The same, unless the command waits.
+    Wait,
+    /// It is the page of `SCAN` with this number.
+    Scan(i64),
+    /// It says where `FLUSHDB` or `FLUSHALL` continues.
+    Flush,
+    /// It has the states of these keys of `WATCH`.
+    Watch(Vec<Bytes>),
+    /// It counts the keys for `INFO` with these sections.
+    Info(Vec<Bytes>),
+    /// It is that of a transaction with `SELECT`, or with these commands of the gate.
+    Exec(Vec<Own>),
+}
+
+impl Job {
+    pub(super) fn new(database: Database, words: Vec<Bytes>, after: After) -> Job {
+        Job { call: Call::one(database, words), scripts: Vec::new(), after }
+    }
+
+    pub(super) const fn may_wait(&self) -> bool {
+        matches!(self.after, After::Wait)
+    }
+
+    /// Whether the client's next commands depend on its end, and can't go in the same batch.
+    const fn is_last(&self) -> bool {
+        !matches!(self.after, After::Reply | After::Scan(_))
+    }
+}
+
+/// The reply to `EVALSHA` if the gate doesn't have the script.
+pub(super) const NO_SCRIPT: Reply =
+    Reply::Error(std::borrow::Cow::Borrowed("NOSCRIPT No matching script. Please use EVAL."));
+
+impl Gate {
+    /// Begins a command that nodes execute.
+    pub(super) fn call(
+        &mut self,
+        place: usize,
+        entry: &Entry,
+        words: &[Bytes],
+        now: Now,
+    ) -> Handled {
+        let mode = mode(entry, words);
+        let mut job = Job::new(self.clients[place].database, words.to_vec(), After::Reply);
+        let words = &mut job.call.commands[0];
+        if !self.prepare(entry, words, &mut job.scripts)? {
+            return Ok(NO_SCRIPT.into());
+        }
+        match entry.name {
+            "scan" => job.after = After::Scan(self.cursors.lengthen(&mut words[1])?),
+            // It takes as many entries as it needs.
+            "flushdb" | "flushall" => {
+                if !takes_mode(&mut Words::new(&words[1..], job.call.database)) {
+                    return Err(Mistake::Syntax);
+                }
+                let scope = if entry.name == "flushall" { "all" } else { "db" };
+                *words = ["raft.flush", scope, "0"].map(Bytes::from).into();
+                job.after = After::Flush;
+            }
+            _ if mode == Mode::Wait => job.after = After::Wait,
+            _ => {}
+        }
+        let kind =
+            self.kind_for(place, if mode == Mode::Read { Kind::Read } else { Kind::Executed });
+        Ok(self.submit(place, kind, job, now))
+    }
+
+    /// Makes a client's command one that nodes execute, and adds the script that it needs. Returns false if
+    /// the gate doesn't have that.
+    pub(super) fn prepare(
+        &mut self,
+        entry: &Entry,
+        words: &mut Vec<Bytes>,
+        scripts: &mut Vec<Script>,
+    ) -> Result<bool, Mistake> {
+        let (name, script) = match entry.name {
+            "eval" => ("evalsha", Some(self.scripts.add(&words[1])?)),
+            "eval_ro" => ("evalsha_ro", Some(self.scripts.add(&words[1])?)),
+            "evalsha" | "evalsha_ro" => (entry.name, self.scripts.find(&words[1])),
+            // Of its subcommands, only `LOAD` needs the nodes.
+            "script" => {
+                let script = self.scripts.load(&words.remove(2))?;
+                ("raft.compile", Some(script))
+            }
+            "flushdb" | "flushall" if !self.settings.allows_flush => {
+                let text =
+                    "this command deletes all keys and is off; raft-gate --allow-flush turns it on";
+                return Err(Mistake::Other(text));
+            }
+            _ => return Ok(true),
+        };
+        let Some(script) = script else { return Ok(false) };
+        (words[0], words[1]) = (name.into(), script.digest.clone());
+        scripts.push(script);
+        Ok(true)
+    }
+
+    /// Adds a call to the batch that has the client's earlier commands, or else to the next one of this kind.
+    /// Only a client that has commands in a batch may have to wait.
+    pub(super) fn submit(&mut self, place: usize, kind: Kind, job: Job, now: Now) -> Outcome {
+        let (id, bytes, is_last) = (self.clients[place].id, job.call.bytes(), job.is_last());
+        let fits = |batch: &Batch| batch.has_room(0, batch.bytes_of(bytes, &job.scripts));
+        let Some(batch) = self.join(place, kind, fits, now) else { return Outcome::Wait };
+        batch.add(id, Part::Job(job));
+        if is_last {
+            self.clients[place].stage = Stage::Awaiting;
+        }
+        Outcome::Begun
+    }
+
+    /// Puts a call of a client that has no other commands under way into the next executed batch.
+    pub(super) fn execute(&mut self, place: usize, job: Job, now: Now) {
+        self.clients[place].stage = Stage::Free;
+        self.submit(place, Kind::Executed, job, now);
+    }
+
+    /// A command has found nothing as of this entry, and its client waits.
+    pub(super) fn wait(&mut self, id: ClientId, _call: Call, _wait: Wait, _index: Index) {
+        self.finish(id, &Reply::NullArray);
+    }
+
+    /// Takes the reply to a call, or the error of its batch.
+    pub(super) fn replied(&mut self, id: ClientId, job: Job, mut reply: Reply, now: Now) {
+        if !job.scripts.is_empty() {
+            self.evict_broken_scripts(&job.call, &reply);
+        }
+        if self.client(id).is_none() {
+            return;
+        }
+        match job.after {
+            After::Reply | After::Wait => {}
+            After::Scan(page) => self.cursors.shorten(&mut reply, page),
+            After::Flush => return self.flushed(id, job, reply, now),
+            After::Watch(keys) => reply = self.clients[id.place].watch(keys, reply),
+            After::Info(sections) => reply = self.info(&sections, Some(&reply), now),
+            After::Exec(own) => self.complete_exec(id.place, &job.call, own, &mut reply, now),
+        }
+        self.finish(id, &reply);
+    }
+
+    /// As in Redis, a script that can't be compiled isn't kept.
+    fn evict_broken_scripts(&mut self, call: &Call, reply: &Reply) {
+        let replies = match reply {
+            Reply::Array(replies) if call.is_transaction => replies,
+            reply => std::slice::from_ref(reply),
+        };
+        for (words, reply) in call.commands.iter().zip(replies) {
+            if let (Some(digest), Some(("ERR", text))) = (words.get(1), reply.code())
+                && (text.starts_with("Error compiling script") || text.contains("shebang"))
+            {
+                self.scripts.remove(digest);
+            }
+        }
+    }
+
+    /// One step of `FLUSHDB` or `FLUSHALL` has ended.
+    fn flushed(&mut self, id: ClientId, mut job: Job, reply: Reply, now: Now) {
+        let cursor = &mut job.call.commands[0][2];
+        match reply {
+            Reply::Bulk(next) if next == "0" => self.finish(id, &Reply::OK),
+            Reply::Bulk(next) => {
+                *cursor = next;
+                self.execute(id.place, job, now);
+            }
+            error if *cursor == "0" => self.finish(id, &error),
+            // The client must not be told that nothing was done.
+            error => {
+                let why = error.code().map_or("", |(code, _)| code);
+                let text = format!("UNKNOWN a part of the keys was deleted, and then came {why}");
+                self.finish(id, &Reply::Error(text.into()));
+            }
+        }
+    }
+}
+
+/// Whether these words are `SCRIPT LOAD`.
+pub(super) fn is_load(entry: &Entry, words: &[Bytes]) -> bool {
+    entry.name == "script" && words.len() == 3 && words[1].eq_ignore_ascii_case(b"load")
+}
+
+/// Whether nodes execute a command, perhaps after [`Gate::prepare`].
+pub(super) fn is_call(entry: &Entry, words: &[Bytes]) -> bool {
+    entry.is_executed() || matches!(entry.name, "eval" | "eval_ro") || is_load(entry, words)
+}
+
+/// Takes how a command deletes, `ASYNC` or `SYNC`, if that is said: here it makes no difference. Returns
+/// false if there is anything else.
+pub(super) fn takes_mode(words: &mut Words<'_>) -> bool {
+    words.is_empty() || (words.takes("ASYNC") || words.takes("SYNC")) && words.is_empty()
+}
