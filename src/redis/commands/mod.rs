@@ -1,8 +1,11 @@
 //! The commands, by the type of value that they work on.
 
+mod bits;
 mod databases;
+mod decimal;
 mod hashes;
 mod keys;
+mod lcs;
 mod lists;
 mod pops;
 pub(super) mod pubsub;
@@ -10,6 +13,7 @@ pub(super) mod scripting;
 mod server;
 mod sets;
 mod shared;
+mod sort;
 mod sorted_sets;
 mod streams;
 mod strings;
@@ -19,9 +23,10 @@ use super::table::Entry;
 /// All commands, with the groups that Redis has for them.
 pub(super) const TABLES: &[(&str, &[Entry])] = &[
     ("string", strings::COMMANDS),
-    ("bitmap", strings::BIT_COMMANDS),
+    ("bitmap", bits::COMMANDS),
     ("generic", keys::COMMANDS),
     ("generic", databases::COMMANDS),
+    ("generic", sort::COMMANDS),
     ("server", databases::SERVER_COMMANDS),
     ("server", server::COMMANDS),
     ("connection", server::CONNECTION_COMMANDS),

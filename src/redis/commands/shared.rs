@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::kv::Map;
+use crate::kv::{Map, MapKind};
 use crate::model::Hash128;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};
-use crate::redis::{Mistake, Reply, Words};
+use crate::redis::{Mistake, Reply, Words, integer};
 
 /// The length of the hash before a name.
 const HASH_BYTES: usize = 3;
+
+/// Up to so many names are answered in order, and are one page of a scan whatever `COUNT` says. Redis does
+/// the like, and programs have come to rely on it.
+const SMALL: usize = 128;
 
 /// The field for a name in a hash or set: `prefix`, three bytes of the name's hash, and the name. That hash
 /// is the cursor of a scan, so a cursor needs no state, and works in scripts and at every gate.
@@ -23,6 +27,77 @@ pub(super) fn hashed(prefix: &[u8], name: &[u8]) -> Vec<u8> {
 /// The name in a field that [`hashed`] has made with this prefix.
 pub(super) fn unhashed<'a>(prefix: &[u8], field: &'a [u8]) -> &'a [u8] {
     &field[prefix.len() + HASH_BYTES..]
+}
+
+/// Counts the work of searching a map for a field.
+pub(super) fn search(keys: &Keyspace<'_>, field: &[u8]) -> Result<()> {
+    keys.spend(3)?;
+    keys.visit(field.len())
+}
+
+/// The field for a name in a hash or set, which is about to be searched for.
+pub(super) fn field_of(keys: &Keyspace<'_>, name: &[u8]) -> Result<Vec<u8>> {
+    search(keys, name).map(|()| hashed(b"", name))
+}
+
+/// Sorts names with their values if they are few: by number if all are integers.
+fn put_in_order(entries: &mut [(&[u8], &[u8])]) {
+    if entries.len() <= SMALL {
+        let are_numbers =
+            entries.iter().all(|(name, _)| name.len() <= 20 && integer(name).is_some());
+        entries.sort_by_cached_key(|(name, _)| (are_numbers.then(|| integer(name)), *name));
+    }
+}
+
+/// What `each` makes of the names and values of these fields of a hash or set.
+pub(super) fn listed<'a, T>(
+    fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    each: impl Fn(&'a [u8], &'a [u8]) -> Result<T>,
+) -> Result<Vec<T>> {
+    let mut entries = fields.map(|(field, value)| (unhashed(b"", field), value));
+    let mut first: Vec<_> = entries.by_ref().take(SMALL + 1).collect();
+    put_in_order(&mut first);
+    first.into_iter().chain(entries).map(|(name, value)| each(name, value)).collect()
+}
+
+/// The same for random fields, as [`random_positions`] chooses them.
+pub(super) fn sampled<'a, T>(
+    keys: &Keyspace<'_>,
+    map: Map<'a>,
+    count: i64,
+    each: impl Fn(&'a [u8], &'a [u8]) -> Result<T>,
+) -> Result<Vec<T>> {
+    if count >= map.len() as i64 {
+        return listed(map.iter(), each);
+    }
+    let fields = random_positions(keys, map.len(), count)?.into_iter().filter_map(|at| map.nth(at));
+    fields.map(|(field, value)| each(unhashed(b"", field), value)).collect()
+}
+
+/// `SRANDMEMBER`, and `HRANDFIELD` without values.
+pub(super) fn random_names(keys: &Keyspace<'_>, words: &mut Words<'_>, kind: MapKind) -> Result {
+    let key = words.key()?;
+    let count = match words.len() {
+        0 => None,
+        1 => Some(random_count(words)?),
+        _ => return Err(Mistake::Syntax.into()),
+    };
+    let mut names =
+        sampled(keys, keys.map(&key, kind)?, count.unwrap_or(1), |name, _| keys.bulk(name))?;
+    Ok(if count.is_some() { Reply::Array(names) } else { names.pop().unwrap_or(Reply::Null) })
+}
+
+/// `HDEL` and `SREM`.
+pub(super) fn remove_names(
+    keys: &mut Keyspace<'_>,
+    words: &mut Words<'_>,
+    kind: MapKind,
+) -> Result {
+    let (key, mut removed) = (words.key()?, 0);
+    for name in words.rest() {
+        removed += i64::from(keys.remove_field(&key, kind, &field_of(keys, name)?)?);
+    }
+    Ok(Reply::Integer(removed))
 }
 
 /// The positions from `start` to `end`, both included, among `len`. Negative ones count from the end.
@@ -68,8 +143,18 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// A collection with at most so many elements is one page, whatever `COUNT` says, as in Redis.
-    const SMALL: usize = 128;
+    /// Reads the key, the cursor and the options. Redis ignores the options if the key is absent.
+    pub(super) fn begin<'a>(
+        keys: &'a Keyspace<'_>,
+        words: &mut Words<'_>,
+        kind: MapKind,
+        other: impl FnMut(&mut Words<'_>) -> bool,
+    ) -> Result<(Scan, Map<'a>)> {
+        let key = words.key()?;
+        let plain = Scan::read(&mut Words::new(&words.rest()[..1], words.database()), |_| false)?;
+        let map = keys.map(&key, kind)?;
+        Ok((if map.is_empty() { plain } else { Scan::read(words, other)? }, map))
+    }
 
     /// Reads the cursor and the options. `other` takes an option that only this command has.
     pub(super) fn read(
@@ -101,7 +186,7 @@ impl Scan {
         add: impl Fn(&[u8], &[u8], &mut Vec<Reply>) -> Result<()>,
     ) -> Result {
         let all = map.with_prefix(prefix);
-        let count = if all.len() <= Scan::SMALL { usize::MAX } else { self.count };
+        let count = if all.len() <= SMALL { usize::MAX } else { self.count };
         let hash = |field: &[u8]| {
             field[prefix.len()..][..HASH_BYTES].iter().fold(0, |all, it| all << 8 | u64::from(*it))
         };
@@ -109,7 +194,7 @@ impl Scan {
             ([0, 0, 0, 0, 0], low) => map.rank(&[prefix, low].concat()),
             _ => all.end,
         };
-        let (mut items, mut next, mut last) = (Vec::new(), 0, 0);
+        let (mut found, mut next, mut last) = (Vec::new(), 0, 0);
         for (visited, (field, value)) in map.range(start..all.end).enumerate() {
             // Names with the same hash are on the same page.
             if visited >= count && hash(field) != last {
@@ -119,9 +204,13 @@ impl Scan {
             last = hash(field);
             let name = unhashed(prefix, field);
             if self.pattern.as_ref().map_or(Ok(true), |pattern| keys.matches(pattern, name))? {
-                add(name, value, &mut items)?;
+                keys.spend(1)?;
+                found.push((name, value));
             }
         }
+        put_in_order(&mut found);
+        let mut items = Vec::new();
+        found.into_iter().try_for_each(|(name, value)| add(name, value, &mut items))?;
         Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(items)]))
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::decimal::Decimal;
 use crate::kv::{Right, Typed};
 use crate::redis::expiry::{Expiry, Left, Unit};
 use crate::redis::keyspace::Keyspace;
@@ -9,7 +10,7 @@ use crate::redis::set_options::{
     Condition, ExpiryOption, Set, SetAnswer, parse_set, positive_expiry,
 };
 use crate::redis::stop::{Result, Stop};
-use crate::redis::table::{ALL, Entry, Keys, ONE, read, write};
+use crate::redis::table::{ALL, Entry, Keys, ONE, TWO, read, write};
 use crate::redis::{Mistake, Reply, Words, integer};
 
 const PAIRS: Keys = Keys::Range(1, -1, 2);
@@ -35,6 +36,9 @@ pub(super) const COMMANDS: &[Entry] = &[
     write("incr", 2, ONE, |keys, words| increment(keys, &words.key()?, 1), ("key", "Adds 1 to a number.")),
     write("incrby", 3, ONE, |keys, words| increment(keys, &words.key()?, words.integer()?),
         ("key increment", "Adds to a number.")),
+    write("incrbyfloat", 3, ONE, incrbyfloat, ("key increment", "Adds to a decimal number.")),
+    read("lcs", -3, TWO, super::lcs::lcs,
+        ("key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]", "Finds the longest common subsequence of two values.")),
     read("mget", -2, ALL, mget, ("key [key ...]", "Reads several values.")),
     write("mset", -3, PAIRS, mset, ("key value [key value ...]", "Sets several values.")),
     write("msetnx", -3, PAIRS, msetnx, ("key value [key value ...]", "Sets several values, if none of the keys exists.")),
@@ -53,8 +57,6 @@ pub(super) const COMMANDS: &[Entry] = &[
     read("strlen", 2, ONE, strlen, ("key", "Tells the length of a value.")),
     read("substr", 4, ONE, getrange, ("key start end", "Reads a part of a value.")),
 ];
-
-pub(super) const BIT_COMMANDS: &[Entry] = &[];
 
 fn get(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     keys.bulk_or_null(keys.string(&words.key()?)?)
@@ -231,4 +233,11 @@ fn increment(keys: &mut Keyspace<'_>, key: &[u8], by: i64) -> Result {
     let new = old.checked_add(by).ok_or(Mistake::Overflow)?;
     keys.put(key, itoa::Buffer::new().format(new).as_bytes(), Left::Kept)?;
     Ok(Reply::Integer(new))
+}
+
+fn incrbyfloat(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let old = Decimal::read(keys.string(&key)?.unwrap_or(b"0"))?;
+    let new = old.sum(Decimal::read(&words.next()?)?)?;
+    keys.put(&key, new.as_bytes(), Left::Kept).map(|()| Reply::bulk(new))
 }
