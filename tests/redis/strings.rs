@@ -1,9 +1,137 @@
-//! The commands for strings.
+//! The commands for strings and their bits.
 
-use crate::twin::Twin;
+use raft_node::redis::Reply;
+
+use crate::keys::{error, say};
+use crate::twin::{Twin, local};
+
+const PARTS: &[(&str, &str)] = &[
+    ("key", "a|a|b|c|hash"),
+    ("value", "\"\"|0|7|-3|007|9223372036854775807|hello|ohmytext|mynewtext|\u{ff}\u{7f}"),
+    ("at", "0|1|2|5|9|23|-1|-2|-9|-100|100"),
+    ("number", "$at|$at|x|9223372036854775807|-9223372036854775808"),
+    ("expiry", "||EX,5000|PX,0|EX,x|EXAT,1|PXAT,4000000000000|KEEPTTL|PERSIST|EX"),
+    ("type", "i1|u1|i5|u8|i8|u13|i64|u63|u64|x"),
+    ("field", "$type 0|3|8|#1|#2|70|70|-1"),
+    ("operand", "0|1|-1|100|-200|70000|4611686018427387904"),
+    ("action", "GET,$field|SET,$field,$operand|INCRBY,$field,$operand|OVERFLOW,SAT|OVERFLOW,FAIL|"),
+];
+
+fn compare(templates: &[&str]) {
+    Twin::start().rounds(30, 150, |twin, dice| {
+        let template = dice.one(templates);
+        twin.same(&dice.fill(template, PARTS));
+        twin.same(&dice.fill("GET a|b|c", PARTS));
+    });
+}
 
 #[test]
 #[ignore = "needs redis-server"]
 fn random_commands_get_the_replies_of_redis() {
-    Twin::start().rounds(2, 5, |twin, dice| twin.same(&dice.fill("GET a|b", &[])));
+    compare(&[
+        "HSET hash f v",
+        "DEL|PERSIST|GET|GETDEL|STRLEN|INCR|DECR $key",
+        "SET $key $value ||NX|XX|NX,XX |GET $expiry",
+        "SETNX|GETSET|APPEND $key $value",
+        "SETEX|PSETEX $key 0|x|5000000 $value",
+        "GETEX $key $expiry",
+        "MGET $key $key |$key",
+        "MSET|MSETNX $key $value |$key|$key,$value",
+        "INCRBY|DECRBY $key $number",
+        "GETRANGE|SUBSTR $key $number $number",
+        "SETRANGE $key $at|x $value",
+        "LCS $key $key |LEN|IDX|IDX |WITHMATCHLEN|x |MINMATCHLEN,2|MINMATCHLEN|LEN",
+    ]);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn bits_are_those_of_redis() {
+    compare(&[
+        "HSET hash f v",
+        "DEL $key",
+        "SET $key $value",
+        "SETBIT $key $at|x 0|1|1|2",
+        "GETBIT $key $number",
+        "BITCOUNT $key |$at,$at|$at,$at,BIT|$at,$at,BYTE",
+        "BITPOS $key 0|1|2 |$at|$at,$at|$at,$at,BIT|$at,$at,BYTE",
+        "BITOP AND|OR|XOR|NOT|x $key $key |$key",
+        "BITFIELD $key $action $action $action",
+        "BITFIELD|BITFIELD_RO $key $action |||GET|OVERFLOW,x",
+    ]);
+}
+
+/// Sums that `long double` holds exactly are the same on every processor.
+#[test]
+#[ignore = "needs redis-server"]
+fn decimal_sums_are_those_of_redis() {
+    compare(&[
+        "HSET hash f v",
+        "SET $key 3|1.5|x|1e3|\"\"|inf",
+        "INCRBYFLOAT $key 1|-2.25|.5|+4.|-125e-3|2E10|x|inf|nan|-0",
+    ]);
+}
+
+#[test]
+fn decimal_sums_are_exact_to_17_places() {
+    let cases = [
+        ("0.1", "0.2", "0.3"),
+        ("10.5", "0.1", "10.6"),
+        ("1000.1", "0.1", "1000.2"),
+        ("5.0e3", "2.0e2", "5200"),
+        ("1", "-1.1", "-0.1"),
+        ("0.1", "-0.1", "0"),
+        ("0", "0.024390243902439025", "0.02439024390243903"),
+        ("0.02439024390243903", "-0.024390243902439025", "0"),
+        ("10.6", "1e-300", "10.6"),
+        ("9223372036854775807", "1", "9223372036854775808"),
+        ("1e21", "1e21", "2000000000000000000000"),
+        ("0e99999", "1e22", "10000000000000000000000"),
+    ];
+    let mut store = local();
+    for (old, by, sum) in cases {
+        store.call(&["SET", "a", old]);
+        assert_eq!(store.call(&["INCRBYFLOAT", "a", by]), Reply::bulk(sum));
+    }
+    say(&mut store, "SET a 1e308");
+    let reply = say(&mut store, "INCRBYFLOAT a 1e308");
+    assert_eq!(error(&reply), "ERR increment would produce NaN or Infinity");
+}
+
+#[test]
+fn conditions_compare_the_value() {
+    let mut store = local();
+    let steps = [
+        ("SET a 1 IFEQ 1", Reply::Null),
+        ("SET a 1 IFNE 1", Reply::OK),
+        ("SET a 2 IFNE 1 GET", Reply::bulk("1")),
+        ("SET a 2 IFEQ 1", Reply::OK),
+        ("DELEX a IFEQ 1", Reply::Integer(0)),
+        ("DELEX a IFNE 2", Reply::Integer(0)),
+        ("DELEX a IFEQ 2", Reply::Integer(1)),
+        ("DELEX a IFNE 2", Reply::Integer(0)),
+        ("SADD a 1", Reply::Integer(1)),
+        ("DELEX a IFEQ 1", Reply::Error(raft_node::redis::WRONG_TYPE.into())),
+        ("DELEX a", Reply::Integer(1)),
+    ];
+    for (command, reply) in steps {
+        assert_eq!(say(&mut store, command), reply, "{command}");
+    }
+}
+
+#[test]
+fn what_would_be_too_large_is_refused() {
+    let mut store = local();
+    let cases = [
+        ("SETRANGE a 9223372036854775807 x", "string exceeds maximum allowed size"),
+        ("SETBIT a 4294967295 1", "string exceeds maximum allowed size"),
+        ("BITFIELD a SET i64 #9223372036854775807 1", "bit offset is not an integer"),
+        ("SETRANGE a 1048576 x", "MaxValueSize allows 1048576"),
+        ("LCS long long", "takes too many steps"),
+    ];
+    assert_eq!(say(&mut store, "SETRANGE long 70000 x"), Reply::Integer(70_001));
+    for (command, text) in cases {
+        assert!(error(&say(&mut store, command)).contains(text), "{command}");
+    }
+    assert_eq!(say(&mut store, "EXISTS a"), Reply::Integer(0));
 }

@@ -247,8 +247,8 @@ fn zrandmember(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 fn zscan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, scan) = (words.key()?, Scan::read(words, |_| false)?);
-    scan.page(keys, keys.map(&key, SortedSet)?, BY_MEMBER, |member, score, items| {
+    let (scan, map) = Scan::begin(keys, words, SortedSet, |_| false)?;
+    scan.page(keys, map, BY_MEMBER, |member, score, items| {
         items.extend([keys.bulk(member)?, keys.bulk(digits(layout::decode(score)).as_bytes())?]);
         Ok(())
     })
