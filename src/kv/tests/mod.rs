@@ -11,6 +11,8 @@ mod expired;
 mod inspections;
 mod leases;
 mod lifetimes;
+#[cfg(feature = "redis")]
+mod maps;
 mod operations;
 mod others_sessions;
 mod owners;

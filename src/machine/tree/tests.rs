@@ -17,6 +17,10 @@ impl<V: Value> Tree<u32, V> {
             assert!(matches!(root, Node::Leaf(_)) || root.len() > 1);
         }
         assert_eq!(self.iter().count(), self.len);
+        for (rank, (key, _)) in self.iter().enumerate() {
+            assert_eq!((self.rank(key), self.nth(rank).map(|it| it.0)), (rank, Some(*key)));
+        }
+        assert!(self.nth(self.len).is_none());
         self.len as f64 / (leaves * WIDTH).max(1) as f64
     }
 }

@@ -1,0 +1,296 @@
+//! Batches of Redis commands that the leader executes.
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+
+use super::access::{self, ALICE, ROOT};
+use super::cluster::{CLIENT, Cluster, Shape, voter};
+use super::permissions::{changed, encoded, watch};
+use super::snapshots::{installs, often};
+use crate::kv::effect::{EXECUTE, EffectLog};
+use crate::kv::{
+    Effect, Event, EventKind, Executed, KeyRange, MAPS_LEVEL, PermissionChange, Role, SessionId,
+    SessionPart,
+};
+use crate::model::{Configuration, Index, LogTime};
+use crate::node::driver::ClientId;
+use crate::redis::{Batch, Call, Database, MEMORY_FULL, NOT_PERMITTED, Outcome, Reply};
+use crate::wire::{Consistency, ReplyBody, RequestBody, StorageKind};
+
+/// Calls have semicolons between them, the commands of a transaction commas, and words spaces.
+fn batch(text: &str) -> Vec<u8> {
+    let words = |command: &str| command.split(' ').map(|it| Bytes::from(it.to_owned())).collect();
+    let call = |call: &str| Call {
+        is_transaction: call.contains(", "),
+        commands: call.split(", ").map(words).collect(),
+        database: Database::default(),
+        watched: Vec::new(),
+    };
+    Batch { calls: text.split("; ").map(call).collect(), ..Batch::default() }.encode()
+}
+
+fn numbered(session: Option<(LogTime, u64)>, text: &str) -> RequestBody {
+    let part = session.map(|(opened_at, number)| SessionPart {
+        id: SessionId { name: b"s", opened_at },
+        number,
+        lowest: 1,
+    });
+    RequestBody::Write(encoded(|out| {
+        out.put_u8(EXECUTE);
+        SessionPart::encode(part.as_ref(), out);
+        out.put_slice(&batch(text));
+    }))
+}
+
+fn write(text: &str) -> RequestBody {
+    numbered(None, text)
+}
+
+fn read(text: &str) -> RequestBody {
+    let query = [&[EXECUTE][..], &batch(text)].concat().into();
+    RequestBody::Read { consistency: Consistency::Linearizable, query }
+}
+
+fn ready(shape: Shape) -> (Cluster, u16) {
+    let (mut cluster, leader) = Cluster::settled(shape);
+    cluster.until("maps are supported", |it| it.feature_level(leader) >= MAPS_LEVEL);
+    (cluster, leader)
+}
+
+/// Waits for the replies to a batch.
+#[track_caller]
+fn replies(cluster: &mut Cluster, request: u64) -> Vec<Reply> {
+    cluster.reply(request);
+    let parts = cluster.streamed(request).into_iter().map(|reply| match reply.body {
+        ReplyBody::Part { answer, .. }
+        | ReplyBody::Done { answer, .. }
+        | ReplyBody::Answer { answer, .. } => answer,
+        other => panic!("{other:?}"),
+    });
+    let outcomes = Outcome::decode_all(&parts.collect::<Vec<_>>().concat().into());
+    let reply =
+        |outcome| if let Outcome::Reply(reply) = outcome { reply } else { Reply::NullArray };
+    outcomes.expect("it is a batch's answer").into_iter().map(reply).collect()
+}
+
+#[track_caller]
+fn call_as(cluster: &mut Cluster, client: ClientId, number: u16, body: RequestBody) -> Vec<Reply> {
+    let request = cluster.ask_as(client, number, 0, body);
+    replies(cluster, request)
+}
+
+#[track_caller]
+fn call(cluster: &mut Cluster, number: u16, body: RequestBody) -> Reply {
+    call_as(cluster, CLIENT, number, body).pop().expect("a call was executed")
+}
+
+/// Sends a request, and leaves its job unfinished.
+fn begin(cluster: &mut Cluster, leader: u16, body: RequestBody) -> u64 {
+    cluster.executing.insert(leader);
+    let request = cluster.ask(leader, 0, body);
+    cluster.until("a job", |it| it.node(leader).job.is_some());
+    request
+}
+
+#[test]
+fn a_batch_sees_uncommitted_entries_and_nobody_sees_it_before_its_commit() {
+    let (mut cluster, leader) = ready(Shape::default());
+    cluster.still.extend(cluster.others(leader));
+    let put = cluster.put(leader, "k", "a");
+    let first = cluster.ask(leader, 0, write("APPEND k b"));
+    cluster.run(10);
+    let second = cluster.ask(leader, 0, write("GET k"));
+    assert_eq!(call(&mut cluster, leader, read("GET k")), Reply::Null);
+    cluster.run(10);
+    assert_eq!([put, first, second].map(|it| cluster.outcome(it)), [None, None, None]);
+    cluster.still.clear();
+    assert_eq!(replies(&mut cluster, second), [Reply::bulk("ab")]);
+}
+
+#[test]
+fn other_writes_wait_for_a_job_and_the_leader_goes_on_leading() {
+    let (mut cluster, leader) = ready(Shape::default());
+    assert_eq!(cluster.write(leader, "k", "a"), "done");
+    let append = begin(&mut cluster, leader, write("APPEND k b"));
+    let put = cluster.put(leader, "k", "c");
+    cluster.run(1500);
+    assert_eq!((cluster.leader(), cluster.outcome(put)), (Some(leader), None));
+    assert_eq!(call(&mut cluster, leader, read("GET k")), Reply::bulk("a"));
+    cluster.executing.clear();
+    assert_eq!(replies(&mut cluster, append), [Reply::Integer(2)]);
+    assert_eq!(cluster.wait_for(put), "done");
+    assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), "c");
+}
+
+#[test]
+fn a_job_whose_log_has_changed_is_executed_again() {
+    let (mut cluster, leader) = ready(Shape::default());
+    cluster.executing.insert(leader);
+    let requests = ["APPEND k a", "APPEND k b"].map(|it| cluster.ask(leader, 0, write(it)));
+    cluster.until("a job", |it| it.node(leader).job.is_some());
+    let members = Configuration::new([leader, leader % 3 + 1].map(voter).into());
+    cluster.call(leader, RequestBody::ChangeMembers { expected: Index(1), members });
+    cluster.executing.clear();
+    assert_eq!(
+        requests.map(|it| replies(&mut cluster, it)),
+        [[1], [2]].map(|it| it.map(Reply::Integer))
+    );
+    assert_eq!(cluster.read(leader, "k", Consistency::Linearizable), "ab");
+}
+
+#[test]
+fn a_job_of_an_earlier_leadership_has_no_effect() {
+    let (mut cluster, leader) = ready(Shape::default());
+    let append = begin(&mut cluster, leader, write("APPEND k old"));
+    cluster.call(leader, RequestBody::Transfer(None));
+    let next = cluster.elect();
+    assert_eq!(cluster.write(next, "k", "new"), "done");
+    cluster.executing.clear();
+    assert_eq!(cluster.wait_for(append), "not_leader");
+    assert_eq!(cluster.read(next, "k", Consistency::Linearizable), "new");
+}
+
+#[test]
+fn a_repeated_request_gets_its_first_reply_also_a_long_one_from_a_leader_that_got_a_snapshot() {
+    let (mut cluster, leader) = ready(often());
+    let (away, long) = (leader % 3 + 1, "x".repeat(50_000));
+    cluster.isolate(away);
+    call(&mut cluster, leader, write(&format!("RPUSH jobs {long} second")));
+    let pop = numbered(Some((cluster.node(leader).driver.state().log_time(), 1)), "LPOP jobs");
+    let twice = [(); 2].map(|()| cluster.ask(leader, 0, pop.clone()));
+    assert_eq!(
+        twice.map(|it| replies(&mut cluster, it)),
+        [(); 2].map(|()| [Reply::bulk(long.clone())])
+    );
+    for _ in 0..200 {
+        assert_eq!(cluster.write(leader, "filler", &long[..5000]), "done");
+    }
+    cluster.heal();
+    cluster.converge();
+    assert_eq!(installs(&cluster, away), 1);
+    cluster.call(leader, RequestBody::Transfer(Some(super::cluster::id(away))));
+    assert_eq!(cluster.elect(), away);
+    assert_eq!(call(&mut cluster, away, pop), Reply::bulk(long));
+    assert_eq!(call(&mut cluster, away, read("LLEN jobs")), Reply::Integer(1));
+}
+
+#[test]
+fn a_key_that_expires_during_a_job_keeps_its_fields_and_its_end() {
+    let (mut cluster, leader) = ready(Shape::default());
+    call(&mut cluster, leader, write("HSET h a 1; PEXPIRE h 100"));
+    let set = begin(&mut cluster, leader, write("HSET h b 2; HLEN h"));
+    cluster.run(200);
+    cluster.executing.clear();
+    assert_eq!(replies(&mut cluster, set), [1, 2].map(Reply::Integer));
+    assert_eq!(call(&mut cluster, leader, read("EXISTS h")), Reply::Integer(0));
+}
+
+#[test]
+fn expired_keys_are_absent_also_if_they_are_too_many_for_one_entry() {
+    let (mut cluster, leader) = ready(Shape::default());
+    let sets: Vec<String> = (0..1500).map(|it| format!("SET k{it:04} v PX 100")).collect();
+    call(&mut cluster, leader, write(&sets.join(", ")));
+    cluster.run(100);
+    let replies =
+        call_as(&mut cluster, CLIENT, leader, write("APPEND k1499 new; TTL k1499; GET k1498"));
+    assert_eq!(replies, [Reply::Integer(3), Reply::Integer(-1), Reply::Null]);
+    assert_eq!(call(&mut cluster, leader, read("DBSIZE")), Reply::Integer(1));
+}
+
+#[test]
+fn a_long_read_runs_beside_the_event_loop_and_its_answer_comes_in_parts() {
+    let (mut cluster, leader) = ready(Shape::default());
+    assert_eq!(cluster.write(leader, "k", &"v".repeat(500_000)), "done");
+    let long = begin(&mut cluster, leader, read(&format!("MGET{}", " k".repeat(20))));
+    assert_eq!(cluster.write(leader, "k", "other"), "done");
+    cluster.executing.clear();
+    assert!(
+        replies(&mut cluster, long) == [Reply::Array(vec![Reply::bulk("v".repeat(500_000)); 20])]
+    );
+    assert_eq!(cluster.streamed(long).len(), 3);
+}
+
+#[test]
+fn what_no_entry_can_hold_is_refused_and_the_calls_before_it_stay() {
+    let (mut cluster, leader) = ready(Shape::default());
+    let copies: Vec<String> = (0..9).map(|it| format!("SETRANGE big{it} 1000000 x")).collect();
+    let calls = format!("APPEND k a; {}", copies.join(", "));
+    assert_eq!(call_as(&mut cluster, CLIENT, leader, write(&calls)), [Reply::Integer(1)]);
+    let refusal = "the command writes more than an entry of the log can hold; nothing was done";
+    assert_eq!(call(&mut cluster, leader, write(&copies.join(", "))), Reply::error(refusal));
+    assert_eq!(call(&mut cluster, leader, read("DBSIZE")), Reply::Integer(1));
+}
+
+#[test]
+fn no_client_can_send_effects() {
+    let (mut cluster, leader) = ready(Shape::default());
+    let mut log = EffectLog::default();
+    log.push(b"k", Effect::Put(b"v"));
+    let effects = RequestBody::Write(Executed::encode(None, b"", &log).into());
+    assert_eq!(cluster.request(leader, effects), "bad_request");
+    assert_eq!(
+        cluster.request(leader, RequestBody::Write(vec![EXECUTE, 0, 1].into())),
+        "bad_request"
+    );
+}
+
+#[test]
+fn each_call_needs_its_rights_as_of_the_end_of_the_log() {
+    let (mut cluster, leader) = access::cluster(Shape::default());
+    let denied = Reply::Error(NOT_PERMITTED.into());
+    let calls = write("RPUSH a/b/q x; RPUSH a/b/q y, RPUSH a/q y; GET secret; LLEN a/b/q");
+    let expected = [Reply::Integer(1), denied.clone(), denied.clone(), Reply::Integer(1)];
+    assert_eq!(call_as(&mut cluster, ALICE, leader, calls), expected);
+    assert_eq!(
+        call_as(&mut cluster, ALICE, leader, read("GET a/k; GET k")),
+        [Reply::Null, denied.clone()]
+    );
+    assert_eq!(cluster.request(leader, read("GET a/k")), "unsupported", "it is no user");
+    // The request is admitted, and the change of the role gets its entry first.
+    let push = cluster.ask_as(ALICE, leader, 0, write("RPUSH a/b/q z"));
+    let change = changed(&PermissionChange::SetRole { name: "alice", role: Role::default() });
+    cluster.ask_as(ROOT, leader, 0, change);
+    assert_eq!(replies(&mut cluster, push), [denied]);
+}
+
+#[test]
+fn without_memory_only_calls_that_add_data_are_refused() {
+    let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
+    let (mut cluster, leader) =
+        ready(Shape { recent_bytes: 256 << 10, storage, max_memory, ..Shape::default() });
+    let (push, full) =
+        (write(&format!("RPUSH q {}", "v".repeat(60_000))), Reply::Error(MEMORY_FULL.into()));
+    let pushed = (0..100).take_while(|_| call(&mut cluster, leader, push.clone()) != full).count();
+    assert!((40..60).contains(&pushed), "{pushed}");
+    assert_eq!(call(&mut cluster, leader, read("LLEN q")), Reply::count(pushed));
+    let lock = write("SET lock me NX PX 5000, GET lock");
+    assert_eq!(call(&mut cluster, leader, lock), Reply::Array(vec![Reply::OK, Reply::bulk("me")]));
+    let shrinks = call(&mut cluster, leader, write("LTRIM q 5 -1, RPUSH done x"));
+    assert_eq!(shrinks, Reply::Array(vec![Reply::OK, Reply::Integer(1)]));
+}
+
+#[test]
+fn a_watch_tells_what_an_executed_entry_leaves_of_each_key() {
+    let (mut cluster, leader) = ready(Shape::default());
+    assert_eq!(cluster.write(leader, "old", "v"), "done");
+    let watch = cluster.ask(leader, 0, watch(&KeyRange::all()));
+    call(&mut cluster, leader, write("INCR n; INCR n; SET brief v; DEL brief old; HSET h f v"));
+    cluster.until("events", |it| it.streamed(watch).len() > 1);
+    let ReplyBody::Events { events, .. } = &cluster.streamed(watch)[1].body else { panic!() };
+    let events: Vec<_> =
+        Event::decode_all(events).unwrap().into_iter().map(|it| (it.key, it.kind)).collect();
+    let put = |value: &'static [u8]| EventKind::Put { version: 1, value: value.into() };
+    assert_eq!(events, [(&b"h"[..], put(b"")), (b"n", put(b"2")), (b"old", EventKind::Deleted)]);
+}
+
+#[test]
+fn a_request_that_gets_no_job_in_time_is_refused() {
+    let (mut cluster, leader) = ready(Shape::default());
+    cluster.executing.insert(leader);
+    let long = read(&format!("MGET{}", " k".repeat(10_000)));
+    begin(&mut cluster, leader, long);
+    let (late, since) = (cluster.ask(leader, 50, write("APPEND k a")), cluster.now);
+    assert_eq!(cluster.wait_for(late), "timed_out");
+    assert!(cluster.now.since(since) <= Duration::from_millis(52));
+}
