@@ -201,12 +201,12 @@ fn expired_keys_are_absent_also_if_they_are_too_many_for_one_entry() {
 #[test]
 fn a_long_read_runs_beside_the_event_loop_and_its_answer_comes_in_parts() {
     let (mut cluster, leader) = ready(Shape::default());
-    assert_eq!(cluster.write(leader, "k", &"v".repeat(500_000)), "done");
-    let long = begin(&mut cluster, leader, read(&format!("MGET{}", " k".repeat(20))));
+    assert_eq!(cluster.write(leader, "k", &"v".repeat(50_000)), "done");
+    let long = begin(&mut cluster, leader, read(&format!("MGET{}", " k".repeat(200))));
     assert_eq!(cluster.write(leader, "k", "other"), "done");
     cluster.executing.clear();
     assert!(
-        replies(&mut cluster, long) == [Reply::Array(vec![Reply::bulk("v".repeat(500_000)); 20])]
+        replies(&mut cluster, long) == [Reply::Array(vec![Reply::bulk("v".repeat(50_000)); 200])]
     );
     assert_eq!(cluster.streamed(long).len(), 3);
 }
@@ -214,7 +214,7 @@ fn a_long_read_runs_beside_the_event_loop_and_its_answer_comes_in_parts() {
 #[test]
 fn what_no_entry_can_hold_is_refused_and_the_calls_before_it_stay() {
     let (mut cluster, leader) = ready(Shape::default());
-    let copies: Vec<String> = (0..9).map(|it| format!("SETRANGE big{it} 1000000 x")).collect();
+    let copies: Vec<String> = (0..140).map(|it| format!("SETRANGE big{it} 60000 x")).collect();
     let calls = format!("APPEND k a; {}", copies.join(", "));
     assert_eq!(call_as(&mut cluster, CLIENT, leader, write(&calls)), [Reply::Integer(1)]);
     let refusal = "the command writes more than an entry of the log can hold; nothing was done";

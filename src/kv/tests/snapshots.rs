@@ -261,7 +261,7 @@ fn what_no_state_has_is_refused() {
         (answer + 9, &high[..], "index"),
         (answer + 17, &high[..], "term"),
         (answer + 25, &high[..4], "answer"),
-        (key, &[10], "part"),
+        (key, &[11], "part"),
         (key + 1, &zero[..], "version"),
         (key + 1, &[1, 1], "version"),
         (key + 9, &high[..], "modification index"),
