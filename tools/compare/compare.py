@@ -33,7 +33,8 @@ PUTS = {f"{clients}x{depth}": Load("put", clients, depth) for clients, depth in
         [(1, 1), (64, 1), (256, 1), (64, 4), (64, 32)]}
 # What Redis clients do. The keys are there when they are read.
 MANY_KEYS = {
-    f"{op}x{depth}": Load(op, 64, depth) for depth in [32, 1] for op in ["set", "get", "incr", "eval"]
+    f"{op}x{depth}": Load(op, 64, depth) for depth in [32, 1]
+    for op in ["set", "get", "incr", "eval", "lpush", "hset", "zadd"]
 }
 # The same as redis-benchmark does it unless told otherwise: all clients use one key.
 ONE_KEY = {f"hot-{work}": replace(load, value_size=3, keys=1) for work, load in MANY_KEYS.items()}
@@ -115,7 +116,8 @@ GOALS = [
     Goal("reads", "reads/s", "etcd", beside("reads", RATE, "etcd"), least=30),
     Goal("large", "bytes/s", "the disk, each of three writers", bandwidth, least=0.7),
     *(Goal(work, "commands/s", "one Redis", through_gate(work), least=least)
-      for op, least in [("set", 0.6), ("get", 0.5), ("incr", 0.6), ("eval", None)]
+      for op, least in [("set", 0.6), ("get", 0.5), ("incr", 0.6), ("eval", None),
+                        ("lpush", None), ("hset", None), ("zadd", None)]
       for work, load in COMMANDS.items() if load.op == op),
     Goal("memory", "resident bytes", "etcd", beside("memory", "bytes", "etcd"), most=1 / 3),
     Goal("idle", "% of a core for each node", "0.5 %", beside("idle", "percent", "goal"), most=1),
