@@ -1,1 +1,170 @@
 //! The commands for sorted sets.
+
+use std::collections::BTreeSet;
+
+use raft_node::redis::Reply;
+use rand::RngExt;
+
+use crate::lists::{call, changes, set};
+use crate::twin::{Resp, Twin, local};
+
+const PARTS: &[(&str, &str)] = &[
+    ("key", "a|a|a|b|b|c|string|set"),
+    ("to", "a|b|c|c"),
+    ("it", "p|q|r|s|pp|\"\""),
+    ("score", "0|1|1|2|2|3|-1|1.5|-2.25|inf|-inf|+inf|7365523130159104|nan"),
+    ("bound", "0|1|(1|2|(2|(0|-0|1.5|-inf|-inf|+inf|+inf|(inf|(-inf|1e999|(|x|nan"),
+    ("name", "-|-|+|+|[p|(p|[q|(r|[s|[|(|p|+p"),
+    ("n", "0|0|1|1|2|3|-1|-1|-2|-4|99|-99|x|9223372036854775807|-9223372036854775808"),
+    ("flag", "|||||NX|XX|GT|LT|ch|INCR"),
+    ("limit", "||LIMIT,$n,$n|LIMIT,1,2|LIMIT,0,-1|LIMIT,1"),
+    ("keys", "1,$key|2,$key,$key|2,a,b|2,b,set|3,a,b,$key|3,$key|0,$key|x,$key"),
+    ("weights", "||WEIGHTS,2,3|WEIGHTS,0,-1|WEIGHTS,0.5|WEIGHTS,1,x"),
+    ("aggregate", "||AGGREGATE,MIN|AGGREGATE,max|AGGREGATE,SUM|AGGREGATE,x|AGGREGATE"),
+    ("end", "MIN|MAX|max|LEFT"),
+];
+
+const COMMANDS: &[&str] = &[
+    "ZADD $key $score $it $score $it $score $it",
+    "ZADD $key $flag $flag $score $it |||$score,$it|1",
+    "ZINCRBY $key $score $it",
+    "ZREM|ZMSCORE $key $it $it|",
+    "ZCARD|EXISTS|TYPE $key",
+    "ZSCORE|ZRANK|ZREVRANK $key $it",
+    "ZCOUNT|ZCOUNT|ZREMRANGEBYSCORE $key $bound $bound",
+    "ZREMRANGEBYRANK $key $n $n",
+    "ZRANGE|ZREVRANGE $key $n $n ||REV |WITHSCORES ||$limit",
+    "ZRANGE $key $bound $bound BYSCORE |REV $limit |WITHSCORES",
+    "ZRANGEBYSCORE|ZREVRANGEBYSCORE $key $bound $bound |WITHSCORES $limit",
+    "ZRANGESTORE $to $key $n,$n|$bound,$bound,BYSCORE,$limit |REV ||||WITHSCORES",
+    "ZADD names 5 $it 5 $it 5 $it",
+    "ZLEXCOUNT|ZLEXCOUNT|ZREMRANGEBYLEX names|names|string $name $name",
+    "ZRANGEBYLEX|ZREVRANGEBYLEX names $name $name $limit",
+    "ZRANGE names $name $name BYLEX |REV $limit ||||WITHSCORES|BYSCORE",
+    "ZUNION|ZINTER|ZDIFF $keys $weights $aggregate |WITHSCORES|WITHSCORES",
+    "ZUNIONSTORE|ZINTERSTORE|ZDIFFSTORE $to $keys $weights $aggregate",
+    "ZINTERCARD $keys |LIMIT,$n|LIMIT|WITHSCORES",
+    "ZPOPMIN|ZPOPMAX $key ||$n|$n|1,1",
+    "ZMPOP $keys $end |COUNT,$n|COUNT,2|COUNT",
+    "ZRANDMEMBER string|absent |$n|1,WITHSCORES|1,x",
+    // The last key exists, so none of these waits.
+    "BZPOPMIN|BZPOPMAX $key| full 0|0.5|-1|x",
+    "BZMPOP 0|1|-1|x 2,$key,full|0,full $end |COUNT,$n",
+];
+
+/// Brings numbers into one form. Redis 7.0 writes more digits than later versions, and whether Redis
+/// answers -0 or 0 depends on its version and on the size of the set.
+fn level(reply: Resp) -> Resp {
+    match reply {
+        Resp::List(kind, all) => Resp::List(kind, all.into_iter().map(level).collect()),
+        Resp::Leaf(kind, text) => {
+            Resp::Leaf(kind, text.parse::<f64>().map_or(text, |number| (number + 0.0).to_string()))
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn random_commands_get_the_replies_of_redis() {
+    Twin::start().rounds(8, 800, |twin, dice| {
+        let template = dice.one(COMMANDS);
+        if template.starts_with('B') {
+            twin.same(&["ZADD", "full", "1", "v", "2", "w"]);
+        }
+        twin.same(&["SETNX", "string", "text"]);
+        twin.same(&["SADD", "set", "p", "r", "t"]);
+        twin.alike(&dice.fill(template, PARTS), level);
+        twin.alike(&dice.fill("ZRANGE a|b|c|names 0 -1 WITHSCORES", PARTS), level);
+    });
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn large_sets_stay_as_those_of_redis() {
+    Twin::start().rounds(1, 1, |twin, dice| {
+        for key in ["a", "b"] {
+            let mut words = vec!["ZADD".to_owned(), key.to_owned()];
+            words.extend((0..4000).map(|_| dice.0.random_range(-1500..1500).to_string()));
+            twin.same(&words);
+        }
+        let templates = [
+            "ZADD a GT|LT|CH $i $j",
+            "ZINCRBY a 0.1 $i",
+            "ZRANK|ZREVRANK|ZREM a $i",
+            "ZCOUNT a $i $j",
+            "ZRANGE a $i $j BYSCORE |REV LIMIT 100 5 WITHSCORES",
+            "ZREMRANGEBYRANK|ZREMRANGEBYSCORE a $i $i",
+            "ZPOPMIN|ZPOPMAX a 3",
+        ];
+        for _ in 0..600 {
+            let [i, j] = [(); 2].map(|()| dice.0.random_range(-1500..1500).to_string());
+            let template = dice.one(&templates);
+            twin.alike(&dice.fill(template, &[("i", &i), ("j", &j)]), level);
+        }
+        for command in ["ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE"] {
+            twin.same(&[command, "c", "2", "a", "b"]);
+            twin.alike(&["ZRANGE", "c", "0", "-1", "WITHSCORES"], level);
+        }
+    });
+}
+
+#[test]
+fn each_member_is_stored_by_its_name_and_by_its_score() {
+    let mut local = local();
+    let (name, zero) = (b"m\x93\xb2\xf0p", b"\x80\0\0\0\0\0\0\0");
+    let by_score = |score: &[u8]| [b"s", score, b"p"].concat();
+    assert_eq!(changes(&mut local, "ZADD a -0 p"), [set(name, zero), set(&by_score(zero), b"")]);
+    assert_eq!(changes(&mut local, "ZADD a 0 p"), []);
+    let minus_two = b"\x3f\xff\xff\xff\xff\xff\xff\xff";
+    let moved = [(by_score(zero), None), set(name, minus_two), set(&by_score(minus_two), b"")];
+    assert_eq!(changes(&mut local, "ZADD a -2 p"), moved);
+}
+
+#[test]
+fn scores_keep_every_bit_and_both_zeros_are_equal() {
+    let mut local = local();
+    call(&mut local, "ZADD a 0 p -0 q 0 r 5e-324 s -5e-324 o 0.30000000000000004 t");
+    call(&mut local, "EXPIRE a 100");
+    let names = ["o", "p", "q", "r", "s", "t"].map(Reply::bulk).to_vec();
+    assert_eq!(call(&mut local, "ZRANGE a 0 -1"), Reply::Array(names));
+    assert_eq!(call(&mut local, "ZCOUNT a (-5e-324 -0"), Reply::Integer(3));
+    assert_eq!(call(&mut local, "ZLEXCOUNT a (p [s"), Reply::Integer(3));
+    let ranked = vec![Reply::Integer(5), Reply::Double(0.1 + 0.2)];
+    assert_eq!(call(&mut local, "ZRANK a t WITHSCORE"), Reply::Array(ranked));
+    assert_eq!(call(&mut local, "ZREVRANK a u WITHSCORE"), Reply::NullArray);
+    call(&mut local, "ZPOPMIN a 5");
+    call(&mut local, "ZADD a 9 t");
+    assert_eq!(call(&mut local, "TTL a"), Reply::Integer(100));
+}
+
+#[test]
+fn scans_and_random_choices_give_members_with_their_scores() {
+    let mut local = local();
+    let pairs: String = (0..300).map(|number| format!(" {number} {number}")).collect();
+    call(&mut local, &format!("ZADD a{pairs}"));
+    let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
+    while seen.is_empty() || cursor != "0" {
+        let Reply::Array(page) = call(&mut local, &format!("ZSCAN a {cursor}")) else { panic!() };
+        let [Reply::Bulk(next), Reply::Array(items)] = &page[..] else { panic!("{page:?}") };
+        assert!(items.len() < 100 && items.chunks(2).all(|pair| pair[0] == pair[1]));
+        seen.extend(items.iter().step_by(2).map(|member| format!("{member:?}")));
+        cursor = String::from_utf8(next.to_vec()).unwrap();
+    }
+    assert_eq!((seen.len(), BTreeSet::from_iter(&seen).len()), (300, 300));
+
+    for (count, length, distinct) in
+        [(50, 50, 50..=50), (999, 300, 300..=300), (-400, 400, 99..=299)]
+    {
+        let line = format!("ZRANDMEMBER a {count} WITHSCORES");
+        let Reply::Pairs(pairs) = call(&mut local, &line) else { panic!("{line}") };
+        let mut names = BTreeSet::new();
+        for (member, score) in &pairs {
+            let Reply::Double(score) = score else { panic!("{score:?}") };
+            assert_eq!(*member, Reply::bulk(score.to_string()));
+            names.insert(score.to_string());
+        }
+        assert!(pairs.len() == length && distinct.contains(&names.len()), "{line}");
+    }
+    let refusal = Reply::error("the command takes too many steps; nothing was done");
+    assert_eq!(call(&mut local, "ZRANDMEMBER a -9999999999"), refusal);
+}
