@@ -82,8 +82,9 @@ fn options(words: &mut Words<'_>, subcommand: &Subcommand) -> Result<(bool, Opti
 impl Group {
     /// Moves past the next entry.
     pub(super) fn advance(&mut self, stream: &Stream, id: Id) {
+        let has_skipped = self.last < stream.first || stream.has_gap_from(self.last);
         self.read = match self.read {
-            Some(read) if !stream.has_gap_from(id) => Some(read.saturating_add(1)),
+            Some(read) if !has_skipped => Some(read.saturating_add(1)),
             _ => stream.added_up_to(id),
         };
         self.last = id;
@@ -91,7 +92,10 @@ impl Group {
 
     /// How many entries it has yet to deliver.
     pub(super) fn lag(&self, stream: &Stream) -> Option<i64> {
-        let counted = self.read.filter(|_| stream.added > 0 && !stream.has_gap_from(self.last));
+        if stream.len == 0 || self.last.max(stream.max_deleted) < stream.first {
+            return Some(stream.len as i64);
+        }
+        let counted = self.read.filter(|_| !stream.has_gap_from(self.last));
         Some(stream.added - counted.or_else(|| stream.added_up_to(self.last))?)
     }
 }

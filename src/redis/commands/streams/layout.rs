@@ -391,3 +391,37 @@ impl<'a> Reader<'a> {
         self.0.split_off(..length as usize).unwrap_or_default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::kv::Typed;
+    use crate::redis::Local;
+
+    #[test]
+    fn the_layout_is_as_documented() {
+        let mut local = Local::new(Box::new(()));
+        local.wall = 300;
+        let mut fields_after = |lines: &str| -> Vec<_> {
+            for line in lines.split("; ") {
+                local.call(&line.split(' ').collect::<Vec<_>>());
+            }
+            let Some((Typed::Map(map), _)) = local.machine.0.machine.typed(b"s") else {
+                panic!("no map")
+            };
+            map.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect()
+        };
+        let id = b"\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02";
+        let expected: [(&[&[u8]], &[u8]); 6] = [
+            (&[b"\0", id], b"\x01f\x02vv"),
+            (&[b"\x01"], b"\xc8\x01\0\xc8\x01\0\x02"),
+            (&[b"\x02g"], b"\x01\x02\0"),
+            (&[b"\x03\x01gc"], b"\xac\x02\xad\x02"),
+            (&[b"\x04\x01g", id], b"\xac\x02\x01c"),
+            (&[b"\x05\x01g\x01c", id], b""),
+        ];
+        let expected = expected.map(|(field, value)| (field.concat(), value.to_vec()));
+        fields_after("XADD s 1-2 f vv; XADD s 200-0 a b; XDEL s 200; XGROUP CREATE s g 0");
+        assert_eq!(fields_after("XREADGROUP GROUP g c STREAMS s >"), expected);
+        assert_eq!(fields_after("XGROUP DESTROY s g"), expected[..2]);
+    }
+}
