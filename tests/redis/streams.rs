@@ -136,7 +136,7 @@ fn random_commands_get_the_replies_of_redis() {
             _ => None,
         };
         if let Some((keys, member)) = member.filter(|_| is_old) {
-            for key in keys.iter().filter(|key| ["s", "t"].contains(&key.as_str())) {
+            for key in keys.iter().filter(|key| ["s", "t", "absent"].contains(&key.as_str())) {
                 twin.same(&["XGROUP", "CREATECONSUMER", key, &member[0], &member[1]]);
             }
         }
