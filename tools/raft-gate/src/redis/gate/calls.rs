@@ -173,8 +173,12 @@ impl Gate {
             reply => std::slice::from_ref(reply),
         };
         for (words, reply) in call.commands.iter().zip(replies) {
+            // In a transaction, the other errors may be those of another command.
+            let was_only_compiled = words[0] == "raft.compile" && !call.is_transaction;
             if let (Some(digest), Some(("ERR", text))) = (words.get(1), reply.code())
-                && (text.starts_with("Error compiling script") || text.contains("shebang"))
+                && (was_only_compiled
+                    || text.starts_with("Error compiling script")
+                    || text.contains("shebang"))
             {
                 self.scripts.remove(digest);
             }

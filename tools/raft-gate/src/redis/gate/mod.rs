@@ -171,11 +171,13 @@ impl Gate {
         self.settings.timeout
     }
 
-    /// The next changes of this user for the cluster: those that have waited longest. If they should be
-    /// `full`, it may pay to wait for more that can go with them.
-    pub(crate) fn next_change(&mut self, user: UserId, full: bool) -> Option<Work> {
-        let outbox = &mut self.users[user].outbox;
-        let batch = (!full || outbox.has_full_change()).then(|| outbox.changes.pop_front())??;
+    /// The next changes of this user for the cluster, given the kinds of those that are under way.
+    pub(crate) fn next_change(
+        &mut self,
+        user: UserId,
+        is_under_way: impl Fn(Kind) -> bool,
+    ) -> Option<Work> {
+        let batch = self.users[user].outbox.next_change(is_under_way)?;
         self.counters.changes += 1;
         Some(self.seal(batch))
     }

@@ -23,14 +23,14 @@ impl Outbox {
         }
     }
 
-    /// Whether it doesn't pay to wait for more changes that can go with the next ones.
-    pub(super) fn has_full_change(&self) -> bool {
-        let is_full = |batch: &Batch| batch.is_closed || batch.is_half_full();
-        // One batch of each kind is being filled.
-        let is_followed = |batch: &Batch| {
-            self.changes.iter().skip(1).any(|next| next.kind == batch.kind || is_full(next))
+    /// The changes that have waited longest. While others of their kind are under way, it pays to wait for
+    /// more that can go with them.
+    pub(super) fn next_change(&mut self, is_under_way: impl Fn(Kind) -> bool) -> Option<Batch> {
+        let is_due = |(at, batch): (usize, &Batch)| {
+            let is_followed = self.changes.range(at + 1..).any(|next| next.kind == batch.kind);
+            batch.is_closed || batch.is_half_full() || is_followed || !is_under_way(batch.kind)
         };
-        self.changes.front().is_some_and(|batch| is_full(batch) || is_followed(batch))
+        self.changes.remove(self.changes.iter().enumerate().position(is_due)?)
     }
 
     /// Removes what only clients have asked for that have gone.

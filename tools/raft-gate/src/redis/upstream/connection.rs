@@ -100,12 +100,9 @@ impl Upstream {
         self.work.is_none()
     }
 
-    /// How many commands the batch of changes holds that is under way.
-    pub(super) fn commands(&self) -> usize {
-        match &self.work {
-            Some(Work::Batch(batch)) if self.kind == Kind::Changes => batch.commands(),
-            _ => 0,
-        }
+    /// The batch that is under way.
+    pub(super) const fn batch(&self) -> Option<&Batch> {
+        if let Some(Work::Batch(batch)) = &self.work { Some(batch) } else { None }
     }
 
     /// Whether it connects as this user.

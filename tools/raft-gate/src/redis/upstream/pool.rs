@@ -8,7 +8,7 @@ use raft_node::client::{Access, Options};
 use raft_node::model::Time;
 
 use super::connection::{Kind, Upstream};
-use crate::redis::gate::{Gate, UserId, Work};
+use crate::redis::gate::{self, Batch, Gate, UserId, Work};
 
 /// How many batches of changes, and how many questions, are under way at a time for the clients that
 /// haven't logged in.
@@ -18,10 +18,6 @@ const OWN_READS: usize = 2;
 /// The same for all users as which clients have logged in.
 const USERS_CHANGES: usize = 24;
 const USERS_READS: usize = 8;
-
-/// While so many batches of changes of a user are under way, a further one waits until it is half full.
-/// So a few clients share an entry with all that arrives meanwhile, and many keep the cluster busy.
-const EAGER_BATCHES: usize = 1;
 
 /// With so many commands in one batch, the cluster is busy: clients send the next ones all the time.
 const MANY: usize = 8;
@@ -79,7 +75,12 @@ impl Pool {
     /// Whether the only batch of changes that is under way has many commands. Further changes of its user
     /// wait for its end.
     pub(crate) fn carry_many(&self) -> bool {
-        let mut batches = self.all.iter().map(Upstream::commands).filter(|commands| *commands > 0);
+        let mut batches = self
+            .all
+            .iter()
+            .filter(|it| it.kind == Kind::Changes)
+            .filter_map(Upstream::batch)
+            .map(Batch::commands);
         batches.next().is_some_and(|commands| commands >= MANY) && batches.next().is_none()
     }
 
@@ -112,10 +113,10 @@ impl Pool {
             let serves = |upstream: &Upstream| is_gate || upstream.acts_as(access);
             let upstreams = numbers.clone().map(|number| (number, &self.all[number]));
             let upstreams = upstreams.filter(|(_, upstream)| upstream.kind == kind);
-            let busy = upstreams
-                .clone()
-                .filter(|(_, upstream)| !upstream.is_idle() && serves(upstream))
-                .count();
+            let busy = upstreams.clone().map(|(_, it)| it).filter(|it| !it.is_idle() && serves(it));
+            let has = |kind| busy.clone().any(|it| it.batch().is_some_and(|it| it.kind == kind));
+            let (count, direct, executed) =
+                (busy.clone().count(), has(gate::Kind::Direct), has(gate::Kind::Executed));
             // One that has a connection for this user, or else the one that was idle for longest.
             let rank =
                 |upstream: &Upstream| if serves(upstream) { None } else { Some(upstream.used) };
@@ -124,8 +125,11 @@ impl Pool {
                 continue;
             };
             let work = match kind {
-                Kind::Changes => gate.next_change(user, busy >= EAGER_BATCHES),
-                Kind::Reads if busy < MAX_READS => gate.next_read(user),
+                // So a few clients share an entry with all that arrives meanwhile, and many keep the cluster busy.
+                Kind::Changes => gate.next_change(user, |kind| {
+                    if kind == gate::Kind::Direct { direct } else { executed }
+                }),
+                Kind::Reads if count < MAX_READS => gate.next_read(user),
                 Kind::Reads => None,
             };
             if let Some(work) = work {

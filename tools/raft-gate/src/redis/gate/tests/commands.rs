@@ -2,14 +2,6 @@
 
 use super::*;
 
-/// Sends each command, and compares the replies.
-fn check(store: &mut Store, client: ClientId, cases: &[(&str, &str)]) {
-    for (command, expected) in cases {
-        let found = store.send(client, &requests(command)).trim_end().replace("\r\n", " ");
-        assert_eq!(found, *expected, "{command}");
-    }
-}
-
 #[test]
 fn a_key_is_absent_from_the_very_moment_at_which_it_expires() {
     let (mut store, client) = Store::with_client();
@@ -18,22 +10,6 @@ fn a_key_is_absent_from_the_very_moment_at_which_it_expires() {
     check(&mut store, client, &[("GET k", "$1 v"), ("PTTL k", ":1"), ("SET k w NX", "$-1")]);
     store.pass(Duration::from_millis(1));
     check(&mut store, client, &[("GET k", "$-1"), ("TTL k", ":-2"), ("SET k w NX", "+OK")]);
-}
-
-#[test]
-fn a_transaction_does_nothing_if_a_watched_key_has_changed() {
-    let mut store = Store::new();
-    let (one, other) = (store.connect(), store.connect());
-    check(&mut store, one, &[("SET k 1", "+OK"), ("WATCH k", "+OK"), ("MULTI", "+OK")]);
-    check(&mut store, one, &[("INCR k", "+QUEUED")]);
-    check(&mut store, other, &[("SET k 5", "+OK")]);
-    check(&mut store, one, &[("EXEC", "*-1"), ("GET k", "$1 5")]);
-    // Also one that reads, which takes another way.
-    check(&mut store, one, &[("WATCH k", "+OK"), ("MULTI", "+OK"), ("GET k", "+QUEUED")]);
-    check(&mut store, other, &[("PEXPIRE k 100000", ":1")]);
-    check(&mut store, one, &[("EXEC", "*-1")]);
-    check(&mut store, one, &[("MULTI", "+OK"), ("GET k", "+QUEUED"), ("INCR k", "+QUEUED")]);
-    check(&mut store, one, &[("EXEC", "*2 $1 5 :6")]);
 }
 
 /// Redis has this command since version 8.4, which the tests don't install.
@@ -45,15 +21,6 @@ fn a_key_is_deleted_only_under_a_complete_condition() {
     check(&mut store, client, &[("SET k v", "+OK"), ("DELEX k IFEQ", count)]);
     check(&mut store, client, &[("DELEX k IFEQ v v", count), ("DELEX k FOO 1", condition)]);
     check(&mut store, client, &[("DELEX k IFNE v", ":0"), ("DELEX k IFEQ v", ":1")]);
-}
-
-#[test]
-fn a_failing_command_of_a_transaction_leaves_the_others_alone() {
-    let (mut store, client) = Store::with_client();
-    let refused = "-ERR value is not an integer or out of range";
-    check(&mut store, client, &[("SET text x", "+OK"), ("MULTI", "+OK"), ("INCR n", "+QUEUED")]);
-    check(&mut store, client, &[("INCR text", "+QUEUED"), ("INCR n", "+QUEUED")]);
-    check(&mut store, client, &[("EXEC", &format!("*3 :1 {refused} :2")), ("GET n", "$1 2")]);
 }
 
 #[test]
@@ -72,29 +39,11 @@ fn the_commands_of_many_clients_share_an_entry() {
         store.give(*client, &encode(&["INCR", "n"]));
     }
     assert!(store.step());
-    assert_eq!(store.machine.applied().index, Index(1));
     assert!(!store.step());
     let number = |client: &ClientId| store.output(*client)[1..].trim_end().parse().unwrap();
     let mut replies: Vec<u64> = clients.iter().map(number).collect();
     replies.sort_unstable();
     assert!(replies.into_iter().eq(1..=64));
-}
-
-#[test]
-fn transactions_that_come_together_share_an_entry() {
-    let (mut store, client) = Store::with_client();
-    let commands = requests("MULTI; INCR n; SET k v; EXEC").repeat(50);
-    let replies = store.send(client, &commands);
-    let reply = |n| format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{n}\r\n+OK\r\n");
-    assert_eq!(replies, (1..=50).map(reply).collect::<String>());
-    assert_eq!(store.gate.counters.changes, 1);
-    // Without a leader, only the last of the replies is an error.
-    let client = store.connect();
-    store.give(client, &commands[..commands.len() / 50]);
-    store.wait(Duration::from_secs(3));
-    let replies = store.output(client);
-    let expected = "+OK\r\n+QUEUED\r\n+QUEUED\r\n-LOADING ";
-    assert!(replies.starts_with(expected), "{replies:?}");
 }
 
 #[test]
@@ -140,11 +89,14 @@ fn clients_are_listed_with_what_they_say_of_themselves() {
     let (one, other) = (store.connect(), store.connect());
     check(&mut store, one, &[("CLIENT SETNAME worker", "+OK"), ("SELECT 3", "+OK")]);
     check(&mut store, one, &[("CLIENT SETINFO LIB-NAME redis-py", "+OK"), ("MULTI", "+OK")]);
-    let line = "id=1 addr=test name=worker flags=x db=3 sub=0 psub=0 ssub=0 multi=0 watch=0 \
+    let line = "id=1 addr=test laddr= name=worker flags=x db=3 sub=0 psub=0 ssub=0 multi=0 watch=0 \
                 cmd=multi user=default redir=-1 resp=2 lib-name=redis-py lib-ver=\n";
     for words in [&["CLIENT", "LIST"][..], &["CLIENT", "LIST", "TYPE", "normal"]] {
         let list = store.call(other, words);
-        assert!(list.contains(line) && list.contains("\nid=2 addr=test name= flags=N "), "{list}");
+        assert!(
+            list.contains(line) && list.contains("\nid=2 addr=test laddr= name= flags=N "),
+            "{list}"
+        );
     }
     let list = store.call(other, &["CLIENT", "LIST", "ID", "1", "7"]);
     assert_eq!(list, format!("${}\r\n{line}\r\n", line.len()));
@@ -191,7 +143,8 @@ fn the_settings_that_clients_look_for_are_told() {
     assert_eq!(save, "*2\r\n$4\r\nsave\r\n$0\r\n\r\n");
     let several = store.call(client, &["config", "get", "APPEND*", "data*"]);
     assert!(several.starts_with("*6\r\n") && several.contains("\r\nalways\r\n"), "{several}");
-    assert_eq!(store.call(client, &["CONFIG", "GET", "maxmemory"]), "*0\r\n");
+    check(&mut store, client, &[("CONFIG GET *-policy", "*2 $16 maxmemory-policy $10 noeviction")]);
+    assert_eq!(store.call(client, &["CONFIG", "GET", "dir"]), "*0\r\n");
     let refused = store.call(client, &["CONFIG", "SET", "save", "60 1"]);
     assert_eq!(refused, "-ERR unknown subcommand 'SET'. Try CONFIG HELP.\r\n");
 }
@@ -212,40 +165,6 @@ fn info_has_what_clients_look_for_when_they_connect() {
     let bytes: f64 = value("used_memory:").parse().unwrap();
     let mebibytes: f64 = value("used_memory_human:").trim_end_matches('M').parse().unwrap();
     assert!(bytes > 1e6 && (mebibytes - bytes / 1_048_576.0).abs() < 0.01, "{memory}");
-}
-
-#[test]
-fn what_a_transaction_keeps_until_it_is_carried_out_is_bounded() {
-    let (mut store, client) = Store::with_client();
-    let long = "x".repeat(1 << 20);
-    let (script, mistake) = (["EVAL", "return 1", "0", &long], ["EXPIRE", "k", "1", &long]);
-    for command in [&["ECHO", &long][..], &script, &["SET", "k", &long], &mistake] {
-        store.call(client, &["MULTI"]);
-        for _ in 0..7 {
-            assert_eq!(store.call(client, command), "+QUEUED\r\n");
-        }
-        for _ in 0..2 {
-            assert_eq!(store.call(client, command), "-ERR the transaction is too long\r\n");
-        }
-        let reply = store.call(client, &["EXEC"]);
-        assert!(reply.starts_with("-EXECABORT "), "{reply}");
-    }
-}
-
-#[test]
-fn a_transaction_that_only_reads_sees_one_moment_even_if_the_values_come_in_parts() {
-    let mut store = Store::new();
-    let (reader, writer) = (store.connect(), store.connect());
-    let (old, new) = ("o".repeat(700 << 10), "n".repeat(700 << 10));
-    assert_eq!(store.call(writer, &["MSET", "a", &old, "b", &old]), "+OK\r\n");
-    check(&mut store, reader, &[("MULTI", "+OK"), ("GET a", "+QUEUED"), ("GET b", "+QUEUED")]);
-    store.give(reader, &encode(&["EXEC"]));
-    // Both values are longer than an answer, so the second one is still to come.
-    assert!(store.step());
-    assert_eq!(store.call(writer, &["MSET", "a", &new, "b", &new]), "+OK\r\n");
-    while store.step() {}
-    let replies = store.output(reader);
-    assert_eq!(replies.matches('n').count(), 2 * new.len());
 }
 
 #[test]
@@ -271,35 +190,7 @@ fn a_cursor_from_before_a_restart_does_not_continue_the_scan_of_another_client()
 fn a_fencing_token_belongs_to_the_entry_that_has_set_the_lock() {
     let (mut store, client) = Store::with_client();
     check(&mut store, client, &[("SET other x", "+OK"), ("SET lock a NX", "+OK")]);
-    check(&mut store, client, &[("RAFT.TOKEN lock a", ":2"), ("RAFT.TOKEN lock b", "$-1")]);
-    let refused = "-ERR RAFT.TOKEN can't follow a change of its key in the same transaction";
-    check(&mut store, client, &[("MULTI", "+OK"), ("SET lock b", "+QUEUED")]);
-    check(&mut store, client, &[("RAFT.TOKEN lock b", "+QUEUED")]);
-    check(&mut store, client, &[("EXEC", &format!("*2 +OK {refused}"))]);
-}
-
-#[test]
-fn values_that_come_after_those_of_others_are_read_at_one_moment() {
-    let mut store = Store::new();
-    let (long, reader, writer) = (store.connect(), store.connect(), store.connect());
-    assert_eq!(store.call(writer, &["SET", "long", &"l".repeat((1 << 20) - 300)]), "+OK\r\n");
-    let (old, new) = ("o".repeat(200), "n".repeat(200));
-    assert_eq!(store.call(writer, &["MSET", "a", &old, "b", &old]), "+OK\r\n");
-    store.give(long, &encode(&["GET", "long"]));
-    store.give(reader, &encode(&["MGET", "a", "b"]));
-    assert!(store.step());
-    assert_eq!(store.call(writer, &["MSET", "a", &new, "b", &new]), "+OK\r\n");
-    while store.step() {}
-    let values = store.output(reader);
-    assert_eq!(values.matches('n').count(), 400);
-}
-
-#[test]
-fn a_command_with_too_many_keys_is_refused_also_if_it_can_be_repeated() {
-    let (mut store, client) = Store::with_client();
-    let keys: Vec<String> = (0..129).map(|number| format!("key:{number}")).collect();
-    let words = with_many(&["RAFT.ONCE", "session", "1", "DEL"], &keys);
-    assert_eq!(store.call(client, &words), "-ERR a command can change at most 128 keys\r\n");
+    check(&mut store, client, &[("RAFT.TOKEN lock a", ":3"), ("RAFT.TOKEN lock b", "$-1")]);
 }
 
 #[test]
@@ -316,6 +207,8 @@ fn a_number_that_belongs_to_another_command_is_refused() {
         ("EXPIREAT k 5", ":0", ["INCR k", "SET k v", "DELEX k IFEQ v"]),
         ("MSETNX a 1 b 2", ":1", ["MSET a 1 b 2", "DELEX a IFEQ 1", "INCR a"]),
         ("DELEX a IFEQ 1", ":1", ["DEL a", "SET a 1 NX", "EXPIRE a 5"]),
+        ("RPUSH list x", ":1", ["SET a b", "DEL a", "INCR a"]),
+        ("SET other x", "+OK", ["RPUSH list x", "GETSET a b", "GET a"]),
         ("SET text x", "+OK", ["INCR text", "SETNX text x", "EXPIREAT text 5"]),
         (
             "INCR text",
@@ -334,6 +227,139 @@ fn a_number_that_belongs_to_another_command_is_refused() {
             check(&mut store, client, &[(&once(other), &refused)]);
         }
     }
-    let refused = store.call(client, &["RAFT.ONCE", "s", "99", "GET", "k"]);
-    assert!(refused.contains(" PEXPIRE, "), "{refused}");
+    let refused = store.call(client, &["RAFT.ONCE", "s", "99", "INFO"]);
+    assert!(refused.starts_with("-ERR RAFT.ONCE takes "), "{refused}");
+}
+
+#[test]
+fn every_command_of_the_nodes_can_be_repeated_with_its_number() {
+    let (mut store, client) = Store::with_client();
+    check(&mut store, client, &[("RPUSH list a b c d", ":4")]);
+    for _ in 0..2 {
+        let cases = [
+            ("RAFT.ONCE s 1 LPOP list", "$1 a"),
+            ("RAFT.ONCE s 2 EVAL return(redis.call('lpop','list')) 0", "$1 b"),
+            ("MULTI; LPOP list; INCR n; RAFT.ONCE s 3 EXEC", "+OK +QUEUED +QUEUED *2 $1 c :1"),
+            ("RAFT.ONCE s 4 BLPOP none 0", "*-1"),
+            ("RAFT.ONCE s 5 EXEC", "-ERR EXEC without MULTI"),
+            ("LLEN list", ":1"),
+        ];
+        check(&mut store, client, &cases);
+    }
+}
+
+#[test]
+fn each_command_goes_in_the_cheapest_kind_of_batch() {
+    let keys = |count: usize| (0..count).map(|number| format!(" k{number}")).collect::<String>();
+    let direct = "SET k v NX EX 5; SETNX k v; SETEX k 5 v; MSET a 1; MSETNX a 1; DECRBY n 2; UNLINK k; \
+                  PEXPIREAT k 5";
+    let (mut store, client) = Store::with_client();
+    for (commands, kind) in [
+        (direct, Kind::Direct),
+        (&format!("DEL{}", keys(128)), Kind::Direct),
+        (&format!("DEL{}", keys(129)), Kind::Executed),
+        (&format!("MSET{}", keys(258)), Kind::Executed),
+        ("SET k v GET", Kind::Executed),
+        ("SET k v IFEQ w", Kind::Executed),
+        ("EXPIRE k 5 NX", Kind::Executed),
+        ("MULTI; INCR n; EXEC", Kind::Executed),
+        ("GET k; MGET a b; PING; XREAD STREAMS s 0; MULTI; LLEN l; EXEC", Kind::Read),
+        ("EVAL_RO return(1) 0", Kind::Read),
+        // Gates of version 0.4 have sent them so, and a retry must understand the first answer.
+        ("RAFT.ONCE s 1 SET k v IFEQ w", Kind::Direct),
+        ("RAFT.ONCE s 2 DELEX k IFNE w", Kind::Direct),
+    ] {
+        store.give(client, &requests(commands));
+        assert_eq!(store.kinds(), [kind], "{commands}");
+        let replies = store.read(client);
+        assert!(!replies.contains("-ERR"), "{commands}: {replies}");
+    }
+}
+
+#[test]
+fn a_pipeline_that_mixes_kinds_takes_two_round_trips() {
+    let (mut store, client) = Store::with_client();
+    for (commands, kinds) in [
+        ("SET k v; GET k; LPUSH l v", &[Kind::Direct, Kind::Executed][..]),
+        ("GET k; INCR n", &[Kind::Read, Kind::Executed]),
+        ("LPUSH l v; GET k; SET k v", &[Kind::Executed]),
+    ] {
+        store.give(client, &requests(commands).repeat(20));
+        assert_eq!(store.kinds(), kinds, "{commands}");
+    }
+}
+
+#[test]
+fn changes_wait_for_company_only_behind_those_of_their_kind() {
+    let mut store = Store::new();
+    for command in ["INCR n", "LPUSH l v"] {
+        let client = store.connect();
+        store.give(client, &requests(command));
+    }
+    let mut next = || store.gate.next_change(UserId::GATE, |kind| kind == Kind::Direct);
+    assert!(matches!(next(), Some(Work::Batch(Batch { kind: Kind::Executed, .. }))));
+    assert!(next().is_none());
+}
+
+#[test]
+fn direct_commands_know_collections() {
+    let (mut store, client) = Store::with_client();
+    let wrong = format!("-{}", raft_node::redis::WRONG_TYPE);
+    check(&mut store, client, &[("RPUSH k v", ":1"), ("INCR k", &wrong), ("SETNX k v", ":0")]);
+    check(&mut store, client, &[("RAFT.ONCE s 1 INCR k", &wrong), ("SET k v IFEQ v", &wrong)]);
+    check(&mut store, client, &[("EXPIRE k 5", ":1"), ("SET k v KEEPTTL", "+OK"), ("TTL k", ":5")]);
+}
+
+#[test]
+fn clients_can_not_send_what_only_a_gate_may() {
+    let (mut store, client) = Store::with_client();
+    let list = store.call(client, &["COMMAND", "LIST"]);
+    let names: Vec<&str> = list.lines().skip(2).step_by(2).collect();
+    assert_eq!(names.len(), std::collections::BTreeSet::from_iter(&names).len(), "{list}");
+    assert!(names.contains(&"zadd") && names.contains(&"multi"), "{list}");
+    for command in ["raft.flush all 0", "raft.keyspace", "raft.compile x", "raft.watch k"] {
+        assert!(!names.iter().any(|name| command.split(' ').next() == Some(name)), "{command}");
+        let replies = store.send(client, &requests(&format!("{command}; RAFT.ONCE s 1 {command}")));
+        assert!(replies.starts_with("-ERR unknown command") && replies.contains("\n-ERR RAFT."));
+        let script = format!("return redis.call('{}')", command.replace(' ', "','"));
+        let reply = store.call(client, &["EVAL", &script, "0"]);
+        assert!(reply.contains("not allowed from script"), "{reply}");
+    }
+    check(&mut store, client, &[("COMMAND GETKEYS ZUNIONSTORE a 2 b c", "*3 $1 a $1 b $1 c")]);
+}
+
+#[test]
+fn info_counts_the_keys_if_the_cluster_answers_soon() {
+    let (mut store, client) = Store::with_client();
+    store.send(client, &requests("SET a 1 EX 5; SET b 1; SELECT 3; RPUSH c 1"));
+    let lines =
+        "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\ndb3:keys=1,expires=0,avg_ttl=0\r\n";
+    assert!(store.call(client, &["INFO"]).contains(lines));
+    store.give(client, &requests("INFO memory"));
+    assert!(store.read(client).contains("\r\nmaxmemory_policy:noeviction\r\n"));
+    store.give(client, &requests("INFO"));
+    store.wait(store.gate.timeout() / 4);
+    let info = store.read(client);
+    assert!(info.contains("\r\nloading:0\r\n") && !info.contains("Keyspace"), "{info}");
+    check(&mut store, client, &[("LLEN c", ":1")]);
+}
+
+#[test]
+fn a_scan_continues_with_the_cursor_of_a_transaction() {
+    let (mut store, client) = Store::with_client();
+    let page = ("MULTI; SCAN 0 COUNT 1; EXEC", "+OK +QUEUED *1 *2 $4 1098 *1 $1 a");
+    check(&mut store, client, &[("MSET a 1 b 2", "+OK"), page, ("SCAN 1098", "*2 $1 0 *1 $1 b")]);
+}
+
+#[test]
+fn flushing_is_off_wherever_it_is_asked_for() {
+    let (mut store, client) = Store::with_client();
+    check(&mut store, client, &[("SET k v; MULTI; FLUSHDB; EXEC", "+OK +OK +QUEUED *1 +OK")]);
+    check(&mut store, client, &[("SETNX k v", ":1")]);
+    store.gate.settings.allows_flush = false;
+    for commands in ["FLUSHALL", "MULTI; FLUSHDB; EXEC", "RAFT.ONCE s 1 FLUSHDB"] {
+        let replies = store.send(client, &requests(commands));
+        assert!(replies.contains("deletes all keys and is off"), "{replies}");
+    }
+    check(&mut store, client, &[("DBSIZE", ":1")]);
 }

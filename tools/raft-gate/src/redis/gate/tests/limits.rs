@@ -1,7 +1,5 @@
 //! What one client can make the gate hold or do before the others have their turn.
 
-use raft_node::kv::{Action, Operation};
-
 use super::redis::Redis;
 use super::*;
 use crate::redis::gate::clients::Backlog;
@@ -31,7 +29,7 @@ fn replies_keep_their_order_when_an_answer_comes_in_parts() {
 
 #[test]
 fn a_client_that_reads_nothing_is_sent_no_more_than_32_mib() {
-    // What follows a script is carried out together with it.
+    // What follows a script goes in the same entry.
     for first in [encode(&["PING"]), encode(&["EVAL", "return 1", "0"])] {
         let (mut store, client) = with_long_value();
         store.give(client, &[first, many(&["GET", "k"], 100)].concat());
@@ -61,32 +59,6 @@ fn a_client_that_reads_long_values_lets_others_read_in_between() {
     assert!(store.gate.clients[client.place].output.len() < 3 * (VALUE + 12));
     while store.step() {}
     assert_eq!(store.gate.clients[client.place].output.len(), 10 * (VALUE + 12));
-}
-
-#[test]
-fn a_transaction_cannot_answer_or_write_one_long_value_many_times() {
-    let (mut store, client) = with_long_value();
-    let refused = "-ERR the transaction answers or writes too many bytes; nothing was done\r\n";
-    for command in [&["GET", "k"][..], &["APPEND", "k", ""], &["SETRANGE", "k", "0", "x"]] {
-        let commands = [requests("MULTI; SET l v"), many(command, 65), requests("EXEC")].concat();
-        let replies = store.send(client, &commands);
-        assert_eq!(replies.replacen("+QUEUED\r\n", "", 66), format!("+OK\r\n{refused}"));
-    }
-    assert_eq!(store.call(client, &["GET", "l"]), "$-1\r\n");
-    assert_eq!(store.call(client, &["GETRANGE", "k", "0", "0"]), "$1\r\nv\r\n");
-}
-
-#[test]
-fn a_connection_watches_at_most_128_keys() {
-    let (mut store, client) = Store::with_client();
-    let keys: Vec<String> = (0..129).map(|number| number.to_string()).collect();
-    let watch = |keys: &[String]| encode(&with_many(&["WATCH"], keys));
-    for _ in 0..3 {
-        assert_eq!(store.send(client, &watch(&keys[..128])), "+OK\r\n");
-    }
-    assert_eq!(store.gate.clients[client.place].watched.len(), 128);
-    let refused = "-ERR a connection can watch at most 128 keys\r\n";
-    assert_eq!(store.send(client, &watch(&keys[128..])), refused);
 }
 
 #[test]
@@ -127,22 +99,6 @@ fn what_a_client_has_sent_counts_until_it_is_answered() {
 }
 
 #[test]
-fn values_count_while_they_are_gathered_for_one_reply() {
-    let (mut store, client) = with_long_value();
-    let other = store.connect();
-    store.give(client, &encode(&[&["MGET"][..], &["k"; 60]].concat()));
-    store.give(other, &encode(&["GET", "none"]));
-    for _ in 0..10 {
-        assert!(store.step());
-    }
-    store.gate.weigh(client.place);
-    assert!(store.gate.held_bytes >= 10 * VALUE, "{} bytes", store.gate.held_bytes);
-    store.gate.disconnect(client.place);
-    assert!(store.step() && !store.step(), "the other values aren't fetched");
-    assert_eq!(store.read(other), "$-1\r\n");
-}
-
-#[test]
 fn what_a_client_has_asked_for_is_dropped_with_it_unless_others_depend_on_it() {
     let mut store = Store::new();
     let (one, other) = (store.connect(), store.connect());
@@ -170,101 +126,12 @@ fn a_client_begins_a_thousand_commands_in_one_turn_and_the_rest_in_the_next_ones
 }
 
 #[test]
-fn a_transaction_changes_at_most_128_keys_and_reads_more() {
-    let (mut store, client) = Store::with_client();
-    let mut transaction = |command: &str, count: usize| {
-        let commands =
-            (0..count).map(|number| command.replace("KEY", &format!("key{number}")) + "; ");
-        let mut reply =
-            store.send(client, &requests(&format!("MULTI; {}EXEC", String::from_iter(commands))));
-        reply.split_off("+OK\r\n".len() + count * "+QUEUED\r\n".len())
-    };
-    assert!(transaction("SET KEY v", 128).starts_with("*128\r\n+OK\r\n"));
-    let refused = transaction("SET KEY w", 129);
-    assert!(
-        refused.contains("nothing was done") && refused.contains("transaction=False"),
-        "{refused}"
-    );
-    let read = transaction("GET KEY", 1024);
-    assert!(read.starts_with("*1024\r\n$1\r\nv\r\n"), "{read}");
-    assert!(transaction("GET KEY", 1025).starts_with("-ERR "));
-    assert!(transaction("INCR n", 500).ends_with(":500\r\n"), "they use one key");
-}
-
-#[test]
-fn a_script_that_only_reads_can_read_1024_keys_that_it_does_not_name() {
-    let mut store = Store::new();
-    let (client, other) = (store.connect(), store.connect());
-    let script = "local sum = 0
-        for i = 1, ARGV[1], 32 do
-            local keys = {}
-            for j = i, math.min(i + 31, ARGV[1]) do keys[#keys + 1] = 'key' .. j end
-            for _, value in ipairs(redis.call('mget', unpack(keys))) do sum = sum + (value or 0) end
-        end
-        if ARGV[2] then redis.call('set', 'sum', sum) end
-        return sum";
-    assert_eq!(store.call(client, &["MSET", "key1", "1", "key1024", "1"]), "+OK\r\n");
-    store.give(client, &encode(&["EVAL", script, "0", "1024"]));
-    // All keys were read once, each at a moment of its own, and are read again together.
-    for _ in 0..32 {
-        assert!(store.step());
-    }
-    assert_eq!(store.call(other, &["MSET", "key1", "5", "key1024", "5"]), "+OK\r\n");
-    assert_eq!(store.output(client), ":10\r\n");
-    for refused in [&["EVAL", script, "0", "1025"][..], &["EVAL", script, "0", "129", "write"]] {
-        let reply = store.call(client, refused);
-        let expected = "-ERR a script can change at most 128 keys, ";
-        assert!(reply.starts_with(expected) && reply.ends_with("nothing was done\r\n"), "{reply}");
-    }
-    // Values that no single answer can have.
-    let long = "1".repeat(600 << 10);
-    for key in ["key1", "key2"] {
-        assert_eq!(store.call(client, &["SET", key, &long]), "+OK\r\n");
-    }
-    let reply = store.call(client, &["EVAL", script, "0", "1024"]);
-    assert!(reply.contains(" with 1 MiB of values"), "{reply}");
-}
-
-#[test]
 fn long_replies_end_a_turn_early() {
     let (mut store, client) = Store::with_client();
     store.turn(client, &many(&["COMMAND"], 1000));
     let client = &store.gate.clients[client.place];
     assert_eq!(client.backlog, Backlog::NextTurn);
     assert!((1 << 20..2 << 20).contains(&client.output.len()), "{}", client.output.len());
-}
-
-#[test]
-fn slow_scripts_take_turns() {
-    let mut store = Store::new();
-    let clients = [store.connect(), store.connect()];
-    let slow = "while os.clock() < 0.01 do end return 1";
-    for client in clients {
-        store.turn(client, &many(&["EVAL", slow, "0"], 3));
-    }
-    let mut replies = [0, 0];
-    while replies != [12, 12] {
-        assert!(store.gate.run_program(store.now) && store.gate.run_program(store.now));
-        for (client, replies) in clients.iter().zip(&mut replies) {
-            *replies += store.output(*client).len();
-            store.gate.serve(client.place, store.now);
-        }
-        assert_eq!(replies[0], replies[1]);
-    }
-}
-
-#[test]
-fn what_has_waited_longest_is_asked_first() {
-    let mut store = Store::new();
-    let clients: Vec<ClientId> = (0..4).map(|_| store.connect()).collect();
-    for (client, command) in clients.iter().zip([&["KEYS", "*"][..], &["GET", "k"], &["DBSIZE"]]) {
-        store.give(*client, &encode(command));
-        store.pass(Duration::from_millis(1));
-    }
-    let mut next = || store.next_work();
-    assert!(matches!(next(), Some(Work::Page(_))));
-    assert!(matches!(next(), Some(Work::Lookups(_))));
-    assert!(matches!(next(), Some(Work::Page(_))));
 }
 
 #[test]
@@ -294,24 +161,6 @@ fn commands_that_were_sent_together_wait_only_once_for_a_leader() {
     let errors = replies.matches("-LOADING").count() + replies.matches("-NOTREADY").count();
     assert_eq!((errors, replies.matches("+QUEUED").count()), (15, 5), "{replies}");
     assert_eq!(store.call(client, &["INCR", "n"]), ":1\r\n");
-}
-
-#[test]
-fn patterns_that_take_long_to_compare_are_compared_with_few_keys_at_a_time() {
-    let (mut store, client) = Store::with_client();
-    let keys: Vec<String> = (0..5).map(|number| format!("{}{number}", "a".repeat(4000))).collect();
-    for key in &keys {
-        assert_eq!(store.call(client, &["SET", key, ""]), "+OK\r\n");
-    }
-    let pattern = format!("*{}?", "a".repeat(3000));
-    let before = store.gate.counters.reads;
-    let reply = store.call(client, &["KEYS", &pattern]);
-    assert!(reply.starts_with("*5\r\n"));
-    assert!(keys.iter().all(|key| reply.contains(key.as_str())));
-    assert!(store.gate.counters.reads - before >= 2);
-    let refused = "-ERR the pattern is longer than any key\r\n";
-    assert_eq!(store.call(client, &["KEYS", &"*".repeat(4097)]), refused);
-    assert_eq!(store.call(client, &["SCAN", "0", "MATCH", &"*".repeat(4097)]), refused);
 }
 
 #[test]
@@ -371,53 +220,61 @@ fn a_client_gets_less_while_all_together_take_much() {
 }
 
 #[test]
-fn all_keys_are_deleted_also_while_others_write_new_ones() {
+fn a_pipeline_of_slow_calls_holds_up_no_other_client_of_its_batch() {
     let mut store = Store::new();
-    let (client, other) = (store.connect(), store.connect());
-    for number in 0..1000 {
-        assert_eq!(store.call(other, &["SET", &format!("key:{number}"), "v"]), "+OK\r\n");
-    }
-    store.give(client, &encode(&["FLUSHALL"]));
-    let mut written = 0;
-    while store.gate.clients[client.place].output.is_empty() {
-        assert!(store.step() && written < 10_000, "it would never end");
-        // As many new keys as one entry deletes.
-        for _ in 0..128 {
-            let (key, value) = (format!("a:{written}"), b"v");
-            let mut transaction = TransactionBuilder::default();
-            transaction.then_do(&Action::Change(Operation::Put { key: key.as_bytes(), value }));
-            store.transact(&transaction);
-            written += 1;
-        }
-    }
-    assert_eq!(store.gate.clients[client.place].output[..], *b"+OK\r\n");
-    let reply = store.call(other, &["KEYS", "key:*"]);
-    assert_eq!(reply, "*0\r\n");
+    let (slow, other) = (store.connect(), store.connect());
+    store.give(slow, &requests("RPUSH l a; PING").repeat(5));
+    store.give(other, &requests("RPUSH l b; PING; LLEN l"));
+    store.max_calls = 1;
+    assert!(store.step() && store.step());
+    assert_eq!(store.output(other), ":2\r\n+PONG\r\n");
+    assert_eq!(store.replies(other), ":3\r\n");
+    assert!(store.read(slow).ends_with(":5\r\n+PONG\r\n:6\r\n+PONG\r\n"));
 }
 
 #[test]
-fn a_script_that_writes_too_much_does_nothing() {
+fn calls_that_are_sent_again_get_a_fresh_timeout_and_nothing_overtakes_them() {
     let (mut store, client) = Store::with_client();
-    let script = "for i = 1, 9 do redis.call('SET', i, ('x'):rep(1e6)) end";
-    let refused = "-ERR more is written than an entry of the log can hold; nothing was done\r\n";
-    assert_eq!(store.call(client, &["EVAL", script, "0"]), refused);
-    assert_eq!(store.call(client, &["DBSIZE"]), ":0\r\n");
+    store.max_calls = 1;
+    store.give(client, &requests("RPUSH l a; RPUSH l b; RPUSH l c"));
+    for _ in 0..3 {
+        store.wait(store.gate.timeout() * 2 / 3);
+        assert!(store.step());
+        store.give(client, &requests("LLEN l"));
+    }
+    assert_eq!(store.replies(client), ":1\r\n:2\r\n:3\r\n:3\r\n:3\r\n:3\r\n");
 }
 
 #[test]
-fn scripts_wait_while_what_others_have_written_piles_up() {
+fn a_batch_has_1024_commands_and_256_kib_unless_one_is_longer() {
+    for (length, count, expected) in [(1, 1500, 1024), (100 << 10, 5, 2), (VALUE, 2, 1)] {
+        let (mut store, client) = Store::with_client();
+        store.give(client, &many(&["RPUSH", "l", &"v".repeat(length)], count));
+        let Some(Work::Batch(batch)) = store.next_work() else { panic!("there are calls") };
+        assert_eq!(batch.commands(), expected);
+    }
+}
+
+#[test]
+fn replies_keep_their_order_while_refused_changes_are_sent_again_in_halves() {
     let mut store = Store::new();
-    let script = "local v = ('x'):rep(1e6) for i = 1, 7 do redis.call('SET', ARGV[1] .. i, v) end";
-    let clients: Vec<ClientId> = (0..8).map(|_| store.connect()).collect();
-    for client in &clients {
-        store.give(*client, &encode(&["EVAL", script, "0", &client.number.to_string()]));
-    }
-    let sent: Vec<Work> = std::iter::from_fn(|| store.next_work()).collect();
-    assert_eq!(sent.len(), 3);
-    for work in sent {
-        store.complete(work);
-    }
-    while store.step() {}
-    assert!(clients.iter().all(|client| store.read(*client) == "$-1\r\n"));
-    assert_eq!(store.call(clients[0], &["DBSIZE"]), ":56\r\n");
+    let (one, other) = (store.connect(), store.connect());
+    store.give(one, &encode(&["SET", "a", "1"]));
+    store.give(other, &encode(&["INCR", "b"]));
+    let work = store.next_work().unwrap();
+    store.gate.answered(work, Err(full()), store.now);
+    store.give(other, &encode(&["PING"]));
+    assert_eq!(store.replies(other), ":1\r\n+PONG\r\n");
+}
+
+#[test]
+fn many_keys_are_flushed_in_steps_and_a_failure_between_them_is_told() {
+    let (mut store, client) = Store::with_client();
+    let pairs: Vec<String> = (0..2 * 9000).map(|number| number.to_string()).collect();
+    assert_eq!(store.call(client, &with_many(&["MSET"], &pairs)), "+OK\r\n");
+    store.give(client, &encode(&["FLUSHALL"]));
+    assert!(store.step());
+    store.wait(store.gate.timeout());
+    assert!(store.read(client).starts_with("-UNKNOWN a part of the keys was deleted"));
+    check(&mut store, client, &[("DBSIZE", ":4904"), ("FLUSHDB; DBSIZE", "+OK :0")]);
 }

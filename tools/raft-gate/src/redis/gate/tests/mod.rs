@@ -4,9 +4,9 @@ mod commands;
 mod limits;
 mod order;
 mod pipelines;
-mod programs;
 mod redis;
 mod scripts;
+mod transactions;
 mod users;
 
 use std::collections::BTreeMap;
@@ -14,16 +14,37 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raft_node::client::{Access, Doubt, Failure, Reason, Refused, Unknown};
-use raft_node::kv::{Command, Machine, Query, TransactionBuilder};
-use raft_node::model::{EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, Term, Time};
+use raft_node::kv::{Command, TransactionBuilder};
+use raft_node::lua::Interpreter;
+use raft_node::model::{EntryKind, LogTime, Time};
+use raft_node::redis::{Halt, Invocation, Local, Reply, Scripts};
 use raft_node::wire::{RefusalCode, ReplyBody};
 
-use super::{ClientId, Gate, Now, Settings, UserId, Work};
+use super::{Batch, ClientId, Gate, Kind, Now, Settings, UserId, Work};
+
+/// Stands in for Lua where thousands of scripts run. A script is commands with `&` between them and commas
+/// between their words, and returns their replies.
+struct Lists;
+
+impl Scripts for Lists {
+    fn run(
+        &mut self,
+        script: &Invocation<'_>,
+        call: &mut dyn FnMut(&[Bytes]) -> Result<Reply, Halt>,
+    ) -> Result<Reply, Halt> {
+        let replies = script.text.split(|byte| *byte == b'&').map(|command| {
+            call(&Vec::from_iter(command.split(|byte| *byte == b',').map(Bytes::copy_from_slice)))
+        });
+        replies.collect::<Result<_, _>>().map(Reply::Array)
+    }
+}
 
 /// The gate, and the store that answers it at once.
 struct Store {
     gate: Gate,
-    machine: Machine,
+    local: Local,
+    /// How many calls of a batch are executed at most.
+    max_calls: usize,
     /// The answers to the numbers that clients have chosen.
     once: BTreeMap<(Bytes, u64), ReplyBody>,
     now: Now,
@@ -42,8 +63,10 @@ impl Store {
             port: 6379,
             etcd: None,
         };
-        let (gate, machine) = (Gate::new(settings, now.time), Machine::new());
-        Store { gate, machine, once: BTreeMap::new(), now }
+        let (gate, mut local) =
+            (Gate::new(settings, now), Local::new(Box::new(Interpreter::new())));
+        local.log_time = LogTime(now.time.as_nanos());
+        Store { gate, local, max_calls: usize::MAX, once: BTreeMap::new(), now }
     }
 
     fn with_client() -> (Store, ClientId) {
@@ -58,6 +81,7 @@ impl Store {
 
     /// Lets time pass, also in the log.
     fn pass(&mut self, time: Duration) {
+        self.local.pass(time);
         self.now.time = self.now.time + time;
         self.now.wall += time.as_millis() as i64;
     }
@@ -104,7 +128,7 @@ impl Store {
         }
     }
 
-    /// Gives a client one turn with these bytes, and runs no program.
+    /// Gives a client one turn with these bytes.
     fn turn(&mut self, client: ClientId, mut bytes: &[u8]) {
         self.gate.clients[client.place].input.fill(&mut bytes, &mut [0; 1 << 16]).unwrap();
         self.gate.serve(client.place, self.now);
@@ -130,67 +154,87 @@ impl Store {
     fn next_work(&mut self) -> Option<Work> {
         let users = [vec![UserId::GATE], self.gate.users.waiting(UserId::GATE)].concat();
         users.into_iter().find_map(|user| {
-            let work = self.gate.next_change(user, false).or_else(|| self.gate.next_read(user));
+            let work = self.gate.next_change(user, |_| false).or_else(|| self.gate.next_read(user));
             work.inspect(|work| assert_eq!(work.user(), user))
         })
     }
 
-    /// Runs programs, and lets connections go on.
+    /// Lets connections go on.
     fn go_on(&mut self) {
-        while self.gate.run_program(self.now) || !self.gate.woken.is_empty() {
-            while let Some(client) = self.gate.woken.pop() {
-                if self.gate.client(client).is_some() {
-                    self.gate.serve(client.place, self.now);
-                }
+        while let Some(client) = self.gate.woken.pop() {
+            if self.gate.client(client).is_some() {
+                self.gate.serve(client.place, self.now);
             }
         }
     }
 
     fn answer(&mut self, work: &Work) -> ReplyBody {
-        let mut query = Vec::new();
-        match work {
-            Work::Changes(batch) => return self.transact(&batch.transaction),
-            Work::Lookups(batch) => batch.next().encode(&mut query),
-            Work::Once(once) => {
-                let number = (once.session.clone(), once.number);
-                if !self.once.contains_key(&number) {
-                    let answer = self.transact(&once.transaction);
+        let permissions = self.local.machine.permissions();
+        let user = self.gate.users.get_mut(work.user()).filter(|_| permissions.is_enabled());
+        self.local.environment.roles = user.and_then(|user| permissions.roles_of(&user.name));
+        let answer = match work {
+            Work::Batch(batch @ Batch { once: Some(number), .. }) => {
+                if !self.once.contains_key(number) {
+                    let answer = self.commit(batch);
                     self.once.insert(number.clone(), answer);
                 }
-                return self.once[&number].clone();
+                return self.once[number].clone();
             }
-            Work::Page(page) => Query::Scan(page.scan()).encode(&mut query),
-            Work::Logins(logins) => logins.query.encode(&mut query),
+            Work::Batch(batch @ Batch { kind: Kind::Direct | Kind::Executed, .. }) => {
+                return self.commit(batch);
+            }
+            Work::Batch(batch) => self.local.read(&self.first_calls(batch)),
+            Work::Logins(logins) => {
+                let (mut query, mut answer) = (Vec::new(), BytesMut::new());
+                logins.query.encode(&mut query);
+                self.local.machine.query(&query, &mut answer).unwrap();
+                answer.freeze()
+            }
+        };
+        let (read_index, log_time) = (self.local.machine.applied().index, self.local.log_time);
+        ReplyBody::Answer { read_index, log_time, heard_ago: Some(Duration::ZERO), answer }
+    }
+
+    fn first_calls(&self, batch: &Batch) -> raft_node::redis::Batch {
+        let mut first = batch.calls.clone();
+        first.calls.truncate(self.max_calls);
+        first
+    }
+
+    fn commit(&mut self, batch: &Batch) -> ReplyBody {
+        if batch.kind == Kind::Direct {
+            return self.transact(&batch.transaction);
         }
-        // Nodes show no key whose time has come.
-        self.apply(EntryKind::NOOP, &[]);
-        let mut answer = BytesMut::new();
-        self.machine.query(&query, &mut answer).unwrap();
-        ReplyBody::Answer {
-            read_index: self.machine.applied().index,
-            log_time: self.machine.log_time(),
-            heard_ago: Some(Duration::ZERO),
-            answer: answer.freeze(),
-        }
+        let (at, answer) = self.local.execute(None, &self.first_calls(batch));
+        ReplyBody::Done { at, answer }
     }
 
     fn transact(&mut self, transaction: &TransactionBuilder) -> ReplyBody {
         let mut command = Vec::new();
         let transaction = transaction.transaction().unwrap();
         Command::Transact { session: None, transaction }.encode(&mut command);
-        let (at, answer) = self.apply(EntryKind::COMMAND, &command);
+        let (at, answer) = self.local.apply(EntryKind::COMMAND, &command);
         ReplyBody::Done { at, answer }
     }
 
-    fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> (LogId, Bytes) {
-        let index = Index(self.machine.applied().index.0 + 1);
-        let id = LogId::new(Term(1), index);
-        let time = LogTime(self.now.time.as_nanos());
-        let mut entry = BytesMut::new();
-        EntryHeader { kind, id, time }.encode(payload, &mut entry);
-        let mut answer = BytesMut::new();
-        self.machine.apply(EntryRef::read(&entry).unwrap(), &mut answer).unwrap();
-        (id, answer.freeze())
+    /// Answers all questions, and returns their kinds.
+    fn kinds(&mut self) -> Vec<Kind> {
+        let mut kinds = Vec::new();
+        while let Some(Work::Batch(batch)) = self.next_work() {
+            kinds.push(batch.kind);
+            self.complete(Work::Batch(batch));
+            self.go_on();
+        }
+        kinds
+    }
+}
+
+/// Sends each of these requests, and compares the replies, in which spaces stand for the ends of lines.
+#[track_caller]
+fn check(store: &mut Store, client: ClientId, cases: &[(&str, &str)]) {
+    for (command, expected) in cases {
+        let found = store.send(client, &requests(command)).trim_end().replace("\r\n", " ");
+        assert_eq!(found, *expected, "{command}");
     }
 }
 

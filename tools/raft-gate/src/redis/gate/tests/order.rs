@@ -8,14 +8,9 @@ mod search;
 use std::collections::HashSet;
 use std::ops::Range;
 
-use raft_node::kv::{Action, Lifetime, Operation};
-
 use self::search::{Client, Model, Search};
 use super::redis::Dice;
 use super::*;
-use crate::redis::command::{Database, ReadSet, Record, View, WriteSet, execute, find, parse};
-use crate::redis::resp::{Reply, Version};
-use crate::redis::script::{Invocation, Scripts, Start};
 
 /// The keys that all clients use. A user with few rights may only use those that begin with `bot`.
 const KEYS: &[&str] = &["bot/1", "bot/2", "cat"];
@@ -38,32 +33,28 @@ struct Setting {
     has_few_rights: bool,
 }
 
-// Many faults show with only one seed in a thousand. These ranges have seeds that fail if the gate forgets watched
-// keys, or mixes up old and new values or the order of requests. If other requests are made, choose them anew.
-
 #[test]
 fn replies_of_one_gate_are_those_of_one_order() {
-    check(Setting { has_two_gates: false, has_few_rights: false }, 500..1550);
+    check_order(Setting { has_two_gates: false, has_few_rights: false }, 0..500);
 }
 
 #[test]
 fn replies_of_two_gates_are_those_of_one_order() {
-    check(Setting { has_two_gates: true, has_few_rights: false }, 1370..2190);
+    check_order(Setting { has_two_gates: true, has_few_rights: false }, 500..1000);
 }
 
 #[test]
 fn replies_to_a_user_with_few_rights_are_those_of_one_order() {
-    check(Setting { has_two_gates: false, has_few_rights: true }, 1500..2200);
+    check_order(Setting { has_two_gates: false, has_few_rights: true }, 1000..1300);
 }
 
 #[test]
 fn replies_of_two_gates_to_a_user_with_few_rights_are_those_of_one_order() {
-    check(Setting { has_two_gates: true, has_few_rights: true }, 700..1100);
+    check_order(Setting { has_two_gates: true, has_few_rights: true }, 1300..1600);
 }
 
 /// Checks the replies to the requests that each of these seeds gives.
-fn check(setting: Setting, seeds: Range<u64>) {
-    let mut scripts = Scripts::default();
+fn check_order(setting: Setting, seeds: Range<u64>) {
     for seed in seeds {
         let mut dice = Dice(seed);
         let requests = (0..CLIENTS).map(|client| random_requests(&mut dice, client));
@@ -85,7 +76,6 @@ fn check(setting: Setting, seeds: Range<u64>) {
         let mut search = Search {
             talks: &case.talks,
             has_few_rights: setting.has_few_rights,
-            scripts: &mut scripts,
             tried: HashSet::new(),
         };
         let clients = vec![Client::default(); case.talks.len()];
@@ -130,7 +120,7 @@ fn words(text: &str) -> Words {
 fn command(dice: &mut Dice, own_value: &str) -> Words {
     let (key, other) = (dice.one(KEYS), dice.one(KEYS));
     let value = if dice.below(3) == 0 { own_value } else { dice.one(&["1", "7"]) };
-    words(&match dice.below(28) {
+    words(&match dice.below(30) {
         0 | 1 => format!("GET {key}"),
         2 | 3 => format!("SET {key} {value}"),
         4 | 5 => format!("GETSET {key} {value}"),
@@ -154,30 +144,16 @@ fn command(dice: &mut Dice, own_value: &str) -> Words {
         24 => format!("RAFT.TOKEN {key} nobody"),
         25 => format!("GETEX {key} EX 1000000"),
         26 => format!("SETRANGE {key} 1 {value}"),
+        27 => format!("RPUSH {key} {value}"),
+        28 => format!("LPOP {key}"),
         _ => "PING".to_owned(),
     })
 }
 
-/// A script of up to three random commands, some of which depend on a key. It names some of its keys.
+/// A script of up to three random commands, for [`Lists`].
 fn script(dice: &mut Dice, own_value: &str) -> Words {
-    let call = |dice: &mut Dice| {
-        let command = command(dice, own_value);
-        format!("redis.pcall('{}')", command.join("','"))
-    };
-    let mut calls = Vec::new();
-    for _ in 0..=dice.below(3) {
-        let (one, other) = (call(dice), call(dice));
-        calls.push(if dice.below(3) == 0 {
-            let key = dice.one(KEYS);
-            format!("tostring(redis.call('GET','{key}')) > '3' and {one} or {other}")
-        } else {
-            one
-        });
-    }
-    let named = &KEYS[..dice.below(4)];
-    let text = format!("return {{{}}}", calls.join(","));
-    let start = ["EVAL".to_owned(), text, named.len().to_string()];
-    start.into_iter().chain(named.iter().map(|key| (*key).to_owned())).collect()
+    let calls: Vec<_> = (0..=dice.below(3)).map(|_| command(dice, own_value).join(",")).collect();
+    words(&format!("EVAL {} 0", calls.join("&")))
 }
 
 /// What one client sends: three random commands, scripts or transactions.
@@ -250,7 +226,8 @@ struct Network {
 impl Network {
     /// Connects clients that will send these requests, and up to two that will disconnect.
     fn new(setting: Setting, mut dice: Dice, talks: &[Talk]) -> Network {
-        let store = if setting.has_few_rights { Store::with_users() } else { Store::new() };
+        let mut store = if setting.has_few_rights { Store::with_users() } else { Store::new() };
+        store.local.scripts = Box::new(Lists);
         let mut network = Network {
             has_few_rights: setting.has_few_rights,
             has_faults: dice.below(3) == 0,
@@ -268,10 +245,8 @@ impl Network {
             network.connect(talk.requests.iter().flat_map(encode).collect());
         }
         for _ in 0..network.dice.below(3) {
-            let script = "redis.call('GET', KEYS[1]) return redis.call('SET', KEYS[2], 1)";
-            let key = network.dice.one(KEYS).to_owned();
-            let words = ["EVAL", script, "2", &key, "bot/other"].map(str::to_owned);
-            network.connect(encode(&words.to_vec()).repeat(2));
+            let script = format!("EVAL GET,{}&SET,bot/other,1 0", network.dice.one(KEYS));
+            network.connect(requests(&script).repeat(2));
         }
         network
     }
@@ -306,10 +281,10 @@ impl Network {
             self.turn_to(gate);
             // All clients of a gate act as the same user.
             let user = self.store.gate.clients.iter().next().expect("each gate has clients").1.user;
-            match self.dice.below(8) {
+            match self.dice.below(7) {
                 0 => self.send_part(),
                 1 => {
-                    let work = self.store.gate.next_change(user, false);
+                    let work = self.store.gate.next_change(user, |_| false);
                     self.questions.extend(work.map(|work| (gate, work)));
                 }
                 2 => {
@@ -324,8 +299,7 @@ impl Network {
                         self.store.gate.answered(work, answer, self.store.now);
                     }
                 }
-                5 => drop(self.store.gate.run_program(self.store.now)),
-                6 => self.disconnect_any(),
+                5 => self.disconnect_any(),
                 _ => self.pass_time(),
             }
             let is_busy = self.connections.iter().any(|it| !it.unsent.is_empty())
@@ -355,7 +329,8 @@ impl Network {
         let Some((gate, work)) = take_any(&mut self.dice, &mut self.questions) else { return };
         self.turn_to(gate);
         // No two changes have the same time, so watches notice each new lifetime of a key.
-        self.store.pass(Duration::from_nanos(1));
+        self.store.pass(Duration::from_millis(1));
+        self.store.max_calls = 1 + self.dice.below(4);
         let fault = if self.has_faults { self.dice.below(20) } else { 20 };
         let answer = self.store.permit(&work).and_then(|()| match fault {
             0 | 1 => Err(full()),
@@ -401,7 +376,7 @@ impl Network {
 
     /// Whether the clients may have been told that something wasn't done, or that this is unknown.
     fn may_refuse(&self) -> bool {
-        self.has_faults || self.store.now.time.since(self.started) >= Duration::from_millis(1500)
+        self.has_faults || self.store.now.time.since(self.started) >= self.store.gate.timeout()
     }
 
     /// What a client was sent. Nothing more may be under way for it.
@@ -409,7 +384,7 @@ impl Network {
         let Connection { gate, id, .. } = self.connections[at];
         self.turn_to(gate);
         let client = &self.store.gate.clients[id.place];
-        assert!(client.is_done() && client.singles == 0, "{client:?}");
+        assert!(client.is_done(), "{client:?}");
         self.store.output(id)
     }
 

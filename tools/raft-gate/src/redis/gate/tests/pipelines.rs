@@ -12,7 +12,7 @@ const PARTS: &[&str] = &[
     "PING",
     "INCR N",
     "APPEND N 1",
-    "EVAL redis.call('INCR',KEYS[1]) 1 N",
+    "EVAL INCR,N 0",
     "MULTI; INCR N; EXEC",
     "WATCH x; MULTI; INCR N; EXEC",
 ];
@@ -74,8 +74,9 @@ impl Store {
 
 /// Sends a pipeline, and again if its replies say so. The question of this number fails. Returns false if
 /// there aren't so many.
-fn check(store: &mut Store, parts: [&str; 3], fault: Fault, question: usize) -> bool {
-    let parts = [0, 1, 2].map(|at| parts[at].replace(" N", &format!(" n{at}")));
+fn check_retry(store: &mut Store, parts: [&str; 3], fault: Fault, question: usize) -> bool {
+    let parts = [0, 1, 2]
+        .map(|at| parts[at].replace(" N", &format!(" n{at}")).replace(",N", &format!(",n{at}")));
     let pipeline = requests(&parts.join("; "));
     let (client, other) = (store.connect(), store.connect());
     store.give(client, &pipeline);
@@ -88,7 +89,8 @@ fn check(store: &mut Store, parts: [&str; 3], fault: Fault, question: usize) -> 
         let has_error = again.lines().any(|line| line.starts_with('-'));
         assert!(!has_error, "{parts:?}, {fault:?} at {question}: {again}");
     }
-    for (at, part) in parts.iter().enumerate().filter(|(_, part)| part.contains(" n")) {
+    for (at, part) in parts.iter().enumerate().filter(|(at, part)| part.contains(&format!("n{at}")))
+    {
         let value = store.call(other, &["GETDEL", &format!("n{at}")]);
         let may_be_undone = has_failed && !is_repeated && value == "$-1\r\n";
         assert!(
@@ -104,12 +106,15 @@ fn check(store: &mut Store, parts: [&str; 3], fault: Fault, question: usize) -> 
 #[test]
 fn no_change_is_made_twice_whatever_fails_at_whichever_place() {
     let mut store = Store::new();
+    store.local.scripts = Box::new(Lists);
     let count = PARTS.len();
     for number in 0..count.pow(3) {
         let parts = [1, count, count * count].map(|step| PARTS[number / step % count]);
+        // The leader may leave calls to the next batch.
+        store.max_calls = 1 + number % 2;
         for fault in FAULTS {
             let mut question = 0;
-            while check(&mut store, parts, fault, question) {
+            while check_retry(&mut store, parts, fault, question) {
                 question += 1;
             }
         }

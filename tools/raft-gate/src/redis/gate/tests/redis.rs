@@ -194,11 +194,7 @@ fn replies_are_those_of_redis() {
                 }
                 _ => {
                     transaction -= 1;
-                    match command(&mut dice, seconds) {
-                        // What isn't about keys can't be in a transaction of the gate.
-                        words if words[0] == "DBSIZE" => vec!["GET", "a"],
-                        words => words,
-                    }
+                    command(&mut dice, seconds)
                 }
             };
             redis.compare(&mut store, client, &words, &format!("round {round}, after {past:?}"));

@@ -1,9 +1,6 @@
 //! Clients that log in as users of the cluster.
 
-use raft_node::kv::{
-    Action, FeatureLevel, Operation, PERMISSIONS_LEVEL, PermissionChange, Right, Role, TokenHash,
-    Transaction,
-};
+use raft_node::kv::{Action, Operation, PermissionChange, Right, Role, TokenHash, Transaction};
 use raft_node::wire::{NOT_A_USER, PERMISSION_DENIED};
 
 use super::redis::Redis;
@@ -19,9 +16,6 @@ impl Store {
     /// that begin with their names. The token of each is the name and `-token`.
     pub(super) fn with_users() -> Store {
         let mut store = Store::new();
-        let mut level = Vec::new();
-        FeatureLevel { level: PERMISSIONS_LEVEL, version: "0.3.0" }.encode(&mut level);
-        store.apply(EntryKind::FEATURE_LEVEL, &level);
         for name in ["ann", "bot", "cat"] {
             let mut role = if name == "ann" { Role::admin() } else { Role::default() };
             role.permit(name.as_bytes(), Right::Read).permit(name.as_bytes(), Right::Write);
@@ -36,7 +30,7 @@ impl Store {
     fn change(&mut self, change: &PermissionChange<'_>) {
         let mut command = Vec::new();
         change.encode(&mut command);
-        let (_, answer) = self.apply(EntryKind::PERMISSIONS, &command);
+        let (_, answer) = self.local.apply(EntryKind::PERMISSIONS, &command);
         assert_eq!(PermissionChange::decode_answer(&answer).unwrap(), Ok(()));
     }
 
@@ -46,27 +40,17 @@ impl Store {
         client
     }
 
-    /// Decides as nodes do whether the user may do this.
+    /// Decides as nodes do whether the user may send this. The executor judges each call.
     pub(super) fn permit(&self, work: &Work) -> Result<(), Failure> {
-        let permissions = self.machine.permissions();
+        let permissions = self.local.machine.permissions();
         if !permissions.is_enabled() || matches!(work, Work::Logins(_)) {
             return Ok(());
         }
         let Some(roles) = permissions.roles_of(&self.gate.users[work.user()].name) else {
             return Err(denied(NOT_A_USER));
         };
-        let wanted = match work {
-            Work::Changes(batch) => keys_of(&batch.transaction.transaction().unwrap()),
-            Work::Lookups(batch) => {
-                batch.next().keys.iter().map(|key| (Right::Read, key.to_vec())).collect()
-            }
-            Work::Page(page) => {
-                let keys = page.scan().range();
-                let may = roles.iter().any(|role| role.permits_range(Right::Read, &keys));
-                return if may { Ok(()) } else { Err(denied(PERMISSION_DENIED)) };
-            }
-            Work::Once(_) | Work::Logins(_) => Vec::new(),
-        };
+        let Work::Batch(batch @ Batch { kind: Kind::Direct, .. }) = work else { return Ok(()) };
+        let wanted = keys_of(&batch.transaction.transaction().unwrap());
         let may = |(right, key): &(Right, Vec<u8>)| {
             roles.iter().any(|role| role.permits_key(*right, key))
         };
@@ -414,9 +398,9 @@ fn nobody_shares_an_entry_with_a_client_that_was_denied() {
     let together = |store: &mut Store| {
         store.give(one, &encode(&["SET", "bot/1", "1"]));
         store.give(other, &encode(&["SET", "bot/2", "1"]));
-        let Some(Work::Changes(batch)) = store.next_work() else { panic!("there are changes") };
+        let Some(Work::Batch(batch)) = store.next_work() else { panic!("there are changes") };
         let count = batch.slots.len();
-        store.complete(Work::Changes(batch));
+        store.complete(Work::Batch(batch));
         while store.step() {}
         for client in [one, other] {
             store.gate.clients[client.place].output.clear();
@@ -427,4 +411,20 @@ fn nobody_shares_an_entry_with_a_client_that_was_denied() {
     assert_eq!(store.call(one, &["SET", "x", "1"]), NOPERM);
     assert_eq!(together(&mut store), 1);
     assert_eq!(together(&mut store), 2);
+}
+
+#[test]
+fn a_client_ends_only_connections_of_its_own_user() {
+    let mut store = Store::with_users();
+    let [bot, second, third] = [(); 3].map(|()| store.logged_in("bot"));
+    let (cat, nobody) = (store.logged_in("cat"), store.connect());
+    store.gate.clients[third.place].address = "third".to_owned();
+    let by_id = |client: ClientId| format!("CLIENT KILL ID {}", client.number);
+    check(&mut store, nobody, &[(&by_id(bot), ":0"), ("CLIENT KILL third", "-ERR No such client")]);
+    check(&mut store, bot, &[(&by_id(cat), ":0"), (&by_id(bot), ":0"), (&by_id(second), ":1")]);
+    check(&mut store, bot, &[("CLIENT KILL USER cat", ":0"), ("CLIENT KILL third", "+OK")]);
+    let killed = [bot, second, third, cat, nobody].map(|it| store.gate.clients[it.place].is_killed);
+    assert_eq!(killed, [false, true, true, false, false]);
+    check(&mut store, bot, &[("CLIENT KILL TYPE normal SKIPME no", ":1")]);
+    assert!(store.gate.clients[bot.place].is_ending);
 }

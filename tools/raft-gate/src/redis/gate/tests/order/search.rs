@@ -1,80 +1,58 @@
 //! Looks for an order of requests that explains all replies.
 
+use raft_node::kv::State;
+use raft_node::model::{Index, LogId, Term};
+use raft_node::redis::{
+    Call, Database, Environment, Outcome, Request, Script, Version, Watched, execute,
+};
+
 use super::*;
 
-/// A store that carries out one request after the other.
+/// A store that carries out one request after the other, each in an entry of its own.
 #[derive(Clone)]
 pub(super) struct Model {
-    keys: ReadSet,
-    changes: u64,
+    state: State,
+    entries: u64,
 }
 
 impl Model {
     pub(super) fn new() -> Model {
-        let keys = (0..2).flat_map(|database| KEYS.iter().map(move |name| key(database, name)));
-        Model { keys: keys.map(|key| (key, None)).collect(), changes: 0 }
+        Model { state: Local::new(Box::new(())).machine.view(), entries: 1 }
     }
 
-    /// Carries out commands at one moment, and returns their replies.
-    fn execute(&mut self, commands: &[Words], database: i64, scripts: &mut Scripts) -> Vec<Reply> {
-        let mut view = View::new(&self.keys, LogTime(0), 1_700_000_000_000);
-        let replies = commands.iter().map(|words| reply(words, database, &mut view, scripts));
-        let replies = replies.collect();
-        let write_set = view.into_write_set();
-        self.change(&write_set);
-        replies
-    }
-
-    /// Changes the keys as commands have left them.
-    fn change(&mut self, write_set: &WriteSet) {
-        for (key, write) in write_set {
-            self.changes += 1;
-            let (mod_index, time) = (Index(self.changes), LogTime(self.changes));
-            let end = |lifetime| matches!(lifetime, Lifetime::TimeToLive(_)).then_some(time);
-            let record = |value: &[u8], expires_at| {
-                Some(Record { value: Bytes::copy_from_slice(value), mod_index, expires_at })
-            };
-            let before = self.keys.get_mut(key).expect("commands use no other keys");
-            *before = match write.action(key) {
-                Action::Change(Operation::Delete { .. }) => None,
-                Action::Change(Operation::Put { value, .. }) => record(value, None),
-                Action::Change(Operation::PutFor { value, lifetime, .. }) => {
-                    record(value, end(lifetime))
-                }
-                Action::Replace { value, .. } => {
-                    record(value, before.as_ref().and_then(|record| record.expires_at))
-                }
-                Action::Change(Operation::SetLifetime { lifetime, .. }) => {
-                    before.take().map(|record| Record { expires_at: end(lifetime), ..record })
-                }
-                other => panic!("commands do nothing like {other:?}"),
-            };
+    /// Carries out a command, or those of a transaction, and returns the reply.
+    fn execute(&mut self, commands: &[Words], mut call: Call) -> Reply {
+        let mut batch = raft_node::redis::Batch { wall: 1_700_000_000_000, ..Default::default() };
+        for words in commands {
+            let mut words: Vec<Bytes> = words.iter().map(|word| word.clone().into()).collect();
+            if words[0] == "EVAL" {
+                let digest = Bytes::from(batch.scripts.len().to_string());
+                let text = std::mem::replace(&mut words[1], digest.clone());
+                words[0] = "EVALSHA".into();
+                batch.scripts.push(Script { digest, text });
+            }
+            call.commands.push(words);
+        }
+        batch.calls.push(call);
+        self.entries += 1;
+        let at = (LogId::new(Term(1), Index(self.entries)), LogTime(self.entries * 1_000_000));
+        let request = Request { session: None, sent: None, batch: &batch };
+        let done =
+            execute(&mut self.state, at, &request, &Environment::default(), Some(&mut Lists));
+        match Outcome::decode_all(&done.answer.unwrap().into()).unwrap().remove(0) {
+            Outcome::Reply(reply) => reply,
+            Outcome::Wait(wait) => panic!("no command waits for {wait:?}"),
         }
     }
-}
 
-/// A key of this database, as the cluster knows it.
-fn key(database: i64, name: &str) -> Bytes {
-    Database::new(database).unwrap().key(&Bytes::copy_from_slice(name.as_bytes())).unwrap()
-}
-
-/// The reply to a command or script on these keys.
-fn reply(words: &Words, database: i64, view: &mut View<'_>, scripts: &mut Scripts) -> Reply {
-    let bytes: Vec<Bytes> = words.iter().map(|word| word.clone().into()).collect();
-    if words[0] == "EVAL" {
-        let invocation = Invocation {
-            script: scripts.load(&bytes[1]).unwrap(),
-            seed: 1,
-            names: bytes[3..].to_vec(),
-            keys: words[3..].iter().map(|name| key(database, name)).collect(),
-            arguments: Vec::new(),
-            database: Database::new(database).unwrap(),
-        };
-        return scripts.run(&invocation, view, Start::now()).unwrap();
-    }
-    match parse(find(&bytes[0]).unwrap(), &bytes[1..], Database::new(database).unwrap()) {
-        Ok(command) => execute(&command.expect("it uses keys"), view).unwrap(),
-        Err(mistake) => mistake.into(),
+    /// A key as it is now.
+    fn watch(&mut self, database: Database, name: &str) -> Watched {
+        let call = Call { database, ..Call::default() };
+        let reply = self.execute(&[words(&format!("RAFT.WATCH {name}"))], call);
+        let Reply::Array(state) = reply else { panic!("{reply:?}") };
+        let [Reply::Integer(index), Reply::Integer(time)] = state[..] else { panic!("{state:?}") };
+        let key = database.key(&name.to_owned().into()).unwrap();
+        Watched { key, mod_index: Index(index as u64), expires_at: LogTime(time as u64) }
     }
 }
 
@@ -85,11 +63,11 @@ pub(super) struct Client {
     requests: usize,
     /// How many bytes its replies to them have.
     replies: usize,
-    database: i64,
+    database: Database,
     /// The commands after `MULTI`.
     queue: Option<Vec<Words>>,
     /// The watched keys, as they were.
-    watched: Vec<(Bytes, Option<Record>)>,
+    watched: Vec<Watched>,
     /// Whether a `WATCH` was refused, which may abort a transaction.
     has_failed_watch: bool,
 }
@@ -120,7 +98,7 @@ impl Client {
                 Some(OK)
             }
             ("SELECT", None) => {
-                self.database = request[1].parse().unwrap();
+                self.database = Database::new(request[1].parse().unwrap()).unwrap();
                 Some(OK)
             }
             _ => None,
@@ -142,7 +120,6 @@ pub(super) struct Search<'a> {
     /// The last client began when all others were done.
     pub(super) talks: &'a [Talk],
     pub(super) has_few_rights: bool,
-    pub(super) scripts: &'a mut Scripts,
     /// The states that were reached before.
     pub(super) tried: HashSet<String>,
 }
@@ -169,7 +146,7 @@ impl Search<'_> {
             }
         }
         let places: Vec<_> = clients.iter().map(|it| (it.requests, &it.watched)).collect();
-        if !self.tried.insert(format!("{places:?} {:?}", model.keys)) {
+        if !self.tried.insert(format!("{places:?} {:?}", model.state.state_hash())) {
             return false;
         }
         next.into_iter().any(|at| {
@@ -187,7 +164,7 @@ impl Search<'_> {
 
     /// What the client's next request can have led to if it is carried out now. Nothing if the client got
     /// another reply.
-    fn outcomes(&mut self, model: &Model, client: &Client, talk: &Talk) -> Vec<(Model, Client)> {
+    fn outcomes(&self, model: &Model, client: &Client, talk: &Talk) -> Vec<(Model, Client)> {
         let request = &talk.requests[client.requests];
         let mut client = client.clone();
         let queue = client.queue.take();
@@ -205,16 +182,15 @@ impl Search<'_> {
         let unknown = client.clone().receive(talk, "-UNKNOWN ");
         let mut after = model.clone();
         let reply = if request[0] == "WATCH" {
-            let key = key(client.database, &request[1]);
-            if client.watched.iter().all(|(other, _)| *other != key) {
-                client.watched.push((key.clone(), model.keys[&key].clone()));
+            let key = after.watch(client.database, &request[1]);
+            if client.watched.iter().all(|other| other.key != key.key) {
+                client.watched.push(key);
             }
             OK.to_owned()
-        } else if watched.iter().any(|(key, before)| model.keys[key] != *before) {
-            "*-1\r\n".to_owned()
         } else {
-            let mut replies = after.execute(commands, client.database, self.scripts);
-            encoded(&if queue.is_some() { Reply::Array(replies) } else { replies.remove(0) })
+            let (database, is_transaction) = (client.database, queue.is_some());
+            let call = Call { database, is_transaction, watched, commands: Vec::new() };
+            encoded(&after.execute(commands, call))
         };
         if let Some(client) = unknown {
             return vec![(model.clone(), client.clone()), (after, client)];
@@ -225,7 +201,7 @@ impl Search<'_> {
     /// The errors that these commands may get if they aren't carried out.
     fn errors(&self, client: &Client, commands: &[Words]) -> impl Iterator<Item = &'static str> {
         let uses_others = commands.iter().flatten().any(|word| word.contains("cat"));
-        let may_be_denied = self.has_few_rights && (client.database != 0 || uses_others);
+        let may_be_denied = self.has_few_rights && (client.database.number() != 0 || uses_others);
         REFUSALS.iter().copied().chain(may_be_denied.then_some("-NOPERM "))
     }
 }
