@@ -30,7 +30,7 @@ use crate::keepalive::KEEPALIVE;
 use crate::redis::gate::{Gate, Now, Settings};
 use crate::redis::resp::{Filled, Reader};
 use crate::redis::socket::Socket;
-use crate::redis::upstream::{Dialer, Ended, Io, Pool, UPSTREAMS, Upstream};
+use crate::redis::upstream::{Dialer, Ended, FIRST_LINK, Io, Links, Pool, UPSTREAMS, Upstream};
 
 const SIGNALS: Token = Token(0);
 const WAKER: Token = Token(1);
@@ -84,6 +84,7 @@ pub(crate) struct Server {
     cluster: Arc<Cluster>,
     dialer: Dialer,
     upstreams: Pool,
+    links: Links,
     /// The sockets, at the places of their clients.
     sockets: Vec<Option<Socket>>,
     /// The places of clients that have something to read or to write.
@@ -138,6 +139,7 @@ impl Server {
             cluster,
             dialer,
             upstreams: Pool::new(options, &greeting, access, Token(FIRST_UPSTREAM)),
+            links: Links::new(options, &greeting),
             sockets: Vec::new(),
             busy: VecDeque::new(),
             served: Vec::new(),
@@ -163,10 +165,14 @@ impl Server {
                 self.take(event, now)?;
             }
             self.accept();
+            self.links.read(&mut self.gate, now.time);
             self.let_time_pass(now);
             self.read_clients(now);
             self.give_work(now);
             self.write_clients(now);
+            let io =
+                Io { registry: self.polls.main.registry(), dialer: &self.dialer, now: now.time };
+            self.links.write(&mut self.gate, &io);
         }
         farewell::hear_out(std::mem::take(&mut self.finished));
         self.close_sessions()
@@ -178,7 +184,9 @@ impl Server {
             return Duration::ZERO;
         }
         let upstreams = self.upstreams.iter().filter_map(Upstream::deadline);
-        let others = [self.gate.deadline(), self.stops_by()].into_iter().flatten();
+        let others = [self.gate.deadline(), self.links.deadline(&self.gate), self.stops_by()]
+            .into_iter()
+            .flatten();
         upstreams.chain(others).fold(self.next_check, Time::min).since(now().time)
     }
 
@@ -189,9 +197,16 @@ impl Server {
             WAKER => {
                 while let Some(dialed) = self.dialer.take() {
                     let upstream = dialed.upstream;
-                    self.with_upstream(upstream, now, |upstream, io| upstream.dialed(dialed, io));
+                    if upstream >= FIRST_LINK {
+                        self.links.dialed(dialed, self.polls.main.registry());
+                    } else {
+                        self.with_upstream(upstream, now, |upstream, io| {
+                            upstream.dialed(dialed, io)
+                        });
+                    }
                 }
             }
+            Token(token) if token >= FIRST_LINK => self.links.ready(token),
             Token(token) if token < CLIENTS => {
                 self.with_upstream(token - FIRST_UPSTREAM, now, Upstream::ready)
             }
@@ -200,6 +215,9 @@ impl Server {
                 if let Some(Some(socket)) = self.sockets.get_mut(place) {
                     socket.has_ended |= event.is_read_closed();
                     socket.is_readable |= event.is_readable() || socket.has_ended;
+                    if socket.has_ended {
+                        self.gate.hang_up(place);
+                    }
                     self.mark_busy(place);
                 }
             }
@@ -230,6 +248,7 @@ impl Server {
             self.accept();
         }
         self.listener = None;
+        self.gate.stop_waiting();
         self.etcd.iter().for_each(Etcd::begin_to_stop);
         (self.stopping, self.next_check) = (Some(now.time), now.time);
         for place in 0..self.sockets.len() {
@@ -395,7 +414,10 @@ impl Server {
             Ok(Filled::Blocked) => socket.is_readable = socket.has_ended,
             Err(error) if socket.is_in_handshake() => return Err(error),
             // What has arrived before is still carried out.
-            Ok(Filled::Closed) | Err(_) => self.gate.clients[place].is_ending = true,
+            Ok(Filled::Closed) | Err(_) => {
+                self.gate.clients[place].is_ending = true;
+                self.gate.hang_up(place);
+            }
         }
         Ok(())
     }

@@ -36,6 +36,12 @@ const SUBCOMMANDS: &[Subcommand] = &[
     new("client|no-touch", 3, " (ON|OFF)", "Accepted, and has no effect."),
     new("client|setinfo", 4, " (LIB-NAME|LIB-VER) <value>", "Name the client's library."),
     new("client|setname", 3, " <name>", "Name the current connection."),
+    new(
+        "client|unblock",
+        -3,
+        " <id> [TIMEOUT|ERROR]",
+        "End the wait of a connection of this user.",
+    ),
     new("client|help", 2, "", PRINT_HELP),
     new("command|count", 2, "", "Return the number of commands."),
     new("command|docs", -2, " [<command> ...]", "Return what commands take and do."),

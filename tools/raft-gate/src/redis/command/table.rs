@@ -21,6 +21,7 @@ const EVAL: &str = "script numkeys [key ...] [arg ...]";
 const TABLES: &[(&str, &[Entry])] = &[
     ("transactions", TRANSACTIONS),
     ("scripting", SCRIPTING),
+    ("pubsub", PUBSUB),
     ("connection", CONNECTION),
     ("server", SERVER),
     ("raft", RAFT),
@@ -42,6 +43,25 @@ const SCRIPTING: &[Entry] = &[
     writing(Entry::of_gate("eval", -3, Keys::Counted(2), (EVAL, "Runs a script."))),
     Entry::of_gate("eval_ro", -3, Keys::Counted(2), (EVAL, "Runs a script that only reads.")),
     own("script", -2, "subcommand", "Keeps scripts, and removes them."),
+];
+
+const PUBSUB: &[Entry] = &[
+    own("subscribe", -2, "channel [channel ...]", "Listens to channels."),
+    own("unsubscribe", -1, "[channel ...]", "Stops listening to channels."),
+    own("psubscribe", -2, "pattern [pattern ...]", "Listens to the channels that match patterns."),
+    own("punsubscribe", -1, "[pattern ...]", "Stops listening to patterns."),
+    Entry::of_gate(
+        "ssubscribe",
+        -2,
+        ALL,
+        ("shardchannel [shardchannel ...]", "Listens to shard channels."),
+    ),
+    Entry::of_gate(
+        "sunsubscribe",
+        -1,
+        ALL,
+        ("[shardchannel ...]", "Stops listening to shard channels."),
+    ),
 ];
 
 const CONNECTION: &[Entry] = &[

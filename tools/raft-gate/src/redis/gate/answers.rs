@@ -115,7 +115,8 @@ impl Gate {
             Ok(outcomes) if (1..=count).contains(&outcomes.len()) => outcomes.into_iter(),
             _ => return self.misunderstood(batch, answer, now),
         };
-        let (origin, is_whole) = ((batch.user, batch.kind), outcomes.len() == count);
+        let total = outcomes.len();
+        let (origin, is_whole) = ((batch.user, batch.kind), total == count);
         let (mut parts, mut served) = (batch.into_parts(), BTreeSet::new());
         while let Some((id, part)) = parts.next() {
             let job = match part {
@@ -127,7 +128,9 @@ impl Gate {
             };
             match outcomes.next() {
                 Some(Outcome::Reply(reply)) => self.replied(id, job, reply, now),
-                Some(Outcome::Wait(wait)) if job.may_wait() => self.wait(id, job.call, wait, index),
+                Some(Outcome::Wait(wait)) if job.waits_since().is_some() => {
+                    self.wait(id, job, wait, (index, (total - outcomes.len()) as u32));
+                }
                 Some(Outcome::Wait(_)) => self.finish(id, &Reply::NullArray),
                 None => {
                     let rest = [(id, Part::Job(job))].into_iter().chain(parts).collect();

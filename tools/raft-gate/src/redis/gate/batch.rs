@@ -158,6 +158,18 @@ impl Batch {
         self.slots.push(Slot { client, then });
     }
 
+    /// Removes the only call of a client, and returns whether it was here.
+    pub(super) fn withdraw(&mut self, client: ClientId) -> bool {
+        let Some(at) = self.slots.iter().position(|slot| slot.client == client) else {
+            return false;
+        };
+        let calls =
+            self.slots[..at].iter().filter(|slot| matches!(slot.then, Then::Call(..))).count();
+        self.slots.remove(at);
+        self.calls.calls.remove(calls);
+        true
+    }
+
     /// Takes a batch of calls apart.
     pub(super) fn into_parts(self) -> impl Iterator<Item = (ClientId, Part)> {
         let mut calls = self.calls.calls.into_iter();

@@ -1,9 +1,9 @@
 //! Commands that nodes execute: what is sent for them, and what becomes of their replies.
 
 use bytes::Bytes;
-use raft_node::model::Index;
+use raft_node::model::Time;
 use raft_node::redis::table::{Entry, Mode};
-use raft_node::redis::{Call, Database, Mistake, Reply, Script, Wait, Words};
+use raft_node::redis::{Call, Database, Mistake, Reply, Script, Words};
 
 use super::batch::{Batch, Kind, Part};
 use super::clients::{ClientId, Stage};
@@ -26,8 +26,8 @@ pub(super) struct Job {
 pub(super) enum After {
     /// The client gets it.
     Reply,
-    /// The same, unless the command waits.
-    Wait,
+    /// The same, unless the command waits. It has arrived at this time.
+    Wait(Time),
     /// It is the page of `SCAN` with this number.
     Scan(i64),
     /// It says where `FLUSHDB` or `FLUSHALL` continues.
@@ -45,8 +45,9 @@ impl Job {
         Job { call: Call::one(database, words), scripts: Vec::new(), after }
     }
 
-    pub(super) const fn may_wait(&self) -> bool {
-        matches!(self.after, After::Wait)
+    /// When it has arrived, if it may wait.
+    pub(super) const fn waits_since(&self) -> Option<Time> {
+        if let After::Wait(since) = self.after { Some(since) } else { None }
     }
 
     /// Whether the client's next commands depend on its end, and can't go in the same batch.
@@ -85,7 +86,7 @@ impl Gate {
                 *words = ["raft.flush", scope, "0"].map(Bytes::from).into();
                 job.after = After::Flush;
             }
-            _ if mode == Mode::Wait => job.after = After::Wait,
+            _ if mode == Mode::Wait => job.after = After::Wait(now.time),
             _ => {}
         }
         let kind =
@@ -142,11 +143,6 @@ impl Gate {
         self.submit(place, Kind::Executed, job, now);
     }
 
-    /// A command has found nothing as of this entry, and its client waits.
-    pub(super) fn wait(&mut self, id: ClientId, _call: Call, _wait: Wait, _index: Index) {
-        self.finish(id, &Reply::NullArray);
-    }
-
     /// Takes the reply to a call, or the error of its batch.
     pub(super) fn replied(&mut self, id: ClientId, job: Job, mut reply: Reply, now: Now) {
         if !job.scripts.is_empty() {
@@ -156,7 +152,8 @@ impl Gate {
             return;
         }
         match job.after {
-            After::Reply | After::Wait => {}
+            After::Reply => {}
+            After::Wait(_) => return self.attempted(id, job, &reply),
             After::Scan(page) => self.cursors.shorten(&mut reply, page),
             After::Flush => return self.flushed(id, job, reply, now),
             After::Watch(keys) => reply = self.clients[id.place].watch(keys, reply),

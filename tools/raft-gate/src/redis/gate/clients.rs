@@ -1,13 +1,17 @@
 //! What the gate knows of each connection.
 
 use bytes::Bytes;
+use raft_node::model::Time;
+use raft_node::redis::link::Ticket;
 use raft_node::redis::{Database, Reply, Version};
 
 use super::batch::{Kind, Part};
 use super::login::Login;
 use super::pipeline::Pipeline;
+use super::pubsub::Subscriber;
 use super::transactions::{Queue, Watches};
 use super::users::UserId;
+use super::waiting::Blocked;
 use crate::redis::resp::{Buffer, Reader, Request};
 
 /// A connection. Its place may be used again, but never its number.
@@ -16,6 +20,9 @@ pub(crate) struct ClientId {
     pub(crate) place: usize,
     pub(crate) number: u64,
 }
+
+/// When a client that waits or subscribes needs attention.
+pub(super) type Timer = (Time, Ticket, ClientId);
 
 /// A connection, without its socket.
 #[derive(Debug, Default)]
@@ -41,6 +48,11 @@ pub(crate) struct Client {
     pub(super) queue: Option<Queue>,
     pub(super) watched: Watches,
     pub(super) stage: Stage,
+    pub(super) blocked: Option<Box<Blocked>>,
+    pub(super) subscriber: Subscriber,
+    pub(super) timer: Option<Timer>,
+    /// Whether it has closed its side of the connection. What it has sent may still be unread.
+    pub(super) has_hung_up: bool,
     /// The next request, which waits until those before it are done.
     pub(super) held: Option<Request>,
     /// Whether that waits because it needs another kind of batch than they do.
@@ -62,7 +74,7 @@ pub(crate) struct Client {
     /// Whether the connection ends when everything is answered: the client has said so, or has
     /// stopped sending.
     pub(crate) is_ending: bool,
-    /// Whether it ends at once, because of `CLIENT KILL`.
+    /// Whether it ends at once, because of `CLIENT KILL` or since it would miss messages.
     pub(crate) is_killed: bool,
 }
 
@@ -131,6 +143,11 @@ impl Client {
         let queue = self.queue.as_ref().map_or(0, |queue| queue.bytes);
         let held = self.held.as_ref().map_or(0, Request::held_bytes);
         let buffers = self.input.held_bytes() + self.output.held_bytes() + self.socket_bytes;
-        buffers + held + self.begun_bytes + queue + self.watched.bytes
+        buffers
+            + held
+            + self.begun_bytes
+            + queue
+            + self.watched.bytes
+            + self.subscriber.held_bytes()
     }
 }

@@ -11,6 +11,7 @@ use super::calls::takes_mode;
 use super::clients::Client;
 use super::info::about;
 use super::login::{HELLO_NEEDS_LOGIN, Hello};
+use super::pubsub::subscription_command;
 use super::requests::{Handled, Outcome};
 use super::users::UserId;
 use super::{Gate, Now};
@@ -46,7 +47,10 @@ impl Gate {
             },
             "info" => Ok(self.begin_info(place, words.rest(), now)),
             "raft.once" => self.once(place, words, now),
-            _ => self.answer(place, name, words, now).map(Outcome::Reply),
+            _ => match subscription_command(name) {
+                Some(command) => self.subscribe(place, command, words.rest()),
+                None => self.answer(place, name, words, now).map(Outcome::Reply),
+            },
         }
     }
 
@@ -128,6 +132,7 @@ impl Gate {
             "client|info" => return Ok(Reply::text(about(client, &self.users[client.user].name))),
             "client|kill" => return self.kill_clients(place, words),
             "client|list" => return self.list_clients(words),
+            "client|unblock" => return self.unblock_client(place, words),
             "client|help" => return Ok(help("client")),
             "client|setname" => client.name = plain_name(words, "Client names")?,
             "client|setinfo" => set_library(client, words)?,
@@ -143,7 +148,7 @@ impl Gate {
         let name = |user: UserId| (user != UserId::GATE).then(|| &self.users[user].name);
         let (own, user) = (self.clients[place].id, self.clients[place].user);
         let (mut id, mut address, mut local_address) = (None, None, None);
-        let (is_old_form, mut is_of_kind, mut is_of_user) = (words.len() == 1, true, true);
+        let (is_old_form, mut is_of_kind, mut is_of_user) = (words.len() == 1, ANY_KIND, true);
         let mut skips_own = !is_old_form;
         if is_old_form {
             address = Some(words.next()?);
@@ -156,7 +161,7 @@ impl Gate {
                 }
                 b"addr" => address = Some(words.next()?),
                 b"laddr" => local_address = Some(words.next()?),
-                b"type" => is_of_kind = is_normal(&words.next()?)?,
+                b"type" => is_of_kind = kind_of_clients(&words.next()?)?,
                 b"user" => is_of_user = words.next()? == self.users[user].name,
                 b"skipme" if words.takes("YES") => skips_own = true,
                 b"skipme" if words.takes("NO") => skips_own = false,
@@ -164,7 +169,7 @@ impl Gate {
             }
         }
         let is_meant = |client: &&Client| {
-            (is_of_kind && is_of_user && name(client.user) == name(user))
+            (is_of_kind(client) && is_of_user && name(client.user) == name(user))
                 && !(client.is_killed || skips_own && client.id == own)
                 && id.is_none_or(|id| id.cast_unsigned() == client.id.number)
                 && address.as_ref().is_none_or(|it| *it == client.address)
@@ -187,9 +192,9 @@ impl Gate {
     }
 
     fn list_clients(&self, words: &mut Words<'_>) -> Answered {
-        let (mut has_normal, mut ids) = (true, None);
+        let (mut is_of_kind, mut ids) = (ANY_KIND, None);
         if words.takes("TYPE") {
-            has_normal = is_normal(&words.next()?)?;
+            is_of_kind = kind_of_clients(&words.next()?)?;
         } else if words.takes("ID") {
             let mut some = HashSet::with_capacity(words.len());
             while !words.is_empty() {
@@ -202,7 +207,7 @@ impl Gate {
             return Err(Mistake::Syntax);
         }
         let is_wanted = |client: &&Client| {
-            has_normal && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.number))
+            is_of_kind(client) && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.number))
         };
         let clients = self.clients.iter().map(|(_, client)| client).filter(is_wanted);
         let lines = clients.map(|client| about(client, &self.users[client.user].name));
@@ -228,11 +233,14 @@ impl Gate {
     }
 }
 
-/// Whether a type of clients is that of the gate's.
-fn is_normal(kind: &[u8]) -> Result<bool, Mistake> {
+const ANY_KIND: fn(&Client) -> bool = |_| true;
+
+/// What tells whether a client is of this type.
+fn kind_of_clients(kind: &[u8]) -> Result<fn(&Client) -> bool, Mistake> {
     match &kind.to_ascii_lowercase()[..] {
-        b"normal" => Ok(true),
-        b"master" | b"replica" | b"slave" | b"pubsub" => Ok(false),
+        b"normal" => Ok(|client| !client.subscriber.is_subscribed()),
+        b"pubsub" => Ok(|client| client.subscriber.is_subscribed()),
+        b"master" | b"replica" | b"slave" => Ok(|_| false),
         _ => Err(Mistake::Text(format!("Unknown client type '{}'", quoted(kind)))),
     }
 }

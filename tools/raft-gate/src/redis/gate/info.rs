@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raft_node::daemon;
 use raft_node::redis::Reply;
+use raft_node::redis::link::TopicKind;
 use raft_node::redis::table::VERSION;
 
 use super::batch::Kind;
@@ -64,7 +65,11 @@ impl Gate {
             ),
             (
                 "Clients",
-                format!("connected_clients:{}\r\nblocked_clients:0\r\n", self.clients.len()),
+                format!(
+                    "connected_clients:{}\r\nblocked_clients:{}\r\n",
+                    self.clients.len(),
+                    self.clients.iter().filter(|(_, client)| client.is_blocked()).count()
+                ),
             ),
             ("Memory", memory() + &dataset + "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n"),
             (
@@ -77,7 +82,7 @@ impl Gate {
                     "total_connections_received:{connections}\r\n\
                      total_commands_processed:{commands}\r\ntotal_error_replies:{errors}\r\n\
                      total_net_input_bytes:{input_bytes}\r\ntotal_net_output_bytes:{output_bytes}\r\n"
-                ),
+                ) + &self.about_subscriptions(),
             ),
             ("Replication", "role:master\r\nconnected_slaves:0\r\n".to_owned()),
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
@@ -160,14 +165,19 @@ fn human(bytes: u64) -> String {
 pub(super) fn about(client: &Client, user: &str) -> String {
     let text = String::from_utf8_lossy;
     let multi = client.queue.as_ref().map_or(-1, |queue| queue.len() as i64);
+    let [sub, psub, ssub] = TopicKind::ALL.map(|kind| client.subscriber.count(kind));
+    let flags =
+        [(client.subscriber.is_subscribed(), 'P'), (multi >= 0, 'x'), (client.is_blocked(), 'b')];
+    let flags: String =
+        flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
     format!(
-        "id={} addr={} laddr={} name={} flags={} db={} sub=0 psub=0 ssub=0 multi={multi} watch={} cmd={} \
-         user={user} redir=-1 resp={} lib-name={} lib-ver={}\n",
+        "id={} addr={} laddr={} name={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={multi} \
+         watch={} cmd={} user={user} redir=-1 resp={} lib-name={} lib-ver={}\n",
         client.id.number,
         client.address,
         client.local_address,
         text(&client.name),
-        if multi < 0 { "N" } else { "x" },
+        if flags.is_empty() { "N" } else { &flags },
         client.database.number(),
         client.watched.keys.len(),
         client.last_command,

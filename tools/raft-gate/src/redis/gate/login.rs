@@ -129,12 +129,17 @@ impl Gate {
 
     /// Lets a client act as this user from now on.
     fn act_as(&mut self, place: usize, user: UserId) {
+        if user != self.clients[place].user && self.unsubscribe_all(place) {
+            self.clients[place]
+                .expel("it has logged in with another token while it was subscribed");
+        }
         let before = std::mem::replace(&mut self.clients[place].user, user);
         self.users.log_out(before);
     }
 
     /// Puts a connection into the state of a new one, as `RESET` asks.
     pub(super) fn reset(&mut self, place: usize) {
+        self.unsubscribe_all(place);
         self.act_as(place, UserId::GATE);
         let client = &mut self.clients[place];
         client.needs_login = self.settings.requires_login;

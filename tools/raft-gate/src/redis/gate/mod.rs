@@ -11,19 +11,23 @@ mod clients;
 mod connection;
 mod cursors;
 mod info;
+mod links;
 mod login;
 mod once;
 mod outbox;
 mod parts;
 mod pipeline;
+mod pubsub;
+mod registry;
 mod requests;
 #[cfg(test)]
 mod tests;
 mod transactions;
 mod turns;
 mod users;
+mod waiting;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +43,7 @@ use raft_node::redis::{MEMORY_FULL, NOT_PERMITTED, Reply};
 use raft_node::wire::{FOREIGN_SESSION, HelloRefusal};
 pub(crate) use users::{UserId, Users};
 
+use self::clients::Timer;
 use self::cursors::Cursors;
 use crate::etcd::Metrics;
 use crate::redis::scripts::Scripts;
@@ -110,6 +115,10 @@ pub(crate) struct Gate {
     logins: VecDeque<(ClientId, Time)>,
     /// Whether the cluster was asked about some of them. Others wait, so guesses can't flood it.
     checks_logins: bool,
+    /// Those of the clients that wait or subscribe.
+    timers: BTreeSet<Timer>,
+    /// Whether the gate stops, so that no command waits.
+    is_stopping: bool,
     next_batch: u64,
     scripts: Scripts,
     cursors: Cursors,
@@ -132,6 +141,8 @@ impl Gate {
             next_client: 1,
             logins: VecDeque::new(),
             checks_logins: false,
+            timers: BTreeSet::new(),
+            is_stopping: false,
             next_batch: 1,
             scripts: Scripts::default(),
             cursors: Cursors::default(),
@@ -155,6 +166,8 @@ impl Gate {
     /// Removes a connection. What it has asked for may still be carried out if it was sent, or if it is
     /// among the commands of others.
     pub(crate) fn disconnect(&mut self, place: usize) {
+        self.abandon_wait(place);
+        self.unsubscribe_all(place);
         let client = self.clients.remove(place);
         self.held_bytes -= client.held_bytes;
         if !client.is_free() {
@@ -207,12 +220,16 @@ impl Gate {
         while let Some(batch) = self.users.take_late(now.time) {
             self.fail(batch, &not_ready(), now);
         }
+        while let Some(&(_, _, id)) = self.timers.first().filter(|timer| timer.0 <= now.time) {
+            self.ring(id);
+        }
     }
 
     /// When [`Gate::expire`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let users = self.users.iter().filter_map(|user| user.outbox.deadline());
-        users.chain(self.logins.front().map(|(_, deadline)| *deadline)).min()
+        let timer = self.timers.first().map(|timer| timer.0);
+        users.chain(self.logins.front().map(|(_, deadline)| *deadline)).chain(timer).min()
     }
 
     /// The client of this number, unless it has gone.

@@ -39,6 +39,13 @@ impl Outbox {
         self.reads.retain(|batch| batch.clients().any(&is_there));
     }
 
+    /// Takes back the only call of a client, unless it was sent. Returns whether it was there.
+    pub(super) fn withdraw(&mut self, id: ClientId) -> bool {
+        let was_there = self.changes.iter_mut().any(|batch| batch.withdraw(id));
+        self.changes.retain(|batch| batch.commands() > 0);
+        was_there
+    }
+
     /// When the first batch is given up.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.changes.iter().chain(&self.reads).map(|batch| batch.deadline).min()

@@ -109,6 +109,9 @@ impl Gate {
             return Ok(login_needed(entry.name).into());
         }
         client.last_command = entry.name;
+        if let Some(reply) = client.reply_as_subscriber(entry.name, &words[1..]) {
+            return Ok(reply.into());
+        }
         let is_exec = entry.name == "exec"
             || entry.name == "raft.once" && words[3].eq_ignore_ascii_case(b"exec");
         if client.queue.is_some() && !is_exec && !is_immediate(entry.name) {

@@ -59,6 +59,7 @@ impl Gate {
         self.now = now;
         self.send_unread(place, now);
         let client = &mut self.clients[place];
+        client.release_messages();
         if client.is_free() {
             client.begun_bytes = 0;
         }

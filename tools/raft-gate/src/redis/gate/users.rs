@@ -10,6 +10,7 @@ use slab::Slab;
 
 use super::batch::Batch;
 use super::outbox::Outbox;
+use super::registry::Registry;
 
 /// A user for whom the gate acts. Its place may be used again, but never its number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -28,7 +29,7 @@ impl UserId {
 /// decide what they may do.
 #[derive(Debug)]
 pub(crate) struct User {
-    id: UserId,
+    pub(super) id: UserId,
     /// The name that clients are told.
     pub(crate) name: String,
     /// Proves to the nodes that the gate acts for this user.
@@ -36,6 +37,7 @@ pub(crate) struct User {
     token: Option<TokenHash>,
     clients: usize,
     pub(super) outbox: Outbox,
+    pub(super) registry: Registry,
 }
 
 /// The gate's own user, and those as which clients have logged in.
@@ -58,7 +60,8 @@ impl Users {
         let entry = self.all.vacant_entry();
         let id = UserId { place: entry.key(), number: self.last };
         self.last += 1;
-        entry.insert(User { id, name, access, token, clients: 0, outbox: Outbox::default() });
+        let (outbox, registry) = (Outbox::default(), Registry::default());
+        entry.insert(User { id, name, access, token, clients: 0, outbox, registry });
         id
     }
 
@@ -85,6 +88,10 @@ impl Users {
     }
 
     /// The user, unless all of its clients have gone.
+    pub(super) fn get(&self, id: UserId) -> Option<&User> {
+        self.all.get(id.place).filter(|user| user.id == id)
+    }
+
     pub(super) fn get_mut(&mut self, id: UserId) -> Option<&mut User> {
         self.all.get_mut(id.place).filter(|user| user.id == id)
     }

@@ -1,5 +1,7 @@
 //! One question or one batch of changes at a time, from its start to its end.
 
+use std::io;
+use std::net::{self, IpAddr};
 use std::time::Duration;
 
 use mio::net::TcpStream;
@@ -67,6 +69,19 @@ pub(crate) struct Io<'a> {
     pub(crate) registry: &'a Registry,
     pub(crate) dialer: &'a Dialer,
     pub(crate) now: Time,
+}
+
+/// Lets the event loop watch a new socket. Also returns the address that it is connected to.
+pub(super) fn register(
+    registry: &Registry,
+    socket: net::TcpStream,
+    token: Token,
+) -> io::Result<(TcpStream, IpAddr)> {
+    socket.set_nonblocking(true)?;
+    let address = socket.peer_addr()?.ip();
+    let mut socket = TcpStream::from_std(socket);
+    registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
+    Ok((socket, address))
 }
 
 impl Upstream {
@@ -149,17 +164,8 @@ impl Upstream {
         if dialed.attempt != self.attempt {
             return None;
         }
-        self.dispatcher.dialed(dialed.result.and_then(|socket| {
-            socket.set_nonblocking(true)?;
-            let address = socket.peer_addr()?.ip();
-            let mut socket = TcpStream::from_std(socket);
-            io.registry.register(
-                &mut socket,
-                self.token,
-                Interest::READABLE | Interest::WRITABLE,
-            )?;
-            Ok((socket, address))
-        }));
+        self.dispatcher
+            .dialed(dialed.result.and_then(|socket| register(io.registry, socket, self.token)));
         self.advance(io)
     }
 

@@ -9,8 +9,10 @@
 
 mod connection;
 mod dialer;
+mod link;
 mod pool;
 
 pub(crate) use connection::{Ended, Io, Upstream};
 pub(crate) use dialer::Dialer;
+pub(crate) use link::{FIRST_LINK, Links};
 pub(crate) use pool::{Pool, UPSTREAMS};

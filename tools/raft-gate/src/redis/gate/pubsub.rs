@@ -1,0 +1,266 @@
+//! Subscribers. A change of subscriptions takes effect when the leader's answer arrives, which has its
+//! place among the messages. So a client gets exactly those between its two confirmations.
+
+use std::collections::BTreeSet;
+
+use bytes::{Bytes, BytesMut};
+use raft_node::redis::link::{Topic, TopicKind};
+use raft_node::redis::{Mistake, Reply, Version};
+
+use super::Gate;
+use super::clients::{Client, ClientId, Stage};
+use super::requests::{Handled, Outcome};
+use super::users::UserId;
+
+/// The commands that subscribe and unsubscribe, by kind of topic.
+const COMMANDS: [[&str; 2]; TopicKind::ALL.len()] =
+    [["subscribe", "unsubscribe"], ["psubscribe", "punsubscribe"], ["ssubscribe", "sunsubscribe"]];
+
+#[derive(Debug, Default)]
+pub(super) struct Subscriber {
+    /// What it subscribes to, by kind.
+    names: [BTreeSet<Bytes>; TopicKind::ALL.len()],
+    /// About how much memory that takes.
+    bytes: usize,
+    request: Option<Box<Request>>,
+    /// Messages that follow the replies to the commands under way.
+    held: BytesMut,
+}
+
+/// A command that waits for the leader's confirmation.
+#[derive(Debug)]
+struct Request {
+    number: u64,
+    kind: TopicKind,
+    subscribes: bool,
+    topics: Vec<Topic>,
+}
+
+/// The kind of topic of a command that changes subscriptions, and whether it adds some.
+pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
+    let kind = TopicKind::ALL.into_iter().find(|kind| COMMANDS[*kind as usize].contains(&name))?;
+    Some((kind, COMMANDS[kind as usize][0] == name))
+}
+
+impl Subscriber {
+    pub(super) fn count(&self, kind: TopicKind) -> usize {
+        self.names[kind as usize].len()
+    }
+
+    pub(super) const fn is_subscribed(&self) -> bool {
+        self.bytes > 0
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes + self.held.capacity()
+    }
+
+    fn has(&self, topic: &Topic) -> bool {
+        self.names[topic.kind as usize].contains(&topic.name)
+    }
+
+    fn topics(&self, kind: TopicKind) -> impl Iterator<Item = Topic> {
+        self.names[kind as usize].iter().map(move |name| Topic { kind, name: name.clone() })
+    }
+
+    fn set(&mut self, topic: &Topic, subscribes: bool) {
+        let names = &mut self.names[topic.kind as usize];
+        if subscribes && names.insert(topic.name.clone()) {
+            self.bytes += topic.weight();
+        } else if !subscribes && names.remove(&topic.name) {
+            self.bytes -= topic.weight();
+        }
+    }
+
+    fn confirmation(&self, request: &Request, name: Reply) -> Reply {
+        let count = match request.kind {
+            TopicKind::Shard => self.count(TopicKind::Shard),
+            _ => self.count(TopicKind::Channel) + self.count(TopicKind::Pattern),
+        };
+        let command = COMMANDS[request.kind as usize][usize::from(!request.subscribes)];
+        Reply::Push(vec![Reply::bulk(command), name, Reply::count(count)])
+    }
+}
+
+impl Client {
+    /// The reply to a command that a subscriber can't use as others do. In version 2 of the protocol it
+    /// couldn't tell replies from messages.
+    pub(super) fn reply_as_subscriber(&self, name: &str, words: &[Bytes]) -> Option<Reply> {
+        match (name, words) {
+            _ if !self.subscriber.is_subscribed() || self.version != Version::Two => None,
+            ("ping", [] | [_]) => {
+                let echo = Reply::Bulk(words.first().cloned().unwrap_or_default());
+                Some(Reply::Array(vec![Reply::bulk("pong"), echo]))
+            }
+            ("ping" | "quit" | "reset", _) => None,
+            _ => subscription_command(name).is_none().then(|| {
+                Reply::error(format_args!(
+                    "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+                     RESET are allowed in this context"
+                ))
+            }),
+        }
+    }
+
+    /// Whether messages wait for its commands. One that it publishes itself follows the reply to that.
+    const fn holds_messages(&self) -> bool {
+        !self.is_free() && self.blocked.is_none() && self.subscriber.request.is_none()
+    }
+
+    /// Sends the messages that have waited for its commands, if these are done.
+    pub(super) fn release_messages(&mut self) {
+        if !self.subscriber.held.is_empty() && !self.holds_messages() {
+            self.output.append(&std::mem::take(&mut self.subscriber.held));
+        }
+    }
+
+    fn add_message(&mut self, bytes: &[u8]) {
+        self.release_messages();
+        match self.holds_messages() {
+            true => self.subscriber.held.extend_from_slice(bytes),
+            false => self.output.append(bytes),
+        }
+    }
+
+    /// Disconnects a subscriber that can't get all its messages, so that it notices.
+    pub(super) fn expel(&mut self, reason: &str) {
+        if !std::mem::replace(&mut self.is_killed, true) {
+            log::warn!(client = self.address.as_str(), reason; "client_expelled");
+        }
+    }
+}
+
+impl Gate {
+    /// Begins a command that changes subscriptions. The client's earlier commands are done.
+    pub(super) fn subscribe(
+        &mut self,
+        place: usize,
+        (kind, subscribes): (TopicKind, bool),
+        names: &[Bytes],
+    ) -> Handled {
+        let Client { id, user, subscriber, stage, .. } = &mut self.clients[place];
+        let topics = names.iter().map(|name| Topic::new(kind, Bytes::copy_from_slice(name)));
+        let topics = match names {
+            [] => subscriber.topics(kind).collect(),
+            _ => topics.collect::<Result<Vec<_>, _>>().map_err(Mistake::Other)?,
+        };
+        let (id, registry, mut is_changed) = (*id, &mut self.users[*user].registry, false);
+        for topic in topics.iter().filter(|topic| subscriber.has(topic) != subscribes) {
+            registry.edit(topic, |it| {
+                _ = if subscribes { &mut it.joining } else { &mut it.leaving }.insert(id)
+            });
+            is_changed = true;
+        }
+        let number = if is_changed { registry.confirm(id) } else { 0 };
+        subscriber.request = Some(Box::new(Request { number, kind, subscribes, topics }));
+        *stage = Stage::Awaiting;
+        match is_changed {
+            true => self.set_timer(place, Some(self.now.time + self.settings.timeout)),
+            false => self.confirm(id),
+        }
+        Ok(Outcome::Begun)
+    }
+
+    /// Carries out the change of subscriptions that a client waits for.
+    pub(super) fn confirm(&mut self, id: ClientId) {
+        let Some(request) = self.take_request(id.place) else { return };
+        let client = &mut self.clients[id.place];
+        for topic in &request.topics {
+            self.users[client.user].registry.edit(topic, |members| {
+                if members.joining.remove(&id) {
+                    members.listening.insert(id);
+                } else if members.leaving.remove(&id) {
+                    members.listening.remove(&id);
+                }
+            });
+            client.subscriber.set(topic, request.subscribes);
+            client
+                .reply(&client.subscriber.confirmation(&request, Reply::Bulk(topic.name.clone())));
+        }
+        if request.topics.is_empty() {
+            client.reply(&client.subscriber.confirmation(&request, Reply::Null));
+        }
+        client.stage = Stage::Free;
+        self.wake(id);
+    }
+
+    /// No leader confirms a client's change. It can unsubscribe all the same.
+    pub(super) fn give_up_subscribing(&mut self, id: ClientId, error: &Reply) {
+        if self.clients[id.place].subscriber.request.as_ref().is_some_and(|it| !it.subscribes) {
+            return self.confirm(id);
+        }
+        let Some(request) = self.take_request(id.place) else { return };
+        let registry = &mut self.users[self.clients[id.place].user].registry;
+        request
+            .topics
+            .iter()
+            .for_each(|topic| registry.edit(topic, |it| _ = it.joining.remove(&id)));
+        self.finish(id, error);
+    }
+
+    fn take_request(&mut self, place: usize) -> Option<Box<Request>> {
+        let client = &mut self.clients[place];
+        let request = client.subscriber.request.take()?;
+        self.users[client.user].registry.cancel(request.number);
+        self.set_timer(place, None);
+        Some(request)
+    }
+
+    /// Ends all subscriptions of a client without telling it. Returns whether it had any.
+    pub(super) fn unsubscribe_all(&mut self, place: usize) -> bool {
+        let id = self.clients[place].id;
+        let asked = self.take_request(place).into_iter().flat_map(|request| request.topics);
+        let client = &mut self.clients[place];
+        let subscriber = std::mem::take(&mut client.subscriber);
+        for topic in
+            asked.chain(TopicKind::ALL.into_iter().flat_map(|kind| subscriber.topics(kind)))
+        {
+            self.users[client.user].registry.edit(&topic, |it| {
+                for set in [&mut it.listening, &mut it.joining, &mut it.leaving] {
+                    set.remove(&id);
+                }
+            });
+        }
+        subscriber.is_subscribed()
+    }
+
+    /// Gives a message to its subscribers among the clients of this user.
+    pub(super) fn pass_on(&mut self, user: UserId, channel: &Bytes, message: &Bytes) {
+        let ((kind, name), max_output) = (Topic::of_entry(channel), self.max_output());
+        for (pattern, receivers) in self.users[user].registry.receivers(kind, name) {
+            let mut parts = match pattern {
+                Some(pattern) => vec![Reply::bulk("pmessage"), Reply::Bulk(pattern.clone())],
+                None => {
+                    vec![Reply::bulk(if kind == TopicKind::Shard { "smessage" } else { "message" })]
+                }
+            };
+            parts.extend([channel.slice_ref(name), message.clone()].map(Reply::Bulk));
+            let (push, mut encoded) = (Reply::Push(parts), [None, None]);
+            for id in receivers {
+                let client = &mut self.clients[id.place];
+                let unread = client.output.len() + client.subscriber.held.len();
+                if unread >= max_output {
+                    client.expel("it doesn't read its messages");
+                } else if self.held_bytes > self.settings.max_held_bytes {
+                    client.expel("all clients together take too much memory for its message");
+                }
+                if unread == 0 || client.is_killed {
+                    self.woken.push(*id);
+                }
+                if client.is_killed {
+                    continue;
+                }
+                let bytes = encoded[usize::from(client.version == Version::Three)]
+                    .get_or_insert_with(|| {
+                        let mut bytes = BytesMut::new();
+                        push.encode(client.version, &mut bytes);
+                        bytes
+                    });
+                client.add_message(bytes);
+                // At once, since one message can go to thousands of clients.
+                client.held_bytes += bytes.len();
+                self.held_bytes += bytes.len();
+            }
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! What the leader must know of one user's waiting and subscribed clients, and how much of it was sent.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use raft_node::model::Index;
+use raft_node::redis::glob;
+use raft_node::redis::link::{Change, MAX_UPDATE_WEIGHT, Ticket, Topic, TopicKind, Update, Waiter};
+use raft_node::wire::Consistency;
+
+use super::ClientId;
+
+#[derive(Debug, Default)]
+pub(super) struct Registry {
+    /// The clients of each name, by kind.
+    topics: [BTreeMap<Bytes, Members>; TopicKind::ALL.len()],
+    /// The clients that wait for a wake.
+    waiters: BTreeMap<Ticket, (ClientId, Waiter)>,
+    /// The clients whose changes of subscriptions the leader is to confirm, by rising numbers.
+    unconfirmed: BTreeMap<u64, ClientId>,
+    last_number: u64,
+    /// All messages up to this entry were received.
+    pub(super) through: Index,
+    /// Whether the event loop has a link for it, open or not.
+    pub(super) has_link: bool,
+    /// `None` unless the link is open.
+    progress: Option<Progress>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    /// Those that get its messages.
+    pub(super) listening: BTreeSet<ClientId>,
+    /// Those that will, once the leader has confirmed it.
+    pub(super) joining: BTreeSet<ClientId>,
+    /// Those that listen only until then.
+    pub(super) leaving: BTreeSet<ClientId>,
+}
+
+#[derive(Debug)]
+struct Progress {
+    unsent: VecDeque<Item>,
+    is_restoring: bool,
+    /// The number up to which the update in flight confirms.
+    confirms: u64,
+}
+
+/// Something to tell the leader. It gets what is true when the item is sent.
+#[derive(Debug)]
+enum Item {
+    Topic(Topic),
+    Waiter(Ticket),
+    /// The items before this one restore what the previous leader knew.
+    Restored,
+    /// The items before this one have the changes up to this number.
+    Confirm(u64),
+}
+
+impl Registry {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+            && self.unconfirmed.is_empty()
+            && self.topics.iter().all(BTreeMap::is_empty)
+    }
+
+    pub(super) fn topics(&self, kind: TopicKind) -> &BTreeMap<Bytes, Members> {
+        &self.topics[kind as usize]
+    }
+
+    pub(super) fn all_topics(&self) -> impl Iterator<Item = Topic> {
+        TopicKind::ALL.into_iter().flat_map(|kind| {
+            self.topics(kind).keys().map(move |name| Topic { kind, name: name.clone() })
+        })
+    }
+
+    /// Changes the members of a topic.
+    pub(super) fn edit(&mut self, topic: &Topic, change: impl FnOnce(&mut Members)) {
+        let topics = &mut self.topics[topic.kind as usize];
+        let members = topics.entry(topic.name.clone()).or_default();
+        let before = members.count();
+        change(members);
+        let has_changed = members.count() != before;
+        if members.listening.is_empty() && members.joining.is_empty() {
+            topics.remove(&topic.name);
+        }
+        if has_changed {
+            self.queue(Item::Topic(topic.clone()));
+        }
+    }
+
+    /// The groups of clients that get a message of this channel, each with its pattern if it has one.
+    pub(super) fn receivers(
+        &self,
+        kind: TopicKind,
+        channel: &[u8],
+    ) -> impl Iterator<Item = (Option<&Bytes>, &BTreeSet<ClientId>)> {
+        let patterns = (kind == TopicKind::Channel).then(|| self.topics(TopicKind::Pattern));
+        let matching =
+            patterns.into_iter().flatten().filter(move |(it, _)| glob::matches(it, channel));
+        let named = self.topics(kind).get(channel).map(|members| (None, &members.listening));
+        named
+            .into_iter()
+            .chain(matching.map(|(pattern, members)| (Some(pattern), &members.listening)))
+    }
+
+    /// Asks for the confirmation of all changes so far, and returns its number.
+    pub(super) fn confirm(&mut self, client: ClientId) -> u64 {
+        self.last_number += 1;
+        self.unconfirmed.insert(self.last_number, client);
+        self.queue(Item::Confirm(self.last_number));
+        self.last_number
+    }
+
+    /// Nobody waits for this confirmation any more.
+    pub(super) fn cancel(&mut self, number: u64) {
+        self.unconfirmed.remove(&number);
+    }
+
+    /// The next client whose changes the last answer has confirmed.
+    pub(super) fn next_confirmed(&mut self) -> Option<ClientId> {
+        let confirms = self.progress.as_ref()?.confirms;
+        Some(self.unconfirmed.first_entry().filter(|first| *first.key() <= confirms)?.remove())
+    }
+
+    pub(super) fn wait(&mut self, client: ClientId, waiter: Waiter) {
+        self.queue(Item::Waiter(waiter.ticket));
+        self.waiters.insert(waiter.ticket, (client, waiter));
+    }
+
+    /// Takes a waiter that the leader no longer has. Its claim lasts until it waits again or is forgotten.
+    pub(super) fn take_waiter(&mut self, ticket: Ticket) -> Option<ClientId> {
+        self.waiters.remove(&ticket).map(|(client, _)| client)
+    }
+
+    pub(super) fn forget(&mut self, ticket: Ticket) {
+        self.waiters.remove(&ticket);
+        self.queue(Item::Waiter(ticket));
+    }
+
+    pub(super) fn waiting(&self) -> impl Iterator<Item = ClientId> {
+        self.waiters.values().map(|(client, _)| *client)
+    }
+
+    /// The request that opens a link.
+    pub(super) fn opening(&self) -> Update {
+        let mut members = self.topics.iter().flat_map(BTreeMap::values);
+        let needs_replay = members.any(|members| !members.listening.is_empty());
+        Update::Open(if needs_replay { self.through } else { Index(u64::MAX) })
+    }
+
+    /// A leader that knows nothing has accepted the link.
+    pub(super) fn opened(&mut self) {
+        let topics = self.all_topics().map(Item::Topic);
+        let all = self.waiters.keys().copied().map(Item::Waiter).chain(topics);
+        let unsent = all.chain([Item::Restored, Item::Confirm(self.last_number)]).collect();
+        self.progress = Some(Progress { unsent, is_restoring: true, confirms: 0 });
+    }
+
+    pub(super) fn lost(&mut self) {
+        self.progress = None;
+    }
+
+    /// The next request for the open link. A confirmation counts only if the node still leads.
+    pub(super) fn next_update(&mut self) -> Option<(Update, Consistency)> {
+        let mut progress = self.progress.take_if(|progress| !progress.unsent.is_empty())?;
+        let (is_restoring, mut consistency) = (progress.is_restoring, Consistency::Stale);
+        let (mut changes, mut weight) = (Vec::new(), 0);
+        while let Some(item) = progress.unsent.pop_front() {
+            let change = match &item {
+                Item::Topic(topic) => {
+                    let members = self.topics(topic.kind).get(&topic.name);
+                    Change::Subscribers(topic.clone(), members.map_or(0, Members::count))
+                }
+                Item::Waiter(ticket) => match self.waiters.get(ticket) {
+                    Some((_, waiter)) => Change::Wait(waiter.clone()),
+                    None => Change::Forget(*ticket),
+                },
+                Item::Confirm(number) => {
+                    (progress.confirms, consistency) = (*number, Consistency::Lease);
+                    continue;
+                }
+                Item::Restored => {
+                    progress.is_restoring = false;
+                    break;
+                }
+            };
+            weight += change.weight();
+            if weight > MAX_UPDATE_WEIGHT {
+                progress.unsent.push_front(item);
+                break;
+            }
+            changes.push(change);
+        }
+        self.progress = Some(progress);
+        Some((
+            if is_restoring { Update::Restore(changes) } else { Update::Change(changes) },
+            consistency,
+        ))
+    }
+
+    fn queue(&mut self, item: Item) {
+        if let Some(progress) = &mut self.progress {
+            progress.unsent.push_back(item);
+        }
+    }
+}
+
+impl Members {
+    /// How many the leader is to count.
+    fn count(&self) -> u32 {
+        (self.listening.len() + self.joining.len() - self.leaving.len()) as u32
+    }
+}

@@ -1,0 +1,215 @@
+//! Commands that wait, such as `BLPOP`. The leader only wakes a client. The gate then sends its command
+//! again, so nothing is popped for a client that has gone.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_node::model::{Index, Time};
+use raft_node::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Waiter};
+use raft_node::redis::{Mistake, Reply, Wait, Words};
+
+use super::Gate;
+use super::calls::Job;
+use super::clients::{Client, ClientId, Stage};
+use super::users::UserId;
+use crate::redis::resp::Reader;
+
+/// The pause before the next attempt, if the cluster has refused one.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A longer timeout is for ever.
+const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+/// A client whose command has found nothing so far, or no leader.
+#[derive(Debug, Default)]
+pub(super) struct Blocked {
+    /// Its command; `None` while an attempt is under way.
+    job: Option<Job>,
+    /// `None` until a leader has executed an attempt.
+    ticket: Option<Ticket>,
+    deadline: Option<Time>,
+    /// The reply if the attempt that is under way finds nothing, in place of waiting on.
+    last_reply: Option<Reply>,
+}
+
+impl Client {
+    /// Whether it has its place among those that wait.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.blocked.as_ref().is_some_and(|blocked| blocked.ticket.is_some())
+    }
+}
+
+impl Gate {
+    /// A command has found nothing. `place` has the entry of this attempt, and its position there.
+    pub(super) fn wait(&mut self, id: ClientId, mut job: Job, wait: Wait, place: (Index, u32)) {
+        let Some(client) = self.client(id) else { return };
+        // Copies, since the originals would keep the buffers that they came in.
+        let copy = |words: &[Bytes]| words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
+        let words = &mut job.call.commands[0];
+        *words = copy(if wait.retry.is_empty() { words } else { &wait.retry });
+        let awaited = Awaited::of(wait.kind, &words[0]);
+        let blocked = client.blocked.get_or_insert_default();
+        let ticket = *blocked.ticket.get_or_insert(Ticket(place.0, place.1));
+        let waiter = Waiter { ticket, awaited, attempt: place.0, keys: copy(&wait.keys) };
+        let user = client.user;
+        if waiter.weight() > MAX_UPDATE_WEIGHT {
+            return self.end_wait(id, &Reply::error("the command waits for too many keys"));
+        }
+        if self.sleep(id, job, wait.timeout, None) {
+            self.users[user].registry.wait(id, waiter);
+        }
+    }
+
+    /// Takes the reply to a command that may wait, or the error of its batch.
+    pub(super) fn attempted(&mut self, id: ClientId, job: Job, reply: &Reply) {
+        // If earlier commands of its pipeline were refused, this one mustn't be carried out.
+        let may_retry = matches!(reply.code(), Some(("LOADING", _)))
+            && self.clients[id.place].pipeline.refusal().is_none();
+        match may_retry.then(|| timeout_of(&job.call.commands[0])).flatten() {
+            Some(timeout) => _ = self.sleep(id, job, timeout, Some(self.now.time + RETRY_PAUSE)),
+            None => self.end_wait(id, reply),
+        }
+    }
+
+    /// Lets a client wait until it is woken, or until `retry_at`. Returns false if its wait has ended instead.
+    fn sleep(
+        &mut self,
+        id: ClientId,
+        job: Job,
+        timeout: Option<Duration>,
+        retry_at: Option<Time>,
+    ) -> bool {
+        let client = &mut self.clients[id.place];
+        let deadline =
+            job.waits_since().zip(timeout).map(|(since, it)| since + it.min(MAX_TIMEOUT));
+        let is_over = deadline.is_some_and(|it| it <= self.now.time)
+            || client.has_hung_up
+            || self.is_stopping;
+        let blocked = client.blocked.get_or_insert_default();
+        if let Some(reply) = blocked.last_reply.take().or(is_over.then_some(Reply::NullArray)) {
+            self.end_wait(id, &reply);
+            return false;
+        }
+        (blocked.job, blocked.deadline, client.stage) = (Some(job), deadline, Stage::Awaiting);
+        self.set_timer(id.place, deadline.into_iter().chain(retry_at).min());
+        // It may have messages that have waited for the attempt.
+        self.wake(id);
+        true
+    }
+
+    /// Sets when [`Gate::expire`] looks at a client. Those with the same time come in the order of their tickets.
+    pub(super) fn set_timer(&mut self, place: usize, time: Option<Time>) {
+        let client = &mut self.clients[place];
+        let ticket = client.blocked.as_ref().and_then(|it| it.ticket).unwrap_or_default();
+        if let Some(old) = client.timer.take() {
+            self.timers.remove(&old);
+        }
+        client.timer = time.map(|time| (time, ticket, client.id));
+        self.timers.extend(client.timer);
+    }
+
+    /// The timer of a client has run out: it was woken, or has waited for long enough.
+    pub(super) fn ring(&mut self, id: ClientId) {
+        self.set_timer(id.place, None);
+        let Some(blocked) = &mut self.clients[id.place].blocked else {
+            return self.give_up_subscribing(id, &super::not_ready());
+        };
+        if blocked.deadline.is_some_and(|deadline| deadline <= self.now.time) {
+            self.end_wait(id, &Reply::NullArray);
+        } else if let Some(job) = blocked.job.take() {
+            self.execute(id.place, job, self.now);
+        }
+    }
+
+    pub(super) fn end_wait(&mut self, id: ClientId, reply: &Reply) {
+        let client = &mut self.clients[id.place];
+        // What a client has sent after a command that it hasn't waited for isn't carried out.
+        if client.has_hung_up && client.blocked.is_some() {
+            (client.input, client.is_ending) = (Reader::default(), true);
+        }
+        self.forget_wait(id.place);
+        self.finish(id, reply);
+    }
+
+    fn forget_wait(&mut self, place: usize) {
+        let client = &mut self.clients[place];
+        let Some(blocked) = client.blocked.take() else { return };
+        if let Some(ticket) = blocked.ticket {
+            self.users[client.user].registry.forget(ticket);
+        }
+        self.set_timer(place, None);
+    }
+
+    /// Ends a client's wait with this reply. If an attempt was sent already, what that finds comes first.
+    pub(super) fn unblock(&mut self, place: usize, reply: Reply) {
+        let Client { id, user, blocked: Some(blocked), .. } = &mut self.clients[place] else {
+            return;
+        };
+        let id = *id;
+        match blocked.job.is_some() || self.users[*user].outbox.withdraw(id) {
+            true => self.end_wait(id, &reply),
+            false => blocked.last_reply = Some(reply),
+        }
+    }
+
+    /// The client has closed its side of the connection.
+    pub(crate) fn hang_up(&mut self, place: usize) {
+        self.clients[place].has_hung_up = true;
+        self.unblock(place, Reply::NullArray);
+    }
+
+    /// Removes what a connection that ends waits for.
+    pub(super) fn abandon_wait(&mut self, place: usize) {
+        self.unblock(place, Reply::NullArray);
+        self.forget_wait(place);
+    }
+
+    /// The gate stops, so nobody waits any more.
+    pub(crate) fn stop_waiting(&mut self) {
+        self.is_stopping = true;
+        let places: Vec<usize> = self.clients.iter().map(|(place, _)| place).collect();
+        places.into_iter().for_each(|place| self.unblock(place, Reply::NullArray));
+    }
+
+    /// `CLIENT UNBLOCK`, for a connection that acts as the same user as this one.
+    pub(super) fn unblock_client(
+        &mut self,
+        place: usize,
+        words: &mut Words<'_>,
+    ) -> Result<Reply, Mistake> {
+        let number = words.integer()?.cast_unsigned();
+        let reply = match words.rest() {
+            [] => Reply::NullArray,
+            [_] if words.takes("TIMEOUT") => Reply::NullArray,
+            [_] if words.takes("ERROR") => {
+                Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())
+            }
+            [_] => return Err(Mistake::Other("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+            _ => return Err(Mistake::Syntax),
+        };
+        let name = |user: UserId| (user != UserId::GATE).then(|| &self.users[user].name);
+        let own = name(self.clients[place].user);
+        let is_meant =
+            |it: &Client| it.id.number == number && it.blocked.is_some() && name(it.user) == own;
+        let found =
+            self.clients.iter().find(|(_, client)| is_meant(client)).map(|(place, _)| place);
+        found.inspect(|place| self.unblock(*place, reply));
+        Ok(Reply::Integer(found.is_some().into()))
+    }
+}
+
+/// How long a command waits, for as long as no leader has said that. `Some(None)` is for ever, and `None`
+/// if it can't be read.
+fn timeout_of(words: &[Bytes]) -> Option<Option<Duration>> {
+    let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let number = |word: &Bytes| str::from_utf8(word).ok()?.parse::<f64>().ok();
+    let seconds = match &words[0].to_ascii_lowercase()[..] {
+        b"blmpop" | b"bzmpop" => number(words.get(1)?)?,
+        b"xread" | b"xreadgroup" => {
+            let mut options = words.windows(2).filter(|pair| is(&pair[0], "block"));
+            options.find_map(|pair| number(&pair[1]))? / 1000.0
+        }
+        _ => number(words.last()?)?,
+    };
+    Duration::try_from_secs_f64(seconds).ok().map(|time| (!time.is_zero()).then_some(time))
+}
