@@ -236,6 +236,11 @@ impl Ask {
         Ok(Ask::new(RequestBody::Scan { consistency, query }))
     }
 
+    /// A request for all pages of the answer to an encoded query.
+    pub(super) fn encoded_pages(query: Vec<u8>, consistency: Consistency) -> Ask {
+        Ask::new(RequestBody::Scan { consistency, query: query.into() })
+    }
+
     /// A request for every change of these keys by the entry `from` and later ones, or from now on
     /// if it is `None`. Further replies follow the first one.
     #[must_use]

@@ -1,5 +1,7 @@
 //! All pages of a scan or an inspection, one after the other.
 
+use bytes::Bytes;
+
 use super::ask::Ask;
 use super::outcome::{UNEXPECTED, answer};
 use super::{AttemptResult, Client, Failure, InspectedKey, Page, Seen};
@@ -103,13 +105,24 @@ impl Client {
         let ask = Ask::inspection(&inspection, self.options().consistency)?;
         Ok(InspectedPages { replies: Replies::to(ask, self)?, next: range.from.to_vec() })
     }
+
+    /// Reads all pages of the answer to an encoded query, each with `decode`.
+    #[doc(hidden)]
+    pub fn encoded_pages<T>(
+        &mut self,
+        query: Vec<u8>,
+        decode: fn(&Bytes) -> Result<T, Malformed>,
+    ) -> Result<impl Iterator<Item = Result<Seen<T>, AttemptResult>>, Failure> {
+        let mut replies = Replies::to(Ask::encoded_pages(query, self.options().consistency), self)?;
+        Ok(std::iter::from_fn(move || replies.next(decode)))
+    }
 }
 
 impl Iterator for Pages<'_> {
     type Item = Result<Seen<Page>, Interrupted>;
 
     fn next(&mut self) -> Option<Result<Seen<Page>, Interrupted>> {
-        let page = self.replies.next(answer(Page::from_answer))?;
+        let page = self.replies.next(|page| answer(Page::from_answer)(page))?;
         if let Ok(page) = &page {
             self.next = page.answer.cursor.clone().unwrap_or_default();
         }
@@ -154,7 +167,7 @@ impl<'a> Replies<'a> {
     /// Waits for the next answer and reads it. `None` after the last one, or a failure.
     fn next<T>(
         &mut self,
-        read: impl FnOnce(&[u8]) -> Result<T, Malformed>,
+        read: impl FnOnce(&Bytes) -> Result<T, Malformed>,
     ) -> Option<Result<Seen<T>, AttemptResult>> {
         if self.is_over {
             return None;
@@ -171,7 +184,7 @@ impl<'a> Replies<'a> {
     fn seen<T>(
         &mut self,
         reply: ReplyBody,
-        read: impl FnOnce(&[u8]) -> Result<T, Malformed>,
+        read: impl FnOnce(&Bytes) -> Result<T, Malformed>,
     ) -> Result<Seen<T>, AttemptResult> {
         let is_last = matches!(reply, ReplyBody::Answer { .. });
         match reply {

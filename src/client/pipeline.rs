@@ -101,6 +101,12 @@ impl Pipeline {
         self.start(|session| Ask::propose(session, machine, command))
     }
 
+    /// Like [`Pipeline::submit`], with an encoded batch of Redis commands.
+    #[doc(hidden)]
+    pub fn execute(&mut self, batch: &[u8]) -> Option<Ticket> {
+        self.start(|session| Ask::execute(session, batch))
+    }
+
     fn start(
         &mut self,
         ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
@@ -160,6 +166,14 @@ impl Pipeline {
     /// Like [`Pipeline::receive`], with the reply of a machine that has encodings of its own.
     pub fn receive_bytes(&mut self) -> Result<Option<Received<Vec<u8>>>, Failure> {
         self.receive_with(reply_bytes)
+    }
+
+    /// Like [`Pipeline::receive`] with all outcomes that have arrived, and their answers as they are encoded.
+    #[doc(hidden)]
+    pub fn receive_encoded(&mut self) -> Result<Vec<Received<Vec<u8>>>, Failure> {
+        let copy: Decoder<Vec<u8>> = |answer| Ok(answer.to_vec());
+        let first = self.receive_with(copy)?;
+        Ok(first.into_iter().chain(std::iter::from_fn(|| self.received_with(copy))).collect())
     }
 
     fn receive_with<T>(&mut self, decode: Decoder<T>) -> Result<Option<Received<T>>, Failure> {

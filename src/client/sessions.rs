@@ -40,6 +40,22 @@ impl Client {
         })
     }
 
+    /// Reads the answer that a session remembers for a number, as it is encoded.
+    #[doc(hidden)]
+    pub fn encoded_outcome(
+        &mut self,
+        name: &[u8],
+        number: u64,
+    ) -> Result<Seen<Option<Done<Vec<u8>>>>, Failure> {
+        self.query_store(&Query::Outcome { name, number }, |answer| match *answer {
+            Answer::Outcome(crate::kv::NumberOutcome::Done { id, answer }) => {
+                Some(Some(Done { id, answer: answer.to_vec() }))
+            }
+            Answer::Outcome(_) => Some(None),
+            _ => None,
+        })
+    }
+
     /// Opens a session, which makes changes safe to retry. From now on the client numbers its
     /// changes, and the cluster applies each number only once. So the client can send a change
     /// again after a lost answer, and does so until the change is done or refused, or the time is

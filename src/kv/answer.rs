@@ -234,6 +234,14 @@ pub fn is_newer_answer(answer: &[u8]) -> bool {
         if answers.iter().any(is_nested))
 }
 
+/// Whether an answer to a query contains that to an executed batch, which needs feature level 7.
+#[cfg(feature = "server")]
+pub(crate) fn has_executed_answer(answer: &[u8]) -> bool {
+    SessionAnswer::is_outcome(answer)
+        && matches!(Answer::decode(answer), Ok(Answer::Outcome(NumberOutcome::Done { answer, .. }))
+            if answer.first() == Some(&super::effect::EXECUTED_ANSWER))
+}
+
 /// Where the count is in the answer to a transaction.
 pub(super) const TRANSACTED_COUNT_AT: usize = 2;
 

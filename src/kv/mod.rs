@@ -35,6 +35,8 @@ mod transaction;
 mod value;
 
 pub use action::Action;
+#[cfg(feature = "server")]
+pub(crate) use answer::has_executed_answer;
 pub use answer::{Answer, is_newer_answer};
 pub use command::{Command, check_command, level_of_command, sets_values};
 pub use condition::{Comparand, Condition, Sign};

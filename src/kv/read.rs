@@ -83,6 +83,19 @@ impl Store {
             true => put_page(scan, self.before(scan.end().as_deref()), out),
         }
     }
+
+    /// The keys that a scan covers, in its order.
+    #[cfg(feature = "redis")]
+    pub(crate) fn scanned<'a>(
+        &'a self,
+        scan: &'a Scan<'_>,
+    ) -> impl Iterator<Item = (&'a [u8], Item<'a>)> {
+        let all: Box<dyn Iterator<Item = _>> = match scan.backward {
+            false => Box::new(self.from(scan.prefix.max(scan.from))),
+            true => Box::new(self.before(scan.end().as_deref())),
+        };
+        all.take_while(|(key, _)| scan.covers(key))
+    }
 }
 
 /// Appends the page of these keys, which come in the order of the scan.

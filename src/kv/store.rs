@@ -130,7 +130,10 @@ impl Store {
     }
 
     /// The keys before `to`, the last one first; all keys if it is `None`.
-    pub(super) fn before(&self, to: Option<&[u8]>) -> impl Iterator<Item = (&[u8], Item<'_>)> {
+    pub(super) fn before<'a>(
+        &'a self,
+        to: Option<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], Item<'a>)> + use<'a> {
         self.map.before(to).map(|(key, record)| (key.bytes(), record.item()))
     }
 

@@ -8,6 +8,7 @@ use crate::kv::{
 use crate::machine::command::Envelope;
 use crate::node::driver::{Denial, Requester};
 use crate::redis::link::Update;
+use crate::redis::typed_scan::TypedScan;
 use crate::wire::RequestBody;
 
 /// Decides about a command, a query or a watch.
@@ -101,6 +102,9 @@ pub(super) fn query(requester: &Requester, query: &[u8], state: &State) -> Resul
     }
     if let Ok(lookup) = Lookup::decode(query) {
         return lookup.keys.iter().try_for_each(|key| requester.key(Right::Read, key));
+    }
+    if TypedScan::is_kind_of(query) {
+        return requester.keys(Right::Read, &TypedScan::decode(query)?.scan.range());
     }
     if Inspection::is_kind_of(query) {
         let Inspection { ranges, sessions } = Inspection::decode(query)?;

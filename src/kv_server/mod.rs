@@ -23,8 +23,8 @@ use self::scans::Scans;
 use self::streams::Budget;
 use self::watches::Watches;
 use crate::kv::{
-    Applied, Image, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value, is_newer_answer,
-    level_of_command,
+    Applied, Image, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value,
+    has_executed_answer, is_newer_answer, level_of_command,
 };
 use crate::machine::Error;
 use crate::machine::command::bounded;
@@ -174,6 +174,9 @@ impl Service for StoreService {
     }
 
     fn level_of_answer(&self, answer: &[u8]) -> u32 {
+        if has_executed_answer(answer) {
+            return MAPS_LEVEL;
+        }
         if is_newer_answer(answer) { NESTED_ANSWERS_LEVEL } else { 0 }
     }
 

@@ -9,6 +9,7 @@ use bytes::BytesMut;
 use crate::kv::{Inspection, InspectionPage, InspectionPosition, Query, Scan, State};
 use crate::model::{LogTime, Time};
 use crate::node::driver::{ClientId, ClientRead, Clients, Denied, Host};
+use crate::redis::typed_scan::TypedScan;
 use crate::wire::{RefusalCode, encode_refused, open_part};
 
 /// The most scans that may be under way, of all clients together.
@@ -67,6 +68,8 @@ pub(super) enum Cursor {
     },
     /// That of an [`Inspection`].
     Inspection(InspectionPosition),
+    /// The query of a [`TypedScan`] says that itself: each page replaces it.
+    Typed,
 }
 
 impl Scans {
@@ -128,6 +131,12 @@ impl OpenScan {
                 let Ok(asked) = Inspection::decode(&self.query) else { unreachable!("{ASKED}") };
                 self.state.inspect(&asked, position, PAGE_BYTES as usize, out)
             }
+            Cursor::Typed => {
+                let Ok(asked) = TypedScan::decode(&self.query) else { unreachable!("{ASKED}") };
+                let rest = asked.put_page(&self.state, PAGE_BYTES, out);
+                let is_last = rest.map(|rest| self.query = rest).is_none();
+                InspectionPage { is_last, counted: 0 }
+            }
         };
         frame.seal(page.is_last, out);
         page
@@ -144,6 +153,10 @@ pub(super) fn first_cursor(query: &[u8]) -> Result<Cursor, String> {
             Ok(_) => Ok(Cursor::Inspection(InspectionPosition::default())),
             Err(error) => Err(format!("the inspection is malformed: {error}")),
         };
+    }
+    if TypedScan::is_kind_of(query) {
+        let malformed = |error| format!("the scan is malformed: {error}");
+        return TypedScan::decode(query).map(|_| Cursor::Typed).map_err(malformed);
     }
     match Query::decode(query) {
         Ok(Query::Scan(asked)) => {
@@ -224,7 +237,7 @@ impl Scans {
                 Cursor::Keys { next, .. } => {
                     format!("; start another one from the key \"{}\"", next.escape_ascii())
                 }
-                Cursor::Inspection(_) => "; start it again".to_owned(),
+                Cursor::Inspection(_) | Cursor::Typed => "; start it again".to_owned(),
             };
             host.clients.refuse(scan.client, scan.request, RefusalCode::ScanExpired, &text);
             host.free(scan.state);

@@ -11,6 +11,9 @@ use crate::kv::{KeyEnd, KeyState, MapKind};
 use crate::machine::fields::reader_after;
 use crate::model::{ByteReader, Index, LogTime, Malformed, PutBytes};
 
+/// The latest wall clock: far from the ends of the numbers, so that no sum of times overflows.
+pub(super) const MAX_WALL: i64 = 1 << 52;
+
 /// Calls of any number of clients, which are executed in order. The node may stop after any of them, but
 /// executes at least one. Then it answers fewer outcomes, and the gate sends the rest again.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -144,8 +147,7 @@ impl Batch {
 
     pub fn decode(source: &Bytes) -> Result<Batch, Malformed> {
         let mut reader = ByteReader::new(source);
-        // Far from the ends of the numbers, so that no sum of times overflows.
-        let wall = reader.u64_up_to("wall clock", 1 << 52)?.cast_signed();
+        let wall = reader.u64_up_to("wall clock", MAX_WALL.cast_unsigned())?.cast_signed();
         let seed = reader.u64("seed")?;
         let scripts = read_list(&mut reader, |reader| {
             Ok(Script { digest: read_bytes(reader, source)?, text: read_bytes(reader, source)? })
@@ -196,15 +198,18 @@ impl Outcome {
 /// The first byte of a [`Wait`]. No reply begins with it.
 const WAIT: u8 = b'W';
 
-fn put_list<T>(items: &[T], out: &mut Vec<u8>, put: impl Fn(&T, &mut Vec<u8>)) {
+pub(super) fn put_list<T, O: BufMut>(items: &[T], out: &mut O, put: impl Fn(&T, &mut O)) {
     out.put_u32_le(items.len() as u32);
     items.iter().for_each(|item| put(item, out));
 }
 
-fn put_words(words: &[Bytes], out: &mut Vec<u8>) {
+pub(super) fn put_words(words: &[Bytes], out: &mut impl PutBytes) {
     put_list(words, out, |word, out| out.put_long_bytes(word));
 }
 
-fn read_words(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Vec<Bytes>, Malformed> {
+pub(super) fn read_words(
+    reader: &mut ByteReader<'_>,
+    source: &Bytes,
+) -> Result<Vec<Bytes>, Malformed> {
     read_list(reader, |reader| read_bytes(reader, source))
 }

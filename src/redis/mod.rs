@@ -8,6 +8,7 @@
 
 mod batch;
 mod commands;
+pub mod elements;
 mod executor;
 pub mod expiry;
 pub mod glob;
@@ -20,6 +21,7 @@ mod reply_codec;
 pub mod set_options;
 mod stop;
 pub mod table;
+pub mod typed_scan;
 mod words;
 
 pub use batch::{Batch, Call, Outcome, Script, Wait, Watched};

@@ -69,6 +69,13 @@ impl Database {
         number.map(Database).ok_or(Mistake::Other("DB index is out of range"))
     }
 
+    /// The database of a key of the cluster; `None` if no Redis client can name that key.
+    pub fn of(key: &[u8]) -> Option<Database> {
+        let database = (1..DATABASES).map(Database).find(|it| key.starts_with(&it.prefix()));
+        let database = database.unwrap_or_default();
+        database.key(&Bytes::copy_from_slice(database.name(key))).ok().map(|_| database)
+    }
+
     pub const fn number(self) -> u8 {
         self.0
     }

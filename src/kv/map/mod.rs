@@ -32,7 +32,8 @@ pub enum MapKind {
 }
 
 impl MapKind {
-    const ALL: [MapKind; 5] =
+    /// All kinds.
+    pub const ALL: [MapKind; 5] =
         [MapKind::Hash, MapKind::List, MapKind::Set, MapKind::SortedSet, MapKind::Stream];
 
     /// The name that `TYPE` of Redis has for it.

@@ -18,6 +18,9 @@ mod sorted_sets;
 mod streams;
 mod strings;
 
+pub(super) use self::shared::{double, unhashed};
+pub(super) use self::sorted_sets::scored_members;
+pub(super) use self::streams::{stream_elements, stream_length};
 use super::table::Entry;
 
 /// All commands, with the groups that Redis has for them.

@@ -25,7 +25,7 @@ pub(super) fn hashed(prefix: &[u8], name: &[u8]) -> Vec<u8> {
 }
 
 /// The name in a field that [`hashed`] has made with this prefix.
-pub(super) fn unhashed<'a>(prefix: &[u8], field: &'a [u8]) -> &'a [u8] {
+pub(in crate::redis) fn unhashed<'a>(prefix: &[u8], field: &'a [u8]) -> &'a [u8] {
     &field[prefix.len() + HASH_BYTES..]
 }
 
@@ -109,7 +109,7 @@ pub(super) fn positions(start: i64, end: i64, len: usize) -> Range<usize> {
 }
 
 /// Reads a number as Redis does: what `strtod` takes whole, but no NaN, and none out of range.
-pub(super) fn double(text: &[u8]) -> Option<f64> {
+pub(in crate::redis) fn double(text: &[u8]) -> Option<f64> {
     let text = str::from_utf8(text).ok()?;
     let number: f64 = text.parse().ok()?;
     let digits = text.split(['e', 'E']).next()?;

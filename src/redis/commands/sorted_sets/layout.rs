@@ -14,6 +14,7 @@ use crate::kv::Map;
 use crate::kv::MapKind::SortedSet;
 use crate::redis::commands::pops::End;
 use crate::redis::commands::shared::hashed;
+use crate::redis::digits;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;
 
@@ -86,6 +87,16 @@ impl<'a> Members<'a> {
     ) -> Result<Vec<Scored>> {
         end.walk(self.range(ranks)).map(|(member, score)| Ok((keys.copy(member)?, score))).collect()
     }
+}
+
+/// The members in order, without the first `skipped` ones, as [elements](crate::redis::elements).
+pub(in crate::redis) fn scored_members(
+    map: Map<'_>,
+    skipped: usize,
+) -> impl Iterator<Item = Vec<Bytes>> {
+    let len = Members(map).len();
+    let members = Members(map).range(skipped.min(len)..len);
+    members.map(|(member, score)| vec![Bytes::copy_from_slice(member), digits(score).into()])
 }
 
 /// Gives a member a score. `old` is the one that it has, which is another.

@@ -6,6 +6,7 @@ mod ranges;
 
 use self::algebra::Operation::{Difference, Intersection, Union};
 use self::algebra::{Output, combine};
+pub(in crate::redis) use self::layout::scored_members;
 use self::layout::{BY_MEMBER, Members, Scored};
 use self::ranges::{By, range};
 use super::pops::End::{self, Back, Front};

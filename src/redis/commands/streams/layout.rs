@@ -301,6 +301,67 @@ impl Consumer {
     }
 }
 
+pub(in crate::redis) fn stream_length(map: Map<'_>) -> usize {
+    map.rank(&[HEAD])
+}
+
+/// A stream as [elements](crate::redis::elements), without the first `skipped` ones.
+pub(in crate::redis) fn stream_elements(
+    map: Map<'_>,
+    mut skipped: usize,
+    only_entries: bool,
+) -> impl Iterator<Item = Vec<Bytes>> {
+    let parts: &[u8] =
+        if only_entries { &[ENTRY] } else { &[GROUP, PENDING, CONSUMER, ENTRY, HEAD] };
+    let fields = parts.iter().flat_map(move |part| {
+        let ranks = map.with_prefix(&[*part]);
+        let here = skipped.min(ranks.len());
+        skipped -= here;
+        map.range(ranks.start + here..ranks.end)
+    });
+    fields.map(|(field, value)| element(field, Reader(value)))
+}
+
+fn element(field: &[u8], mut value: Reader<'_>) -> Vec<Bytes> {
+    let (copy, id) = (Bytes::copy_from_slice, |id: Id| Bytes::from(id.text()));
+    let number = |number: i64| Bytes::from(number.to_string());
+    let mut rest = Reader(field.get(1..).unwrap_or_default());
+    match field.first() {
+        Some(&GROUP) => {
+            vec![
+                "group".into(),
+                copy(rest.0),
+                id(value.id()),
+                number(value.optional().unwrap_or(-1)),
+            ]
+        }
+        Some(&PENDING) => {
+            let (time, deliveries) = (number(value.integer()), number(value.integer()));
+            vec![
+                "pending".into(),
+                copy(rest.counted()),
+                id(id_of(field)),
+                copy(value.0),
+                time,
+                deliveries,
+            ]
+        }
+        Some(&CONSUMER) => {
+            let Consumer { seen, active } = Consumer::read(value.0);
+            let (seen, active) = (number(seen), number(active.unwrap_or(-1)));
+            vec!["consumer".into(), copy(rest.counted()), copy(rest.0), seen, active]
+        }
+        Some(&ENTRY) => {
+            let words = std::iter::from_fn(|| (!value.0.is_empty()).then(|| copy(value.counted())));
+            ["entry".into(), id(id_of(field))].into_iter().chain(words).collect()
+        }
+        _ => {
+            let (last, max_deleted) = (id(value.id()), id(value.id()));
+            vec!["end".into(), last, number(value.integer()), max_deleted]
+        }
+    }
+}
+
 /// Sets a field, unless it has that value already.
 fn update(keys: &mut Keyspace<'_>, key: &[u8], field: &[u8], value: &[u8]) -> Result<()> {
     keys.visit(field.len() + value.len())?;
@@ -358,7 +419,7 @@ impl Writer {
     }
 }
 
-/// Reads what [`Writer`] wrote. An import can bring any bytes, so nothing fails: what is missing is 0.
+/// Reads what [`Writer`] wrote. Nothing fails: what is missing is 0.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {

@@ -10,6 +10,7 @@ mod reading;
 
 use bytes::Bytes;
 
+pub(in crate::redis) use self::layout::{stream_elements, stream_length};
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, Keys, ONE, fits, read, wait, write};
 use crate::redis::{Mistake, Reply, Words, integer, quoted};

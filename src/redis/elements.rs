@@ -1,0 +1,197 @@
+//! The elements of collections as words, which don't depend on how a type lies in its map, and the commands
+//! that restore a collection from them. Since only commands do that, no input can make an invalid map.
+//!
+//! An element of a list or set is one word, of a hash a field and its value, and of a sorted set a member
+//! and its score. Those of a stream come in this order, and -1 stands for an unknown number:
+//!
+//! - `group`, name, last delivered id, entries read
+//! - `pending`, group, id, consumer, time of the delivery, deliveries
+//! - `consumer`, group, name, time seen, time active
+//! - `entry`, id, and fields with values
+//! - `end`, last id, entries added, greatest deleted id
+
+use bytes::Bytes;
+
+use super::batch::MAX_WALL;
+use super::commands::{double, scored_members, stream_elements, stream_length, unhashed};
+use super::{Batch, Call, Database, integer};
+use crate::kv::{Map, MapKind};
+
+pub type Element = Vec<Bytes>;
+
+/// The id of an entry that a consumer claims and acknowledges, only to become active. It is arbitrary, and
+/// in the last millisecond, so no real pending entry has it.
+const SPARE_ID: &[u8] = b"18446744073709551615-7046029254386353131";
+
+pub const fn has_single_words(kind: MapKind) -> bool {
+    matches!(kind, MapKind::List | MapKind::Set)
+}
+
+/// How many fields, elements, members or entries it has.
+pub(super) fn length(map: Map<'_>) -> usize {
+    match map.kind() {
+        MapKind::Hash | MapKind::List | MapKind::Set => map.len(),
+        MapKind::SortedSet => map.len() / 2,
+        MapKind::Stream => stream_length(map),
+    }
+}
+
+/// Its elements, without the first `skipped` ones.
+pub(super) fn all<'a>(map: Map<'a>, skipped: usize) -> Box<dyn Iterator<Item = Element> + 'a> {
+    let (fields, copy) = (map.range(skipped..usize::MAX), Bytes::copy_from_slice);
+    match map.kind() {
+        MapKind::Hash => Box::new(
+            fields.map(move |(field, value)| vec![copy(unhashed(&[], field)), copy(value)]),
+        ),
+        MapKind::List => Box::new(fields.map(move |(_, element)| vec![copy(element)])),
+        MapKind::Set => Box::new(fields.map(move |(field, _)| vec![copy(unhashed(&[], field))])),
+        MapKind::SortedSet => Box::new(scored_members(map, skipped)),
+        MapKind::Stream => Box::new(stream_elements(map, skipped, false)),
+    }
+}
+
+/// The elements that [`length`] counts.
+pub(super) fn data<'a>(map: Map<'a>) -> Box<dyn Iterator<Item = Element> + 'a> {
+    match map.kind() {
+        MapKind::Stream => Box::new(stream_elements(map, 0, true)),
+        _ => all(map, 0),
+    }
+}
+
+/// Checks the form of an element. The commands check what its words say.
+pub fn check(kind: MapKind, element: &[Bytes]) -> Result<(), &'static str> {
+    let are_times = |words: &[Bytes]| {
+        words.iter().all(|word| integer(word).is_some_and(|time| (-1..=MAX_WALL).contains(&time)))
+    };
+    let (is_right, form) = match (kind, element.first().map(|word| &word[..]), element.len()) {
+        (MapKind::List | MapKind::Set, _, words) => (words == 1, "expected one value"),
+        (MapKind::Hash, _, words) => (words == 2, "expected a field and its value"),
+        (MapKind::SortedSet, _, words) => {
+            (words == 2 && double(&element[1]).is_some(), "expected a member and its score")
+        }
+        (_, Some(b"pending"), 6) => (are_times(&element[4..5]), "the time is invalid"),
+        (_, Some(b"consumer"), 5) => (are_times(&element[3..]), "a time is invalid"),
+        (_, Some(b"group" | b"end"), 4) => (true, ""),
+        (_, Some(b"entry"), words @ 4..) => (words % 2 == 0, "a field has no value"),
+        _ => (false, "expected a group, pending, consumer, entry or end with all its words"),
+    };
+    if is_right { Ok(()) } else { Err(form) }
+}
+
+/// A collection that is restored.
+#[derive(Debug)]
+pub struct Target {
+    pub database: Database,
+    /// Its key, as the clients of that database name it.
+    pub name: Bytes,
+    pub kind: MapKind,
+}
+
+impl Target {
+    /// The batches that add elements which have passed [`check`]. Each is one transaction. The first
+    /// elements replace whatever the key holds.
+    pub fn restore(&self, elements: &[Element], is_first: bool) -> Vec<Batch> {
+        let mut steps = Steps { target: self, batches: Vec::new() };
+        steps.begin(0);
+        if is_first {
+            steps.add("DEL", &[]);
+        }
+        let words: Vec<&[u8]> = elements.iter().flatten().map(|word| &word[..]).collect();
+        match self.kind {
+            _ if elements.is_empty() => {}
+            MapKind::Hash => steps.add("HSET", &words),
+            MapKind::List => steps.add("RPUSH", &words),
+            MapKind::Set => steps.add("SADD", &words),
+            MapKind::SortedSet => {
+                let pairs = words.chunks_exact(2).flat_map(|pair| [pair[1], pair[0]]);
+                steps.add("ZADD", &pairs.collect::<Vec<_>>());
+            }
+            MapKind::Stream => {
+                if is_first {
+                    steps.add("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
+                    steps.add("XGROUP DESTROY", &[b""]);
+                }
+                elements.iter().for_each(|element| steps.add_to_stream(element));
+            }
+        }
+        steps.batches
+    }
+}
+
+struct Steps<'a> {
+    target: &'a Target,
+    batches: Vec<Batch>,
+}
+
+impl Steps<'_> {
+    /// Goes on with this time on the wall clock, which is the only way to set a consumer's times.
+    fn begin(&mut self, wall: i64) {
+        let wall = wall.max(0);
+        if self.batches.last().is_none_or(|batch| batch.wall != wall) {
+            let call =
+                Call { database: self.target.database, is_transaction: true, ..Call::default() };
+            self.batches.push(Batch { wall, calls: vec![call], ..Batch::default() });
+        }
+    }
+
+    /// Adds a command: its name, perhaps with a subcommand, then the key and these words.
+    fn add(&mut self, name: &'static str, words: &[&[u8]]) {
+        let head = name.split(' ').map(Bytes::from).chain([self.target.name.clone()]);
+        let command = head.chain(words.iter().map(|word| Bytes::copy_from_slice(word))).collect();
+        self.batches.last_mut().expect("one was begun").calls[0].commands.push(command);
+    }
+
+    /// Gives the empty stream an entry for a moment. Only an entry that exists can be claimed, but one that
+    /// is pending may have been deleted.
+    fn with_entry(&mut self, id: &[u8], claim: impl FnOnce(&mut Self)) {
+        // This gives an error if it isn't empty, because the elements are out of order.
+        self.add("XSETID", &[b"0-0"]);
+        self.add("XADD", &[id, b"", b""]);
+        claim(self);
+        self.add("XTRIM", &[b"MAXLEN", b"0"]);
+        self.add("XSETID", &[b"0-0", b"ENTRIESADDED", b"0"]);
+    }
+
+    fn add_to_stream(&mut self, element: &Element) {
+        let time = |word| integer(word).unwrap_or(0);
+        match element.iter().map(|word| &word[..]).collect::<Vec<_>>()[..] {
+            [b"group", name, last, read] => {
+                self.add("XGROUP CREATE", &[name, last, b"ENTRIESREAD", read])
+            }
+            [b"pending", group, id, consumer, delivered, count] => {
+                // No delivery can be later than the present.
+                self.begin(MAX_WALL);
+                let claim = [
+                    group,
+                    consumer,
+                    b"0",
+                    id,
+                    b"TIME",
+                    delivered,
+                    b"RETRYCOUNT",
+                    count,
+                    b"FORCE",
+                    b"JUSTID",
+                ];
+                self.with_entry(id, |steps| steps.add("XCLAIM", &claim));
+            }
+            [b"consumer", group, name, seen, active] => {
+                if time(active) >= 0 {
+                    self.begin(time(active));
+                    self.with_entry(SPARE_ID, |steps| {
+                        steps.add("XCLAIM", &[group, name, b"0", SPARE_ID, b"FORCE", b"JUSTID"]);
+                        steps.add("XACK", &[group, SPARE_ID]);
+                    });
+                }
+                // A claim that gets nothing creates the consumer, and counts as seen.
+                self.begin(time(seen));
+                self.add("XCLAIM", &[group, name, b"0", b"0-0"]);
+            }
+            [b"entry", ref words @ ..] => self.add("XADD", words),
+            [b"end", last, added, deleted] => {
+                self.add("XSETID", &[last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted]);
+            }
+            _ => {}
+        }
+    }
+}

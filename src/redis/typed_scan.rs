@@ -1,0 +1,259 @@
+//! A scan that tells the type and size of each key, and the [elements](super::elements) of collections.
+//! docs/state-machine.md has the encodings.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::batch::{put_list, put_words, read_words};
+use super::elements::{self, Element};
+use super::reply_codec::{read_bytes, read_list};
+use crate::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Typed};
+use crate::machine::fields::{read_up_to, reader_after};
+use crate::model::{ByteReader, Index, Malformed, PutBytes};
+
+/// The first byte of the query, and that of each page of its answer.
+const TYPED_SCAN: u8 = 16;
+const TYPED_PAGE: u8 = 41;
+
+/// One of these bytes comes before each record of a page and after the last one.
+const LAST: u8 = 0;
+const LENGTH: u8 = 1;
+const VALUE: u8 = 2;
+const CURSOR: u8 = 3;
+const COLLECTION: u8 = 4;
+
+/// The most elements of a record, and their most bytes unless it has only one. So the records of a
+/// collection don't depend on where pages end.
+const RECORD_ELEMENTS: usize = 1000;
+const RECORD_BYTES: usize = 64 << 10;
+
+/// Which elements of each collection a scan tells.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Detail {
+    Nothing = 0,
+    /// One record with the first ones. Of a stream these are only entries.
+    First = 1,
+    /// All, in as many records as that takes.
+    All = 2,
+}
+
+/// The query. It can only be asked as a scan, since the answer may have many pages.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TypedScan<'a> {
+    pub scan: Scan<'a>,
+    pub detail: Detail,
+    pub resume: Resume,
+}
+
+/// Where a collection continues. If it has changed since, it begins again.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Resume {
+    pub key: Vec<u8>,
+    pub mod_index: Index,
+    pub offset: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TypedPage {
+    pub records: Vec<TypedRecord>,
+    /// Where the next page begins, as for a plain scan; `None` after the last key.
+    pub cursor: Option<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TypedRecord {
+    pub key: Bytes,
+    pub version: u64,
+    pub mod_index: Index,
+    pub content: Content,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Content {
+    /// The length of a string, if only keys were asked for.
+    Length(u32),
+    Value(Bytes),
+    Collection(Collection),
+}
+
+/// A collection, with some of its elements.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Collection {
+    pub kind: MapKind,
+    /// What `HLEN`, `LLEN`, `SCARD`, `ZCARD` or `XLEN` answers.
+    pub length: u64,
+    /// About how much memory it takes.
+    pub bytes: u64,
+    /// How many elements come before these.
+    pub offset: u64,
+    /// Whether another record of it follows.
+    pub has_more: bool,
+    pub elements: Vec<Element>,
+}
+
+impl<'a> TypedScan<'a> {
+    pub fn is_kind_of(query: &[u8]) -> bool {
+        query.first() == Some(&TYPED_SCAN)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![TYPED_SCAN, self.detail as u8];
+        out.put_long_bytes(&self.resume.key);
+        out.put_u64_le(self.resume.mod_index.0);
+        out.put_u64_le(self.resume.offset);
+        Query::Scan(self.scan).encode(&mut out);
+        out
+    }
+
+    pub fn decode(bytes: &'a [u8]) -> Result<TypedScan<'a>, Malformed> {
+        let mut reader = reader_after(TYPED_SCAN, "query", bytes)?;
+        let detail = read_up_to(Detail::All as u8, "detail", &mut reader)?;
+        let detail = [Detail::Nothing, Detail::First, Detail::All][usize::from(detail)];
+        let resume = Resume {
+            key: reader.long_bytes("key", MAX_KEY_BYTES)?.to_vec(),
+            mod_index: Index(reader.u64("modification index")?),
+            offset: reader.u64("offset")?,
+        };
+        match Query::decode(&bytes[reader.offset()..])? {
+            Query::Scan(scan) => Ok(TypedScan { scan, detail, resume }),
+            _ => Err(reader.invalid("scan", 0, bytes[reader.offset()].into())),
+        }
+    }
+
+    /// Appends the first page of the answer, which ends with the record that gives it `max_bytes`. Returns
+    /// the encoded query for the other pages, if there are any.
+    pub fn put_page(
+        mut self,
+        state: &State,
+        max_bytes: u32,
+        out: &mut BytesMut,
+    ) -> Option<Vec<u8>> {
+        let (scan, store) = (self.scan, &state.0.machine);
+        out.put_u8(TYPED_PAGE);
+        let (start, max_bytes) = (out.len(), scan.max_bytes.clamp(1, max_bytes) as usize);
+        let mut last = scan.to;
+        for (key, item) in store.scanned(&scan) {
+            let map = match item.value.is_empty().then(|| store.typed(key)).flatten() {
+                Some((Typed::Map(map), _)) => Some(map),
+                _ => None,
+            };
+            if (&self.resume.key[..], self.resume.mod_index) != (key, item.mod_index) {
+                self.resume.offset = 0;
+            }
+            loop {
+                if self.scan.limit == 0 || out.len() - start >= max_bytes {
+                    let cursor = if scan.backward { last } else { key };
+                    out.put_u8(CURSOR);
+                    out.put_long_bytes(cursor);
+                    self.resume =
+                        Resume { key: key.into(), mod_index: item.mod_index, ..self.resume };
+                    let rest = TypedScan { scan: self.scan.behind(cursor), ..self };
+                    return (rest.scan.limit > 0).then(|| rest.encode());
+                }
+                self.resume.offset = self.put_record(key, item, map, out);
+                if self.resume.offset == 0 {
+                    break;
+                }
+            }
+            (last, self.scan.limit) = (key, self.scan.limit - 1);
+        }
+        out.put_u8(LAST);
+        None
+    }
+
+    /// Appends a record, and returns the offset of the key's next one; 0 if none follows.
+    fn put_record(
+        &self,
+        key: &[u8],
+        item: Item<'_>,
+        map: Option<Map<'_>>,
+        out: &mut BytesMut,
+    ) -> u64 {
+        let string = if self.scan.keys_only { LENGTH } else { VALUE };
+        out.put_u8(if map.is_some() { COLLECTION } else { string });
+        out.put_long_bytes(key);
+        out.put_u64_le(item.version);
+        out.put_u64_le(item.mod_index.0);
+        let Some(map) = map else {
+            out.put_u32_le(item.value.len() as u32);
+            out.put_slice(if self.scan.keys_only { &[] } else { item.value });
+            return 0;
+        };
+        let offset = self.resume.offset;
+        let (told, has_more) = match self.detail {
+            Detail::Nothing => (Vec::new(), false),
+            Detail::First => (one_record(elements::data(map)).0, false),
+            Detail::All => one_record(elements::all(map, offset.try_into().unwrap_or(usize::MAX))),
+        };
+        out.put_u8(map.kind() as u8);
+        out.put_u64_le(elements::length(map) as u64);
+        out.put_u64_le(map.bytes());
+        out.put_u64_le(offset);
+        out.put_bool(has_more);
+        put_list(&told, out, |words, out| put_words(words, out));
+        if has_more { offset + told.len() as u64 } else { 0 }
+    }
+}
+
+/// The elements of a record, and whether more follow.
+fn one_record(elements: impl Iterator<Item = Element>) -> (Vec<Element>, bool) {
+    let (mut told, mut bytes) = (Vec::new(), 0);
+    for element in elements {
+        bytes += element.iter().map(|word| 4 + word.len()).sum::<usize>();
+        if told.len() == RECORD_ELEMENTS || bytes > RECORD_BYTES && !told.is_empty() {
+            return (told, true);
+        }
+        told.push(element);
+    }
+    (told, false)
+}
+
+impl TypedPage {
+    pub fn decode(page: &Bytes) -> Result<TypedPage, Malformed> {
+        let mut reader = reader_after(TYPED_PAGE, "answer", page)?;
+        let mut records = Vec::new();
+        let cursor = loop {
+            match read_up_to(COLLECTION, "what follows", &mut reader)? {
+                LAST => break None,
+                CURSOR => break Some(reader.long_bytes("cursor", MAX_KEY_BYTES)?.to_vec()),
+                tag => records.push(TypedRecord::decode(tag, &mut reader, page)?),
+            }
+        };
+        reader.finish()?;
+        Ok(TypedPage { records, cursor })
+    }
+}
+
+impl TypedRecord {
+    fn decode(
+        tag: u8,
+        reader: &mut ByteReader<'_>,
+        page: &Bytes,
+    ) -> Result<TypedRecord, Malformed> {
+        let (key, version) = (read_bytes(reader, page)?, reader.u64("version")?);
+        let mod_index = Index(reader.u64("modification index")?);
+        let content = match tag {
+            LENGTH => Content::Length(reader.u32("length")?),
+            VALUE => Content::Value(read_bytes(reader, page)?),
+            _ => Content::Collection(Collection {
+                kind: MapKind::decode(reader)?,
+                length: reader.u64("length")?,
+                bytes: reader.u64("bytes")?,
+                offset: reader.u64("offset")?,
+                has_more: reader.bool("more")?,
+                elements: read_list(reader, |reader| read_words(reader, page))?,
+            }),
+        };
+        Ok(TypedRecord { key, version, mod_index, content })
+    }
+
+    pub const fn collection(&self) -> Option<&Collection> {
+        if let Content::Collection(collection) = &self.content { Some(collection) } else { None }
+    }
+
+    /// Where its collection continues, if another record of it follows.
+    pub fn resume(&self) -> Option<Resume> {
+        let collection = self.collection().filter(|it| it.has_more)?;
+        let offset = collection.offset.saturating_add(collection.elements.len() as u64);
+        Some(Resume { key: self.key.to_vec(), mod_index: self.mod_index, offset })
+    }
+}
