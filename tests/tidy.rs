@@ -43,7 +43,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
         "raft-ctl",
         &[
             "model", "wire", "storage", "machine", "kv", "config", "tls", "daemon", "metrics",
-            "client", "repair",
+            "client", "repair", "redis",
         ],
     ),
     ("raft-gate", &["model", "wire", "kv", "redis", "config", "tls", "daemon", "client"]),

@@ -149,7 +149,7 @@ pub(crate) enum Command {
     ///
     /// Takes one JSON object per line: {"key":"user:1","value":"ann"}. Bytes that aren't UTF-8 are
     /// written as {"b64":"..."}. Other fields are ignored, so the output of `export` can be
-    /// imported.
+    /// imported, also its lines with the elements of hashes, lists, sets, sorted sets and streams.
     ///
     /// Every line takes effect exactly once, even if leaders change meanwhile. Lines with the same
     /// key take effect in their order. If nothing could be written for --timeout (30s here), the
@@ -159,7 +159,8 @@ pub(crate) enum Command {
     ///
     /// Prints one JSON object per line, in the order of the keys' bytes, all as of one entry of the
     /// log. If a node fails in the middle, another one continues with a later state, and a note on
-    /// standard error says so.
+    /// standard error says so. A hash, list, set, sorted set or stream takes one line for each 1,000
+    /// elements.
     Export(KeysArgs),
     /// Open, list and close sessions
     ///

@@ -1,9 +1,14 @@
 //! `get`: print the values of keys.
 
 use raft_node::client::Value;
+use raft_node::kv::{MAX_KEY_BYTES, Scan};
+use raft_node::model::Index;
+use raft_node::redis::typed_scan::{Collection, Content, Detail, TypedRecord};
 use serde::Serialize;
 
 use super::answers;
+use super::collections::{self, CollectionObject};
+use super::reading::Reading;
 use crate::age::Age;
 use crate::cli::GetArgs;
 use crate::context::Context;
@@ -15,11 +20,16 @@ use crate::output::{self, Blob, Output, VERSION};
 /// How many keys one request asks for at most.
 const KEYS_AT_ONCE: usize = 256;
 
+/// How many elements of a collection a terminal gets without --full.
+const SHOWN_ELEMENTS: usize = 20;
+
 #[derive(Serialize)]
 struct GetObject<'a> {
     v: u32,
     key: Blob<'a>,
     value: Option<Blob<'a>>,
+    #[serde(flatten)]
+    collection: Option<CollectionObject<'a>>,
     version: Option<u64>,
     mod_index: Option<u64>,
     read_index: u64,
@@ -41,18 +51,26 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
         let age = Age::of(&seen, context);
         oldest = age.map(|age| age.or_older(oldest));
         for (key, value) in asked.iter().zip(&seen.answer) {
-            let value = value.as_ref();
-            match out.is_json() {
-                true => out.json(&GetObject {
+            // To a plain read, a collection is an empty value.
+            let is_empty = value.as_ref().is_some_and(|value| value.value.is_empty());
+            let (value, collection, read_index) = match is_empty {
+                true => read_typed(key, context)?,
+                false => (value.clone(), None, seen.read_index),
+            };
+            let (value, collection) = (value.as_ref(), collection.as_ref());
+            match collection {
+                _ if out.is_json() => out.json(&GetObject {
                     v: VERSION,
                     key: Blob(key),
-                    value: value.map(|value| Blob(&value.value)),
+                    value: value.filter(|_| collection.is_none()).map(|value| Blob(&value.value)),
+                    collection: collection.map(|it| CollectionObject::new(it, true)),
                     version: value.map(|value| value.version),
                     mod_index: value.map(|value| value.mod_index.0),
-                    read_index: seen.read_index.0,
+                    read_index: read_index.0,
                     age_seconds: age,
                 })?,
-                false => print(key, value, args, out)?,
+                Some(collection) => print_collection(key, collection, args, out)?,
+                None => print(key, value, args, out)?,
             }
             if value.is_none() {
                 exit = Exit::Negative;
@@ -65,6 +83,60 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
         age.print();
     }
     Ok(exit)
+}
+
+/// Reads a key again, with its type.
+fn read_typed(
+    key: &[u8],
+    context: &Context,
+) -> Result<(Option<Value>, Option<Collection>, Index), CliError> {
+    let after = [key, &[0]].concat();
+    // The prefix alone ends the range if no key is longer.
+    let to = if key.len() < MAX_KEY_BYTES as usize { &after[..] } else { &[] };
+    let mut found = (None, None, Index::ZERO);
+    let scan = Scan { prefix: key, to, ..Scan::ALL };
+    Reading::new(context, scan, Detail::First).each_page(|page, _| {
+        found.2 = page.read_index;
+        if let Some(TypedRecord { version, mod_index, content, .. }) =
+            page.answer.records.first().cloned()
+        {
+            let value =
+                if let Content::Value(value) = &content { value.to_vec() } else { Vec::new() };
+            found.0 = Some(Value { value, version, mod_index });
+            if let Content::Collection(collection) = content {
+                found.1 = Some(collection);
+            }
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+fn print_collection(
+    key: &[u8],
+    collection: &Collection,
+    args: &GetArgs,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let (key, summary) = (output::quoted(key), collections::summary(collection));
+    if args.raw {
+        return Err(CliError::usage(format!("--raw writes a string, but {key} is {summary}"))
+            .hint("leave out --raw, or use `raft-ctl export`"));
+    }
+    if args.keys.len() > 1 {
+        return out.line(format!("{key} = {summary}"));
+    }
+    out.line(summary)?;
+    let room = answers::room(args.full, out);
+    let most = if room == usize::MAX { usize::MAX } else { SHOWN_ELEMENTS };
+    let shown = &collection.elements[..collection.elements.len().min(most)];
+    for element in shown {
+        out.line(collections::element(collection.kind, element, room))?;
+    }
+    match collection.length.saturating_sub(shown.len() as u64) {
+        0 => Ok(()),
+        more => out.line(format!("... {} more; `raft-ctl export` prints all", output::count(more))),
+    }
 }
 
 fn print(

@@ -3,19 +3,21 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use raft_node::client::{Page, Record, Seen};
-use raft_node::kv::{MAX_KEY_BYTES, Scan};
-use raft_node::model::Index;
+use bytes::Bytes;
+use raft_node::kv::{MAX_KEY_BYTES, MapKind, Scan};
+use raft_node::redis::typed_scan::{Content, Detail, TypedRecord};
 use serde::Serialize;
+use serde_json::json;
 
 use super::answers;
+use super::collections::{self, CollectionObject};
+use super::reading::Reading;
 use crate::age::Age;
 use crate::cli::{KeysArgs, ScanArgs};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
 use crate::output::{self, Blob, DIM, Output, VERSION, styled};
 use crate::progress::Progress;
 
@@ -25,6 +27,14 @@ struct RecordObject<'a> {
     key: Blob<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Blob<'a>>,
+    #[serde(flatten)]
+    collection: Option<CollectionObject<'a>>,
+    /// How many elements of the collection the lines before this one have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offset: Option<u64>,
+    /// Whether the next line continues it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    more: Option<bool>,
     version: u64,
     mod_index: u64,
 }
@@ -41,11 +51,19 @@ struct EndObject<'a> {
     age_seconds: Option<Age>,
 }
 
-impl<'a> From<&'a Record> for RecordObject<'a> {
-    fn from(record: &'a Record) -> RecordObject<'a> {
+impl RecordObject<'_> {
+    fn new(record: &TypedRecord, with_elements: bool) -> RecordObject<'_> {
+        let part = record.collection().filter(|_| with_elements);
         RecordObject {
             key: Blob(&record.key),
-            value: record.value.as_deref().map(Blob),
+            value: if let Content::Value(value) = &record.content {
+                Some(Blob(value))
+            } else {
+                None
+            },
+            collection: record.collection().map(|it| CollectionObject::new(it, with_elements)),
+            offset: part.map(|it| it.offset),
+            more: part.map(|it| it.has_more),
             version: record.version,
             mod_index: record.mod_index.0,
         }
@@ -53,15 +71,21 @@ impl<'a> From<&'a Record> for RecordObject<'a> {
 }
 
 pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let mut reading = Reading::new(context, &args.keys, args.limit, args.keys_only)?;
+    let scan = Scan { keys_only: args.keys_only, ..scan_of(&args.keys)? };
+    let mut reading = Reading::new(context, scan, Detail::Nothing);
+    reading.limit = args.limit.unwrap_or(u64::MAX);
     let (mut oldest, room) = (None, answers::room(args.full, out));
     reading.each_page(|page, _| {
         oldest = Age::of(page, context).map(|age| age.or_older(oldest));
         for record in &page.answer.records {
-            if out.is_json() {
-                out.json(&RecordObject::from(record))?;
-            } else {
-                out.line(answers::pair(&record.key, record.value.as_deref(), room))?;
+            let pair = |value| answers::pair(&record.key, value, room);
+            match &record.content {
+                _ if out.is_json() => out.json(&RecordObject::new(record, false))?,
+                Content::Value(value) => out.line(pair(Some(value)))?,
+                Content::Collection(collection) if !args.keys_only => {
+                    out.line(format!("{} = {}", pair(None), collections::summary(collection)))?;
+                }
+                _ => out.line(pair(None))?,
             }
         }
         out.flush()
@@ -97,11 +121,16 @@ pub(crate) fn export(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let mut reading = Reading::new(context, keys, None, false)?;
+    let mut reading = Reading::new(context, scan_of(keys)?, Detail::All);
     let mut progress = Progress::counting("exported", !out.is_terminal());
+    let mut unfinished = None;
     let result = reading.each_page(|page, keys_read| {
         for record in &page.answer.records {
-            out.json(&RecordObject::from(record))?;
+            let collection = record.collection();
+            let next = collection.filter(|it| it.has_more).map(|it| (record.key.clone(), it.kind));
+            let before = std::mem::replace(&mut unfinished, next);
+            withdraw(before.filter(|_| collection.is_none_or(|it| it.offset == 0)), out)?;
+            out.json(&RecordObject::new(record, true))?;
         }
         progress.set(keys_read);
         out.flush()
@@ -109,11 +138,29 @@ pub(crate) fn export(
     if let Err(error) = result {
         progress.clear();
         out.flush()?;
-        return Err(reading.stopped(error));
+        return Err(stopped(&reading, error));
     }
+    withdraw(unfinished, out)?;
     progress.finish(&format!("{} keys exported", output::count(reading.keys_read)));
     reading.note_moments();
     Ok(Exit::Done)
+}
+
+/// If a collection has changed while a node failed, its lines so far aren't all of it. An empty one makes
+/// `import` delete them again.
+fn withdraw(unfinished: Option<(Bytes, MapKind)>, out: &mut Output) -> Result<(), CliError> {
+    let Some((key, kind)) = unfinished else { return Ok(()) };
+    out.json(&json!({ "key": Blob(&key), "type": kind.name(), "elements": [] }))
+}
+
+fn scan_of(keys: &KeysArgs) -> Result<Scan<'_>, CliError> {
+    Ok(Scan {
+        prefix: bounded("PREFIX", &keys.prefix)?,
+        from: bounded("--from", &keys.from)?,
+        to: bounded("--to", &keys.to)?,
+        backward: keys.reverse,
+        ..Scan::ALL
+    })
 }
 
 fn bounded<'a>(what: &str, key: &'a OsString) -> Result<&'a [u8], CliError> {
@@ -125,97 +172,16 @@ fn bounded<'a>(what: &str, key: &'a OsString) -> Result<&'a [u8], CliError> {
     Err(CliError::new(Code::TooLarge, message).hint("nothing was sent"))
 }
 
-/// Reads keys in order: all as of one entry, if no node fails in the middle.
-struct Reading<'a> {
-    context: &'a Context,
-    scan: Scan<'a>,
-    /// How many keys are requested.
-    limit: u64,
-    /// Where the next page begins, or `None` after the last page. In reverse order, the next page
-    /// begins below this key.
-    cursor: Option<Vec<u8>>,
-    /// How many keys were read so far.
-    keys_read: u64,
-    /// The lowest and the highest entry as of which a page was read.
-    moments: Option<(Index, Index)>,
-}
-
-impl<'a> Reading<'a> {
-    fn new(
-        context: &'a Context,
-        keys: &'a KeysArgs,
-        limit: Option<u64>,
-        keys_only: bool,
-    ) -> Result<Reading<'a>, CliError> {
-        let scan = Scan {
-            prefix: bounded("PREFIX", &keys.prefix)?,
-            from: bounded("--from", &keys.from)?,
-            to: bounded("--to", &keys.to)?,
-            backward: keys.reverse,
-            keys_only,
-            ..Scan::ALL
-        };
-        let limit = limit.unwrap_or(u64::MAX);
-        let cursor = Some(scan.cursor().to_vec());
-        Ok(Reading { context, scan, limit, cursor, keys_read: 0, moments: None })
-    }
-
-    /// Passes every page to `each`, with the number of keys so far. If a node fails in the middle,
-    /// another one continues with a later state.
-    fn each_page(
-        &mut self,
-        mut each: impl FnMut(&Seen<Page>, u64) -> Result<(), CliError>,
-    ) -> Result<(), CliError> {
-        let mut client = self.context.client();
-        while let Some(cursor) = self.cursor.clone().filter(|_| self.keys_read < self.limit) {
-            let before = self.keys_read;
-            let limit = u32::try_from(self.limit - before).unwrap_or(u32::MAX);
-            let scan = Scan { limit, ..self.scan.behind(&cursor) };
-            let pages = client.pages(&scan);
-            for page in pages.map_err(|failure| explain::failed(&failure, self.context))? {
-                let page = match page {
-                    Ok(page) => page,
-                    Err(interrupted) if self.keys_read == before => {
-                        return Err(CliError::new(Code::TimedOut, interrupted.to_string())
-                            .hint("try again, or see `raft-ctl status`"));
-                    }
-                    Err(_) => break,
-                };
-                self.keys_read += page.answer.records.len() as u64;
-                let at = page.read_index;
-                let (lowest, highest) = self.moments.unwrap_or((at, at));
-                self.moments = Some((lowest.min(at), highest.max(at)));
-                each(&page, self.keys_read)?;
-                self.cursor = page.answer.cursor;
-            }
-        }
-        Ok(())
-    }
-
-    /// Prints a note if not all keys are as of one entry.
-    fn note_moments(&self) {
-        if let Some((lowest, highest)) = self.moments.filter(|(lowest, highest)| lowest != highest)
-        {
-            let (lowest, highest) = (output::count(lowest.0), output::count(highest.0));
-            output::note(&format!(
-                "note: a node failed in the middle, so the keys were read between entries {lowest} and \
-                 {highest}, not at one moment: of a key that was changed meanwhile, you may see the old \
-                 or the new value"
-            ));
-        }
-    }
-
-    /// Adds to the error how far the command got.
-    fn stopped(&self, error: CliError) -> CliError {
-        let next = self.cursor.as_deref().unwrap_or_default();
-        let (before, on) = match self.scan.backward {
-            true => ("below", "--to"),
-            false => ("equal to or above", "--from"),
-        };
-        error.detail(format!(
-            "{} keys were printed; the next one is {before} {}: continue with {on}",
-            output::count(self.keys_read),
-            output::quoted(next)
-        ))
-    }
+/// Adds to the error how far the command got.
+fn stopped(reading: &Reading<'_>, error: CliError) -> CliError {
+    let next = reading.cursor.as_deref().unwrap_or_default();
+    let (before, on) = match reading.scan.backward {
+        true => ("below", "--to"),
+        false => ("equal to or above", "--from"),
+    };
+    error.detail(format!(
+        "{} keys were printed; the next one is {before} {}: continue with {on}",
+        output::count(reading.keys_read),
+        output::quoted(next)
+    ))
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use raft_node::client::{NumberOutcome, Outcome};
+use raft_node::client::{Done, NumberOutcome, Outcome};
 use raft_node::kv::{MAX_KEYS, SessionState, Settings};
 use raft_node::model::LogTime;
 use serde_json::json;
 
-use super::answers;
+use super::{answers, replies};
 use crate::cli::SessionCommand;
 use crate::codes::Code;
 use crate::context::Context;
@@ -125,6 +125,19 @@ pub(crate) fn outcome(context: &Context, out: &mut Output) -> Result<Exit, CliEr
     let (Some(name), Some(number)) = (&context.global.client_id, context.global.seq) else {
         return Err(CliError::usage("outcome needs --client-id and --seq: those of the request"));
     };
+    let encoded = context.request(|client| client.encoded_outcome(name.as_bytes(), number))?;
+    if let Some(Done { id, answer }) = encoded.answer
+        && let Some((replies, text)) = replies::decode(&answer)
+    {
+        match out.is_json() {
+            true => out.json(&json!({
+                "v": VERSION, "outcome": "ok", "read_index": encoded.read_index.0, "state": "done",
+                "index": id.index.0, "term": id.term.0, "answer": { "replies": replies },
+            }))?,
+            false => out.line(format!("done: {text}  {}", answers::entry(id)))?,
+        }
+        return Ok(Exit::Done);
+    }
     let seen = context.request(|client| client.outcome(name.as_bytes(), number))?;
     let mut fields = json!({ "v": VERSION, "outcome": "ok", "read_index": seen.read_index.0 });
     let (state, text, exit) = match &seen.answer {

@@ -34,6 +34,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// KiB.
 const MAX_VARIABLE_BYTES: usize = 64 << 10;
 
+/// Events don't tell the type of a key.
+const EMPTY_VALUE: &str = "note: a change of a hash, list, set, sorted set or stream shows as an empty \
+                           value; `raft-ctl get KEY` shows what the key holds";
+
 /// A change, as `--json` prints it.
 #[derive(Serialize)]
 struct EventObject<'a> {
@@ -62,10 +66,16 @@ pub(crate) fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Resu
         let prints = args.command.is_empty() && out.is_json();
         tell_if_ahead(watch.next_index(), last, context, prints.then_some(&mut *out))?;
     }
+    let mut has_explained = false;
     while !stopped.load(Ordering::Relaxed) {
         let before = watch.next_index();
         let told = watch.next(POLL_INTERVAL).map_err(|end| ended(end, Some(before), context))?;
         for event in told.iter().flat_map(|told| &told.events) {
+            if matches!(parts(event), (_, Some((_, []))))
+                && !std::mem::replace(&mut has_explained, true)
+            {
+                output::note(EMPTY_VALUE);
+            }
             let Some((program, arguments)) = args.command.split_first() else {
                 print(event, args.full, out)?;
                 continue;

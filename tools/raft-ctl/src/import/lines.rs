@@ -5,6 +5,7 @@ use std::io::{self, BufRead};
 use raft_node::kv::MAX_COMMAND_BYTES;
 use serde::de::{Deserialize, Deserializer, Error as _};
 
+use super::collection::{Part, Sequence};
 use super::foreign;
 use crate::input;
 use crate::output::OwnedBlob;
@@ -19,7 +20,31 @@ pub(crate) struct Line {
     /// From 1.
     pub(crate) number: u64,
     pub(crate) key: Vec<u8>,
-    pub(crate) value: Vec<u8>,
+    pub(crate) value: Value,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Value {
+    String(Vec<u8>),
+    Part(Part),
+}
+
+impl Line {
+    /// The bytes of its value or elements.
+    pub(crate) fn bytes(&self) -> u64 {
+        match &self.value {
+            Value::String(value) => value.len() as u64,
+            Value::Part(part) => part.elements.iter().flatten().map(|it| it.len() as u64).sum(),
+        }
+    }
+
+    /// The line at which its key begins. An import can only be continued at such a line.
+    pub(crate) fn start(&self) -> u64 {
+        match &self.value {
+            Value::String(_) => self.number,
+            Value::Part(part) => part.start,
+        }
+    }
 }
 
 /// A line that can't be imported.
@@ -42,6 +67,9 @@ pub(crate) struct Lines<R> {
     has_returns: bool,
     /// Whether everything was read.
     pub(super) ended: bool,
+    sequence: Sequence,
+    /// A line that was read and not returned yet.
+    held: Option<Result<Line, WrongLine>>,
 }
 
 #[derive(serde::Deserialize)]
@@ -52,7 +80,7 @@ struct Record {
     value: OwnedBlob,
 }
 
-fn key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
+pub(super) fn key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
     named("key", deserializer)
 }
 
@@ -75,6 +103,8 @@ impl<R: BufRead> Lines<R> {
             after_return: false,
             has_returns: false,
             ended: false,
+            sequence: Sequence::default(),
+            held: None,
         }
     }
 
@@ -90,6 +120,23 @@ impl<R: BufRead> Lines<R> {
 
     /// The next line, or `None` at the end. After a wrong line, the next one can still be read.
     pub(crate) fn next(&mut self) -> io::Result<Option<Result<Line, WrongLine>>> {
+        if self.held.is_some() {
+            return Ok(self.held.take());
+        }
+        let line = self.read()?;
+        let (unfinished, line) = self.sequence.check(line);
+        let Some(unfinished) = unfinished else { return Ok(line) };
+        self.held = line;
+        Ok(Some(Err(unfinished)))
+    }
+
+    /// The line at which an import continues that has done all lines so far.
+    pub(crate) fn first_unread(&self) -> u64 {
+        let held = self.held.as_ref().map(|_| self.number);
+        self.sequence.start().or(held).unwrap_or(self.number + 1)
+    }
+
+    fn read(&mut self) -> io::Result<Option<Result<Line, WrongLine>>> {
         loop {
             let after_return = std::mem::take(&mut self.after_return);
             self.buffer.clear();
@@ -162,9 +209,15 @@ fn parse(text: &[u8], number: u64) -> Result<Line, WrongLine> {
     if let Some(advice) = foreign::other_store(text) {
         return Err(wrong(advice.to_owned()));
     }
-    let record: Record =
-        serde_json::from_slice(text).map_err(|error| wrong(explain(text, &error)))?;
-    let Record { key: OwnedBlob(key), value: OwnedBlob(value) } = record;
+    let unreadable = |error| wrong(explain(text, &error));
+    let (key, value) = match serde_json::from_slice(text) {
+        Ok(Record { key: OwnedBlob(key), value: OwnedBlob(value) }) => (key, Value::String(value)),
+        Err(_) if Part::is_kind_of(text) => {
+            let (key, part) = Part::parse(text, number).map_err(unreadable)?;
+            (key, Value::Part(part))
+        }
+        Err(error) => return Err(unreadable(error)),
+    };
     input::check_key(&key).map_err(wrong)?;
     Ok(Line { number, key, value })
 }
@@ -202,6 +255,10 @@ fn explain(text: &[u8], error: &serde_json::Error) -> String {
 mod tests {
     use super::*;
 
+    fn string(value: &[u8]) -> Value {
+        Value::String(value.to_vec())
+    }
+
     fn all(text: &[u8]) -> Vec<Result<Line, WrongLine>> {
         // A small buffer, so that lines don't end where reads do.
         let mut lines = Lines::new(io::BufReader::with_capacity(7, text));
@@ -218,8 +275,8 @@ mod tests {
         let text = b"{\"key\":\"a\",\"value\":\"1\"}\n\n  \r\n\
                      {\"key\":{\"b64\":\"/w==\"},\"value\":\"\",\"version\":3,\"mod_index\":9}";
         let lines: Vec<Line> = all(text).into_iter().map(Result::unwrap).collect();
-        assert_eq!(lines[0], Line { number: 1, key: b"a".to_vec(), value: b"1".to_vec() });
-        assert_eq!(lines[1], Line { number: 4, key: vec![255], value: vec![] });
+        assert_eq!(lines[0], Line { number: 1, key: b"a".to_vec(), value: string(b"1") });
+        assert_eq!(lines[1], Line { number: 4, key: vec![255], value: string(b"") });
     }
 
     #[test]
@@ -276,7 +333,11 @@ mod tests {
             (r#"{"key":"a","value":"Yg==","version":1,"mod_index":2}"#, "Yg=="),
         ] {
             let found = all(line.as_bytes()).remove(0).unwrap();
-            assert_eq!((&found.key[..], &found.value[..]), (&b"a"[..], value.as_bytes()), "{line}");
+            assert_eq!(
+                (&found.key[..], found.value),
+                (&b"a"[..], string(value.as_bytes())),
+                "{line}"
+            );
         }
     }
 
@@ -306,8 +367,8 @@ mod tests {
         for saved in [text.as_bytes(), &little, &big] {
             let lines: Vec<Line> = all(saved).into_iter().map(Result::unwrap).collect();
             let key = "\u{fc}".as_bytes().to_vec();
-            assert_eq!(lines[0], Line { number: 1, key, value: b"1".to_vec() });
-            assert_eq!(lines[1], Line { number: 3, key: b"b".to_vec(), value: b"2".to_vec() });
+            assert_eq!(lines[0], Line { number: 1, key, value: string(b"1") });
+            assert_eq!(lines[1], Line { number: 3, key: b"b".to_vec(), value: string(b"2") });
         }
     }
 

@@ -1,6 +1,7 @@
 //! Imports keys: lines are distributed over several connections by their keys, and each is put
 //! exactly once.
 
+mod collection;
 mod foreign;
 mod lines;
 mod worker;
@@ -14,10 +15,11 @@ use std::thread::{self, JoinHandle};
 
 use raft_node::client::{Failure, Setup};
 
+use lines::Value;
 pub(crate) use lines::{Line, Lines, WrongLine};
 use worker::{Failed, Shared, Worker};
 
-/// How many lines a worker gets at a time.
+/// How many lines a worker gets at a time. A line with more elements than that ends a group.
 const GROUP_LINES: usize = 64;
 
 /// How many groups of lines may wait for a worker.
@@ -86,10 +88,10 @@ pub(crate) fn check<R: BufRead>(from: R, mut progress: impl FnMut(u64)) -> Impor
             Ok(None) => return imported,
             Err(error) => break Why::Input(error),
         };
-        imported.value_bytes += line.map_or(0, |line| line.value.len() as u64);
+        imported.value_bytes += line.map_or(0, |line| line.bytes());
         progress(lines.bytes());
     };
-    imported.stopped = Some(Stopped { why, first_undone: lines.number + 1, unsure: 0 });
+    imported.stopped = Some(Stopped { why, first_undone: lines.first_unread(), unsure: 0 });
     imported
 }
 
@@ -125,7 +127,7 @@ pub(crate) fn import<R: BufRead>(
     imported.value_bytes = shared.value_bytes.load(Ordering::Relaxed);
     imported.wrong.append(&mut shared.refused());
     imported.wrong.sort_by_key(|wrong| wrong.number);
-    let first_unread = (why.is_some() || !lines.ended).then_some(lines.number + 1);
+    let first_unread = (why.is_some() || !lines.ended).then_some(lines.first_unread());
     let undone = failed.iter().map(|one| one.first_undone).chain([first_unread, crew.first_unsent]);
     let first_undone = undone.flatten().min().unwrap_or(u64::MAX);
     let unsure = failed.iter().map(|one| one.unsure).sum();
@@ -167,13 +169,14 @@ impl Crew {
         let mut hasher = DefaultHasher::new();
         line.key.hash(&mut hasher);
         let to = (hasher.finish() % self.groups.len() as u64) as usize;
+        let is_long = matches!(&line.value, Value::Part(part) if part.elements.len() > GROUP_LINES);
         self.groups[to].push(line);
-        self.groups[to].len() < GROUP_LINES || self.send(to)
+        (self.groups[to].len() < GROUP_LINES && !is_long) || self.send(to)
     }
 
     fn send(&mut self, to: usize) -> bool {
         let group = std::mem::replace(&mut self.groups[to], Vec::with_capacity(GROUP_LINES));
-        let Some(first) = group.first().map(|line| line.number) else { return true };
+        let Some(first) = group.first().map(Line::start) else { return true };
         let is_sent = self.senders[to].send(group).is_ok();
         if !is_sent {
             self.first_unsent = Some(first.min(self.first_unsent.unwrap_or(first)));

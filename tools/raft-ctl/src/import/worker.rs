@@ -6,10 +6,12 @@ use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use raft_node::client::{Failure, Pipeline, Received, Setup, Ticket};
 use raft_node::kv::Operation;
+use raft_node::redis::{Batch, Outcome, Reply, elements};
 
-use super::{Line, WrongLine};
+use super::{Line, Value, WrongLine};
 
 /// State that the workers share.
 #[derive(Default)]
@@ -48,12 +50,31 @@ pub(super) struct Worker {
     groups: Receiver<Vec<Line>>,
     shared: Arc<Shared>,
     /// Lines that are taken from a group and not submitted yet.
-    waiting: VecDeque<Line>,
+    waiting: VecDeque<Job>,
     /// The requests in flight.
-    under_way: HashMap<Ticket, Line>,
+    under_way: HashMap<Ticket, Job>,
     /// Their keys: two lines with the same key are never in flight together, since they could take
     /// effect in the wrong order.
     keys: HashSet<Vec<u8>>,
+    /// The first lines of the collections of which a line was refused. The rest would leave a gap.
+    broken: HashSet<u64>,
+}
+
+/// A line, and for a collection the batches that aren't done yet, the next one last.
+struct Job {
+    line: Line,
+    batches: Vec<Batch>,
+}
+
+impl Job {
+    fn new(line: Line) -> Job {
+        let Value::Part(part) = &line.value else { return Job { line, batches: Vec::new() } };
+        let name = Bytes::copy_from_slice(part.database.name(&line.key));
+        let target = elements::Target { database: part.database, name, kind: part.kind };
+        let mut batches = target.restore(&part.elements, part.offset == 0);
+        batches.reverse();
+        Job { line, batches }
+    }
 }
 
 impl Worker {
@@ -73,21 +94,20 @@ impl Worker {
             waiting: VecDeque::new(),
             under_way: HashMap::new(),
             keys: HashSet::new(),
+            broken: HashSet::new(),
         })
     }
 
     pub(super) fn run(mut self) -> Result<(), Failed> {
         loop {
             self.submit().map_err(|failure| self.stop(failure))?;
-            let Some(first) = self.pipeline.receive().map_err(|failure| self.stop(failure))? else {
+            let received = self.pipeline.receive_encoded().map_err(|failure| self.stop(failure))?;
+            if received.is_empty() {
                 // A session that isn't closed expires; the lines are done.
                 let _ = self.pipeline.close();
                 return Ok(());
-            };
-            self.settle(first);
-            while let Some(received) = self.pipeline.received() {
-                self.settle(received);
             }
+            received.into_iter().for_each(|received| self.settle(received));
         }
     }
 
@@ -100,35 +120,53 @@ impl Worker {
                     true => self.groups.recv().ok(),
                     false => self.groups.try_recv().ok(),
                 };
-                self.waiting = group.unwrap_or_default().into();
+                self.waiting = group.into_iter().flatten().map(Job::new).collect();
             }
-            let next = self.waiting.front().filter(|line| !self.keys.contains(&line.key));
-            let Some(Line { key, value, .. }) = next else { break };
+            let next = self.waiting.front().filter(|job| !self.keys.contains(&job.line.key));
+            let Some(Job { line, batches }) = next else { break };
+            if self.broken.contains(&line.start()) {
+                self.refuse(line, "an earlier line of its collection was refused".to_owned());
+                self.waiting.pop_front();
+                continue;
+            }
             if self.under_way.is_empty() && self.used.elapsed() > MAX_IDLE_TIME {
                 self.pipeline = Pipeline::open_with(self.setup.clone(), self.session.as_bytes())?;
                 self.used = Instant::now();
             }
-            let Some(ticket) = self.pipeline.submit(&Operation::Put { key, value }) else { break };
-            self.keys.insert(key.clone());
-            self.under_way.extend(self.waiting.pop_front().map(|line| (ticket, line)));
+            let ticket = match &line.value {
+                Value::String(value) => {
+                    self.pipeline.submit(&Operation::Put { key: &line.key, value })
+                }
+                Value::Part(_) => batches.last().and_then(|it| self.pipeline.execute(&it.encode())),
+            };
+            let Some(ticket) = ticket else { break };
+            self.keys.insert(line.key.clone());
+            self.under_way.extend(self.waiting.pop_front().map(|job| (ticket, job)));
         }
         Ok(())
     }
 
-    fn settle(&mut self, (ticket, result): Received) {
-        let Some(line) = self.under_way.remove(&ticket) else { return };
-        self.keys.remove(&line.key);
+    fn settle(&mut self, (ticket, result): Received<Vec<u8>>) {
+        let Some(mut job) = self.under_way.remove(&ticket) else { return };
+        self.keys.remove(&job.line.key);
         self.used = Instant::now();
-        match result {
-            Ok(_) => {
-                self.shared.done.fetch_add(1, Ordering::Relaxed);
-                self.shared.value_bytes.fetch_add(line.value.len() as u64, Ordering::Relaxed);
-            }
-            Err(failure) => {
-                let reason = failure.to_string();
-                self.shared.refused().push(WrongLine { number: line.number, reason });
-            }
+        let refusal = match result {
+            Ok(done) => job.batches.pop().and_then(|_| first_error(done.answer.into())),
+            Err(failure) => Some(failure.to_string()),
+        };
+        if let Some(reason) = refusal {
+            self.broken.insert(job.line.start());
+            self.refuse(&job.line, reason);
+        } else if job.batches.is_empty() {
+            self.shared.done.fetch_add(1, Ordering::Relaxed);
+            self.shared.value_bytes.fetch_add(job.line.bytes(), Ordering::Relaxed);
+        } else {
+            self.waiting.push_front(job);
         }
+    }
+
+    fn refuse(&self, line: &Line, reason: String) {
+        self.shared.refused().push(WrongLine { number: line.number, reason });
     }
 
     fn stop(&self, failure: Failure) -> Failed {
@@ -138,8 +176,21 @@ impl Worker {
             Failure::Refused(_) => 0,
         };
         // Nor are lines that never left the queue.
-        let taken = self.under_way.values().chain(&self.waiting).map(|line| line.number);
-        let queued = self.groups.try_iter().flatten().map(|line| line.number);
+        let taken = self.under_way.values().chain(&self.waiting).map(|job| job.line.start());
+        let queued = self.groups.try_iter().flatten().map(|line| line.start());
         Failed { failure, first_undone: taken.chain(queued).min(), unsure }
     }
+}
+
+/// The first error in the answer to a batch, which has one transaction.
+fn first_error(answer: Bytes) -> Option<String> {
+    let outcomes = Outcome::decode_all(&answer).unwrap_or_default();
+    let replies = match &outcomes[..] {
+        [Outcome::Reply(Reply::Array(replies))] => replies,
+        [Outcome::Reply(error @ Reply::Error(_))] => std::slice::from_ref(error),
+        _ => return Some("the answer can't be read".to_owned()),
+    };
+    replies
+        .iter()
+        .find_map(|it| if let Reply::Error(text) = it { Some(text.to_string()) } else { None })
 }

@@ -13,6 +13,7 @@ use raft_node::model::{
     Boot, ClusterId, Configuration, EntryHeader, EntryKind, EntryRef, Epoch, Incarnation, Index,
     LogId, LogTime, MAX_CHUNK_BYTES, Member, MemberInfo, MemberRole, NodeId, SnapshotId, Term,
 };
+use raft_node::redis::typed_scan::TypedScan;
 use raft_node::tls::{Credentials, Stream};
 use raft_node::wire::RefusalCode::Unsupported;
 use raft_node::wire::{
@@ -287,7 +288,10 @@ impl State {
             ) => {
                 let is_stale = *consistency == Consistency::Stale;
                 let mut out = BytesMut::new();
-                if NodeQuestion::is_kind_of(query) {
+                if TypedScan::is_kind_of(query) {
+                    // Like a node before version 0.6. The tests with real nodes have collections.
+                    return Reaction::Reply(refusal(RefusalCode::BadRequest));
+                } else if NodeQuestion::is_kind_of(query) {
                     out.extend(self.tell(&NodeQuestion::decode(query).unwrap()).into_bytes());
                 } else if Inspection::is_kind_of(query) {
                     let inspection = Inspection::decode(query).unwrap();

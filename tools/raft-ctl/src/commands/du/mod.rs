@@ -2,20 +2,17 @@
 
 mod usage;
 
-use std::os::unix::ffi::OsStrExt;
-
-use raft_node::kv::{KeyRange, RangeQuery};
-use raft_node::model::Index;
+use raft_node::kv::Scan;
+use raft_node::redis::typed_scan::{Content, Detail};
 use serde::Serialize;
 
 use self::usage::{Largest, Sum, Usage};
+use super::reading::Reading;
 use crate::age::Age;
 use crate::cli::DuArgs;
-use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::explain;
 use crate::input;
 use crate::output::{self, Blob, DIM, Output, Table, VERSION, styled};
 use crate::progress::Progress;
@@ -47,16 +44,28 @@ struct OthersObject {
     bytes: u64,
 }
 
-/// What was read, and as of which entries.
-struct Reading {
-    largest: Largest,
-    /// The lowest and the highest entry. They differ if a node failed in the middle.
-    moments: (Index, Index),
-    age: Option<Age>,
-}
-
 pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let Reading { largest, moments: (lowest, highest), age } = read(args, context)?;
+    let prefix = if args.prefix.is_empty() { &[] } else { input::key(&args.prefix)? };
+    let scan = Scan { prefix, keys_only: true, ..Scan::ALL };
+    let mut reading = Reading::new(context, scan, Detail::Nothing);
+    reading.needs_lengths = true;
+    let mut usage = Usage::new(prefix.len(), args.depth, args.delimiter.as_bytes(), args.limit);
+    let (mut progress, mut age) = (Progress::counting("keys read", true), None);
+    reading.each_page(|page, keys_read| {
+        for record in &page.answer.records {
+            let bytes = match &record.content {
+                Content::Length(length) => u64::from(*length),
+                Content::Value(value) => value.len() as u64,
+                Content::Collection(collection) => collection.bytes,
+            };
+            usage.add(&record.key, bytes);
+        }
+        progress.set(keys_read);
+        age = Age::of(page, context).map(|age_of_page| age_of_page.or_older(age));
+        Ok(())
+    })?;
+    drop(progress);
+    let largest = usage.finish();
     let total = largest.total();
     if out.is_json() {
         let prefixes = largest.prefixes.iter().map(|(prefix, Sum { keys, bytes })| PrefixObject {
@@ -71,7 +80,7 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
             bytes: total.bytes,
             prefixes: prefixes.collect(),
             others: OthersObject { prefixes: largest.left_out, keys, bytes },
-            read_index: lowest.0,
+            read_index: reading.moments.unwrap_or_default().0.0,
             age_seconds: age,
         })?;
     } else {
@@ -81,58 +90,8 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
             age.print();
         }
     }
-    if lowest != highest {
-        output::note(&format!(
-            "note: a node failed in the middle, so the keys were read between entries {} and {}, not \
-             at one moment",
-            output::count(lowest.0),
-            output::count(highest.0)
-        ));
-    }
+    reading.note_moments();
     Ok(Exit::Done)
-}
-
-/// Reads the keys and the lengths of their values. If a node fails in the middle, another one
-/// continues with a later state.
-fn read(args: &DuArgs, context: &Context) -> Result<Reading, CliError> {
-    let prefix = args.prefix.as_bytes();
-    let range = match prefix {
-        [] => KeyRange::all(),
-        _ => KeyRange::prefix(input::key(&args.prefix)?),
-    };
-    let mut usage = Usage::new(prefix.len(), args.depth, args.delimiter.as_bytes(), args.limit);
-    let mut progress = Progress::counting("keys read", true);
-    let (mut moments, mut age, mut keys_read) = (None, None, 0);
-    let mut client = context.client();
-    let mut next = Some(range.from().to_vec());
-    while let Some(from) = next.take() {
-        let to = range.to().unwrap_or_default();
-        let query = RangeQuery { keys_only: true, ..RangeQuery::new(&from, to) };
-        let pages = client.inspected_pages(&query);
-        for page in pages.map_err(|failure| explain::failed(&failure, context))? {
-            let page = match page {
-                Ok(page) => page,
-                Err(interrupted) if interrupted.next == from => {
-                    return Err(CliError::new(Code::TimedOut, interrupted.to_string())
-                        .hint("try again, or see `raft-ctl status`"));
-                }
-                Err(interrupted) => {
-                    next = Some(interrupted.next);
-                    break;
-                }
-            };
-            for key in &page.answer {
-                usage.add(&key.key, u64::from(key.length));
-            }
-            keys_read += page.answer.len() as u64;
-            progress.set(keys_read);
-            let at = page.read_index;
-            let (lowest, highest) = moments.unwrap_or((at, at));
-            moments = Some((lowest.min(at), highest.max(at)));
-            age = Age::of(&page, context).map(|age_of_page| age_of_page.or_older(age));
-        }
-    }
-    Ok(Reading { largest: usage.finish(), moments: moments.unwrap_or_default(), age })
 }
 
 fn print(largest: &Largest, total: Sum, out: &mut Output) -> Result<(), CliError> {

@@ -41,7 +41,7 @@ pub(super) fn command(command: &Command<'_>, room: Option<usize>) -> Content {
 }
 
 /// Formats a change, followed by its session.
-fn in_session(
+pub(super) fn in_session(
     name: &str,
     session: Option<&SessionPart<'_>>,
     mut fields: Value,

@@ -1,6 +1,8 @@
 //! Formats one entry: as a line, as a JSON object, and with its decoded payload.
 
-use raft_node::kv::{Checkpoint, Command, FeatureLevel, PermissionChange, Settings, UserCommand};
+use raft_node::kv::{
+    Checkpoint, Command, Executed, FeatureLevel, PermissionChange, Settings, UserCommand,
+};
 use raft_node::machine::own;
 use raft_node::model::{Bootstrap, ByteReader, Configuration, EntryKind};
 use raft_node::storage::StoredEntry;
@@ -8,6 +10,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::command::command;
+use super::executed::executed;
 use crate::commands::member_list::{members_json, members_text};
 use crate::output::{self, Blob, Output};
 
@@ -177,6 +180,9 @@ fn unreadable(entry: &StoredEntry) -> Content {
 
 /// A command of the store, or of another machine. That is shown as JSON if it is CBOR, else as bytes.
 fn any_command(payload: &[u8], room: Option<usize>) -> Option<Content> {
+    if Executed::is_kind_of(payload) {
+        return Some(executed(&Executed::decode(payload).ok()?, room));
+    }
     let (Some(machine), rest) = own::split_name(payload).ok()? else {
         return Some(command(&Command::decode(payload).ok()?, room));
     };

@@ -4,6 +4,7 @@ mod command;
 mod diff;
 mod dump;
 mod entry;
+mod executed;
 mod ls;
 mod show;
 mod stat;

@@ -80,16 +80,20 @@ fn text(entry: &StoredEntry, full: bool, out: &mut Output) -> Result<(), CliErro
 
 /// The lines of one field.
 fn field(value: &Value, room: usize) -> Vec<String> {
-    let pair = |(name, value): (&String, &Value)| match value.as_str() {
-        Some(text) => format!("{name} {text}"),
-        None => format!("{name} {value}"),
+    let plain = |value: &Value| match OwnedBlob::deserialize(value) {
+        Ok(OwnedBlob(bytes)) if !bytes.is_empty() && bytes.iter().all(u8::is_ascii_graphic) => {
+            String::from_utf8_lossy(&bytes).into_owned()
+        }
+        Ok(OwnedBlob(bytes)) => output::quoted_within(&bytes, room),
+        Err(_) => value.to_string(),
     };
+    let pair = |(name, value): (&String, &Value)| format!("{name} {}", plain(value));
     let pairs = |it: &Map<_, _>| output::flowed(&it.iter().map(pair).collect::<Vec<_>>(), room);
     if let Ok(OwnedBlob(bytes)) = OwnedBlob::deserialize(value) {
         return vec![output::quoted_within(&bytes, room)];
     }
     match value {
-        Value::Array(items) => items.iter().filter_map(Value::as_object).flat_map(pairs).collect(),
+        Value::Array(items) => items.iter().flat_map(|item| field(item, room)).collect(),
         Value::Object(fields) => pairs(fields),
         other => vec![other.to_string()],
     }

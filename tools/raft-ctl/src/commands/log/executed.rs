@@ -1,0 +1,75 @@
+//! Formats what a leader has executed: the effects of Redis commands, and their replies.
+
+use raft_node::kv::{Effect, Executed};
+use serde_json::{Value, json};
+
+use super::command::in_session;
+use super::entry::Content;
+use crate::commands::replies;
+use crate::output::{self, Blob};
+
+/// Formats the entry in about `room` columns.
+pub(super) fn executed(executed: &Executed<'_>, room: Option<usize>) -> Content {
+    let effects: Vec<Value> = executed.effects().map(|(key, it)| effect_json(key, it)).collect();
+    let replies = replies::decode(executed.answer).map(|(replies, _)| replies);
+    let fields = json!({ "effects": effects, "replies": replies });
+    in_session("exec", executed.session.as_ref(), fields, room, |room| {
+        let (mut texts, mut columns) = (Vec::new(), 0);
+        for (key, effect) in executed.effects() {
+            if room.is_some_and(|room| columns > room) {
+                break;
+            }
+            let text = effect_text(key, effect, room.unwrap_or(usize::MAX) / 2);
+            columns += output::columns(&text) + 2;
+            texts.push(text);
+        }
+        if texts.is_empty() { "no change".to_owned() } else { texts.join("; ") }
+    })
+}
+
+fn effect_text(key: &[u8], effect: Effect<'_>, room: usize) -> String {
+    let shown = |bytes| output::quoted_within(bytes, room);
+    let key = shown(key);
+    match effect {
+        Effect::Put(value) => format!("put {key} {}", shown(value)),
+        Effect::Delete => format!("del {key}"),
+        Effect::Expire => format!("expire {key}"),
+        Effect::SetEnd(None) => format!("ttl {key} ever"),
+        Effect::SetEnd(Some(end)) => format!("ttl {key} until {}", output::wall_time(end.0)),
+        Effect::SetField { kind, field, value } => {
+            format!("{} {key} {} = {}", kind.name(), shown(field), shown(value))
+        }
+        Effect::RemoveFields { first, last } if first == last => {
+            format!("remove {key} {}", shown(first))
+        }
+        Effect::RemoveFields { first, last } => {
+            format!("remove {key} {} to {}", shown(first), shown(last))
+        }
+        Effect::CopyMap(source) => format!("copy {} to {key}", shown(source)),
+        Effect::Publish(message) => format!("publish {key} {}", shown(message)),
+        _ => format!("unknown {key}"),
+    }
+}
+
+fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
+    let (name, mut fields) = match effect {
+        Effect::Put(value) => ("put", json!({ "value": Blob(value) })),
+        Effect::Delete => ("del", json!({})),
+        Effect::Expire => ("expire", json!({})),
+        Effect::SetEnd(end) => ("ttl", json!({ "until": end.map(|it| output::wall_time(it.0)) })),
+        Effect::SetField { kind, field, value } => (
+            "set_field",
+            json!({ "kind": kind.name(), "field": Blob(field), "value": Blob(value) }),
+        ),
+        Effect::RemoveFields { first, last } => {
+            ("remove_fields", json!({ "first": Blob(first), "last": Blob(last) }))
+        }
+        Effect::CopyMap(source) => ("copy", json!({ "source": Blob(source) })),
+        Effect::Publish(message) => {
+            return json!({ "type": "publish", "channel": Blob(key), "message": Blob(message) });
+        }
+        _ => ("unknown", json!({})),
+    };
+    (fields["type"], fields["key"]) = (json!(name), json!(Blob(key)));
+    fields
+}
