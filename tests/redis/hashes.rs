@@ -50,6 +50,8 @@ fn few_fields_are_answered_in_order() {
     let page = say(&mut store, "HSCAN a 0 COUNT 1 NOVALUES MATCH ?");
     assert_eq!(texts(&page), ["0", "a", "b", "c", "d"]);
     assert_eq!(texts(&say(&mut store, "HSCAN a 0 MATCH c")), ["0", "c", "3"]);
+    say(&mut store, "ZADD z 1 b 2 a");
+    assert_eq!(texts(&say(&mut store, "ZSCAN z 0 NOSCORES")), ["0", "a", "b"]);
 }
 
 #[test]

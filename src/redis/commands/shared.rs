@@ -157,10 +157,7 @@ impl Scan {
     }
 
     /// Reads the cursor and the options. `other` takes an option that only this command has.
-    pub(super) fn read(
-        words: &mut Words<'_>,
-        mut other: impl FnMut(&mut Words<'_>) -> bool,
-    ) -> Result<Scan> {
+    fn read(words: &mut Words<'_>, mut other: impl FnMut(&mut Words<'_>) -> bool) -> Result<Scan> {
         let cursor = str::from_utf8(&words.next()?).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or(Mistake::Other("invalid cursor"))?;
         let mut scan = Scan { cursor, pattern: None, count: 10 };

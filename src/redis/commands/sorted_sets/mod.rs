@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[Entry] = &[
     read("zrevrangebylex", -4, ONE, |k, w| range(k, w, Some((By::Lex, Back))), ("key max min [LIMIT offset count]", "Reads a range of names, highest first.")),
     read("zrevrangebyscore", -4, ONE, |k, w| range(k, w, Some((By::Score, Back))), ("key max min [WITHSCORES] [LIMIT offset count]", "Reads the members in a range of scores, highest first.")),
     read("zrevrank", -3, ONE, |k, w| rank(k, w, Back, "zrevrank"), ("key member [WITHSCORE]", "Reads the rank of a member, counted from the highest.")),
-    read("zscan", -3, ONE, zscan, ("key cursor [MATCH pattern] [COUNT count]", "Reads members with their scores, page by page.")),
+    read("zscan", -3, ONE, zscan, ("key cursor [MATCH pattern] [COUNT count] [NOSCORES]", "Reads members with their scores, page by page.")),
     read("zscore", 3, ONE, zscore, ("key member", "Reads the score of a member.")),
     read("zunion", -3, Counted(1), |k, w| combine(k, w, ("zunion", Union, Output::Members)), ("numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]", "Reads the union of sorted sets.")),
     write("zunionstore", -4, DestinationAndCounted, |k, w| combine(k, w, ("zunionstore", Union, Output::Stored)), ("destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]", "Stores the union of sorted sets.")),
@@ -248,9 +248,15 @@ fn zrandmember(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 fn zscan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (scan, map) = Scan::begin(keys, words, SortedSet, |_| false)?;
+    let mut has_scores = true;
+    let (scan, map) = Scan::begin(keys, words, SortedSet, |words| {
+        words.takes("NOSCORES").then(|| has_scores = false).is_some()
+    })?;
     scan.page(keys, map, BY_MEMBER, |member, score, items| {
-        items.extend([keys.bulk(member)?, keys.bulk(digits(layout::decode(score)).as_bytes())?]);
+        items.push(keys.bulk(member)?);
+        if has_scores {
+            items.push(keys.bulk(digits(layout::decode(score)).as_bytes())?);
+        }
         Ok(())
     })
 }
