@@ -9,7 +9,7 @@ use super::errors::{caught, coded, fatal, limit};
 use super::limits::{Limit, MAX_SCRIPT_BYTES, MAX_TEXT_BYTES};
 use super::link::LOG;
 use super::state::State;
-use super::{bits, calls, json};
+use super::{bits, calls, json, msgpack, structs};
 use crate::redis::Version;
 use crate::redis::table::{VERSION, VERSION_NUMBER};
 
@@ -17,6 +17,8 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     let native = lua.create_table()?;
     native.set("bit", bits::library(lua)?)?;
     native.set("cjson", json::library(lua, &state.json)?)?;
+    native.set("cmsgpack", msgpack::library(lua)?)?;
+    native.set("struct", structs::library(lua)?)?;
     native.set("redis", redis(lua, state)?)?;
     add_errors(&native, lua, state)?;
     add_limits(&native, lua)?;

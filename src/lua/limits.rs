@@ -39,7 +39,7 @@ pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// How deep tables can be nested in a reply.
 pub(super) const MAX_NESTING: usize = 100;
 
-/// The same in a JSON text, whatever the settings of `cjson` allow. It is their default.
+/// The same in JSON and MessagePack, whatever the settings of `cjson` allow. It is their default.
 pub(super) const MAX_JSON_NESTING: usize = 1000;
 
 /// A limit that ends a script, whether it catches errors or not.

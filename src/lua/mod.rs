@@ -12,8 +12,10 @@ mod library;
 mod limits;
 mod link;
 mod machine;
+mod msgpack;
 mod runner;
 mod state;
+mod structs;
 mod values;
 
 pub use child::serve_if_child;

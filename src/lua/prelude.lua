@@ -100,7 +100,7 @@ end
 
 -- The libraries of Redis. A script gets an empty table with one of these metatables, which is cheap.
 local guards = {}
-for _, name in ipairs({ 'bit', 'cjson', 'redis' }) do
+for _, name in ipairs({ 'bit', 'cjson', 'cmsgpack', 'redis', 'struct' }) do
   guards[name] = { __index = native[name], __newindex = refuse, __metatable = false }
 end
 
