@@ -29,7 +29,8 @@
 //! no encodings of their own; and `lua`, the scripts of the program `raft`, which a program with its own
 //! machine leaves out. The feature `tokio` adds an async client.
 
-#![allow(dead_code)]
+// Only the executor uses some parts of the store. The default build finds what nobody uses.
+#![cfg_attr(not(feature = "redis"), allow(dead_code))]
 
 #[cfg(feature = "server")]
 pub mod cli;

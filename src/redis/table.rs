@@ -55,8 +55,8 @@ pub enum Keys {
     Counted(usize),
     /// Word 1, and those that word 2 counts.
     DestinationAndCounted,
-    /// The first half of the words after `STREAMS`.
-    Streams,
+    /// The first half of the words after the option `STREAMS`. The options begin at this word.
+    Streams(usize),
 }
 
 pub const NO: Keys = Keys::Range(0, 0, 0);
@@ -145,9 +145,10 @@ impl Entry {
             }
             Keys::Counted(at) => counted(at).cloned().collect(),
             Keys::DestinationAndCounted => words[1..2].iter().chain(counted(2)).cloned().collect(),
-            Keys::Streams => {
-                let at = words.iter().position(|word| word.eq_ignore_ascii_case(b"streams"));
-                let rest = &words[at.map_or(words.len(), |at| at + 1)..];
+            Keys::Streams(from) => {
+                let options = words.get(from..).unwrap_or_default();
+                let at = options.iter().position(|word| word.eq_ignore_ascii_case(b"streams"));
+                let rest = &options[at.map_or(options.len(), |at| at + 1)..];
                 rest[..rest.len() / 2].to_vec()
             }
         }

@@ -1,7 +1,5 @@
 //! The commands of Redis on a store without a cluster, held against a real Redis.
 
-#![allow(dead_code)]
-
 #[path = "../deadline/mod.rs"]
 mod deadline;
 mod hashes;

@@ -46,7 +46,7 @@ fn describe(entry: &'static Entry) -> Reply {
     let (first, last, step) = match entry.keys {
         Keys::Range(first, last, step) => (first, last, step),
         Keys::DestinationAndCounted => (1, 1, 1),
-        Keys::Counted(_) | Keys::Streams => (0, 0, 0),
+        Keys::Counted(_) | Keys::Streams(_) => (0, 0, 0),
     };
     let mut flags = vec![Reply::Status(if entry.writes() { "write" } else { "readonly" }.into())];
     if !matches!(entry.keys, Keys::Range(..)) {
