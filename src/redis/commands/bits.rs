@@ -88,16 +88,14 @@ struct Span {
 
 impl Span {
     fn read(words: &mut Words<'_>) -> Result<Span> {
-        if words.len() > 3 {
-            return Err(Mistake::Syntax.into());
-        }
+        let unit_bits = match words.rest() {
+            [_, _, unit] if unit.eq_ignore_ascii_case(b"BIT") => 1,
+            [_, _, unit] if unit.eq_ignore_ascii_case(b"BYTE") => 8,
+            [_, _, _, ..] => return Err(Mistake::Syntax.into()),
+            _ => 8,
+        };
         let mut next = || (!words.is_empty()).then(|| words.integer()).transpose();
-        let (start, end) = (next()?.unwrap_or(0), next()?);
-        match () {
-            () if words.takes("BIT") => Ok(Span { start, end, unit_bits: 1 }),
-            () if words.is_empty() || words.takes("BYTE") => Ok(Span { start, end, unit_bits: 8 }),
-            () => Err(Mistake::Syntax.into()),
-        }
+        Ok(Span { start: next()?.unwrap_or(0), end: next()?, unit_bits })
     }
 
     /// The positions of its bits, and of the bytes that hold them.
