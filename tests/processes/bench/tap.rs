@@ -5,6 +5,7 @@ use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use raft_node::model::{Append, Body, ByteReader, Configuration, EntryKind, EntryRef, NodeId};
 use raft_node::wire::{FrameReader, Hello, HelloAnswer, Incoming, Purpose, Traffic, WireError};
@@ -35,6 +36,7 @@ struct Heard {
     withhold: Option<Withheld>,
     /// The sender of a message that was withheld.
     from: Option<u16>,
+    delay: Duration,
 }
 
 impl Taps {
@@ -58,7 +60,13 @@ impl Taps {
 
     /// Withholds this from now on, or nothing if it is `None`. Withheld messages are lost.
     pub(crate) fn withhold(&self, withhold: Option<Withheld>) {
-        *self.heard() = Heard { withhold, from: None };
+        let mut heard = self.heard();
+        (heard.withhold, heard.from) = (withhold, None);
+    }
+
+    /// Forwards everything so much later from now on.
+    pub(crate) fn delay(&self, delay: Duration) {
+        self.heard().delay = delay;
     }
 
     /// The node whose message was withheld, if there was one.
@@ -93,6 +101,8 @@ impl Taps {
                 // The connection stays open, as if the network had lost the messages.
                 return io::copy(&mut from, &mut io::sink()).map(drop);
             }
+            let delay = self.heard().delay;
+            thread::sleep(delay);
             to.write_all(&chunk[..length])?;
         }
     }

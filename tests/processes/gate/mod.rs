@@ -2,6 +2,7 @@
 
 mod earlier;
 mod etcd;
+mod executed;
 mod pipelines;
 mod real_etcd;
 mod users;

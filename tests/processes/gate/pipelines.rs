@@ -25,9 +25,12 @@ impl Gate {
         stream
     }
 
-    /// The number that follows `name` in the gate's `INFO`.
+    /// The number that follows `name` in the sections of `INFO` that need no cluster.
     fn info(&self, name: &str) -> u64 {
-        let info: String = redis::cmd("INFO").query(&mut self.connect()).expect("it answers");
+        let info: String = redis::cmd("INFO")
+            .arg(&["clients", "stats"])
+            .query(&mut self.connect())
+            .expect("it answers");
         number_after(&info, name)
     }
 }
@@ -80,8 +83,7 @@ fn clients_that_ask_for_long_replies_and_never_read_stay_within_the_memory_limit
     let (_cluster, gate) = lone();
     let mut connection = gate.connect();
     let () = connection.set("k", vec![b'v'; 1_000_000]).expect("it is set");
-    // Each has so many keys that it shares its lookups with no other.
-    let request = format!("MGET{}{}\r\n", " k".repeat(60), " none".repeat(500));
+    let request = format!("MGET{}\r\n", " k".repeat(60));
     let _clients: Vec<TcpStream> = (0..CLIENTS).map(|_| gate.send(&request)).collect();
     // Eight replies of 60 MB fit.
     let expelled = || gate.output().matches("client_expelled").count() as u64;

@@ -14,7 +14,7 @@ use crate::exit::Exit;
 
 /// The feature levels from which on nodes understand everything that the gate sends for clients of
 /// Redis, and for those of etcd.
-pub(crate) const REDIS_LEVEL: u32 = 4;
+pub(crate) const REDIS_LEVEL: u32 = raft_node::kv::MAPS_LEVEL;
 pub(crate) const ETCD_LEVEL: u32 = 5;
 
 /// The pause between two looks at the cluster.

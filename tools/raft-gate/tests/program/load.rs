@@ -201,12 +201,13 @@ fn changes_that_no_entry_can_hold_are_refused_and_others_go_on() {
     let mut gate = serving();
     let mut client = gate.connect();
     let value = "v".repeat(1 << 20);
-    let mut command = "*19\r\n$6\r\nMSETNX\r\n".to_owned();
-    for number in 1..=9 {
-        command.push_str(&format!("$1\r\n{number}\r\n$1048576\r\n{value}\r\n"));
+    let pairs = (1..=9).map(|number| format!("$1\r\n{number}\r\n$1048576\r\n{value}\r\n"));
+    let pairs: String = pairs.collect();
+    for (start, end) in [("*19\r\n$6\r\nMSETNX", "changed"), ("*19\r\n$5\r\nRPUSH", "sent")] {
+        client.send(&format!("{start}\r\n{pairs}"));
+        let refused = client.line();
+        assert!(refused.starts_with("-ERR "), "{refused}");
+        assert!(refused.ends_with(&format!("nothing was {end}")), "{refused}");
     }
-    client.send(&command);
-    let refused = client.line();
-    assert!(refused.starts_with("-ERR ") && refused.contains("nothing was changed"), "{refused}");
     assert_eq!(gate.connect().ask("EXISTS 1"), ":0");
 }

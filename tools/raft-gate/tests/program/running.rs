@@ -30,6 +30,25 @@ fn it_serves_before_the_cluster_is_there_and_says_when_it_is() {
     assert_eq!(output.matches("cluster_").count(), 2, "{output}");
 }
 
+/// ioredis waits for it when it connects.
+#[test]
+fn info_is_answered_without_a_cluster() {
+    let (mut gate, _socket) = Gate::without_cluster("true", &["--timeout", "400ms"]);
+    let mut client = gate.connect();
+    client.send("INFO\nPING\n");
+    let replies = String::from_utf8(client.finish()).unwrap();
+    assert!(replies.contains("\r\nloading:0\r\n") && replies.ends_with("+PONG\r\n"), "{replies}");
+}
+
+#[test]
+fn a_client_can_end_the_connection_of_another_one() {
+    let (mut gate, _socket) = Gate::without_cluster("true", &[]);
+    let (mut client, mut other) = (gate.connect(), gate.connect());
+    assert_eq!(other.ask("PING"), "+PONG");
+    let kill = format!("CLIENT KILL ADDR 127.0.0.1:{} LADDR {}", other.port(), gate.address());
+    assert_eq!([client.ask(&kill), other.line(), client.ask("PING")], [":1", "", "+PONG"]);
+}
+
 #[test]
 fn it_logs_events_as_json_objects() {
     let arguments = ["--timeout", "100ms", "--log-format", "json"];
@@ -76,8 +95,10 @@ fn a_cluster_of_a_lower_feature_level_must_be_upgraded() {
     let _connection = answer_as_old_node(&old);
     let mut gate = Gate::start(&file, &[]);
     gate.wait_for_output("cluster_outdated");
-    let reply = gate.connect().ask("INCR counter");
-    assert!(reply.starts_with("-ERR the cluster must be upgraded: run raft "), "{reply}");
+    for command in ["INCR counter", "RPUSH list a"] {
+        let reply = gate.connect().ask(command);
+        assert!(reply.starts_with("-ERR the cluster must be upgraded: run raft "), "{reply}");
+    }
 }
 
 #[test]

@@ -1,0 +1,78 @@
+//! Commands that the leader executes: they don't starve, and can be repeated.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use redis::{Commands, RedisResult};
+
+use super::{Gate, PATIENT, ask, start};
+use crate::bench::{Shape, wait_for_more};
+use crate::changing::Tapped;
+
+/// Takes the counter, and leaves its value in 500 keys that it doesn't name.
+const SPREAD: &str = "
+    local taken = redis.call('GETSET', 'n', 0)
+    for i = 1, 500 do redis.call('INCRBY', 'copy:' .. i, taken) end
+    return taken";
+
+#[test]
+fn what_reads_and_writes_a_counter_succeeds_while_another_gate_keeps_changing_it() {
+    let tapped = Tapped::start(Shape::STEADY);
+    let gates = [(); 2].map(|()| Gate::start(&tapped.cluster));
+    let mut client = gates[0].connect();
+    let () = client.set("n", 0).unwrap();
+    // With a round trip between the read and the write, somebody would always come between them.
+    tapped.taps.delay(Duration::from_millis(5));
+    let (increments, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let hammer = || {
+        let mut client = gates[1].connect();
+        while !stop.load(Ordering::Relaxed) {
+            let _: u64 = client.incr("n", 1).unwrap();
+            increments.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    let mut take = || -> RedisResult<[u64; 3]> {
+        wait_for_more(&increments, 8);
+        let single = client.getset("n", 0)?;
+        let (read,) = redis::pipe().atomic().get("n").set("n", 0).ignore().query(&mut client)?;
+        Ok([single, read, redis::cmd("EVAL").arg(SPREAD).arg(0).query(&mut client)?])
+    };
+    let taken: RedisResult<Vec<[u64; 3]>> = thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(hammer);
+        }
+        let taken = (0..10).map(|_| take()).collect();
+        stop.store(true, Ordering::Relaxed);
+        taken
+    });
+    let (taken, left) = (taken.unwrap(), client.get::<_, u64>("n").unwrap());
+    assert_eq!(taken.iter().flatten().sum::<u64>() + left, increments.into_inner());
+    let spread: u64 = taken.iter().map(|[_, _, by_script]| by_script).sum();
+    assert_eq!(ask(&mut client, "MGET copy:1 copy:500").ok(), Some([spread; 2]));
+}
+
+#[test]
+fn a_script_a_transaction_and_a_long_pop_are_repeated_at_another_leader_and_gate() {
+    let (mut cluster, gate) = start(&PATIENT);
+    let jobs = [b'a', b'b', b'c'].map(|letter| vec![letter; 100_000]);
+    let _: u64 = gate.connect().rpush("jobs", &jobs).unwrap();
+    let send_all = |gate: &Gate| {
+        let client = &mut gate.connect();
+        let script = "RAFT.ONCE s 1 EVAL return(redis.call('incr','by_script')) 0";
+        assert_eq!(ask(client, script), Ok(1));
+        for line in ["MULTI", "INCR in_transaction", "LLEN jobs"] {
+            let _: String = ask(client, line).unwrap();
+        }
+        assert_eq!(ask(client, "RAFT.ONCE s 2 EXEC"), Ok((1, 3)));
+        assert!(ask::<Vec<u8>>(client, "RAFT.ONCE s 3 LPOP jobs").unwrap() == jobs[0]);
+    };
+    send_all(&gate);
+    let leader = cluster.wait_for_leader();
+    cluster.node(leader).kill();
+    send_all(&gate);
+    send_all(&Gate::start(&cluster));
+    let client = &mut gate.connect();
+    assert_eq!(ask(client, "MGET by_script in_transaction"), Ok((1, 1)));
+    assert_eq!(ask(client, "LLEN jobs"), Ok(2));
+}
