@@ -4,6 +4,7 @@ mod earlier;
 mod etcd;
 mod executed;
 mod pipelines;
+mod queues;
 mod real_etcd;
 mod users;
 
