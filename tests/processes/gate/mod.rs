@@ -7,6 +7,7 @@ mod pipelines;
 mod queues;
 mod real_etcd;
 mod users;
+mod waiting;
 
 use std::io::{BufRead, BufReader};
 use std::net::IpAddr;

@@ -8,7 +8,7 @@ use crate::bench::{Cluster, Earlier, Release, Shape, tool};
 
 /// A cluster with TLS and permissions, and a gate that may do nothing itself. Returns the tokens of the
 /// users bot and cat, who may use the keys that begin with their names and a slash.
-fn start(gate: &Path) -> (Cluster, Gate, [String; 2]) {
+pub(super) fn start(gate: &Path) -> (Cluster, Gate, [String; 2]) {
     let mut cluster = Cluster::secured(&Shape::USUAL, "prefer");
     cluster.ctl("tls issue user-gate");
     cluster.start_all();

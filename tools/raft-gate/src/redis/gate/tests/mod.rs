@@ -8,6 +8,7 @@ mod redis;
 mod scripts;
 mod transactions;
 mod users;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,0 +1,176 @@
+//! Clients that wait or subscribe. The tests play the leader's side of the link.
+
+use raft_node::model::Index;
+use raft_node::redis::link::{Change, Notice, Refusal, Ticket, Topic, TopicKind, Update};
+
+use super::*;
+
+const USER: UserId = UserId::GATE;
+
+impl Store {
+    /// Answers the gate's updates, and returns their changes.
+    fn changes(&mut self) -> Vec<Change> {
+        let mut all = Vec::new();
+        while let Some((Update::Restore(changes) | Update::Change(changes), _)) =
+            self.gate.next_update(USER)
+        {
+            all.extend(changes);
+            self.gate.updated(USER);
+        }
+        self.go_on();
+        all
+    }
+
+    /// The tickets that the gate registers at a new leader.
+    fn tickets(&mut self) -> Vec<Ticket> {
+        self.gate.link_opened(USER);
+        let ticket =
+            |change| if let Change::Wait(waiter) = change { Some(waiter.ticket) } else { None };
+        self.changes().into_iter().filter_map(ticket).collect()
+    }
+
+    fn notify(&mut self, notices: impl IntoIterator<Item = Notice>) {
+        self.gate.notified(USER, Index(7), notices.into_iter().collect());
+        self.wait(Duration::ZERO);
+    }
+
+    fn with_waiters<const N: usize>(line: &str) -> (Store, ClientId, [ClientId; N]) {
+        let (mut store, other) = Store::with_client();
+        let waiters = [(); N].map(|()| store.connect());
+        waiters.iter().for_each(|client| store.give(*client, &requests(line)));
+        assert_eq!(store.replies(waiters[0]), "");
+        (store, other, waiters)
+    }
+
+    #[track_caller]
+    fn expect(&mut self, client: ClientId, expected: &str) {
+        assert_eq!(self.replies(client).trim_end().replace("\r\n", " "), expected);
+    }
+}
+
+fn message(text: impl Into<Bytes>) -> Notice {
+    Notice::Message("c".into(), text.into())
+}
+
+fn channel(name: &'static str) -> Topic {
+    Topic { kind: TopicKind::Channel, name: name.into() }
+}
+
+#[test]
+fn woken_clients_try_in_the_order_of_their_tickets_and_keep_ticket_and_deadline() {
+    let (mut store, pusher, [first, second]) = Store::with_waiters("BLPOP k 5; PING");
+    let tickets = store.tickets();
+    store.wait(Duration::from_secs(3));
+    check(&mut store, pusher, &[("RPUSH k a", ":1")]);
+    store.notify([Notice::Wake(tickets[1]), Notice::Wake(tickets[0])]);
+    store.expect(first, "*2 $1 k $1 a +PONG");
+    assert_eq!(store.tickets(), [tickets[1]]);
+    store.wait(Duration::from_millis(1999));
+    store.expect(second, "");
+    store.wait(Duration::from_millis(1));
+    store.expect(second, "*-1 +PONG");
+    assert_eq!(store.changes(), [Change::Forget(tickets[1])]);
+    assert!(!store.gate.needs_link(USER) && store.gate.deadline().is_none());
+}
+
+#[test]
+fn nothing_is_popped_for_a_client_that_leaves_after_its_wake() {
+    let (mut store, pusher, [first, second]) = Store::with_waiters("BLPOP k 0; LPOP k");
+    let tickets = store.tickets();
+    check(&mut store, pusher, &[("RPUSH k a b", ":2")]);
+    store.notify(tickets.iter().copied().map(Notice::Wake));
+    store.gate.hang_up(first.place);
+    store.gate.disconnect(second.place);
+    check(&mut store, pusher, &[("LLEN k", ":2")]);
+    assert_eq!(store.changes(), Vec::from_iter(tickets.into_iter().map(Change::Forget)));
+}
+
+#[test]
+fn a_pop_that_was_sent_outlasts_timeout_and_unblocking() {
+    let (mut store, pusher, [first, second]) = Store::with_waiters("BLPOP k 1");
+    let tickets = store.tickets();
+    check(&mut store, pusher, &[("RPUSH k a", ":1")]);
+    store.notify(tickets.into_iter().map(Notice::Wake));
+    let work = store.next_work().unwrap();
+    store.wait(Duration::from_secs(2));
+    let unblock =
+        [("CLIENT UNBLOCK 2 ERROR; CLIENT UNBLOCK 3 ERROR; CLIENT UNBLOCK 1", ":1 :1 :0")];
+    check(&mut store, pusher, &unblock);
+    store.complete(work);
+    store.expect(first, "*2 $1 k $1 a");
+    store.expect(second, "-UNBLOCKED client unblocked via CLIENT UNBLOCK");
+}
+
+#[test]
+fn without_a_leader_a_client_waits_until_its_own_timeout() {
+    for line in ["BLPOP k 10", "BLMPOP 10 1 k LEFT", "XREAD BLOCK 10000 STREAMS k $"] {
+        let (mut store, client) = Store::with_client();
+        store.give(client, &requests(line));
+        for _ in 0..10 {
+            assert_eq!(store.output(client), "", "{line}");
+            let work = store.next_work().unwrap();
+            store.gate.answered(work, Err(refused(Reason::NoLeader)), store.now);
+            store.wait(Duration::from_secs(1));
+        }
+        store.expect(client, "*-1");
+    }
+}
+
+#[test]
+fn a_subscriber_gets_the_messages_between_its_confirmations() {
+    let (mut store, client) = Store::with_client();
+    check(&mut store, client, &[("SUBSCRIBE c; GET k; PING", "")]);
+    assert_eq!(store.gate.opening(USER), Update::Open(Index(u64::MAX)));
+    store.gate.link_opened(USER);
+    store.notify([message("1")]);
+    assert_eq!(store.changes(), [Change::Subscribers(channel("c"), 1)]);
+    store.expect(
+        client,
+        "*3 $9 subscribe $1 c :1 -ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / \
+         PING / QUIT / RESET are allowed in this context *2 $4 pong $0",
+    );
+    assert_eq!(store.gate.opening(USER), Update::Open(Index(7)));
+    check(&mut store, client, &[("UNSUBSCRIBE", "")]);
+    store.notify([message("2")]);
+    assert_eq!(store.changes(), [Change::Subscribers(channel("c"), 0)]);
+    store.notify([message("3")]);
+    store.expect(client, "*3 $7 message $1 c $1 2 *3 $11 unsubscribe $1 c :0");
+    assert!(!store.gate.needs_link(USER));
+}
+
+#[test]
+fn a_subscription_that_fails_leaves_nothing_behind() {
+    let (mut store, client) = Store::with_client();
+    check(&mut store, client, &[("SUBSCRIBE c", "")]);
+    store.wait(Duration::from_secs(3));
+    assert!(store.replies(client).starts_with("-LOADING"));
+    check(&mut store, client, &[("SUBSCRIBE c d", "")]);
+    store.notify([Notice::TopicRefused(channel("d"), Refusal::Denied)]);
+    assert!(store.replies(client).starts_with("-NOPERM"));
+    assert!(!store.gate.needs_link(USER) && store.gate.deadline().is_none());
+}
+
+#[test]
+fn a_push_follows_the_reply_that_is_under_way() {
+    let (mut store, client) = Store::with_client();
+    store.send(client, &requests("HELLO 3; SUBSCRIBE c"));
+    store.tickets();
+    store.expect(client, ">3 $9 subscribe $1 c :1");
+    store.give(client, &requests("GET k"));
+    store.notify([message("m")]);
+    store.expect(client, "_ >3 $7 message $1 c $1 m");
+}
+
+#[test]
+fn a_subscriber_that_would_miss_messages_is_disconnected() {
+    for notices in [vec![Notice::Gap], vec![message(vec![b'm'; 1 << 20]); 33]] {
+        let (mut store, client) = Store::with_client();
+        store.send(client, &requests("SUBSCRIBE c"));
+        store.tickets();
+        store.notify(notices);
+        assert!(store.gate.clients[client.place].is_killed);
+        store.gate.disconnect(client.place);
+        assert_eq!(store.changes(), [Change::Subscribers(channel("c"), 0)]);
+        assert_eq!(store.gate.held_bytes, 0);
+    }
+}
