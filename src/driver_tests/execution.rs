@@ -15,7 +15,7 @@ use crate::kv::{
 };
 use crate::model::{Configuration, Index, LogTime};
 use crate::node::driver::ClientId;
-use crate::redis::{Batch, Call, Database, MEMORY_FULL, NOT_PERMITTED, Outcome, Reply};
+use crate::redis::{Batch, Call, MEMORY_FULL, NOT_PERMITTED, Outcome, Reply};
 use crate::wire::{Consistency, ReplyBody, RequestBody, StorageKind};
 
 /// Calls have semicolons between them, the commands of a transaction commas, and words spaces.
@@ -24,8 +24,7 @@ fn batch(text: &str) -> Vec<u8> {
     let call = |call: &str| Call {
         is_transaction: call.contains(", "),
         commands: call.split(", ").map(words).collect(),
-        database: Database::default(),
-        watched: Vec::new(),
+        ..Call::default()
     };
     Batch { calls: text.split("; ").map(call).collect(), ..Batch::default() }.encode()
 }

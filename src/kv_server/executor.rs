@@ -43,7 +43,8 @@ pub(super) fn session_of(command: &[u8]) -> Result<(Option<SessionPart<'_>>, usi
 
 impl StoreService {
     fn environment(&self) -> Environment {
-        Environment { subscriptions: self.hub.subscriptions(), ..Environment::default() }
+        let (subscriptions, waiting) = self.hub.counts();
+        Environment { subscriptions, waiting, ..Environment::default() }
     }
 }
 

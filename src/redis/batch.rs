@@ -39,6 +39,9 @@ pub struct Script {
 pub struct Call {
     pub database: Database,
     pub is_transaction: bool,
+    /// Whether this is the first attempt of a command that waits. It leaves an element to each client that
+    /// waits already.
+    pub is_newcomer: bool,
     /// If one of these keys has changed, nothing is done, and the reply is [`Reply::NullArray`].
     pub watched: Vec<Watched>,
     /// The words of each command.
@@ -104,7 +107,7 @@ impl Call {
 
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(self.database.number());
-        out.put_bool(self.is_transaction);
+        out.put_u8(if self.is_transaction { 1 } else { 2 * u8::from(self.is_newcomer) });
         put_list(&self.watched, out, |watched, out| {
             out.put_long_bytes(&watched.key);
             out.put_u64_le(watched.mod_index.0);
@@ -117,7 +120,10 @@ impl Call {
         let number = reader.u8("database")?;
         let invalid = |_| reader.invalid("database", 1, number.into());
         let database = Database::new(number.into()).map_err(invalid)?;
-        let is_transaction = reader.bool("transaction")?;
+        let (is_transaction, is_newcomer) = match reader.u8("kind of call")? {
+            kind @ 0..=2 => (kind == 1, kind == 2),
+            other => return Err(reader.invalid("kind of call", 1, other.into())),
+        };
         let watched = read_list(reader, |reader| {
             let (key, mod_index) = (read_bytes(reader, source)?, reader.u64("modification index")?);
             let expires_at = LogTime(reader.u64("log time")?);
@@ -127,7 +133,7 @@ impl Call {
         if !is_transaction && commands.len() != 1 {
             return Err(reader.invalid("commands", 0, commands.len() as u64));
         }
-        Ok(Call { database, is_transaction, watched, commands })
+        Ok(Call { database, is_transaction, is_newcomer, watched, commands })
     }
 }
 

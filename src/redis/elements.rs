@@ -30,8 +30,7 @@ pub const fn has_single_words(kind: MapKind) -> bool {
 /// How many fields, elements, members or entries it has.
 pub(super) fn length(map: Map<'_>) -> usize {
     match map.kind() {
-        MapKind::Hash | MapKind::List | MapKind::Set => map.len(),
-        MapKind::SortedSet => map.len() / 2,
+        MapKind::Hash | MapKind::List | MapKind::Set | MapKind::SortedSet => map.elements(),
         MapKind::Stream => stream_length(map),
     }
 }

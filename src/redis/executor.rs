@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::keyspace::{Budget, Keyspace, MAX_CHANGES, MAX_EFFECT_BYTES, Target};
 use super::stop::{Halt, MEMORY_FULL, NOT_PERMITTED, Result, Stop};
 use super::table::find;
-use super::{Batch, Call, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
+use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
 use crate::kv::effect::{EXECUTED_ANSWER, EffectLog, put_answer};
 use crate::kv::{Executed, Right, Role, SessionPart, State, Store, UserCommand};
 use crate::machine::command::Envelope;
@@ -36,6 +36,8 @@ pub struct Environment {
     pub max_value_bytes: u64,
     pub spare: Spare,
     pub subscriptions: Subscriptions,
+    /// How many clients wait for an element of each key, or were woken for one.
+    pub waiting: Counts,
 }
 
 /// How large the store may become, as [`Store::size`] counts it. A call that doesn't grow it always runs.
@@ -49,8 +51,8 @@ pub struct Spare {
 impl Default for Environment {
     fn default() -> Environment {
         let spare = Spare { max_bytes: u64::MAX, max_bytes_for_locks: u64::MAX };
-        let subscriptions = Subscriptions::default();
-        Environment { roles: None, max_value_bytes: 1 << 20, spare, subscriptions }
+        let (subscriptions, waiting) = Default::default();
+        Environment { roles: None, max_value_bytes: 1 << 20, spare, subscriptions, waiting }
     }
 }
 
@@ -148,6 +150,7 @@ impl<'a> Keyspace<'a> {
             now,
             database: super::Database::default(),
             may_wait: false,
+            is_newcomer: false,
             adds_lasting_data: false,
             budget: Cell::new(budget),
             random: Cell::new(batch.seed),
@@ -221,7 +224,7 @@ impl<'a> Keyspace<'a> {
 
     fn run_call(&mut self, call: &Call) -> std::result::Result<Outcome, Halt> {
         (self.database, self.may_wait) = (call.database, !call.is_transaction);
-        self.adds_lasting_data = false;
+        (self.adds_lasting_data, self.is_newcomer) = (false, call.is_newcomer);
         self.scripts.iter_mut().for_each(|scripts| scripts.begin_call());
         let ran = match call.is_transaction {
             true => self.run_transaction(call),

@@ -61,6 +61,8 @@ pub(super) struct Keyspace<'a> {
     pub(super) database: Database,
     /// Whether a command may wait: not in a transaction or script.
     pub(super) may_wait: bool,
+    /// See [`Call::is_newcomer`](super::Call::is_newcomer).
+    pub(super) is_newcomer: bool,
     /// Whether the call has written a field, or a new key that doesn't expire soon. Then it isn't a lock.
     pub(super) adds_lasting_data: bool,
     pub(super) budget: Cell<Budget>,
@@ -114,6 +116,12 @@ impl Keyspace<'_> {
         mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((u128::from(mixed ^ mixed >> 31) * end as u128) >> 64) as usize
+    }
+
+    /// Whether a list or sorted set has an element that isn't meant for a client that has waited longer.
+    pub(super) fn has_spare_element(&self, key: &[u8], map: Map<'_>) -> bool {
+        let earlier = if self.is_newcomer { self.environment.waiting.get(key) } else { 0 };
+        map.elements() as u64 > earlier
     }
 
     /// Lets the client wait. In a transaction or script, the reply is `otherwise`.

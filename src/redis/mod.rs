@@ -8,6 +8,7 @@
 
 mod batch;
 mod commands;
+mod counts;
 pub mod elements;
 mod executor;
 pub mod expiry;
@@ -27,6 +28,7 @@ mod words;
 pub use batch::{Batch, Call, Outcome, Script, Wait, Watched};
 pub use commands::pubsub::Subscriptions;
 pub use commands::scripting::{Invocation, Scripts};
+pub use counts::Counts;
 pub use executor::{Environment, Execution, Request, Spare, Unanswered, execute, read};
 pub use local::Local;
 pub use number::digits;

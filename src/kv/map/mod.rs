@@ -82,6 +82,11 @@ impl<'a> Map<'a> {
         self.root.summary().len
     }
 
+    /// How many elements it has, unless it is a stream. A member of a sorted set has two fields.
+    pub(crate) fn elements(self) -> usize {
+        if self.kind == MapKind::SortedSet { self.len() / 2 } else { self.len() }
+    }
+
     /// Whether it has no fields.
     #[must_use]
     pub fn is_empty(self) -> bool {

@@ -20,8 +20,8 @@ use super::history::History;
 use crate::kv::{Effect, Executed, KeyRange, Right, State};
 use crate::model::{Index, Time};
 use crate::node::driver::{BUSY, ClientId, Clients, Requester};
-use crate::redis::Subscriptions;
 use crate::redis::link::{Change, Notice, Refusal, Topic, TopicKind, Update, Waiter};
+use crate::redis::{Counts, Subscriptions};
 use crate::wire::{RefusalCode, Reply, ReplyBody, encode_refused, open_answer};
 
 const MAX_LINKS: usize = 1024;
@@ -71,6 +71,8 @@ struct Link {
     /// The request that isn't answered yet, and its changes.
     update: Option<(u64, Vec<Change>)>,
     is_busy: bool,
+    /// Whether its gate has let a claim run out, and has sent nothing since. No element is kept for it.
+    is_silent: bool,
 }
 
 /// What the hub uses of the node.
@@ -83,8 +85,9 @@ pub(super) struct Context<'a> {
 }
 
 impl Hub {
-    pub(super) fn subscriptions(&self) -> Subscriptions {
-        self.subscriptions.clone()
+    /// How many clients subscribe to each topic, and how many wait for an element of each key.
+    pub(super) fn counts(&self) -> (Subscriptions, Counts) {
+        (self.subscriptions.clone(), self.waiters.counts.clone())
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -108,16 +111,24 @@ impl Hub {
             }
             (Update::Open(after), None) => {
                 let (topics, through) = (Topics::default(), after.min(context.history.last()));
-                let (is_restoring, update, is_busy) = (true, None, false);
-                let link =
-                    Link { request, requester, topics, through, is_restoring, update, is_busy };
+                let (is_restoring, update, is_busy, is_silent) = (true, None, false, false);
+                let link = Link {
+                    request,
+                    requester,
+                    topics,
+                    through,
+                    is_restoring,
+                    update,
+                    is_busy,
+                    is_silent,
+                };
                 self.links.insert(client, link);
                 context.answer(client, request);
             }
             (Update::Restore(changes) | Update::Change(changes), Some(link))
                 if link.update.is_none() =>
             {
-                link.is_restoring &= is_restoring;
+                (link.is_restoring, link.is_silent) = (link.is_restoring && is_restoring, false);
                 (link.update, link.requester) = (Some((request, changes)), requester);
                 self.resume(client);
             }
@@ -253,13 +264,15 @@ impl Hub {
 
     fn wake_next(&mut self, context: &mut Context<'_>) -> usize {
         if let Some(id) = self.waiters.overdue(context.now) {
+            self.links.entry(id.0).and_modify(|link| link.is_silent = true);
             return self.waiters.forget(id);
         }
         let (woken, steps) = self.waiters.wake_next(&context.state.0.machine, context.now);
         if let Some((client, ticket)) = woken {
-            match self.links.get(&client) {
-                Some(link) => link.notify(client, &Notice::Wake(ticket), context.clients),
-                None => _ = self.waiters.forget((client, ticket)),
+            let link = self.links.get(&client);
+            link.inspect(|link| link.notify(client, &Notice::Wake(ticket), context.clients));
+            if link.is_none_or(|link| link.is_silent) {
+                self.waiters.forget((client, ticket));
             }
         }
         steps

@@ -182,17 +182,20 @@ fn the_earliest_tickets_of_all_links_are_woken_one_for_each_element() {
 fn a_claim_passes_on_when_its_gate_reports_leaves_or_is_silent() {
     let mut leader = Leader::with_links();
     leader.set("list", MapKind::List, &["a"]);
-    leader.change(A, [pop(1), pop(2), pop(3), pop(4)]);
-    leader.change(B, [pop(5)]);
+    leader.change(A, [pop(1), pop(2), pop(3), pop(6)]);
+    leader.change(B, [pop(4), pop(5)]);
+    assert_eq!(leader.hub.counts().1.get(b"list"), 6);
     assert_eq!(leader.notices(A), [wake(1)]);
     leader.change(A, [Change::Forget(ticket(1))]);
     assert_eq!(leader.notices(A), [wake(2)]);
     leader.now = leader.now + CLAIM_TIME;
     leader.act(|_, _| {});
-    assert_eq!((leader.notices(A), leader.notices(B)), (vec![wake(3)], vec![]));
-    leader.act(|hub, context| hub.end(A, context.clients, RefusalCode::Stopping, ""));
-    assert_eq!(leader.notices(B), [wake(5)]);
-    leader.change(B, [Change::Forget(ticket(5))]);
+    assert_eq!((leader.notices(A), leader.notices(B)), (vec![wake(3)], vec![wake(4)]));
+    leader.change(A, []);
+    leader.act(|hub, context| hub.end(B, context.clients, RefusalCode::Stopping, ""));
+    assert_eq!(leader.notices(A), [wake(6)]);
+    leader.change(A, [Change::Forget(ticket(6))]);
+    assert_eq!(leader.hub.counts().1.get(b"list"), 0);
     let Hub { waiters, ended, .. } = &leader.hub;
     assert!(waiters.is_empty() && waiters.weight() == 0 && ended.is_empty());
     assert_eq!(waiters.deadline(), None);

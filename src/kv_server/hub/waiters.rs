@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::kv::{MapKind, Store, Typed};
 use crate::model::{Index, Time};
 use crate::node::driver::ClientId;
+use crate::redis::Counts;
 use crate::redis::link::{Awaited, Ticket, Waiter};
 
 /// How long an element is reserved for a woken client whose gate doesn't report.
@@ -26,6 +27,8 @@ pub(super) struct Waiters {
     /// The woken clients that an element is reserved for, with its key and the end of the claim.
     claims: BTreeMap<WaiterId, (Bytes, Time)>,
     claim_ends: BTreeSet<(Time, WaiterId)>,
+    /// The claims of each key, and its waiters that will have one.
+    pub(super) counts: Counts,
     /// How many wait for [`Awaited::Group`].
     groups: usize,
     weight: usize,
@@ -42,8 +45,12 @@ struct Queue {
 type Place = (Awaited, Index, Ticket, ClientId);
 
 fn place(link: ClientId, waiter: &Waiter) -> Place {
-    let is_stream = matches!(waiter.awaited, Awaited::Stream | Awaited::Group);
-    (waiter.awaited, if is_stream { waiter.attempt } else { Index::ZERO }, waiter.ticket, link)
+    let attempt = if pops(waiter.awaited) { Index::ZERO } else { waiter.attempt };
+    (waiter.awaited, attempt, waiter.ticket, link)
+}
+
+const fn pops(awaited: Awaited) -> bool {
+    matches!(awaited, Awaited::List | Awaited::SortedSet)
 }
 
 impl Waiters {
@@ -69,8 +76,11 @@ impl Waiters {
     }
 
     /// Adds a waiter that isn't known.
-    pub(super) fn add(&mut self, link: ClientId, waiter: Waiter) {
+    pub(super) fn add(&mut self, link: ClientId, mut waiter: Waiter) {
+        waiter.keys.sort_unstable();
+        waiter.keys.dedup();
         for key in &waiter.keys {
+            self.counts.change(key, 0, pops(waiter.awaited).into());
             self.queues.entry(key.clone()).or_default().places.insert(place(link, &waiter));
             self.touch(key);
         }
@@ -83,11 +93,13 @@ impl Waiters {
     pub(super) fn forget(&mut self, id: WaiterId) -> usize {
         if let Some((key, end)) = self.claims.remove(&id) {
             self.claim_ends.remove(&(end, id));
+            self.counts.change(&key, 1, 0);
             self.edit(&key, |queue| queue.claims -= 1);
             self.touch(&key);
         }
         let Some(waiter) = self.all.remove(&id) else { return 1 };
         for key in &waiter.keys {
+            self.counts.change(key, pops(waiter.awaited).into(), 0);
             self.edit(key, |queue| _ = queue.places.remove(&place(id.0, &waiter)));
         }
         self.groups -= usize::from(waiter.awaited == Awaited::Group);
@@ -128,11 +140,11 @@ impl Waiters {
             return (None, 1);
         };
         let (id, end) = ((link, ticket), now + CLAIM_TIME);
-        if matches!(awaited, Awaited::List | Awaited::SortedSet) {
-            self.edit(&key, |queue| queue.claims += 1);
-        }
+        // First, so that the queue stays.
+        self.edit(&key, |queue| queue.claims += usize::from(pops(awaited)));
         let steps = self.forget(id);
-        if matches!(awaited, Awaited::List | Awaited::SortedSet) {
+        if pops(awaited) {
+            self.counts.change(&key, 0, 1);
             self.claims.insert(id, (key.clone(), end));
             self.claim_ends.insert((end, id));
         }
@@ -159,16 +171,13 @@ impl Queue {
             places.next().copied().filter(|place| place.0 == awaited)
         };
         let Some((Typed::Map(map), written)) = value else { return first(Awaited::Group) };
-        let unclaimed = |awaited, elements| first(awaited).filter(|_| elements > self.claims);
+        let unclaimed = |awaited| first(awaited).filter(|_| map.elements() > self.claims);
         // The entry of an attempt may also have a later call that wrote the key.
         let outdated = |awaited| first(awaited).filter(|(_, attempt, ..)| *attempt <= written);
         match map.kind() {
             MapKind::Stream => outdated(Awaited::Group).or_else(|| outdated(Awaited::Stream)),
-            MapKind::List => unclaimed(Awaited::List, map.len()).or_else(|| first(Awaited::Group)),
-            // A member has two fields.
-            MapKind::SortedSet => {
-                unclaimed(Awaited::SortedSet, map.len() / 2).or_else(|| first(Awaited::Group))
-            }
+            MapKind::List => unclaimed(Awaited::List).or_else(|| first(Awaited::Group)),
+            MapKind::SortedSet => unclaimed(Awaited::SortedSet).or_else(|| first(Awaited::Group)),
             MapKind::Hash | MapKind::Set => first(Awaited::Group),
         }
     }

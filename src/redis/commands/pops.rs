@@ -100,7 +100,7 @@ impl Pop {
     ) -> Result {
         let timeout = self.seconds.as_deref().map(timeout).transpose()?;
         for key in &self.sources {
-            if !keys.map(key, kind)?.is_empty() {
+            if keys.has_spare_element(key, keys.map(key, kind)?) {
                 let mut items = vec![keys.bulk(keys.database.name(key))?];
                 items.extend(take(keys, key)?);
                 return Ok(Reply::Array(items));

@@ -1,13 +1,11 @@
 //! `PUBLISH` and `PUBSUB`. Subscribing is the gate's business.
 
 use crate::kv::Right;
-use crate::machine::key::Key;
-use crate::machine::tree::{Tree, Value};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::link::{Topic, TopicKind};
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, NO, ONE, read, write};
-use crate::redis::{Mistake, Reply, Words, quoted};
+use crate::redis::{Counts, Mistake, Reply, Words, quoted};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
@@ -34,39 +32,25 @@ const HELP: &[&str] = &[
 
 /// How many clients of all gates subscribe to what. Cloning it takes no time.
 #[derive(Clone, Debug, Default)]
-pub struct Subscriptions([Tree<Key, Count>; TopicKind::ALL.len()]);
-
-#[derive(Clone, Copy, Debug)]
-struct Count(u64);
-
-impl Value for Count {}
+pub struct Subscriptions([Counts; TopicKind::ALL.len()]);
 
 impl Subscriptions {
     /// A gate had `before` subscribers of the topic, and has `after` now.
     pub fn change(&mut self, topic: &Topic, before: u32, after: u32) {
-        let count = self.count(topic.kind, &topic.name) + u64::from(after) - u64::from(before);
-        let tree = &mut self.0[topic.kind as usize];
-        match count {
-            0 => _ = tree.remove(&topic.name[..]),
-            _ => tree.insert(Key::new(&topic.name), Count(count)),
-        }
+        self.0[topic.kind as usize].change(&topic.name, before, after);
     }
 
-    fn count(&self, kind: TopicKind, name: &[u8]) -> u64 {
-        self.0[kind as usize].get(name).map_or(0, |count| count.0)
-    }
-
-    fn all(&self, kind: TopicKind) -> impl Iterator<Item = (&[u8], u64)> {
-        self.0[kind as usize].iter().map(|(name, count)| (name.bytes(), count.0))
+    const fn of(&self, kind: TopicKind) -> &Counts {
+        &self.0[kind as usize]
     }
 }
 
 fn publish(keys: &mut Keyspace<'_>, words: &mut Words<'_>, kind: TopicKind) -> Result {
     let topic = Topic::new(kind, words.next()?).map_err(|it| Stop::Refused(Reply::error(it)))?;
     let subscriptions = &keys.environment.subscriptions;
-    let mut receivers = subscriptions.count(kind, &topic.name);
+    let mut receivers = subscriptions.of(kind).get(&topic.name);
     if kind == TopicKind::Channel {
-        for (pattern, count) in subscriptions.all(TopicKind::Pattern) {
+        for (pattern, count) in subscriptions.of(TopicKind::Pattern).iter() {
             receivers += if keys.matches(pattern, &topic.name)? { count } else { 0 };
         }
     }
@@ -76,13 +60,13 @@ fn publish(keys: &mut Keyspace<'_>, words: &mut Words<'_>, kind: TopicKind) -> R
 
 fn pubsub(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let name = words.next()?;
-    let patterns = &keys.environment.subscriptions.0[TopicKind::Pattern as usize];
+    let patterns = keys.environment.subscriptions.of(TopicKind::Pattern);
     match (&name.to_ascii_lowercase()[..], words.len()) {
         (b"channels", 0 | 1) => channels(keys, words, TopicKind::Channel),
         (b"shardchannels", 0 | 1) => channels(keys, words, TopicKind::Shard),
         (b"numsub", _) => subscribers(keys, words, TopicKind::Channel),
         (b"shardnumsub", _) => subscribers(keys, words, TopicKind::Shard),
-        (b"numpat", 0) => Ok(Reply::count(patterns.len())),
+        (b"numpat", 0) => Ok(Reply::count(patterns.names())),
         (b"help", 0) => {
             Ok(Reply::Array(HELP.iter().map(|it| Reply::Status((*it).into())).collect()))
         }
@@ -99,7 +83,7 @@ fn pubsub(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 /// Lists only the channels that the user may read.
 fn channels(keys: &Keyspace<'_>, words: &Words<'_>, kind: TopicKind) -> Result {
     let (pattern, mut found) = (words.rest().first().map_or(&b"*"[..], |it| it), Vec::new());
-    for (name, _) in keys.environment.subscriptions.all(kind) {
+    for (name, _) in keys.environment.subscriptions.of(kind).iter() {
         if keys.matches(pattern, name)? && keys.permit(Right::Read, name).is_ok() {
             found.push(keys.bulk(name)?);
         }
@@ -111,7 +95,7 @@ fn subscribers(keys: &Keyspace<'_>, words: &Words<'_>, kind: TopicKind) -> Resul
     let mut counts = Vec::new();
     for name in words.rest() {
         keys.permit(Right::Read, name)?;
-        let count = keys.environment.subscriptions.count(kind, name);
+        let count = keys.environment.subscriptions.of(kind).get(name);
         counts.extend([keys.bulk(name)?, Reply::Integer(count.cast_signed())]);
     }
     Ok(Reply::Array(counts))

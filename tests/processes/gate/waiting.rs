@@ -96,6 +96,14 @@ fn clients_of_both_gates_are_served_in_order_unless_they_have_left() {
     }
     assert_eq!(first.ask("BLPOP jobs 0.05"), "nil");
 
+    let mut earlier = Client::waiting(&gates[1], "BLMOVE jobs done LEFT LEFT 0");
+    // A gate tells the leader everything in order.
+    assert_eq!(first.ask("SUBSCRIBE c"), "subscribe c 1");
+    assert_eq!(second.ask("RPUSH jobs a\r\nBLPOP jobs 0"), "1");
+    assert_eq!(earlier.read(), "a");
+    assert_eq!(pusher.ask("RPUSH jobs b"), "1");
+    assert_eq!(second.read(), "jobs b");
+
     assert_eq!(pusher.ask("XGROUP CREATE log group $ MKSTREAM"), "OK");
     let mut reader = Client::waiting(&gates[1], "XREAD BLOCK 0 STREAMS log $");
     assert_eq!(pusher.ask("XADD log 1-1 f v"), "1-1");

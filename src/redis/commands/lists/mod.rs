@@ -103,7 +103,8 @@ fn move_element(
     let timeout = words.rest().first().map(|word| timeout(word)).transpose()?;
     keys.permit(Right::Write, &destination)?;
     let list = keys.map(&source, List)?;
-    let Some((_, element)) = from.walk(list.iter()).next() else {
+    let first = from.walk(list.iter()).next().filter(|_| keys.has_spare_element(&source, list));
+    let Some((_, element)) = first else {
         let Some(timeout) = timeout else { return Ok(Reply::Null) };
         let wait = Wait { kind: List, keys: vec![source], timeout, retry: Vec::new() };
         return keys.wait(wait, Reply::Null);

@@ -86,7 +86,9 @@ impl Gate {
                 *words = ["raft.flush", scope, "0"].map(Bytes::from).into();
                 job.after = After::Flush;
             }
-            _ if mode == Mode::Wait => job.after = After::Wait(now.time),
+            _ if mode == Mode::Wait => {
+                (job.after, job.call.is_newcomer) = (After::Wait(now.time), true)
+            }
             _ => {}
         }
         let kind =

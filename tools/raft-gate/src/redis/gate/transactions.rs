@@ -187,7 +187,7 @@ impl Gate {
         let Queue { commands, own, scripts, selects, .. } = queue;
         let (database, watched) = (client.database, watched.collect());
         Ok(Ok(Job {
-            call: Call { database, is_transaction: true, watched, commands },
+            call: Call { database, is_transaction: true, is_newcomer: false, watched, commands },
             scripts: scripts.into_values().collect(),
             after: if selects || !own.is_empty() { After::Exec(own) } else { After::Reply },
         }))

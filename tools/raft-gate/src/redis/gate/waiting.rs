@@ -45,6 +45,7 @@ impl Gate {
         let Some(client) = self.client(id) else { return };
         // Copies, since the originals would keep the buffers that they came in.
         let copy = |words: &[Bytes]| words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
+        job.call.is_newcomer = false;
         let words = &mut job.call.commands[0];
         *words = copy(if wait.retry.is_empty() { words } else { &wait.retry });
         let awaited = Awaited::of(wait.kind, &words[0]);

@@ -189,7 +189,7 @@ impl Search<'_> {
             OK.to_owned()
         } else {
             let (database, is_transaction) = (client.database, queue.is_some());
-            let call = Call { database, is_transaction, watched, commands: Vec::new() };
+            let call = Call { database, is_transaction, watched, ..Call::default() };
             encoded(&after.execute(commands, call))
         };
         if let Some(client) = unknown {

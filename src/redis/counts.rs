@@ -1,0 +1,35 @@
+//! How many clients there are for each name. Cloning it takes no time, so the executor gets a copy.
+
+use crate::machine::key::Key;
+use crate::machine::tree::{Tree, Value};
+
+#[derive(Clone, Debug, Default)]
+pub struct Counts(Tree<Key, Count>);
+
+#[derive(Clone, Copy, Debug)]
+struct Count(u64);
+
+impl Value for Count {}
+
+impl Counts {
+    /// Something that had added `before` to the count of a name adds `after` now.
+    pub fn change(&mut self, name: &[u8], before: u32, after: u32) {
+        match self.get(name) + u64::from(after) - u64::from(before) {
+            0 => _ = self.0.remove(name),
+            count => self.0.insert(Key::new(name), Count(count)),
+        }
+    }
+
+    pub fn get(&self, name: &[u8]) -> u64 {
+        self.0.get(name).map_or(0, |count| count.0)
+    }
+
+    /// How many names have clients.
+    pub(super) const fn names(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.0.iter().map(|(name, count)| (name.bytes(), count.0))
+    }
+}
