@@ -26,6 +26,7 @@ impl Client {
         let (before, mut client) = (blocked(gate), Client::new(gate));
         client.send(line);
         wait_until("the client to wait", || blocked(gate) > before);
+        wait_for_link(gate);
         client
     }
 
@@ -64,6 +65,11 @@ fn blocked(gate: &Gate) -> u64 {
     number_after(&Client::new(gate).ask("INFO clients"), "blocked_clients:")
 }
 
+/// Waits until the present leader knows the gate's waiting clients. A gate tells it everything in order.
+fn wait_for_link(gate: &Gate) {
+    wait_until("the link", || Client::new(gate).ask("SUBSCRIBE probe") == "subscribe probe 1");
+}
+
 /// Kills a leader and pauses the next one. `go_on` waits for progress without them.
 fn fail_leaders(cluster: &mut Cluster, mut go_on: impl FnMut()) {
     let leader = cluster.wait_for_leader();
@@ -97,8 +103,6 @@ fn clients_of_both_gates_are_served_in_order_unless_they_have_left() {
     assert_eq!(first.ask("BLPOP jobs 0.05"), "nil");
 
     let mut earlier = Client::waiting(&gates[1], "BLMOVE jobs done LEFT LEFT 0");
-    // A gate tells the leader everything in order.
-    assert_eq!(first.ask("SUBSCRIBE c"), "subscribe c 1");
     assert_eq!(second.ask("RPUSH jobs a\r\nBLPOP jobs 0"), "1");
     assert_eq!(earlier.read(), "a");
     assert_eq!(pusher.ask("RPUSH jobs b"), "1");
@@ -124,13 +128,8 @@ fn clients_keep_their_places_through_a_killed_and_a_paused_leader() {
     let gates = [gate, Gate::start_with(&cluster, &IMPATIENT)];
     let mut clients = [0, 1, 0].map(|at| Client::waiting(&gates[at], "BRPOP jobs 0"));
     let (mut pusher, mut number) = (Client::new(&gates[1]), 0);
-    let mut probes = gates.each_ref().map(Client::new);
     fail_leaders(&mut cluster, || {
-        // Each gate has registered its clients again once the new leader confirms a subscription.
-        for probe in &mut probes {
-            let line = format!("SUBSCRIBE {number}");
-            wait_until("the link", || probe.ask(&line).starts_with("subscribe"));
-        }
+        gates.iter().for_each(wait_for_link);
         let line = format!("RAFT.ONCE pusher {} LPUSH jobs {number}", number + 1);
         wait_until("the push", || pusher.ask(&line) == "1");
         assert_eq!(clients[number].read(), format!("jobs {number}"));
