@@ -11,15 +11,15 @@ use crate::redis::{Reply, digits};
 
 /// `redis.call`.
 pub(super) fn call(lua: &Lua, state: &State, values: Variadic<Value>) -> Result<Value> {
-    match ask(lua, state, &values)? {
+    state.untimed(|| match ask(lua, state, &values)? {
         Reply::Error(text) => Err(Error::external(Coded(text.into_owned()))),
         reply => to_lua(lua, &reply, state.version.get()),
-    }
+    })
 }
 
 /// `redis.pcall`.
 pub(super) fn try_call(lua: &Lua, state: &State, values: Variadic<Value>) -> Result<Value> {
-    to_lua(lua, &ask(lua, state, &values)?, state.version.get())
+    state.untimed(|| to_lua(lua, &ask(lua, state, &values)?, state.version.get()))
 }
 
 fn ask(lua: &Lua, state: &State, values: &[Value]) -> Result<Reply> {
@@ -44,11 +44,9 @@ fn ask(lua: &Lua, state: &State, values: &[Value]) -> Result<Reply> {
         words.push(word.into());
     }
     let mut link = state.link.borrow_mut();
-    state.pause();
     let answer =
         link.send(CALL, |out| put_words(&words, out)).and_then(|()| link.receive(usize::MAX));
     let reply =
         answer.ok().filter(|(kind, _)| *kind == REPLY).and_then(|(_, it)| read_reply(&it).ok());
-    state.resume();
     reply.ok_or_else(|| state.end(lua, Limit::Command))
 }

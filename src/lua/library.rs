@@ -34,10 +34,11 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
 
 /// Every error passes `caught` or `fatal` before the script can go on. They end it if a limit is the cause.
 fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
-    let caught = |lua: &Lua, state: &State, problem: Value| match limit(lua, &problem) {
-        Some(limit) => Err(state.end(lua, limit)),
-        None => caught(lua, problem),
-    };
+    let caught =
+        |lua: &Lua, state: &State, problem: Value| match state.end.get().or(limit(lua, &problem)) {
+            Some(limit) => Err(state.end(lua, limit)),
+            None => caught(lua, problem),
+        };
     native.set("caught", state.function(lua, caught)?)?;
     let fatal = |lua: &Lua, state: &State, problem: Value| {
         state.end.set(state.end.get().or(limit(lua, &problem)));
@@ -129,8 +130,6 @@ fn log(lua: &Lua, state: &State, (level, texts): (Value, Variadic<Value>)) -> Re
         line.extend(text.as_bytes().iter().take(MAX_LINE_BYTES));
         line.truncate(MAX_LINE_BYTES);
     }
-    state.pause();
     let sent = state.link.borrow_mut().send(LOG, |out| out.extend(line));
-    state.resume();
     sent.map_err(|_| state.end(lua, Limit::Command))
 }

@@ -74,20 +74,24 @@ impl State {
             self.worked.set(processor_time());
             self.ran.take();
         }
-        self.resume();
+        self.resumed.set(Instant::now());
         self.version.take();
         self.json.take();
         self.failure.take();
         if self.end.take().is_some() { self.watch(lua) } else { Ok(()) }
     }
 
-    /// The time until [`State::resume`] isn't the script's.
+    /// The time until the next script begins isn't counted.
     pub(super) fn pause(&self) {
         self.ran.set(self.ran.get() + self.resumed.get().elapsed());
     }
 
-    pub(super) fn resume(&self) {
+    /// Does work for which only the node's deadline counts.
+    pub(super) fn untimed<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.pause();
+        let result = work();
         self.resumed.set(Instant::now());
+        result
     }
 
     /// Both clocks show too much: one what else the machine has done, the other the work of sending
