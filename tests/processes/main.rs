@@ -31,6 +31,7 @@ mod recovery;
 mod reload;
 mod restore;
 mod room;
+mod scripts;
 mod secured;
 mod snapshots;
 mod supervisor;

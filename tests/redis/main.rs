@@ -5,6 +5,7 @@ mod deadline;
 mod hashes;
 mod keys;
 mod lists;
+mod scripts;
 mod sets;
 mod sorted_sets;
 mod streams;

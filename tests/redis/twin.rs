@@ -21,7 +21,7 @@ pub(crate) enum Resp {
 }
 
 impl Resp {
-    fn read(input: &mut impl BufRead) -> Resp {
+    pub(crate) fn read(input: &mut impl BufRead) -> Resp {
         let mut line = Vec::new();
         input.read_until(b'\n', &mut line).expect("a reply comes");
         let (kind, text) =

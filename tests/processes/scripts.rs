@@ -1,0 +1,160 @@
+//! Scripts that hang or crash their interpreter, which is a child process of the node.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use raft_node::redis::{Batch, Call, Database, Outcome, Reply, Script};
+use raft_node::wire::{ReplyBody, RequestBody};
+use rustix::process::{Pid, Signal, getpid, kill_process};
+
+use crate::bench::{Cluster, Shape, assert_contains, raw, wait_until};
+
+/// It takes years, in a single call of a function in C.
+const BACKTRACKING: &str = "string.find(('a'):rep(1e5), '.-.-.-.-b')";
+
+/// A client of the leader, and the leader's process.
+struct Scripts {
+    client: raw::Client,
+    node: Pid,
+}
+
+impl Scripts {
+    fn of(cluster: &mut Cluster) -> Scripts {
+        let leader = cluster.wait_for_leader();
+        cluster.client().put_until_done("a", "100");
+        let client = raw::Client::connect(cluster, leader, &raw::client_hello());
+        Scripts { client, node: cluster.node(leader).pid() }
+    }
+
+    fn send(&mut self, text: &str) {
+        let scripts = vec![Script { digest: "x".into(), text: text.to_owned().into() }];
+        let words = ["EVALSHA", "x", "0"].map(Bytes::from).to_vec();
+        let calls = vec![Call::one(Database::default(), words)];
+        let batch = Batch { scripts, calls, ..Batch::default() }.encode();
+        // The command that `Ask::execute` makes without a session.
+        self.client.send(RequestBody::Write([&[12, 0], &batch[..]].concat().into()));
+    }
+
+    fn reply(&mut self) -> Reply {
+        let body = self.client.reply().body;
+        let ReplyBody::Done { answer, .. } = &body else { panic!("{body:?}") };
+        match Outcome::decode_all(answer).expect("it is an answer").remove(0) {
+            Outcome::Reply(reply) => reply,
+            Outcome::Wait(wait) => panic!("{wait:?}"),
+        }
+    }
+
+    /// A script works, and sees the key as it was at first. Returns the interpreter.
+    fn check(&mut self) -> Pid {
+        self.send("return redis.call('get', 'a')");
+        assert_eq!(self.reply(), Reply::bulk("100"));
+        let threads = fs::read_dir(format!("/proc/{}/task", self.node)).expect("the node runs");
+        let of_thread = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children"));
+        let children: String = threads.flatten().flat_map(of_thread).collect();
+        let only = children.trim().parse().ok().and_then(Pid::from_raw);
+        only.unwrap_or_else(|| panic!("the node's children are {children:?}"))
+    }
+
+    /// Starts a script that changes the key and never ends. Returns the interpreter once it computes.
+    fn hang(&mut self) -> Pid {
+        let child = self.check();
+        let ticks = || state(child)?.get(11)?.parse::<u64>().ok();
+        let before = ticks();
+        self.send(&format!("redis.call('del', 'a') {BACKTRACKING}"));
+        wait_until("the script computes", || ticks() > before.map(|ticks| ticks + 2));
+        child
+    }
+
+    fn assert_failed(&mut self, part: &str) {
+        let reply = self.reply();
+        let Reply::Error(text) = &reply else { panic!("{reply:?}") };
+        assert_contains(text, &[part, "nothing was done"]);
+        self.check();
+    }
+}
+
+fn about(process: Pid, file: &str) -> String {
+    fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default()
+}
+
+fn files(process: Pid) -> BTreeSet<PathBuf> {
+    let files = fs::read_dir(format!("/proc/{process}/fd")).expect("it runs");
+    files.flatten().flat_map(|file| fs::read_link(file.path())).collect()
+}
+
+/// The fields of a process after its name; `None` once it has ended.
+fn state(process: Pid) -> Option<Vec<String>> {
+    let stat = about(process, "stat");
+    let fields = stat.rsplit_once(") ")?.1;
+    (!fields.starts_with('Z')).then(|| fields.split(' ').map(str::to_owned).collect())
+}
+
+#[test]
+fn no_script_ends_a_node_or_causes_an_election() {
+    let mut cluster = Cluster::start(&Shape::STEADY);
+    let mut scripts = Scripts::of(&mut cluster);
+    let term = cluster.wait_for_leading().term;
+    // Lua's hash of a long string leaves out its first bytes, so these keys collide.
+    let colliding = r#"local key = '"%1' .. ('x'):rep(220) .. '":1,'
+        cjson.decode('{' .. ('.'):rep(6e4):gsub('().', key) .. '"":1}')"#;
+    let cases = [
+        (BACKTRACKING, "ended after 2s"),
+        (&format!("while true do {colliding} end"), "ended after"),
+        ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", "interpreter has failed (signal"),
+        ("local s = ('x'):rep(4e6) while true do s = s .. s end", "not enough memory"),
+    ];
+    for (code, expected) in cases {
+        scripts.send(&format!("redis.call('del', 'a') {code}"));
+        scripts.assert_failed(expected);
+    }
+    kill_process(scripts.hang(), Signal::KILL).unwrap();
+    scripts.assert_failed("");
+    // One that is killed between two scripts costs none.
+    let idle = scripts.check();
+    kill_process(idle, Signal::KILL).unwrap();
+    wait_until("the interpreter has ended", || state(idle).is_none());
+    assert_ne!(scripts.check(), idle);
+    assert_eq!(cluster.wait_for_leading().term, term);
+}
+
+#[test]
+fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
+    let mut cluster = Cluster::start(&Shape::LONE);
+    let mut scripts = Scripts::of(&mut cluster);
+    let child = scripts.check();
+    assert_eq!(about(child, "comm"), "raft-lua\n");
+    let limits = about(child, "limits").split_whitespace().collect::<Vec<_>>().join(" ");
+    assert_contains(
+        &limits,
+        &["data size 536870912 536870912", "core file size 0 0", "open files 0 0"],
+    );
+    // The node passes on what it has inherited itself, but nothing that it has opened.
+    let shared = &(&files(child) & &files(scripts.node)) - &files(getpid());
+    assert!(shared.iter().all(|path| path.ends_with("null")), "{shared:?}");
+    for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
+        kill_process(child, signal).unwrap();
+        assert_eq!(scripts.check(), child);
+    }
+    // The kernel's limit leaves room for all of Lua's memory, again and again.
+    for _ in 0..20 {
+        scripts.send("local s = ('x'):rep(1e6) s = s..s..s..s..s s = s..s..s return #(s .. 'x')");
+        let reply = scripts.reply();
+        assert!(
+            reply == Reply::Integer(15_000_001) || format!("{reply:?}").contains("200ms"),
+            "{reply:?}"
+        );
+    }
+    assert_eq!(scripts.check(), child);
+}
+
+#[test]
+fn no_interpreter_outlives_its_node() {
+    for signal in [Signal::TERM, Signal::KILL] {
+        let mut cluster = Cluster::start(&Shape::LONE);
+        let child = Scripts::of(&mut cluster).hang();
+        cluster.node(1).signal(signal);
+        wait_until("the interpreter has ended", || state(child).is_none());
+    }
+}

@@ -1,0 +1,175 @@
+//! Scripts that meet a limit: nothing is done, and the next one runs.
+
+use super::*;
+
+const LATE: &str = "ERR the script was ended after 200ms, and nothing was done";
+const NO_MEMORY: &str = "ERR not enough memory; nothing was done";
+
+fn account() -> Local {
+    let mut local = local();
+    local.call(&["SET", "a", "100"]);
+    local
+}
+
+fn balances(local: &mut Local) -> [Reply; 2] {
+    ["a", "b"].map(|key| local.call(&["GET", key]))
+}
+
+/// Runs a script that needs a good part of its time. On a busy machine it may need all.
+fn eval_until_in_time(local: &mut Local, text: &str) -> Reply {
+    let in_time =
+        (0..10).map(|_| eval(local, text)).find(|reply| *reply != Reply::Error(LATE.into()));
+    in_time.unwrap_or_else(|| panic!("{text} is always late"))
+}
+
+/// Runs each code between the two halves of a transfer. It must fail with these words, and do nothing.
+fn assert_ended(expected: &str, codes: &[impl AsRef<str>]) {
+    let mut local = account();
+    for code in codes.iter().map(AsRef::as_ref) {
+        let text = format!("redis.call('decrby', 'a', 30) {code} redis.call('incrby', 'b', 30)");
+        let run = if expected == LATE { eval } else { eval_until_in_time };
+        let reply = run(&mut local, &text);
+        assert!(matches!(&reply, Reply::Error(it) if it.contains(expected)), "{code}: {reply:?}");
+        assert_eq!(balances(&mut local), [Reply::bulk("100"), Reply::Null], "{code}");
+        assert_eq!(eval(&mut local, "for i = 1, 1e4 do end return 1"), Reply::Integer(1), "{code}");
+    }
+}
+
+#[test]
+fn a_script_that_computes_too_long_is_ended_whatever_catches_the_error() {
+    let endless = [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "local function loop() while true do end end while true do xpcall(loop, loop) end",
+        "xpcall(error, function() while true do end end)",
+        "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
+        "local other = coroutine.wrap(function() while true do coroutine.yield() end end)
+         while true do pcall(other) end",
+        "local function loop() while true do pcall(coroutine.wrap(loop)) end end loop()",
+        "while true do load(function() return ' ' end) end",
+        "loadstring('local a return ' .. ('a or '):rep(1e5) .. 'a')",
+    ];
+    assert_ended(LATE, &endless);
+}
+
+#[test]
+fn a_script_without_memory_does_nothing_whatever_catches_the_error() {
+    let greedy = "local function greedy() local s = ('x'):rep(1e6) s = s..s..s..s..s..s..s..s
+        return s..s..s..s..s..s..s..s..s..s end";
+    let uses = [
+        "greedy()",
+        "pcall(greedy)",
+        "xpcall(greedy, function() return 'fine' end)",
+        "xpcall(error, greedy)",
+        "coroutine.resume(coroutine.create(greedy))",
+        "pcall(coroutine.wrap(greedy))",
+        "pcall(load, greedy)",
+        "pcall(string.gsub, 'a', 'a', greedy)",
+    ];
+    assert_ended(NO_MEMORY, &uses.map(|code| format!("{greedy} {code}")));
+}
+
+#[test]
+fn a_script_does_nothing_if_its_memory_ends_in_a_library() {
+    let fill =
+        "local s, t = ('x'):rep(1e5), {} local m = s..s..s..s..s redis.call('set', 'long', m..m)
+        repeat t[#t + 1] = m .. #t until collectgarbage('count') > 63 * 1024";
+    let uses = [
+        "redis.pcall('getrange', 'long', i, -1)",
+        "pcall(redis.call, 'getrange', 'long', i, -1)",
+        "pcall(string.match, m, '.*', i)",
+        "pcall(cmsgpack.pack, i, m)",
+        "pcall(struct.pack, 'ic0', i, m)",
+    ];
+    assert_ended(
+        NO_MEMORY,
+        &uses.map(|code| format!("{fill} for i = 1, 100 do t[#t + 1] = {{{code}}} end")),
+    );
+}
+
+#[test]
+fn a_script_that_passes_another_limit_does_nothing() {
+    let long = [
+        "pcall(string.rep, 'x', 5e6)",
+        "pcall(string.rep, 'x', -2 ^ 31 - 1)",
+        "local s = ('x'):rep(1e6) pcall(cjson.encode, {s, s .. s .. s .. s})",
+        "local t = {('x'):rep(1e6)} t[2], t[3] = t, t pcall(cmsgpack.pack, t)",
+        "local s = ('x'):rep(3e6) pcall(struct.pack, 'ss', s, s)",
+    ];
+    assert_ended("resulting string too large", &long);
+    let deep = [
+        "cjson.decode_max_depth(1e6) pcall(cjson.decode, ('['):rep(1e5))",
+        "cjson.encode_max_depth(1e6) local t = {} t[1] = t pcall(cjson.encode, t)",
+        "pcall(cmsgpack.unpack, ('\\145'):rep(1e5))",
+        "do local t = {} t[1] = t return t end",
+    ];
+    assert_ended("nested too deep", &deep);
+    let many = [
+        "pcall(cmsgpack.unpack, ('\\1'):rep(1e5))",
+        "pcall(struct.unpack, ('b'):rep(1e4), ('x'):rep(1e4))",
+    ];
+    assert_ended("too many or too long arguments", &many);
+    let messages = [
+        "do local s = ('x'):rep(4e6) return {s, s, s, s, s} end",
+        "local s = ('x'):rep(4e6) redis.pcall('mset', 1, s, 2, s, 3, s, 4, s, 5, s)",
+    ];
+    assert_ended("at most 16777216 bytes", &messages);
+    assert_ended("at most 524288 bytes", &["loadstring((' '):rep(1e6))", &" ".repeat(600_000)]);
+    let value = ["while true do pcall(redis.call, 'set', 'c', ('x'):rep(2e6)) end"];
+    assert_ended("MaxValueSize", &value);
+    let entry = ["local s = ('x'):rep(1e6) for i = 1, 20 do redis.pcall('set', i, s) end"];
+    assert_ended("more than an entry of the log can hold", &entry);
+}
+
+#[test]
+fn a_script_that_fails_for_what_only_redis_has_does_nothing() {
+    let unknown = ["redis.call('nosuch')", "do return redis.pcall('nosuch') end"];
+    assert_ended("Unknown Redis command called from script: 'nosuch'", &unknown);
+    assert_ended("a key has 1 to 4096 bytes", &["redis.call('set', '', 1)"]);
+    // A script can still try a command, and do without it.
+    let mut local = account();
+    eval(&mut local, "redis.pcall('nosuch') redis.call('decrby', 'a', 30)");
+    assert_eq!(local.call(&["GET", "a"]), Reply::bulk("70"));
+}
+
+#[test]
+fn a_mistake_in_a_script_takes_back_nothing_as_in_redis() {
+    let recursion = "local function f() coroutine.wrap(f)() end f()";
+    for code in ["error('not enough memory')", "error(('x'):rep(4e6), 0)", recursion] {
+        let mut local = account();
+        let reply = eval(&mut local, &format!("redis.call('decrby', 'a', 30) {code}"));
+        assert!(matches!(&reply, Reply::Error(text) if text.len() < 5000), "{code}");
+        assert_eq!(local.call(&["GET", "a"]), Reply::bulk("70"), "{code}");
+    }
+}
+
+#[test]
+fn the_scripts_of_a_transaction_share_their_time() {
+    let mut local = account();
+    let slow = ["EVALSHA", "local t = os.clock() while os.clock() < t + 0.01 do end", "0"];
+    let mut commands = vec![&slow[..]; 100];
+    commands[0] = &["DECRBY", "a", "30"];
+    let reply = execute(&mut local, &batch(&commands));
+    assert_eq!(reply, Reply::Array(vec![Reply::Error(LATE.into()); 100]));
+    assert_eq!(balances(&mut local), [Reply::bulk("100"), Reply::Null]);
+}
+
+#[test]
+fn the_time_of_its_commands_is_not_that_of_a_script() {
+    let script =
+        "for i = 1, 20000 do redis.call('hset', 'h', i, i) end return redis.call('hlen', 'h')";
+    assert_eq!(eval_until_in_time(&mut local(), script), Reply::Integer(20_000));
+}
+
+#[test]
+fn json_is_nested_up_to_1000_levels_as_in_redis() {
+    let mut local = local();
+    for (open, close, length) in [("[", "]", 2001), ("{\"a\":", "}", 6001)] {
+        let mut copy = |levels| {
+            let text = format!("('{open}'):rep({levels}) .. 1 .. ('{close}'):rep({levels})");
+            eval(&mut local, &format!("return #cjson.encode(cjson.decode({text}))"))
+        };
+        assert_eq!(copy(1000), Reply::Integer(length));
+        assert_error(&copy(1001), "too many nested data structures (1001)");
+    }
+}
