@@ -65,6 +65,8 @@ const REPEAT: Duration = Duration::from_secs(10);
 /// How often signals are looked for while the sessions are closed, and clients while the gate stops.
 const GLANCE: Duration = Duration::from_millis(50);
 
+const TOO_HEAVY: &str = "all clients together take too much memory, and this one the most";
+
 pub(crate) struct Server {
     polls: Polls,
     signals: Signals,
@@ -297,6 +299,11 @@ impl Server {
         if let Some((work, result)) = act(self.upstreams.get_mut(number), &io) {
             let result = result.map_err(|failure| self.cluster.explain(failure));
             self.gate.answered(work, result, now);
+        } else if self.upstreams.get_mut(number).arriving_bytes() > 0 {
+            let arriving = self.upstreams.iter().map(Upstream::arriving_bytes).sum();
+            while let Some(heaviest) = self.gate.heaviest(arriving) {
+                self.expel(heaviest, TOO_HEAVY);
+            }
         }
     }
 
@@ -427,8 +434,7 @@ impl Server {
         while self.gate.clients.contains(place)
             && let Some(heaviest) = self.gate.weigh(place)
         {
-            let reason = "all clients together take too much memory, and this one the most";
-            self.expel(heaviest, reason);
+            self.expel(heaviest, TOO_HEAVY);
         }
     }
 
