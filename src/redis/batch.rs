@@ -6,8 +6,8 @@ use bytes::{BufMut, Bytes};
 
 use super::reply_codec::{read_bytes, read_list};
 use super::{Database, Reply};
+use crate::kv::MapKind;
 use crate::kv::effect::EXECUTED_ANSWER;
-use crate::kv::{KeyEnd, KeyState, MapKind};
 use crate::machine::fields::reader_after;
 use crate::model::{ByteReader, Index, LogTime, Malformed, PutBytes};
 
@@ -78,18 +78,6 @@ pub struct Wait {
     pub timeout: Option<Duration>,
     /// The words to send next, if they differ from the command's own: `$` of `XREAD` has become an id.
     pub retry: Vec<Bytes>,
-}
-
-impl Watched {
-    /// A key as a lookup has found it.
-    pub fn new(key: Bytes, state: Option<&KeyState<'_>>) -> Watched {
-        let mod_index = state.map_or(Index::ZERO, |state| state.mod_index);
-        let expires_at = match state.map(|state| state.end) {
-            Some(KeyEnd::At(time)) => time,
-            _ => LogTime(0),
-        };
-        Watched { key, mod_index, expires_at }
-    }
 }
 
 impl Call {
