@@ -31,7 +31,10 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("embedded", &["model", "machine", "config", "daemon", "node", "client"]),
     ("kv_server", &["model", "wire", "machine", "kv", "redis", "lua", "node"]),
-    ("driver_tests", &["model", "raft", "wire", "storage", "machine", "kv", "kv_server", "node"]),
+    (
+        "driver_tests",
+        &["model", "raft", "wire", "storage", "machine", "kv", "redis", "kv_server", "node"],
+    ),
     ("client", &["model", "wire", "machine", "kv", "config", "tls"]),
     // The command line of `raft`: it reads the file and starts the node, and asks the nodes of
     // `--all` whether they serve.
@@ -46,7 +49,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "client", "repair", "redis",
         ],
     ),
-    ("raft-gate", &["model", "wire", "kv", "redis", "config", "tls", "daemon", "client"]),
+    // Only its tests use `lua`, in the place of a node.
+    ("raft-gate", &["model", "wire", "kv", "redis", "lua", "config", "tls", "daemon", "client"]),
     // The load generator for etcd: a separate package that uses nothing of this one.
     ("compare", &[]),
     (

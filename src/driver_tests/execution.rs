@@ -47,8 +47,11 @@ fn write(text: &str) -> RequestBody {
 }
 
 fn read(text: &str) -> RequestBody {
-    let query = [&[EXECUTE][..], &batch(text)].concat().into();
-    RequestBody::Read { consistency: Consistency::Linearizable, query }
+    read_with(Consistency::Linearizable, text)
+}
+
+fn read_with(consistency: Consistency, text: &str) -> RequestBody {
+    RequestBody::Read { consistency, query: [&[EXECUTE][..], &batch(text)].concat().into() }
 }
 
 fn ready(shape: Shape) -> (Cluster, u16) {
@@ -292,4 +295,41 @@ fn a_request_that_gets_no_job_in_time_is_refused() {
     let (late, since) = (cluster.ask(leader, 50, write("APPEND k a")), cluster.now);
     assert_eq!(cluster.wait_for(late), "timed_out");
     assert!(cluster.now.since(since) <= Duration::from_millis(52));
+}
+
+#[test]
+fn no_job_begins_while_long_replies_wait_for_their_commit() {
+    let (mut cluster, leader) = ready(Shape::default());
+    assert_eq!(cluster.write(leader, "k", &"v".repeat(50_000)), "done");
+    cluster.still.extend(cluster.others(leader));
+    let before = cluster.node(leader).driver.raft().last().index;
+    let requests =
+        [(); 3].map(|()| cluster.ask(leader, 0, write(&format!("MGET{}", " k".repeat(400)))));
+    cluster.run(20);
+    assert_eq!(cluster.node(leader).driver.raft().last().index, before.next());
+    cluster.still.clear();
+    assert_eq!(replies(&mut cluster, requests[0]).len(), 1);
+}
+
+#[test]
+fn a_stale_read_does_not_wait_for_a_leader_to_delete_what_has_expired() {
+    let (mut cluster, leader) = ready(Shape::default());
+    call(&mut cluster, leader, write("HSET h f v, PEXPIRE h 50"));
+    cluster.isolate(leader);
+    cluster.run(100);
+    let stale = read_with(Consistency::Stale, "HGET h f");
+    assert_eq!(call(&mut cluster, leader, stale), Reply::bulk("v"));
+}
+
+#[test]
+fn a_leader_that_shuts_down_answers_the_writes_that_wait_for_a_job() {
+    let (mut cluster, leader) = ready(Shape::default());
+    let append = begin(&mut cluster, leader, write("APPEND k b"));
+    let put = cluster.put(leader, "k", "c");
+    cluster.run(1);
+    cluster.stop(leader, Duration::from_secs(5));
+    cluster.run(50);
+    assert_eq!(cluster.leader(), Some(leader));
+    cluster.executing.clear();
+    assert_eq!([append, put].map(|it| cluster.wait_for(it)), ["stopping"; 2]);
 }

@@ -98,9 +98,9 @@ pub fn execute(
             Keyspace::new(target, context.time(), request.batch, environment, scripts, WHOLE);
         let outcomes = keys.run_batch(Some(&before)).expect("only reads are left unanswered");
         is_enough = keys.has_done_enough(WHOLE, outcomes.len());
-        // A long answer is remembered only if the entry and the sessions have room for it.
+        // A long answer is remembered only if it leaves the sessions room for the short ones.
         let (common, bytes) = (context.common, outcomes.len() as u64);
-        let has_room = common.answer_bytes() + bytes <= common.settings().max_answer_bytes
+        let has_room = common.answer_bytes() + bytes <= common.settings().max_answer_bytes / 2
             && outcomes.len() + log.len() <= MAX_EFFECT_BYTES;
         is_remembered = session.is_some() && (bytes <= MAX_REMEMBERED_BYTES || has_room);
         put_answer(session, if is_remembered { &outcomes } else { &[] }, out);
@@ -250,8 +250,8 @@ impl<'a> Keyspace<'a> {
                 Ok(reply) | Err(Stop::Error(reply)) => replies.push(reply),
                 // Clients look for the error in the place of their command.
                 Err(Stop::Refused(error) | Stop::Halt(Halt::Limit(error))) => {
-                    let is_short = error.bytes() * call.commands.len() <= WHOLE.reply_bytes;
                     let count = call.commands.len();
+                    let is_short = error.bytes() * count <= self.budget.get().reply_bytes;
                     let reply = if is_short { Reply::Array(vec![error; count]) } else { error };
                     return Err(Halt::Limit(reply).into());
                 }

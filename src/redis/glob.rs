@@ -27,6 +27,12 @@ pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     }
 }
 
+/// The most comparisons of [`matches()`]: what follows the first star can be tried at each byte.
+pub(super) fn comparisons(pattern: &[u8], text: &[u8]) -> usize {
+    let repeated = pattern.iter().skip_while(|byte| **byte != b'*').count();
+    repeated.saturating_mul(text.len()).saturating_add(pattern.len())
+}
+
 /// What follows the first part of the pattern, if that part stands for this byte.
 fn one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {

@@ -22,8 +22,17 @@ pub(super) const MAX_CHANGES: usize = 150_000;
 /// The most bytes of an entry's effects. The rest is for its session, and a short answer.
 pub(super) const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 
-/// Copying or hashing so many bytes counts as a step, and overwriting or deleting them as a change.
+/// Copying or hashing so many bytes counts as a step.
 const STEP_BYTES: usize = 512;
+
+/// Overwriting or deleting so many bytes counts as a change, since every node hashes them.
+const CHANGE_BYTES: usize = 2048;
+
+/// So many comparisons with a pattern count as a step.
+const STEP_COMPARISONS: usize = 32;
+
+/// What the copy of a map counts for at most: the first change of either copies a path of its tree.
+const COPY_CHANGES: u64 = 64;
 
 /// What a value takes in a reply beside its bytes.
 const ITEM_BYTES: usize = 8;
@@ -103,9 +112,9 @@ impl Keyspace<'_> {
         bytes.map_or(Ok(Reply::Null), |bytes| self.bulk(bytes))
     }
 
-    /// Whether a text has the form of a pattern. That can take the product of their lengths.
+    /// Whether a text has the form of a pattern.
     pub(super) fn matches(&self, pattern: &[u8], text: &[u8]) -> Result<bool> {
-        self.spend(1 + pattern.len().saturating_mul(text.len()) / STEP_BYTES)?;
+        self.spend(1 + super::glob::comparisons(pattern, text) / STEP_COMPARISONS)?;
         Ok(super::glob::matches(pattern, text))
     }
 
@@ -267,14 +276,17 @@ impl Keyspace<'_> {
         self.check_length(value.len(), 0)?;
         self.prepare(key)?;
         self.adds_lasting_data = true;
-        self.record(key, Effect::SetField { kind, field, value }, 1)
+        let before = self.store().bytes();
+        self.record(key, Effect::SetField { kind, field, value }, 1)?;
+        // The length of the old value shows without a second lookup.
+        self.count_changes(before.saturating_sub(self.store().bytes()) as usize / CHANGE_BYTES)
     }
 
     /// Removes a field, and returns whether it existed. A key is deleted with its last field.
     pub(super) fn remove_field(&mut self, key: &[u8], kind: MapKind, field: &[u8]) -> Result<bool> {
         self.permit(Right::Write, key)?;
         let Some(old) = self.map(key, kind)?.get(field) else { return Ok(false) };
-        let changes = 1 + old.len() / STEP_BYTES / 4;
+        let changes = 1 + old.len() / CHANGE_BYTES;
         self.record(key, Effect::RemoveFields { first: field, last: field }, changes).map(|()| true)
     }
 
@@ -308,7 +320,9 @@ impl Keyspace<'_> {
         }
         self.delete(to)?;
         self.adds_lasting_data = true;
+        let before = self.store().bytes();
         self.record(to, Effect::CopyMap(from), 1)?;
+        self.count_changes(((self.store().bytes() - before) / 256).min(COPY_CHANGES) as usize)?;
         self.set_left(to, left)
     }
 
@@ -334,7 +348,7 @@ impl Keyspace<'_> {
         // Every node hashes a string that is replaced. One of this entry is paid for already.
         if let (Typed::String(value), Target::Write(.., index)) = (value, &self.target) {
             self.visit(value.len())?;
-            self.count_changes(if written == *index { 0 } else { value.len() / STEP_BYTES / 4 })?;
+            self.count_changes(if written == *index { 0 } else { value.len() / CHANGE_BYTES })?;
         }
         let has_expired = self.has_expired(key)?;
         if has_expired {

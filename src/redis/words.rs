@@ -200,5 +200,6 @@ pub fn integer(text: &[u8]) -> Option<i64> {
         [first, ..] => (b'1'..=b'9').contains(first),
         [] => false,
     };
-    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
+    // A long value isn't even read.
+    (is_canonical && digits.len() < 20).then(|| str::from_utf8(text).ok()?.parse().ok())?
 }

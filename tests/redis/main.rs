@@ -1,5 +1,6 @@
 //! The commands of Redis on a store without a cluster, held against a real Redis.
 
+mod budgets;
 #[path = "../deadline/mod.rs"]
 mod deadline;
 mod hashes;

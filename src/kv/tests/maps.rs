@@ -3,15 +3,22 @@
 use bytes::BytesMut;
 use proptest::prelude::*;
 
+use super::Fed;
 use crate::kv::effect::EffectLog;
-use crate::kv::{Effect, Executed, Loader, Machine, MapKind, Typed};
+use crate::kv::{Effect, Executed, Loader, MAPS_LEVEL, Machine, MapKind, Typed};
 use crate::model::{EntryKind, LogTime};
-use crate::redis::Local;
 
-fn apply(local: &mut Local, effects: &[(&[u8], Effect<'_>)]) {
+fn with_maps() -> Fed {
+    let mut fed = Fed::default();
+    fed.entry(EntryKind::NOOP, b"").unwrap();
+    fed.raise(MAPS_LEVEL);
+    fed
+}
+
+fn apply(fed: &mut Fed, effects: &[(&[u8], Effect<'_>)]) {
     let mut log = EffectLog::default();
     effects.iter().for_each(|(key, effect)| log.push(key, *effect));
-    local.apply(EntryKind::COMMAND, &Executed::encode(None, b"", &log));
+    fed.entry(EntryKind::COMMAND, &Executed::encode(None, b"", &log)).unwrap();
 }
 
 fn reloaded(machine: &Machine) -> Machine {
@@ -28,14 +35,14 @@ fn set<'a>(field: &'a [u8], value: &'a [u8]) -> Effect<'a> {
 
 #[test]
 fn a_map_of_many_chunks_comes_back_from_its_snapshot_with_its_end() {
-    let mut local = Local::new(Box::new(()));
+    let mut fed = with_maps();
     let fields: Vec<[u8; 4]> = (0..20_000_u32).map(u32::to_le_bytes).collect();
     let mut effects: Vec<_> = fields.iter().map(|it| (&b"m"[..], set(it, it))).collect();
     effects.extend([(&b"m"[..], Effect::SetEnd(Some(LogTime(99)))), (b"n", Effect::CopyMap(b"m"))]);
     effects.push((b"z", Effect::Put(b"last")));
-    apply(&mut local, &effects);
-    let loaded = reloaded(&local.machine);
-    assert_eq!((loaded.state_hash(), loaded.keys()), (local.machine.state_hash(), 3));
+    apply(&mut fed, &effects);
+    let loaded = reloaded(&fed.machine);
+    assert_eq!((loaded.state_hash(), loaded.keys()), (fed.machine.state_hash(), 3));
     assert_eq!(loaded.next_expiry(), Some(LogTime(99)));
     let Some((Typed::Map(map), _)) = loaded.machine.typed(b"n") else { panic!() };
     assert!(map.len() == fields.len() && fields.iter().all(|it| map.get(it) == Some(it)));
@@ -47,9 +54,9 @@ fn the_hash_tells_fields_values_and_kinds_apart() {
     let list = Effect::SetField { kind: MapKind::List, field: b"a", value: b"b" };
     let effects = [set(b"a", b"b"), set(b"ab", b""), set(b"", b"ab"), list, Effect::Put(b"")];
     let hashes = effects.map(|effect| {
-        let mut local = Local::new(Box::new(()));
-        apply(&mut local, &[(b"k", effect)]);
-        local.machine.state_hash()
+        let mut fed = with_maps();
+        apply(&mut fed, &[(b"k", effect)]);
+        fed.machine.state_hash()
     });
     assert_eq!(std::collections::BTreeSet::from(hashes).len(), effects.len());
 }
@@ -60,7 +67,7 @@ proptest! {
     fn any_effects_leave_a_state_that_its_snapshot_gives_back(
         entries in prop::collection::vec(prop::collection::vec((0..9, 0..3_usize, 0..3_usize), 1..8), 1..8),
     ) {
-        let (mut local, names) = (Local::new(Box::new(())), [&b"a"[..], b"b", &[b'c'; 1200]]);
+        let (mut fed, names) = (with_maps(), [&b"a"[..], b"b", &[b'c'; 1200]]);
         for entry in entries {
             let effects = entry.into_iter().map(|(kind, key, other)| {
                 let (key, other) = (names[key], names[other]);
@@ -75,10 +82,10 @@ proptest! {
                     _ => set(other, key),
                 })
             });
-            apply(&mut local, &effects.collect::<Vec<_>>());
-            prop_assert_eq!(reloaded(&local.machine).state_hash(), local.machine.state_hash());
+            apply(&mut fed, &effects.collect::<Vec<_>>());
+            prop_assert_eq!(reloaded(&fed.machine).state_hash(), fed.machine.state_hash());
         }
-        apply(&mut local, &names.map(|key| (key, Effect::Delete)));
-        prop_assert_eq!((local.machine.bytes(), local.machine.machine.sum()), (0, 0));
+        apply(&mut fed, &names.map(|key| (key, Effect::Delete)));
+        prop_assert_eq!((fed.machine.bytes(), fed.machine.machine.sum()), (0, 0));
     }
 }

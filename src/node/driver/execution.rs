@@ -19,10 +19,13 @@ use super::proposals::{Proposal, Waiter};
 use super::{Driver, DriverOutput};
 use crate::model::{Batch, EntryKind, Index, LogId, LogTime, Span, Time};
 use crate::raft::Refusal;
-use crate::wire::RefusalCode;
+use crate::wire::{Consistency, RefusalCode};
 
 /// The most bytes of requests that wait for a job, or for its end. A single request may be longer.
 const WAITING_BYTES: usize = 64 << 20;
+
+/// No job begins while replies of so many bytes wait for their commit.
+const REPLY_BYTES: usize = 16 << 20;
 
 /// What a waiting request takes beside its own bytes.
 const REQUEST_BYTES: usize = 256;
@@ -153,6 +156,10 @@ impl Execution {
         matches!(self.running, Some(Running::Writes { .. }))
     }
 
+    pub(super) const fn is_idle(&self) -> bool {
+        self.running.is_none() && self.bytes == 0
+    }
+
     pub(super) const fn deadline(&self) -> Option<Time> {
         self.earliest
     }
@@ -210,7 +217,13 @@ impl Driver {
     }
 
     fn read_of(&self, read: &ClientRead) -> Read {
-        let log_time = read.log_time.expect("the read is being answered");
+        let mut log_time = read.log_time.expect("the read is being answered");
+        // A stale read doesn't wait for a leader to delete what has expired.
+        if let (Consistency::Stale, Some(due)) =
+            (read.consistency, self.replica.machine.next_expiry())
+        {
+            log_time = log_time.min(LogTime(due.0.saturating_sub(1)));
+        }
         let (request, heard_ago) =
             (self.asked(read.client, read.request, &read.query), self.heard_ago());
         Read { request, log_time, heard_ago }
@@ -286,6 +299,9 @@ impl Driver {
         // Replies can be far longer than their requests.
         if self.clients.has_unread(client) {
             return self.refuse_next(Refusal::Busy);
+        }
+        if self.execution.replies.iter().map(|(_, it)| it.len()).sum::<usize>() >= REPLY_BYTES {
+            return false;
         }
         let Some(uncommitted) = self.uncommitted().filter(|_| self.state().applied().term == term)
         else {

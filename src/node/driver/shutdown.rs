@@ -94,7 +94,9 @@ impl Driver {
     pub(super) fn continue_stopping(&mut self) {
         if let Stopping::Answering { transfer_at, by } = self.stopping {
             let requests = &self.requests;
-            let is_answered = requests.proposals.pending() == 0 && requests.reads.unanswered() == 0;
+            let is_answered = requests.proposals.pending() == 0
+                && requests.reads.unanswered() == 0
+                && self.execution.is_idle();
             if is_answered || transfer_at <= self.now {
                 self.stopping = Stopping::Transferring { by };
                 self.transfer_away("the node shuts down");

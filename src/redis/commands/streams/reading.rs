@@ -24,6 +24,9 @@ const SEEN_PRECISION_MILLISECONDS: i64 = 10_000;
 /// fit into an entry of the log, and so could never be read.
 const DEFAULT_DELIVERIES: usize = 10_000;
 
+/// The same for the bytes of their reply.
+const DEFAULT_BYTES: usize = 4 << 20;
+
 #[derive(Default)]
 struct Request<'a> {
     command: &'static str,
@@ -192,11 +195,15 @@ fn deliver(
     request: &Request<'_>,
 ) -> Result<Vec<Reply>> {
     let count = if request.count > 0 { count_or_all(request.count) } else { DEFAULT_DELIVERIES };
-    let (mut ids, mut replies) = (Vec::new(), Vec::new());
+    let (mut ids, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
     for entry in stream.entries(keys, group.last.following())?.take(count) {
         replies.push(entry_reply(keys, entry)?);
         ids.push(entry.0);
         group.advance(stream, entry.0);
+        bytes += entry.1.len();
+        if request.count <= 0 && bytes >= DEFAULT_BYTES {
+            break;
+        }
     }
     if !request.skips_pending {
         let pending = Pending { consumer, time: keys.batch.wall, deliveries: 1 };
