@@ -106,6 +106,23 @@ fn nodes_of_an_earlier_version_are_upgraded_one_by_one() {
 }
 
 #[test]
+fn batches_are_executed_once_while_leaders_change() {
+    let expected = [
+        "ends a job after its leadership",
+        "answers a batch that is sent again",
+        "wakes a client that waits for a list",
+    ];
+    reaches(&[Fault::Executions, Fault::Cuts], &[Fault::Crashes, Fault::Stops], &expected);
+}
+
+#[test]
+fn batches_are_refused_until_all_nodes_are_upgraded() {
+    let expected =
+        ["refuses a batch below its feature level", "answers a batch that is sent again"];
+    reaches(&[Fault::Executions, Fault::Upgrades], &[], &expected);
+}
+
+#[test]
 fn a_leader_that_nobody_hears_has_its_latest_entries_replaced() {
     reaches(&[Fault::Interruptions], &[], &["replaces the end of its log"]);
 }

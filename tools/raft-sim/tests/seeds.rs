@@ -94,15 +94,19 @@ fn run_short(seed: u64) -> Outcome {
     })
 }
 
-fn finds_nothing(seed: u64) {
-    if let Some(finding) = run_short(seed).finding {
+fn finds_nothing(seed: u64) -> Outcome {
+    let outcome = run_short(seed);
+    if let Some(finding) = &outcome.finding {
         panic!("{finding}\nreplay it with: raft-sim replay --seed {seed} --time 4000ms");
     }
+    outcome
 }
 
 #[test]
 fn the_same_worlds_as_ever_find_nothing() {
-    (0..24).for_each(finds_nothing);
+    let executes = |outcome: &Outcome| outcome.markers.contains_key("executes a batch");
+    let with_batches = (0..24).map(finds_nothing).filter(executes).count();
+    assert!(with_batches >= 5, "only {with_batches} of them run the executor");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use raft_node::kv::{self, Answer, Item, Refusal, Scan, SessionId};
 use raft_node::model::{Index, LogId, LogTime};
 
+use super::batches::Batches;
 use super::changes::{changes, reads};
 use super::values::{Content, Key, Names, Sight};
 use super::{Check, CheckReport, Leaders, Payments, indexes, real_time, sums};
@@ -39,6 +40,8 @@ pub struct History {
     pub payments: Payments,
     /// So is the key that says which client leads.
     pub leaders: Leaders,
+    /// And so are batches of Redis commands.
+    pub(crate) batches: Batches,
 }
 
 /// One call of a history.

@@ -15,9 +15,11 @@
 //!   none comes before its call or after its return. The indexes only say which order to try first.
 //! - *Payments*: transactions form one sequence, are atomic, and took effect once.
 //! - *Leaders*: of the clients that want to hold one key with their leases, one at a time does.
+//! - *Batches*: Redis commands have the replies that a model gives in the order of the log.
 //!
 //! A write with unknown outcome may take effect at any time from its call on, or never.
 
+pub(crate) mod batches;
 mod changes;
 mod course;
 mod describe;
@@ -25,6 +27,7 @@ mod explain;
 mod finding;
 mod history;
 mod indexes;
+mod keyspace;
 mod leaders;
 mod model;
 mod payments;

@@ -6,6 +6,8 @@ mod expiry;
 mod outcomes;
 mod payments;
 mod proposals;
+mod waiting;
+mod worker;
 mod workload;
 
 use std::cell::RefCell;
@@ -22,6 +24,9 @@ use raft_node::wire::ReplyBody;
 use self::election::Leading;
 use self::expiry::Expiring;
 use self::outcomes::Outcomes;
+use self::waiting::Waiting;
+pub(super) use self::worker::read_all;
+use self::worker::{Work, Worker};
 use super::journal;
 use super::line::{Alarm, Line, News, endpoint, unreachable};
 use super::moves::FREE_PLACES;
@@ -50,6 +55,8 @@ enum Purpose {
     Outcome,
     /// A command or a query of a program's own machine, and the last entry that a client had been told of.
     Own { query: Option<Vec<u8>>, since: Index },
+    /// A request of a worker, and the first entry whose state may answer it.
+    Work { work: Work, since: Index },
     /// Transfer leadership.
     Transfer,
     /// Read or change the members.
@@ -98,6 +105,9 @@ pub(crate) struct Client {
     pub(super) operator: Option<Operator>,
     /// The requests for a program's own machine. With them, it asks nothing of the store.
     pub(super) workload: Option<Rc<RefCell<Workload>>>,
+    /// A worker asks nothing else of the store.
+    worker: Option<Worker>,
+    waiting: Option<Waiting>,
     pub(super) alarm: Alarm,
     /// Whether it begins no new calls.
     pub(crate) is_done: bool,
@@ -155,6 +165,8 @@ impl Client {
             // There are two, so that they get in each other's way.
             operator: (index < 2 && scenario.has(Fault::Changes)).then(|| Operator::new(scenario)),
             workload: None,
+            worker: (index >= scenario.clients).then(|| Worker::new(scenario, index)),
+            waiting: None,
             random,
             alarm: Alarm::default(),
             is_done: false,
@@ -184,6 +196,7 @@ impl Client {
     /// Its time has come: it begins a call, or tells the waiting one that time has passed.
     pub(crate) fn time_passes(&mut self, network: &SharedNetwork, history: &mut History) {
         let now = network.borrow().now;
+        self.end_waiting(&mut history.batches);
         if self.call.is_some() {
             if self.waits() == Some(Waits::Answering) {
                 // Nobody will read what arrives for it.
@@ -212,6 +225,10 @@ impl Client {
                 }
                 (News::Reply(reply), Some(Waits::Answering)) if reply.id == self.request => {
                     self.tell(network, history, Event::Replied(reply.body));
+                }
+                (News::Reply(reply), None) => {
+                    let now = network.borrow().now;
+                    self.told_on_link(now, reply, &mut history.batches);
                 }
                 (News::Ended(event), _) => self.lost(network, history, event),
                 _ => {}
@@ -305,6 +322,13 @@ impl Client {
                 self.begin(log_time);
             }
             (Purpose::Own { query, since }, result) => self.told_own(now, query, since, result),
+            (Purpose::Work { work, since }, Ok(body)) => {
+                let checked = self.told_of_work(now, (work, since), body, &mut history.batches);
+                self.wrong = checked.err();
+            }
+            (Purpose::Work { work, .. }, Err(failure)) => {
+                self.work_failed(work, &failure, &mut history.batches);
+            }
             (Purpose::Recorded(call), result) => self.record(history, now / 1000, call, result),
             (Purpose::Payment { number, called_us }, result) => {
                 self.paid(&mut history.payments, number, (called_us, now / 1000), result);

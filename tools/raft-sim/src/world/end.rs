@@ -198,6 +198,9 @@ impl World {
             // The changes by payments are checked by their own rules.
             let recorded = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);
             self.history.contents(time_us, applied.index, recorded);
+            if let Err(text) = self.check_batches(&view) {
+                return self.found(text);
+            }
         }
         self.check_history();
     }

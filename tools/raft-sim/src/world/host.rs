@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use raft_node::config::{self, Config, Overrides};
-use raft_node::model::NodeId;
+use raft_node::model::{NodeId, Term};
 use raft_node::node::driver::Driver;
-use raft_node::node::{Begin, Readiness, Report, Server, Store};
+use raft_node::node::{Begin, Job, Readiness, Report, Server, Store};
 use raft_node::raft::Raft;
 
 use super::admission::Admission;
@@ -81,6 +81,8 @@ pub(crate) struct Process {
     /// The next reports of the log thread and the file thread.
     pub(crate) log_report: Option<Report>,
     pub(crate) file_report: Option<Report>,
+    /// The job of the executor thread, and the term that the node led when it began.
+    pub(crate) job: Option<(Job, Option<Term>)>,
     /// Since when the log thread has been busy, if it is.
     pub(crate) log_since: Option<u64>,
     /// What it must know of the other nodes.

@@ -16,6 +16,7 @@ mod findings;
 mod host;
 mod interruptions;
 mod invariants;
+mod jobs;
 mod journal;
 mod latecomer;
 mod leaders;
@@ -49,7 +50,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_node::model::{Batch, Index};
+use raft_node::model::{Batch, EntryRef, Index, LogId};
 
 use self::clients::Client;
 use self::faults::Faults;
@@ -111,7 +112,7 @@ enum Phase {
 fn watchers(scenario: &Scenario) -> Vec<Watcher> {
     let is_watched = Random::stream(scenario.seed, "watchers").permille(400);
     let count = if is_watched && scenario.has_atlas && scenario.runs_store() { 2 } else { 0 };
-    (0..count).map(|watcher| Watcher::new(scenario, scenario.clients + watcher)).collect()
+    (0..count).map(|watcher| Watcher::new(scenario, scenario.all_clients() + watcher)).collect()
 }
 
 struct World {
@@ -138,7 +139,7 @@ struct World {
     cluster: Cluster,
     /// What must be true of a program's own machine.
     invariant: Option<Invariant>,
-    /// With such a machine, all entries that any node has written.
+    /// With such a machine or with workers, all entries that any node has written.
     written: Vec<Batch>,
     faults: Faults,
     latecomer: Option<Latecomer>,
@@ -154,6 +155,7 @@ struct World {
     trace: Trace,
     steps: u64,
     random: Random,
+    job_times: Random,
 }
 
 impl World {
@@ -177,8 +179,10 @@ impl World {
             spare,
             duties: vec![Duties::default(); machines],
             watched: vec![Watched::default(); machines],
-            clients: (0..scenario.clients).map(|index| Client::new(scenario, index)).collect(),
-            visitors: Visitor::all(scenario, scenario.clients + watchers.len()),
+            clients: (0..scenario.all_clients())
+                .map(|index| Client::new(scenario, index))
+                .collect(),
+            visitors: Visitor::all(scenario, scenario.all_clients() + watchers.len()),
             visits: Visits::default(),
             watchers,
             history: History::new(),
@@ -196,6 +200,7 @@ impl World {
             trace: Trace::new(is_verbose),
             steps: 0,
             random: Random::stream(seed, "world"),
+            job_times: Random::stream(seed, "jobs"),
             scenario: scenario.clone(),
         };
         world.add_free_places();
@@ -208,12 +213,12 @@ impl World {
         if let Some(spare) = spare {
             world.gone(spare, "nothing runs on it".to_owned());
         }
-        for client in 0..scenario.clients + world.watchers.len() {
+        for client in 0..world.clients.len() + world.watchers.len() {
             let at = world.random.below(200_000_000);
             world.queue.push(at, Event::Client { client, alarm: 0 });
         }
         for visitor in 0..world.visitors.len() {
-            let client = scenario.clients + world.watchers.len() + visitor;
+            let client = world.clients.len() + world.watchers.len() + visitor;
             world.queue.push(0, Event::Client { client, alarm: 0 });
         }
         // A node that can't be called must know whom to call, and its raft.ini lacks nodes that are
@@ -268,6 +273,7 @@ impl World {
             Event::Turn { machine, turn } => self.turn(machine, turn),
             Event::LogDone { machine, epoch } => self.log_done(machine, epoch),
             Event::FileDone { machine, epoch } => self.file_done(machine, epoch),
+            Event::JobDone { machine, epoch } => self.job_done(machine, epoch),
             Event::Start { machine } => self.start(machine),
             Event::Renew { machine, member } => self.renew(machine, member),
             Event::Started { machine, epoch } => self.started(machine, epoch),
@@ -357,6 +363,14 @@ impl World {
     /// Whether something after the bootstrap entry is committed.
     fn has_formed(&self) -> bool {
         self.cluster.committed() > Index(1)
+    }
+
+    /// The committed entries after the bootstrap entry, in order, if this world keeps them.
+    fn committed_entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        let is_committed = |id: LogId| self.cluster.committed_term(id.index) == Some(id.term);
+        let entries = self.written.iter().flat_map(Batch::iter).filter(|it| is_committed(it.id()));
+        let by_index = BTreeMap::from_iter(entries.map(|entry| (entry.id().index, entry)));
+        by_index.into_values().filter(|entry| entry.id().index > Index(1))
     }
 
     fn found(&mut self, text: String) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_node::config::Address;
 use raft_node::model::{LogTime, Time};
-use raft_node::node::{Callee, ConnectionId, Outside, Workers};
+use raft_node::node::{Callee, ConnectionId, Job, Outside, Workers};
 use raft_node::storage::{FileWork, LogWork};
 
 use super::clock::Clock;
@@ -119,6 +119,8 @@ pub(crate) struct Surroundings {
     pub(crate) log: Option<LogWork>,
     /// The next work for the file thread.
     pub(crate) files: Option<FileWork>,
+    /// The next job for the executor thread.
+    pub(crate) job: Option<Job>,
 }
 
 impl Outside for Surroundings {
@@ -206,7 +208,7 @@ impl Outside for Surroundings {
         assert!(self.files.replace(work).is_none(), "the file thread has one work at a time");
     }
 
-    fn execute(&mut self, _: raft_node::node::Job) {
-        unreachable!("no simulated client sends a batch");
+    fn execute(&mut self, job: Job) {
+        assert!(self.job.replace(job).is_none(), "the executor thread has one job at a time");
     }
 }

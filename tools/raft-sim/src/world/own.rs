@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use raft_node::machine::StateMachine;
 use raft_node::machine::own::{Model, decode_reply};
-use raft_node::model::{Batch, Index, LogId};
+use raft_node::model::Index;
 use raft_node::node::MachineType;
 use raft_node::node::driver::Driver;
 
@@ -133,9 +133,6 @@ impl World {
     /// that the clients got.
     fn replay<M: StateMachine>(&self, workload: &Workload) -> Result<(), Broken> {
         let driver = self.hosts.iter().find_map(|host| host.driver()).expect("it has recovered");
-        let batches = self.written.iter().chain([driver.bootstrap().batch()]);
-        let is_committed = |id: LogId| self.cluster.committed_term(id.index) == Some(id.term);
-        let entries = batches.flat_map(Batch::iter).filter(|entry| is_committed(entry.id()));
         let latest = workload.told.keys().next_back();
         if let Some(index) = latest.filter(|index| **index > self.cluster.committed()) {
             return Err(format!(
@@ -143,7 +140,8 @@ impl World {
             ));
         }
         let mut model = Model::<M>::default();
-        for (index, entry) in BTreeMap::from_iter(entries.map(|entry| (entry.id().index, entry))) {
+        for entry in driver.bootstrap().batch().iter().chain(self.committed_entries()) {
+            let index = entry.id().index;
             let failed = |error| format!("the replay of the log fails at entry {index}: {error}");
             let reply = model.apply(entry).map_err(failed)?;
             for Told { query, answer } in workload.told.get(&index).into_iter().flatten() {

@@ -70,6 +70,7 @@ impl World {
             workers: None,
             log: None,
             files: None,
+            job: None,
         };
         let server = Server::new(surroundings, host.config.clone(), host.id, &store, &host.begin);
         host.server = Some(Box::new(server));
@@ -206,7 +207,7 @@ impl World {
         }
     }
 
-    /// Carries out the work that the process gave to its disk threads, and plans the reports.
+    /// Carries out the work that the process gave to its other threads, and plans the reports.
     fn give_work(&mut self, machine: usize) {
         let Some(server) = self.hosts[machine].server.as_mut() else { return };
         let outside = server.outside();
@@ -214,6 +215,9 @@ impl World {
             return;
         }
         let (log_work, file_work) = (outside.log.take(), outside.files.take());
+        if let Some(job) = outside.job.take() {
+            self.give_job(machine, job);
+        }
         if let Some(work) = log_work {
             self.give_log_work(machine, work);
         }
@@ -233,7 +237,8 @@ impl World {
         self.ledgers[machine].give(&work);
         if let LogWork::Write { batches, .. } = &work {
             self.visits.written(batches);
-            self.written.extend(batches.iter().filter(|_| self.invariant.is_some()).cloned());
+            let is_replayed = self.invariant.is_some() || self.scenario.workers() > 0;
+            self.written.extend(batches.iter().filter(|_| is_replayed).cloned());
         }
         host.disk.begin(begins);
         let result = (workers.log)(work);

@@ -18,6 +18,8 @@ pub(crate) enum Event {
     LogDone { machine: usize, epoch: u64 },
     /// The file thread has finished its work.
     FileDone { machine: usize, epoch: u64 },
+    /// The executor thread has finished its job.
+    JobDone { machine: usize, epoch: u64 },
     /// A process starts, unless the machine has one.
     Start { machine: usize },
     /// A machine is emptied if it has this member's directory.

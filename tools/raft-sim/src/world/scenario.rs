@@ -71,6 +71,8 @@ pub enum Fault {
     /// Leaders whose latest entries are replaced, and processes that are killed soon after that, or
     /// before their log has begun anew after a snapshot.
     Interruptions,
+    /// Workers send batches of Redis commands, and some jobs of the executor thread take long.
+    Executions,
 }
 
 impl Fault {
@@ -96,7 +98,7 @@ impl Fault {
             Fault::Bootstraps => 100,
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
-            Fault::Interruptions => 400,
+            Fault::Interruptions | Fault::Executions => 400,
             _ => 500,
         }
     }
@@ -279,6 +281,16 @@ impl Scenario {
         self.machine.name.is_none()
     }
 
+    /// How many more clients send batches: none where committed data may be lost.
+    pub(super) fn workers(&self) -> usize {
+        if self.has(Fault::Executions) && self.has_atlas { 3 } else { 0 }
+    }
+
+    /// The number of clients, with the workers. These are the last ones.
+    pub(super) fn all_clients(&self) -> usize {
+        self.clients + self.workers()
+    }
+
     /// The election timeout in a machine's raft.ini. With leases the files differ: each voter
     /// decides for itself what it promises.
     pub(crate) fn election_timeout_of(&self, machine: usize) -> Duration {
@@ -338,7 +350,8 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
     let is_short =
         lags.permille(300) || has_interruptions && Random::stream(seed, "short").permille(300);
     if is_short {
-        let stays = |fault| matches!(fault, Fault::Upgrades | Fault::Interruptions);
+        let stays =
+            |fault| matches!(fault, Fault::Upgrades | Fault::Interruptions | Fault::Executions);
         faults.retain(|fault| stays(*fault) || lags.permille(500));
     }
     faults.retain(allowed);

@@ -3,7 +3,7 @@
 //! The sources of that version aren't here: such a node is one that supports only an earlier feature
 //! level. What it couldn't read must never reach it, unless it is added to the cluster too late.
 
-use raft_node::kv::{FEATURE_LEVEL, FeatureLevel, level_of_command};
+use raft_node::kv::{Executed, FEATURE_LEVEL, FeatureLevel, MAPS_LEVEL, level_of_command};
 use raft_node::model::{EntryKind, EntryRef, Member};
 use raft_node::node::driver::Driver;
 use raft_node::storage::LogWork;
@@ -69,6 +69,10 @@ impl World {
     fn check_level(&self, driver: &Driver, entry: &EntryRef<'_>) -> Result<(), Broken> {
         let (id, reached) = (entry.id(), driver.state().feature_level());
         match entry.kind() {
+            _ if Executed::of(*entry).is_some() => match reached {
+                MAPS_LEVEL.. => Ok(()),
+                _ => Err(format!("{id} was executed, and the cluster has feature level {reached}")),
+            },
             EntryKind::COMMAND => match level_of_command(entry.payload(), u64::MAX) {
                 Ok(level) if level <= reached => Ok(()),
                 Ok(level) => Err(format!(

@@ -26,8 +26,9 @@ pub(super) struct Outcomes {
 impl Outcomes {
     pub(super) fn new(scenario: &Scenario, index: usize) -> Outcomes {
         let mut random = Random::stream(scenario.seed, &format!("version of client {index}"));
-        let is_older = scenario.has(Fault::Upgrades) && random.permille(300);
-        Outcomes { is_older, clients: scenario.clients as u64, random }
+        let is_older =
+            scenario.has(Fault::Upgrades) && index < scenario.clients && random.permille(300);
+        Outcomes { is_older, clients: scenario.all_clients() as u64, random }
     }
 
     /// What the client says in the handshake.

@@ -21,6 +21,9 @@ impl Client {
         if let Some(operator) = self.operator.as_mut().filter(|_| self.random.permille(eagerness)) {
             return (operator.draw(&mut self.random), Purpose::Members);
         }
+        if self.worker.is_some() {
+            return self.draw_work(&mut history.batches);
+        }
         if self.expiring.is_next() {
             return (self.draw_expiring(), Purpose::Expiring);
         }

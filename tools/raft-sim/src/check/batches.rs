@@ -1,0 +1,157 @@
+//! Batches of Redis commands. The requests of the committed entries are replayed on a model, in the order
+//! of the log, and everything that a worker was told must be what the model says at that entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use raft_node::kv::{Command, Executed, Operation, UserCommand};
+use raft_node::model::{EntryKind, EntryRef, Index, LogTime};
+use raft_node::redis::{Call, Outcome};
+
+use super::keyspace::Keyspace;
+
+/// The string that workers increment both in batches and by plain writes.
+pub(crate) const SHARED: &str = "ws";
+
+/// The most characters of replies that a finding shows.
+const SHOWN_CHARACTERS: usize = 300;
+
+/// The name of a session, and a number in it.
+pub(crate) type RequestId = (Vec<u8>, u64);
+
+/// What a worker was told about an entry, or about the state after it.
+#[derive(Clone, Debug)]
+pub(crate) enum Told {
+    /// The entry has executed this request.
+    Executed(RequestId, Vec<Outcome>),
+    /// The entry is a plain increment of [`SHARED`], with this result.
+    Incremented(i64),
+    Read(Vec<Call>, LogTime, Vec<Outcome>),
+    /// The leader has come this far without waking the only client that waits for this list.
+    NotWoken(Bytes),
+}
+
+/// The requests of the workers, and what they were told.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Batches {
+    pub(crate) sent: BTreeMap<RequestId, Vec<Call>>,
+    /// The requests that are said to have no effect.
+    pub(crate) refused: BTreeSet<RequestId>,
+    /// The lists that only one worker waits for, so that the others can push to them.
+    pub(crate) mailboxes: Vec<Bytes>,
+    told: BTreeMap<Index, Vec<Told>>,
+}
+
+/// The state of a replay.
+#[derive(Default)]
+struct Replay {
+    keys: Keyspace,
+    /// The highest number that was executed in each session.
+    numbers: BTreeMap<Vec<u8>, u64>,
+}
+
+impl Batches {
+    pub(crate) fn tell(&mut self, index: Index, told: Told) {
+        self.told.entry(index).or_default().push(told);
+    }
+
+    /// The last entry that a worker was told of.
+    pub(crate) fn latest(&self) -> Index {
+        self.told.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// Replays the committed entries, which are given in order, and describes the first difference.
+    pub(crate) fn check<'a>(&self, log: impl Iterator<Item = EntryRef<'a>>) -> Result<(), String> {
+        let (mut replay, mut index) = (Replay::default(), Index::ZERO);
+        for entry in log {
+            index = entry.id().index;
+            self.check_entry(&mut replay, entry)
+                .map_err(|text| format!("batches: entry {index}: {text}"))?;
+        }
+        match self.latest() {
+            latest if latest <= index => Ok(()),
+            latest => Err(format!("batches: a reply shows entry {latest}, which isn't committed")),
+        }
+    }
+
+    fn check_entry(&self, replay: &mut Replay, entry: EntryRef<'_>) -> Result<(), String> {
+        let index = entry.id().index;
+        replay.keys.advance(index, entry.time());
+        let count = increments_shared(entry).then(|| replay.keys.increment(SHARED.as_bytes()));
+        // The entry of a request that is repeated, or refused by its session, is empty.
+        let executed = Executed::of(entry).filter(|it| !it.answer.is_empty() || it.count() > 0);
+        let executed = executed.map(|it| self.execute(replay, &it)).transpose()?;
+        self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
+            Told::Executed(id, outcomes) => match &executed {
+                Some((own, expected)) if own == id => same("the reply", outcomes, expected),
+                _ => Err(format!("it is said to have executed {}, and hasn't", name(id))),
+            },
+            Told::Incremented(value) if Some(*value) == count => Ok(()),
+            Told::Incremented(value) => {
+                Err(format!("an increment gives {value}, and the model {count:?}"))
+            }
+            Told::Read(calls, time, outcomes) => {
+                let mut keys = replay.keys.clone();
+                keys.advance(index, *time);
+                same("a read", outcomes, &first_outcomes(&mut keys, calls, outcomes.len()))
+            }
+            Told::NotWoken(key) if replay.keys.has(key) => {
+                Err(format!("{key:?} has a job, and the client that waits for it isn't woken"))
+            }
+            Told::NotWoken(_) => Ok(()),
+        })
+    }
+
+    /// Runs the request of an entry on the model. The entry says only how many of its calls were executed.
+    fn execute(
+        &self,
+        replay: &mut Replay,
+        executed: &Executed<'_>,
+    ) -> Result<(RequestId, Vec<Outcome>), String> {
+        let session = executed.session.ok_or("it has lost its session")?;
+        let id = (session.id.name.to_vec(), session.number);
+        let calls = self.sent.get(&id).ok_or_else(|| format!("nobody has sent {}", name(&id)))?;
+        if replay.numbers.insert(id.0.clone(), id.1) >= Some(id.1) {
+            return Err(format!("{} is executed again, or after a later one", name(&id)));
+        }
+        if self.refused.contains(&id) {
+            return Err(format!("{} is executed, although it was refused", name(&id)));
+        }
+        let remembered = Outcome::decode_all(&Bytes::copy_from_slice(executed.answer))
+            .map_err(|error| format!("its answer can't be read: {error}"))?;
+        let expected = first_outcomes(&mut replay.keys, calls, remembered.len());
+        same("the remembered answer", &remembered, &expected).map(|()| (id, expected))
+    }
+}
+
+/// The outcomes of so many calls, and at least of one.
+fn first_outcomes(keys: &mut Keyspace, calls: &[Call], count: usize) -> Vec<Outcome> {
+    calls.iter().take(count.max(1)).map(|call| keys.call(call)).collect()
+}
+
+fn increments_shared(entry: EntryRef<'_>) -> bool {
+    let command = match entry.kind() {
+        EntryKind::COMMAND => Command::decode(entry.payload()),
+        EntryKind::USER_COMMAND => {
+            UserCommand::decode(entry.payload()).and_then(|sent| Command::decode(sent.command))
+        }
+        _ => return false,
+    };
+    let operation = Operation::Increment { key: SHARED.as_bytes(), by: 1 };
+    command == Ok(Command::Change { session: None, operation })
+}
+
+fn name((session, number): &RequestId) -> String {
+    format!("number {number} of \"{}\"", session.escape_ascii())
+}
+
+fn same(what: &str, found: &[Outcome], expected: &[Outcome]) -> Result<(), String> {
+    if found == expected {
+        return Ok(());
+    }
+    let at = found.iter().zip(expected).take_while(|(one, other)| one == other).count();
+    let [found, expected] = [found, expected].map(|it| format!("{:?}", it.get(at)));
+    Err(format!(
+        "{what} has {found:.SHOWN_CHARACTERS$} for call {at}, and the model {expected:.SHOWN_CHARACTERS$}"
+    ))
+}
