@@ -25,7 +25,12 @@ impl Scripts {
         let leader = cluster.wait_for_leader();
         cluster.client().put_until_done("a", "100");
         let client = raw::Client::connect(cluster, leader, &raw::client_hello());
-        Scripts { client, node: cluster.node(leader).pid() }
+        let mut scripts = Scripts { client, node: cluster.node(leader).pid() };
+        wait_until("the cluster has the feature level for scripts", || {
+            scripts.send("");
+            matches!(scripts.client.reply().body, ReplyBody::Done { .. })
+        });
+        scripts
     }
 
     fn send(&mut self, text: &str) {
