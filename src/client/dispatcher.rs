@@ -163,12 +163,6 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         });
     }
 
-    /// How much has arrived of answers that come in parts and aren't whole yet.
-    #[doc(hidden)]
-    pub fn arriving_bytes(&self) -> usize {
-        self.requests.iter().map(|request| request.parts.len()).sum()
-    }
-
     /// The tags of the requests that haven't ended, the oldest first.
     pub(super) fn pending(&self) -> impl ExactSizeIterator<Item = &T> {
         self.requests.iter().map(|request| &request.tag)

@@ -18,6 +18,7 @@ use raft_node::client::{Access, Options};
 use raft_node::daemon::{ONE_REQUEST, ServiceManager};
 use raft_node::model::{StartNumber, Time};
 use raft_node::tls::ServerCertificate;
+use raft_node::wire::ReplyBody;
 use rustix::time::{ClockId, clock_gettime};
 use signal_hook_mio::v1_0::Signals;
 use socket2::{SockRef, TcpKeepalive};
@@ -298,12 +299,12 @@ impl Server {
         let io = Io { registry: self.polls.main.registry(), dialer: &self.dialer, now: now.time };
         if let Some((work, result)) = act(self.upstreams.get_mut(number), &io) {
             let result = result.map_err(|failure| self.cluster.explain(failure));
-            self.gate.answered(work, result, now);
-        } else if self.upstreams.get_mut(number).arriving_bytes() > 0 {
-            let arriving = self.upstreams.iter().map(Upstream::arriving_bytes).sum();
-            while let Some(heaviest) = self.gate.heaviest(arriving) {
-                self.expel(heaviest, TOO_HEAVY);
+            if let Ok(ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }) = &result {
+                while let Some(heaviest) = self.gate.heaviest(answer.len()) {
+                    self.expel(heaviest, TOO_HEAVY);
+                }
             }
+            self.gate.answered(work, result, now);
         }
     }
 

@@ -158,11 +158,10 @@ impl Gate {
         self.heaviest(0)
     }
 
-    /// The heaviest connection, if all take more than they may once the answers are whole of which so much has
-    /// arrived. These are copied into replies. They count only up to a half, so they alone expel nobody.
-    pub(crate) fn heaviest(&self, arriving_bytes: usize) -> Option<usize> {
-        let most = self.settings.max_held_bytes;
-        if self.held_bytes + (2 * arriving_bytes).min(most / 2) <= most {
+    /// The heaviest connection, if all take more than they may together with an answer of so many bytes and
+    /// the replies that are copied from it.
+    pub(crate) fn heaviest(&self, answer_bytes: usize) -> Option<usize> {
+        if self.held_bytes + 2 * answer_bytes <= self.settings.max_held_bytes {
             return None;
         }
         let heaviest = self.clients.iter().max_by_key(|(_, client)| client.held_bytes)?;

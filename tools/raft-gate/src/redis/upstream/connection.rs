@@ -120,11 +120,6 @@ impl Upstream {
         if let Some(Work::Batch(batch)) = &self.work { Some(batch) } else { None }
     }
 
-    /// How much has arrived of a long answer.
-    pub(crate) fn arriving_bytes(&self) -> usize {
-        self.dispatcher.arriving_bytes()
-    }
-
     /// Whether it connects as this user.
     pub(super) fn acts_as(&self, access: &Access) -> bool {
         self.dispatcher.access() == access

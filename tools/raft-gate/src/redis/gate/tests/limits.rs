@@ -75,7 +75,7 @@ fn the_heaviest_client_is_named_once_all_together_take_too_much() {
     assert_eq!(heaviest, [None, None, None, Some(clients[1].place)]);
     store.gate.disconnect(clients[1].place);
     assert_eq!(store.gate.weigh(clients[0].place), None);
-    // A long answer makes room while it arrives.
+    // A long answer makes room before it is copied.
     assert_eq!(store.gate.heaviest(20_000), Some(clients[3].place));
     for place in [0, 2, 3] {
         store.gate.disconnect(clients[place].place);
