@@ -1,0 +1,52 @@
+//! Calls that look small and are much work: they are refused, or do a part.
+
+use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply};
+
+use crate::keys::{error, say};
+use crate::twin::local;
+
+const TOO_MANY_CHANGES: &str = "ERR the command makes too many changes; nothing was done";
+
+/// Runs a transaction that repeats these commands.
+fn repeat(store: &mut Local, commands: &[&str], times: usize) -> Reply {
+    let words = |command: &&str| command.split(' ').map(|it| it.to_owned().into()).collect();
+    let commands = commands.iter().cycle().take(commands.len() * times).map(words).collect();
+    let call =
+        Call { is_transaction: true, commands, database: Database::default(), watched: Vec::new() };
+    let (_, answer) = store.execute(None, &Batch { calls: vec![call], ..Batch::default() });
+    let Outcome::Reply(reply) = Outcome::decode_all(&answer).unwrap().remove(0) else { panic!() };
+    reply
+}
+
+#[test]
+fn overwriting_a_field_counts_by_its_length() {
+    let mut store = local();
+    store.call(&["HSET", "a", "f", &"v".repeat(1 << 20)]);
+    let reply = repeat(&mut store, &["COPY a b REPLACE", "HSET b f x"], 300);
+    assert_eq!(error(&reply), TOO_MANY_CHANGES);
+}
+
+#[test]
+fn the_copy_of_a_large_collection_counts_for_the_path_that_a_change_copies() {
+    let mut store = local();
+    (0..2000).for_each(|field| drop(say(&mut store, &format!("HSET a field-{field} value"))));
+    assert_eq!(error(&repeat(&mut store, &["COPY a b REPLACE"], 3000)), TOO_MANY_CHANGES);
+}
+
+#[test]
+fn a_pattern_counts_for_each_place_where_it_is_tried() {
+    let mut store = local();
+    store.call(&["SADD", "s", &"a".repeat(200_000)]);
+    let reply = store.call(&["SSCAN", "s", "0", "MATCH", &format!("*{}b", "a".repeat(4000))]);
+    assert_eq!(error(&reply), "ERR the command takes too many steps; nothing was done");
+}
+
+#[test]
+fn a_group_gets_a_backlog_of_long_entries_in_parts() {
+    let mut store = local();
+    say(&mut store, "XGROUP CREATE s group 0 MKSTREAM");
+    (0..10).for_each(|_| drop(store.call(&["XADD", "s", "*", "f", &"v".repeat(1_000_000)])));
+    say(&mut store, "XREADGROUP GROUP group consumer STREAMS s >");
+    let Reply::Array(summary) = say(&mut store, "XPENDING s group") else { panic!() };
+    assert_eq!(summary[0], Reply::Integer(5));
+}
