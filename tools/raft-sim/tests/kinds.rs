@@ -109,6 +109,7 @@ fn nodes_of_an_earlier_version_are_upgraded_one_by_one() {
 fn batches_are_executed_once_while_leaders_change() {
     let expected = [
         "ends a job after its leadership",
+        "ends a job when it leads again",
         "answers a batch that is sent again",
         "wakes a client that waits for a list",
     ];

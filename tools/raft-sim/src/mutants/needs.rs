@@ -12,7 +12,7 @@ const NEEDS: &[(&str, &str)] = &[
     ("C54-batch-is-answered-before-its-commit", "executes a batch"),
     ("C55-batch-with-a-long-answer-runs-again", "executes a batch"),
     ("C56-execution-follows-entries-it-has-not-seen", "executes a batch"),
-    ("C56-execution-outlives-its-leadership", "ends a job after its leadership"),
+    ("C56-execution-outlives-its-leadership", "ends a job when it leads again"),
     ("C57-pop-is-missing-in-its-entry", "executes a batch"),
     ("C58-execution-ignores-uncommitted-entries", "executes a batch"),
     ("C59-push-wakes-nobody", "executes a batch"),

@@ -30,16 +30,30 @@ impl World {
     }
 
     pub(super) fn job_done(&mut self, machine: usize, epoch: u64) {
+        if self.hosts[machine].epoch == epoch && self.prolongs_job(machine) {
+            let election = self.faults.election;
+            self.queue.push(self.now + self.job_times.below(election), Event::Upset);
+            return self.queue.push(self.now + 2 * election, Event::JobDone { machine, epoch });
+        }
         let host = &mut self.hosts[machine];
         let Some((job, led)) = host.process.job.take_if(|_| host.epoch == epoch) else { return };
         self.steps += 1;
         self.trace.add(self.now);
         journal::mark("world", "a job is done");
-        if led.is_some() && led != self.seen[machine].leads {
-            journal::mark("world", "a job outlasts its leadership");
+        match (led, self.seen[machine].leads) {
+            (Some(_), None) => journal::mark("world", "a job outlasts its leadership"),
+            (Some(led), Some(leads)) if led < leads => journal::mark("world", "a job spans terms"),
+            _ => {}
         }
         host.process.reports.push(Report::Executed(job.run()));
         self.plan_turn(machine, self.now);
+    }
+
+    /// Whether the job of a former leader goes on, while others are upset, so that it may lead again first.
+    fn prolongs_job(&mut self, machine: usize) -> bool {
+        let has_led = matches!(self.hosts[machine].process.job, Some((_, Some(_))));
+        let is_deposed = has_led && self.seen[machine].leads.is_none();
+        is_deposed && self.phase == Phase::Faulty && self.job_times.permille(800)
     }
 
     /// Holds what the workers were told, and the state that all nodes end with, against the model.
@@ -49,5 +63,41 @@ impl World {
         }
         read_all(state, &mut self.history.batches)?;
         self.history.batches.check(self.committed_entries())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raft_node::redis::{Outcome, Reply};
+
+    use super::*;
+    use crate::check::batches::{Batches, Told};
+    use crate::world::{Choices, Fault, Scenario};
+
+    #[test]
+    fn what_the_log_does_not_explain_is_found() {
+        let (time, faults) = (Some(Duration::from_secs(2)), Some(vec![Fault::Executions]));
+        journal::begin(false);
+        let scenario = Scenario::draw(4, &Choices { time, faults, ..Choices::default() });
+        let mut world = World::new(&scenario, false);
+        world.live();
+        assert_eq!(world.finding, None);
+        let finding = |change: &dyn Fn(&mut Batches)| {
+            let mut batches = world.history.batches.clone();
+            change(&mut batches);
+            batches.check(world.committed_entries()).unwrap_err()
+        };
+        let last = world.cluster.committed();
+        let early = finding(&|it| it.tell(last.next(), Told::Incremented(1)));
+        assert!(early.contains("isn't committed"), "{early}");
+        let refused = finding(&|it| it.refused.extend(it.sent.keys().cloned()));
+        assert!(refused.contains("although it was refused"), "{refused}");
+        let reordered = finding(&|it| it.sent.values_mut().for_each(|calls| calls.reverse()));
+        assert!(reordered.contains("and the model"), "{reordered}");
+        let told = Told::Executed((b"nobody".into(), 1), vec![Outcome::Reply(Reply::OK)]);
+        let invented = finding(&|it| it.tell(last, told.clone()));
+        assert!(invented.contains("and hasn't"), "{invented}");
     }
 }

@@ -77,6 +77,7 @@ const MARKERS: &[(&str, &str, &str)] = &[
     ("world", "a watch goes on", "goes on with a watch that was cut off"),
     ("world", "a job is done", "executes a batch"),
     ("world", "a job outlasts its leadership", "ends a job after its leadership"),
+    ("world", "a job spans terms", "ends a job when it leads again"),
     ("world", "a batch is repeated", "answers a batch that is sent again"),
     ("world", "a batch comes before its level", "refuses a batch below its feature level"),
     ("world", "a worker is woken", "wakes a client that waits for a list"),
