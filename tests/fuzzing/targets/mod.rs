@@ -10,6 +10,7 @@ mod mend;
 mod node_files;
 mod raft_ini;
 mod recovery;
+mod redis_commands;
 mod redis_requests;
 mod snapshot;
 mod tls_session;
@@ -18,6 +19,7 @@ mod wire;
 pub use node_files::node_files;
 pub use raft_ini::raft_ini;
 pub use recovery::recovery;
+pub use redis_commands::redis_commands;
 pub use redis_requests::redis_requests;
 pub use snapshot::snapshot_loader;
 pub use tls_session::tls_session;
@@ -31,6 +33,7 @@ pub const TARGETS: &[Target] = &[
     ("node_files", node_files),
     ("raft_ini", raft_ini),
     ("recovery", recovery),
+    ("redis_commands", redis_commands),
     ("redis_requests", redis_requests),
     ("snapshot_loader", snapshot_loader),
     ("tls_session", tls_session),
