@@ -3,6 +3,7 @@
 mod budgets;
 #[path = "../deadline/mod.rs"]
 mod deadline;
+mod formats;
 mod hashes;
 mod keys;
 mod lists;
