@@ -107,6 +107,26 @@ def write_everything():
         ctl("--token-file", "token", *command.split(), may_fail=True)
 
 
+def write_collections() -> None:
+    """Write a key of each type. Versions before 0.6 refuse these lines."""
+    stream = [
+        ["group", "workers", "7-0", "2"],
+        ["pending", "workers", "5-1", "ann", "1700000000100", "3"],
+        ["consumer", "workers", "ann", "1700000000300", "1700000000200"],
+        ["entry", "7-0", "job", "mail"],
+        ["end", "9-0", "3", "9-0"],
+    ]
+    collections = {
+        "hash": [["name", "ann"], ["city", "Oslo"]],
+        "list": [str(number) for number in range(300)],
+        "set": ["a", "b", "c"],
+        "zset": [["low", "-inf"], ["middle", "-0.5"], ["high", "1e+20"]],
+        "stream": stream,
+    }
+    lines = ({"key": f"types/{kind}", "type": kind, "elements": it} for kind, it in collections.items())
+    ctl("import", "-", input="\n".join(map(json.dumps, lines)), may_fail=True)
+
+
 def use_gate():
     """Leave a session of RAFT.ONCE, and a lease of etcd's API with a key."""
     redis, etcd = free_port(), free_port()
@@ -277,6 +297,7 @@ def main():
     node = Node(1)
     ctl("wait", "--leader")
     write_everything()
+    write_collections()
     if HAS_GATE:
         use_gate()
     change_members()
