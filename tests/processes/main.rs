@@ -3,6 +3,7 @@
 mod asynchronous;
 mod bench;
 mod changing;
+mod collections;
 mod command_line;
 mod coordination;
 mod damage;

@@ -10,6 +10,7 @@ use redis::{RedisResult, Value};
 use super::etcd::Client;
 use super::{Gate, PATIENT, ask};
 use crate::bench::{Cluster, Earlier, Release, Shape, field, lead, run, tool, wait_until};
+use crate::collections::{self, ALL_TYPES, export, import};
 use crate::forming::wait_for_level;
 use crate::upgrade::assert_same_state;
 use crate::upgrade::interfaces::{assert_kept, fields};
@@ -149,11 +150,9 @@ fn sessions_and_leases_of_users_go_on_through_an_upgrade() {
     let programs = Earlier::find(Release::V0_4);
     programs.build();
     let (mut cluster, [bot, cat]) = start(programs);
-    let paths = [programs.raft_gate(), tool("raft-gate")];
-    let gates = paths.each_ref().map(|path| start_gate(&cluster, path));
+    let old_gate = start_gate(&cluster, &programs.raft_gate());
     // Two users share the session and the lease, which level 5 allows. Their connections stay open.
-    let mut users = [(0, &bot), (0, &cat), (1, &bot), (1, &cat)]
-        .map(|(gate, user)| User::log_in(&gates[gate], user));
+    let mut users = [&bot, &cat].map(|user| User::log_in(&old_gate, user));
     let mut held = Held::open(&mut users[0], "before");
     let mut go_on = |cluster: &Cluster, leader| {
         lead(cluster, leader);
@@ -171,6 +170,11 @@ fn sessions_and_leases_of_users_go_on_through_an_upgrade() {
     // This leader has its state from a snapshot of the new level.
     restart(&mut cluster, 2);
     go_on(&cluster, 2);
+    // The gates are replaced last. The present one repeats answers that were stored for the old one.
+    let paths = [programs.raft_gate(), tool("raft-gate")];
+    let gate = start_gate(&cluster, &paths[1]);
+    let mut users = [&bot, &cat].map(|user| User::log_in(&gate, user));
+    users.iter_mut().for_each(|user| held.go_on(user));
     held.revoke(&mut users[0]);
 
     // What is opened now has an owner, through a gate of either version that starts now.
@@ -186,6 +190,23 @@ fn sessions_and_leases_of_users_go_on_through_an_upgrade() {
         Held::open(&mut cat, other).go_on(&mut cat);
     }
     assert_same_state(&cluster);
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn an_old_gate_reads_a_collection_as_an_empty_value() {
+    let programs = Earlier::find(Release::V0_4);
+    programs.build();
+    let cluster = collections::start();
+    import(&cluster, ALL_TYPES).expect(0);
+    let gate = Gate::start_of(&cluster, &programs.raft_gate(), &PATIENT);
+    let mut client = gate.connect();
+    for key in ["hash", "list", "set", "zset", "stream"] {
+        assert_eq!(ask(&mut client, &format!("GET {key}")), Ok(Some(String::new())));
+        assert!(ask::<i64>(&mut client, &format!("INCR {key}")).is_err());
+    }
+    assert_eq!(ask(&mut client, "GET string"), Ok("text".to_owned()));
+    assert_eq!(export(&cluster), ALL_TYPES);
 }
 
 /// Requests to all routes of version 0.4 but those of watches, metrics and logins, in an order in which

@@ -11,10 +11,13 @@ use crate::bench::{
     Cluster, Earlier, Load, NOTHING_STAYS, Ran, Release, Shape, assert_contains, lead, program,
     run, wait_for, wait_until,
 };
+use crate::collections::{self, ALL_TYPES, export, import};
 use crate::forming::wait_for_level;
 
 /// A transaction that needs a higher feature level than version 0.1 has.
 const NEWER: &str = "if version(greeting) >= 1; then put newer yes";
+
+const A_LIST: &str = r#"{"key":"list","type":"list","elements":["a"]}"#;
 
 /// The client of a release, which counts its changes.
 struct Old<'a> {
@@ -162,7 +165,7 @@ fn upgrade(programs: &Earlier) {
                 cluster.wait_for_status(leader).feature_level,
                 programs.release.feature_level()
             );
-            // Level 6 has no command that a client could send.
+            assert_eq!(import(&cluster, A_LIST).code, 2, "no release has collections");
             if programs.release == Release::V0_1 {
                 assert_refused(&cluster);
             }
@@ -172,6 +175,8 @@ fn upgrade(programs: &Earlier) {
     wait_for_level(&cluster, FEATURE_LEVEL);
     wait_until("the new commands", || newest(&cluster).is_none());
     newer(&cluster).expect(0);
+    import(&cluster, A_LIST).expect(0);
+    assert_same_state(&cluster);
     old.use_all(&cluster);
     load.wait_for_writes(30);
     load.stop_and_check(&cluster);
@@ -244,4 +249,22 @@ fn an_old_client_gets_no_answer_that_it_cannot_read() {
     });
     let is_refused = |outcome: &String| outcome.contains("\"code\":\"unsupported\"");
     assert_eq!(outcomes.iter().filter(|outcome| is_refused(outcome)).count(), 1, "{outcomes:?}");
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn an_old_client_reads_a_collection_as_an_empty_value() {
+    for programs in Earlier::find_since(Release::V0_1) {
+        programs.build();
+        let cluster = collections::start();
+        import(&cluster, ALL_TYPES).expect(0);
+        let old = Old { programs, changes: 0 };
+        let exported = old.ctl(&cluster, &["export"]);
+        for key in ["hash", "list", "set", "zset", "stream"] {
+            assert_eq!(old.ctl(&cluster, &["get", key]), "\n");
+            assert_contains(&exported, &[&format!(r#"{{"key":"{key}","value":"","#)]);
+            assert_eq!(run(programs.raft_ctl(&cluster).args(["incr", key])).code, 2);
+        }
+        assert_eq!(export(&cluster), ALL_TYPES);
+    }
 }

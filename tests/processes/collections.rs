@@ -1,0 +1,176 @@
+//! `raft-ctl` with hashes, lists, sets, sorted sets and streams.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read};
+use std::process::Stdio;
+
+use raft_node::kv::FEATURE_LEVEL;
+use raft_node::redis::{Batch, Call, Database};
+
+use crate::bench::{Cluster, Ran, Shape, assert_contains, number_after, wait_until};
+
+/// A key of each type as `export` prints it, without version and index. The stream has a pending entry that
+/// was deleted, and a consumer that was never active.
+pub(crate) const ALL_TYPES: &str = concat!(
+    r#"{"key":"empty","value":""}
+{"key":"hash","type":"hash","length":1,"elements":[["name",{"b64":"/w=="}]],"offset":0,"more":false}
+{"key":"list","type":"list","length":3,"elements":["b","","\u001b[2J"],"offset":0,"more":false}
+{"key":"set","type":"set","length":1,"elements":["ann"],"offset":0,"more":false}
+{"key":"stream","type":"stream","length":1,"elements":[["group","g","7-0","2"],["group","new","0-0","-1"],"#,
+    r#"["pending","g","5-1","ann","1700000000100","3"],["pending","g","7-0","ann","1700000000200","1"],"#,
+    r#"["consumer","g","ann","1700000000300","1700000000200"],["consumer","g","ben","1700000000400","-1"],"#,
+    r#"["entry","7-0","job","mail"],["end","9-0","3","9-0"]],"offset":0,"more":false}
+{"key":"string","value":"text"}
+{"key":"zset","type":"zset","length":3,"elements":[["c","-inf"],["a","0.1"],["b","1e+20"]],"offset":0,"more":false}
+{"key":{"b64":"/zMvcQ=="},"type":"list","length":1,"elements":["in database 3"],"offset":0,"more":false}
+"#
+);
+
+/// A single node that takes collections.
+pub(crate) fn start() -> Cluster {
+    let cluster = Cluster::elected(&Shape::LONE);
+    wait_until("the feature level", || cluster.wait_for_status(1).feature_level == FEATURE_LEVEL);
+    cluster
+}
+
+pub(crate) fn import(cluster: &Cluster, lines: &str) -> Ran {
+    fs::write(cluster.directory().join("lines"), lines).expect("a file can be written");
+    cluster.try_ctl("import lines")
+}
+
+/// Exported lines without versions and indexes.
+fn bare(lines: &str) -> String {
+    let bare = |line: &str| line.rsplit_once(",\"version\":").map(|it| format!("{}}}\n", it.0));
+    lines.lines().map(|line| bare(line).unwrap_or_else(|| format!("{line}\n"))).collect()
+}
+
+pub(crate) fn export(cluster: &Cluster) -> String {
+    bare(&cluster.ctl("export --timeout 50s"))
+}
+
+/// The lines of a list with so many thousands of numbers, each with at least `width` digits.
+fn list(key: &str, thousands: usize, width: usize) -> String {
+    let line = |line| {
+        let (length, offset, more) = (thousands * 1000, line * 1000, line + 1 < thousands);
+        let all: Vec<_> = (offset..offset + 1000).map(|it| format!("{it:0width$}")).collect();
+        let all = all.join("\",\"");
+        format!(
+            "{{\"key\":\"{key}\",\"type\":\"list\",\"length\":{length},\"elements\":[\"{all}\"],\
+             \"offset\":{offset},\"more\":{more}}}\n"
+        )
+    };
+    (0..thousands).map(line).collect()
+}
+
+#[test]
+fn all_types_come_out_as_they_went_in_however_often_they_are_imported() {
+    let cluster = start();
+    cluster.ctl("put list replaced");
+    let lines = list("a", 30, 0) + ALL_TYPES;
+    for _ in 0..2 {
+        import(&cluster, &lines).expect(0);
+        assert_eq!(export(&cluster), lines);
+    }
+    let reversed = bare(&cluster.ctl("export --reverse"));
+    assert!(reversed.ends_with(&list("a", 30, 0)) && reversed.len() == lines.len());
+}
+
+#[test]
+fn every_command_that_shows_keys_tells_their_types() {
+    let cluster = start();
+    import(&cluster, &(list("a", 2, 20) + ALL_TYPES)).expect(0);
+    assert_eq!(cluster.ctl("get list"), "(list, 3 elements)\n\"b\"\n\"\"\n\"\\u{1b}[2J\"\n");
+    assert_eq!(cluster.ctl("get stream"), "(stream, 1 entry)\n\"7-0\" \"job\" \"mail\"\n");
+    assert_eq!(cluster.ctl("get empty hash"), "\"empty\" = \"\"\n\"hash\" = (hash, 1 field)\n");
+    assert!(
+        cluster.ctl("get a").ends_with("999\"\n... 1,000 more; `raft-ctl export` prints all\n")
+    );
+    let set = r#""value":null,"type":"set","length":1,"elements":["ann"],"version":1,"#;
+    assert_contains(&cluster.ctl("get set --json"), &[set]);
+    assert_eq!(cluster.try_ctl("get set --raw").expect(2), "");
+
+    let scanned = "\"set\" = (set, 1 member)\n\"stream\" = (stream, 1 entry)\n";
+    assert_eq!(cluster.ctl("scan s --limit 2"), scanned);
+    let zset = r#"{"key":"zset","type":"zset","length":3,"version":1,"#;
+    assert_contains(&cluster.ctl("scan --from string --limit 2 --json"), &[zset, "\"keys\":2,"]);
+    let used = number_after(&cluster.ctl("du a --json"), "\"bytes\":");
+    assert!((40_000..80_000).contains(&used), "{used}");
+
+    let data = cluster.data_directory(1).display().to_string();
+    let log = cluster.ctl(&format!("log dump {data}"));
+    assert_contains(&log, &["exec  list \"list\" \"\\x80\" = \"b\"; ", "= \"\\u{1b}[2J\""]);
+    let log = cluster.ctl(&format!("log dump {data} --json"));
+    let line = log.lines().find(|line| line.contains("\"key\":\"list\"")).expect("it was written");
+    assert_contains(line, &["\"type\":\"exec\"", "\"type\":\"set_field\"", "\"replies\":[[0,3]]"]);
+    let index = number_after(line, "\"index\":");
+    let shown = cluster.ctl(&format!("log show {data} {index}"));
+    assert!(shown.contains("\\u{1b}[2J") && !shown.contains('\x1b'), "{shown}");
+    assert_contains(&cluster.ctl(&format!("log stat {data}")), &["exec"]);
+
+    // The sessions of the import are closed, so this needs one of its own.
+    let mut pipeline = cluster.pipeline("job");
+    let words = ["LRANGE", "list", "0", "0"].map(Into::into).to_vec();
+    let calls = vec![Call::one(Database::default(), words)];
+    pipeline.execute(&Batch { calls, ..Batch::default() }.encode());
+    pipeline.receive_encoded().expect("the node answers");
+    let outcome = cluster.ctl("outcome --client-id job --seq 1 --json");
+    assert_contains(&outcome, &[r#""answer":{"replies":[["b"]]}"#, r#""state":"done""#]);
+
+    cluster.ctl("snapshot save --trigger saved --timeout 50s");
+    assert_contains(&cluster.ctl("snapshot verify saved --json"), &["\"ok\"", "\"keys\":9,"]);
+}
+
+#[test]
+fn lines_that_would_give_another_collection_are_refused() {
+    let cluster = start();
+    let three = list("a", 3, 0);
+    let [first, second, third] = [0, 1, 2].map(|at| three.lines().nth(at).expect("it has three"));
+    for (lines, reason) in [
+        (&[second][..], "line 1: it continues a collection, but not the line before it"),
+        (&[first, third], "line 2: it continues"),
+        (&[first, second], "line 1: the list \"a\" is incomplete"),
+        (&[first, r#"{"key":"b","value":""}"#], "line 1: the list \"a\" is incomplete"),
+        (&[r#"{"key":"a","type":"list","length":3}"#], "missing field `elements`"),
+        (&[r#"{"key":"a","type":"tree","elements":[]}"#], "\"type\" must be"),
+        (&[r#"{"key":{"b64":"/w=="},"type":"set","elements":["a"]}"#], "the byte 0xff"),
+        (&[r#"{"key":"a","type":"hash","elements":[["a","b"],["c"]]}"#], "element 2: expected"),
+        (&[r#"{"key":"a","type":"zset","elements":[["1","NX"]]}"#], "its score"),
+        (
+            &[r#"{"key":"a","type":"stream","elements":[["entry","x","a","b"]]}"#],
+            "Invalid stream ID",
+        ),
+    ] {
+        let ran = import(&cluster, &lines.join("\n"));
+        assert!(ran.code == 2 && ran.errors.contains(reason), "{reason}: {ran:?}");
+    }
+    import(&cluster, r#"{"key":"a","type":"list","elements":[]}"#).expect(0);
+    assert_eq!(cluster.ctl("scan"), "\"b\" = \"\"\n");
+}
+
+#[test]
+fn an_export_continues_a_collection_after_a_failure_unless_it_has_changed() {
+    let mut cluster = start();
+    // More than the buffers between the node and this test hold.
+    let long = list("a", 300, 60);
+    import(&cluster, &long).expect(0);
+    for replacement in [None, Some(list("a", 1, 0))] {
+        let mut export = cluster.ctl_command("export --timeout 50s");
+        let mut export = export.stdout(Stdio::piped()).spawn().expect("raft-ctl starts");
+        let mut output = BufReader::new(export.stdout.take().expect("it is piped"));
+        let mut lines = String::new();
+        output.read_line(&mut lines).expect("it prints");
+        cluster.node(1).kill();
+        cluster.start_node(1);
+        replacement.iter().for_each(|lines| drop(import(&cluster, lines).expect(0)));
+        output.read_to_string(&mut lines).expect("it prints");
+        assert!(export.wait().expect("it ends").success());
+        let lines = bare(&lines);
+        let Some(replacement) = replacement else {
+            assert!(lines == long, "it isn't what was imported");
+            continue;
+        };
+        assert!(lines.ends_with(&replacement), "it hasn't begun again");
+        import(&cluster, &lines).expect(0);
+        assert_eq!(self::export(&cluster), replacement);
+    }
+}
