@@ -145,6 +145,18 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.greeting = self.greeting.clone().with(access);
     }
 
+    /// The node that it has asked last.
+    #[doc(hidden)]
+    pub const fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Makes this node the first choice, as if it had just answered.
+    #[doc(hidden)]
+    pub fn prefer(&mut self, endpoint: &Endpoint) {
+        self.finder.found(endpoint);
+    }
+
     /// Adds a request that ends at most `timeout` after `now`.
     pub fn submit(&mut self, ask: Ask, tag: T, now: Time, timeout: Duration) {
         self.start(Run::begin(ask, &self.options, now + timeout, timeout), tag);

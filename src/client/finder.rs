@@ -110,6 +110,10 @@ impl Finder {
         if self.next.as_ref() != Some(endpoint) {
             self.next = Some(endpoint.clone());
         }
+        // If it falls silent, it has the last turn: asking it again would cost another timeout.
+        if let Some(at) = self.endpoints.iter().position(|it| it.address == endpoint.address) {
+            self.turn = (at + self.stride) % self.endpoints.len();
+        }
         self.followed = None;
         self.in_vain = 0;
         self.pause = FIRST_PAUSE;
@@ -196,6 +200,17 @@ mod tests {
         finder.found(&endpoint(2));
         assert_eq!(asked(&mut finder), 2);
         // The node has failed, so the others have their turn.
+        assert_eq!([3, 1, 2], [(); 3].map(|()| asked(&mut finder)));
+    }
+
+    #[test]
+    fn a_leader_that_was_found_by_a_hint_is_asked_last_after_it_has_failed() {
+        let mut finder = finder();
+        assert_eq!(asked(&mut finder), 1);
+        finder.redirected(Some((Term(5), endpoint(2))));
+        assert_eq!(asked(&mut finder), 2);
+        finder.found(&endpoint(2));
+        finder.lost();
         assert_eq!([3, 1, 2], [(); 3].map(|()| asked(&mut finder)));
     }
 

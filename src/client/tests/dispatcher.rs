@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::fake::{FakeNode, Reaction};
-use crate::client::{Ask, Dispatcher, Greeting};
+use crate::client::{Ask, Dispatcher, Endpoint, Greeting, Options};
 use crate::model::{StartNumber, Time};
 use crate::wire::{ReplyBody, RequestBody};
 
@@ -57,4 +57,15 @@ fn a_node_is_silent_only_from_its_last_reply_on() {
     assert!(dispatcher.connection.is_some());
     dispatcher.time_passed(at(5000));
     assert!(dispatcher.connection.is_none() && dispatcher.take_ended().is_none());
+}
+
+#[test]
+fn the_node_that_another_connection_has_found_is_asked_first() {
+    let nodes = ["a:1", "b:1", "c:1"].map(|node| Endpoint::parse(node).unwrap());
+    let greeting = Greeting::new(None, StartNumber(1));
+    let mut dispatcher = Dispatcher::<TcpStream, _>::new(Options::new(nodes.to_vec()), greeting, 0);
+    dispatcher.prefer(&nodes[2]);
+    dispatcher.submit(Ask::ping(), (), Time::ZERO, TIMEOUT);
+    assert_eq!(dispatcher.send(Time::ZERO).unwrap().address, nodes[2].address);
+    assert_eq!(dispatcher.endpoint(), &nodes[2]);
 }

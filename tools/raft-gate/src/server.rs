@@ -298,6 +298,7 @@ impl Server {
     ) {
         let io = Io { registry: self.polls.main.registry(), dialer: &self.dialer, now: now.time };
         if let Some((work, result)) = act(self.upstreams.get_mut(number), &io) {
+            self.upstreams.ended(number, result.is_ok());
             let result = result.map_err(|failure| self.cluster.explain(failure));
             if let Ok(ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }) = &result {
                 while let Some(heaviest) = self.gate.heaviest(answer.len()) {

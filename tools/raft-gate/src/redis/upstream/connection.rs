@@ -37,7 +37,7 @@ pub(crate) struct Upstream {
     number: usize,
     token: Token,
     timeout: Duration,
-    dispatcher: Dispatcher<TcpStream, Purpose>,
+    pub(super) dispatcher: Dispatcher<TcpStream, Purpose>,
     /// When it last began something.
     pub(super) used: Time,
     /// The number of the last socket that was dialed. Earlier ones come too late.
@@ -55,7 +55,7 @@ pub(crate) struct Upstream {
 
 /// What a request is for.
 #[derive(Debug)]
-enum Purpose {
+pub(super) enum Purpose {
     /// It asks for the log time, with which a session can begin.
     AskSession,
     OpenSession(Session),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mio::Token;
 use raft_node::client::rules::Greeting;
-use raft_node::client::{Access, Options};
+use raft_node::client::{Access, Endpoint, Options};
 use raft_node::model::Time;
 
 use super::connection::{Kind, Upstream};
@@ -39,6 +39,9 @@ pub(crate) struct Pool {
     all: Vec<Upstream>,
     /// The user who had the last turn.
     last: UserId,
+    /// The node that has answered the last change. If each connection looked for the leader by
+    /// itself, each would wait a second for a former one that is silent.
+    leader: Option<Endpoint>,
 }
 
 impl Pool {
@@ -65,7 +68,7 @@ impl Pool {
                 greeting.clone().with(access),
             )
         });
-        Pool { all: upstreams.collect(), last: UserId::GATE }
+        Pool { all: upstreams.collect(), last: UserId::GATE, leader: None }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Upstream> {
@@ -86,6 +89,15 @@ impl Pool {
 
     pub(crate) fn get_mut(&mut self, number: usize) -> &mut Upstream {
         &mut self.all[number]
+    }
+
+    /// The connection of this number has ended its work.
+    pub(crate) fn ended(&mut self, number: usize, is_answered: bool) {
+        let Upstream { kind, dispatcher, .. } = &self.all[number];
+        let leader = is_answered.then(|| dispatcher.endpoint());
+        if *kind == Kind::Changes && self.leader.as_ref() != leader {
+            self.leader = leader.cloned();
+        }
     }
 
     /// The next piece of work, and the connection that can begin it.
@@ -135,6 +147,9 @@ impl Pool {
             if let Some(work) = work {
                 assert_eq!(work.user(), user, "the work of one user is never done as another one");
                 self.all[number].act_as(&gate.users[user].access);
+                if let Some(leader) = self.leader.as_ref().filter(|_| kind == Kind::Changes) {
+                    self.all[number].dispatcher.prefer(leader);
+                }
                 return Some((number, work));
             }
         }
