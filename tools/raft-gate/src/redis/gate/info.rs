@@ -65,11 +65,7 @@ impl Gate {
             ),
             (
                 "Clients",
-                format!(
-                    "connected_clients:{}\r\nblocked_clients:{}\r\n",
-                    self.clients.len(),
-                    self.clients.iter().filter(|(_, client)| client.is_blocked()).count()
-                ),
+                format!("connected_clients:{}\r\n{}", self.clients.len(), self.about_waiting()),
             ),
             ("Memory", memory() + &dataset + "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n"),
             (

@@ -54,6 +54,10 @@ impl Gate {
         let (max_output, mut waiting) = (self.max_output(), BTreeSet::new());
         for (id, part) in rest {
             let Some(client) = self.client(id) else { continue };
+            if let Some(reply) = client.take_last_reply() {
+                self.end_wait(id, &reply);
+                continue;
+            }
             match (part, &mut client.stage) {
                 (Part::Say(reply), _) if !waiting.contains(&id) => {
                     self.finish(id, &reply);

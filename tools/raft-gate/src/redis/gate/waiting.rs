@@ -1,6 +1,7 @@
 //! Commands that wait, such as `BLPOP`. The leader only wakes a client. The gate then sends its command
 //! again, so nothing is popped for a client that has gone.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ pub(super) struct Blocked {
     /// Its command; `None` while an attempt is under way.
     job: Option<Job>,
     /// `None` until a leader has executed an attempt.
-    ticket: Option<Ticket>,
+    waiter: Option<Waiter>,
     deadline: Option<Time>,
     /// The reply if the attempt that is under way finds nothing, in place of waiting on.
     last_reply: Option<Reply>,
@@ -35,7 +36,16 @@ pub(super) struct Blocked {
 impl Client {
     /// Whether it has its place among those that wait.
     pub(super) fn is_blocked(&self) -> bool {
-        self.blocked.as_ref().is_some_and(|blocked| blocked.ticket.is_some())
+        self.waiter().is_some()
+    }
+
+    fn waiter(&self) -> Option<&Waiter> {
+        self.blocked.as_ref()?.waiter.as_ref()
+    }
+
+    /// The reply that ends its wait, if no further attempt is to be made.
+    pub(super) fn take_last_reply(&mut self) -> Option<Reply> {
+        self.blocked.as_mut()?.last_reply.take()
     }
 }
 
@@ -49,9 +59,9 @@ impl Gate {
         let words = &mut job.call.commands[0];
         *words = copy(if wait.retry.is_empty() { words } else { &wait.retry });
         let awaited = Awaited::of(wait.kind, &words[0]);
-        let blocked = client.blocked.get_or_insert_default();
-        let ticket = *blocked.ticket.get_or_insert(Ticket(place.0, place.1));
+        let ticket = client.waiter().map_or(Ticket(place.0, place.1), |waiter| waiter.ticket);
         let waiter = Waiter { ticket, awaited, attempt: place.0, keys: copy(&wait.keys) };
+        client.blocked.get_or_insert_default().waiter = Some(waiter.clone());
         let user = client.user;
         if waiter.weight() > MAX_UPDATE_WEIGHT {
             return self.end_wait(id, &Reply::error("the command waits for too many keys"));
@@ -101,7 +111,7 @@ impl Gate {
     /// Sets when [`Gate::expire`] looks at a client. Those with the same time come in the order of their tickets.
     pub(super) fn set_timer(&mut self, place: usize, time: Option<Time>) {
         let client = &mut self.clients[place];
-        let ticket = client.blocked.as_ref().and_then(|it| it.ticket).unwrap_or_default();
+        let ticket = client.waiter().map(|waiter| waiter.ticket).unwrap_or_default();
         if let Some(old) = client.timer.take() {
             self.timers.remove(&old);
         }
@@ -135,7 +145,7 @@ impl Gate {
     fn forget_wait(&mut self, place: usize) {
         let client = &mut self.clients[place];
         let Some(blocked) = client.blocked.take() else { return };
-        if let Some(ticket) = blocked.ticket {
+        if let Some(Waiter { ticket, .. }) = blocked.waiter {
             self.users[client.user].registry.forget(ticket);
         }
         self.set_timer(place, None);
@@ -143,11 +153,13 @@ impl Gate {
 
     /// Ends a client's wait with this reply. If an attempt was sent already, what that finds comes first.
     pub(super) fn unblock(&mut self, place: usize, reply: Reply) {
-        let Client { id, user, blocked: Some(blocked), .. } = &mut self.clients[place] else {
+        let Client { id, user, stage, blocked: Some(blocked), .. } = &mut self.clients[place]
+        else {
             return;
         };
         let id = *id;
-        match blocked.job.is_some() || self.users[*user].outbox.withdraw(id) {
+        let is_unsent = blocked.job.is_some() || matches!(stage, Stage::Unread(..));
+        match is_unsent || self.users[*user].outbox.withdraw(id) {
             true => self.end_wait(id, &reply),
             false => blocked.last_reply = Some(reply),
         }
@@ -170,6 +182,22 @@ impl Gate {
         self.is_stopping = true;
         let places: Vec<usize> = self.clients.iter().map(|(place, _)| place).collect();
         places.into_iter().for_each(|place| self.unblock(place, Reply::NullArray));
+    }
+
+    /// The lines of `INFO` about the clients of this gate that wait.
+    pub(super) fn about_waiting(&self) -> String {
+        let (mut clients, mut keys) = (0, BTreeMap::new());
+        for waiter in self.clients.iter().filter_map(|(_, client)| client.waiter()) {
+            clients += 1;
+            for key in &waiter.keys {
+                *keys.entry(key).or_insert(false) |= waiter.awaited == Awaited::Group;
+            }
+        }
+        let (all, needed) = (keys.len(), keys.values().filter(|is_needed| **is_needed).count());
+        format!(
+            "blocked_clients:{clients}\r\ntotal_blocking_keys:{all}\r\n\
+             total_blocking_keys_on_nokey:{needed}\r\n"
+        )
     }
 
     /// `CLIENT UNBLOCK`, for a connection that acts as the same user as this one.

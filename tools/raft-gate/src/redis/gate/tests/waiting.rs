@@ -86,6 +86,22 @@ fn nothing_is_popped_for_a_client_that_leaves_after_its_wake() {
 }
 
 #[test]
+fn a_pop_that_the_leader_has_left_is_not_sent_again_for_a_client_that_has_gone() {
+    let (mut store, pusher, [_, second]) = Store::with_waiters("BLPOP k 0");
+    let tickets = store.tickets();
+    check(&mut store, pusher, &[("RPUSH k a b", ":2")]);
+    assert!(
+        store.call(pusher, &["INFO", "clients"]).contains("clients:2\r\ntotal_blocking_keys:1")
+    );
+    store.notify(tickets.into_iter().map(Notice::Wake));
+    let work = store.next_work().unwrap();
+    store.gate.hang_up(second.place);
+    store.max_calls = 1;
+    store.complete(work);
+    check(&mut store, pusher, &[("LLEN k", ":1")]);
+}
+
+#[test]
 fn a_pop_that_was_sent_outlasts_timeout_and_unblocking() {
     let (mut store, pusher, [first, second]) = Store::with_waiters("BLPOP k 1");
     let tickets = store.tickets();
