@@ -333,3 +333,15 @@ fn a_leader_that_shuts_down_answers_the_writes_that_wait_for_a_job() {
     cluster.executing.clear();
     assert_eq!([append, put].map(|it| cluster.wait_for(it)), ["stopping"; 2]);
 }
+
+#[test]
+fn a_reply_that_is_too_long_to_remember_does_not_share_its_entry() {
+    let (mut cluster, leader) = ready(Shape::default());
+    assert_eq!(cluster.write(leader, "k", &"v".repeat(50_000)), "done");
+    let session = Some((cluster.node(leader).driver.state().log_time(), 1));
+    let both = numbered(session, &format!("INCR n; INCR n, MGET{}", " k".repeat(200)));
+    for _ in 0..2 {
+        assert!(call_as(&mut cluster, CLIENT, leader, both.clone()) == [Reply::Integer(1)]);
+    }
+    assert_eq!(call(&mut cluster, leader, read("GET n")), Reply::bulk("1"));
+}

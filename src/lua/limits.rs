@@ -14,8 +14,8 @@ pub(super) const MAX_TIME: Duration = Duration::from_millis(200);
 /// After how many instructions that is checked.
 pub(super) const INSTRUCTIONS_PER_CHECK: u32 = 1000;
 
-/// How long the node waits for the scripts of a call before it kills the interpreter. Nothing else ends
-/// a loop in C.
+/// How long the node waits for the scripts of a call before it kills an interpreter that gets no
+/// processor.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// What the kernel lets the interpreter's process have: the memory of Lua, messages, and their copies.

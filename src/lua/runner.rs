@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::child::{ARGUMENT, CAN_BE_CHILD, NAME, serve};
 use super::limits::{
-    Limit, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, MAX_WAIT, STACK_BYTES,
+    Limit, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, MAX_TIME, MAX_WAIT, STACK_BYTES,
 };
 use super::link::{CALL, HALT, Job, LOG, Link, REPLY, RUN, UNKNOWN, read_reply, read_words};
 use crate::model::ByteReader;
@@ -82,7 +82,7 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
             };
             log::warn!(cause; "interpreter_ended");
             Err(Halt::Limit(match error.kind() {
-                ErrorKind::TimedOut => Limit::Wait.into(),
+                ErrorKind::TimedOut => error.downcast().unwrap_or(Limit::Wait).into(),
                 _ => Reply::error(format_args!(
                     "the script's interpreter has failed ({cause}); nothing was done"
                 )),
@@ -138,9 +138,11 @@ impl Peer {
             thread.spawn(move || serve(other))?;
             None
         };
-        let link = Link::new(Timed { socket, waited: Duration::ZERO, most: MAX_START });
+        let link =
+            Link::new(Timed { socket, waited: Duration::ZERO, most: MAX_START, child: None });
         let mut peer = Peer { child, link, texts: HashMap::new(), text_bytes: 0 };
         peer.link.receive(0)?;
+        peer.link.stream().child = peer.child.as_ref().map(Child::id);
         peer.link.stream().most = if is_process { MAX_WAIT } else { Duration::MAX };
         Ok(peer)
     }
@@ -236,16 +238,32 @@ struct Timed {
     socket: UnixStream,
     waited: Duration,
     most: Duration,
+    /// The process at its other end.
+    child: Option<u32>,
+}
+
+/// The processor time of all threads of a process. Linux counts it in hundredths of a second.
+fn processor_time(process: u32) -> Option<Duration> {
+    let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    times.map(|time| Some(Duration::from_millis(10 * time.parse::<u64>().ok()?))).sum()
 }
 
 impl Timed {
     fn wait(&mut self, mut io: impl FnMut(&UnixStream) -> io::Result<usize>) -> io::Result<usize> {
+        let mut first = None;
         while self.waited < self.most {
             let began = Instant::now();
             let result = io(&self.socket);
             self.waited += began.elapsed().min(TICK);
             if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
                 return result;
+            }
+            // Lua can't check its time within a function of C.
+            if let Some(time) = self.child.and_then(processor_time)
+                && time > *first.get_or_insert(time) + MAX_TIME
+            {
+                return Err(io::Error::new(ErrorKind::TimedOut, Limit::Time));
             }
         }
         Err(ErrorKind::TimedOut.into())

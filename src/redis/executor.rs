@@ -96,13 +96,13 @@ pub fn execute(
         let target = Target::Write(store, &mut log, id.index);
         let mut keys =
             Keyspace::new(target, context.time(), request.batch, environment, scripts, WHOLE);
-        let outcomes = keys.run_batch(Some(&before)).expect("only reads are left unanswered");
-        is_enough = keys.has_done_enough(WHOLE, outcomes.len());
         // A long answer is remembered only if it leaves the sessions room for the short ones.
-        let (common, bytes) = (context.common, outcomes.len() as u64);
-        let has_room = common.answer_bytes() + bytes <= common.settings().max_answer_bytes / 2
-            && outcomes.len() + log.len() <= MAX_EFFECT_BYTES;
-        is_remembered = session.is_some() && (bytes <= MAX_REMEMBERED_BYTES || has_room);
+        let half = context.common.settings().max_answer_bytes / 2;
+        let room = half.saturating_sub(context.common.answer_bytes()).max(MAX_REMEMBERED_BYTES);
+        let room = if session.is_some() { room as usize } else { usize::MAX };
+        let outcomes = keys.run_batch(Some(&before), room).expect("only reads are left unanswered");
+        is_enough = keys.has_done_enough(WHOLE, outcomes.len());
+        is_remembered = session.is_some() && keys.can_remember(outcomes.len(), room);
         put_answer(session, if is_remembered { &outcomes } else { &[] }, out);
         answer = Some(outcomes);
     });
@@ -130,7 +130,7 @@ pub fn read(
 ) -> std::result::Result<Vec<u8>, Unanswered> {
     let budget = if scripts.is_some() { WHOLE } else { QUICK };
     let target = Target::Read(&state.0.machine);
-    Keyspace::new(target, now, batch, environment, scripts, budget).run_batch(None)
+    Keyspace::new(target, now, batch, environment, scripts, budget).run_batch(None, usize::MAX)
 }
 
 impl<'a> Keyspace<'a> {
@@ -158,7 +158,12 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Runs the first calls, and returns the answer. `before` is the store as it is now, if it may change.
-    fn run_batch(&mut self, before: Option<&Store>) -> std::result::Result<Vec<u8>, Unanswered> {
+    /// A session has `room` for so many bytes of the answer.
+    fn run_batch(
+        &mut self,
+        before: Option<&Store>,
+        room: usize,
+    ) -> std::result::Result<Vec<u8>, Unanswered> {
         let (mut answer, whole) = (vec![EXECUTED_ANSWER], self.budget.get());
         for (at, call) in self.batch.calls.iter().enumerate() {
             let (mark, size) = (self.mark(), self.store().size());
@@ -179,7 +184,16 @@ impl<'a> Keyspace<'a> {
                 Err(Halt::Denied) => Outcome::Reply(Reply::Error(NOT_PERMITTED.into())),
                 Err(Halt::Limit(error)) => Outcome::Reply(error),
             };
+            let earlier = answer.len();
             outcome.encode(&mut answer);
+            // It goes alone, so that the replies to the others outlive this leader.
+            if let Some(before) =
+                before.filter(|_| at > 0 && !self.can_remember(answer.len(), room))
+            {
+                self.undo(before, mark);
+                answer.truncate(earlier);
+                break;
+            }
             if self.has_done_enough(whole, answer.len()) {
                 break;
             }
@@ -187,10 +201,19 @@ impl<'a> Keyspace<'a> {
         Ok(answer)
     }
 
+    fn logged(&self) -> usize {
+        if let Target::Write(_, log, _) = &self.target { log.len() } else { 0 }
+    }
+
+    /// Whether an answer fits into its session, and beside the effects into the entry.
+    fn can_remember(&self, answer_bytes: usize, room: usize) -> bool {
+        answer_bytes as u64 <= MAX_REMEMBERED_BYTES
+            || answer_bytes <= room && answer_bytes + self.logged() <= MAX_EFFECT_BYTES
+    }
+
     fn has_done_enough(&self, whole: Budget, answer_bytes: usize) -> bool {
-        let logged = if let Target::Write(_, log, _) = &self.target { log.len() } else { 0 };
         whole.steps - self.budget.get().steps > ENOUGH_STEPS
-            || answer_bytes + logged > ENOUGH_BYTES
+            || answer_bytes + self.logged() > ENOUGH_BYTES
             || self.scripts.as_ref().is_some_and(|scripts| scripts.has_had_its_turn())
     }
 

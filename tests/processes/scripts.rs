@@ -68,7 +68,9 @@ impl Scripts {
         let ticks = || state(child)?.get(11)?.parse::<u64>().ok();
         let before = ticks();
         self.send(&format!("redis.call('del', 'a') {BACKTRACKING}"));
-        wait_until("the script computes", || ticks() > before.map(|ticks| ticks + 2));
+        wait_until("the script computes", || {
+            ticks().is_none_or(|now| Some(now) > before.map(|it| it + 2))
+        });
         child
     }
 
@@ -105,7 +107,7 @@ fn no_script_ends_a_node_or_causes_an_election() {
     let colliding = r#"local key = '"%1' .. ('x'):rep(220) .. '":1,'
         cjson.decode('{' .. ('.'):rep(6e4):gsub('().', key) .. '"":1}')"#;
     let cases = [
-        (BACKTRACKING, "ended after 2s"),
+        (BACKTRACKING, "ended after 200ms"),
         (&format!("while true do {colliding} end"), "ended after"),
         ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", "interpreter has failed (signal"),
         ("local s = ('x'):rep(4e6) while true do s = s .. s end", "not enough memory"),
@@ -114,8 +116,12 @@ fn no_script_ends_a_node_or_causes_an_election() {
         scripts.send(&format!("redis.call('del', 'a') {code}"));
         scripts.assert_failed(expected);
     }
-    kill_process(scripts.hang(), Signal::KILL).unwrap();
+    // On a busy machine, the node may have ended it first.
+    let _ = kill_process(scripts.hang(), Signal::KILL);
     scripts.assert_failed("");
+    kill_process(scripts.check(), Signal::STOP).unwrap();
+    scripts.send("return 1");
+    scripts.assert_failed("ended after 2s");
     // One that is killed between two scripts costs none.
     let idle = scripts.check();
     kill_process(idle, Signal::KILL).unwrap();

@@ -11,7 +11,7 @@ use raft_node::wire::ReplyBody;
 
 use super::batch::{Batch, Kind, Part, Then};
 use super::clients::{ClientId, Stage};
-use super::once::other_command;
+use super::once::{earlier_reply, other_command};
 use super::parts::is_about_one;
 use super::{Gate, Now, Work, failed, not_ready};
 
@@ -146,6 +146,11 @@ impl Gate {
     /// The answer doesn't belong to the batch. If a client has used its number for another command, the
     /// cluster does nothing and answers what that one has done.
     fn misunderstood(&mut self, batch: Batch, answer: &Bytes, now: Now) {
+        if let Ok(Answer::Transacted { answers, .. }) = Answer::decode(answer)
+            && let Some(reply) = earlier_reply(&batch, &answers, now)
+        {
+            return self.finish(batch.slots[0].client, &reply);
+        }
         let is_of_other = Outcome::decode_all(answer).is_ok_and(|outcomes| !outcomes.is_empty())
             || Answer::decode(answer).is_ok_and(|it| !matches!(it, Answer::Refused(_)));
         let error = match batch.once {

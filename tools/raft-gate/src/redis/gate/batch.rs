@@ -3,6 +3,7 @@
 //! One entry of the log, synced once, carries many changes, and one question all reads that have arrived
 //! meanwhile. That is where the speed comes from.
 
+use std::collections::BTreeSet;
 use std::iter::successors;
 
 use bytes::Bytes;
@@ -52,6 +53,8 @@ pub(crate) struct Batch {
     pub(super) is_closed: bool,
     /// Other steps that had the same number, and are sent when these are answered.
     pub(super) rest: Option<Box<Batch>>,
+    /// Those of the scripts of `calls`.
+    digests: BTreeSet<Bytes>,
     steps: usize,
     bytes: usize,
 }
@@ -123,12 +126,8 @@ impl Batch {
 
     /// How many bytes a call with these scripts adds.
     pub(super) fn bytes_of(&self, call_bytes: usize, scripts: &[Script]) -> usize {
-        let new = scripts.iter().filter(|script| !self.has(script));
+        let new = scripts.iter().filter(|script| !self.digests.contains(&script.digest));
         call_bytes + new.map(|script| script.text.len()).sum::<usize>()
-    }
-
-    fn has(&self, script: &Script) -> bool {
-        self.calls.scripts.iter().any(|other| other.digest == script.digest)
     }
 
     /// Adds a command whose steps are in the transaction already.
@@ -147,7 +146,7 @@ impl Batch {
             Part::Job(Job { call, scripts, after }) => {
                 self.bytes += self.bytes_of(call.bytes(), &scripts);
                 for script in &scripts {
-                    if !self.has(script) {
+                    if self.digests.insert(script.digest.clone()) {
                         self.calls.scripts.push(script.clone());
                     }
                 }

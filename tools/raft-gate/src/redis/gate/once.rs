@@ -1,7 +1,7 @@
 //! `RAFT.ONCE`: a command that another process can repeat, and that still takes effect once.
 
 use bytes::Bytes;
-use raft_node::kv::{MAX_SESSION_NAME_BYTES, TransactionBuilder};
+use raft_node::kv::{Answer, MAX_SESSION_NAME_BYTES, TransactionBuilder};
 use raft_node::redis::{Mistake, Reply, Words};
 
 use super::batch::{Batch, Kind, Part, Then};
@@ -27,8 +27,7 @@ impl Gate {
         if !entry.takes(all.len()) {
             return Err(Mistake::Count(entry.name));
         }
-        // Also those that compare values: gates of version 0.4 have left such answers in sessions.
-        if let Some(command) = Command::parse(entry.name, words)? {
+        if let Some(command) = Command::parse(entry.name, words)?.filter(|it| !it.compares()) {
             command.check_values(self.settings.max_value_bytes)?;
             let mut transaction = TransactionBuilder::default();
             let direct = command.add(now.wall, &mut transaction);
@@ -62,6 +61,17 @@ impl Gate {
         (batch.once, batch.is_closed) = (Some(once), true);
         batch
     }
+}
+
+/// The reply to a command that compares a value, if a gate of version 0.5 or earlier has sent it first.
+/// That was a transaction of the store, whose answers the session remembers.
+pub(super) fn earlier_reply(batch: &Batch, answers: &[Answer<'_>], now: Now) -> Option<Reply> {
+    let call = batch.calls.calls.first().filter(|call| !call.is_transaction)?;
+    let (name, words) = call.commands[0].split_first()?;
+    let command =
+        Command::parse(find(name)?.name, &mut Words::new(words, call.database)).ok()??;
+    let direct = command.add(now.wall, &mut TransactionBuilder::default()).ok()?;
+    (answers.len() == direct.steps && command.can_have(answers)).then(|| (direct.told)(answers))
 }
 
 /// The reply if a client has used this number for another command.

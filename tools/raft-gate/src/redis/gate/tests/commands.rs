@@ -265,9 +265,8 @@ fn each_command_goes_in_the_cheapest_kind_of_batch() {
         ("MULTI; INCR n; EXEC", Kind::Executed),
         ("GET k; MGET a b; PING; XREAD STREAMS s 0; MULTI; LLEN l; EXEC", Kind::Read),
         ("EVAL_RO return(1) 0", Kind::Read),
-        // Gates of version 0.4 have sent them so, and a retry must understand the first answer.
-        ("RAFT.ONCE s 1 SET k v IFEQ w", Kind::Direct),
-        ("RAFT.ONCE s 2 DELEX k IFNE w", Kind::Direct),
+        ("RAFT.ONCE s 1 SET k v", Kind::Direct),
+        ("RAFT.ONCE s 2 DELEX k IFNE w", Kind::Executed),
     ] {
         store.give(client, &requests(commands));
         assert_eq!(store.kinds(), [kind], "{commands}");
@@ -362,4 +361,31 @@ fn flushing_is_off_wherever_it_is_asked_for() {
         assert!(replies.contains("deletes all keys and is off"), "{replies}");
     }
     check(&mut store, client, &[("DBSIZE", ":1")]);
+}
+
+#[test]
+fn a_numbered_command_that_compares_a_value_leaves_a_collection_alone() {
+    let (mut store, client) = Store::with_client();
+    let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
+    let cases = [
+        ("RPUSH q a", ":1"),
+        ("RAFT.ONCE s 1 DELEX q IFNE x", wrong),
+        ("RAFT.ONCE s 2 SET q v IFNE x", wrong),
+        ("LLEN q", ":1"),
+    ];
+    check(&mut store, client, &cases);
+}
+
+#[test]
+fn a_numbered_comparison_gets_the_answer_that_an_earlier_gate_has_left() {
+    let (mut store, client) = Store::with_client();
+    check(&mut store, client, &[("SET k v", "+OK")]);
+    let words = ["k", "IFEQ", "v"].map(Bytes::from);
+    let words = &mut raft_node::redis::Words::new(&words, Default::default());
+    let command = crate::redis::command::Command::parse("delex", words).unwrap().unwrap();
+    let mut transaction = TransactionBuilder::default();
+    command.add(0, &mut transaction).unwrap();
+    let first = store.transact(&transaction);
+    store.once.insert(("s".into(), 1), first);
+    check(&mut store, client, &[("RAFT.ONCE s 1 DELEX k IFEQ v", ":1"), ("GET k", "$-1")]);
 }
