@@ -27,10 +27,15 @@ pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     }
 }
 
-/// The most comparisons of [`matches()`]: what follows the first star can be tried at each byte.
+/// The most comparisons of [`matches()`].
 pub(super) fn comparisons(pattern: &[u8], text: &[u8]) -> usize {
-    let repeated = pattern.iter().skip_while(|byte| **byte != b'*').count();
-    repeated.saturating_mul(text.len()).saturating_add(pattern.len())
+    let tries = if text.starts_with(prefix(pattern)) { text.len() } else { 0 };
+    tail(pattern).map_or(0, |it| it.len() + 1).saturating_mul(tries).saturating_add(pattern.len())
+}
+
+/// What follows the first star. It can be tried at each byte of a text.
+pub(super) fn tail(pattern: &[u8]) -> Option<&[u8]> {
+    pattern.splitn(2, |byte| *byte == b'*').nth(1)
 }
 
 /// What follows the first part of the pattern, if that part stands for this byte.
@@ -107,6 +112,12 @@ mod tests {
         // Trying every place for each star would take longer than the universe exists.
         let pattern = [&b"a*".repeat(60)[..], b"b"].concat();
         assert!(!matches(&pattern, &b"a".repeat(10_000)));
+    }
+
+    #[test]
+    fn a_text_with_another_prefix_costs_only_the_length_of_the_pattern() {
+        assert_eq!(comparisons(b"my:*abc", b"my:channel"), 4 * 10 + 7);
+        assert_eq!(comparisons(b"my:*abc", b"your:channel"), 7);
     }
 
     #[test]

@@ -18,6 +18,9 @@ pub const MAX_UPDATE_WEIGHT: usize = 512 << 10;
 /// What a name takes in the leader's memory beside its bytes.
 const NAME_OVERHEAD_BYTES: usize = 192;
 
+/// The most bytes of a pattern after its first star.
+const MAX_TAIL_BYTES: usize = 256;
+
 /// What a shard channel begins with in an entry.
 const SHARD_MARK: &[u8] = b"\xffshard/";
 
@@ -80,7 +83,8 @@ pub enum Update {
     Open(Index),
     /// What the gate had told the previous leader. No messages are sent yet.
     Restore(Vec<Change>),
-    /// Its answer follows all messages from before the changes, and precedes all later ones.
+    /// If it is the first or changes subscribers, its answer follows all messages from before it, and
+    /// precedes all later ones.
     Change(Vec<Change>),
 }
 
@@ -112,14 +116,18 @@ impl TopicKind {
 impl Topic {
     /// Checks a name that a client has sent.
     pub fn new(kind: TopicKind, name: Bytes) -> Result<Topic, &'static str> {
+        let topic = Topic { kind, name };
         match kind {
-            _ if name.len() > MAX_KEY_BYTES as usize => {
+            _ if topic.name.len() > MAX_KEY_BYTES as usize => {
                 Err("a channel or pattern has at most 4096 bytes")
             }
-            TopicKind::Channel if name.starts_with(SHARD_MARK) => {
+            _ if topic.tail_bytes() > MAX_TAIL_BYTES => {
+                Err("a pattern has at most 256 bytes after its first *")
+            }
+            TopicKind::Channel if topic.name.starts_with(SHARD_MARK) => {
                 Err("a channel can't begin with \\xffshard/: that marks shard channels")
             }
-            _ => Ok(Topic { kind, name }),
+            _ => Ok(topic),
         }
     }
 
@@ -137,6 +145,11 @@ impl Topic {
     /// What all channels of a pattern begin with; `None` if this is a channel.
     pub fn prefix(&self) -> Option<&[u8]> {
         (self.kind == TopicKind::Pattern).then(|| glob::prefix(&self.name))
+    }
+
+    /// How many bytes of a pattern may be compared with each byte of a channel.
+    pub fn tail_bytes(&self) -> usize {
+        glob::tail(&self.name).filter(|_| self.kind == TopicKind::Pattern).map_or(0, <[u8]>::len)
     }
 
     /// About how many bytes it takes in the leader's memory.

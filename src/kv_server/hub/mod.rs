@@ -32,6 +32,9 @@ const MAX_WEIGHT: usize = 64 << 20;
 /// The same for the patterns among them, which each `PUBLISH` is matched with.
 const MAX_PATTERN_WEIGHT: usize = 2 << 20;
 
+/// What a byte after a pattern's first star adds to that. So no `PUBLISH` runs out of steps.
+const TAIL_BYTE_WEIGHT: usize = 64;
+
 /// The work of one turn, about 2 ms. A step is a lookup or so; the last entry or update may exceed this.
 const TURN_STEPS: usize = 8192;
 
@@ -70,6 +73,8 @@ struct Link {
     is_restoring: bool,
     /// The request that isn't answered yet, and its changes.
     update: Option<(u64, Vec<Change>)>,
+    /// That is carried out when the link has got its messages up to this entry.
+    update_after: Index,
     is_busy: bool,
     /// Whether its gate has let a claim run out, and has sent nothing since. No element is kept for it.
     is_silent: bool,
@@ -119,6 +124,7 @@ impl Hub {
                     through,
                     is_restoring,
                     update,
+                    update_after: Index::ZERO,
                     is_busy,
                     is_silent,
                 };
@@ -128,6 +134,10 @@ impl Hub {
             (Update::Restore(changes) | Update::Change(changes), Some(link))
                 if link.update.is_none() =>
             {
+                // Only subscriptions have a place among the messages. Waiters don't queue behind those.
+                let has_place = link.is_restoring
+                    || changes.iter().any(|change| matches!(change, Change::Subscribers(..)));
+                link.update_after = if has_place { context.history.last() } else { Index::ZERO };
                 (link.is_restoring, link.is_silent) = (link.is_restoring && is_restoring, false);
                 (link.update, link.requester) = (Some((request, changes)), requester);
                 self.resume(client);
@@ -278,12 +288,13 @@ impl Hub {
         steps
     }
 
-    /// Gives the next busy link some messages, or else carries out its update.
+    /// Carries out the update of the next busy link if that is due, or else gives it some messages.
     fn serve_next(&mut self, context: &mut Context<'_>) -> usize {
         let Some(client) = self.busy.pop_front() else { return 0 };
         let Some(link) = self.links.get_mut(&client) else { return 1 };
         link.is_busy = false;
-        if !link.is_restoring && link.through < context.history.last() {
+        let is_behind = !link.is_restoring && link.through < context.history.last();
+        if is_behind && (link.update.is_none() || link.through < link.update_after) {
             if !context.clients.takes_more(client) {
                 return 1;
             }
@@ -301,6 +312,9 @@ impl Hub {
         }
         self.links[&client].tell(client, notices, context.clients);
         context.answer(client, request);
+        if is_behind {
+            self.resume(client);
+        }
         steps
     }
 
@@ -340,10 +354,15 @@ impl Hub {
     /// A link had `before` subscribers of the topic, and has `after` now.
     fn count(&mut self, topic: &Topic, before: u32, after: u32) {
         self.subscriptions.change(topic, before, after);
-        let weight = |count: u32| if count > 0 { topic.weight() } else { 0 };
-        self.topic_weight = self.topic_weight + weight(after) - weight(before);
+        let change = |sum: &mut usize, weight: usize| {
+            *sum = *sum + weight * usize::from(after > 0) - weight * usize::from(before > 0);
+        };
+        change(&mut self.topic_weight, topic.weight());
         if topic.kind == TopicKind::Pattern {
-            self.pattern_weight = self.pattern_weight + weight(after) - weight(before);
+            change(
+                &mut self.pattern_weight,
+                topic.weight() + TAIL_BYTE_WEIGHT * topic.tail_bytes(),
+            );
         }
     }
 }

@@ -294,3 +294,37 @@ fn patterns_beyond_the_limit_are_refused_until_others_have_gone() {
     assert_eq!((leader.notices(B), leader.hub.topic_weight), (vec![], 4096));
     assert!(Update::decode(&Update::Change((0..=each).map(pattern).collect()).encode()).is_err());
 }
+
+#[test]
+fn patterns_that_are_slow_to_match_reach_the_limit_sooner() {
+    let mut leader = Leader::with_links();
+    let pattern = |number: usize| subscribe(TopicKind::Pattern, format!("*{number:256}"));
+    leader.change(A, (0..126).map(pattern));
+    assert!(matches!(leader.notices(A)[..], [Notice::TopicRefused(_, Refusal::Full)]));
+}
+
+#[test]
+fn a_slow_gate_s_waiters_pass_its_messages_and_its_subscriptions_wait_only_for_earlier_ones() {
+    let mut leader = Leader::with_links();
+    leader.change(A, [subscribe(TopicKind::Channel, "c")]);
+    leader.set("list", MapKind::List, &["a"]);
+    leader.read(A);
+    let flood = |leader: &mut Leader| {
+        (0..40).for_each(|_| _ = leader.publish("c", &"m".repeat(50_000)));
+    };
+    flood(&mut leader);
+    leader.change(A, [pop(1)]);
+    leader.change(A, [subscribe(TopicKind::Channel, "d")]);
+    flood(&mut leader);
+    // What comes between the messages, and after how many of them.
+    let (mut messages, mut others) = (0, Vec::new());
+    for read in leader.read(A) {
+        match read {
+            Some(Notice::Message(..)) => messages += 1,
+            other => others.push((other, messages)),
+        }
+    }
+    let early = others[0].1;
+    assert!(early < 40 && messages == 80, "{early} of {messages}");
+    assert_eq!(others, [(None, early), (Some(wake(1)), early), (None, 40)]);
+}

@@ -157,9 +157,15 @@ impl Batch {
         self.slots.push(Slot { client, then });
     }
 
-    /// Removes the only call of a client, and returns whether it was here.
+    /// The clients whose last call here is one that may wait.
+    pub(super) fn waiting(&self) -> Vec<ClientId> {
+        let may_wait = |slot: &&Slot| matches!(slot.then, Then::Call(After::Wait(_), _));
+        self.slots.iter().filter(may_wait).map(|slot| slot.client).collect()
+    }
+
+    /// Removes the last call of a client, and returns whether it was here.
     pub(super) fn withdraw(&mut self, client: ClientId) -> bool {
-        let Some(at) = self.slots.iter().position(|slot| slot.client == client) else {
+        let Some(at) = self.slots.iter().rposition(|slot| slot.client == client) else {
             return false;
         };
         let calls =

@@ -190,9 +190,14 @@ impl Gate {
         user: UserId,
         is_under_way: impl Fn(Kind) -> bool,
     ) -> Option<Work> {
-        let batch = self.users[user].outbox.next_change(is_under_way)?;
-        self.counters.changes += 1;
-        Some(self.seal(batch))
+        loop {
+            let mut batch = self.users[user].outbox.next_change(&is_under_way)?;
+            self.withdraw_unwanted(&mut batch);
+            if batch.commands() > 0 {
+                self.counters.changes += 1;
+                return Some(self.seal(batch));
+            }
+        }
     }
 
     /// The next question of this user for the cluster: the one that has waited longest.

@@ -95,8 +95,9 @@ impl Registry {
         channel: &[u8],
     ) -> impl Iterator<Item = (Option<&Bytes>, &BTreeSet<ClientId>)> {
         let patterns = (kind == TopicKind::Channel).then(|| self.topics(TopicKind::Pattern));
-        let matching =
-            patterns.into_iter().flatten().filter(move |(it, _)| glob::matches(it, channel));
+        // Only patterns that the leader has accepted: it bounds the work of matching them.
+        let heard = patterns.into_iter().flatten().filter(|(_, it)| !it.listening.is_empty());
+        let matching = heard.filter(move |(it, _)| glob::matches(it, channel));
         let named = self.topics(kind).get(channel).map(|members| (None, &members.listening));
         named
             .into_iter()

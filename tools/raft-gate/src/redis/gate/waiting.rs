@@ -10,6 +10,7 @@ use raft_node::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Waiter};
 use raft_node::redis::{Mistake, Reply, Wait, Words};
 
 use super::Gate;
+use super::batch::{Batch, Part};
 use super::calls::Job;
 use super::clients::{Client, ClientId, Stage};
 use super::users::UserId;
@@ -46,6 +47,13 @@ impl Client {
     /// The reply that ends its wait, if no further attempt is to be made.
     pub(super) fn take_last_reply(&mut self) -> Option<Reply> {
         self.blocked.as_mut()?.last_reply.take()
+    }
+
+    /// What a client has sent after a command that it hasn't waited for isn't carried out.
+    fn drop_rest_if_gone(&mut self) {
+        if self.has_hung_up {
+            (self.input, self.is_ending) = (Reader::default(), true);
+        }
     }
 }
 
@@ -134,9 +142,8 @@ impl Gate {
 
     pub(super) fn end_wait(&mut self, id: ClientId, reply: &Reply) {
         let client = &mut self.clients[id.place];
-        // What a client has sent after a command that it hasn't waited for isn't carried out.
-        if client.has_hung_up && client.blocked.is_some() {
-            (client.input, client.is_ending) = (Reader::default(), true);
+        if client.blocked.is_some() {
+            client.drop_rest_if_gone();
         }
         self.forget_wait(id.place);
         self.finish(id, reply);
@@ -162,6 +169,23 @@ impl Gate {
         match is_unsent || self.users[*user].outbox.withdraw(id) {
             true => self.end_wait(id, &reply),
             false => blocked.last_reply = Some(reply),
+        }
+    }
+
+    /// Takes the attempts of clients that have left out of a batch that is about to be sent.
+    pub(super) fn withdraw_unwanted(&mut self, batch: &mut Batch) {
+        for id in batch.waiting() {
+            if self.client(id).is_some_and(|client| !client.has_hung_up) {
+                continue;
+            }
+            batch.withdraw(id);
+            let Some(client) = self.client(id) else { continue };
+            client.drop_rest_if_gone();
+            let has_earlier_commands = batch.clients().any(|other| other == id);
+            match has_earlier_commands {
+                true => batch.add(id, Part::Say(Reply::NullArray)),
+                false => self.end_wait(id, &Reply::NullArray),
+            }
         }
     }
 

@@ -102,6 +102,21 @@ fn a_pop_that_the_leader_has_left_is_not_sent_again_for_a_client_that_has_gone()
 }
 
 #[test]
+fn a_first_attempt_is_not_sent_for_a_client_that_has_left() {
+    let (mut store, pusher) = Store::with_client();
+    let [alone, piped, closed] = [(); 3].map(|()| store.connect());
+    store.give(pusher, &requests("RPUSH k a b c"));
+    store.give(piped, &requests("RPUSH k d; BLPOP k 1; LPOP k"));
+    store.give(alone, &requests("BLPOP k 1; LPOP k"));
+    store.give(closed, &requests("BLPOP k 1"));
+    [alone, piped].iter().for_each(|client| store.gate.hang_up(client.place));
+    store.gate.disconnect(closed.place);
+    store.expect(alone, "*-1");
+    store.expect(piped, ":4 *-1");
+    check(&mut store, pusher, &[("LLEN k", ":3 :4")]);
+}
+
+#[test]
 fn a_pop_that_was_sent_outlasts_timeout_and_unblocking() {
     let (mut store, pusher, [first, second]) = Store::with_waiters("BLPOP k 1");
     let tickets = store.tickets();
@@ -189,4 +204,17 @@ fn a_subscriber_that_would_miss_messages_is_disconnected() {
         assert_eq!(store.changes(), [Change::Subscribers(channel("c"), 0)]);
         assert_eq!(store.gate.held_bytes, 0);
     }
+}
+
+#[test]
+fn only_short_patterns_that_the_leader_has_accepted_are_matched() {
+    let (mut store, client) = Store::with_client();
+    let subscribe = |tail: usize| format!("PSUBSCRIBE c{}", "*".repeat(1 + tail));
+    let refusal = "-ERR a pattern has at most 256 bytes after its first *";
+    check(&mut store, client, &[(&subscribe(257), refusal), (&subscribe(256), "")]);
+    let matched =
+        |store: &Store| store.gate.users[USER].registry.receivers(TopicKind::Channel, b"c").count();
+    assert_eq!(matched(&store), 0);
+    store.tickets();
+    assert_eq!(matched(&store), 1);
 }
