@@ -474,7 +474,8 @@ fn no_test_sleeps_instead_of_waiting_for_a_condition() {
         }
         let text = fs::read_to_string(&path).expect("a test is readable UTF-8");
         for (number, line) in text.lines().enumerate() {
-            if line.contains("thread::sleep") && !line.contains("// polls") {
+            let is_meant = line.contains("// polls") || line.contains("// delays a link");
+            if line.contains("thread::sleep") && !is_meant {
                 findings.push(format!("{name}:{}: a sleep", number + 1));
             }
         }

@@ -102,7 +102,7 @@ impl Taps {
                 return io::copy(&mut from, &mut io::sink()).map(drop);
             }
             let delay = self.heard().delay;
-            thread::sleep(delay);
+            thread::sleep(delay); // delays a link
             to.write_all(&chunk[..length])?;
         }
     }
