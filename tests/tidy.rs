@@ -63,6 +63,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "machine",
             "kv",
             "kv_server",
+            "redis",
             "config",
             "client",
             "node",
