@@ -68,8 +68,8 @@ impl Executor for StoreService {
         let scripts = Arc::clone(&self.scripts);
         Job(Box::new(move || {
             let mut scripts = scripts.lock().expect("a panic ends the process");
-            scripts.begin_turn();
             let frames = answer(&state, &read, environment, Some(&mut *scripts));
+            scripts.end_turn();
             vec![Executed::Answered(frames.expect("no key has expired, and it has all the time"))]
         }))
     }
@@ -85,8 +85,9 @@ impl Executor for StoreService {
             (Machine { state: self.machine.view() }, Arc::clone(&self.scripts));
         Job(Box::new(move || {
             let mut scripts = scripts.lock().expect("a panic ends the process");
-            scripts.begin_turn();
-            execute_all(machine, &writes, environment, &mut *scripts)
+            let results = execute_all(machine, &writes, environment, &mut *scripts);
+            scripts.end_turn();
+            results
         }))
     }
 }

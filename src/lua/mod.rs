@@ -13,6 +13,7 @@ mod limits;
 mod link;
 mod machine;
 mod msgpack;
+mod pinning;
 mod runner;
 mod state;
 mod structs;

@@ -16,11 +16,12 @@ use super::limits::{
     Limit, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, MAX_TIME, MAX_WAIT, STACK_BYTES,
 };
 use super::link::{CALL, HALT, Job, LOG, Link, REPLY, RUN, UNKNOWN, read_reply, read_words};
+use super::pinning::Pinned;
 use crate::model::ByteReader;
 use crate::redis::{Halt, Invocation, Reply, Scripts};
 
 /// After so much time of scripts, other work has its turn.
-const TURN: Duration = Duration::from_millis(5);
+const TURN: Duration = Duration::from_millis(15);
 
 /// How long an interpreter may take to start.
 const MAX_START: Duration = Duration::from_secs(10);
@@ -41,6 +42,7 @@ pub struct Runner<const IS_PROCESS: bool> {
     peer: Option<Peer>,
     /// The time of scripts in this turn, with their commands.
     turn: Duration,
+    pinned: Option<Pinned>,
     /// How long the scripts of this call have made the node wait; `None` before the first.
     waited: Option<Duration>,
 }
@@ -55,8 +57,8 @@ impl Interpreter {
 type Commands<'a> = &'a mut dyn FnMut(&[Bytes]) -> Result<Reply, Halt>;
 
 impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
-    fn begin_turn(&mut self) {
-        self.turn = Duration::ZERO;
+    fn end_turn(&mut self) {
+        (self.turn, self.pinned) = (Duration::ZERO, None);
     }
 
     fn has_had_its_turn(&self) -> bool {
@@ -109,6 +111,9 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
                 peer
             }
         };
+        if self.pinned.is_none() {
+            self.pinned = peer.child.as_ref().and_then(Pinned::with);
+        }
         let ran = peer.finish(invocation, call);
         self.waited = Some(peer.link.stream().waited);
         ran

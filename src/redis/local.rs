@@ -52,7 +52,6 @@ impl Local {
     pub fn execute(&mut self, session: Option<SessionPart<'_>>, batch: &Batch) -> (LogId, Bytes) {
         let (mut state, at) = (self.machine.view(), (self.next(), self.log_time));
         let request = Request { session, sent: None, batch };
-        self.scripts.begin_turn();
         let done =
             super::execute(&mut state, at, &request, &self.environment, Some(&mut *self.scripts));
         let (id, answer) = self.apply(EntryKind::COMMAND, &done.command);
@@ -62,7 +61,6 @@ impl Local {
 
     pub fn read(&mut self, batch: &Batch) -> Bytes {
         let mut is_slow = false;
-        self.scripts.begin_turn();
         loop {
             let scripts = is_slow.then_some(&mut *self.scripts);
             match super::read(&self.machine, self.log_time, batch, &self.environment, scripts) {

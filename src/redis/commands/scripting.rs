@@ -42,8 +42,8 @@ pub struct Invocation<'a> {
 
 /// Runs Lua. It alone knows how long that takes. `()` stands for a node without it.
 pub trait Scripts: Send {
-    /// The executor begins a piece of work.
-    fn begin_turn(&mut self) {}
+    /// The executor has finished a piece of work.
+    fn end_turn(&mut self) {}
 
     /// Whether scripts have run for so long since then that other work should have its turn.
     fn has_had_its_turn(&self) -> bool {
