@@ -51,6 +51,8 @@ pub(crate) struct Batch {
     pub(super) slots: Vec<Slot>,
     /// Whether nothing else may be added.
     pub(super) is_closed: bool,
+    /// The number of the last change of subscriptions that must be confirmed before it is sent.
+    pub(super) follows: Option<u64>,
     /// Other steps that had the same number, and are sent when these are answered.
     pub(super) rest: Option<Box<Batch>>,
     /// Those of the scripts of `calls`.

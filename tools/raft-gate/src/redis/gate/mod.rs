@@ -190,8 +190,9 @@ impl Gate {
         user: UserId,
         is_under_way: impl Fn(Kind) -> bool,
     ) -> Option<Work> {
+        let unconfirmed = self.users[user].registry.unconfirmed();
         loop {
-            let mut batch = self.users[user].outbox.next_change(&is_under_way)?;
+            let mut batch = self.users[user].outbox.next_change(&is_under_way, unconfirmed)?;
             self.withdraw_unwanted(&mut batch);
             if batch.commands() > 0 {
                 self.counters.changes += 1;

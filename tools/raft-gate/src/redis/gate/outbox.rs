@@ -25,8 +25,23 @@ impl Outbox {
 
     /// The changes that have waited longest. While others of their kind are under way, it pays to wait for
     /// more that can go with them.
-    pub(super) fn next_change(&mut self, is_under_way: impl Fn(Kind) -> bool) -> Option<Batch> {
+    ///
+    /// Changes also wait for the `unconfirmed` subscriptions that came before them. Celery subscribes to a
+    /// result and sends its job on another connection at once, and a new leader might get the job first.
+    pub(super) fn next_change(
+        &mut self,
+        is_under_way: impl Fn(Kind) -> bool,
+        unconfirmed: Option<(u64, u64)>,
+    ) -> Option<Batch> {
+        if let Some((_, last)) = unconfirmed {
+            for batch in self.changes.iter_mut().filter(|batch| batch.follows.is_none()) {
+                (batch.follows, batch.is_closed) = (Some(last), true);
+            }
+        }
         let is_due = |(at, batch): (usize, &Batch)| {
+            if unconfirmed.is_some_and(|(first, _)| Some(first) <= batch.follows) {
+                return false;
+            }
             let is_followed = self.changes.range(at + 1..).any(|next| next.kind == batch.kind);
             batch.is_closed || batch.is_half_full() || is_followed || !is_under_way(batch.kind)
         };

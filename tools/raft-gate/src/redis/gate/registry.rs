@@ -112,6 +112,11 @@ impl Registry {
         self.last_number
     }
 
+    /// The first and the last number that aren't confirmed yet.
+    pub(super) fn unconfirmed(&self) -> Option<(u64, u64)> {
+        Some((*self.unconfirmed.first_key_value()?.0, self.last_number))
+    }
+
     /// Nobody waits for this confirmation any more.
     pub(super) fn cancel(&mut self, number: u64) {
         self.unconfirmed.remove(&number);

@@ -218,3 +218,15 @@ fn only_short_patterns_that_the_leader_has_accepted_are_matched() {
     store.tickets();
     assert_eq!(matched(&store), 1);
 }
+
+#[test]
+fn a_write_waits_for_the_subscriptions_before_it_and_for_no_later_one() {
+    let (mut store, writer) = Store::with_client();
+    let [early, late] = [(); 2].map(|()| store.connect());
+    store.give(early, &requests("SUBSCRIBE result"));
+    store.give(writer, &requests("LPUSH jobs a"));
+    store.expect(writer, "");
+    store.tickets();
+    store.give(late, &requests("SUBSCRIBE other"));
+    store.expect(writer, ":1");
+}
