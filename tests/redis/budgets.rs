@@ -12,9 +12,12 @@ fn repeat(store: &mut Local, commands: &[&str], times: usize) -> Reply {
     let words = |command: &&str| command.split(' ').map(|it| it.to_owned().into()).collect();
     let commands = commands.iter().cycle().take(commands.len() * times).map(words).collect();
     let call =
-        Call { is_transaction: true, commands, database: Database::default(), watched: Vec::new() };
+        Call { is_transaction: true, commands, ..Call::one(Database::default(), Vec::new()) };
     let (_, answer) = store.execute(None, &Batch { calls: vec![call], ..Batch::default() });
-    let Outcome::Reply(reply) = Outcome::decode_all(&answer).unwrap().remove(0) else { panic!() };
+    let Outcome::Reply(reply) = Outcome::decode_all(&answer).expect("it is an answer").remove(0)
+    else {
+        panic!()
+    };
     reply
 }
 
