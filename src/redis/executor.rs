@@ -40,7 +40,7 @@ pub struct Environment {
     pub waiting: Counts,
 }
 
-/// How large the store may become, as [`Store::size`] counts it. A call that doesn't grow it always runs.
+/// How large the store may become, as `Store::size` counts it. A call that doesn't grow it always runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Spare {
     pub max_bytes: u64,
