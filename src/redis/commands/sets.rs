@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::pops::{at_least, optional_count};
 use super::shared::{self, Scan, field_of};
 use crate::kv::MapKind::Set;
 use crate::kv::{Map, Right};
@@ -100,19 +101,12 @@ fn smove(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     Ok(Reply::Integer(is_member.into()))
 }
 
-/// Reads a number that is at least `least`.
-fn at_least(words: &mut Words<'_>, least: usize, error: &'static str) -> Result<usize> {
-    let number = words.integer().ok().and_then(|number| usize::try_from(number).ok());
-    number.filter(|number| *number >= least).ok_or_else(|| Stop::error(error))
-}
-
 fn spop(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
-    let count = match words.len() {
-        0 => None,
-        1 => Some(at_least(words, 0, "value is out of range, must be positive")?),
-        _ => return Err(Mistake::Syntax.into()),
-    };
+    if words.len() > 1 {
+        return Err(Mistake::Syntax.into());
+    }
+    let count = optional_count(words)?;
     let set = keys.map(&key, Set)?;
     let members = shared::sampled(keys, set, count.unwrap_or(1) as i64, |name, _| keys.copy(name))?;
     if members.len() == set.len() {

@@ -43,8 +43,7 @@ pub(super) fn field_of(keys: &Keyspace<'_>, name: &[u8]) -> Result<Vec<u8>> {
 /// Sorts names with their values if they are few: by number if all are integers.
 fn put_in_order(entries: &mut [(&[u8], &[u8])]) {
     if entries.len() <= SMALL {
-        let are_numbers =
-            entries.iter().all(|(name, _)| name.len() <= 20 && integer(name).is_some());
+        let are_numbers = entries.iter().all(|(name, _)| integer(name).is_some());
         entries.sort_by_cached_key(|(name, _)| (are_numbers.then(|| integer(name)), *name));
     }
 }
