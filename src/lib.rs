@@ -47,6 +47,9 @@ mod deadline;
 mod driver_tests;
 #[cfg(feature = "server")]
 pub mod embedded;
+#[cfg(feature = "etcd")]
+#[doc(hidden)]
+pub mod etcd;
 pub mod kv;
 #[cfg(feature = "server")]
 #[doc(hidden)]

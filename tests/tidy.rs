@@ -14,6 +14,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("machine", &["model"]),
     ("kv", &["model", "machine"]),
     ("redis", &["model", "machine", "kv"]),
+    ("etcd", &["model", "machine", "kv"]),
     ("lua", &["model", "redis"]),
     ("config", &["model"]),
     ("tls", &["model", "config"]),
@@ -30,12 +31,23 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("embedded", &["model", "machine", "config", "daemon", "node", "client"]),
-    ("kv_server", &["model", "wire", "machine", "kv", "redis", "lua", "node"]),
+    ("kv_server", &["model", "wire", "machine", "kv", "redis", "etcd", "lua", "node"]),
     (
         "driver_tests",
-        &["model", "raft", "wire", "storage", "machine", "kv", "redis", "kv_server", "node"],
+        &[
+            "model",
+            "raft",
+            "wire",
+            "storage",
+            "machine",
+            "kv",
+            "redis",
+            "etcd",
+            "kv_server",
+            "node",
+        ],
     ),
-    ("client", &["model", "wire", "machine", "kv", "config", "tls"]),
+    ("client", &["model", "wire", "machine", "kv", "etcd", "config", "tls"]),
     // The command line of `raft`: it reads the file and starts the node, and asks the nodes of
     // `--all` whether they serve.
     (
@@ -46,11 +58,14 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
         "raft-ctl",
         &[
             "model", "wire", "storage", "machine", "kv", "config", "tls", "daemon", "metrics",
-            "client", "repair", "redis",
+            "client", "repair", "redis", "etcd",
         ],
     ),
     // Only its tests use `lua`, in the place of a node.
-    ("raft-gate", &["model", "wire", "kv", "redis", "lua", "config", "tls", "daemon", "client"]),
+    (
+        "raft-gate",
+        &["model", "wire", "kv", "redis", "etcd", "lua", "config", "tls", "daemon", "client"],
+    ),
     // The load generator for etcd: a separate package that uses nothing of this one.
     ("compare", &[]),
     (
@@ -64,6 +79,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "kv",
             "kv_server",
             "redis",
+            "etcd",
             "config",
             "client",
             "node",

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::channel::milliseconds;
 use super::{Channel, Failure, Reason};
-use crate::kv::effect::EXECUTE;
+#[cfg(feature = "etcd")]
+use crate::etcd::{Poll, Request};
+use crate::kv::effect::{EXECUTE, EXECUTE_ETCD};
 use crate::kv::{
     Command, Inspection, KeyRange, Lookup, MAX_COMMAND_BYTES, PermissionChange, Permissions, Query,
     Scan, SessionPart, UserQuery, WatchQuery, is_name,
@@ -106,6 +108,40 @@ impl Ask {
         Ok(Ask(Kind::Question { query, consistency }))
     }
 
+    /// A request that the leader executes a call of etcd's API.
+    #[cfg(feature = "etcd")]
+    #[doc(hidden)]
+    pub fn etcd_write(session: Option<SessionPart<'_>>, request: &Request) -> Result<Ask, Failure> {
+        let command = encode(|out| {
+            out.push(EXECUTE_ETCD);
+            SessionPart::encode(session.as_ref(), out);
+            put_message(request, out);
+        })?;
+        Ok(Ask(Kind::Change { command, once: session.is_some() }))
+    }
+
+    /// The same for a call that changes nothing.
+    #[cfg(feature = "etcd")]
+    #[doc(hidden)]
+    pub fn etcd_read(request: &Request, consistency: Consistency) -> Result<Ask, Failure> {
+        let query = encode(|out| {
+            out.push(EXECUTE_ETCD);
+            put_message(request, out);
+        })?;
+        Ok(Ask(Kind::Question { query, consistency }))
+    }
+
+    /// A request for changes, which one [`ReplyBody::Answer`] with an encoded `Changes` answers. It goes to
+    /// the leader, which has them first, and whose journal no installed snapshot has just emptied.
+    #[cfg(feature = "etcd")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn poll(poll: &Poll) -> Ask {
+        let mut query = vec![EXECUTE_ETCD];
+        put_message(poll, &mut query);
+        Ask::encoded_pages(query, Consistency::Lease)
+    }
+
     /// A request that makes the connection a gate's link to the leader, with the encoded update for that.
     #[doc(hidden)]
     #[must_use]
@@ -115,8 +151,14 @@ impl Ask {
 
     /// Whether a node executes it. Then a long answer comes in parts, which belong together.
     pub(super) fn is_executed(&self) -> bool {
-        matches!(&self.0, Kind::Change { command: bytes, .. } | Kind::Question { query: bytes, .. }
-            if bytes.first() == Some(&EXECUTE))
+        let first = match (&self.0, self.body()) {
+            (Kind::Change { command: bytes, .. } | Kind::Question { query: bytes, .. }, _) => {
+                bytes.first()
+            }
+            (_, Some(RequestBody::Scan { query, .. })) => query.first(),
+            _ => None,
+        };
+        matches!(first, Some(&(EXECUTE | EXECUTE_ETCD)))
     }
 
     /// A request to look up keys. It is answered with [`ReplyBody::Answer`], which
@@ -380,6 +422,12 @@ impl Ask {
             Kind::Other(body) => channel.request(id, timeout, (**body).clone()),
         }
     }
+}
+
+#[cfg(feature = "etcd")]
+fn put_message(message: &impl prost::Message, out: &mut Vec<u8>) {
+    out.reserve(message.encoded_len());
+    message.encode(out).expect("a vector has room");
 }
 
 fn check_machine(name: &str) -> Result<(), Failure> {

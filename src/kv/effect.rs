@@ -13,6 +13,9 @@ use crate::model::{ByteReader, EntryRef, LogTime, Malformed, PutBytes};
 /// The first byte of a request that a node is to execute: a write, or a query.
 pub(crate) const EXECUTE: u8 = 12;
 
+/// The same for a request of etcd's API. As the query of a scan, it begins a poll for changes.
+pub(crate) const EXECUTE_ETCD: u8 = 14;
+
 /// The first byte of the command, and that of its answer.
 const EXECUTED: u8 = 11;
 pub(crate) const EXECUTED_ANSWER: u8 = 20;

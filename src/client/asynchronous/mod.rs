@@ -275,7 +275,8 @@ impl AsyncClient {
     }
 
     /// Carries out a change, with the next number if a session is open.
-    async fn write(
+    #[doc(hidden)]
+    pub async fn write(
         &self,
         ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
     ) -> Result<ReplyBody, Failure> {
@@ -287,6 +288,12 @@ impl AsyncClient {
         let number = self.before(deadline, numbered).await?;
         let ask = ask(number.as_ref().map(Number::part))?;
         self.submit(ask, number, deadline).await
+    }
+
+    /// Carries out any request that has no number.
+    #[doc(hidden)]
+    pub async fn ask(&self, ask: Ask) -> Result<ReplyBody, Failure> {
+        self.run(ask, self.deadline()).await
     }
 
     async fn run(&self, ask: Ask, deadline: Time) -> Result<ReplyBody, Failure> {

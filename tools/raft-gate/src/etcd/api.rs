@@ -1,202 +1,138 @@
-//! Which path does what.
+//! What the calls of both protocols share.
 
-use raft_node::model::{Index, LogId};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use std::sync::Arc;
 
-use super::fields::Long;
-use super::header::Headers;
-use super::http::Head;
-use super::kv::Answered;
-use super::members::Members;
-use super::messages::{
-    AuthenticateRequest, AuthenticateResponse, EmptyRequest, Headed, LeaseRequest,
-    MemberListResponse, StatusResponse, Streamed,
-};
-use super::pool::{Pool, User};
-use super::problem::{AUTH_FAILED, AUTH_OFF, Code, NO_LEADER, Problem, USER_EMPTY};
-use super::store::Store;
-use super::{kv, lease};
-use crate::cluster::check_leader;
+use futures_util::stream::BoxStream;
+use raft_node::client::{Access, AsyncClient, Failure, Options};
+use raft_node::config;
+use raft_node::etcd::problem::Problem;
+use raft_node::etcd::{Answer, Request};
 
-/// The version of etcd whose API this is. From 3.4 on, clients use the paths that begin with `/v3`.
-const VERSION: &str = "3.5.0";
+use super::messages::*;
+use super::watch::Watches;
+use crate::cluster::Cluster;
 
-/// The most objects in a request. The largest transaction of etcd has fewer.
-const MAX_OBJECTS: usize = 4096;
+/// The messages of one direction of a streaming call. An error is the last one.
+pub(super) type Messages<T> = BoxStream<'static, Result<T, Problem>>;
 
-/// Answers requests of etcd's API, except for watches.
-#[derive(Debug)]
+/// Who a client is.
+#[derive(Clone, PartialEq, Eq, Hash, Default)]
+pub(super) enum User {
+    /// The gate's own user.
+    #[default]
+    Own,
+    /// It must appear in no log.
+    Token(Arc<str>),
+    /// The name in a client certificate that the gate has verified.
+    Named(Arc<str>),
+}
+
 pub(super) struct Api {
-    pub(super) pool: Pool,
-    pub(super) headers: Headers,
-    pub(super) members: Members,
-    /// Whether only clients are served that have logged in.
-    pub(super) requires_login: bool,
+    pub(super) watches: Watches,
+}
+
+/// A call, with what the protocol has told about its client.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) api: Arc<Api>,
+    pub(super) user: User,
+    /// The address by which the client has reached this gate.
+    pub(super) host: Option<Arc<str>>,
+    /// Whether it has sent `hasleader`.
+    pub(super) requires_leader: bool,
 }
 
 impl Api {
-    /// The answer in JSON.
-    pub(super) fn answer(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
-        match (head.method.as_str(), head.path.as_str()) {
-            ("GET" | "HEAD", "/version") => Ok(version()),
-            ("GET" | "HEAD", "/health") => self.health(),
-            ("POST", path) => match path.strip_prefix("/v3/") {
-                Some(path) => self.call(path, head, body),
-                None => Err(not_served(&head.path)),
-            },
-            _ => Err(not_served(&head.path)),
-        }
+    /// It must be called within the runtime.
+    pub(super) fn new(
+        (options, access): (&Options, &Access),
+        settings: &config::Gate,
+        cluster: Arc<Cluster>,
+        own_url: String,
+    ) -> Arc<Api> {
+        todo!()
     }
 
-    fn call(&self, path: &str, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
-        match path {
-            "auth/authenticate" => return self.authenticate(head, body),
-            // Patroni asks for this before it logs in.
-            "cluster/member/list" => return self.members(head, body),
-            _ => {}
-        }
-        self.user(head)?;
-        match path {
-            "kv/range" => self.with(head, body, kv::range),
-            "kv/put" => self.with(head, body, kv::put),
-            "kv/deleterange" => self.with(head, body, kv::delete_range),
-            "kv/txn" => self.with(head, body, kv::txn),
-            "lease/grant" => self.with(head, body, lease::grant),
-            "lease/revoke" | "kv/lease/revoke" => self.with(head, body, lease::revoke),
-            "lease/timetolive" | "kv/lease/timetolive" => {
-                self.with(head, body, lease::time_to_live)
-            }
-            "lease/keepalive" => self.keep_alive(head, body),
-            "maintenance/status" => self.status(head, body),
-            _ => Err(not_served(&head.path)),
-        }
+    /// The sessions that the gate has opened for the changes of clients.
+    pub(super) fn sessions(&self) -> Vec<(Access, Vec<u8>)> {
+        todo!()
+    }
+}
+
+/// The error of etcd for a request to the cluster that has failed.
+pub(super) fn problem_of(failure: Failure) -> Problem {
+    todo!()
+}
+
+impl Call {
+    /// The user's shared client of the cluster.
+    pub(super) async fn client(&self) -> Result<AsyncClient, Problem> {
+        todo!()
     }
 
-    /// The user who sends a request.
-    pub(super) fn user(&self, head: &Head) -> Result<User, Problem> {
-        match &head.token {
-            None if self.requires_login => Err(USER_EMPTY),
-            token => Ok(token.clone()),
-        }
+    /// A new client of the cluster for this user, with a connection of its own and no session.
+    pub(super) async fn own_client(&self) -> Result<AsyncClient, Problem> {
+        todo!()
     }
 
-    /// The password of a user is its token, which the client sends from then on.
-    fn authenticate(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
-        let AuthenticateRequest { name, password: token } = one(body)?;
-        let (owner, has_permissions) = self.pool.with(&None, |store| store.owner(&token))?;
-        if !has_permissions && !self.requires_login {
-            return Err(AUTH_OFF);
-        }
-        if owner != Some(name) {
-            return Err(AUTH_FAILED);
-        }
-        let id = self.pool.with(&Some(token.as_str().into()), |store| store.now())?;
-        Ok(to_json(&self.headed(head, (id, AuthenticateResponse { token }))))
+    /// Has a node execute a request, as a read if it is one, and else exactly once. The header of the
+    /// answer is complete.
+    pub(super) async fn execute(&self, request: Request) -> Result<Answer, Problem> {
+        todo!()
     }
 
-    /// Reads a request, and carries it out with a connection to the cluster.
-    fn with<Q: DeserializeOwned + Default, A: Serialize>(
+    /// The header of an answer as of this revision, which a leader of this term has confirmed.
+    pub(super) fn header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
+        todo!()
+    }
+
+    /// Whether the cluster answers.
+    pub(super) async fn health(&self) -> Result<(), Problem> {
+        todo!()
+    }
+
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Problem> {
+        todo!()
+    }
+
+    pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse, Problem> {
+        todo!()
+    }
+
+    pub(super) async fn delete_range(
         &self,
-        head: &Head,
-        body: &[u8],
-        act: impl FnOnce(&mut Store<'_>, Q) -> Answered<A>,
-    ) -> Result<Vec<u8>, Problem> {
-        let request = one(body)?;
-        let answer = self.pool.with(&head.token, |store| act(store, request))?;
-        Ok(to_json(&self.headed(head, answer)))
+        request: DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, Problem> {
+        todo!()
     }
 
-    fn headed<A>(&self, head: &Head, (id, body): (LogId, A)) -> Headed<A> {
-        Headed { header: self.headers.of(self.members.own_id(head), id), body }
+    pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Problem> {
+        todo!()
     }
 
-    /// Each object in the request has one in the answer.
-    fn keep_alive(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
-        let mut answers = Vec::new();
-        for request in requests::<LeaseRequest>(body)? {
-            let request = request?;
-            let answer = self.pool.with(&head.token, |store| lease::keep_alive(store, request))?;
-            answers.extend(to_json(&Streamed { result: self.headed(head, answer) }));
-            answers.push(b'\n');
-        }
-        Ok(answers)
+    pub(super) async fn compact(&self, request: CompactionRequest) -> Result<Headed, Problem> {
+        todo!()
     }
 
-    fn health(&self) -> Result<Vec<u8>, Problem> {
-        self.pool.with(&None, |store| Ok(check_leader(store.client)?))?;
-        Ok(br#"{"health":"true"}"#.to_vec())
+    pub(super) async fn authenticate(
+        &self,
+        request: AuthenticateRequest,
+    ) -> Result<AuthenticateResponse, Problem> {
+        todo!()
     }
 
-    /// Names the gates, also while the cluster has no leader. Clients ask another one of them when this one
-    /// doesn't answer.
-    fn members(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
-        one::<EmptyRequest>(body)?;
-        // As that of etcd, this header has no revision.
-        let header = self.headers.as_of(self.members.own_id(head), Index::ZERO, &self.pool);
-        if head.requires_leader && header.raft_term == Long(0) {
-            return Err(NO_LEADER);
-        }
-        let body = MemberListResponse { members: self.members.list(head) };
-        Ok(to_json(&Headed { header, body }))
+    pub(super) async fn member_list(&self, request: Empty) -> Result<MemberListResponse, Problem> {
+        todo!()
     }
 
-    fn status(&self, head: &Head, body: &[u8]) -> Result<Vec<u8>, Problem> {
-        one::<EmptyRequest>(body)?;
-        let ask = |store: &mut Store<'_>| Ok((store.now()?, store.client.status()?));
-        let (id, status) = self.pool.with(&head.token, ask)?;
-        let header = self.headers.of(self.members.own_id(head), id);
-        let leader = status.leader.map(|node| {
-            let member = status.configuration.members().iter().find(|member| member.id == node);
-            self.members.leader_id(head, member.map_or("", |member| member.address.as_str()))
-        });
-        let bytes = Long::of(status.state_bytes);
-        let response = StatusResponse {
-            raft_term: header.raft_term,
-            version: VERSION.to_owned(),
-            db_size: bytes,
-            db_size_in_use: bytes,
-            leader: leader.unwrap_or_default(),
-            raft_index: Long::of(status.commit.0),
-            raft_applied_index: Long::of(status.applied.0),
-        };
-        Ok(to_json(&Headed { header, body: response }))
+    pub(super) async fn status(&self, request: Empty) -> Result<StatusResponse, Problem> {
+        todo!()
+    }
+
+    pub(super) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Problem> {
+        todo!()
     }
 }
 
-fn version() -> Vec<u8> {
-    let cluster = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
-    format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{cluster}.0"}}"#).into_bytes()
-}
-
-fn not_served(path: &str) -> Problem {
-    let text = format!(
-        "raft-gate doesn't serve {path} with this method; docs/etcd.md lists what it serves"
-    );
-    Problem::new(if path.starts_with("/v3/") { Code::Unimplemented } else { Code::NotFound }, text)
-}
-
-/// Reads the objects of a request, one after the other.
-pub(super) fn requests<'a, Q: DeserializeOwned + 'a>(
-    body: &'a [u8],
-) -> Result<impl Iterator<Item = Result<Q, Problem>> + 'a, Problem> {
-    // Bytes are in base64, which has no braces.
-    if memchr::memchr_iter(b'{', body).count() > MAX_OBJECTS {
-        let text = format!("a request has at most {MAX_OBJECTS} objects");
-        return Err(Problem::new(Code::InvalidArgument, text));
-    }
-    let objects = serde_json::Deserializer::from_slice(body).into_iter::<Option<Q>>();
-    let malformed = |error: serde_json::Error| {
-        Problem::new(Code::InvalidArgument, format!("the request can't be read: {error}"))
-    };
-    Ok(objects.map(move |object| object.map_err(malformed)).filter_map(Result::transpose))
-}
-
-/// Reads the only object of a request. Clients may send nothing in place of an empty one.
-fn one<Q: DeserializeOwned + Default>(body: &[u8]) -> Result<Q, Problem> {
-    Ok(requests(body)?.next().transpose()?.unwrap_or_default())
-}
-
-pub(super) fn to_json(answer: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(answer).expect("every answer has a form in JSON")
-}
+/// The version of etcd whose API this is. From 3.5.13 on, Kubernetes sends progress requests.
+pub(super) const VERSION: &str = "3.5.13";

@@ -1,0 +1,72 @@
+//! Errors, with the texts and codes of etcd, which clients compare.
+
+use std::borrow::Cow;
+
+/// Why a request wasn't carried out.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Problem {
+    pub code: Code,
+    pub text: Cow<'static, str>,
+}
+
+crate::enumerations! {
+    // The codes of gRPC.
+    Code {
+        InvalidArgument = 3,
+        NotFound = 5,
+        PermissionDenied = 7,
+        ResourceExhausted = 8,
+        FailedPrecondition = 9,
+        OutOfRange = 11,
+        Unimplemented = 12,
+        Internal = 13,
+        Unavailable = 14,
+        Unauthenticated = 16,
+    }
+}
+
+macro_rules! problems {
+    ($($name:ident = $code:ident $text:literal;)*) => {$(
+        pub const $name: Problem = Problem { code: Code::$code, text: Cow::Borrowed($text) };
+    )*};
+}
+
+problems! {
+    NO_KEY = InvalidArgument "etcdserver: key is not provided";
+    KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";
+    VALUE_PROVIDED = InvalidArgument "etcdserver: value is provided";
+    LEASE_PROVIDED = InvalidArgument "etcdserver: lease is provided";
+    DUPLICATE_KEY = InvalidArgument "etcdserver: duplicate key given in txn request";
+    TOO_MANY_OPS = InvalidArgument "etcdserver: too many operations in txn request";
+    TOO_LARGE = InvalidArgument "etcdserver: request is too large";
+    USER_EMPTY = InvalidArgument "etcdserver: user name is empty";
+    AUTH_FAILED = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
+    COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
+    FUTURE_REVISION = OutOfRange "etcdserver: mvcc: required revision is a future revision";
+    LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";
+    LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
+    LEASE_TOO_LONG = OutOfRange "etcdserver: too large lease TTL";
+    AUTH_OFF = FailedPrecondition "etcdserver: authentication is not enabled";
+    BAD_TOKEN = Unauthenticated "etcdserver: invalid auth token";
+    DENIED = PermissionDenied "etcdserver: permission denied";
+    NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
+    BUSY = ResourceExhausted "etcdserver: too many requests";
+    NO_LEADER = Unavailable "etcdserver: no leader";
+    TIMED_OUT = Unavailable "etcdserver: request timed out";
+}
+
+impl Problem {
+    pub fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Problem {
+        Problem { code, text: text.into() }
+    }
+
+    pub(super) fn numbered(code: u32, text: String) -> Problem {
+        Problem::new(Code::try_from(code.cast_signed()).unwrap_or(Code::Internal), text)
+    }
+
+    /// Whether the cluster has no leader, or none that the gate reaches.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        [NO_LEADER, TIMED_OUT].contains(self)
+    }
+}

@@ -1,0 +1,139 @@
+//! What the gate asks of a node, and the answers.
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::messages::{
+    CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+};
+use super::problem::Problem;
+use crate::kv::effect::EXECUTED_ANSWER;
+use crate::kv::{KeyEnd, KeyRange, LEASE_PREFIX};
+
+/// The longest request of a client, as in etcd.
+pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
+
+/// The most ranges of a [`Poll`].
+pub const MAX_SPANS: usize = 256;
+
+crate::messages! {
+    /// A transaction or a compaction. A lone range, put or deletion is a transaction of one operation.
+    Request {
+        1 txn: Option<TxnRequest> [message, optional],
+        2 compaction: Option<CompactionRequest> [message, optional],
+        /// Whether a deletion that is too large for one entry may delete only its first keys.
+        3 may_split: bool [bool],
+    }
+
+    Answer {
+        /// The revision and the term of the entry, or of the state that was read.
+        1 header: Option<ResponseHeader> [message, optional],
+        /// The code of a [`Problem`], or 0. After a problem nothing has changed.
+        2 code: u32 [uint32],
+        3 text: String [string],
+        /// It has no header of its own. Those of its operations have only a revision, as in etcd.
+        4 txn: Option<TxnResponse> [message, optional],
+        /// Whether a deletion was split, and has left keys.
+        5 is_partial: bool [bool],
+    }
+
+    /// A request for the changes of the entries from one on. The node answers as soon as it has applied that
+    /// entry, whatever the entry has changed, or else after 200 ms.
+    Poll {
+        /// The first entry. 0 is the earliest one whose changes of these keys the node knows.
+        1 from: u64 [uint64],
+        /// The keys, of which the node leaves out those that the user may not read.
+        2 spans: Vec<Span> [message, repeated],
+        3 prev_kv: bool [bool],
+    }
+
+    /// Keys, as [`range_of`] reads them.
+    Span {
+        1 key: Bytes [bytes = "bytes"],
+        2 range_end: Bytes [bytes = "bytes"],
+    }
+
+    /// The answer to a [`Poll`].
+    Changes {
+        /// The last entry that the node has applied.
+        1 header: Option<ResponseHeader> [message, optional],
+        /// All changes from `from` through `through`, in order.
+        2 events: Vec<Event> [message, repeated],
+        3 from: u64 [uint64],
+        /// The next poll begins after it. It is `from - 1` if there is no new entry.
+        4 through: u64 [uint64],
+        /// If it isn't 0, the node doesn't know the changes that were asked for, only those from this entry on.
+        5 compact_revision: u64 [uint64],
+        /// It differs from that of the last answer if users or roles have changed.
+        6 rights: u64 [uint64],
+    }
+}
+
+impl Request {
+    /// The request for a lone operation.
+    #[must_use]
+    pub fn of(operation: RequestOp) -> Request {
+        let txn = TxnRequest { success: vec![operation], ..TxnRequest::default() };
+        Request { txn: Some(txn), may_split: true, ..Request::default() }
+    }
+
+    /// Whether it can't change anything.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        let reads = |it: &RequestOp| it.request_put.is_none() && it.request_delete_range.is_none();
+        let all = self.txn.iter().flat_map(TxnRequest::with_nested);
+        self.compaction.is_none() && all.flat_map(TxnRequest::operations).all(reads)
+    }
+}
+
+impl TxnRequest {
+    /// The operations of both branches.
+    pub fn operations(&self) -> impl Iterator<Item = &RequestOp> {
+        self.success.iter().chain(&self.failure)
+    }
+
+    /// This transaction and all within it.
+    #[must_use]
+    pub fn with_nested(&self) -> Vec<&TxnRequest> {
+        let nested = self.operations().filter_map(|it| it.request_txn.as_ref());
+        std::iter::once(self).chain(nested.flat_map(TxnRequest::with_nested)).collect()
+    }
+}
+
+impl Answer {
+    /// Reads what a node has answered. `None` if it isn't such an answer.
+    #[must_use]
+    pub fn read(answer: Bytes) -> Option<Answer> {
+        (answer.first() == Some(&EXECUTED_ANSWER))
+            .then(|| Answer::decode(answer.slice(1..)).ok())?
+    }
+
+    /// The answer, unless it tells a problem.
+    pub fn checked(self) -> Result<Answer, Problem> {
+        if self.code == 0 { Ok(self) } else { Err(Problem::numbered(self.code, self.text)) }
+    }
+}
+
+/// The keys that a request means by `key` and `range_end`.
+#[must_use]
+pub fn range_of(key: &[u8], range_end: &[u8]) -> KeyRange {
+    match range_end {
+        [] => KeyRange::key(key),
+        [0] => KeyRange::between(key, b""),
+        end => KeyRange::between(key, end),
+    }
+}
+
+/// The name of the session that is this lease.
+#[must_use]
+pub fn session_name(lease: i64) -> Vec<u8> {
+    [LEASE_PREFIX, format!("{lease:016x}").as_bytes()].concat()
+}
+
+/// The lease to which a key with this end belongs; 0 if there is none.
+#[must_use]
+pub fn lease_of(end: KeyEnd<'_>) -> i64 {
+    let KeyEnd::WithSession(name) = end else { return 0 };
+    let number = name.strip_prefix(LEASE_PREFIX).and_then(|number| str::from_utf8(number).ok());
+    number.and_then(|number| u64::from_str_radix(number, 16).ok()).unwrap_or(0).cast_signed()
+}
