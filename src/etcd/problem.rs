@@ -12,6 +12,7 @@ pub struct Problem {
 crate::enumerations! {
     // The codes of gRPC.
     Code {
+        Unknown = 2,
         InvalidArgument = 3,
         NotFound = 5,
         PermissionDenied = 7,

@@ -6,7 +6,6 @@ use arrayvec::ArrayVec;
 use bytes::BytesMut;
 
 use super::CommandRefusal;
-use super::MAX_SESSION_KEYS;
 use super::action::Action;
 use super::answer::{Answer, TRANSACTED_COUNT_AT, put_transacted_head};
 use super::condition::{Comparand, Condition};
@@ -254,7 +253,7 @@ impl Store {
             Lifetime::Session => {
                 let name =
                     context.session().expect("such a command is decoded only with a session");
-                return self.give_to_session(key, name);
+                return self.give_to_session(key, name, context);
             }
         };
         self.expirations.set(key, end);
@@ -272,17 +271,22 @@ impl Store {
         if context.common.sessions.opened_at(session).is_none() {
             return Err(CommandRefusal::SessionForgotten);
         }
-        self.give_to_session(key, session)?;
+        self.give_to_session(key, session, context)?;
         Ok(self.put(key, value, context.index()))
     }
 
     /// Makes a key belong to the session of this name, which is open.
-    fn give_to_session(&mut self, key: &[u8], name: &[u8]) -> Result<(), CommandRefusal> {
+    fn give_to_session(
+        &mut self,
+        key: &[u8],
+        name: &[u8],
+        context: &Context<'_>,
+    ) -> Result<(), CommandRefusal> {
         let end = KeyEnd::WithSession(name);
         if self.expirations.get(key) == end {
             return Ok(());
         }
-        if self.expirations.count(name) >= MAX_SESSION_KEYS {
+        if self.expirations.count(name) >= context.common.max_keys_of(name) {
             return Err(CommandRefusal::TooManyKeys);
         }
         self.expirations.set(key, end);

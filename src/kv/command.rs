@@ -135,7 +135,8 @@ impl<'a> Command<'a> {
     pub(super) fn read(bytes: &'a [u8]) -> Result<(Command<'a>, Requirements), Malformed> {
         let mut required = Requirements::default();
         match Envelope::is_whole(bytes).then(|| Envelope::of(bytes)).transpose()? {
-            Some(Envelope::Open { id, timeout }) => {
+            Some(envelope @ Envelope::Open { id, timeout }) => {
+                required.feature_level = envelope.feature_level();
                 return Ok((Command::OpenSession { id, timeout }, required));
             }
             Some(Envelope::Close(id)) => return Ok((Command::CloseSession(id), required)),

@@ -2,7 +2,7 @@
 
 pub(super) use crate::machine::fields::{
     MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES, put_id, put_timeout,
-    read_id, read_session_name, read_timeout, read_up_to, reader_after,
+    put_told_timeout, read_id, read_session_name, read_timeout, read_up_to, reader_after,
 };
 use crate::model::{ByteReader, Malformed};
 

@@ -159,8 +159,7 @@ impl State {
         }
         let open = self.session(name).filter(|session| !session.is_closed());
         page.put(&InspectedPart::Session(open.map(|session| {
-            let general = self.settings.session_timeout;
-            let timeout = session.timeout.map_or(general, |own| own.min(general));
+            let timeout = self.timeout_of(name, &session);
             let expires_at = session.active_at + timeout;
             InspectedSession { opened_at: session.opened_at, timeout, expires_at }
         })))

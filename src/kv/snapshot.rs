@@ -8,7 +8,7 @@ use super::item::{CREATION_LEVEL, Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
 use super::map::{MAPS_LEVEL, Map, MapKind, field_hash};
 use super::store::{self, Store, Typed};
-use super::{MAX_SESSION_KEYS, Machine, State, expirations};
+use super::{Machine, State, expirations};
 use crate::machine::snapshot::{self, BadPart, LoadError, require};
 use crate::machine::state::Common;
 use crate::machine::{Chunks, Error, own};
@@ -216,7 +216,7 @@ impl Restoring {
             let session = common.session(name);
             let is_open = session.is_some_and(|session| !session.is_closed());
             let count = self.keys.count_of(name);
-            require(is_open && count < MAX_SESSION_KEYS, "session of a key", count.into())?;
+            require(is_open && count < common.max_keys_of(name), "session of a key", count.into())?;
         }
         require(end != KeyEnd::Never, "end of the key", 0)?;
         self.keys.set_expiration(&self.key, end);

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::kv::{Action, Command, Item, Lifetime, Operation, State, sets_values};
+use crate::kv::{Action, Command, Item, LEASE_PREFIX, Lifetime, Operation, State, sets_values};
+use crate::machine::command::Envelope;
 use crate::node::driver::Growth;
 
 /// What counts as a lock or a lease: a key that is written by a command of at most this many bytes, and
@@ -16,6 +17,11 @@ const RECORD_BYTES: usize = 128;
 
 /// How a command may make this state larger; `None` if it can't.
 pub(super) fn of(command: &[u8], state: &State) -> Option<Growth> {
+    if let Ok(Envelope::Open { id, .. }) = Envelope::of(command) {
+        let is_grant =
+            id.name.starts_with(LEASE_PREFIX) && state.sessions.opened_at(id.name).is_none();
+        return is_grant.then_some(Growth { replaces: false, is_for_locks: true });
+    }
     let actions = sets_values(command).then(|| actions(command))?;
     Some(Growth {
         replaces: actions.iter().all(|it| replaces(it, state)),

@@ -275,19 +275,20 @@ impl<M: Native> Replicated<M> {
             }
         }
         self.refuse_lease(&envelope, now).map_or(Ok(()), Err)?;
-        let sessions = &mut self.common.sessions;
         match envelope {
             Envelope::Open { id, timeout } => {
-                sessions.open(id, timeout, owner, now)?;
+                let timeout = self.renewed_timeout(id.name, timeout);
+                self.common.sessions.open(id, timeout, owner, now)?;
                 out.put_u8(OPEN_SESSION);
             }
             Envelope::Close(id) => {
-                sessions.close(id, now)?;
+                self.common.sessions.close(id, now)?;
                 out.put_u8(CLOSE_SESSION);
             }
             Envelope::Command(part) => {
                 if let Some(part) = &part
-                    && let Admission::Repeated { id, answer } = sessions.admit(part, owner, now)?
+                    && let Admission::Repeated { id, answer } =
+                        self.common.sessions.admit(part, owner, now)?
                 {
                     out.extend_from_slice(&answer);
                     return Ok(id);
@@ -313,8 +314,9 @@ impl<M: Native> Replicated<M> {
     /// Evicts the sessions that have expired.
     fn expire_sessions(&mut self) {
         let most = self.steps + MAX_REMOVED;
+        let (has_lease_limits, now) = (self.has_lease_limits(), self.log_time);
         while self.steps < most
-            && self.common.sessions.expire_next(&self.common.settings, self.common.log_time)
+            && self.common.sessions.expire_next(&self.common.settings, has_lease_limits, now)
         {
             self.end_sessions();
         }

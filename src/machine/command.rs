@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::fields::{put_timeout, read_number, read_session_name, read_timeout};
+use super::fields::{put_timeout, read_number, read_session_name, read_timeout_up_to};
 use super::own::OWN;
+use super::sessions::{level_of_timeout, max_timeout_of};
 use super::users::read_name;
 use crate::model::{ByteReader, LogTime, Malformed, PutBytes};
 
@@ -110,11 +111,22 @@ impl<'a> Envelope<'a> {
             flags => return Err(reader.invalid("flags", 1, u64::from(flags))),
         };
         let envelope = match kind {
-            OPEN_SESSION => Envelope::Open { id, timeout: read_timeout(&mut reader)? },
+            OPEN_SESSION => Envelope::Open {
+                id,
+                timeout: read_timeout_up_to(max_timeout_of(id.name), &mut reader)?,
+            },
             _ => Envelope::Close(id),
         };
         reader.finish()?;
         Ok(envelope)
+    }
+
+    /// The feature level that the cluster needs, so that all nodes can read it.
+    pub(crate) fn feature_level(&self) -> u32 {
+        match self {
+            Envelope::Open { timeout, .. } => level_of_timeout(*timeout),
+            Envelope::Command(_) | Envelope::Close(_) => 0,
+        }
     }
 
     /// The name of the session that the command belongs to, opens or closes.

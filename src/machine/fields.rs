@@ -74,12 +74,24 @@ pub(crate) fn put_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
     out.put_u64_le(u64::try_from(nanoseconds).unwrap_or(u64::MAX));
 }
 
+/// The same for an answer. Clients of earlier versions can't read the timeout of a very long lease.
+pub(crate) fn put_told_timeout(timeout: Option<Duration>, out: &mut impl PutBytes) {
+    put_timeout(timeout.min(Some(MAX_SESSION_TIMEOUT)), out);
+}
+
 pub(crate) fn read_timeout(reader: &mut ByteReader<'_>) -> Result<Option<Duration>, Malformed> {
+    read_timeout_up_to(MAX_SESSION_TIMEOUT, reader)
+}
+
+pub(crate) fn read_timeout_up_to(
+    max: Duration,
+    reader: &mut ByteReader<'_>,
+) -> Result<Option<Duration>, Malformed> {
     let nanoseconds = reader.u64("session timeout")?;
     let timeout = Duration::from_nanos(nanoseconds);
     match nanoseconds {
         0 => Ok(None),
-        _ if (MIN_SESSION_TIMEOUT..=MAX_SESSION_TIMEOUT).contains(&timeout) => Ok(Some(timeout)),
+        _ if (MIN_SESSION_TIMEOUT..=max).contains(&timeout) => Ok(Some(timeout)),
         _ => Err(reader.invalid("session timeout", 8, nanoseconds)),
     }
 }

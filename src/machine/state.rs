@@ -56,7 +56,8 @@ impl<M: Native> Replicated<M> {
     /// since only an entry removes it.
     #[must_use]
     pub fn due(&self) -> Option<LogTime> {
-        self.sessions.due(&self.settings).into_iter().chain(self.machine.deadline()).min()
+        let sessions = self.sessions.due(&self.settings, self.has_lease_limits());
+        sessions.into_iter().chain(self.machine.deadline()).min()
     }
 
     /// Appends the answer to a query of this user. After an error, `out` may have a part of it.

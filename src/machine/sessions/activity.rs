@@ -2,6 +2,7 @@
 
 use super::lease::is_lease;
 use crate::machine::key::Key;
+use crate::machine::snapshot::SessionRecord;
 use crate::machine::tree::{Tree, Value};
 use crate::model::{Index, LogTime};
 
@@ -13,17 +14,25 @@ pub(crate) struct Activity {
     with_keys: Parts,
 }
 
-/// The other sessions, then the leases.
-type Parts = [Tree<Index, (LogTime, Key)>; 2];
+type Parts = [Part; 3];
+type Part = Tree<Index, (LogTime, Key)>;
+
+/// The parts: sessions that are no leases, and leases without and with a timeout of their own.
+const OTHERS: usize = 0;
+const LEASES: usize = 1;
+const TIMED_LEASES: usize = 2;
 
 impl Value for (LogTime, Key) {}
 
 impl Activity {
-    /// Adds a session with this lowest number.
-    pub(crate) fn insert(&mut self, has_keys: bool, lowest: u64, at: (Index, LogTime), name: Key) {
-        let (index, time) = at;
-        let part = usize::from(is_lease(name.bytes(), lowest));
-        self.parts(has_keys)[part].insert(index, (time, name));
+    /// Adds a session.
+    pub(crate) fn insert(&mut self, has_keys: bool, session: &SessionRecord<'_>, name: Key) {
+        let part = match (is_lease(session.name, session.lowest), session.timeout) {
+            (false, _) => OTHERS,
+            (true, None) => LEASES,
+            (true, Some(_)) => TIMED_LEASES,
+        };
+        self.parts(has_keys)[part].insert(session.active_index, (session.active_at, name));
     }
 
     /// Removes the session that was last active at this entry, and returns its name.
@@ -38,21 +47,25 @@ impl Activity {
 
     /// How many of the sessions are leases.
     pub(crate) fn leases(&self) -> u64 {
-        (self.without_keys[1].len() + self.with_keys[1].len()) as u64
+        let parts = self.without_keys[LEASES..].iter().chain(&self.with_keys[LEASES..]);
+        parts.map(|part| part.len() as u64).sum()
     }
 
-    /// The session that is longest inactive, with the time of its last activity.
-    pub(crate) fn first(&self) -> Option<(LogTime, &Key)> {
-        let first = self.all().filter_map(Tree::first).min_by_key(|(index, _)| **index);
+    /// The longest inactive session for which the timeout of the settings counts, with the time of its
+    /// last activity.
+    pub(crate) fn first(&self, has_lease_limits: bool) -> Option<(LogTime, &Key)> {
+        let last = if has_lease_limits { LEASES } else { TIMED_LEASES };
+        let parts = self.without_keys[..=last].iter().chain(&self.with_keys[..=last]);
+        let first = parts.filter_map(Tree::first).min_by_key(|(index, _)| **index);
         first.map(|(_, (time, name))| (*time, name))
     }
 
     /// The session to evict next when there are too many. It is never the one that the entry `now`
     /// belongs to.
     pub(crate) fn next_to_evict(&self, now: Index, keeps_leases: bool) -> Option<&Key> {
-        let evictable = if keeps_leases { 1 } else { 2 };
+        let last = if keeps_leases { OTHERS } else { TIMED_LEASES };
         let first = [&self.without_keys, &self.with_keys].into_iter().find_map(|parts| {
-            let firsts = parts[..evictable].iter().filter_map(Tree::first);
+            let firsts = parts[..=last].iter().filter_map(Tree::first);
             firsts.filter(|(index, _)| **index != now).min_by_key(|(index, _)| **index)
         });
         first.map(|(_, (_, name))| name)
@@ -66,7 +79,7 @@ impl Activity {
         times.is_sorted_by_key(|(_, time)| *time)
     }
 
-    fn all(&self) -> impl Iterator<Item = &Tree<Index, (LogTime, Key)>> {
+    fn all(&self) -> impl Iterator<Item = &Part> {
         self.without_keys.iter().chain(&self.with_keys)
     }
 

@@ -9,6 +9,7 @@ mod state;
 mod table;
 
 pub use lease::LEASE_PREFIX;
+pub(crate) use lease::{MAX_LEASE_TIMEOUT, level_of_timeout, max_timeout_of};
 pub(crate) use query::{SessionAnswer, SessionQuery};
 pub use refusal::CommandRefusal;
 pub use state::{NumberOutcome, SessionState};
@@ -22,5 +23,5 @@ pub const SESSION_WINDOW: u64 = 1024;
 /// [`Settings::max_answer_bytes`](super::settings::Settings::max_answer_bytes).
 pub const ANSWER_OVERHEAD: u64 = 64;
 
-/// The most keys that can belong to one session.
+/// The most keys that can belong to one session. A lease of etcd's clients can have 131,072.
 pub const MAX_SESSION_KEYS: u32 = 1024;

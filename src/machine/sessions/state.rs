@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::table::CLOSED;
-use crate::machine::fields::{MAX_COMMAND_BYTES, put_id, put_timeout, read_id, read_timeout};
+use crate::machine::fields::{MAX_COMMAND_BYTES, put_id, put_told_timeout, read_id, read_timeout};
 use crate::model::{ByteReader, LogId, LogTime, Malformed, PutBytes};
 
 /// What is remembered of a session.
@@ -18,7 +18,8 @@ pub struct SessionState {
     /// How many answers are remembered.
     pub answers: u32,
     /// The session's own timeout, if it was opened with one: the session expires after this much
-    /// log time without a command. The timeout of the settings counts instead if it is shorter.
+    /// log time without a command. The timeout of the settings counts instead if it is shorter,
+    /// except for a lease of etcd's clients. A node tells at most 366 days.
     pub timeout: Option<Duration>,
 }
 
@@ -78,7 +79,7 @@ impl SessionState {
         out.put_u64_le(self.active_at.0);
         out.put_u64_le(self.lowest);
         out.put_u32_le(self.answers);
-        put_timeout(self.timeout, out);
+        put_told_timeout(self.timeout, out);
     }
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<SessionState, Malformed> {

@@ -204,8 +204,9 @@ impl Sessions {
                 if lowest == CLOSED {
                     return Err(CommandRefusal::SessionForgotten);
                 }
-                self.touch(id.name, lowest, now);
+                // In this order, because `touch` files the session by its timeout.
                 self.set_timeout(id.name, timeout);
+                self.touch(id.name, lowest, now);
             }
         }
         Ok(())
@@ -230,13 +231,18 @@ impl Sessions {
     }
 
     /// Evicts the next session that has expired, and returns whether there was one.
-    pub(crate) fn expire_next(&mut self, settings: &Settings, now: LogTime) -> bool {
-        if self.due(settings).is_none_or(|due| due > now) {
+    pub(crate) fn expire_next(
+        &mut self,
+        settings: &Settings,
+        has_lease_limits: bool,
+        now: LogTime,
+    ) -> bool {
+        if self.due(settings, has_lease_limits).is_none_or(|due| due > now) {
             return false;
         }
         let name = match self.by_due.first() {
             Some(((due, _), name)) if *due <= now => name,
-            _ => self.activity.first().expect("it is due").1,
+            _ => self.activity.first(has_lease_limits).expect("it is due").1,
         };
         self.evict(&name.clone());
         true
@@ -266,17 +272,16 @@ impl Sessions {
             return;
         }
         let session = self.table.get_mut(name).expect("it was just there");
-        let (index, time) = (session.active_index, session.active_at);
         session.has_keys = has_keys;
-        let key = self.activity.remove(!has_keys, index).expect(SAME);
-        self.activity.insert(has_keys, session.lowest, (index, time), key);
+        let key = self.activity.remove(!has_keys, session.active_index).expect(SAME);
+        self.activity.insert(has_keys, &session.record(name), key);
     }
 
     /// When the next session expires.
-    pub(crate) fn due(&self, settings: &Settings) -> Option<LogTime> {
-        let (active_at, _) = self.activity.first()?;
-        let due = active_at + settings.session_timeout;
-        Some(self.by_due.first().map_or(due, |((own, _), _)| due.min(*own)))
+    pub(crate) fn due(&self, settings: &Settings, has_lease_limits: bool) -> Option<LogTime> {
+        let general =
+            self.activity.first(has_lease_limits).map(|(at, _)| at + settings.session_timeout);
+        general.into_iter().chain(self.by_due.first().map(|((own, _), _)| *own)).min()
     }
 
     /// What is remembered of the session of this name.
@@ -377,8 +382,7 @@ impl Sessions {
         if let Some(due) = session.due() {
             self.by_due.insert(due, name.clone());
         }
-        let at = (record.active_index, record.active_at);
-        self.activity.insert(false, record.lowest, at, name.clone());
+        self.activity.insert(false, record, name.clone());
         self.table.insert(name, session);
     }
 
@@ -481,7 +485,7 @@ impl Sessions {
             self.by_due.remove(&before);
             self.by_due.insert(due, key.clone());
         }
-        self.activity.insert(has_keys, lowest, (now.id.index, now.time), key);
+        self.activity.insert(has_keys, &session.record(name), key);
     }
 
     /// Sets the timeout of a known session.

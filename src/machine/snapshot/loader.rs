@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::part::{AnswerRecord, End, Head, LAYOUT, Part, SessionRecord};
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::own::{describe, split_name};
-use crate::machine::sessions::{CLOSED, SESSION_WINDOW, Sessions};
+use crate::machine::sessions::{
+    CLOSED, SESSION_WINDOW, Sessions, level_of_timeout, max_timeout_of,
+};
 use crate::machine::settings::Settings;
 use crate::machine::state::{Common, Replicated};
 use crate::machine::users::{OWNERS_LEVEL, PERMISSIONS_LEVEL, Permissions};
@@ -277,8 +279,10 @@ impl<M: Native> Loader<M> {
         require(opened_at <= active_at, "opening time", opened_at.0)?;
         require(active_index <= applied, "index of the last activity", active_index.0)?;
         require(session.lowest > 0, "lowest number", session.lowest)?;
+        let (level, timeout) = (self.state.feature_level, session.timeout.unwrap_or_default());
+        require(timeout <= max_timeout_of(session.name), "session timeout", timeout.as_secs())?;
+        require(level >= level_of_timeout(session.timeout), "feature level", level.into())?;
         if session.owner.is_some() {
-            let level = self.state.feature_level;
             require(level >= OWNERS_LEVEL, "feature level", level.into())?;
             require(session.lowest != CLOSED, "lowest number", session.lowest)?;
         }

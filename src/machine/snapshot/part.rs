@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use crate::machine::fields::{
-    MAX_COMMAND_BYTES, put_id, put_timeout, read_id, read_session_name, read_timeout,
+    MAX_COMMAND_BYTES, put_id, put_timeout, read_id, read_session_name, read_timeout_up_to,
 };
+use crate::machine::sessions::MAX_LEASE_TIMEOUT;
 use crate::machine::users::read_name;
 use crate::model::{ByteReader, Index, LogId, LogTime, Malformed, PutBytes};
 
@@ -131,7 +132,7 @@ impl<'a> Part<'a> {
                 lowest: reader.u64("lowest number")?,
                 active_index: Index(reader.u64("index of the last activity")?),
                 active_at: LogTime(reader.u64("time of the last activity")?),
-                timeout: read_timeout(&mut reader)?,
+                timeout: read_timeout_up_to(MAX_LEASE_TIMEOUT, &mut reader)?,
                 name: read_session_name(&mut reader)?,
                 owner: (kind == OWNED_SESSION).then(|| read_name(&mut reader)).transpose()?,
             }),

@@ -86,7 +86,8 @@ impl Driver {
         let usage = self.replica.machine.usage();
         // The end of the log and the history are mostly the same entries.
         let entries = self.raft.taken_memory().max(usage.history_bytes);
-        let bytes = usage.bytes + usage.overhead_bytes + self.state().answer_bytes() + entries;
+        let sessions = self.state().answer_bytes() + self.state().lease_bytes();
+        let bytes = usage.bytes + usage.overhead_bytes + sessions + entries;
         // The allocator rounds each size up, by a quarter at most.
         EMPTY_BYTES + bytes + bytes / 4
     }

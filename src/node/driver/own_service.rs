@@ -82,7 +82,7 @@ impl<M: StateMachine> Service for OwnService<M> {
 
     fn check(&self, command: &[u8], _: &Limits) -> Result<u32, Denied> {
         bounded("the command", command.len(), MAX_COMMAND_BYTES as u64).map_err(refusal_of)?;
-        Replicated::<Own<M>>::decode(command).map(|_| 0).map_err(|error| {
+        Replicated::<Own<M>>::decode(command).map(|(it, _)| it.feature_level()).map_err(|error| {
             let text =
                 format!("the state machine refuses the command: {error}; nothing was changed");
             (RefusalCode::BadRequest, text)
