@@ -1,10 +1,12 @@
 //! What the calls of etcd's API do to keys, without socket or clock. The gate sends them, and a node
 //! executes them: writes at the leader, into [effects](crate::kv::Effect), and reads at any node.
 
+mod leases;
 pub mod messages;
 pub mod problem;
 mod request;
 
+pub use leases::{Lease, LeaseQuery, MAX_LEASE_SECONDS};
 pub use request::{
     Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, Request, Span, lease_of, range_of,
     session_name,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::leases::{Lease, LeaseQuery};
 use super::messages::{
     CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
@@ -23,6 +24,9 @@ crate::messages! {
         2 compaction: Option<CompactionRequest> [message, optional],
         /// Whether a deletion that is too large for one entry may delete only its first keys.
         3 may_split: bool [bool],
+        /// In place of the above, a question about one lease, or for the ids of all.
+        10 lease: Option<LeaseQuery> [message, optional],
+        11 lists_leases: bool [bool],
     }
 
     Answer {
@@ -35,6 +39,8 @@ crate::messages! {
         4 txn: Option<TxnResponse> [message, optional],
         /// Whether a deletion was split, and has left keys.
         5 is_partial: bool [bool],
+        10 lease: Option<Lease> [message, optional],
+        11 leases: Vec<i64> [int64, repeated],
     }
 
     /// A request for the changes of the entries from one on. The node answers as soon as it has applied that

@@ -1,39 +1,313 @@
-//! The services Lock and Election.
+//! The services Lock and Election. They use keys as the Go package `concurrency` does, so both can share a
+//! name: each candidate puts `NAME/LEASE` with its lease, and the key that was created first wins.
 
-use raft_node::etcd::problem::Problem;
+use std::future::ready;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use raft_node::etcd::Request;
+use raft_node::etcd::problem::{BUSY, Code, Problem, TIMED_OUT};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use super::api::{Call, Messages};
-use super::messages::*;
+use super::lease::RETRY_PAUSE;
+use super::messages::{
+    CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, Event,
+    EventType, Headed, KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest,
+    LockRequest, LockResponse, ProclaimRequest, PutRequest, RangeRequest, RequestOp,
+    ResponseHeader, SortOrder, SortTarget, TxnRequest, UnlockRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
+};
+
+/// The lease of a candidate that names none, as in etcd.
+const DEFAULT_LEASE_SECONDS: i64 = 60;
+
+/// How often the gate tries to delete the key of a candidate that has left. Else its lease does that.
+const MAX_WITHDRAWALS: usize = 10;
+
+/// The texts of etcd.
+const NOT_LEADER: &str = "election: not leader";
+const NO_LEADER: &str = "election: no leader";
+const NO_LEADER_KEY: &str = "\"leader\" field must be provided";
+const EXPIRED: &str = "mutex: session is expired";
+
+type Header = Option<ResponseHeader>;
+
+/// What a transaction has answered.
+struct Outcome {
+    header: Header,
+    succeeded: bool,
+    /// The first key that each operation has read.
+    found: Vec<Option<KeyValue>>,
+}
 
 impl Call {
     pub(super) async fn lock(&self, request: LockRequest) -> Result<LockResponse, Problem> {
-        todo!()
+        let LockRequest { name, lease } = request;
+        let request = CampaignRequest { name, lease, value: Bytes::new() };
+        let CampaignResponse { header, leader } = self.compete(request, EXPIRED).await?;
+        Ok(LockResponse { header, key: leader.unwrap_or_default().key })
     }
 
     pub(super) async fn unlock(&self, request: UnlockRequest) -> Result<Headed, Problem> {
-        todo!()
+        Ok(Headed { header: self.execute(Request::of(delete(&request.key))).await?.header })
     }
 
     pub(super) async fn campaign(
         &self,
         request: CampaignRequest,
     ) -> Result<CampaignResponse, Problem> {
-        todo!()
+        self.compete(request, NOT_LEADER).await
     }
 
     pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<Headed, Problem> {
-        todo!()
+        let leader = request.leader.ok_or_else(|| problem(NO_LEADER_KEY))?;
+        let Outcome { header, succeeded, .. } =
+            self.if_standing(&leader, put(&leader, request.value)).await?;
+        succeeded.then_some(Headed { header }).ok_or_else(|| problem(NOT_LEADER))
     }
 
     pub(super) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, Problem> {
-        todo!()
+        Some(self.first(&request.name).await?)
+            .filter(|first| first.kv.is_some())
+            .ok_or_else(|| problem(NO_LEADER))
     }
 
     pub(super) async fn resign(&self, request: ProclaimRequest) -> Result<Headed, Problem> {
-        todo!()
+        let leader = request.leader.ok_or_else(|| problem(NO_LEADER_KEY))?;
+        Ok(Headed { header: self.if_standing(&leader, delete(&leader.key)).await?.header })
     }
 
+    /// Tells each leader, and each value that it proclaims.
     pub(super) fn observe(self, request: LeaderRequest) -> Messages<LeaderResponse> {
-        todo!()
+        let reign = |(call, name): (Call, Bytes)| async move {
+            let first = call.patiently(|| call.first_or_next(&name)).await?;
+            let later = first.kv.as_ref().map(|kv| call.changes(only(&kv.key), &first.header));
+            let proclaimed = stream::iter(later)
+                .flatten()
+                .try_take_while(|(_, event)| ready(Ok(event.r#type() == EventType::Put)))
+                .map_ok(|(header, event)| LeaderResponse { header, kv: event.kv });
+            let first = stream::iter(first.kv.is_some().then_some(Ok(first)));
+            Ok::<_, Problem>(first.chain(proclaimed))
+        };
+        stream::repeat((self, request.name)).then(reign).try_flatten().boxed()
     }
+
+    /// Puts a candidate's key, and waits until it is the first. `lost` is the error if the key is deleted
+    /// meanwhile. It takes a task of its own to delete the key after the client has left.
+    async fn compete(
+        &self,
+        request: CampaignRequest,
+        lost: &'static str,
+    ) -> Result<CampaignResponse, Problem> {
+        let (call, (mut client, answer)) = (self.clone(), oneshot::channel());
+        tokio::spawn(async move {
+            let (candidate, header, is_first) = match call.enqueue(request).await {
+                Ok(enqueued) => enqueued,
+                Err(problem) => return drop(client.send(Err(problem))),
+            };
+            let won = tokio::select! {
+                biased;
+                () = ready(()), if is_first => Ok(header),
+                () = client.closed() => Err(TIMED_OUT),
+                won = call.patiently(|| call.await_turn(&candidate, lost)) => won,
+            };
+            if won.is_err() {
+                call.withdraw(&candidate).await;
+            }
+            drop(
+                client.send(won.map(|header| CampaignResponse { header, leader: Some(candidate) })),
+            );
+        });
+        answer.await.unwrap_or(Err(TIMED_OUT))
+    }
+
+    /// Puts a candidate's key. One that exists keeps its place. Also returns whether it is the first.
+    async fn enqueue(
+        &self,
+        request: CampaignRequest,
+    ) -> Result<(LeaderKey, Header, bool), Problem> {
+        let CampaignRequest { name, mut lease, value } = request;
+        if lease == 0 {
+            lease =
+                self.lease_grant(LeaseGrantRequest { ttl: DEFAULT_LEASE_SECONDS, id: 0 }).await?.id;
+        }
+        let sign = if lease < 0 { "-" } else { "" };
+        let key = [&name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
+        let mut candidate = LeaderKey { name, key, rev: 0, lease };
+        let reads =
+            [get(only(&candidate.key)), get(by_creation(&candidate.name, SortOrder::Ascend))];
+        let is_same = Compare {
+            target: CompareTarget::Value.into(),
+            key: candidate.key.clone(),
+            value: value.clone(),
+            ..Compare::default()
+        };
+        let failure = [put(&candidate, value)].into_iter().chain(reads.clone()).collect();
+        let txn = TxnRequest { compare: vec![is_same], success: reads.into(), failure };
+        let Outcome { header, mut found, .. } = self.transact(txn).await?;
+        let mut created = || found.pop().flatten().map_or(0, |kv| kv.create_revision);
+        let first = created();
+        candidate.rev = created();
+        let is_first = first == candidate.rev;
+        Ok((candidate, header, is_first))
+    }
+
+    /// Waits until no earlier candidate is left. Each watches only the one before it.
+    async fn await_turn(
+        &self,
+        candidate: &LeaderKey,
+        lost: &'static str,
+    ) -> Result<Header, Problem> {
+        let last = by_creation(&candidate.name, SortOrder::Descend);
+        let before = RangeRequest { max_create_revision: candidate.rev - 1, ..last };
+        loop {
+            let Outcome { header, succeeded, mut found } =
+                self.if_standing(candidate, get(before.clone())).await?;
+            if !succeeded {
+                return Err(problem(lost));
+            }
+            let Some(before) = found.pop().flatten() else { return Ok(header) };
+            self.next_change(only(&before.key), &header, EventType::Delete).await?;
+        }
+    }
+
+    async fn withdraw(&self, candidate: &LeaderKey) {
+        for _ in 0..MAX_WITHDRAWALS {
+            match self.if_standing(candidate, delete(&candidate.key)).await {
+                Err(problem) if is_passing(&problem) => sleep(RETRY_PAUSE).await,
+                _ => return,
+            }
+        }
+    }
+
+    /// The candidate that leads, if there is one.
+    async fn first(&self, name: &[u8]) -> Result<LeaderResponse, Problem> {
+        let success = vec![get(by_creation(name, SortOrder::Ascend))];
+        let mut outcome = self.transact(TxnRequest { success, ..TxnRequest::default() }).await?;
+        Ok(LeaderResponse { header: outcome.header, kv: outcome.found.pop().flatten() })
+    }
+
+    /// The same, but it waits for one. There is none if the watch has missed changes.
+    async fn first_or_next(&self, name: &[u8]) -> Result<LeaderResponse, Problem> {
+        let first = self.first(name).await?;
+        if first.kv.is_some() {
+            return Ok(first);
+        }
+        let all = by_creation(name, SortOrder::Ascend);
+        let next = self.next_change(all, &first.header, EventType::Put).await?;
+        Ok(next.map_or(first, |(header, event)| LeaderResponse { header, kv: event.kv }))
+    }
+
+    /// Repeats an attempt until the cluster answers, unless the client prefers an error.
+    async fn patiently<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Problem>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        loop {
+            match attempt().await {
+                Err(problem) if is_passing(&problem) && !self.requires_leader => {}
+                ended => return ended,
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Carries out an operation if the candidate's key still is the one that it has created.
+    async fn if_standing(
+        &self,
+        candidate: &LeaderKey,
+        operation: RequestOp,
+    ) -> Result<Outcome, Problem> {
+        let compare = vec![Compare {
+            target: CompareTarget::Create.into(),
+            key: candidate.key.clone(),
+            create_revision: candidate.rev,
+            ..Compare::default()
+        }];
+        self.transact(TxnRequest { compare, success: vec![operation], failure: Vec::new() }).await
+    }
+
+    async fn transact(&self, txn: TxnRequest) -> Result<Outcome, Problem> {
+        let answer = self.execute(Request { txn: Some(txn), ..Request::default() }).await?;
+        let txn = answer.txn.unwrap_or_default();
+        let found = txn.responses.into_iter().map(|it| it.response_range?.kvs.pop()).collect();
+        Ok(Outcome { header: answer.header, succeeded: txn.succeeded, found })
+    }
+
+    async fn next_change(
+        &self,
+        keys: RangeRequest,
+        after: &Header,
+        kind: EventType,
+    ) -> Result<Option<(Header, Event)>, Problem> {
+        let changes = self.changes(keys, after);
+        changes.try_filter(|(_, event)| ready(event.r#type() == kind)).try_next().await
+    }
+
+    /// The changes of keys after an answer, each with its revision in the header. They end if the cluster
+    /// no longer knows them.
+    fn changes(&self, keys: RangeRequest, after: &Header) -> Messages<(Header, Event)> {
+        let create_request = Some(WatchCreateRequest {
+            key: keys.key,
+            range_end: keys.range_end,
+            start_revision: after.as_ref().map_or(0, |header| header.revision + 1),
+            ..WatchCreateRequest::default()
+        });
+        let request = WatchRequest { create_request, ..WatchRequest::default() };
+        let goes_on = |it: &WatchResponse| match it.canceled && it.compact_revision == 0 {
+            true => ready(Err(Problem::new(Code::Unavailable, it.cancel_reason.clone()))),
+            false => ready(Ok(!it.canceled)),
+        };
+        let events = |WatchResponse { header, events, .. }| {
+            stream::iter(events).map(move |event: Event| {
+                let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+                Ok((header.clone().map(|header| ResponseHeader { revision, ..header }), event))
+            })
+        };
+        let responses = self.clone().watch(stream::iter([Ok(request)]).boxed());
+        responses.try_take_while(goes_on).map_ok(events).try_flatten().boxed()
+    }
+}
+
+fn problem(text: &'static str) -> Problem {
+    Problem::new(Code::Unknown, text)
+}
+
+/// Whether a later attempt may succeed.
+fn is_passing(problem: &Problem) -> bool {
+    problem.is_outage() || problem.text == BUSY.text
+}
+
+fn only(key: &Bytes) -> RangeRequest {
+    RangeRequest { key: key.clone(), ..RangeRequest::default() }
+}
+
+/// Reads the candidate that was created first or last.
+fn by_creation(name: &[u8], order: SortOrder) -> RangeRequest {
+    RangeRequest {
+        key: [name, b"/"].concat().into(),
+        // The byte after `/`.
+        range_end: [name, b"0"].concat().into(),
+        limit: 1,
+        sort_order: order.into(),
+        sort_target: SortTarget::Create.into(),
+        ..RangeRequest::default()
+    }
+}
+
+fn get(range: RangeRequest) -> RequestOp {
+    RequestOp { request_range: Some(range), ..RequestOp::default() }
+}
+
+fn put(candidate: &LeaderKey, value: Bytes) -> RequestOp {
+    let (key, lease) = (candidate.key.clone(), candidate.lease);
+    let put = PutRequest { key, value, lease, ..PutRequest::default() };
+    RequestOp { request_put: Some(put), ..RequestOp::default() }
+}
+
+fn delete(key: &Bytes) -> RequestOp {
+    let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
+    RequestOp { request_delete_range: Some(delete), ..RequestOp::default() }
 }

@@ -1,40 +1,176 @@
-//! Leases, which are sessions of the store.
+//! Leases, which are sessions of the store. Each change first reads when the session was opened. With that
+//! time its command takes effect once, however often it is sent, and never revives a lease that has ended.
 
-use raft_node::etcd::problem::Problem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Duration;
 
-use super::api::{Call, Messages};
-use super::messages::*;
+use futures_util::{StreamExt, stream};
+use raft_node::client::{Ask, Failure, Reason, Session};
+use raft_node::etcd::problem::{LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_SPACE, Problem};
+use raft_node::etcd::{Lease, LeaseQuery, MAX_LEASE_SECONDS, Request, session_name};
+use raft_node::kv::CommandRefusal;
+use raft_node::model::LogTime;
+use raft_node::wire::ReplyBody;
+use tokio::time::{Instant, sleep};
+
+use super::api::{Call, Messages, problem_of};
+use super::messages::{
+    Empty, Headed, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest, LeaseResponse,
+    LeaseTimeToLiveResponse, ResponseHeader,
+};
+
+/// The shortest lease of etcd.
+const MIN_LEASE_SECONDS: i64 = 2;
+
+/// The most keepalives of one stream that are in flight.
+const MAX_RENEWALS: usize = 512;
+
+/// How long a keepalive is retried without a leader, as in etcd. Then its client tries another gate.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The pause before a request is retried that has found no leader.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Grants of the same id may read the same log time. They open their sessions up to this many nanoseconds
+/// before it, so that one doesn't count as a repetition of the other.
+const OPENING_JITTER_NANOS: u64 = 1 << 14;
+
+type Header = Option<ResponseHeader>;
 
 impl Call {
     pub(super) async fn lease_grant(
         &self,
         request: LeaseGrantRequest,
     ) -> Result<LeaseResponse, Problem> {
-        todo!()
+        if request.ttl > MAX_LEASE_SECONDS {
+            return Err(LEASE_TOO_LONG);
+        }
+        let ttl = request.ttl.max(MIN_LEASE_SECONDS);
+        let id = if request.id == 0 { rand::random_range(1..=i64::MAX) } else { request.id };
+        let (_, found) = self.read_lease(id, false).await?;
+        if found.opened_at.is_some() {
+            return Err(LEASE_EXISTS);
+        }
+        let opened_at = found.log_time.saturating_sub(rand::random_range(0..OPENING_JITTER_NANOS));
+        let timeout = Duration::from_secs(ttl.cast_unsigned());
+        let opening = session(id, opened_at).with_timeout(Some(timeout)).open();
+        let failure = match self.change_lease(opening).await? {
+            Ok(header) => return Ok(LeaseResponse { header, id, ttl }),
+            Err(failure) => failure,
+        };
+        Err(match refusal_of(&failure) {
+            // The store has as many leases as it keeps. This is etcd's answer when it is full.
+            Some(CommandRefusal::TooManyKeys) => NO_SPACE,
+            Some(CommandRefusal::SessionInUse { .. }) => LEASE_EXISTS,
+            // That is also the refusal if a grant with a later time has come first.
+            _ if failure.is_by_end_of_session() && self.has_lease(id).await => LEASE_EXISTS,
+            _ => problem_of(failure),
+        })
     }
 
     pub(super) async fn lease_revoke(&self, request: LeaseRequest) -> Result<Headed, Problem> {
-        todo!()
+        let (_, found) = self.read_lease(request.id, false).await?;
+        let closing = session(request.id, found.opened_at.ok_or(LEASE_NOT_FOUND)?).close();
+        Ok(Headed { header: self.change_lease(closing).await?.map_err(problem_of)? })
     }
 
     pub(super) async fn lease_time_to_live(
         &self,
         request: LeaseRequest,
     ) -> Result<LeaseTimeToLiveResponse, Problem> {
-        todo!()
+        let (header, found) = self.read_lease(request.id, request.keys).await?;
+        Ok(LeaseTimeToLiveResponse {
+            header,
+            id: request.id,
+            ttl: found.opened_at.map_or(-1, |_| seconds(found.left_nanos)),
+            granted_ttl: seconds(found.timeout_nanos),
+            keys: found.keys,
+        })
     }
 
-    pub(super) async fn lease_leases(
-        &self,
-        request: Empty,
-    ) -> Result<LeaseLeasesResponse, Problem> {
-        todo!()
+    pub(super) async fn lease_leases(&self, _: Empty) -> Result<LeaseLeasesResponse, Problem> {
+        let answer = self.execute(Request { lists_leases: true, ..Request::default() }).await?;
+        let leases = answer.leases.into_iter().map(|id| LeaseRequest { id, keys: false });
+        Ok(LeaseLeasesResponse { header: answer.header, leases: leases.collect() })
     }
 
+    /// Renews many leases at a time, and answers in the order of the requests.
     pub(super) fn lease_keep_alive(
         self,
         requests: Messages<LeaseRequest>,
     ) -> Messages<LeaseResponse> {
-        todo!()
+        // A client that has sent its last request, as with JSON, gets an error as soon as from other calls.
+        let is_patient = Arc::new(AtomicBool::new(!self.requires_leader));
+        let at_end = Arc::clone(&is_patient);
+        let end = stream::poll_fn(move |_| {
+            at_end.store(false, Ordering::Relaxed);
+            Poll::Ready(None)
+        });
+        let renew = move |request: Result<LeaseRequest, Problem>| {
+            let (call, is_patient) = (self.clone(), Arc::clone(&is_patient));
+            async move {
+                let (id, deadline) = (request?.id, Instant::now() + RENEWAL_TIMEOUT);
+                loop {
+                    let renewed = call.renew(id).await;
+                    let waits = is_patient.load(Ordering::Relaxed) && Instant::now() < deadline;
+                    if !(waits && renewed.as_ref().is_err_and(Problem::is_outage)) {
+                        return renewed;
+                    }
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        };
+        requests.chain(end).map(renew).buffered(MAX_RENEWALS).boxed()
     }
+
+    /// An answer without a time tells the client that the lease has ended.
+    async fn renew(&self, id: i64) -> Result<LeaseResponse, Problem> {
+        let (header, found) = self.read_lease(id, false).await?;
+        let ended = LeaseResponse { header, id, ttl: 0 };
+        let Some(opened_at) = found.opened_at else { return Ok(ended) };
+        let timeout = Some(Duration::from_nanos(found.timeout_nanos));
+        match self.change_lease(session(id, opened_at).with_timeout(timeout).open()).await? {
+            Ok(header) => Ok(LeaseResponse { header, id, ttl: seconds(found.timeout_nanos) }),
+            Err(failure) if failure.is_by_end_of_session() => Ok(ended),
+            Err(failure) => Err(problem_of(failure)),
+        }
+    }
+
+    async fn read_lease(&self, id: i64, keys: bool) -> Result<(Header, Lease), Problem> {
+        let lease = Some(LeaseQuery { id, keys });
+        let answer = self.execute(Request { lease, ..Request::default() }).await?;
+        Ok((answer.header, answer.lease.unwrap_or_default()))
+    }
+
+    async fn has_lease(&self, id: i64) -> bool {
+        self.read_lease(id, false).await.is_ok_and(|(_, found)| found.opened_at.is_some())
+    }
+
+    /// Sends a command that opens or closes a session. The inner error is the cluster's.
+    async fn change_lease(
+        &self,
+        command: Result<Ask, Failure>,
+    ) -> Result<Result<Header, Failure>, Problem> {
+        let reply = self.client().await?.ask(command.map_err(problem_of)?).await;
+        Ok(reply.map(|reply| match reply {
+            ReplyBody::Done { at, .. } => self.header(at.index.0.cast_signed(), at.term.0),
+            _ => None,
+        }))
+    }
+}
+
+fn session(id: i64, opened_at: u64) -> Session {
+    Session::new(&session_name(id), LogTime(opened_at))
+}
+
+fn seconds(nanos: u64) -> i64 {
+    Duration::from_nanos(nanos).as_secs().cast_signed()
+}
+
+fn refusal_of(failure: &Failure) -> Option<CommandRefusal> {
+    let Failure::Refused(refused) = failure else { return None };
+    let Reason::Store(refusal) = refused.reason else { return None };
+    Some(refusal)
 }
