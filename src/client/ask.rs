@@ -151,14 +151,22 @@ impl Ask {
 
     /// Whether a node executes it. Then a long answer comes in parts, which belong together.
     pub(super) fn is_executed(&self) -> bool {
-        let first = match (&self.0, self.body()) {
+        matches!(self.first_byte(), Some(&(EXECUTE | EXECUTE_ETCD)))
+    }
+
+    /// Whether it is a call of etcd's API, whose answer has no pages and may be very long.
+    pub(super) fn is_of_etcd(&self) -> bool {
+        self.first_byte() == Some(&EXECUTE_ETCD)
+    }
+
+    fn first_byte(&self) -> Option<&u8> {
+        match (&self.0, self.body()) {
             (Kind::Change { command: bytes, .. } | Kind::Question { query: bytes, .. }, _) => {
                 bytes.first()
             }
             (_, Some(RequestBody::Scan { query, .. })) => query.first(),
             _ => None,
-        };
-        matches!(first, Some(&(EXECUTE | EXECUTE_ETCD)))
+        }
     }
 
     /// A request to look up keys. It is answered with [`ReplyBody::Answer`], which

@@ -285,7 +285,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         while let Some(Request { run, sent, .. }) = self.requests.get_mut(at) {
             // A node that answers other requests isn't silent.
             let silent_by = |(since, patience): (Time, Duration)| since.max(heard) + patience;
-            let due = sent.map(silent_by).map_or(run.deadline, |by| by.min(run.deadline));
+            let due = sent.map(silent_by).map_or(run.deadline, |by| by.min(run.last_moment()));
             if now < due {
                 self.wake_by(due);
                 at += 1;

@@ -20,6 +20,9 @@ const MAX_CONNECT_TIME: Duration = Duration::from_secs(1);
 /// The least time that a node gets to answer if another node could be asked instead.
 const LEAST_ANSWER: Duration = Duration::from_secs(1);
 
+/// How long after its deadline a call of etcd's API may still be executed and answered.
+const OVERTIME: Duration = Duration::from_secs(60);
+
 /// A request, and what its attempts have shown so far.
 #[derive(Debug)]
 pub(super) struct Run {
@@ -147,6 +150,12 @@ impl Run {
         } else {
             left
         })
+    }
+
+    /// When an attempt ends although its node isn't silent. A node refuses in time what has to wait, so
+    /// a call of etcd's API that takes longer does so for its size.
+    pub(super) fn last_moment(&self) -> Time {
+        if self.ask.is_of_etcd() { self.deadline + OVERTIME } else { self.deadline }
     }
 
     /// Adds the request to the output of the channel.

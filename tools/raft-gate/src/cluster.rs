@@ -15,7 +15,7 @@ use crate::exit::Exit;
 /// The feature levels from which on nodes understand everything that the gate sends for clients of
 /// Redis, and for those of etcd.
 pub(crate) const REDIS_LEVEL: u32 = raft_node::kv::MAPS_LEVEL;
-pub(crate) const ETCD_LEVEL: u32 = 5;
+pub(crate) const ETCD_LEVEL: u32 = raft_node::etcd::LEVEL;
 
 /// The pause between two looks at the cluster.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ impl Cluster {
             return told;
         }
         if is_outdated {
-            warn!(name, level, detail = MUST_BE_UPGRADED; "cluster_outdated");
+            warn!(name, level, needed = self.needed_level, detail = MUST_BE_UPGRADED; "cluster_outdated");
         } else {
             info!(name, level; "cluster_serves");
         }
@@ -183,7 +183,7 @@ const MUST_BE_UPGRADED: &str = concat!(
 );
 
 /// Succeeds if the cluster has a leader that a majority follows.
-pub(crate) fn check_leader(client: &mut Client) -> Result<(), Failure> {
+fn check_leader(client: &mut Client) -> Result<(), Failure> {
     // Nodes may still name a leader that has just died. Only one that a majority follows answers a
     // linearizable read.
     match client.get(&[b"raft-gate"]) {

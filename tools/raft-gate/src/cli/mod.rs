@@ -143,7 +143,7 @@ fn serve(
         daemon::keep_secrets();
     }
     Files { access: access.clone(), certificate: certificate.clone() }.watch(hangups, file)?;
-    let level = if redis.is_some() { cluster::REDIS_LEVEL } else { cluster::ETCD_LEVEL };
+    let level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
     let cluster = Arc::new(Cluster::new(level));
     let reach = (&options, &access);
     let start =

@@ -2,12 +2,18 @@
 //! protocols, connections and watches.
 
 mod api;
+mod auth;
 mod election;
+mod failure;
+mod header;
+mod kv;
 mod lease;
+mod members;
 mod messages;
 mod metrics;
 mod places;
 mod server;
+mod upstream;
 mod watch;
 
 pub(crate) use metrics::Metrics;

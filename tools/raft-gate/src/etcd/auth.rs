@@ -1,0 +1,88 @@
+//! Who a client is, and the clients of the cluster that act for it.
+
+use std::sync::Arc;
+
+use raft_node::client::{Ask, AsyncClient};
+use raft_node::daemon;
+use raft_node::etcd::problem::{AUTH_FAILED, AUTH_OFF, BAD_TOKEN, DENIED, Problem, USER_EMPTY};
+use raft_node::kv::{KnownUsers, TokenHash, UserQuery};
+use raft_node::model::Index;
+use raft_node::wire::{Consistency, ReplyBody};
+
+use super::api::{Call, User};
+use super::failure::unreadable;
+use super::messages::{AuthenticateRequest, AuthenticateResponse};
+use super::upstream::Upstream;
+
+impl Call {
+    /// The user's shared client of the cluster.
+    pub(super) async fn client(&self) -> Result<AsyncClient, Problem> {
+        Ok(self.upstream().await?.client.clone())
+    }
+
+    /// A new client of the cluster for this user, with a connection of its own and no session.
+    pub(super) async fn own_client(&self) -> Result<AsyncClient, Problem> {
+        Ok(self.api.upstreams.connect(&self.upstream().await?.access))
+    }
+
+    pub(super) async fn upstream(&self) -> Result<Arc<Upstream>, Problem> {
+        if self.api.requires_login && self.user == User::Own {
+            return Err(USER_EMPTY);
+        }
+        match self.api.upstreams.find(&self.user)? {
+            Some(upstream) => Ok(upstream),
+            None => Box::pin(self.admit()).await,
+        }
+    }
+
+    /// Gives a user its upstream. Nodes refuse unknown tokens only while permissions are on, and clients
+    /// with such tokens would take the places of others.
+    async fn admit(&self) -> Result<Arc<Upstream>, Problem> {
+        let own = &self.api.upstreams.own;
+        let access = match &self.user {
+            User::Own => return Ok(Arc::clone(own)),
+            User::Token(token) => {
+                let access = own.access.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
+                self.owner(token).await?.0.ok_or(BAD_TOKEN)?;
+                daemon::keep_secrets();
+                access
+            }
+            User::Named(_) => return Err(DENIED),
+        };
+        self.api.upstreams.add(&self.user, access)
+    }
+
+    /// The user to whom a token belongs, and whether permissions are on.
+    async fn owner(&self, token: &str) -> Result<(Option<String>, bool), Problem> {
+        let (_, known) = self.known_users(vec![TokenHash::of(token.as_bytes())]).await?;
+        Ok((known.owners.into_iter().next().flatten(), known.is_enabled))
+    }
+
+    /// Asks as the gate's own user who is who. That is a linearizable read, and needs no permission.
+    pub(super) async fn known_users(
+        &self,
+        tokens: Vec<TokenHash>,
+    ) -> Result<(Index, KnownUsers), Problem> {
+        let ask = Ask::known_users(&UserQuery { tokens }, Consistency::Linearizable);
+        let reply = self.api.upstreams.own.client.ask(ask).await.map_err(|it| self.problem(it))?;
+        let ReplyBody::Answer { read_index, answer, .. } = reply else { return Err(unreadable()) };
+        Ok((read_index, KnownUsers::decode_answer(&answer).map_err(|_| unreadable())?))
+    }
+
+    /// The password of a user is its token, which the client sends from then on.
+    pub(super) async fn authenticate(
+        &self,
+        request: AuthenticateRequest,
+    ) -> Result<AuthenticateResponse, Problem> {
+        let AuthenticateRequest { name, password: token } = request;
+        let (owner, has_permissions) = self.owner(&token).await?;
+        if !has_permissions && !self.api.requires_login {
+            return Err(AUTH_OFF);
+        }
+        if owner != Some(name) {
+            return Err(AUTH_FAILED);
+        }
+        let call = Call { user: User::Token(token.as_str().into()), ..self.clone() };
+        Ok(AuthenticateResponse { header: call.now().await?, token })
+    }
+}

@@ -1,0 +1,63 @@
+//! The errors of etcd for requests to the cluster that have failed.
+
+use raft_node::client::{Failure, Reason};
+use raft_node::etcd::problem::{
+    BAD_TOKEN, BUSY, Code, DENIED, NO_LEADER, NO_SPACE, Problem, TIMED_OUT, TOO_LARGE,
+};
+use raft_node::kv::CommandRefusal;
+use raft_node::wire::{HelloRefusal, RefusalCode};
+
+use super::api::{Call, User};
+
+/// The error of etcd for a request to the cluster that has failed.
+pub(super) fn problem_of(failure: Failure) -> Problem {
+    if failure.is_by_unknown_user() {
+        return BAD_TOKEN;
+    }
+    if failure.is_permission_denied() {
+        return DENIED;
+    }
+    // It may have been done, as with etcd after this error.
+    let Failure::Refused(refused) = failure else { return TIMED_OUT };
+    match refused.reason {
+        Reason::NoLeader => NO_LEADER,
+        Reason::CannotConnect | Reason::TimedOut(_) => TIMED_OUT,
+        Reason::TooLarge { .. } => TOO_LARGE,
+        Reason::Node { code, text } => match code {
+            RefusalCode::TooLarge => TOO_LARGE,
+            RefusalCode::DiskFull => NO_SPACE,
+            RefusalCode::Busy => BUSY,
+            RefusalCode::NoLeader | RefusalCode::NotLeader => NO_LEADER,
+            _ if code.retry_safe() => TIMED_OUT,
+            // The cluster is being upgraded, or has only just formed.
+            RefusalCode::Unsupported => Problem::new(Code::Unavailable, text),
+            _ => Problem::new(Code::InvalidArgument, text),
+        },
+        Reason::Door { code: HelloRefusal::AUTHENTICATION, .. } => BAD_TOKEN,
+        reason @ (Reason::Door { .. } | Reason::Store(CommandRefusal::OpeningAhead { .. })) => {
+            Problem::new(Code::Unavailable, reason.to_string())
+        }
+        reason => Problem::new(Code::Internal, reason.to_string()),
+    }
+}
+
+impl Call {
+    /// Like [`problem_of`], with what is known of the cluster's version and of the client.
+    pub(super) fn problem(&self, failure: Failure) -> Problem {
+        let text = failure.to_string();
+        let is_unknown = failure.is_by_unknown_user();
+        match (problem_of(self.api.cluster.explain(failure)), &self.user) {
+            // This client has no token that it could renew.
+            (_, User::Named(_)) if is_unknown => DENIED,
+            (problem, User::Named(_)) if problem == BAD_TOKEN => {
+                Problem::new(Code::Unavailable, text)
+            }
+            (problem, _) => problem,
+        }
+    }
+}
+
+/// A node has answered with something else than what was asked for.
+pub(super) fn unreadable() -> Problem {
+    Problem::new(Code::Internal, "the answer of a node can't be read")
+}

@@ -1,0 +1,112 @@
+//! The service KV, whose calls the nodes execute.
+
+use raft_node::client::Ask;
+use raft_node::etcd::problem::{Problem, TIMED_OUT};
+use raft_node::etcd::{Answer, Request};
+use raft_node::wire::{Consistency, ReplyBody};
+
+use super::api::Call;
+use super::failure::unreadable;
+use super::messages::{
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Headed, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+};
+use super::upstream::{Upstream, patiently};
+
+impl Call {
+    /// Has a node execute a request, as a read if it is one, and else exactly once. The header of the
+    /// answer is complete.
+    pub(super) async fn execute(&self, request: Request) -> Result<Answer, Problem> {
+        self.execute_at(&*self.upstream().await?, &request).await
+    }
+
+    pub(super) async fn execute_at(
+        &self,
+        upstream: &Upstream,
+        request: &Request,
+    ) -> Result<Answer, Problem> {
+        let (is_read, is_long) = (request.is_read(), request.txn.as_ref().is_some_and(has_ranges));
+        let client = if is_read && is_long { &upstream.bulk } else { &upstream.client };
+        let send = async || match is_read {
+            true => client.ask(Ask::etcd_read(request, Consistency::Linearizable)?).await,
+            false => upstream.write(request).await,
+        };
+        let reply = if is_long { Box::pin(patiently(client, send())).await } else { send().await };
+        let answer = match reply.map_err(|failure| self.problem(failure))? {
+            ReplyBody::Answer { answer, .. } => Answer::read(answer).ok_or_else(unreadable)?,
+            // The change was made, which another error would deny.
+            ReplyBody::Done { answer, .. } => Answer::read(answer).ok_or(TIMED_OUT)?,
+            _ => return Err(unreadable()),
+        };
+        let mut answer = answer.checked()?;
+        let ResponseHeader { revision, raft_term, .. } = answer.header.ok_or_else(unreadable)?;
+        answer.header = self.header(revision, raft_term);
+        Ok(answer)
+    }
+
+    /// The header of a linearizable read.
+    pub(super) async fn now(&self) -> Result<Option<ResponseHeader>, Problem> {
+        Ok(self.txn(TxnRequest::default()).await?.header)
+    }
+
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Problem> {
+        let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
+        let mut answer = self.execute(Request::of(range)).await?;
+        Ok(RangeResponse { header: answer.header.take(), ..lone(answer, |it| it.response_range)? })
+    }
+
+    pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse, Problem> {
+        let put = RequestOp { request_put: Some(request), ..RequestOp::default() };
+        let mut answer = self.execute(Request::of(put)).await?;
+        Ok(PutResponse { header: answer.header.take(), ..lone(answer, |it| it.response_put)? })
+    }
+
+    /// A deletion that is too large for one entry takes several, and others may see some of the keys
+    /// meanwhile.
+    pub(super) async fn delete_range(
+        &self,
+        request: DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, Problem> {
+        let delete = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
+        let (request, upstream) = (Request::of(delete), self.upstream().await?);
+        let mut all = DeleteRangeResponse::default();
+        loop {
+            // After a deletion, another error would say that nothing was done.
+            let failed = |problem| if all.deleted > 0 { TIMED_OUT } else { problem };
+            let mut answer = self.execute_at(&upstream, &request).await.map_err(failed)?;
+            all.header = answer.header.take();
+            let is_partial = answer.is_partial;
+            let part = lone(answer, |it| it.response_delete_range)?;
+            all.deleted += part.deleted;
+            all.prev_kvs.extend(part.prev_kvs);
+            if !is_partial {
+                return Ok(all);
+            }
+        }
+    }
+
+    pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Problem> {
+        let answer = self.execute(Request { txn: Some(request), ..Request::default() }).await?;
+        Ok(TxnResponse { header: answer.header, ..answer.txn.ok_or_else(unreadable)? })
+    }
+
+    pub(super) async fn compact(&self, request: CompactionRequest) -> Result<Headed, Problem> {
+        let request = Request { compaction: Some(request), ..Request::default() };
+        Ok(Headed { header: self.execute(request).await?.header })
+    }
+}
+
+/// The response to the only operation of a request.
+fn lone<T>(answer: Answer, kind: impl FnOnce(ResponseOp) -> Option<T>) -> Result<T, Problem> {
+    answer.txn.and_then(|mut txn| txn.responses.pop()).and_then(kind).ok_or_else(unreadable)
+}
+
+/// Whether a transaction may look at any number of keys.
+fn has_ranges(txn: &TxnRequest) -> bool {
+    let is_range = |it: &RequestOp| {
+        it.request_range.as_ref().is_some_and(|it| !it.range_end.is_empty())
+            || it.request_delete_range.as_ref().is_some_and(|it| !it.range_end.is_empty())
+            || it.request_txn.as_ref().is_some_and(has_ranges)
+    };
+    txn.compare.iter().any(|it| !it.range_end.is_empty()) || txn.operations().any(is_range)
+}

@@ -1,0 +1,230 @@
+//! The gate's clients of the cluster. All calls of a user share two connections and one session.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use lru::LruCache;
+use raft_node::client::{Access, Ask, AsyncClient, Failure, Options, Reason, Refused};
+use raft_node::etcd::Request;
+use raft_node::etcd::problem::{BUSY, Problem};
+use raft_node::wire::ReplyBody;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::api::User;
+
+/// The longest time that a request may take. If there are two gates, Patroni asks the other one after
+/// 2.5 seconds.
+const MAX_TIME: Duration = Duration::from_millis(2400);
+
+/// The most users with connections, beside the gate's own.
+const MAX_USERS: usize = 64;
+
+/// The most calls of one user that wait for the cluster.
+const MAX_CALLS: usize = 16_384;
+
+/// A session that wasn't used for so long is opened again: the cluster evicts it when it was idle
+/// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
+const FRESH_SESSION: Duration = Duration::from_secs(600);
+
+/// How often a node that works on a long request is asked for a sign of life.
+const PING_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The upstreams of all users.
+pub(super) struct Upstreams {
+    options: Options,
+    pub(super) own: Arc<Upstream>,
+    others: Mutex<LruCache<User, Arc<Upstream>>>,
+}
+
+/// The way of one user to the cluster. Each call holds it while it waits.
+pub(super) struct Upstream {
+    pub(super) access: Access,
+    /// For changes, in the session, and for short reads.
+    pub(super) client: AsyncClient,
+    /// For reads of ranges, whose answers would hold up all others.
+    pub(super) bulk: AsyncClient,
+    session: Session,
+}
+
+struct Session {
+    name: Vec<u8>,
+    /// How often it was opened under this name, by this user or by earlier ones.
+    openings: AtomicU64,
+    /// Until when it needn't be opened again, in seconds since `origin`.
+    fresh_until_s: AtomicU64,
+    origin: Instant,
+    /// Locked while it is opened.
+    opening: tokio::sync::Mutex<()>,
+}
+
+impl Upstreams {
+    pub(super) fn new(options: &Options, access: &Access) -> Upstreams {
+        let options = Options { timeout: options.timeout.min(MAX_TIME), ..options.clone() };
+        let own = Upstream::new(&options, access.clone(), Session::new());
+        Upstreams { options, own, others: Mutex::new(LruCache::unbounded()) }
+    }
+
+    /// The upstream of a user, if it has one.
+    pub(super) fn find(&self, user: &User) -> Result<Option<Arc<Upstream>>, Problem> {
+        let found = match user {
+            User::Own => Some(Arc::clone(&self.own)),
+            _ => self.others().get(user).cloned(),
+        };
+        match found {
+            Some(upstream) if calls(&upstream) > MAX_CALLS => Err(BUSY),
+            found => Ok(found),
+        }
+    }
+
+    /// Gives a user an upstream, if need be in place of the one that was idle for the longest time.
+    pub(super) fn add(&self, user: &User, access: Access) -> Result<Arc<Upstream>, Problem> {
+        let mut others = self.others();
+        if let Some(upstream) = others.get(user) {
+            return Ok(Arc::clone(upstream));
+        }
+        let mut session = Session::new();
+        if others.len() >= MAX_USERS {
+            let (idle, upstream) = others.iter().rfind(|(_, it)| calls(it) == 0).ok_or(BUSY)?;
+            // The cluster remembers even a closed session for an hour. One of the same name replaces it.
+            session.name.clone_from(&upstream.session.name);
+            session.openings = upstream.session.openings().into();
+            let idle = idle.clone();
+            others.pop(&idle);
+        }
+        let upstream = Upstream::new(&self.options, access, session);
+        others.put(user.clone(), Arc::clone(&upstream));
+        Ok(upstream)
+    }
+
+    /// A new client with a connection of its own.
+    pub(super) fn connect(&self, access: &Access) -> AsyncClient {
+        AsyncClient::with(self.options.clone().with(access))
+    }
+
+    /// The sessions that were opened, each with the access that closes it.
+    pub(super) fn sessions(&self) -> Vec<(Access, Vec<u8>)> {
+        let others = self.others();
+        let all = others.iter().map(|(_, upstream)| upstream).chain([&self.own]);
+        let opened = all.filter(|it| it.session.openings() > 0);
+        opened.map(|it| (it.access.clone(), it.session.name.clone())).collect()
+    }
+
+    fn others(&self) -> MutexGuard<'_, LruCache<User, Arc<Upstream>>> {
+        self.others.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// How many calls use an upstream.
+fn calls(upstream: &Arc<Upstream>) -> usize {
+    Arc::strong_count(upstream) - 1
+}
+
+impl Upstream {
+    /// Its clients connect when they are first used.
+    fn new(options: &Options, access: Access, session: Session) -> Arc<Upstream> {
+        let [client, bulk] = [(); 2].map(|()| AsyncClient::with(options.clone().with(&access)));
+        Arc::new(Upstream { access, client, bulk, session })
+    }
+
+    /// Makes a change that takes effect once, even if its answer is lost and it is sent again.
+    pub(super) async fn write(&self, request: &Request) -> Result<ReplyBody, Failure> {
+        let result = self.write_once(request).await;
+        // The cluster has evicted the session, or was restored from an earlier backup. If that was the
+        // answer to the first attempt, nothing was done.
+        let is_refused = |it: &Failure| it.is_by_end_of_session() && it.tried().is_empty();
+        match result.as_ref().is_err_and(is_refused) {
+            true => Box::pin(self.write_once(request)).await,
+            false => result,
+        }
+    }
+
+    async fn write_once(&self, request: &Request) -> Result<ReplyBody, Failure> {
+        let session = &self.session;
+        if !session.is_fresh() {
+            Box::pin(self.open_session()).await?;
+        }
+        let opening = session.openings();
+        let result = self.client.write(|part| Ask::etcd_write(part, request)).await;
+        match &result {
+            Err(failure) if failure.is_by_end_of_session() => session.has_ended(opening).await,
+            Err(_) => {}
+            Ok(_) => session.was_used(),
+        }
+        result
+    }
+
+    /// Opens the session, unless another call does so meanwhile.
+    async fn open_session(&self) -> Result<(), Failure> {
+        let (session, time) = (&self.session, self.client.options().timeout);
+        let open = async {
+            let _opening = session.opening.lock().await;
+            if !session.is_fresh() {
+                self.client.open_session(&session.name).await?;
+                session.openings.fetch_add(1, Ordering::AcqRel);
+                session.fresh_until_s.store(session.fresh_from_now_s(), Ordering::Release);
+            }
+            Ok(())
+        };
+        let refused = || Refused { reason: Reason::TimedOut(time), tried: Vec::new() };
+        timeout(time, open).await.unwrap_or_else(|_| Err(Failure::Refused(Box::new(refused()))))
+    }
+}
+
+impl Session {
+    fn new() -> Session {
+        Session {
+            name: format!("gate-etcd-{:016x}", rand::random::<u64>()).into_bytes(),
+            openings: AtomicU64::new(0),
+            fresh_until_s: AtomicU64::new(0),
+            origin: Instant::now(),
+            opening: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    fn openings(&self) -> u64 {
+        self.openings.load(Ordering::Acquire)
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.origin.elapsed().as_secs() < self.fresh_until_s.load(Ordering::Acquire)
+    }
+
+    fn fresh_from_now_s(&self) -> u64 {
+        (self.origin.elapsed() + FRESH_SESSION).as_secs()
+    }
+
+    /// A change was made in it. That doesn't revive it if a later one has found that it has ended.
+    fn was_used(&self) {
+        let later = self.fresh_from_now_s();
+        let extend = |until| (until != 0 && until < later).then_some(later);
+        let _ = self.fresh_until_s.fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
+    }
+
+    /// The cluster has forgotten the session of this opening. All calls in flight learn that, some only
+    /// after the next opening.
+    async fn has_ended(&self, opening: u64) {
+        let _opening = self.opening.lock().await;
+        if self.openings() == opening {
+            self.fresh_until_s.store(0, Ordering::Release);
+        }
+    }
+}
+
+/// Waits for a request of this client that may take long for its size. The client gives up on a node that
+/// is silent, and waits for one that answers pings.
+pub(super) async fn patiently<T>(client: &AsyncClient, request: impl Future<Output = T>) -> T {
+    let mut request = pin!(request);
+    loop {
+        let ping = async {
+            sleep(PING_INTERVAL).await;
+            Box::pin(client.ask(Ask::ping())).await
+        };
+        tokio::select! {
+            biased;
+            result = &mut request => return result,
+            _ = ping => {}
+        }
+    }
+}
