@@ -30,7 +30,7 @@
 //! machine leaves out. The feature `tokio` adds an async client.
 
 // Only the executor uses some parts of the store. The default build finds what nobody uses.
-#![cfg_attr(not(feature = "redis"), allow(dead_code))]
+#![cfg_attr(not(feature = "server"), allow(dead_code))]
 
 #[cfg(feature = "server")]
 pub mod cli;

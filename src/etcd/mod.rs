@@ -1,16 +1,24 @@
 //! What the calls of etcd's API do to keys, without socket or clock. The gate sends them, and a node
 //! executes them: writes at the leader, into [effects](crate::kv::Effect), and reads at any node.
 
+mod check;
+mod executor;
 mod leases;
 pub mod messages;
 pub mod problem;
+mod range;
 mod request;
+mod txn;
 
+pub use check::{check_length, is_bounded};
+pub use executor::{Environment, execute, read};
 pub use leases::{Lease, LeaseQuery, MAX_LEASE_SECONDS};
 pub use request::{
     Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, Request, Span, lease_of, range_of,
     session_name,
 };
+#[cfg(feature = "server")]
+pub(crate) use {executor::header_of, range::key_value};
 
 /// The feature level that writes need.
 pub const LEVEL: u32 = 8;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::check::{check_length, fields, is_bounded};
 use super::leases::{Lease, LeaseQuery};
 use super::messages::{
     CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
@@ -51,6 +52,8 @@ crate::messages! {
         /// The keys, of which the node leaves out those that the user may not read.
         2 spans: Vec<Span> [message, repeated],
         3 prev_kv: bool [bool],
+        /// Whether its watches are up to date. A compaction that overtakes those doesn't end them.
+        4 is_in_step: bool [bool],
     }
 
     /// Keys, as [`range_of`] reads them.
@@ -75,7 +78,25 @@ crate::messages! {
     }
 }
 
+impl Poll {
+    /// Reads a poll from outside. `None` if it is malformed or beyond the limits.
+    #[must_use]
+    pub fn read(encoded: Bytes) -> Option<Poll> {
+        let is_short = fields(&encoded).nth(MAX_SPANS + 3).is_none();
+        let poll = is_short.then(|| Poll::decode(encoded).ok())??;
+        poll.spans.iter().all(|it| check_length(&it.key, &it.range_end).is_ok()).then_some(poll)
+    }
+}
+
 impl Request {
+    /// Reads a request from outside. `None` if it is malformed, or far beyond the limits.
+    #[must_use]
+    pub fn read(encoded: Bytes) -> Option<Request> {
+        let is_small = |(at, (tag, field))| at < 8 && (tag != 1 || is_bounded(field));
+        let is_small = fields(&encoded).enumerate().all(is_small);
+        is_small.then(|| Request::decode(encoded).ok())?
+    }
+
     /// The request for a lone operation.
     #[must_use]
     pub fn of(operation: RequestOp) -> Request {

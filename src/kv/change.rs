@@ -247,6 +247,7 @@ impl Store {
         lifetime: Lifetime,
         context: &Context<'_>,
     ) -> Result<(), CommandRefusal> {
+        self.journal.skip(key);
         let end = match lifetime {
             Lifetime::Permanent => KeyEnd::Never,
             Lifetime::TimeToLive(time) => KeyEnd::At(context.time() + time),

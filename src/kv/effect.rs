@@ -2,13 +2,13 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::fields::{VALUE_BOUND, read_key};
+use super::fields::{MAX_COMMAND_BYTES, VALUE_BOUND, read_key};
 use super::lifetime::KeyEnd;
 use super::map::MapKind;
 use super::{CommandRefusal, SessionPart};
 use crate::machine::fields::reader_after;
 use crate::machine::users::command_of;
-use crate::model::{ByteReader, EntryRef, LogTime, Malformed, PutBytes};
+use crate::model::{ByteReader, EntryRef, Index, LogTime, Malformed, PutBytes};
 
 /// The first byte of a request that a node is to execute: a write, or a query.
 pub(crate) const EXECUTE: u8 = 12;
@@ -29,6 +29,12 @@ const SET_FIELD: u8 = 6;
 const REMOVE_FIELDS: u8 = 7;
 const COPY_MAP: u8 = 8;
 const PUBLISH: u8 = 9;
+const JOURNALED_PUT: u8 = 10;
+const JOURNALED_DELETE: u8 = 11;
+const COMPACT: u8 = 12;
+
+/// The most bytes of an entry's effects. The rest is for its session, and a short answer.
+pub(crate) const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 
 /// A change of one key. Each can be applied to any state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,6 +68,17 @@ pub enum Effect<'a> {
     CopyMap(&'a [u8]),
     /// Changes nothing. In place of a key it has a channel, whose subscribers get this message.
     Publish(&'a [u8]),
+    /// Sets its value and when it expires. Nodes keep what it was before, as long as their history reaches.
+    JournaledPut {
+        /// The value.
+        value: &'a [u8],
+        /// A session that it names is open.
+        end: KeyEnd<'a>,
+    },
+    /// Deletes it, and nodes keep what it was before.
+    JournaledDelete,
+    /// Changes no key, and has an empty one. The history before this entry is no longer wanted.
+    Compact(Index),
 }
 
 /// The command that a leader makes of what it has executed. No client can send one.
@@ -164,6 +181,7 @@ fn read_effect<'a>(
             let channel = reader.long_bytes("channel", VALUE_BOUND)?;
             return Ok((channel, Effect::Publish(reader.long_bytes("message", VALUE_BOUND)?)));
         }
+        COMPACT => return Ok((b"", Effect::Compact(Index(reader.u64("revision")?)))),
         _ if key.is_empty() => return Err(reader.invalid("effect", 1, tag.into())),
         PUT => Effect::Put(reader.long_bytes("value", VALUE_BOUND)?),
         DELETE => Effect::Delete,
@@ -184,6 +202,11 @@ fn read_effect<'a>(
             Effect::RemoveFields { first, last: if last.is_empty() { first } else { last } }
         }
         COPY_MAP => Effect::CopyMap(read_key(reader)?),
+        JOURNALED_PUT => {
+            let end = KeyEnd::decode(reader)?;
+            Effect::JournaledPut { end, value: reader.long_bytes("value", VALUE_BOUND)? }
+        }
+        JOURNALED_DELETE => Effect::JournaledDelete,
         _ => return Err(reader.invalid("effect", 1, tag.into())),
     };
     Ok((key, effect))
@@ -206,7 +229,7 @@ impl EffectLog {
 
     pub(crate) fn push(&mut self, key: &[u8], effect: Effect<'_>) {
         let (out, last_put) = (&mut self.bytes, self.last_put.take());
-        if self.key != key && !matches!(effect, Effect::Publish(_)) {
+        if self.key != key && !matches!(effect, Effect::Publish(_) | Effect::Compact(_)) {
             key.clone_into(&mut self.key);
             out.put_u8(KEY);
             out.put_long_bytes(key);
@@ -234,6 +257,16 @@ impl EffectLog {
             }
             Effect::CopyMap(source) => (COPY_MAP, &[source]),
             Effect::Publish(message) => (PUBLISH, &[key, message]),
+            Effect::JournaledPut { value, end } => {
+                out.put_u8(JOURNALED_PUT);
+                end.encode(out);
+                return out.put_long_bytes(value);
+            }
+            Effect::JournaledDelete => (JOURNALED_DELETE, &[]),
+            Effect::Compact(revision) => {
+                out.put_u8(COMPACT);
+                return out.put_u64_le(revision.0);
+            }
         };
         out.put_u8(tag);
         parts.iter().for_each(|part| out.put_long_bytes(part));

@@ -12,6 +12,7 @@ use super::store::Store;
 use super::transaction::Transaction;
 use crate::machine::fields::MAX_REMOVED;
 use crate::machine::key::Key;
+use crate::machine::sessions::LEASE_PREFIX;
 use crate::machine::{Chunks, Context, Error, Native, StateMachine};
 use crate::model::{LogTime, Malformed};
 
@@ -84,6 +85,7 @@ impl StateMachine for Store {
     }
 
     fn expire(&mut self, context: &Context<'_>) {
+        self.journal.index = context.index();
         for _ in 0..MAX_REMOVED {
             let Some(key) = self.expirations.first_due(context.time()) else { break };
             self.remove_expired(key, context);
@@ -92,8 +94,15 @@ impl StateMachine for Store {
     }
 
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
+        // Sessions expire before keys do.
+        self.journal.index = context.index();
         while let Some(key) = self.expirations.first_of(name) {
-            self.remove_expired(key, context);
+            match name.starts_with(LEASE_PREFIX) {
+                true => {
+                    self.journaled(key.bytes(), |store| store.remove_expired(key.clone(), context))
+                }
+                false => self.remove_expired(key, context),
+            }
         }
     }
 }

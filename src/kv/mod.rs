@@ -14,6 +14,7 @@ mod deprecated;
 mod detailed_event;
 pub(crate) mod effect;
 mod event;
+pub(crate) mod execution;
 mod expirations;
 mod expired;
 mod fields;
@@ -57,14 +58,20 @@ pub use query::{MAX_ANSWER_BYTES, Query, Scan};
 pub use read::PageEnd;
 pub use snapshot::Loader;
 pub use state::{Machine, State};
-#[cfg(feature = "redis")]
-pub(crate) use store::{KEY_BYTES, Store};
+#[cfg(any(feature = "etcd", feature = "redis"))]
+pub(crate) use store::KEY_BYTES;
+pub(crate) use store::Store;
+#[cfg(feature = "etcd")]
+pub(crate) use store::journal::KeyVersion;
+#[cfg(feature = "server")]
+pub(crate) use store::journal::{Change, Journal};
 pub use transaction::{Transaction, TransactionBuilder};
 #[cfg(feature = "server")]
 pub(crate) use value::Value;
 #[doc(hidden)]
 pub use {
     effect::{Effect, Executed},
+    execution::Execution,
     map::{Fields, MAPS_LEVEL, Map, MapKind},
     store::Typed,
 };

@@ -1,6 +1,7 @@
 //! The ordered map of keys to values.
 
 mod effects;
+pub(super) mod journal;
 
 use std::convert::Infallible;
 use std::ops::Bound;
@@ -9,6 +10,7 @@ use arrayvec::ArrayVec;
 use byteorder::{ByteOrder, LittleEndian};
 
 pub use self::effects::Typed;
+use self::journal::Journal;
 use super::expirations::Expirations;
 use super::item::{Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
@@ -38,6 +40,7 @@ pub struct Store {
     map: Tree<Key, Record>,
     /// Which keys expire. All of them are in the map.
     pub(super) expirations: Expirations,
+    pub(crate) journal: Journal,
     /// Whether the creation index of a key is kept when the key is written again.
     pub(super) keeps_creation: bool,
     /// The creation indexes of the keys that the present entry has written again, in the order of
@@ -151,6 +154,7 @@ impl Store {
         index: Index,
         decide: impl FnOnce(Option<Item<'_>>) -> Result<V, E>,
     ) -> Result<u64, E> {
+        self.journal.skip(key);
         let (sum, bytes) = (&mut self.sum, &mut self.bytes);
         let (keeps_creation, rewritten) = (self.keeps_creation, &mut self.rewritten);
         let (mut version, garbage) = (Ok(1), &mut self.garbage);
@@ -196,6 +200,7 @@ impl Store {
     /// Removes `key` and returns whether it existed.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
         let Some(record) = self.map.remove(&Sought::new(key)) else { return false };
+        self.journal.skip(key);
         self.expirations.clear(key);
         self.sum = self.sum.wrapping_sub(record.element(key));
         self.sum = self.sum.wrapping_sub(creation_element(key, record.stored()));

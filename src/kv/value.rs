@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
+use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 use super::map::{Branch, Map, MapKind, Node, Packed};
@@ -33,12 +34,17 @@ impl Value {
     }
 
     /// The bytes of a plain value. A map has none, so readers that don't know maps see an empty value.
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Value::Short { length, bytes } => &bytes[..usize::from(*length)],
             Value::Long(long) => &long.slice,
             Value::SmallMap(..) | Value::LargeMap(..) => &[],
         }
+    }
+
+    /// The same bytes, without a copy of long ones.
+    pub(crate) fn shared(&self) -> Bytes {
+        Bytes::from_owner(self.clone())
     }
 
     pub(super) fn map(&self) -> Option<Map<'_>> {
@@ -127,6 +133,12 @@ impl Value {
             Value::Long(long) | Value::SmallMap(_, long) => ThinArc::strong_count(long),
             Value::LargeMap(_, branch) => Arc::strong_count(branch),
         }
+    }
+}
+
+impl AsRef<[u8]> for Value {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes()
     }
 }
 

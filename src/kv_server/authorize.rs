@@ -1,6 +1,8 @@
 //! The rights that requests for keys need. docs/permissions.md lists them.
 
 use super::executor;
+use crate::etcd::messages::TxnRequest;
+use crate::etcd::{self, range_of, session_name};
 use crate::kv::{
     Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation, Query, Right,
     State, Transaction, WatchQuery,
@@ -9,7 +11,10 @@ use crate::machine::command::Envelope;
 use crate::node::driver::{Denial, Requester};
 use crate::redis::link::Update;
 use crate::redis::typed_scan::TypedScan;
-use crate::wire::RequestBody;
+use crate::wire::{FOREIGN_SESSION, RequestBody};
+
+/// Kubernetes notes its compactions in this key. Whoever may write it may compact.
+const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
 /// Decides about a command, a query or a watch.
 pub(super) fn request(
@@ -80,6 +85,39 @@ fn authorize_transaction(
         }
     }
     Ok(())
+}
+
+/// As in etcd, a transaction needs the rights for both of its branches.
+pub(super) fn etcd_request(
+    requester: &Requester,
+    request: &etcd::Request,
+    state: &State,
+) -> Result<(), Denial> {
+    let keys = |right, key: &[u8], end: &[u8]| requester.keys(right, &range_of(key, end));
+    let write = |key: &[u8], end: &[u8], prev_kv: bool| {
+        keys(Right::Write, key, end)?;
+        if prev_kv { keys(Right::Read, key, end) } else { Ok(()) }
+    };
+    for txn in request.txn.iter().flat_map(TxnRequest::with_nested) {
+        txn.compare.iter().try_for_each(|it| keys(Right::Read, &it.key, &it.range_end))?;
+        for operation in txn.operations() {
+            if let Some(range) = &operation.request_range {
+                keys(Right::Read, &range.key, &range.range_end)?;
+            }
+            if let Some(delete) = &operation.request_delete_range {
+                write(&delete.key, &delete.range_end, delete.prev_kv)?;
+            }
+            if let Some(put) = &operation.request_put {
+                write(&put.key, b"", put.prev_kv)?;
+                // Only its owner gives keys to a lease.
+                let owner = (put.lease != 0).then(|| state.session_owner(&session_name(put.lease)));
+                if owner.flatten().is_some_and(|owner| requester.user() != Some(owner)) {
+                    return Err(Denial::Denied(FOREIGN_SESSION.to_owned()));
+                }
+            }
+        }
+    }
+    request.compaction.as_ref().map_or(Ok(()), |_| requester.key(Right::Write, COMPACTION_KEY))
 }
 
 fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Result<(), Denial> {

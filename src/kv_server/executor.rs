@@ -1,11 +1,13 @@
-//! Executes batches of Redis commands for the driver: with the rights of their users, and into frames.
+//! Executes batches of Redis commands and calls of etcd for the driver: with the rights of their users, and
+//! into frames.
 
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 
 use super::{StoreService, authorize};
-use crate::kv::effect::EXECUTE;
+use crate::etcd;
+use crate::kv::effect::{EXECUTE, EXECUTE_ETCD};
 use crate::kv::{Machine, SessionPart, State, UserCommand};
 use crate::machine::fields::reader_after;
 use crate::model::{EntryKind, Index, LogId, LogTime, Malformed};
@@ -32,12 +34,20 @@ pub(super) fn scripts() -> SharedScripts {
 }
 
 pub(super) fn is_request(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&EXECUTE)
+    bytes.first() == Some(&EXECUTE) || is_of_etcd(bytes)
+}
+
+pub(super) fn is_of_etcd(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&EXECUTE_ETCD)
 }
 
 /// The session of a write, and where its batch begins.
 pub(super) fn session_of(command: &[u8]) -> Result<(Option<SessionPart<'_>>, usize), Malformed> {
-    let mut reader = reader_after(EXECUTE, "operation", command)?;
+    let mut reader = reader_after(
+        if is_of_etcd(command) { EXECUTE_ETCD } else { EXECUTE },
+        "operation",
+        command,
+    )?;
     Ok((SessionPart::decode(&mut reader)?, reader.offset()))
 }
 
@@ -106,29 +116,52 @@ fn answer(
 ) -> Result<BytesMut, Unanswered> {
     let Read { request, log_time, heard_ago } = read;
     let (index, mut frames) = (state.applied().index, BytesMut::new());
-    let roles = requester(request, state).map(Requester::into_roles);
-    match Batch::decode(&request.bytes.slice(1..)) {
-        Ok(batch) => {
-            let answer = redis::read(
-                state,
-                *log_time,
-                &batch,
-                &Environment { roles, ..environment },
-                scripts,
-            )?;
+    let (requester, query) = (requester(request, state), request.bytes.slice(1..));
+    let answer = if is_of_etcd(&request.bytes) {
+        let asked = etcd_request(query, requester.as_ref(), state);
+        match asked.and_then(|it| if it.is_read() { Ok(it) } else { Err(malformed_call()) }) {
+            Ok(asked) => Ok(etcd::read(state, &asked, scripts.is_none()).ok_or(Unanswered::Slow)?),
+            Err(denied) => Err(denied),
+        }
+    } else {
+        let environment =
+            Environment { roles: requester.map(Requester::into_roles), ..environment };
+        match Batch::decode(&query) {
+            Ok(batch) => Ok(redis::read(state, *log_time, &batch, &environment, scripts)?),
+            Err(error) => {
+                Err((RefusalCode::BadRequest, format!("the query is malformed: {error}")))
+            }
+        }
+    };
+    match answer {
+        Ok(answer) => {
             let last = put_parts(request.id, (index, *log_time), &answer, &mut frames);
             encode_answer(request.id, index, *log_time, *heard_ago, last, &mut frames);
         }
-        Err(error) => {
-            let text = format!("the query is malformed: {error}");
-            encode_refused(request.id, RefusalCode::BadRequest, None, &text, &mut frames);
-        }
+        Err((code, text)) => encode_refused(request.id, code, None, &text, &mut frames),
     }
     Ok(frames)
 }
 
+/// Reads a call of etcd, and checks the rights for all that it may do.
+fn etcd_request(
+    encoded: Bytes,
+    requester: Option<&Requester>,
+    state: &State,
+) -> Result<etcd::Request, Denied> {
+    let request = etcd::Request::read(encoded).ok_or_else(malformed_call)?;
+    match requester.map(|it| authorize::etcd_request(it, &request, state)) {
+        Some(Err(Denial::Denied(text))) => Err((RefusalCode::Unsupported, text)),
+        _ => Ok(request),
+    }
+}
+
+fn malformed_call() -> Denied {
+    (RefusalCode::BadRequest, "the call is malformed; nothing was done".to_owned())
+}
+
 /// Appends the frames for all parts of an answer but the last, and returns that.
-fn put_parts<'a>(
+pub(super) fn put_parts<'a>(
     id: u64,
     (index, time): (Index, LogTime),
     mut answer: &'a [u8],
@@ -178,7 +211,6 @@ fn execute(
 ) -> Result<(Executed, bool), Denied> {
     let malformed = |error: Malformed| refusal_of(error.into());
     let (session, start) = session_of(&asked.bytes).map_err(malformed)?;
-    let batch = Batch::decode(&asked.bytes.slice(start..)).map_err(malformed)?;
     // The users may have changed since the request arrived.
     let requester = requester(asked, state);
     if let Some(requester) = &requester
@@ -187,9 +219,18 @@ fn execute(
         return Err((RefusalCode::Unsupported, text));
     }
     let sent = requester.as_ref().and_then(|requester| requester.sign(&asked.bytes));
-    environment.roles = requester.clone().map(Requester::into_roles);
-    let request = redis::Request { session, sent, batch: &batch };
-    let done = redis::execute(state, at, &request, environment, Some(scripts));
+    let done = if is_of_etcd(&asked.bytes) {
+        let request = etcd_request(asked.bytes.slice(start..), requester.as_ref(), state)?;
+        let (Spare { max_bytes, max_bytes_for_locks }, max_value_bytes) =
+            (environment.spare, environment.max_value_bytes);
+        let environment = etcd::Environment { max_value_bytes, max_bytes, max_bytes_for_locks };
+        etcd::execute(state, at, (session, sent), &request, &environment)
+    } else {
+        let batch = Batch::decode(&asked.bytes.slice(start..)).map_err(malformed)?;
+        environment.roles = requester.clone().map(Requester::into_roles);
+        let request = redis::Request { session, sent, batch: &batch };
+        redis::execute(state, at, &request, environment, Some(scripts))
+    };
     let reply = done.answer.map(|answer| {
         let mut frames = BytesMut::new();
         let last = put_parts(asked.id, (at.0.index, at.1), &answer, &mut frames);

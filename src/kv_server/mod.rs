@@ -1,6 +1,6 @@
 //! Serves the key-value store in a node: what [`kv`](crate::kv) needs beyond
 //! [`StateMachine`](crate::machine::StateMachine). That is scans, watches, rights to keys, the
-//! accounting of memory, and the execution of Redis commands.
+//! accounting of memory, and the execution of Redis commands and of etcd's calls.
 
 mod authorize;
 mod executor;
@@ -8,6 +8,7 @@ mod growth;
 mod history;
 mod hub;
 mod interests;
+mod polls;
 mod scans;
 mod streams;
 mod watches;
@@ -19,17 +20,19 @@ use bytes::BytesMut;
 
 use self::history::History;
 use self::hub::Hub;
+use self::polls::Polls;
 use self::scans::Scans;
 use self::streams::Budget;
 use self::watches::Watches;
+use crate::etcd;
 use crate::kv::{
-    Applied, Image, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value,
+    Applied, Image, Journal, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value,
     has_executed_answer, is_newer_answer, level_of_command,
 };
 use crate::machine::Error;
 use crate::machine::command::bounded;
 use crate::machine::state::{Common, Replicated};
-use crate::model::{EntryRef, LogTime};
+use crate::model::{EntryRef, Index, LogTime, Time};
 use crate::node::driver::{
     Denial, Denied, Driver, Executor, Growth, Halt, Limits, MachineType, Requester, Served,
     Service, Usage, refusal_of,
@@ -59,6 +62,9 @@ struct StoreService {
     history: History,
     scans: Scans,
     watches: Watches,
+    polls: Polls,
+    /// The last compaction of the journal, and when it was applied.
+    compaction: (Index, Time),
     hub: Hub,
     budget: Budget,
     scripts: executor::SharedScripts,
@@ -67,9 +73,13 @@ struct StoreService {
 }
 
 impl Served for Store {
-    fn serve(state: Replicated<Store>) -> Box<dyn Service> {
+    fn serve(mut state: Replicated<Store>) -> Box<dyn Service> {
+        let applied = state.applied().index;
+        state.machine.journal = Journal::after(applied);
         Box::new(StoreService {
-            history: History::after(state.applied().index),
+            history: History::after(applied),
+            polls: Polls::after(applied),
+            compaction: Default::default(),
             machine: Machine { state: State(state) },
             scans: Scans::default(),
             watches: Watches::default(),
@@ -111,7 +121,7 @@ impl Service for StoreService {
             keys: self.machine.keys(),
             bytes: self.machine.bytes(),
             overhead_bytes: self.machine.machine.size() - self.machine.bytes(),
-            history_bytes: self.history.bytes() as u64,
+            history_bytes: (self.history.bytes() + self.machine.machine.journal.bytes()) as u64,
             has_views: self.scans.are_open(),
         }
     }
@@ -119,8 +129,9 @@ impl Service for StoreService {
     fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied> {
         if executor::is_request(command) {
             bounded("the command", command.len(), MAX_COMMAND_BYTES as u64).map_err(refusal_of)?;
+            let level = if executor::is_of_etcd(command) { etcd::LEVEL } else { MAPS_LEVEL };
             return executor::session_of(command)
-                .map(|_| MAPS_LEVEL)
+                .map(|_| level)
                 .map_err(|it| refusal_of(it.into()));
         }
         level_of_command(command, limits.max_value_bytes).map_err(refusal_of)
@@ -159,6 +170,8 @@ impl Service for StoreService {
         self.watches.fall_behind(self.history.last());
         mem::swap(&mut self.machine, &mut loaded.machine);
         mem::swap(&mut self.history, &mut loaded.history);
+        self.machine.state.0.machine.journal.max_bytes = loaded.machine.machine.journal.max_bytes;
+        self.polls.rights = self.history.last();
     }
 
     fn executor(&self) -> Option<&dyn Executor> {
@@ -170,7 +183,9 @@ impl Service for StoreService {
     }
 
     fn might_show_expired(&self, query: &[u8], now: LogTime) -> bool {
-        !Update::is_kind_of(query) && self.machine.might_show_expired(query, now)
+        !Update::is_kind_of(query)
+            && !executor::is_of_etcd(query)
+            && self.machine.might_show_expired(query, now)
     }
 
     fn level_of_answer(&self, answer: &[u8]) -> u32 {

@@ -1,10 +1,11 @@
-//! Scans, watches and the gates' links in each turn: when they begin, reply, and end.
+//! Scans, watches, polls and the gates' links in each turn: when they begin, reply, and end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::executor::is_of_etcd;
 use super::hub::{Context, Hub};
 use super::{StoreService, authorize, scans};
 use crate::kv::{Right, WatchQuery};
@@ -26,6 +27,11 @@ const CATCHING_UP: usize = 1 << 16;
 /// again to those that lag. Each reply counts with an overhead.
 const TOLD_BYTES: usize = 2 << 20;
 
+/// How long the journal keeps what a compaction has ended, for watches that it has overtaken. After that,
+/// each turn drops so many of those changes.
+const COMPACTION_DELAY: Duration = Duration::from_secs(5);
+const TRIMMED: usize = 2048;
+
 const CUT_OFF: &str =
     "the node hears from no leader, so it may miss changes; watch at another node";
 
@@ -40,6 +46,7 @@ pub(super) struct Budget {
     told_bytes: usize,
     /// For watches that lag.
     past_bytes: usize,
+    polled_bytes: usize,
 }
 
 impl Streams for StoreService {
@@ -67,7 +74,8 @@ impl Streams for StoreService {
     }
 
     fn check_scan(&self, query: &[u8]) -> Result<(), String> {
-        if Update::is_kind_of(query) { Ok(()) } else { scans::first_cursor(query).map(drop) }
+        let is_other = Update::is_kind_of(query) || is_of_etcd(query);
+        if is_other { Ok(()) } else { scans::first_cursor(query).map(drop) }
     }
 
     fn scan(
@@ -78,6 +86,10 @@ impl Streams for StoreService {
     ) -> usize {
         if Update::is_kind_of(&read.query) {
             self.update_link(host, read);
+            return read.query.len();
+        }
+        if is_of_etcd(&read.query) {
+            self.polls.begin(host, read);
             return read.query.len();
         }
         self.scans.begin(host, read, heard_ago, self.machine.view())
@@ -93,6 +105,7 @@ impl Streams for StoreService {
     }
 
     fn review(&mut self, host: &mut Host<'_>) {
+        self.polls.rights = self.machine.applied().index;
         self.hub.review(host.clients, &self.machine);
         let permissions = self.machine.permissions();
         let mut ended = BTreeSet::new();
@@ -119,8 +132,10 @@ impl Streams for StoreService {
             catching_up: CATCHING_UP,
             told_bytes: TOLD_BYTES,
             past_bytes: TOLD_BYTES,
+            polled_bytes: TOLD_BYTES,
         };
         self.with_hub(host, Hub::tick);
+        self.trim_journal(host);
         if self.scans.are_open() {
             self.scans.expire(host, &self.machine, spare_memory);
         }
@@ -148,6 +163,12 @@ impl Streams for StoreService {
             budget.pages_bytes = budget.pages_bytes.saturating_sub(bytes);
             has_worked = true;
         }
+        while budget.polled_bytes > 0
+            && let Some(bytes) = self.polls.answer_next(host, &self.machine, &self.history)
+        {
+            budget.polled_bytes = budget.polled_bytes.saturating_sub(bytes);
+            has_worked = true;
+        }
         while budget.catching_up > 0
             && budget.past_bytes > 0
             && let Some(took) = self.watches.catch_up(
@@ -167,7 +188,8 @@ impl Streams for StoreService {
         if self.scans.has_work(clients) || self.watches.has_work() {
             return Some(now);
         }
-        [self.scans.deadline(), self.watches.deadline(), self.hub.deadline(now)]
+        let polls = self.polls.deadline(clients, self.history.last(), now);
+        [polls, self.scans.deadline(), self.watches.deadline(), self.hub.deadline(now)]
             .into_iter()
             .flatten()
             .min()
@@ -182,16 +204,28 @@ impl Streams for StoreService {
         // Nobody gets the refusal.
         self.scans.end(host, |_, client, _| (client == gone).then(stopping));
         self.watches.forget(gone);
+        self.polls.forget(gone);
         self.hub.end(gone, host.clients, RefusalCode::Stopping, STOPPING);
     }
 
     fn stop(&mut self, host: &mut Host<'_>) {
         self.scans.end(host, |_, _, _| Some(stopping()));
         self.end_watches(host, RefusalCode::Stopping, STOPPING);
+        self.polls.stop(host.clients);
     }
 }
 
 impl StoreService {
+    fn trim_journal(&mut self, host: &Host<'_>) {
+        let journal = &mut self.machine.state.0.machine.journal;
+        journal.max_bytes = host.limits.history_bytes;
+        if journal.compacted != self.compaction.0 {
+            self.compaction = (journal.compacted, host.now);
+        } else if host.now >= self.compaction.1 + COMPACTION_DELAY {
+            journal.trim(TRIMMED);
+        }
+    }
+
     fn with_hub<T>(
         &mut self,
         host: &mut Host<'_>,

@@ -3,16 +3,15 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::keyspace::{Budget, Keyspace, MAX_CHANGES, MAX_EFFECT_BYTES, Target};
+use super::keyspace::{Budget, Keyspace, MAX_CHANGES, Target};
 use super::stop::{Halt, MEMORY_FULL, NOT_PERMITTED, Result, Stop};
 use super::table::find;
 use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
-use crate::kv::effect::{EXECUTED_ANSWER, EffectLog, put_answer};
-use crate::kv::{Executed, Right, Role, SessionPart, State, Store, UserCommand};
-use crate::machine::command::Envelope;
-use crate::machine::fields::MAX_REMEMBERED_BYTES;
+use crate::kv::effect::EXECUTED_ANSWER;
+use crate::kv::execution::can_remember;
+use crate::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
 use crate::model::{Index, LogId, LogTime};
 
 /// What a single call may use. That takes about a second, and no more than 64 MiB for its reply.
@@ -65,20 +64,8 @@ pub struct Request<'a> {
     pub batch: &'a Batch,
 }
 
-/// What has become of a request.
-#[derive(Debug)]
-pub struct Execution {
-    /// The command for the entry.
-    pub command: Vec<u8>,
-    /// The answer, once the entry is committed. `None` if nothing was executed, since the request is
-    /// repeated or its session refuses it. Then the state machine's answer counts.
-    pub answer: Option<Vec<u8>>,
-    /// Whether it was so much work that other entries should have their turn.
-    pub is_enough: bool,
-}
-
 /// Executes a request as the entry `id` with this log time. `state` becomes what every node has after
-/// that entry: sessions, expiry and eviction go through the same code.
+/// that entry.
 pub fn execute(
     state: &mut State,
     (id, time): (LogId, LogTime),
@@ -86,28 +73,15 @@ pub fn execute(
     environment: &Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Execution {
-    let (session, mut log) = (request.session.as_ref(), EffectLog::default());
-    let (mut answer, mut is_remembered, mut is_enough) = (None, false, false);
-    state.0.machine.forget_effects();
-    state.0.begin(id, time);
-    let envelope = Envelope::Command(request.session);
-    state.0.answer(envelope, request.sent, false, &mut BytesMut::new(), |store, context, out| {
+    state.execute((id, time), (request.session, request.sent), |store, context, log, room| {
         let before = store.clone();
-        let target = Target::Write(store, &mut log, id.index);
+        let target = Target::Write(store, log, id.index);
         let mut keys =
             Keyspace::new(target, context.time(), request.batch, environment, scripts, WHOLE);
-        // A long answer is remembered only if it leaves the sessions room for the short ones.
-        let half = context.common.settings().max_answer_bytes / 2;
-        let room = half.saturating_sub(context.common.answer_bytes()).max(MAX_REMEMBERED_BYTES);
-        let room = if session.is_some() { room as usize } else { usize::MAX };
         let outcomes = keys.run_batch(Some(&before), room).expect("only reads are left unanswered");
-        is_enough = keys.has_done_enough(WHOLE, outcomes.len());
-        is_remembered = session.is_some() && keys.can_remember(outcomes.len(), room);
-        put_answer(session, if is_remembered { &outcomes } else { &[] }, out);
-        answer = Some(outcomes);
-    });
-    let remembered = answer.as_deref().filter(|_| is_remembered).unwrap_or_default();
-    Execution { command: Executed::encode(session, remembered, &log), answer, is_enough }
+        let is_enough = keys.has_done_enough(WHOLE, outcomes.len());
+        (outcomes, is_enough)
+    })
 }
 
 /// Why a read has no answer yet.
@@ -188,7 +162,7 @@ impl<'a> Keyspace<'a> {
             outcome.encode(&mut answer);
             // It goes alone, so that the replies to the others outlive this leader.
             if let Some(before) =
-                before.filter(|_| at > 0 && !self.can_remember(answer.len(), room))
+                before.filter(|_| at > 0 && !can_remember(answer.len(), self.logged(), room))
             {
                 self.undo(before, mark);
                 answer.truncate(earlier);
@@ -203,12 +177,6 @@ impl<'a> Keyspace<'a> {
 
     fn logged(&self) -> usize {
         if let Target::Write(_, log, _) = &self.target { log.len() } else { 0 }
-    }
-
-    /// Whether an answer fits into its session, and beside the effects into the entry.
-    fn can_remember(&self, answer_bytes: usize, room: usize) -> bool {
-        answer_bytes as u64 <= MAX_REMEMBERED_BYTES
-            || answer_bytes <= room && answer_bytes + self.logged() <= MAX_EFFECT_BYTES
     }
 
     fn has_done_enough(&self, whole: Budget, answer_bytes: usize) -> bool {

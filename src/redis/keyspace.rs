@@ -12,15 +12,12 @@ use super::expiry::Left;
 use super::link::Topic;
 use super::stop::{Halt, Result, Stop};
 use super::{Batch, Database, Reply, Wait};
-use crate::kv::effect::EffectLog;
-use crate::kv::{Effect, KeyEnd, KeyRange, MAX_COMMAND_BYTES, Map, MapKind, Right, Store, Typed};
+use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
+use crate::kv::{Effect, KeyEnd, KeyRange, Map, MapKind, Right, Store, Typed};
 use crate::model::{Index, LogTime};
 
 /// The most changes of an entry. Every node applies them in one turn, in less than 0.1 s.
 pub(super) const MAX_CHANGES: usize = 150_000;
-
-/// The most bytes of an entry's effects. The rest is for its session, and a short answer.
-pub(super) const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 
 /// Copying or hashing so many bytes counts as a step.
 const STEP_BYTES: usize = 512;

@@ -29,7 +29,7 @@ pub use batch::{Batch, Call, Outcome, Script, Wait, Watched};
 pub use commands::pubsub::Subscriptions;
 pub use commands::scripting::{Invocation, Scripts};
 pub use counts::Counts;
-pub use executor::{Environment, Execution, Request, Spare, Unanswered, execute, read};
+pub use executor::{Environment, Request, Spare, Unanswered, execute, read};
 pub use local::Local;
 pub use number::digits;
 pub use reply::{Reply, Version};

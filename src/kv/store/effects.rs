@@ -55,6 +55,11 @@ impl Store {
         self.map.rank(key)
     }
 
+    /// How many keys belong to the session of this name.
+    pub(crate) fn keys_of_session(&self, name: &[u8]) -> u32 {
+        self.expirations.count(name)
+    }
+
     /// The key that has so many before it.
     pub(crate) fn nth(&self, rank: usize) -> Option<&[u8]> {
         self.map.nth(rank).map(|(key, _)| key.bytes())
@@ -70,6 +75,7 @@ impl Store {
                 self.expired_before = self.expired.len();
             }
             Effect::SetEnd(end) if self.get(key).is_some() => {
+                self.journal.skip(key);
                 self.expirations.set(key, end.map_or(KeyEnd::Never, KeyEnd::At));
             }
             Effect::SetField { kind, field, value } => {
@@ -90,6 +96,14 @@ impl Store {
                     self.rewrite(key, index, |_| map);
                 }
             }
+            Effect::JournaledPut { value, end } => self.journaled(key, |store| {
+                store.rewrite(key, index, |_| Value::new(value));
+                store.expirations.set(key, end);
+            }),
+            Effect::JournaledDelete => self.journaled(key, |store| store.delete(key, index)),
+            Effect::Compact(revision) => {
+                self.journal.compacted = self.journal.compacted.max(revision.min(index));
+            }
             Effect::Expire | Effect::SetEnd(_) | Effect::Publish(_) => {}
         }
     }
@@ -105,6 +119,7 @@ impl Store {
     /// Sets the value of a key to what `change` makes of it; that of an absent key is empty. The version
     /// rises once for each entry.
     fn rewrite(&mut self, key: &[u8], index: Index, change: impl FnOnce(&mut Value) -> Value) {
+        self.journal.skip(key);
         let Store { map, sum, bytes, touched, garbage, .. } = self;
         let elements =
             |it: &Record| it.element(key).wrapping_add(creation_element(key, it.stored()));

@@ -1,0 +1,148 @@
+//! Checks requests before they run, by the rules of etcd.
+
+use std::collections::HashSet;
+
+use prost::encoding::{WireType, decode_key, decode_varint};
+
+use super::messages::{PutRequest, RequestOp, TxnRequest};
+use super::problem::{
+    Code, DUPLICATE_KEY, KEY_NOT_FOUND, LEASE_PROVIDED, NO_KEY, Problem, TOO_MANY_OPS,
+    VALUE_PROVIDED,
+};
+use super::range_of;
+use crate::kv::{KeyRange, MAX_KEY_BYTES, MAX_STEPS};
+
+/// The most fields of a transaction. Each of them may take hundreds of bytes once it is decoded.
+const MAX_FIELDS: usize = 16_384;
+
+/// Checks the names of a key and of the end of a range.
+fn check_range(key: &[u8], range_end: &[u8]) -> Result<(), Problem> {
+    if key.is_empty() {
+        return Err(NO_KEY);
+    }
+    check_length(key, range_end)
+}
+
+/// The same for a watch, whose key may be empty: then it begins with the first key.
+pub fn check_length(key: &[u8], range_end: &[u8]) -> Result<(), Problem> {
+    if key.len().max(range_end.len()) > MAX_KEY_BYTES as usize {
+        let text = format!("a key has at most {MAX_KEY_BYTES} bytes");
+        return Err(Problem::new(Code::InvalidArgument, text));
+    }
+    Ok(())
+}
+
+fn check_put(put: &PutRequest) -> Result<(), Problem> {
+    check_range(&put.key, b"")?;
+    if put.ignore_value && !put.value.is_empty() {
+        return Err(VALUE_PROVIDED);
+    }
+    if put.ignore_lease && put.lease != 0 {
+        return Err(LEASE_PROVIDED);
+    }
+    Ok(())
+}
+
+pub(super) fn check_txn(txn: &TxnRequest) -> Result<(), Problem> {
+    check_operations(txn, MAX_STEPS)?;
+    check_changes(&txn.success)?;
+    check_changes(&txn.failure).map(drop)
+}
+
+/// Checks each operation. A transaction within another one may have as many as that one has left.
+fn check_operations(txn: &TxnRequest, most: usize) -> Result<(), Problem> {
+    let count = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    let left = most.checked_sub(count).ok_or(TOO_MANY_OPS)?;
+    for compare in &txn.compare {
+        check_range(&compare.key, &compare.range_end)?;
+    }
+    for operation in txn.success.iter().chain(&txn.failure) {
+        let RequestOp { request_range, request_put, request_delete_range, request_txn } = operation;
+        match (request_range, request_put, request_delete_range, request_txn) {
+            (Some(range), None, None, None) => check_range(&range.key, &range.range_end)?,
+            (None, Some(put), None, None) => check_put(put)?,
+            (None, None, Some(delete), None) => check_range(&delete.key, &delete.range_end)?,
+            (None, None, None, Some(txn)) => check_operations(txn, left)?,
+            (None, None, None, None) => return Err(KEY_NOT_FOUND),
+            _ => {
+                let text = "an operation has only one of request_range, request_put, \
+                            request_delete_range and request_txn";
+                return Err(Problem::new(Code::InvalidArgument, text));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What a list of operations may change.
+#[derive(Default)]
+struct Changes {
+    puts: HashSet<Vec<u8>>,
+    deletes: Vec<KeyRange>,
+}
+
+impl Changes {
+    fn put(&mut self, key: Vec<u8>) -> Result<(), Problem> {
+        let is_deleted = self.deletes.iter().any(|range| range.contains(&key));
+        if is_deleted || !self.puts.insert(key) {
+            return Err(DUPLICATE_KEY);
+        }
+        Ok(())
+    }
+}
+
+/// Refuses operations that put a key twice, or put and delete it.
+fn check_changes(operations: &[RequestOp]) -> Result<Changes, Problem> {
+    let mut changes = Changes::default();
+    let deletes = operations.iter().filter_map(|it| it.request_delete_range.as_ref());
+    changes.deletes.extend(deletes.map(|it| range_of(&it.key, &it.range_end)));
+    for txn in operations.iter().filter_map(|it| it.request_txn.as_ref()) {
+        let (success, failure) = (check_changes(&txn.success)?, check_changes(&txn.failure)?);
+        // Only one of the two lists is carried out, so both may put the same key.
+        for key in success.puts.union(&failure.puts) {
+            changes.put(key.clone())?;
+        }
+        changes.deletes.extend(success.deletes);
+        changes.deletes.extend(failure.deletes);
+    }
+    for put in operations.iter().filter_map(|it| it.request_put.as_ref()) {
+        changes.put(put.key.to_vec())?;
+    }
+    Ok(changes)
+}
+
+/// Whether an encoded `TxnRequest` can be decoded in little memory. One that isn't has far too many
+/// operations. Whether it is well-formed isn't checked.
+#[must_use]
+pub fn is_bounded(txn: &[u8]) -> bool {
+    let (mut transactions, mut count) = (vec![txn], 0);
+    while let Some(txn) = transactions.pop() {
+        for (tag, field) in fields(txn) {
+            count += 1;
+            if count > MAX_FIELDS {
+                return false;
+            }
+            // Fields 2 and 3 are operations, and field 4 of those is a transaction.
+            for (_, nested) in fields(field).filter(|it| matches!((tag, it.0), (2 | 3, 4))) {
+                count += 1;
+                transactions.extend((count <= MAX_FIELDS).then_some(nested));
+            }
+        }
+    }
+    count <= MAX_FIELDS
+}
+
+/// The fields of a message up to the first malformed one, with the content of those that have a length.
+pub(super) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        let (tag, kind) = decode_key(&mut message).ok()?;
+        let length = match kind {
+            WireType::LengthDelimited => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
+            WireType::Varint => decode_varint(&mut message).map(|_| 0).ok()?,
+            WireType::SixtyFourBit => 8,
+            WireType::ThirtyTwoBit => 4,
+            WireType::StartGroup | WireType::EndGroup => 0,
+        };
+        Some((tag, message.split_off(..length)?))
+    })
+}

@@ -1,0 +1,90 @@
+//! Runs a request: on the state of the next entry, or as a read.
+
+use prost::Message;
+
+use super::check::check_txn;
+use super::messages::{ResponseHeader, TxnRequest};
+use super::problem::Problem;
+use super::range::Budget;
+use super::txn::{Run, Target};
+use super::{Answer, Request};
+use crate::kv::effect::{EXECUTED_ANSWER, EffectLog};
+use crate::kv::{Execution, SessionPart, State, UserCommand};
+use crate::machine::state::Common;
+use crate::model::{LogId, LogTime};
+
+/// What a write may add to the store.
+#[derive(Clone, Copy, Debug)]
+pub struct Environment {
+    pub max_value_bytes: u64,
+    /// How large the store may become, without and with the reserve for locks.
+    pub max_bytes: u64,
+    pub max_bytes_for_locks: u64,
+}
+
+/// Executes a request as the entry `at`. `state` becomes what every node has after that entry.
+pub fn execute(
+    state: &mut State,
+    at: (LogId, LogTime),
+    sender: (Option<SessionPart<'_>>, Option<UserCommand<'_>>),
+    request: &Request,
+    environment: &Environment,
+) -> Execution {
+    state.execute(at, sender, |store, context, log, _| {
+        // A clone makes each change copy what it touches, and a lone operation needs none.
+        let mut transactions = request.txn.iter().flat_map(TxnRequest::with_nested);
+        let has_several = |it: &TxnRequest| it.success.len().max(it.failure.len()) > 1;
+        let before = transactions.any(has_several).then(|| store.clone());
+        let target = Target::Write(store, log, environment);
+        let (answer, budget) = run(target, context.common, request, Budget::WHOLE);
+        if let Some(before) = before.filter(|_| answer.code != 0) {
+            (*store, *log) = (before, EffectLog::default());
+        }
+        (encode(&answer), budget.is_much_spent())
+    })
+}
+
+/// Answers a request that [changes nothing](Request::is_read). `None` if it `is_on_event_loop`, and too much
+/// work for that.
+#[must_use]
+pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<Vec<u8>> {
+    let budget = if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE };
+    let (answer, budget) = run(Target::Read(&state.machine), state, request, budget);
+    (!(is_on_event_loop && budget.is_exhausted)).then(|| encode(&answer))
+}
+
+fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> (Answer, Budget) {
+    let may_split = request.may_split;
+    let mut run = Run { target, common, budget, may_split, is_partial: false, deleted: 0 };
+    let answer = answer(&mut run, request).unwrap_or_else(|Problem { code, text }| Answer {
+        code: code as u32,
+        text: text.into_owned(),
+        ..Answer::default()
+    });
+    (Answer { header: header_of(common.applied()), ..answer }, run.budget)
+}
+
+fn answer(run: &mut Run<'_>, request: &Request) -> Result<Answer, Problem> {
+    let mut answer = Answer::default();
+    if let Some(txn) = &request.txn {
+        check_txn(txn)?;
+        answer.txn = Some(run.txn(txn)?);
+        answer.is_partial = run.is_partial;
+    } else if let Some(compaction) = &request.compaction {
+        run.compact(compaction.revision)?;
+    }
+    Ok(answer)
+}
+
+/// The header of an answer as of this entry.
+pub(crate) fn header_of(id: LogId) -> Option<ResponseHeader> {
+    let (revision, raft_term) = (id.index.0.cast_signed(), id.term.0);
+    Some(ResponseHeader { revision, raft_term, ..ResponseHeader::default() })
+}
+
+fn encode(answer: &Answer) -> Vec<u8> {
+    let mut out = Vec::with_capacity(1 + answer.encoded_len());
+    out.push(EXECUTED_ANSWER);
+    answer.encode(&mut out).expect("a vector has room");
+    out
+}

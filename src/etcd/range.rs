@@ -1,0 +1,142 @@
+//! Reads of ranges, at the present revision or an earlier one.
+
+use bytes::Bytes;
+
+use super::messages::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
+use super::problem::{COMPACTED, Code, Problem};
+use super::{lease_of, range_of};
+use crate::kv::{KeyVersion, Store};
+use crate::model::Index;
+
+/// What a key takes in an answer, and in memory before that, beside its own bytes and its value.
+const KEY_BYTES: usize = 160;
+
+/// What is left of the work that a request may be.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Budget {
+    /// Keys and changes that are looked at.
+    steps: usize,
+    answer_bytes: usize,
+    /// Whether it wasn't enough.
+    pub(super) is_exhausted: bool,
+}
+
+impl Budget {
+    /// About a second.
+    pub(super) const WHOLE: Budget =
+        Budget { steps: 2_000_000, answer_bytes: 256 << 20, is_exhausted: false };
+
+    /// About a millisecond, for the event loop.
+    pub(super) const QUICK: Budget =
+        Budget { steps: 2000, answer_bytes: 2 << 20, is_exhausted: false };
+
+    pub(super) fn spend(&mut self, steps: usize, answer_bytes: usize) -> Result<(), Problem> {
+        self.is_exhausted |= steps > self.steps || answer_bytes > self.answer_bytes;
+        if self.is_exhausted {
+            let (steps, size) = (Budget::WHOLE.steps, Budget::WHOLE.answer_bytes >> 20);
+            let text = format!(
+                "the request would look at more than {steps} keys, or its answer would have more \
+                 than {size} MiB: use limit, keys_only or count_only"
+            );
+            return Err(Problem::new(Code::ResourceExhausted, text));
+        }
+        (self.steps, self.answer_bytes) = (self.steps - steps, self.answer_bytes - answer_bytes);
+        Ok(())
+    }
+
+    /// Whether more is spent than a read may take on the event loop.
+    pub(super) const fn is_much_spent(&self) -> bool {
+        Budget::WHOLE.steps - self.steps > Budget::QUICK.steps
+            || Budget::WHOLE.answer_bytes - self.answer_bytes > Budget::QUICK.answer_bytes
+    }
+
+    /// A key for the answer.
+    pub(super) fn show(
+        &mut self,
+        key: KeyVersion<'_>,
+        has_value: bool,
+    ) -> Result<KeyValue, Problem> {
+        let value_bytes = if has_value { key.value.bytes().len() } else { 0 };
+        self.spend(0, KEY_BYTES + key.key.len() + value_bytes)?;
+        Ok(key_value(key, has_value))
+    }
+}
+
+pub(crate) fn key_value(key: KeyVersion<'_>, has_value: bool) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(key.key),
+        create_revision: key.created.0.cast_signed(),
+        mod_revision: key.mod_index.0.cast_signed(),
+        version: key.version.cast_signed(),
+        value: if has_value { key.value.shared() } else { Bytes::new() },
+        lease: lease_of(key.end),
+    }
+}
+
+/// The answer, without a header. The request's revision isn't in the future.
+pub(super) fn range(
+    store: &Store,
+    request: &RangeRequest,
+    budget: &mut Budget,
+) -> Result<RangeResponse, Problem> {
+    let range = range_of(&request.key, &request.range_end);
+    let revision = match request.revision {
+        ..=0 => store.present(&range),
+        past => {
+            let index = Index(past.cast_unsigned());
+            // Looking at a change is several times quicker than copying a key.
+            budget.spend(store.changes_since(index) / 4, 0)?;
+            store.past(&range, index).ok_or(COMPACTED)?
+        }
+    };
+    let mut response = RangeResponse { count: revision.count as i64, ..RangeResponse::default() };
+    if request.count_only {
+        return Ok(response);
+    }
+    let limit = usize::try_from(request.limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
+    let needed = if needs_only_first(request) { limit.saturating_add(1) } else { usize::MAX };
+    budget.spend(needed.min(revision.count), 0)?;
+    let mut found: Vec<_> = revision.keys().take(needed).filter(|it| passes(request, it)).collect();
+    sort(request, &mut found);
+    response.more = found.len() > limit;
+    let shown = found.into_iter().take(limit).map(|it| budget.show(it, !request.keys_only));
+    response.kvs = shown.collect::<Result<_, _>>()?;
+    Ok(response)
+}
+
+/// Whether the answer consists of the first keys of the range, as they are in the store.
+fn needs_only_first(it: &RangeRequest) -> bool {
+    let filters =
+        [it.min_mod_revision, it.max_mod_revision, it.min_create_revision, it.max_create_revision];
+    is_by_key(it) && filters == [0; 4]
+}
+
+fn is_by_key(request: &RangeRequest) -> bool {
+    request.sort_order() != SortOrder::Descend && request.sort_target() == SortTarget::Key
+}
+
+fn passes(request: &RangeRequest, key: &KeyVersion<'_>) -> bool {
+    let is_within = |index: Index, least: i64, most: i64| {
+        index.0.cast_signed() >= least && (most == 0 || index.0.cast_signed() <= most)
+    };
+    is_within(key.created, request.min_create_revision, request.max_create_revision)
+        && is_within(key.mod_index, request.min_mod_revision, request.max_mod_revision)
+}
+
+/// Equal ones stay in the order of their keys.
+fn sort(request: &RangeRequest, found: &mut [KeyVersion<'_>]) {
+    if is_by_key(request) {
+        return;
+    }
+    let (target, descends) = (request.sort_target(), request.sort_order() == SortOrder::Descend);
+    found.sort_by(|one, other| {
+        let ascending = match target {
+            SortTarget::Key => one.key.cmp(other.key),
+            SortTarget::Version => one.version.cmp(&other.version),
+            SortTarget::Create => one.created.cmp(&other.created),
+            SortTarget::Mod => one.mod_index.cmp(&other.mod_index),
+            SortTarget::Value => one.value.bytes().cmp(other.value.bytes()),
+        };
+        if descends { ascending.reverse() } else { ascending }
+    });
+}

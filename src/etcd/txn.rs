@@ -1,0 +1,274 @@
+//! Transactions: which operations they carry out, and the effects of those.
+
+use super::executor::Environment;
+use super::messages::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+};
+use super::problem::{
+    COMPACTED, Code, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
+};
+use super::range::{Budget, range};
+use super::{lease_of, range_of, session_name};
+use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
+use crate::kv::{Effect, KEY_BYTES, KeyEnd, KeyVersion, Store};
+use crate::machine::state::Common;
+use crate::model::Index;
+
+/// The most keys that one entry deletes. Applying it takes each node a few microseconds for each.
+const MAX_DELETED: usize = 100_000;
+
+/// What an effect takes in an entry beside its key and value.
+const EFFECT_BYTES: usize = 64;
+
+/// The most bytes of a put that may use the memory that is reserved for locks and leases.
+const LOCK_BYTES: u64 = 4 << 10;
+
+/// The store that a transaction sees.
+pub(super) enum Target<'a> {
+    Read(&'a Store),
+    Write(&'a mut Store, &'a mut EffectLog, &'a Environment),
+}
+
+/// A transaction under way. An operation that fails has changed nothing; those before it may have.
+pub(super) struct Run<'a> {
+    pub(super) target: Target<'a>,
+    /// Its last entry is that of a write itself.
+    pub(super) common: &'a Common,
+    pub(super) budget: Budget,
+    /// Whether a deletion may stop at the limit of an entry, and whether one has.
+    pub(super) may_split: bool,
+    pub(super) is_partial: bool,
+    pub(super) deleted: usize,
+}
+
+/// Which operations a transaction carries out.
+struct Plan<'a> {
+    succeeded: bool,
+    operations: &'a [RequestOp],
+    /// The plans of the transactions among the operations, in order.
+    nested: Vec<Plan<'a>>,
+}
+
+impl Plan<'_> {
+    /// Checks each operation, also those of nested transactions.
+    fn check(&self, check: &impl Fn(&RequestOp) -> Result<(), Problem>) -> Result<(), Problem> {
+        let mut nested = self.nested.iter();
+        self.operations.iter().try_for_each(|operation| match operation.request_txn {
+            Some(_) => nested.next().expect("each has its plan").check(check),
+            None => check(operation),
+        })
+    }
+}
+
+impl Target<'_> {
+    fn store(&self) -> &Store {
+        match self {
+            Target::Read(store) => store,
+            Target::Write(store, ..) => store,
+        }
+    }
+
+    fn logged_bytes(&self) -> usize {
+        if let Target::Write(_, log, _) = self { log.len() } else { 0 }
+    }
+}
+
+impl Run<'_> {
+    /// Carries out a transaction that was [checked](super::check).
+    pub(super) fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Problem> {
+        // As in etcd, all comparisons come first, then the errors of puts, then those of ranges.
+        let plan = self.plan(txn)?;
+        plan.check(&|it| it.request_put.as_ref().map_or(Ok(()), |put| self.check_put(put)))?;
+        plan.check(&|it| match &it.request_range {
+            Some(range) if range.revision > self.revision() => Err(FUTURE_REVISION),
+            _ => Ok(()),
+        })?;
+        self.carry_out(&plan)
+    }
+
+    /// The revision of what the transaction sees at this moment.
+    pub(super) fn revision(&self) -> i64 {
+        let is_unwritten = matches!(&self.target, Target::Write(_, log, _) if log.len() == 0);
+        self.common.applied().index.0.cast_signed() - i64::from(is_unwritten)
+    }
+
+    fn header(&self) -> Option<ResponseHeader> {
+        Some(ResponseHeader { revision: self.revision(), ..ResponseHeader::default() })
+    }
+
+    fn plan<'t>(&mut self, txn: &'t TxnRequest) -> Result<Plan<'t>, Problem> {
+        let mut succeeded = true;
+        for compare in &txn.compare {
+            succeeded = succeeded && self.holds(compare)?;
+        }
+        let operations = if succeeded { &txn.success } else { &txn.failure };
+        let nested = operations.iter().filter_map(|operation| operation.request_txn.as_ref());
+        let nested = nested.map(|txn| self.plan(txn)).collect::<Result<_, _>>()?;
+        Ok(Plan { succeeded, operations, nested })
+    }
+
+    /// Whether a comparison holds for all keys of its range, or for an absent one if there are none.
+    fn holds(&mut self, compare: &Compare) -> Result<bool, Problem> {
+        let range = range_of(&compare.key, &compare.range_end);
+        let found = self.target.store().present(&range);
+        self.budget.spend(found.count, 0)?;
+        Ok(match found.count {
+            0 => relates(compare, None),
+            _ => found.keys().all(|key| relates(compare, Some(key))),
+        })
+    }
+
+    fn check_put(&self, put: &PutRequest) -> Result<(), Problem> {
+        if (put.ignore_value || put.ignore_lease)
+            && self.target.store().version_of(&put.key).is_none()
+        {
+            return Err(KEY_NOT_FOUND);
+        }
+        if put.lease != 0 && self.common.sessions.opened_at(&session_name(put.lease)).is_none() {
+            return Err(LEASE_NOT_FOUND);
+        }
+        Ok(())
+    }
+
+    fn carry_out(&mut self, plan: &Plan<'_>) -> Result<TxnResponse, Problem> {
+        let mut nested = plan.nested.iter();
+        let mut responses = Vec::with_capacity(plan.operations.len());
+        for operation in plan.operations {
+            let mut response = ResponseOp::default();
+            if let Some(request) = &operation.request_range {
+                let found = range(self.target.store(), request, &mut self.budget)?;
+                response.response_range = Some(RangeResponse { header: self.header(), ..found });
+            } else if let Some(put) = &operation.request_put {
+                response.response_put = Some(self.put(put)?);
+            } else if let Some(delete) = &operation.request_delete_range {
+                response.response_delete_range = Some(self.delete(delete)?);
+            } else {
+                let done =
+                    self.carry_out(nested.next().expect("every other one is a transaction"))?;
+                let header = Some(ResponseHeader::default());
+                response.response_txn = Some(TxnResponse { header, ..done });
+            }
+            responses.push(response);
+        }
+        Ok(TxnResponse { header: None, succeeded: plan.succeeded, responses })
+    }
+
+    fn put(&mut self, put: &PutRequest) -> Result<PutResponse, Problem> {
+        let Target::Write(store, _, environment) = &self.target else {
+            unreachable!("a read has no put");
+        };
+        let previous = store.version_of(&put.key);
+        let kept = |is_ignored: bool| previous.filter(|_| is_ignored);
+        let value =
+            kept(put.ignore_value).map_or_else(|| put.value.clone(), |it| it.value.shared());
+        let logged_bytes = self.target.logged_bytes() + put.key.len() + value.len() + EFFECT_BYTES;
+        if put.value.len() as u64 > environment.max_value_bytes || logged_bytes > MAX_EFFECT_BYTES {
+            return Err(TOO_LARGE);
+        }
+        // The name is copied, since the store is about to change.
+        let (session, time) = match kept(put.ignore_lease).map(|it| it.end) {
+            Some(KeyEnd::WithSession(name)) => (Some(name.to_vec()), None),
+            Some(KeyEnd::At(time)) => (None, Some(time)),
+            _ => ((put.lease != 0).then(|| session_name(put.lease)), None),
+        };
+        let end = session.as_deref().map(KeyEnd::WithSession).or(time.map(KeyEnd::At));
+        let end = end.unwrap_or(KeyEnd::Never);
+        if let KeyEnd::WithSession(name) = end
+            && previous.is_none_or(|it| it.end != end)
+            && store.keys_of_session(name) >= self.common.max_keys_of(name)
+        {
+            return Err(NO_SPACE);
+        }
+        environment.check_memory(store, previous, (&put.key, &value), session.is_some())?;
+        let prev_kv = kept(put.prev_kv).map(|it| self.budget.show(it, true)).transpose()?;
+        self.apply(&put.key, Effect::JournaledPut { value: &value, end });
+        Ok(PutResponse { header: self.header(), prev_kv })
+    }
+
+    fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Problem> {
+        let range = range_of(&request.key, &request.range_end);
+        let (mut found, mut logged_bytes) = (Vec::new(), self.target.logged_bytes());
+        for key in self.target.store().present(&range).keys() {
+            (self.deleted, logged_bytes) = (self.deleted + 1, logged_bytes + key.key.len() + 8);
+            if self.deleted > MAX_DELETED || logged_bytes > MAX_EFFECT_BYTES {
+                self.is_partial = self.may_split && !request.prev_kv;
+                if self.is_partial {
+                    break;
+                }
+                let text = format!(
+                    "a transaction, or a deletion with prev_kv, deletes at most {MAX_DELETED} keys \
+                     of 8 MB in all; nothing was deleted"
+                );
+                return Err(Problem::new(Code::ResourceExhausted, text));
+            }
+            self.budget.spend(1, 0)?;
+            found.push(self.budget.show(key, request.prev_kv)?);
+        }
+        found.iter().for_each(|it| self.apply(&it.key, Effect::JournaledDelete));
+        let deleted = found.len() as i64;
+        let prev_kvs = if request.prev_kv { found } else { Vec::new() };
+        Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
+    }
+
+    pub(super) fn compact(&mut self, revision: i64) -> Result<(), Problem> {
+        let compacted = self.target.store().journal.compacted.0.cast_signed();
+        if revision < compacted || revision == compacted && revision != 0 {
+            return Err(COMPACTED);
+        }
+        if revision > self.revision() {
+            return Err(FUTURE_REVISION);
+        }
+        self.apply(b"", Effect::Compact(Index(revision.cast_unsigned())));
+        Ok(())
+    }
+
+    fn apply(&mut self, key: &[u8], effect: Effect<'_>) {
+        let Target::Write(store, log, _) = &mut self.target else {
+            unreachable!("a read changes nothing");
+        };
+        log.push(key, effect);
+        store.apply_effect(key, effect, self.common.applied().index);
+    }
+}
+
+impl Environment {
+    /// Refuses a put that would make the store larger than it may be.
+    fn check_memory(
+        &self,
+        store: &Store,
+        previous: Option<KeyVersion<'_>>,
+        (key, value): (&[u8], &[u8]),
+        has_lease: bool,
+    ) -> Result<(), Problem> {
+        let growth = match previous {
+            Some(previous) => value.len().saturating_sub(previous.value.bytes().len()) as u64,
+            None => (key.len() + value.len()) as u64 + KEY_BYTES,
+        };
+        // The holder of a lock often changes a short record, too.
+        let is_lock = (has_lease || previous.is_some()) && value.len() as u64 <= LOCK_BYTES;
+        let most = if is_lock { self.max_bytes_for_locks } else { self.max_bytes };
+        if growth == 0 || store.size() + growth <= most { Ok(()) } else { Err(NO_SPACE) }
+    }
+}
+
+fn relates(compare: &Compare, key: Option<KeyVersion<'_>>) -> bool {
+    let number = |of: fn(KeyVersion<'_>) -> u64| key.map_or(0, of).cast_signed();
+    let order = match compare.target() {
+        CompareTarget::Version => number(|it| it.version).cmp(&compare.version),
+        CompareTarget::Create => number(|it| it.created.0).cmp(&compare.create_revision),
+        CompareTarget::Mod => number(|it| it.mod_index.0).cmp(&compare.mod_revision),
+        CompareTarget::Lease => key.map_or(0, |it| lease_of(it.end)).cmp(&compare.lease),
+        // An absent key has no value, not an empty one.
+        CompareTarget::Value => match key {
+            Some(key) => key.value.bytes().cmp(&compare.value),
+            None => return false,
+        },
+    };
+    match compare.result() {
+        CompareResult::Equal => order.is_eq(),
+        CompareResult::Greater => order.is_gt(),
+        CompareResult::Less => order.is_lt(),
+        CompareResult::NotEqual => order.is_ne(),
+    }
+}
