@@ -9,10 +9,7 @@ use crate::model::NodeId;
 use crate::model::StartNumber;
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, Expected, Files, Followed, Holder, LoadError, Session, Validity};
-use crate::wire::Authentication;
-
-/// The authentication method of a token.
-const TOKEN: u8 = 1;
+use crate::wire::{Authentication, Claim};
 
 /// The longest token in bytes.
 const MAX_TOKEN_BYTES: usize = 1024;
@@ -38,6 +35,7 @@ pub struct Access {
     #[cfg(feature = "tls")]
     credentials: Option<Followed<Credentials>>,
     token: Option<Token>,
+    on_behalf_of: Option<Arc<str>>,
 }
 
 #[derive(Clone)]
@@ -96,6 +94,18 @@ impl Access {
     /// If the token is empty or too long.
     pub fn token(self, token: &[u8]) -> Result<Access, AccessError> {
         Ok(self.with_token(Token::Given(checked_token(token)?)))
+    }
+
+    /// Acts as the user of this name, with its permissions and no others. While permissions are on, the
+    /// token or certificate must be that of an admin. Nodes before version 0.7 refuse the connection.
+    ///
+    /// # Errors
+    ///
+    /// If the name has more than 255 bytes.
+    #[doc(hidden)]
+    pub fn on_behalf_of(self, user: &str) -> Result<Access, AccessError> {
+        u8::try_from(user.len()).map_err(|_| AccessError::new("the user's name is too long"))?;
+        Ok(Access { on_behalf_of: Some(user.into()), ..self })
     }
 
     /// Like [`Access::token`], with the token that a file has at the time.
@@ -165,15 +175,13 @@ impl Access {
 
     /// The proof that a hello carries. Fails if it would travel for others to read.
     pub(super) fn authentication(&self, is_private: bool) -> Result<Authentication, AccessError> {
-        match &self.token {
-            Some(_) if !is_private => {
-                let text = "the token wasn't sent, because others could read it on the way: \
-                            connect with TLS, or to a node on this machine";
-                Err(AccessError::new(text))
-            }
-            Some(token) => Ok(Authentication { method: TOKEN, proof: token.bytes() }),
-            None => Ok(Authentication::default()),
+        if self.token.is_some() && !is_private {
+            let text = "the token wasn't sent, because others could read it on the way: \
+                        connect with TLS, or to a node on this machine";
+            return Err(AccessError::new(text));
         }
+        let token = self.token.as_ref().map(Token::bytes);
+        Ok(Claim { token: token.as_deref(), on_behalf_of: self.on_behalf_of.as_deref() }.encode())
     }
 
     /// Begins a TLS session with a node of this cluster; `None` for a connection without TLS.
@@ -243,7 +251,7 @@ impl PartialEq for Access {
         };
         #[cfg(not(feature = "tls"))]
         let is_same = true;
-        is_same && self.token == other.token
+        is_same && self.token == other.token && self.on_behalf_of == other.on_behalf_of
     }
 }
 

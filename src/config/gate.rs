@@ -24,6 +24,8 @@ pub struct Gate {
     /// The private key of that certificate, if it hasn't the same name with the ending `.key`; see
     /// [`Gate::certificate_files`].
     pub key: Option<PathBuf>,
+    /// The CAs whose certificates name the users of etcd clients.
+    pub client_ca: Option<PathBuf>,
     /// How long a command may take.
     pub timeout: Duration,
     /// The most clients that may be connected at a time.
@@ -86,6 +88,15 @@ pub(super) const GATE: &[Key<Gate>] = &[
         doc: "The private key of that certificate. Only its owner may read the file.",
     },
     Key {
+        name: "ClientCa",
+        default: Fallback::Absent("clients aren't asked for a certificate"),
+        kind: Kind::File(|gate| &mut gate.client_ca),
+        doc: "The CAs that issue the certificates of etcd clients. A client that shows one [acts as \
+              the user](permissions.md#certificates-of-etcd-clients) in its Common Name, unless it \
+              sends a token. This needs a `Certificate`. With `RequireLogin`, each client needs such \
+              a certificate or a token.",
+    },
+    Key {
         name: "Timeout",
         default: Fallback::Text("2800ms"),
         kind: Kind::Duration(|gate| &mut gate.timeout, millis(100)..=HOUR),
@@ -112,8 +123,8 @@ pub(super) const GATE: &[Key<Gate>] = &[
         kind: Kind::Switch(|gate| &mut gate.require_login),
         doc: "Serve only clients that log in as [users of the cluster](permissions.md): Redis \
               clients with `AUTH` or `HELLO`, etcd clients with a [name and \
-              password](etcd.md#users). If this is off, a client that doesn't log in acts as the \
-              gate's own user.",
+              password](etcd.md#users) or a certificate of `ClientCa`. If this is off, a client \
+              that doesn't log in acts as the gate's own user.",
     },
 ];
 
@@ -150,6 +161,7 @@ impl Default for Gate {
             etcd_urls: Vec::new(),
             certificate: None,
             key: None,
+            client_ca: None,
             timeout: Duration::ZERO,
             max_clients: 0,
             allow_flush: false,

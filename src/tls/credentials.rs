@@ -49,15 +49,8 @@ impl Credentials {
     /// If a file can't be read or used. The error names the file and says what to do.
     pub fn load(files: &Files) -> Result<Credentials, LoadError> {
         let provider = Arc::new(provider());
-        let mut roots = RootCertStore::empty();
         let cas = files::certificates(&files.ca)?;
-        for certificate in &cas {
-            if !is_of_ca(certificate) || roots.add(certificate.clone()).is_err() {
-                let problem = "a certificate in it isn't a CA certificate (X.509 version 3 with \
-                               CA:TRUE): remove it, since its owner could issue certificates for everybody";
-                return Err(LoadError::new(&files.ca, problem));
-            }
-        }
+        let roots = roots(&files.ca, &cas)?;
         let lists = match &files.revoked {
             Some(path) => match files::revocation_lists(path)? {
                 None if !files.revoked_may_be_missing => {
@@ -67,7 +60,6 @@ impl Credentials {
             },
             None => Vec::new(),
         };
-        let roots = Arc::new(roots);
         let chain = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
             .with_crls(lists.clone())
             .allow_unknown_revocation_status()
@@ -264,6 +256,22 @@ impl Own<'_> {
             other => LoadError::new(key, format!("can't be used: {}", reasons::of_protocol(other))),
         }
     }
+}
+
+/// Trusts the certificates of the file at `path` as CAs.
+pub(super) fn roots(
+    path: &Path,
+    cas: &[CertificateDer<'_>],
+) -> Result<Arc<RootCertStore>, LoadError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in cas {
+        if !is_of_ca(certificate) || roots.add(certificate.clone()).is_err() {
+            let problem = "a certificate in it isn't a CA certificate (X.509 version 3 with \
+                           CA:TRUE): remove it, since its owner could issue certificates for everybody";
+            return Err(LoadError::new(path, problem));
+        }
+    }
+    Ok(Arc::new(roots))
 }
 
 /// The cryptography of ring, which takes half as long to build as the alternative. AES-128 comes first:

@@ -6,6 +6,7 @@
 //! A [`CertificateName`] says for whom a certificate is. Host names and IP addresses don't matter.
 
 mod certificate;
+mod common_name;
 mod credentials;
 mod failure;
 mod files;

@@ -1,14 +1,16 @@
 //! The certificate of a server that programs of any kind call, and that they know by its host name.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{ServerConfig, ServerConnection};
 
-use super::credentials::{Own, provider};
-use super::files::LoadError;
+use super::common_name::common_name;
+use super::credentials::{Own, provider, roots};
+use super::files::{self, LoadError};
 use super::followed::Followed;
 use super::session::Session;
 use super::validity::Validity;
@@ -18,7 +20,13 @@ use super::validity::Validity;
 /// Any CA can have issued it, and clients need no certificate. When the files change, new connections
 /// use what they have then. Clones share the certificate.
 #[derive(Clone)]
-pub struct ServerCertificate(Followed<(Arc<ServerConfig>, Validity)>);
+pub struct ServerCertificate(Followed<Loaded>);
+
+struct Loaded {
+    plain: Arc<ServerConfig>,
+    http: Arc<ServerConfig>,
+    validity: Validity,
+}
 
 impl ServerCertificate {
     /// Loads a certificate, which those of intermediate CAs may follow, and its private key.
@@ -27,26 +35,54 @@ impl ServerCertificate {
     ///
     /// If a file can't be read or used. The error names the file and says what to do.
     pub fn load(certificate: PathBuf, key: PathBuf) -> Result<ServerCertificate, LoadError> {
-        let paths = vec![certificate.clone(), key.clone()];
+        ServerCertificate::load_with(certificate, key, None)
+    }
+
+    /// The same, with the CAs whose certificates identify clients of HTTP.
+    ///
+    /// # Errors
+    ///
+    /// As for [`ServerCertificate::load`].
+    pub fn load_with(
+        certificate: PathBuf,
+        key: PathBuf,
+        client_ca: Option<PathBuf>,
+    ) -> Result<ServerCertificate, LoadError> {
+        let paths = [&certificate, &key].into_iter().chain(&client_ca).cloned().collect();
         let load = move || {
-            let own = Own::read(&certificate, &key, &[])?;
-            let config =
-                own.server(&Arc::new(provider()), WebPkiClientVerifier::no_client_auth())?;
-            Ok((config, own.validity()))
+            let (own, provider) = (Own::read(&certificate, &key, &[])?, Arc::new(provider()));
+            let plain = own.server(&provider, WebPkiClientVerifier::no_client_auth())?;
+            let mut http = own.server(&provider, verifier(client_ca.as_deref())?)?;
+            Arc::make_mut(&mut http).alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
+            Ok(Loaded { plain, http, validity: own.validity() })
         };
         Followed::load(paths, load).map(ServerCertificate)
     }
 
-    /// Begins a session on a connection that a client has made.
+    /// Begins a session on a connection that a client has made. It isn't asked for a certificate.
     #[must_use]
     pub fn accept(&self) -> Session {
-        Session::accept(self.0.with(|(config, _)| Arc::clone(config)))
+        Session::accept(self.0.with(|loaded| Arc::clone(&loaded.plain)))
+    }
+
+    /// The configuration for a new connection with HTTP/2 or HTTP/1.1. If there are CAs for clients, a
+    /// client may show a certificate, which one of them must have issued.
+    #[must_use]
+    pub fn http_config(&self) -> Arc<ServerConfig> {
+        self.0.with(|loaded| Arc::clone(&loaded.http))
+    }
+
+    /// The Common Name in the certificate that the handshake has verified, or `None` if the client has
+    /// shown none. It is empty if the certificate has no such name.
+    #[must_use]
+    pub fn client_name(connection: &ServerConnection) -> Option<String> {
+        Some(common_name(connection.peer_certificates()?.first()?).unwrap_or_default())
     }
 
     /// When the certificate, and the CAs in its file, are valid.
     #[must_use]
     pub fn validity(&self) -> Validity {
-        self.0.with(|(_, validity)| validity.clone())
+        self.0.with(|loaded| loaded.validity.clone())
     }
 
     /// Loads the files again, whether they have changed or not.
@@ -57,6 +93,14 @@ impl ServerCertificate {
     pub fn reload(&self) -> Result<(), LoadError> {
         self.0.reload()
     }
+}
+
+/// Accepts clients without a certificate, and those with one of these CAs.
+fn verifier(ca: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier>, LoadError> {
+    let Some(ca) = ca else { return Ok(WebPkiClientVerifier::no_client_auth()) };
+    let roots = roots(ca, &files::certificates(ca)?)?;
+    let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(provider()));
+    builder.allow_unauthenticated().build().map_err(|error| LoadError::new(ca, error.to_string()))
 }
 
 impl fmt::Debug for ServerCertificate {

@@ -133,13 +133,60 @@ pub struct Addressed {
 /// The authentication method of a client that sends a token. The proof is the token's text.
 pub const TOKEN: u8 = 1;
 
+/// The authentication method of an admin that acts as another user. The proof is the length of that user's
+/// name in one byte, the name, and the admin's token unless its certificate counts.
+const ON_BEHALF: u8 = 2;
+
 /// The sender's proof of its identity.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Authentication {
-    /// The authentication method. 0 means none, [`TOKEN`] a token.
+    /// The authentication method. 0 means none, [`TOKEN`] a token, 2 acting as another user.
     pub method: u8,
     /// The proof, in an encoding that depends on the method.
     pub proof: Vec<u8>,
+}
+
+/// What a client says of itself.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Claim<'a> {
+    pub(crate) token: Option<&'a [u8]>,
+    /// The user as whom it wants to act.
+    pub(crate) on_behalf_of: Option<&'a str>,
+}
+
+impl Claim<'_> {
+    /// # Panics
+    ///
+    /// If the name has more than 255 bytes.
+    pub(crate) fn encode(self) -> Authentication {
+        let token = self.token.unwrap_or_default();
+        match self.on_behalf_of {
+            Some(user) => {
+                let length = u8::try_from(user.len()).expect("the caller has checked it");
+                let proof = [&[length], user.as_bytes(), token].concat();
+                Authentication { method: ON_BEHALF, proof }
+            }
+            None if self.token.is_some() => Authentication { method: TOKEN, proof: token.to_vec() },
+            None => Authentication::default(),
+        }
+    }
+}
+
+impl Authentication {
+    /// What a client claims with it. `None` if the method is unknown, or the proof is malformed.
+    pub(crate) fn claim(&self) -> Option<Claim<'_>> {
+        match self.method {
+            0 => Some(Claim::default()),
+            TOKEN => Some(Claim { token: Some(&self.proof), on_behalf_of: None }),
+            ON_BEHALF => {
+                let (length, rest) = self.proof.split_first()?;
+                let (user, token) = rest.split_at_checked((*length).into())?;
+                let token = Some(token).filter(|token| !token.is_empty());
+                Some(Claim { token, on_behalf_of: Some(str::from_utf8(user).ok()?) })
+            }
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Debug for Authentication {

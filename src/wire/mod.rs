@@ -52,6 +52,8 @@ pub use request::{Consistency, Request, RequestBody};
 pub use status::{Awaited, HealthReason, PeerReport, StatusReply, StatusRole, StorageKind};
 
 // For this project's programs and tests.
+pub(crate) use hello::Claim;
+
 #[doc(hidden)]
 pub use self::{
     append::{SplitAppend, encode_append_head, split_append},

@@ -18,8 +18,8 @@ use crate::model::{
 };
 use crate::node::bootstrap::may_be_undecided;
 use crate::wire::{
-    Addressed, Authentication, Hello, HelloAnswer, HelloRefusal, PROTOCOL, Party, Purpose, TOKEN,
-    Verdict, VersionRange,
+    Addressed, Authentication, Hello, HelloAnswer, HelloRefusal, PROTOCOL, Party, Purpose, Verdict,
+    VersionRange,
 };
 
 /// The bootstrap entry. It binds no node until an entry after it is committed.
@@ -320,7 +320,7 @@ impl Handshake {
             return Err(reject(HelloRefusal::ROLE, text));
         }
         let is_known = match hello.purpose {
-            Purpose::Client => matches!(hello.authentication.method, 0 | TOKEN),
+            Purpose::Client => hello.authentication.claim().is_some(),
             Purpose::Peer | Purpose::Unknown(_) => hello.authentication.method == 0,
         };
         if !is_known {

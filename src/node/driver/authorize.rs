@@ -31,6 +31,20 @@ pub enum Identity {
     User(String),
     /// It has the certificate of a node, which fetches what it has lost.
     Node,
+    /// It wants to act as another user, which it does while it is an admin. Otherwise it is nobody.
+    OnBehalf {
+        /// Who it is itself.
+        proved: Box<Identity>,
+        /// The name of the other user, who may not exist.
+        user: String,
+    },
+}
+
+impl Identity {
+    /// Who the client is itself.
+    pub(crate) fn proved(&self) -> &Identity {
+        if let Identity::OnBehalf { proved, .. } = self { proved } else { self }
+    }
 }
 
 /// A client, as the users and roles of the cluster know it.
@@ -59,7 +73,11 @@ impl Requester {
             Identity::Unknown | Identity::Node => None,
             Identity::Token(token) => permissions.owner(token),
             Identity::User(name) => Some(name.as_str()),
+            Identity::OnBehalf { proved, user } => {
+                Requester::new(proved, permissions).is_admin().then_some(user.as_str())
+            }
         };
+        let is_named = user.is_some();
         let found = user.and_then(|user| Some((user.to_owned(), permissions.roles_of(user)?)));
         let (user, roles) = found.unzip();
         let is_node = *identity == Identity::Node;
@@ -70,6 +88,8 @@ impl Requester {
                  token` creates a new one"
             }
             Identity::User(_) => "the cluster has no user with the name in the certificate",
+            Identity::OnBehalf { .. } if is_named => "it acts as a user that doesn't exist",
+            Identity::OnBehalf { .. } => "only an admin may act as another user",
         };
         Requester { user, roles: roles.unwrap_or_default(), is_node, advice }
     }

@@ -18,7 +18,7 @@ use crate::node::connections::transport::Transport;
 use crate::node::driver::{DriverInput, Identity};
 use crate::node::outside::Outside;
 use crate::tls::{Certificate, Credentials, Expected, Failure, Holder, cluster_label};
-use crate::wire::{Hello, HelloRefusal, Purpose, TOKEN, encode_goodbye};
+use crate::wire::{Hello, HelloRefusal, Purpose, encode_goodbye};
 
 /// The most steps of handshakes with clients in one turn. One takes up to a millisecond, and after a
 /// failure all clients may connect at once.
@@ -197,7 +197,7 @@ impl<O: Outside> Server<O> {
     /// Whether a client may stay connected when TLS is required. [`Server::identify`] wants the same
     /// of a new one.
     fn may_stay(&self, client: &Connection<O::Stream>) -> bool {
-        match (&client.transport, &client.identity) {
+        match (&client.transport, client.identity.proved()) {
             (Transport::Tls(_), Identity::Token(token)) if self.knows(token) => true,
             (transport, _) => transport.has_certificate(),
         }
@@ -279,9 +279,18 @@ impl<O: Outside> Server<O> {
         self.close(id, &reason);
     }
 
-    /// Checks that the sender of a hello may be what it says. Returns how a client has proved who it
-    /// is: with a token, or else with its certificate.
+    /// Checks that the sender of a hello may be what it says. Whether it may act as another user is
+    /// decided for each request.
     pub(super) fn identify(&self, id: ConnectionId, hello: &Hello) -> Result<Identity, Rejection> {
+        let proved = self.proved_identity(id, hello)?;
+        Ok(match hello.authentication.claim().and_then(|claim| claim.on_behalf_of) {
+            Some(user) => Identity::OnBehalf { proved: Box::new(proved), user: user.to_owned() },
+            None => proved,
+        })
+    }
+
+    /// How a client has proved who it is: with a token, or else with its certificate.
+    fn proved_identity(&self, id: ConnectionId, hello: &Hello) -> Result<Identity, Rejection> {
         let by_token = self.token_of(hello);
         let Some(connection) = self.state.connections.get(&id) else {
             return Ok(Identity::Unknown);
@@ -348,10 +357,8 @@ impl<O: Outside> Server<O> {
     /// may not know a new one yet, so an unknown token is no reason to refuse the client: each of its
     /// requests is decided when it is carried out.
     fn token_of(&self, hello: &Hello) -> Option<(TokenHash, bool)> {
-        if (hello.purpose, hello.authentication.method) != (Purpose::Client, TOKEN) {
-            return None;
-        }
-        let token = TokenHash::of(&hello.authentication.proof);
+        let claim = hello.authentication.claim().filter(|_| hello.purpose == Purpose::Client)?;
+        let token = TokenHash::of(claim.token?);
         Some((token, self.knows(&token)))
     }
 

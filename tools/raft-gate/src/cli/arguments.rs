@@ -90,6 +90,10 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FILE", value_parser = value_of("Key"), env = "RAFT_GATE_KEY")]
     server_cert_key: Option<String>,
 
+    /// Let etcd clients log in with certificates of these CAs, whose Common Name is the user
+    #[arg(long, value_name = "FILE", value_parser = value_of("ClientCa"), env = "RAFT_GATE_CLIENTCA")]
+    client_ca: Option<String>,
+
     /// Answer each command within this time [default: 2800ms]
     #[arg(long, value_name = "TIME", value_parser = value_of("Timeout"), env = "RAFT_GATE_TIMEOUT")]
     timeout: Option<String>,
@@ -158,6 +162,7 @@ impl Arguments {
             ("EtcdUrls", &self.etcd_urls),
             ("Certificate", &self.server_cert),
             ("Key", &self.server_cert_key),
+            ("ClientCa", &self.client_ca),
             ("Timeout", &self.timeout),
             ("MaxClients", &self.max_clients),
         ];

@@ -181,14 +181,18 @@ fn serve(
 /// The certificate that clients are shown, if they must use TLS.
 fn certificate(gate: &Gate) -> Result<Option<ServerCertificate>, Exit> {
     let Some((certificate, key)) = gate.certificate_files() else {
-        let text = "there is a Key in [Gate], but no Certificate that it belongs to";
-        return if gate.key.is_none() { Ok(None) } else { Err(Exit::Configuration(text.into())) };
+        let text = match (&gate.key, &gate.client_ca) {
+            (None, None) => return Ok(None),
+            (Some(_), _) => "there is a Key in [Gate], but no Certificate that it belongs to",
+            (None, Some(_)) => "there is a ClientCa in [Gate], but no Certificate, which TLS needs",
+        };
+        return Err(Exit::Configuration(text.to_owned()));
     };
     if !gate.etcd_urls.is_empty() && gate.etcd_urls.iter().all(|url| url.starts_with("http:")) {
         let text = "EtcdUrls in [Gate] has only http URLs, and a gate with a Certificate serves only https";
         return Err(Exit::Configuration(text.to_owned()));
     }
-    let loaded = ServerCertificate::load(certificate, key);
+    let loaded = ServerCertificate::load_with(certificate, key, gate.client_ca.clone());
     loaded.map(Some).map_err(|error| Exit::Configuration(error.to_string()))
 }
 

@@ -47,7 +47,8 @@ impl Call {
                 daemon::keep_secrets();
                 access
             }
-            User::Named(_) => return Err(DENIED),
+            // The nodes decide for each request whether the gate may act as this user.
+            User::Named(name) => own.access.clone().on_behalf_of(name).map_err(|_| DENIED)?,
         };
         self.api.upstreams.add(&self.user, access)
     }

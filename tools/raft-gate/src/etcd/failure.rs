@@ -1,5 +1,8 @@
 //! The errors of etcd for requests to the cluster that have failed.
 
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
 use raft_node::client::{Failure, Reason};
 use raft_node::etcd::problem::{
     BAD_TOKEN, BUSY, Code, DENIED, NO_LEADER, NO_SPACE, Problem, TIMED_OUT, TOO_LARGE,
@@ -8,6 +11,10 @@ use raft_node::kv::CommandRefusal;
 use raft_node::wire::{HelloRefusal, RefusalCode};
 
 use super::api::{Call, User};
+
+/// A certificate that the nodes don't let act as its user is logged once in this time.
+const REPEAT: Duration = Duration::from_secs(10);
+static DENIAL_LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// The error of etcd for a request to the cluster that has failed.
 pub(super) fn problem_of(failure: Failure) -> Problem {
@@ -44,15 +51,22 @@ pub(super) fn problem_of(failure: Failure) -> Problem {
 impl Call {
     /// Like [`problem_of`], with what is known of the cluster's version and of the client.
     pub(super) fn problem(&self, failure: Failure) -> Problem {
-        let text = failure.to_string();
+        let failure = self.api.cluster.explain(failure);
+        let User::Named(user) = &self.user else { return problem_of(failure) };
+        // This client has no token that it could renew, and learns no reason that the operator needs.
+        let reason = failure.to_string();
         let is_unknown = failure.is_by_unknown_user();
-        match (problem_of(self.api.cluster.explain(failure)), &self.user) {
-            // This client has no token that it could renew.
-            (_, User::Named(_)) if is_unknown => DENIED,
-            (problem, User::Named(_)) if problem == BAD_TOKEN => {
-                Problem::new(Code::Unavailable, text)
+        match problem_of(failure) {
+            _ if is_unknown => {
+                let mut logged = DENIAL_LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+                if logged.is_none_or(|at| at.elapsed() >= REPEAT) {
+                    *logged = Some(Instant::now());
+                    log::warn!(user = &**user, reason; "certificate_denied");
+                }
+                DENIED
             }
-            (problem, _) => problem,
+            problem if problem == BAD_TOKEN => Problem::new(Code::Unavailable, reason),
+            problem => problem,
         }
     }
 }
