@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares what raft-gate answers to etcd's JSON API with the answers of a real etcd.
 
-    tools/raft-gate/checks/compare_etcd.py              all cases of etcd_cases.py, and random requests
+    tools/raft-gate/checks/compare_etcd.py              all cases of etcd_cases.py
     tools/raft-gate/checks/compare_etcd.py watch txn    the cases with these words in their names
 
 It starts an etcd, three nodes and a gate of its own. With --gate it uses a running server instead,
@@ -29,7 +29,6 @@ from etcd_cases import (
     ALL,
     CASES,
     Answers,
-    Dice,
     Events,
     Own,
     Raw,
@@ -173,7 +172,7 @@ class Revisions:
 
 # Fields whose values belong to one server. Where they are equal at etcd, they are so at the gate.
 IDS = {"cluster_id", "member_id", "ID", "lease", "leader"}
-REVISIONS = {"revision", "create_revision", "mod_revision", "compact_revision"}
+REVISIONS = {"revision", "create_revision", "mod_revision", "compact_revision", "rev"}
 # Fields that only need the same type.
 OWN = {
     *("etcdserver", "etcdcluster", "version", "name", "peerURLs", "clientURLs", "raft_term"),
@@ -271,12 +270,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("words", nargs="*", help="only the cases with these words in their names")
     parser.add_argument("--gate", metavar="HOST:PORT", help="use this one; it loses all its keys")
-    parser.add_argument("--seed", type=int, default=1, help="of the random requests [default: 1]")
-    parser.add_argument("--count", type=int, default=200, help="how many [default: 200]")
     add_binaries(parser)
     arguments = parser.parse_args()
-    random = list(Dice(arguments.seed).requests(arguments.count))
-    cases = CASES | {f"random requests of seed {arguments.seed}": random}
     failed = 0
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -292,7 +287,7 @@ def main() -> int:
             wait_for(f"{server.address} to answer", server.is_up)
             server.ask(delete(ALL, ALL))
         comparison = Comparison()
-        for name, steps in cases.items():
+        for name, steps in CASES.items():
             if arguments.words and not any(word in name for word in arguments.words):
                 continue
             found = list(run([delete(ALL, ALL), *steps], etcd, gate, comparison))

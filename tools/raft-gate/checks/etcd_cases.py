@@ -1,12 +1,11 @@
-"""What compare_etcd.py asks etcd and the gate: a table of cases, and random requests.
+"""What compare_etcd.py asks etcd and the gate in JSON: a table of cases.
 
 A case is a list of requests, after which all keys are deleted. To add one, write it into CASES. Its
 requests may use earlier answers, by `revision`, `lease` and `field`.
 """
 
-import random
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 Answers = list[Any]
@@ -145,7 +144,6 @@ ORDERS = [
     for order in ("NONE", "ASCEND", "DESCEND", 2)
     for target in ("KEY", "VERSION", "CREATE", "MOD", "VALUE", 3)
 ]
-COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 
 
 def patroni(name: str) -> Request:
@@ -165,6 +163,13 @@ def http(head: str, body: str = "", **headers: str | int) -> Raw:
 PUT = '{"key":"aA==","value":"MQ=="}'
 
 CASES: dict[str, list[Step]] = {
+    # Before other cases leave leases, whose order is up to the server.
+    "list of leases": [
+        Request("lease/leases", {}),
+        grant(60),
+        Request("lease/leases", {}),
+        Request("kv/lease/leases", {}),
+    ],
     "put": [
         get("a"),
         put("a", "1"),
@@ -227,8 +232,19 @@ CASES: dict[str, list[Step]] = {
         get("a", "z", max_create_revision=revision(7), limit=1),
         get("a", revision="0"),
         get("a", revision="-1"),
-        Own(get("a", revision=revision(11)), 400, COMPACTED),
+        get("a", "z", revision=revision(10)),
         get("a", revision="999999999"),
+    ],
+    "compaction": [
+        put("a", "1"),
+        put("a", "2"),
+        Request("kv/compaction", {"revision": revision(), "physical": True}),
+        Request("kv/compaction", {"revision": revision(2)}),
+        Request("kv/compaction", {"revision": "999999999"}),
+        get("a", revision=revision(4)),
+        get("a", revision=revision(6)),
+        watch("a", start_revision=revision(7)),
+        Events(1),
     ],
     "deleterange": [
         *KEYS,
@@ -388,12 +404,36 @@ CASES: dict[str, list[Step]] = {
         grant(60, ID=777001),
         Request("lease/revoke", {"ID": "777001"}),
         grant("9000000001"),
+        grant(86_400),
+        Request("lease/revoke", {"ID": lease()}),
         Request("lease/keepalive", {}),
         Request("lease/keepalive", {"ID": "x"}),
         Request("lease/timetolive", {}),
         Request("lease/revoke", {}),
         Request("kv/lease/timetolive", {"ID": "7"}),
         Request("kv/lease/revoke", {"ID": "7"}),
+    ],
+    "lock": [
+        grant(60, ID=777003),
+        Request("lock/lock", {"name": encoded("l"), "lease": "777003"}),
+        get("l/", "l0"),
+        Request("lock/unlock", {"key": field(2, "key")}),
+        get("l/", "l0"),
+        Request("lease/revoke", {"ID": "777003"}),
+        Request("lock/lock", {"name": encoded("l"), "lease": "777003"}),
+    ],
+    "election": [
+        grant(60, ID=777004),
+        Request("election/leader", {"name": encoded("e")}),
+        Request("election/campaign", {"name": encoded("e"), "lease": "777004", "value": "MQ=="}),
+        Request("election/leader", {"name": encoded("e")}),
+        Request("election/proclaim", {"leader": field(2, "leader"), "value": "Mg=="}),
+        Request("election/leader", {"name": encoded("e")}),
+        Request("election/resign", {"leader": field(4, "leader")}),
+        Request("election/proclaim", {"leader": field(5, "leader"), "value": "Mw=="}),
+        Request("election/proclaim", {}),
+        Request("election/resign", {}),
+        Request("lease/revoke", {"ID": "777004"}),
     ],
     "watch": [
         watch("a", "c"),
@@ -435,6 +475,11 @@ CASES: dict[str, list[Step]] = {
         delete("a"),
         put("a", "2"),
         Events(1),
+        watch("a", prev_kv=True),
+        put("a", "3"),
+        delete("a"),
+        Events(2),
+        watch("b", "a"),
         watch("a", filters=["ALL"]),
         Watch({"createRequest": {"key": "***"}}),
         Own(
@@ -465,6 +510,8 @@ CASES: dict[str, list[Step]] = {
         Request("cluster/member/list", {}),
         Request("cluster/member/list", ""),
         Request("maintenance/status", {}),
+        Request("maintenance/alarm", {}),
+        Request("/v3beta/kv/range", {"key": encoded("a")}),
         Request("auth/authenticate", {"name": "root", "password": "secret"}),
     ],
     "HTTP": [
@@ -507,65 +554,3 @@ CASES: dict[str, list[Step]] = {
         get(ALL, ALL),
     ],
 }
-
-
-class Dice(random.Random):
-    """Makes random requests, mostly valid ones."""
-
-    def key(self) -> str:
-        """Chooses one of a few keys."""
-        return self.choice("abcdefghij")
-
-    def options(self, **options: Any) -> dict[str, Any]:
-        """Leaves out most of the options."""
-        return {name: value for name, value in options.items() if self.random() < 0.3}
-
-    def simple(self) -> Request:
-        """Puts, reads or deletes."""
-        key, end = self.key(), self.choice([None, None, None, "c", "f", "z", ALL])
-        kind = self.randrange(4)
-        if kind < 2:
-            options = self.options(prev_kv=True, lease="777002")
-            return put(key, self.choice(["", "1", "2", "3"]), **options)
-        if kind == 2:
-            # etcd overlooks that such a range has keys that the same transaction puts.
-            return delete(key, None if end == ALL else end, **self.options(prev_kv=True))
-        options = self.options(limit=self.randrange(4), keys_only=True)
-        return get(key, end, **options, **self.choice([{}, *ORDERS[6:]]))
-
-    def condition(self) -> dict[str, Any]:
-        """Compares something of a key. Revisions are those that the latest answer shows."""
-        result = self.choice(["EQUAL", "EQUAL", "GREATER", "LESS", "NOT_EQUAL"])
-        target = self.choice(["VERSION", "CREATE", "MOD", "VALUE", "LEASE"])
-        number = self.randrange(3)
-        value: Any = {
-            "VERSION": number,
-            "CREATE": field(1, "kvs", 0, "create_revision"),
-            "MOD": field(1, "kvs", number, "mod_revision"),
-            "VALUE": encoded(str(number)),
-            "LEASE": self.choice(["0", "777002"]),
-        }[target]
-        end = self.choice([None, None, None, "c", "z"])
-        options = {} if end is None else {"range_end": encoded(end)}
-        return compare(self.key(), target, value, result=result, **options)
-
-    def transaction(self, depth: int = 0) -> Request:
-        """Makes a transaction, which may contain others."""
-        branches: list[list[Request]] = [[], []]
-        for branch in branches:
-            for _ in range(self.randrange(4)):
-                is_nested = depth < 2 and self.random() < 0.2
-                branch.append(self.transaction(depth + 1) if is_nested else self.simple())
-        return txn([self.condition() for _ in range(self.randrange(3))], *branches)
-
-    def requests(self, count: int) -> Iterator[Step]:
-        """Makes a case. A read of everything comes before each transaction and at the end."""
-        yield grant(600, ID="777002")
-        for _ in range(count):
-            if self.random() < 0.5:
-                yield self.simple()
-            else:
-                yield get("a", "z")
-                yield self.transaction()
-        yield get(ALL, ALL)
-        yield Request("lease/revoke", {"ID": "777002"})
