@@ -4,6 +4,7 @@
     tools/compare/compare.py                       everything that takes minutes
     tools/compare/compare.py --quick               once and briefly, to see that it works
     tools/compare/compare.py --only 1x1,64x32      only these works
+    tools/compare/compare.py --only grpc           the gate beside etcd, with the same generator
     tools/compare/compare.py --only entries,keys   growth, which takes half an hour
 
 The table goes to standard output as Markdown, with --json also to a file with all that was
@@ -27,7 +28,7 @@ from pathlib import Path
 from typing import Callable, Optional
 
 import systems
-from systems import ETCD_LOAD, NODES, ROOT, TARGET, Etcd, Gate, Load, Raft, Redis, run
+from systems import ETCD_LOAD, NODES, ROOT, TARGET, Etcd, Gate, GrpcGate, Load, Raft, Redis, run
 
 PUTS = {f"{clients}x{depth}": Load("put", clients, depth) for clients, depth in
         [(1, 1), (64, 1), (256, 1), (64, 4), (64, 32)]}
@@ -39,7 +40,16 @@ MANY_KEYS = {
 # The same as redis-benchmark does it unless told otherwise: all clients use one key.
 ONE_KEY = {f"hot-{work}": replace(load, value_size=3, keys=1) for work, load in MANY_KEYS.items()}
 COMMANDS = ONE_KEY | MANY_KEYS
-LOADS = PUTS | COMMANDS | {
+# What clients of etcd do. Each client of a watch has a stream, with `depth` watches on it.
+GRPC = {
+    "grpc-puts": Load("put", 256, 1),
+    "grpc-reads": Load("get", 256, 1),
+    "grpc-put": Load("put", 1, 1),
+    "grpc-read": Load("get", 1, 1),
+    "grpc-streams": Load("watch", 1000, 1),
+    "grpc-watches": Load("watch", 10, 100),
+}
+LOADS = PUTS | COMMANDS | GRPC | {
     "reads": Load("get", 64, 32),
     "large": Load("put", 64, 4, value_size=64 << 10, keys=1000),
 }
@@ -48,6 +58,7 @@ LOADS = PUTS | COMMANDS | {
 ALL = {"raft", "etcd", "redis"}
 PARTS = {"64x4": {"etcd"}, "reads": {"raft", "etcd"}, "large": {"raft"}}
 PARTS |= {work: {"gate", "redis"} for work in COMMANDS}
+PARTS |= {work: {"grpc", "etcd"} for work in GRPC}
 
 
 @dataclass(frozen=True)
@@ -77,6 +88,11 @@ def beside(work, key, other):
 def through_gate(work):
     """What Redis clients reach through the gate, and with one Redis."""
     return lambda seen: (seen[work]["gate"][RATE], seen[work]["redis"][RATE])
+
+
+def over_grpc(work, key):
+    """The same figure of the gate and of etcd."""
+    return lambda seen: (seen[work]["grpc"][key], seen[work]["etcd"][key])
 
 
 def best_of_etcd(seen):
@@ -119,6 +135,11 @@ GOALS = [
       for op, least in [("set", 0.6), ("get", 0.5), ("incr", 0.6), ("eval", None),
                         ("lpush", None), ("hset", None), ("zadd", None)]
       for work, load in COMMANDS.items() if load.op == op),
+    Goal("grpc-puts", "puts/s", "etcd", over_grpc("grpc-puts", RATE), least=3),
+    Goal("grpc-reads", "reads/s", "etcd", over_grpc("grpc-reads", RATE), least=3),
+    *(Goal(work, figure, "etcd", over_grpc(work, key), most=1)
+      for work in ["grpc-put", "grpc-read", "grpc-streams", "grpc-watches"]
+      for figure, key in [("median, us", P50), ("99 %, us", P99)]),
     Goal("memory", "resident bytes", "etcd", beside("memory", "bytes", "etcd"), most=1 / 3),
     Goal("idle", "% of a core for each node", "0.5 %", beside("idle", "percent", "goal"), most=1),
     Goal("idle", "% of a core for each node", "etcd", beside("idle", "percent", "etcd")),
@@ -137,6 +158,12 @@ MEANINGS = {
     "large": "values of 64 KiB, 64 x 4",
     **{work: f"through the gate: {load.op.upper()}, 64 x {load.depth}, keys: {load.keys:,}"
        for work, load in COMMANDS.items()},
+    "grpc-puts": "over gRPC: puts, 256 x 1",
+    "grpc-reads": "over gRPC: linearizable reads, 256 x 1",
+    "grpc-put": "over gRPC: puts, 1 x 1",
+    "grpc-read": "over gRPC: linearizable reads, 1 x 1",
+    "grpc-streams": "over gRPC: a put reaches 1,000 watches, each on its own stream",
+    "grpc-watches": "over gRPC: a put reaches 1,000 watches on 10 streams",
     "memory": "keys with 256 bytes each, written once",
     "idle": "a quiet cluster of three",
     "entries": "behind many entries, 64 x 32",
@@ -330,6 +357,7 @@ def installed():
     kinds = [Raft]
     for kind, needed in [
         (Etcd, ["etcd"]),
+        (GrpcGate, ["etcd"]),
         (Redis, ["redis-server", "redis-benchmark"]),
         (Gate, ["redis-benchmark"]),
     ]:
@@ -356,7 +384,7 @@ def arguments():
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--only", type=lambda text: text.split(","), default=USUAL,
-                        metavar="WORK,...", help=f"of {', '.join(MEANINGS)}")
+                        metavar="WORK,...", help=f"of {', '.join(MEANINGS)}; grpc is all grpc-...")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=5, help="of each measurement")
     parser.add_argument("--quick", action="store_true", help="one round of a second each")
@@ -369,6 +397,7 @@ def arguments():
     parser.add_argument("--openraft", type=Path, metavar="DIR",
                         help="a checkout of github.com/databendlabs/openraft, for `core`")
     args = parser.parse_args()
+    args.only = [work for word in args.only for work in (GRPC if word == "grpc" else [word])]
     unknown = set(args.only) - set(MEANINGS)
     if unknown:
         parser.error(f"no such work: {', '.join(sorted(unknown))}")
@@ -395,7 +424,7 @@ def main():
         "v": 1,
         "date": time.strftime("%Y-%m-%d"),
         "machine": machine(args.directory),
-        "versions": [kind.version() for kind in kinds if kind is not Gate],
+        "versions": [kind.version() for kind in kinds if not issubclass(kind, Gate)],
         "seconds": args.seconds,
     }
     rounds = []

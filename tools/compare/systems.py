@@ -7,6 +7,7 @@ import re
 import shutil
 import socket
 import subprocess
+import sys
 import time
 import urllib.request
 from contextlib import ExitStack, suppress
@@ -180,13 +181,35 @@ class Raft(System):
         return run([BUILT / "raft", "--version"]).strip()
 
 
-class Etcd(System):
-    """Three members with etcd's defaults, but for a larger quota."""
-
-    name = "etcd"
+class OverGrpc:
+    """Load by etcd's API, at the port that `endpoint` tells."""
 
     # How many keys were written, all of them.
     filled = 0
+
+    def load(self, load, seconds):
+        if load.op == "get" and self.filled < load.keys:
+            self.fill(load.keys)
+        found = json.loads(
+            run(
+                [ETCD_LOAD, load.op, "--endpoint", f"127.0.0.1:{self.endpoint()}"]
+                + ["--clients", load.clients, "--depth", load.depth, "--keys", load.keys]
+                + ["--value-size", load.value_size, "--seconds", seconds]
+            )
+        )
+        if found["errors"]:
+            print(f"{self.name}: {found['errors']} requests have failed", file=sys.stderr)
+        return found
+
+    def fill(self, keys):
+        self.load(Load("fill", 64, 32, keys=keys), 0)
+        self.filled = keys
+
+
+class Etcd(OverGrpc, System):
+    """Three members with etcd's defaults, but for a larger quota."""
+
+    name = "etcd"
 
     def start(self):
         ports = free_ports(2 * NODES)
@@ -213,20 +236,8 @@ class Etcd(System):
                     return port
         return None
 
-    def load(self, load, seconds):
-        if load.op == "get" and self.filled < load.keys:
-            self.fill(load.keys)
-        return json.loads(
-            run(
-                [ETCD_LOAD, load.op, "--endpoint", f"127.0.0.1:{self.leader()}"]
-                + ["--clients", load.clients, "--depth", load.depth, "--keys", load.keys]
-                + ["--value-size", load.value_size, "--seconds", seconds]
-            )
-        )
-
-    def fill(self, keys):
-        self.load(Load("fill", 64, 32, keys=keys), 0)
-        self.filled = keys
+    def endpoint(self):
+        return self.leader()
 
     @staticmethod
     def version():
@@ -265,14 +276,28 @@ class Gate(Raft):
 
     name = "gate"
 
+    # The flag of the protocol that it serves, and of the other one.
+    serves, other = "--redis", "--etcd"
+
     def start(self):
         super().start()
         [self.port] = free_ports(1)
-        self.spawn([BUILT / "raft-gate", "-c", "raft.ini", "--redis", f"127.0.0.1:{self.port}"])
+        flags = [self.serves, f"127.0.0.1:{self.port}", self.other, "off"]
+        self.spawn([BUILT / "raft-gate", "-c", "raft.ini", *flags])
         until(lambda: listens(self.port), "the start of the gate")
 
     def load(self, load, seconds):
         return redis_benchmark(self.port, load, seconds)
+
+
+class GrpcGate(OverGrpc, Gate):
+    """The same for clients of etcd."""
+
+    name = "grpc"
+    serves, other = "--etcd", "--redis"
+
+    def endpoint(self):
+        return self.port
 
 
 def listens(port):

@@ -1,8 +1,9 @@
-//! Puts load on an etcd cluster as `raft-ctl bench` does on one of raft, and prints the same
-//! figures.
+//! Puts load on a server of etcd's API, over gRPC, and prints the figures that `raft-ctl bench` does.
 //!
 //! Closed loop: each client keeps so many requests under way. Clients share HTTP/2 connections, as
 //! etcd's own do.
+
+mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +17,10 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// What a put says, of etcd's rpc.proto.
 #[derive(Clone, PartialEq, Message)]
@@ -48,19 +53,21 @@ enum Operation {
     Get,
     /// Write each key once, however long that takes
     Fill,
+    /// Write one key, and wait until the watches of all clients have reported it
+    Watch,
 }
 
 #[derive(Parser, Debug)]
-#[command(about = "Puts load on an etcd cluster")]
+#[command(about = "Puts load on etcd or raft-gate")]
 struct Args {
     #[arg(value_enum)]
     operation: Operation,
-    /// host:port of the member that gets all requests: the leader spares them a way
+    /// host:port of the gate or member that gets all requests: etcd's leader spares them a way
     #[arg(long)]
     endpoint: String,
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Requests under way of each client
+    /// Requests under way of each client, or watches on its stream
     #[arg(long, default_value_t = 1)]
     depth: usize,
     /// HTTP/2 connections that the clients share
@@ -148,9 +155,9 @@ async fn requests(channel: Channel, plan: Arc<Plan>, number: u64) -> Seen {
                     call(&mut channel, "/etcdserverpb.KV/Range", RangeRequest { key }).await;
                 answer.is_ok_and(|answer| answer.count == 1)
             }
-            Operation::Put | Operation::Fill => {
+            Operation::Put | Operation::Fill | Operation::Watch => {
                 let put = PutRequest { key, value: value.clone() };
-                call(&mut channel, "/etcdserverpb.KV/Put", put).await.is_ok()
+                call(&mut channel, PUT, put).await.is_ok()
             }
         };
         let now = Instant::now();
@@ -163,20 +170,12 @@ async fn requests(channel: Channel, plan: Arc<Plan>, number: u64) -> Seen {
     seen
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let args = Args::parse();
-    let mut connections = Vec::new();
-    for _ in 0..args.connections.clamp(1, args.clients) {
-        let endpoint = Endpoint::from_shared(format!("http://{}", args.endpoint))?;
-        connections.push(endpoint.tcp_nodelay(true).connect().await?);
-    }
-    let plan = Arc::new(Plan::new(args));
-    let start = Instant::now();
+/// The requests of all clients.
+async fn load(connections: &[Channel], plan: &Arc<Plan>) -> Result<Seen, Error> {
     let tasks: Vec<_> = (0..plan.args.clients * plan.args.depth)
         .map(|number| {
             let client = connections[number % connections.len()].clone();
-            tokio::spawn(requests(client, Arc::clone(&plan), number as u64))
+            tokio::spawn(requests(client, Arc::clone(plan), number as u64))
         })
         .collect();
     let mut all = Seen::default();
@@ -185,9 +184,30 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         all.latencies.extend(seen.latencies);
         all.errors += seen.errors;
     }
+    Ok(all)
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Error> {
+    let args = Args::parse();
+    let endpoint = Endpoint::from_shared(format!("http://{}", args.endpoint))?.tcp_nodelay(true);
+    let mut connections = Vec::new();
+    for _ in 0..args.connections.clamp(1, args.clients) {
+        connections.push(endpoint.connect().await?);
+    }
+    let mut watchers = None;
+    if args.operation == Operation::Watch {
+        watchers = Some(watch::open(&connections, args.clients, args.depth).await?);
+    }
+    let plan = Arc::new(Plan::new(args));
+    let start = Instant::now();
+    let mut all = match watchers {
+        Some(watchers) => watchers.puts(endpoint.connect().await?, &plan).await?,
+        None => load(&connections, &plan).await?,
+    };
     let seconds = match plan.args.operation {
         Operation::Fill => start.elapsed().as_secs_f64(),
-        Operation::Put | Operation::Get => plan.args.seconds,
+        Operation::Put | Operation::Get | Operation::Watch => plan.args.seconds,
     };
     println!("{}", report(&plan.args, &mut all, seconds)?);
     Ok(())

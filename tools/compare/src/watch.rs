@@ -1,0 +1,107 @@
+//! How long a put takes until all watches of its key have reported it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::timeout;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::codegen::tokio_stream::{self, StreamExt};
+use tonic::transport::Channel;
+use tonic::{Request, Streaming};
+use tonic_prost::ProstCodec;
+
+use crate::{Error, PUT, Plan, PutRequest, RangeRequest, Seen, call};
+
+const KEY: Bytes = Bytes::from_static(b"bench:watched");
+
+/// After this time, an event counts as lost.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, PartialEq, Message)]
+struct WatchRequest {
+    /// It names its key as a read does.
+    #[prost(message, optional, tag = "1")]
+    create_request: Option<RangeRequest>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WatchResponse {
+    #[prost(bool, tag = "4")]
+    canceled: bool,
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    events: Vec<Bytes>,
+}
+
+/// Open watches of one key.
+pub struct Watchers {
+    /// When the last of them got a put.
+    reached: UnboundedReceiver<Instant>,
+}
+
+/// Counts the events of all watches.
+struct Tally {
+    watches: usize,
+    events: AtomicUsize,
+    reached: UnboundedSender<Instant>,
+}
+
+/// Opens a stream for each client, with `depth` watches on it.
+pub async fn open(
+    connections: &[Channel],
+    clients: usize,
+    depth: usize,
+) -> Result<Watchers, Error> {
+    let (sender, reached) = unbounded_channel();
+    let tally = Tally { watches: clients * depth, events: AtomicUsize::new(0), reached: sender };
+    let tally = Arc::new(tally);
+    for connection in connections.iter().cycle().take(clients) {
+        let create = WatchRequest { create_request: Some(RangeRequest { key: KEY }) };
+        let requests = tokio_stream::iter(vec![create; depth]).chain(tokio_stream::pending());
+        let mut client = Grpc::new(connection.clone());
+        client.ready().await?;
+        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+        let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
+        let mut stream = client.streaming(Request::new(requests), path, codec).await?.into_inner();
+        for _ in 0..depth {
+            let created = stream.message().await?.filter(|answer| !answer.canceled);
+            created.ok_or("a watch was refused")?;
+        }
+        tokio::spawn(count(stream, Arc::clone(&tally)));
+    }
+    Ok(Watchers { reached })
+}
+
+async fn count(mut stream: Streaming<WatchResponse>, tally: Arc<Tally>) {
+    while let Ok(Some(message)) = stream.message().await {
+        for _ in message.events {
+            let events = tally.events.fetch_add(1, Ordering::Relaxed) + 1;
+            if events.is_multiple_of(tally.watches) && tally.reached.send(Instant::now()).is_err() {
+                return;
+            }
+        }
+    }
+}
+
+impl Watchers {
+    /// Sends the next put when the last one has reached all watches.
+    pub async fn puts(mut self, connection: Channel, plan: &Plan) -> Result<Seen, Error> {
+        let mut client = Grpc::new(connection);
+        let put = PutRequest { key: KEY, value: vec![b'v'; plan.args.value_size].into() };
+        let mut seen = Seen::default();
+        while Instant::now() < plan.end {
+            let start = Instant::now();
+            call(&mut client, PUT, put.clone()).await?;
+            let reached = timeout(PATIENCE, self.reached.recv()).await.ok().flatten();
+            let reached = reached.ok_or("a put hasn't reached all watches")?;
+            if plan.counts(reached) {
+                seen.latencies.push((reached - start).as_micros() as u32);
+            }
+        }
+        Ok(seen)
+    }
+}
