@@ -7,6 +7,7 @@ mod bad_reads;
 mod cases;
 mod cluster;
 mod endings;
+mod etcd;
 mod execution;
 mod expired_keys;
 mod figures;

@@ -1,0 +1,391 @@
+//! The calls of etcd: earlier revisions, polls, limits and rights.
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use prost::Message;
+
+use super::access::{self, ALICE, ROOT};
+use super::cluster::{CLIENT, Cluster, Shape, id};
+use super::permissions::{changed, command, encoded};
+use super::snapshots::{installs, often};
+use crate::etcd::messages::{
+    CompactionRequest, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
+};
+use crate::etcd::problem::{
+    COMPACTED, Code, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
+};
+use crate::etcd::{self, Answer, Changes, Poll, Request, Span, session_name};
+use crate::kv::effect::EXECUTE_ETCD;
+use crate::kv::{Command, PermissionChange, Role, SessionId, SessionPart};
+use crate::model::Index;
+use crate::node::driver::ClientId;
+use crate::wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
+
+fn bytes(text: &str) -> Bytes {
+    text.to_owned().into()
+}
+
+/// "a" is one key, and "a..c" a range.
+fn span(keys: &str) -> (Bytes, Bytes) {
+    let (key, end) = keys.split_once("..").unwrap_or((keys, ""));
+    (bytes(key), bytes(end))
+}
+
+fn put_with(key: &str, value: &str, lease: i64) -> RequestOp {
+    let put = PutRequest { key: bytes(key), value: bytes(value), lease, ..PutRequest::default() };
+    RequestOp { request_put: Some(put), ..RequestOp::default() }
+}
+
+fn put(key: &str, value: &str) -> RequestOp {
+    put_with(key, value, 0)
+}
+
+fn delete(keys: &str) -> RequestOp {
+    let (key, range_end) = span(keys);
+    let request_delete_range = Some(DeleteRangeRequest { key, range_end, prev_kv: false });
+    RequestOp { request_delete_range, ..RequestOp::default() }
+}
+
+fn range(keys: &str, revision: i64, limit: i64) -> RequestOp {
+    let (key, range_end) = span(keys);
+    let range = RangeRequest { key, range_end, revision, limit, ..RangeRequest::default() };
+    RequestOp { request_range: Some(range), ..RequestOp::default() }
+}
+
+fn txn(success: Vec<RequestOp>) -> Request {
+    Request { txn: Some(TxnRequest { success, ..TxnRequest::default() }), ..Request::default() }
+}
+
+fn body(request: &Request, session: Option<SessionPart<'_>>) -> RequestBody {
+    let all = encoded(|out| {
+        out.put_u8(EXECUTE_ETCD);
+        if !request.is_read() {
+            SessionPart::encode(session.as_ref(), out);
+        }
+        out.put_slice(&request.encode_to_vec());
+    });
+    match request.is_read() {
+        true => RequestBody::Read { consistency: Consistency::Linearizable, query: all },
+        false => RequestBody::Write(all),
+    }
+}
+
+fn poll(keys: &str, from: i64, is_in_step: bool) -> RequestBody {
+    let (key, range_end) = span(keys);
+    let spans = vec![Span { key, range_end }];
+    let poll = Poll { from: from.cast_unsigned(), spans, prev_kv: true, is_in_step };
+    let query = [&[EXECUTE_ETCD][..], &poll.encode_to_vec()].concat().into();
+    RequestBody::Scan { consistency: Consistency::Lease, query }
+}
+
+fn shown(it: &KeyValue) -> String {
+    format!("{}={}", it.key.escape_ascii(), it.value.escape_ascii())
+}
+
+/// Each event with what the key was before, if that is told.
+fn events(changes: &Changes) -> Vec<String> {
+    let events = changes.events.iter().map(|it| {
+        let before = it.prev_kv.iter().map(|it| format!(" was {}", it.value.escape_ascii()));
+        let now = it.kv.iter().map(|kv| format!("{:?} {}", it.r#type(), shown(kv)));
+        now.chain(before).collect()
+    });
+    events.collect()
+}
+
+/// A client and the node that it asks.
+struct Etcd {
+    cluster: Cluster,
+    node: u16,
+    client: ClientId,
+}
+
+impl Etcd {
+    fn of((mut cluster, node): (Cluster, u16)) -> Etcd {
+        cluster.until("the level", |it| it.feature_level(node) >= etcd::LEVEL);
+        Etcd { cluster, node, client: CLIENT }
+    }
+
+    fn start(shape: Shape) -> Etcd {
+        Etcd::of(Cluster::settled(shape))
+    }
+
+    fn ask(&mut self, body: RequestBody) -> u64 {
+        self.cluster.ask_as(self.client, self.node, 0, body)
+    }
+
+    #[track_caller]
+    fn joined(&mut self, request: u64) -> Bytes {
+        let is_last = |it: &Reply| !matches!(it.body, ReplyBody::Part { .. });
+        self.cluster.until("an answer", |it| it.streamed(request).iter().any(is_last));
+        let parts = self.cluster.streamed(request).into_iter().map(|reply| match reply.body {
+            ReplyBody::Part { answer, .. }
+            | ReplyBody::Done { answer, .. }
+            | ReplyBody::Answer { answer, .. } => answer,
+            other => panic!("{other:?}"),
+        });
+        parts.collect::<Vec<_>>().concat().into()
+    }
+
+    #[track_caller]
+    fn call(&mut self, request: &Request) -> Result<Answer, Problem> {
+        let request = self.ask(body(request, None));
+        Answer::read(self.joined(request)).expect("it is an answer").checked()
+    }
+
+    /// Returns the revision.
+    #[track_caller]
+    fn write(&mut self, operations: Vec<RequestOp>) -> i64 {
+        self.call(&txn(operations)).ok().and_then(|it| it.header).expect("it is done").revision
+    }
+
+    /// The keys of an answer, then the count.
+    #[track_caller]
+    fn range(&mut self, keys: &str, revision: i64, limit: i64) -> Result<String, Problem> {
+        let answer = self.call(&Request::of(range(keys, revision, limit)))?;
+        let range =
+            answer.txn.and_then(|mut it| it.responses.pop()?.response_range).expect("it is one");
+        let keys: Vec<String> = range.kvs.iter().map(shown).collect();
+        Ok(format!("{} of {}", keys.join(" "), range.count))
+    }
+
+    fn compact(&mut self, revision: i64) -> Result<(), Problem> {
+        let compaction = Some(CompactionRequest { revision });
+        self.call(&Request { compaction, ..Request::default() }).map(drop)
+    }
+
+    #[track_caller]
+    fn changes(&mut self, request: u64) -> Changes {
+        Changes::decode(self.joined(request)).expect("they are changes")
+    }
+
+    #[track_caller]
+    fn poll(&mut self, keys: &str, from: i64) -> Changes {
+        let request = self.ask(poll(keys, from, false));
+        self.changes(request)
+    }
+
+    fn grant(&mut self, lease: i64, seconds: u64) {
+        let opened_at = self.cluster.node(self.node).driver.state().log_time();
+        let id = SessionId { name: &session_name(lease), opened_at };
+        let timeout = Some(Duration::from_secs(seconds));
+        let request = self.ask(command(Command::OpenSession { id, timeout }));
+        assert_eq!(self.cluster.wait_for(request), "done");
+    }
+}
+
+#[test]
+fn every_node_reads_earlier_revisions_until_they_are_compacted() {
+    let mut etcd = Etcd::start(Shape::default());
+    let first = etcd.write(vec![put("a", "1"), put("c", "1"), put("d", "1")]);
+    let second = etcd.write(vec![put("a", "2"), put("b", "2"), delete("c")]);
+    let third = etcd.write(vec![put("c", "3"), delete("d..z"), put("a", "3")]);
+    let leader = etcd.node;
+    for node in 1..=3 {
+        etcd.node = node;
+        assert_eq!(etcd.range("a..z", first - 1, 0).unwrap(), " of 0");
+        assert_eq!(etcd.range("a..z", first, 0).unwrap(), "a=1 c=1 d=1 of 3");
+        assert_eq!(etcd.range("b..z", second, 1).unwrap(), "b=2 of 2");
+        assert_eq!(etcd.range("a..z", third, 0).unwrap(), "a=3 b=2 c=3 of 3");
+        assert_eq!(etcd.range("a", third + 100, 0), Err(FUTURE_REVISION));
+    }
+    etcd.node = leader;
+    assert_eq!(etcd.compact(second), Ok(()));
+    assert_eq!(
+        [second, third + 100].map(|it| etcd.compact(it)),
+        [COMPACTED, FUTURE_REVISION].map(Err)
+    );
+    assert_eq!(etcd.range("a", first, 0), Err(COMPACTED));
+    assert_eq!(etcd.poll("a", first).compact_revision, second.cast_unsigned());
+    let overtaken = etcd.ask(poll("a", first, true));
+    assert_eq!(events(&etcd.changes(overtaken)), ["Put a=1", "Put a=2 was 1", "Put a=3 was 2"]);
+
+    let kept =
+        |etcd: &mut Etcd| etcd.cluster.node(leader).store().machine.changes_since(Index::ZERO);
+    assert_eq!(kept(&mut etcd), 9);
+    etcd.cluster.run(5100);
+    assert_eq!(kept(&mut etcd), 6);
+    assert_eq!(etcd.range("a..z", second, 0).unwrap(), "a=2 b=2 d=1 of 3");
+    assert_eq!(events(&etcd.poll("a..c", second)), ["Put a=2 was 1", "Put b=2", "Put a=3 was 2"]);
+}
+
+#[test]
+fn other_clients_leave_nothing_in_the_journal_and_watches_get_their_changes_all_the_same() {
+    let mut etcd = Etcd::start(Shape::default());
+    let first = etcd.write(vec![put("/a", "1"), put("k", "1")]);
+    assert_eq!(etcd.cluster.write(etcd.node, "k", "other"), "done");
+    let last = etcd.write(vec![put("/a", "2"), put("k", "2")]);
+    assert_eq!(etcd.cluster.node(etcd.node).store().machine.changes_since(Index::ZERO), 4);
+    assert_eq!(etcd.range("/..k", first, 0).unwrap(), "/a=1 of 1");
+    assert_eq!(etcd.range("k", first, 0), Err(COMPACTED));
+    assert_eq!(etcd.range("k", last - 1, 0).unwrap(), "k=other of 1");
+    assert_eq!(events(&etcd.poll("k", first)), ["Put k=1", "Put k=other", "Put k=2 was other"]);
+}
+
+#[test]
+fn the_journal_outlasts_the_entries_of_other_clients_but_not_its_limit() {
+    let mut etcd = Etcd::start(Shape { recent_bytes: 256 << 10, ..Shape::default() });
+    let (first, long) = (etcd.write(vec![put("/a", "1")]), "v".repeat(50_000));
+    for _ in 0..20 {
+        assert_eq!(etcd.cluster.write(etcd.node, "k", &long), "done");
+    }
+    assert_eq!(events(&etcd.poll("/a", first)), ["Put /a=1"]);
+    assert!(etcd.poll("k", first).compact_revision > first.cast_unsigned());
+    let later: Vec<i64> = (0..10).map(|_| etcd.write(vec![put("/b", &long)])).collect();
+    assert_eq!(etcd.range("/a", first, 0), Err(COMPACTED));
+    assert_eq!(etcd.range("/a", later[8], 0).unwrap(), "/a=1 of 1");
+    assert!(etcd.cluster.node(etcd.node).store().machine.journal.bytes() <= 256 << 10);
+}
+
+#[test]
+fn a_node_that_got_a_snapshot_knows_no_earlier_revision_and_repeats_no_transaction() {
+    let mut etcd = Etcd::start(often());
+    let (leader, away) = (etcd.node, etcd.node % 3 + 1);
+    let first = etcd.write(vec![put("a", "1")]);
+    etcd.cluster.converge();
+    etcd.cluster.isolate(away);
+    let opened_at = etcd.cluster.node(leader).driver.state().log_time();
+    let session = SessionPart { id: SessionId { name: b"s", opened_at }, number: 1, lowest: 1 };
+    let numbered = body(&txn(vec![range("a", 0, 0), put("a", "2")]), Some(session));
+    let request = etcd.ask(numbered.clone());
+    let answer = etcd.joined(request);
+    for _ in 0..200 {
+        assert_eq!(etcd.cluster.write(leader, "filler", &"v".repeat(5000)), "done");
+    }
+    etcd.cluster.heal();
+    etcd.cluster.converge();
+    assert_eq!(installs(&etcd.cluster, away), 1);
+    etcd.cluster.call(leader, RequestBody::Transfer(Some(id(away))));
+    etcd.node = etcd.cluster.elect();
+    assert_eq!(etcd.range("a", first, 0), Err(COMPACTED));
+    assert!(etcd.poll("a", first).compact_revision > first.cast_unsigned());
+    let request = etcd.ask(numbered);
+    assert_eq!(etcd.joined(request), answer);
+    let third = etcd.write(vec![put("a", "3")]);
+    assert_eq!(etcd.range("a", third - 1, 0).unwrap(), "a=2 of 1");
+}
+
+#[test]
+fn a_poll_waits_for_its_entry_and_tells_the_end_of_a_lease_with_the_previous_value() {
+    let mut etcd = Etcd::start(Shape::default());
+    assert_eq!(etcd.call(&txn(vec![put("b", "x"), put_with("a", "1", 7)])), Err(LEASE_NOT_FOUND));
+    etcd.grant(7, 2);
+    let first = etcd.write(vec![put_with("a", "1", 7)]);
+    let idle = etcd.poll("a", first + 1000);
+    assert_eq!((idle.through, idle.events.len()), (first.cast_unsigned() + 999, 0));
+    let waiting = etcd.ask(poll("a..z", first + 1, false));
+    etcd.cluster.run(50);
+    assert_eq!(etcd.cluster.outcome(waiting), None);
+    let second = etcd.write(vec![put("b", "2")]);
+    assert_eq!(events(&etcd.changes(waiting)), ["Put b=2"]);
+    etcd.cluster.run(3000);
+    let ended = etcd.poll("a..z", second + 1);
+    assert_eq!(events(&ended), ["Delete a= was 1"]);
+    assert_eq!(ended.events[0].prev_kv.as_ref().unwrap().lease, 7);
+    assert_eq!(etcd.range("a..z", second, 0).unwrap(), "a=1 b=2 of 2");
+}
+
+#[test]
+fn long_answers_to_polls_end_with_a_whole_entry() {
+    let mut etcd = Etcd::start(Shape { recent_bytes: 64 << 20, ..Shape::default() });
+    let long = "v".repeat(50_000);
+    let entry = |name| (0..100).map(|it| put(&format!("{name}{it}"), &long)).collect();
+    let [first, second] = ["a", "b"].map(|name| etcd.write(entry(name)));
+    let changes = etcd.poll("a..z", first);
+    assert_eq!((changes.events.len(), changes.through), (100, second.cast_unsigned() - 1));
+}
+
+#[test]
+fn a_transaction_that_fails_after_its_first_change_leaves_nothing() {
+    let mut etcd = Etcd::start(Shape::default());
+    let first = etcd.write(vec![put("a", "1")]);
+    etcd.compact(first).unwrap();
+    let failing =
+        [(range("a", first - 1, 0), COMPACTED), (put("b", &"v".repeat(2 << 20)), TOO_LARGE)];
+    for (operation, problem) in failing {
+        // The second is executed on what the first has left in the same job.
+        let failed = etcd.ask(body(&txn(vec![put("a", "2"), operation]), None));
+        let next = etcd.call(&txn(vec![range("a", 0, 0), delete("c")])).unwrap().txn.unwrap();
+        assert_eq!(shown(&next.responses[0].response_range.as_ref().unwrap().kvs[0]), "a=1");
+        assert_eq!(Answer::read(etcd.joined(failed)).unwrap().checked(), Err(problem));
+    }
+    assert_eq!(events(&etcd.poll("a..z", first)), ["Put a=1"]);
+}
+
+#[test]
+fn only_a_lone_deletion_is_split_if_no_entry_holds_it() {
+    let mut etcd = Etcd::start(Shape::default());
+    for part in 0..17 {
+        etcd.write((0..128).map(|it| put(&format!("{:k>4096}", part * 128 + it), "")).collect());
+    }
+    assert_eq!(etcd.call(&txn(vec![delete("a..z")])).unwrap_err().code, Code::ResourceExhausted);
+    let parts = [(); 2].map(|()| etcd.call(&Request::of(delete("a..z"))).unwrap());
+    assert_eq!(parts.each_ref().map(|it| it.is_partial), [true, false]);
+    let deleted =
+        |it: Answer| it.txn.unwrap().responses.remove(0).response_delete_range.unwrap().deleted;
+    assert_eq!(parts.map(deleted).iter().sum::<i64>(), 17 * 128);
+}
+
+#[test]
+fn without_memory_new_keys_are_refused_but_not_those_of_leases() {
+    let (max_memory, storage) = (Some(28 << 20), StorageKind::Synced);
+    let mut etcd =
+        Etcd::start(Shape { recent_bytes: 256 << 10, storage, max_memory, ..Shape::default() });
+    etcd.grant(7, 60);
+    for length in [60_000, 1000] {
+        let value = "v".repeat(length);
+        let mut puts =
+            (0..200).map(|it| etcd.call(&Request::of(put(&format!("{length}/{it}"), &value))));
+        assert_eq!(puts.find_map(Result::err), Some(NO_SPACE));
+    }
+    etcd.write(vec![put_with("lock", &"v".repeat(1000), 7)]);
+    etcd.write(vec![delete("6..7")]);
+    etcd.write(vec![put("k", &"v".repeat(60_000))]);
+}
+
+#[test]
+fn a_call_needs_the_rights_for_both_branches_and_a_poll_tells_only_what_may_be_read() {
+    let mut etcd = Etcd::of(access::cluster(Shape::default()));
+    etcd.client = ROOT;
+    etcd.grant(7, 60);
+    let first = etcd.write(vec![put("a/k", "1"), put("secret", "1")]);
+    etcd.client = ALICE;
+    etcd.write(vec![range("a/k", 0, 0), put("a/b/k", "2")]);
+    let compare = vec![Compare { key: bytes("secret"), ..Compare::default() }];
+    let nested = |txn| RequestOp { request_txn: Some(txn), ..RequestOp::default() };
+    for operation in [
+        range("a/..b", 0, 0),
+        put("a/k", "2"),
+        put_with("a/b/k", "2", 7),
+        delete("a/k"),
+        nested(TxnRequest { compare, ..TxnRequest::default() }),
+        nested(TxnRequest { failure: vec![put("secret", "2")], ..TxnRequest::default() }),
+    ] {
+        let request = etcd.ask(body(&Request::of(operation.clone()), None));
+        assert_eq!(etcd.cluster.wait_for(request), "unsupported", "{operation:?}");
+    }
+    let compaction = Some(CompactionRequest { revision: first });
+    let request = etcd.ask(body(&Request { compaction, ..Request::default() }, None));
+    assert_eq!(etcd.cluster.wait_for(request), "unsupported");
+
+    let before = etcd.poll("a..z", first);
+    assert_eq!(events(&before), ["Put a/k=1", "Put a/b/k=2"]);
+    assert_eq!(etcd.poll("a..z", first).rights, before.rights);
+    let change = changed(&PermissionChange::SetRole { name: "alice", role: Role::default() });
+    assert_eq!(access::ask(&mut etcd.cluster, ROOT, etcd.node, change), "done");
+    let after = etcd.poll("a..z", first);
+    assert!(after.events.is_empty() && after.rights != before.rights);
+}
+
+#[test]
+fn a_write_sent_as_a_read_is_refused_and_so_are_countless_operations() {
+    let mut etcd = Etcd::start(Shape::default());
+    let query = [&[EXECUTE_ETCD][..], &Request::of(put("a", "1")).encode_to_vec()].concat().into();
+    let read = RequestBody::Read { consistency: Consistency::Stale, query };
+    let nested = txn(vec![RequestOp::default(); 20_000]).txn;
+    let countless = Request::of(RequestOp { request_txn: nested, ..RequestOp::default() });
+    for body in [read, body(&countless, None)] {
+        assert_eq!(etcd.cluster.request(etcd.node, body), "bad_request");
+    }
+}
