@@ -20,121 +20,130 @@ macro_rules! messages {
     )*};
 }
 
-messages! {
-    ResponseHeader {
-        1 cluster_id: u64 [uint64],
-        2 member_id: u64 [uint64],
-        3 revision: i64 [int64],
-        4 raft_term: u64 [uint64],
-    }
+/// Passes these messages to a macro such as `messages`. The gate adds their form in JSON.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! kv_messages {
+    ($declare:ident) => {
+        $declare! {
+            ResponseHeader {
+                1 cluster_id: u64 [uint64],
+                2 member_id: u64 [uint64],
+                3 revision: i64 [int64],
+                4 raft_term: u64 [uint64],
+            }
 
-    KeyValue {
-        1 key: Bytes [bytes = "bytes"],
-        2 create_revision: i64 [int64],
-        3 mod_revision: i64 [int64],
-        4 version: i64 [int64],
-        5 value: Bytes [bytes = "bytes"],
-        6 lease: i64 [int64],
-    }
+            KeyValue {
+                1 key: Bytes [bytes = "bytes"],
+                2 create_revision: i64 [int64],
+                3 mod_revision: i64 [int64],
+                4 version: i64 [int64],
+                5 value: Bytes [bytes = "bytes"],
+                6 lease: i64 [int64],
+            }
 
-    Event {
-        1 r#type: i32 [enumeration = "EventType"],
-        2 kv: Option<KeyValue> [message, optional],
-        3 prev_kv: Option<KeyValue> [message, optional],
-    }
+            Event {
+                1 r#type: i32 [enumeration = "EventType"],
+                2 kv: Option<KeyValue> [message, optional],
+                3 prev_kv: Option<KeyValue> [message, optional],
+            }
 
-    RangeRequest {
-        1 key: Bytes [bytes = "bytes"],
-        2 range_end: Bytes [bytes = "bytes"],
-        3 limit: i64 [int64],
-        4 revision: i64 [int64],
-        5 sort_order: i32 [enumeration = "SortOrder"],
-        6 sort_target: i32 [enumeration = "SortTarget"],
-        8 keys_only: bool [bool],
-        9 count_only: bool [bool],
-        10 min_mod_revision: i64 [int64],
-        11 max_mod_revision: i64 [int64],
-        12 min_create_revision: i64 [int64],
-        13 max_create_revision: i64 [int64],
-    }
+            RangeRequest {
+                1 key: Bytes [bytes = "bytes"],
+                2 range_end: Bytes [bytes = "bytes"],
+                3 limit: i64 [int64],
+                4 revision: i64 [int64],
+                5 sort_order: i32 [enumeration = "SortOrder"],
+                6 sort_target: i32 [enumeration = "SortTarget"],
+                8 keys_only: bool [bool],
+                9 count_only: bool [bool],
+                10 min_mod_revision: i64 [int64],
+                11 max_mod_revision: i64 [int64],
+                12 min_create_revision: i64 [int64],
+                13 max_create_revision: i64 [int64],
+            }
 
-    RangeResponse {
-        1 header: Option<ResponseHeader> [message, optional],
-        2 kvs: Vec<KeyValue> [message, repeated],
-        3 more: bool [bool],
-        4 count: i64 [int64],
-    }
+            RangeResponse {
+                1 header: Option<ResponseHeader> [message, optional],
+                2 kvs: Vec<KeyValue> [message, repeated],
+                3 more: bool [bool],
+                4 count: i64 [int64],
+            }
 
-    PutRequest {
-        1 key: Bytes [bytes = "bytes"],
-        2 value: Bytes [bytes = "bytes"],
-        3 lease: i64 [int64],
-        4 prev_kv: bool [bool],
-        5 ignore_value: bool [bool],
-        6 ignore_lease: bool [bool],
-    }
+            PutRequest {
+                1 key: Bytes [bytes = "bytes"],
+                2 value: Bytes [bytes = "bytes"],
+                3 lease: i64 [int64],
+                4 prev_kv: bool [bool],
+                5 ignore_value: bool [bool],
+                6 ignore_lease: bool [bool],
+            }
 
-    PutResponse {
-        1 header: Option<ResponseHeader> [message, optional],
-        2 prev_kv: Option<KeyValue> [message, optional],
-    }
+            PutResponse {
+                1 header: Option<ResponseHeader> [message, optional],
+                2 prev_kv: Option<KeyValue> [message, optional],
+            }
 
-    DeleteRangeRequest {
-        1 key: Bytes [bytes = "bytes"],
-        2 range_end: Bytes [bytes = "bytes"],
-        3 prev_kv: bool [bool],
-    }
+            DeleteRangeRequest {
+                1 key: Bytes [bytes = "bytes"],
+                2 range_end: Bytes [bytes = "bytes"],
+                3 prev_kv: bool [bool],
+            }
 
-    DeleteRangeResponse {
-        1 header: Option<ResponseHeader> [message, optional],
-        2 deleted: i64 [int64],
-        3 prev_kvs: Vec<KeyValue> [message, repeated],
-    }
+            DeleteRangeResponse {
+                1 header: Option<ResponseHeader> [message, optional],
+                2 deleted: i64 [int64],
+                3 prev_kvs: Vec<KeyValue> [message, repeated],
+            }
 
-    Compare {
-        1 result: i32 [enumeration = "CompareResult"],
-        2 target: i32 [enumeration = "CompareTarget"],
-        3 key: Bytes [bytes = "bytes"],
-        4 version: i64 [int64],
-        5 create_revision: i64 [int64],
-        6 mod_revision: i64 [int64],
-        7 value: Bytes [bytes = "bytes"],
-        8 lease: i64 [int64],
-        64 range_end: Bytes [bytes = "bytes"],
-    }
+            Compare {
+                1 result: i32 [enumeration = "CompareResult"],
+                2 target: i32 [enumeration = "CompareTarget"],
+                3 key: Bytes [bytes = "bytes"],
+                4 version: i64 [int64],
+                5 create_revision: i64 [int64],
+                6 mod_revision: i64 [int64],
+                7 value: Bytes [bytes = "bytes"],
+                8 lease: i64 [int64],
+                64 range_end: Bytes [bytes = "bytes"],
+            }
 
-    /// One of its fields is there.
-    RequestOp {
-        1 request_range: Option<RangeRequest> [message, optional],
-        2 request_put: Option<PutRequest> [message, optional],
-        3 request_delete_range: Option<DeleteRangeRequest> [message, optional],
-        4 request_txn: Option<TxnRequest> [message, optional],
-    }
+            /// One of its fields is there.
+            RequestOp {
+                1 request_range: Option<RangeRequest> [message, optional],
+                2 request_put: Option<PutRequest> [message, optional],
+                3 request_delete_range: Option<DeleteRangeRequest> [message, optional],
+                4 request_txn: Option<TxnRequest> [message, optional],
+            }
 
-    /// One of its fields is there.
-    ResponseOp {
-        1 response_range: Option<RangeResponse> [message, optional],
-        2 response_put: Option<PutResponse> [message, optional],
-        3 response_delete_range: Option<DeleteRangeResponse> [message, optional],
-        4 response_txn: Option<TxnResponse> [message, optional],
-    }
+            /// One of its fields is there.
+            ResponseOp {
+                1 response_range: Option<RangeResponse> [message, optional],
+                2 response_put: Option<PutResponse> [message, optional],
+                3 response_delete_range: Option<DeleteRangeResponse> [message, optional],
+                4 response_txn: Option<TxnResponse> [message, optional],
+            }
 
-    TxnRequest {
-        1 compare: Vec<Compare> [message, repeated],
-        2 success: Vec<RequestOp> [message, repeated],
-        3 failure: Vec<RequestOp> [message, repeated],
-    }
+            TxnRequest {
+                1 compare: Vec<Compare> [message, repeated],
+                2 success: Vec<RequestOp> [message, repeated],
+                3 failure: Vec<RequestOp> [message, repeated],
+            }
 
-    TxnResponse {
-        1 header: Option<ResponseHeader> [message, optional],
-        2 succeeded: bool [bool],
-        3 responses: Vec<ResponseOp> [message, repeated],
-    }
+            TxnResponse {
+                1 header: Option<ResponseHeader> [message, optional],
+                2 succeeded: bool [bool],
+                3 responses: Vec<ResponseOp> [message, repeated],
+            }
 
-    CompactionRequest {
-        1 revision: i64 [int64],
-    }
+            CompactionRequest {
+                1 revision: i64 [int64],
+            }
+        }
+    };
 }
+
+kv_messages!(messages);
 
 /// Declares enumerations of protobuf.
 #[doc(hidden)]

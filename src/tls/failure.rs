@@ -42,7 +42,9 @@ impl Failure {
         io::Error::new(io::ErrorKind::InvalidData, self)
     }
 
-    pub(super) fn from_tls(error: &Error) -> Failure {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_tls(error: &Error) -> Failure {
         match error {
             Error::InvalidCertificate(reason) => Failure::Refused(about_certificate(reason)),
             Error::InvalidCertRevocationList(reason) => Failure::Refused(format!(

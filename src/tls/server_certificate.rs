@@ -79,6 +79,12 @@ impl ServerCertificate {
         Some(common_name(connection.peer_certificates()?.first()?).unwrap_or_default())
     }
 
+    /// The present settings, for a connection whose session another library drives.
+    #[must_use]
+    pub fn config(&self) -> ServerConfig {
+        self.0.with(|(config, _)| ServerConfig::clone(config))
+    }
+
     /// When the certificate, and the CAs in its file, are valid.
     #[must_use]
     pub fn validity(&self) -> Validity {

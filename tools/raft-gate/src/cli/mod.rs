@@ -15,6 +15,7 @@ use raft_node::config::{self, Gate, Loaded, Overrides, Place, USUAL_FILES};
 use raft_node::daemon::exit::CONFIGURATION;
 use raft_node::daemon::{self, Lines, Log, LogOptions, Speaker};
 use raft_node::tls::ServerCertificate;
+use rustix::process::{Resource, getrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook_mio::v1_0::Signals;
 use socket2::SockRef;
@@ -146,8 +147,11 @@ fn serve(
     let level = if etcd.is_some() { cluster::ETCD_LEVEL } else { cluster::REDIS_LEVEL };
     let cluster = Arc::new(Cluster::new(level));
     let reach = (&options, &access);
-    let start =
-        |listener| Etcd::start((listener, certificate.clone()), reach, &gate, Arc::clone(&cluster));
+    let taken = own_descriptors + redis.as_ref().map_or(0, |_| gate.max_clients);
+    let spare = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(taken);
+    let start = |listener| {
+        Etcd::start((listener, certificate.clone()), reach, (&gate, spare), Arc::clone(&cluster))
+    };
     let etcd = etcd.map(start).transpose()?;
     let settings = Settings {
         timeout: gate.timeout,

@@ -3,7 +3,19 @@
 use bytes::Bytes;
 pub(super) use raft_node::etcd::messages::*;
 
-raft_node::messages! {
+use super::fields::json_fields;
+
+/// Declares messages with their forms in protobuf and in JSON.
+macro_rules! declare {
+    ($($messages:tt)*) => {
+        raft_node::messages! { $($messages)* }
+        json_fields! { $($messages)* }
+    };
+}
+
+raft_node::kv_messages!(json_fields);
+
+declare! {
     /// A request without fields.
     Empty {}
 

@@ -1,16 +1,17 @@
 //! What the etcd side of the gate tells of itself.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::api::Api;
 use super::places::Places;
 use crate::metrics::Metric;
 
 /// What it has done since the start, and what it does now.
-#[derive(Debug)]
 pub(crate) struct Metrics {
     pub(super) connections: Arc<Places>,
-    pub(super) watches: Arc<Places>,
+    api: Arc<Api>,
     pub(super) accepted: AtomicU64,
     pub(super) refused: AtomicU64,
     pub(super) requests: AtomicU64,
@@ -18,10 +19,10 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn new(connections: Arc<Places>, watches: Arc<Places>) -> Metrics {
+    pub(super) fn new(connections: Arc<Places>, api: Arc<Api>) -> Metrics {
         let count = AtomicU64::default;
         let (accepted, refused, requests, errors) = (count(), count(), count(), count());
-        Metrics { connections, watches, accepted, refused, requests, errors }
+        Metrics { connections, api, accepted, refused, requests, errors }
     }
 
     /// The lines of `INFO`.
@@ -31,7 +32,7 @@ impl Metrics {
 
     pub(crate) fn list(&self) -> [Metric; 6] {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let (connections, watches) = (self.connections.taken(), self.watches.taken());
+        let (connections, watches) = (self.connections.taken(), self.api.watches.count());
         [
             ("etcd_connections", "Open connections of etcd clients.", connections as u64),
             ("etcd_watches", "Watches of etcd clients.", watches as u64),
@@ -52,5 +53,11 @@ impl Metrics {
                 count(&self.errors),
             ),
         ]
+    }
+}
+
+impl fmt::Debug for Metrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.lines())
     }
 }

@@ -5,6 +5,7 @@ mod api;
 mod auth;
 mod election;
 mod failure;
+mod fields;
 mod header;
 mod kv;
 mod lease;

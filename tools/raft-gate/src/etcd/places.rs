@@ -10,9 +10,9 @@ pub(super) struct Places {
     free: AtomicUsize,
 }
 
-/// A place that is free again when this is dropped.
+/// Places that are free again when this is dropped.
 #[derive(Debug)]
-pub(super) struct Place(Arc<Places>);
+pub(super) struct Place(Arc<Places>, usize);
 
 impl Places {
     pub(super) fn new(all: usize) -> Arc<Places> {
@@ -20,25 +20,24 @@ impl Places {
     }
 
     pub(super) fn take(self: &Arc<Places>) -> Option<Place> {
-        let less = |free: usize| free.checked_sub(1);
+        self.take_many(1)
+    }
+
+    /// Takes all of these places, or none.
+    pub(super) fn take_many(self: &Arc<Places>, count: usize) -> Option<Place> {
+        let less = |free: usize| free.checked_sub(count);
         let taken = self.free.fetch_update(Ordering::AcqRel, Ordering::Acquire, less);
-        taken.ok().map(|_| Place(Arc::clone(self)))
+        taken.ok().map(|_| Place(Arc::clone(self), count))
     }
 
     pub(super) fn taken(&self) -> usize {
         self.all - self.free.load(Ordering::Acquire)
     }
-
-    /// Takes all places for good if they are free. Returns whether they are all taken in this way.
-    pub(super) fn close(&self) -> bool {
-        let closed = self.free.compare_exchange(self.all, 0, Ordering::AcqRel, Ordering::Acquire);
-        closed.is_ok()
-    }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.0.free.fetch_add(1, Ordering::AcqRel);
+        self.0.free.fetch_add(self.1, Ordering::AcqRel);
     }
 }
 
@@ -48,15 +47,11 @@ mod tests {
 
     #[test]
     fn a_place_is_free_again_when_it_is_dropped() {
-        let places = Places::new(2);
-        let first = places.take();
-        assert!(first.is_some());
-        let second = places.take();
-        assert!(second.is_some() && places.take().is_none());
-        drop(first);
+        let places = Places::new(3);
+        let (one, two) = (places.take(), places.take_many(2));
+        assert!(one.is_some() && two.is_some() && places.take().is_none());
+        drop(two);
+        assert!(places.take_many(3).is_none());
         assert_eq!(places.taken(), 1);
-        assert!(!places.close(), "one is taken");
-        drop(second);
-        assert!(places.close() && places.take().is_none());
     }
 }

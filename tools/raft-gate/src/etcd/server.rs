@@ -1,42 +1,213 @@
-//! Accepts connections.
+//! Accepts connections, and bounds what they take together.
 
-use std::net::TcpListener;
-use std::sync::Arc;
+mod answers;
+mod connection;
+mod grpc;
+mod json;
+mod requests;
+mod routes;
+mod socket;
 
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use log::warn;
 use raft_node::client::{Access, Options};
 use raft_node::config;
 use raft_node::tls::ServerCertificate;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
+use super::api::Api;
 use super::metrics::Metrics;
+use super::places::{Place, Places};
 use crate::cluster::Cluster;
 use crate::exit::Exit;
 
+/// The file descriptors for [`MIN_CONNECTIONS`], for refusals and for the connections to the nodes.
 pub(crate) const DESCRIPTORS: u64 = 1400;
 
-#[derive(Debug)]
-pub(crate) struct Etcd {}
+/// The limit of connections is between these two, as far as there are descriptors.
+const MIN_CONNECTIONS: u64 = 1000;
+const MAX_CONNECTIONS: u64 = 10_000;
+
+/// How many more connections are told that there are too many.
+const MAX_REFUSED: usize = 32;
+
+/// The most calls at a time, streams included.
+const MAX_CALLS: usize = 128 << 10;
+
+/// Short and long messages have separate memory, so that large lists can't displace other calls.
+const SHORT_MESSAGE_BYTES: usize = 64 << 10;
+const MAX_SHORT_BYTES: usize = 256 << 20;
+const MAX_LONG_BYTES: usize = 1 << 30;
+
+/// The time for a client to send a request or to read an answer, unless ten timeouts are shorter.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// How long the head of a watch in JSON waits for the cluster, unless the timeout is shorter.
+const HEAD_TIME: Duration = Duration::from_millis(2400);
+
+/// The pause after a failure to accept a connection.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Each kind of failed connection is logged once in this time.
+const REPEAT: Duration = Duration::from_secs(10);
+
+const MAX_THREADS: usize = 8;
+
+/// The server for clients of etcd.
+pub(crate) struct Etcd(Arc<Shared>);
+
+struct Shared {
+    /// What clients are shown if they must use TLS.
+    certificate: Option<ServerCertificate>,
+    api: Arc<Api>,
+    metrics: Arc<Metrics>,
+    patience: Duration,
+    head_time: Duration,
+    refusals: Arc<Places>,
+    calls: Arc<Places>,
+    short_bytes: Arc<Places>,
+    long_bytes: Arc<Places>,
+    is_stopping: watch::Sender<bool>,
+    handshake_failed: Seldom,
+    connection_failed: Seldom,
+}
+
+/// When an event was last logged.
+#[derive(Default)]
+struct Seldom(Mutex<Option<Instant>>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Protocol {
+    Grpc,
+    Json,
+}
 
 impl Etcd {
+    /// Starts to accept connections. It may take `spare_descriptors` beyond [`DESCRIPTORS`].
     pub(crate) fn start(
-        (listener, certificate): (TcpListener, Option<ServerCertificate>),
+        (listener, certificate): (std::net::TcpListener, Option<ServerCertificate>),
         (options, access): (&Options, &Access),
-        settings: &config::Gate,
+        (settings, spare_descriptors): (&config::Gate, u64),
         cluster: Arc<Cluster>,
     ) -> Result<Etcd, Exit> {
-        todo!()
+        let refused = |error| Exit::System { what: "to wait for events", error };
+        // The runtime lasts as long as the process: dropping it would wait for name look-ups.
+        let runtime = Box::leak(Box::new(runtime().map_err(refused)?));
+        let _entered = runtime.enter();
+        let scheme = if certificate.is_some() { "https" } else { "http" };
+        let own_url = format!("{scheme}://{}", listener.local_addr().map_err(refused)?);
+        listener.set_nonblocking(true).map_err(refused)?;
+        let listener = TcpListener::from_std(listener).map_err(refused)?;
+        let api = Api::new((options, access), settings, cluster, own_url);
+        let connections = MIN_CONNECTIONS.saturating_add(spare_descriptors).min(MAX_CONNECTIONS);
+        let shared = Arc::new(Shared {
+            certificate,
+            metrics: Arc::new(Metrics::new(Places::new(connections as usize), Arc::clone(&api))),
+            api,
+            patience: PATIENCE.min(settings.timeout * 10),
+            head_time: HEAD_TIME.min(settings.timeout),
+            refusals: Places::new(MAX_REFUSED),
+            calls: Places::new(MAX_CALLS),
+            short_bytes: Places::new(MAX_SHORT_BYTES),
+            long_bytes: Places::new(MAX_LONG_BYTES),
+            is_stopping: watch::Sender::new(false),
+            handshake_failed: Seldom::default(),
+            connection_failed: Seldom::default(),
+        });
+        runtime.spawn(Arc::clone(&shared).accept(listener));
+        Ok(Etcd(shared))
     }
 
     pub(crate) fn metrics(&self) -> Arc<Metrics> {
-        todo!()
+        Arc::clone(&self.0.metrics)
     }
 
-    pub(crate) fn begin_to_stop(&self) {}
+    /// Accepts no more connections and calls, and ends the streams.
+    pub(crate) fn begin_to_stop(&self) {
+        self.0.is_stopping.send_replace(true);
+    }
 
+    /// Whether every call is answered.
     pub(crate) fn has_stopped(&self) -> bool {
-        todo!()
+        self.0.metrics.connections.taken() == 0
     }
 
+    /// The sessions that the gate has opened for the changes of clients.
     pub(crate) fn sessions(&self) -> Vec<(Access, Vec<u8>)> {
-        todo!()
+        self.0.api.sessions()
+    }
+}
+
+/// A runtime for half of the processors, since a node often has the others. With one thread, a call
+/// never changes threads.
+fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    let processors = thread::available_parallelism().map_or(1, usize::from);
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads((processors / 2).clamp(1, MAX_THREADS));
+    builder.thread_name("etcd").enable_all().build()
+}
+
+impl Shared {
+    async fn accept(self: Arc<Shared>, listener: TcpListener) {
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = self.stopping() => return,
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok((stream, address)) => self.admit(stream, address),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    warn!(reason:% = error; "accept_failed");
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn admit(self: &Arc<Shared>, stream: TcpStream, address: SocketAddr) {
+        let place = self.metrics.connections.take();
+        let is_refused = place.is_none();
+        let counter = if is_refused { &self.metrics.refused } else { &self.metrics.accepted };
+        counter.fetch_add(1, Ordering::Relaxed);
+        // If there are too many even for a refusal, the connection just ends.
+        let Some(place) = place.or_else(|| self.refusals.take()) else { return };
+        let shared = Arc::clone(self);
+        tokio::spawn(async move {
+            connection::serve(shared, stream, address, is_refused).await;
+            drop(place);
+        });
+    }
+
+    /// Ends when the gate begins to stop.
+    fn stopping(&self) -> impl Future<Output = ()> + use<> {
+        let mut is_stopping = self.is_stopping.subscribe();
+        async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
+    }
+
+    /// Reserves the memory of a message.
+    fn reserve(&self, bytes: usize) -> Option<Place> {
+        let is_short = bytes <= SHORT_MESSAGE_BYTES;
+        if is_short { &self.short_bytes } else { &self.long_bytes }.take_many(bytes)
+    }
+}
+
+impl Seldom {
+    /// Whether the event is to be logged now.
+    fn is_due(&self) -> bool {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last.is_none_or(|last| last.elapsed() >= REPEAT);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
     }
 }

@@ -1,0 +1,153 @@
+//! Writes the answer to a call.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Frame;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use prost::Message;
+use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
+
+use super::connection::Peer;
+use super::{Protocol, grpc, json};
+use crate::etcd::api::Messages;
+use crate::etcd::fields::Json;
+use crate::etcd::places::Place;
+
+/// How a call that waits ends when the gate stops. Clients then try another gate.
+pub(super) const STOPPED: Problem = Problem {
+    code: Code::Unavailable,
+    text: std::borrow::Cow::Borrowed("etcdserver: server stopped"),
+};
+
+type Body = UnsyncBoxBody<Bytes, Infallible>;
+pub(super) type Response = hyper::Response<Body>;
+
+pub(super) struct Answers {
+    pub(super) peer: Arc<Peer>,
+    pub(super) protocol: Protocol,
+    /// The place of the call, unless there are too many.
+    pub(super) place: Option<Place>,
+}
+
+/// Bytes that hyper drops when it has sent them.
+struct Unsent {
+    bytes: Vec<u8>,
+    _memory: Place,
+    _deadline: Option<Place>,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Answers {
+    /// The answer of a call that has only one.
+    pub(super) fn only<A: Message + Json>(self, answer: Result<A, Problem>) -> Response {
+        if self.protocol == Protocol::Json {
+            return self.page(json::CONTENT_TYPE, answer.map(|it| json::encode(&it)));
+        }
+        match answer.and_then(|it| self.unsent(grpc::encode(&it))) {
+            Ok(bytes) => {
+                let frames = [Frame::data(bytes), Frame::trailers(grpc::status(None))];
+                streamed(grpc::CONTENT_TYPE, stream::iter(frames))
+            }
+            Err(problem) => self.error(&problem),
+        }
+    }
+
+    /// An answer with a known length.
+    pub(super) fn page(self, kind: &'static str, page: Result<Vec<u8>, Problem>) -> Response {
+        match page.and_then(|page| self.unsent(page)) {
+            Ok(bytes) => response(kind, Full::new(bytes).boxed_unsync()),
+            Err(problem) => self.error(&problem),
+        }
+    }
+
+    pub(super) fn error(self, problem: &Problem) -> Response {
+        self.error_as(problem, json::error)
+    }
+
+    /// An error that has this form in JSON.
+    pub(super) fn error_as(self, problem: &Problem, form: fn(&Problem) -> Vec<u8>) -> Response {
+        self.count_error();
+        if self.protocol == Protocol::Grpc {
+            let mut response = response(grpc::CONTENT_TYPE, Body::default());
+            response.headers_mut().extend(grpc::status(Some(problem)));
+            return response;
+        }
+        let body = Full::from(form(problem)).boxed_unsync();
+        let mut response = response(json::CONTENT_TYPE, body);
+        *response.status_mut() = json::status(problem);
+        response
+    }
+
+    /// The messages, until the gate stops.
+    pub(super) fn until_stop<A: 'static>(&self, mut messages: Messages<A>) -> Messages<A> {
+        let mut stopping = self.peer.shared.stopping().boxed().fuse();
+        let next = stream::poll_fn(move |context| match stopping.poll_unpin(context) {
+            Poll::Ready(()) => Poll::Ready(Some(Err(STOPPED))),
+            Poll::Pending => messages.poll_next_unpin(context),
+        });
+        next.boxed()
+    }
+
+    /// Sends each message in a frame of its own, since clients of the JSON API parse each chunk alone.
+    pub(super) fn all<A: Message + Json + 'static>(self, messages: Messages<A>) -> Response {
+        let (kind, encode): (_, fn(&A) -> _) = match self.protocol {
+            Protocol::Grpc => (grpc::CONTENT_TYPE, |it| grpc::encode(it)),
+            Protocol::Json => (json::CONTENT_TYPE, |it| json::encode_streamed(it)),
+        };
+        let next = move |state: Option<(Answers, Messages<A>)>| async move {
+            let (answers, mut messages) = state?;
+            match messages.next().await.map(|message| answers.unsent(encode(&message?))) {
+                Some(Ok(bytes)) => Some((Frame::data(bytes), Some((answers, messages)))),
+                end => Some((answers.last_frame(end.and_then(Result::err))?, None)),
+            }
+        };
+        streamed(kind, stream::unfold(Some((self, messages)), next).fuse())
+    }
+
+    fn last_frame(self, problem: Option<Problem>) -> Option<Frame<Bytes>> {
+        problem.iter().for_each(|_| self.count_error());
+        match self.protocol {
+            Protocol::Grpc => Some(Frame::trailers(grpc::status(problem.as_ref()))),
+            // Clients of the JSON API reconnect when a stream just ends.
+            Protocol::Json => Some(Frame::data(
+                json::streamed_error(&problem.filter(|it| *it != STOPPED)?).into(),
+            )),
+        }
+    }
+
+    /// Counts the bytes as memory, and gives the client a deadline to read them.
+    fn unsent(&self, bytes: Vec<u8>) -> Result<Bytes, Problem> {
+        // Unlike `BUSY`, this error says that the call may have taken effect.
+        let memory = self.peer.shared.reserve(bytes.len()).ok_or(TIMED_OUT)?;
+        Ok(Bytes::from_owner(Unsent { bytes, _memory: memory, _deadline: self.peer.deadline() }))
+    }
+
+    fn count_error(&self) {
+        self.peer.shared.metrics.errors.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+fn response(kind: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+fn streamed(
+    kind: &'static str,
+    frames: impl Stream<Item = Frame<Bytes>> + Send + 'static,
+) -> Response {
+    response(kind, StreamBody::new(frames.map(Ok)).boxed_unsync())
+}

@@ -1,0 +1,175 @@
+//! A connection of a client, with HTTP/1 or HTTP/2.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use hyper::service::service_fn;
+use hyper::{Method, Version};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use log::warn;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::socket::{Socket, Unopened};
+use super::{Shared, routes};
+use crate::etcd::api::User;
+use crate::etcd::places::{Place, Places};
+
+/// How long a connection may be idle before its first request, and with HTTP/1 between two.
+const IDLE_TIME: Duration = Duration::from_secs(300);
+
+/// How long a connection beyond the limit stays open for its refusal.
+const REFUSAL_TIME: Duration = Duration::from_secs(5);
+
+/// The most calls at a time on one connection. gRPC clients hold further ones back.
+const MAX_STREAMS: u32 = 16 << 10;
+
+/// How much a client may send ahead. The library counts each unread frame as 256 bytes, and ends the
+/// connection at half of its window. So that window must be far larger than that of a stream, which
+/// thousands of tiny keepalives may fill.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
+/// The most that HTTP/1 buffers, which also bounds the head of a request.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// What the calls of a connection share.
+pub(super) struct Peer {
+    pub(super) shared: Arc<Shared>,
+    /// The user of calls without a token.
+    pub(super) user: User,
+    /// Whether the connection is beyond the limit.
+    pub(super) is_refused: bool,
+    /// The messages that the client hasn't fully sent or read: those begun in an even period of patience,
+    /// and in an odd one. This saves a timer for each message.
+    unfinished: [Arc<Places>; 2],
+    period: AtomicUsize,
+}
+
+impl Peer {
+    /// The connection ends unless the result is dropped by the end of the next period.
+    pub(super) fn deadline(&self) -> Option<Place> {
+        self.unfinished[self.period.load(Ordering::Relaxed) % 2].take()
+    }
+
+    /// Ends when the client has missed a deadline.
+    async fn too_slow(&self) {
+        for next in 1.. {
+            sleep(self.shared.patience).await;
+            if self.unfinished[next % 2].taken() > 0 {
+                return;
+            }
+            self.period.store(next, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Serves a connection until it ends, and logs why if that is unusual.
+pub(super) async fn serve(
+    shared: Arc<Shared>,
+    stream: TcpStream,
+    client: SocketAddr,
+    is_refused: bool,
+) {
+    let lifetime = |usual| if is_refused { REFUSAL_TIME } else { usual };
+    let open = timeout(lifetime(IDLE_TIME), Socket::open(stream, shared.certificate.as_ref()));
+    let opened = tokio::select! {
+        opened = open => opened,
+        () = shared.stopping() => return,
+    };
+    let (socket, user) = match opened {
+        Ok(Ok(opened)) => opened,
+        Ok(Err(Unopened(Some(reason)))) if shared.handshake_failed.is_due() => {
+            return warn!(client:%, reason; "handshake_failed");
+        }
+        _ => return,
+    };
+    let unfinished = [(); 2].map(|()| Places::new(usize::MAX));
+    let peer = Arc::new(Peer { shared, user, is_refused, unfinished, period: AtomicUsize::new(0) });
+    tokio::select! {
+        biased;
+        served = serve_requests(&peer, socket) => {
+            let reason = served.err().and_then(|error| unusual(&*error));
+            if let Some(reason) = reason.filter(|_| peer.shared.connection_failed.is_due()) {
+                warn!(client:%, reason; "connection_failed");
+            }
+        }
+        () = peer.too_slow() => {
+            let reason = "it doesn't finish a request, or doesn't read an answer";
+            warn!(client:%, reason; "client_expelled");
+        }
+        () = sleep(REFUSAL_TIME), if is_refused => {}
+    }
+}
+
+async fn serve_requests(
+    peer: &Arc<Peer>,
+    socket: Socket,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let hides_end = Arc::clone(&socket.hides_end);
+    let service = service_fn(|request: hyper::Request<_>| {
+        let is_probe = request.method() != Method::POST && request.version() < Version::HTTP_2;
+        let mut answer = routes::answer(peer, request);
+        if is_probe {
+            hides_end.store(true, Ordering::Relaxed);
+            answer = show_end_after(answer, Arc::clone(&hides_end)).boxed();
+        }
+        answer.map(Ok::<_, Infallible>)
+    });
+    let builder = builder(peer.is_refused);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
+    tokio::select! {
+        biased;
+        served = &mut connection => return served,
+        () = peer.shared.stopping() => connection.as_mut().graceful_shutdown(),
+    }
+    connection.await
+}
+
+/// Waits for an answer, and then has the connection read again.
+async fn show_end_after<T>(answer: impl Future<Output = T>, hides_end: Arc<AtomicBool>) -> T {
+    let answer = answer.await;
+    hides_end.store(false, Ordering::Relaxed);
+    std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await.wake();
+    answer
+}
+
+fn builder(is_refused: bool) -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIME)
+        .max_buf_size(BUFFER_BYTES)
+        .keep_alive(!is_refused)
+        .title_case_headers(true)
+        .auto_date_header(false);
+    builder
+        .http2()
+        .max_concurrent_streams(MAX_STREAMS)
+        // A client may cancel all its calls at once.
+        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .auto_date_header(false);
+    builder
+}
+
+/// The reason of a failure, unless the client has just left or was idle.
+fn unusual(error: &(dyn Error + 'static)) -> Option<String> {
+    let error = error.downcast_ref::<hyper::Error>()?;
+    match error.source() {
+        _ if error.is_incomplete_message() || error.is_timeout() => None,
+        None => Some(error.to_string()),
+        Some(cause) => (!cause.is::<io::Error>()).then(|| format!("{error}: {cause}")),
+    }
+}

@@ -1,0 +1,76 @@
+//! gRPC on top of HTTP/2: each message has a prefix of five bytes, and trailers have the status.
+
+use std::any::TypeId;
+use std::fmt::Write;
+
+use bytes::Bytes;
+use hyper::HeaderMap;
+use hyper::header::{HeaderName, HeaderValue};
+use prost::Message;
+use raft_node::etcd::messages::TxnRequest;
+use raft_node::etcd::problem::{Code, Problem, TOO_LARGE, TOO_MANY_OPS};
+use raft_node::etcd::{MAX_REQUEST_BYTES, is_bounded};
+
+use super::requests::malformed;
+
+pub(super) const CONTENT_TYPE: &str = "application/grpc";
+
+/// Whether the message is compressed, and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// The length of the first message with its prefix, if all of it has arrived.
+pub(super) fn first_length(bytes: &[u8]) -> Result<Option<usize>, Problem> {
+    let Some(&[is_compressed, ref length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
+        return Ok(None);
+    };
+    match u32::from_be_bytes(*length) as usize {
+        _ if is_compressed != 0 => {
+            Err(Problem::new(Code::Unimplemented, "raft-gate doesn't read compressed requests"))
+        }
+        length if length > MAX_REQUEST_BYTES => Err(TOO_LARGE),
+        length => Ok(Some(PREFIX_BYTES + length).filter(|&length| length <= bytes.len())),
+    }
+}
+
+/// Reads a message of [`first_length`].
+pub(super) fn decode<Q: Message + Default + 'static>(mut bytes: Bytes) -> Result<Q, Problem> {
+    let message = bytes.split_off(PREFIX_BYTES);
+    // An empty operation takes two bytes on the wire, and hundreds in memory.
+    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !is_bounded(&message) {
+        return Err(TOO_MANY_OPS);
+    }
+    Q::decode(message).map_err(malformed)
+}
+
+pub(super) fn encode(message: &impl Message) -> Vec<u8> {
+    let length = message.encoded_len();
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.push(0);
+    // The memory for answers refuses a longer one.
+    bytes.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    message.encode_raw(&mut bytes);
+    bytes
+}
+
+/// The trailers of a call that ends with this problem, or without one.
+pub(super) fn status(problem: Option<&Problem>) -> HeaderMap {
+    let mut trailers = HeaderMap::with_capacity(1);
+    let code = problem.map_or(HeaderValue::from_static("0"), |it| (it.code as i32).into());
+    trailers.insert(const { HeaderName::from_static("grpc-status") }, code);
+    if let Some(problem) = problem {
+        let text = percent_encoded(&problem.text).try_into().expect("it is visible ASCII");
+        trailers.insert("grpc-message", text);
+    }
+    trailers
+}
+
+fn percent_encoded(text: &str) -> String {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        match byte {
+            b' '..=b'~' if byte != b'%' => encoded.push(byte.into()),
+            _ => write!(encoded, "%{byte:02X}").expect("a string takes everything"),
+        }
+    }
+    encoded
+}

@@ -1,0 +1,103 @@
+//! The JSON API on top of HTTP: objects follow each other in a body, and errors have a status.
+
+use hyper::StatusCode;
+use raft_node::etcd::problem::{BUSY, Code, NO_SPACE, Problem};
+use serde_json::Value;
+
+use super::requests::malformed;
+use crate::etcd::fields::{Json, Nullable};
+
+pub(super) const CONTENT_TYPE: &str = "application/json";
+
+/// The longest request: 1.5 MiB, the limit of etcd, in base64.
+pub(super) const MAX_REQUEST_BYTES: usize = 2 << 20;
+
+/// The most objects in a request. The largest transaction of etcd has fewer.
+const MAX_OBJECTS: usize = 4096;
+
+/// Finds the end of an object that arrives in pieces. It looks at each byte once.
+#[derive(Default)]
+pub(super) struct Scanner {
+    scanned: usize,
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Scanner {
+    /// The length of the first object, if all of it has arrived. The next call must come without it.
+    pub(super) fn first_length(&mut self, bytes: &[u8]) -> Option<usize> {
+        for byte in &bytes[self.scanned..] {
+            self.scanned += 1;
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'"' => self.is_in_string = !self.is_in_string,
+                _ if self.is_in_string => self.is_escaped = *byte == b'\\',
+                b'{' => self.depth += 1,
+                b'}' if self.depth > 1 => self.depth -= 1,
+                b'}' => return Some(std::mem::take(self).scanned),
+                _ => {}
+            }
+        }
+        None
+    }
+}
+
+/// Reads the first object, if there is one.
+pub(super) fn decode<Q: Json>(bytes: &[u8]) -> Result<Option<Q>, Problem> {
+    // Bytes are in base64, which has no braces.
+    if memchr::memchr_iter(b'{', bytes).count() > MAX_OBJECTS {
+        let text = format!("a request has at most {MAX_OBJECTS} objects");
+        return Err(Problem::new(Code::InvalidArgument, text));
+    }
+    let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<Nullable<Q>>();
+    values.find_map(|value| value.map(|it| it.0).transpose()).transpose().map_err(malformed)
+}
+
+pub(super) fn encode(message: &impl Json) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    message.write("", &mut bytes);
+    bytes
+}
+
+/// A message of a stream.
+pub(super) fn encode_streamed(message: &impl Json) -> Vec<u8> {
+    let mut bytes = br#"{"result":"#.to_vec();
+    message.write("", &mut bytes);
+    bytes.extend_from_slice(b"}\n");
+    bytes
+}
+
+/// Whatever may soon be over is `Unavailable`, also where etcd has another code: Patroni then tries again
+/// or asks another gate, and after other errors the primary gives up.
+fn code(problem: &Problem) -> Code {
+    if [NO_SPACE, BUSY].contains(problem) { Code::Unavailable } else { problem.code }
+}
+
+/// The status that etcd's gateway gives an answer with this code.
+pub(super) fn status(problem: &Problem) -> StatusCode {
+    match code(problem) {
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+pub(super) fn error(problem: &Problem) -> Vec<u8> {
+    let (text, code) = (Value::from(&*problem.text), code(problem) as i32);
+    format!(r#"{{"error":{text},"message":{text},"code":{code}}}"#).into()
+}
+
+/// An error in a stream has other fields.
+pub(super) fn streamed_error(problem: &Problem) -> Vec<u8> {
+    let (text, code, status) = (Value::from(&*problem.text), code(problem) as i32, status(problem));
+    let (number, reason) = (status.as_u16(), status.canonical_reason().unwrap_or_default());
+    let codes = format!(r#""grpc_code":{code},"http_code":{number}"#);
+    format!(r#"{{"error":{{{codes},"message":{text},"http_status":"{reason}"}}}}"#).into()
+}

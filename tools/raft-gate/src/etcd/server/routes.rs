@@ -1,0 +1,283 @@
+//! Which path does what, in both protocols.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HOST, HeaderName, ORIGIN};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, Version};
+use prost::Message;
+use raft_node::etcd::problem::{BUSY, Code, Problem};
+use tokio::time::timeout;
+
+use super::answers::{Answers, Response, STOPPED};
+use super::connection::Peer;
+use super::requests::Requests;
+use super::{Protocol, grpc, json};
+use crate::etcd::api::{Call, Messages, User, VERSION};
+use crate::etcd::fields::Json;
+use crate::etcd::messages::WatchRequest;
+use crate::files::certificate_metrics;
+use crate::metrics::prometheus;
+
+/// What the paths of the JSON API begin with. Clients of etcd before 3.4 use the last two.
+const JSON_PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
+
+/// Keepalives in a JSON body of up to this length are answered together.
+const SHORT_BODY_BYTES: u64 = 16 << 10;
+
+/// A call with its two directions.
+struct Exchange {
+    call: Call,
+    requests: Requests,
+    answers: Answers,
+}
+
+type Handler = fn(Exchange) -> BoxFuture<'static, Response>;
+
+/// The handler of a call with one request and one answer. One that `waits` ends when the gate stops.
+macro_rules! unary {
+    ($method:ident $(, $waits:ident)?) => {
+        |Exchange { call, mut requests, answers }| {
+            Box::pin(async move {
+                let answer = match requests.only().await {
+                    Ok(request) => call.$method(request),
+                    Err(problem) => return refuse(requests, answers, problem).await,
+                };
+                $(let answer = $waits(answer, &answers.peer);)?
+                let answer = answer.await;
+                answers.only(answer)
+            })
+        }
+    };
+}
+
+/// The handler for the name of a gRPC method, or for a path of the JSON API without its prefix.
+fn method(name: &str) -> Option<Handler> {
+    Some(match name {
+        "/etcdserverpb.KV/Put" | "kv/put" => unary!(put),
+        "/etcdserverpb.KV/Range" | "kv/range" => unary!(range),
+        "/etcdserverpb.KV/Txn" | "kv/txn" => unary!(txn),
+        "/etcdserverpb.KV/DeleteRange" | "kv/deleterange" => unary!(delete_range),
+        "/etcdserverpb.KV/Compact" | "kv/compaction" => unary!(compact),
+        "/etcdserverpb.Watch/Watch" | "watch" => |it| watch(it).boxed(),
+        "/etcdserverpb.Lease/LeaseGrant" | "lease/grant" => unary!(lease_grant),
+        "/etcdserverpb.Lease/LeaseKeepAlive" | "lease/keepalive" => |it| keep_alive(it).boxed(),
+        "/etcdserverpb.Lease/LeaseRevoke" | "lease/revoke" | "kv/lease/revoke" => {
+            unary!(lease_revoke)
+        }
+        "/etcdserverpb.Lease/LeaseTimeToLive" | "lease/timetolive" | "kv/lease/timetolive" => {
+            unary!(lease_time_to_live)
+        }
+        "/etcdserverpb.Lease/LeaseLeases" | "lease/leases" | "kv/lease/leases" => {
+            unary!(lease_leases)
+        }
+        "/etcdserverpb.Cluster/MemberList" | "cluster/member/list" => unary!(member_list),
+        "/etcdserverpb.Maintenance/Status" | "maintenance/status" => unary!(status),
+        "/etcdserverpb.Maintenance/Alarm" | "maintenance/alarm" => unary!(alarm),
+        "/etcdserverpb.Auth/Authenticate" | "auth/authenticate" => unary!(authenticate),
+        "/v3lockpb.Lock/Lock" | "lock/lock" => unary!(lock, waits),
+        "/v3lockpb.Lock/Unlock" | "lock/unlock" => unary!(unlock),
+        "/v3electionpb.Election/Campaign" | "election/campaign" => unary!(campaign, waits),
+        "/v3electionpb.Election/Proclaim" | "election/proclaim" => unary!(proclaim),
+        "/v3electionpb.Election/Leader" | "election/leader" => unary!(leader),
+        "/v3electionpb.Election/Resign" | "election/resign" => unary!(resign),
+        "/v3electionpb.Election/Observe" | "election/observe" => |it| observe(it).boxed(),
+        _ => return None,
+    })
+}
+
+/// Calls that make no sense here: how their gRPC names and JSON paths begin, and what does the job.
+const REPLACED: &[(&str, &str, &str)] = &[
+    ("Maintenance/Snapshot", "maintenance/snapshot", "run `raft-ctl snapshot save FILE`"),
+    ("Maintenance/Hash", "maintenance/hash", "run `raft-ctl hash`"),
+    ("Maintenance/MoveLeader", "maintenance/transfer-leadership", "run `raft-ctl transfer-leader`"),
+    (
+        "Maintenance/Defragment",
+        "maintenance/defragment",
+        "nothing needs defragmentation, and `raft-ctl snapshot trigger` shortens the log",
+    ),
+    ("Cluster/MemberAdd", "cluster/member/add", "run `raft-ctl members add`"),
+    ("Cluster/MemberRemove", "cluster/member/remove", "run `raft-ctl members rm`"),
+    ("Cluster/MemberPromote", "cluster/member/promote", "run `raft-ctl members promote`"),
+    ("Cluster/MemberUpdate", "cluster/member/update", "see `raft-ctl members`"),
+    ("Auth/Role", "auth/role/", "see `raft-ctl role`"),
+    ("Auth/", "auth/", "see `raft-ctl user`"),
+];
+
+/// Begins to answer a request.
+pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<'static, Response> {
+    peer.shared.metrics.requests.fetch_add(1, Ordering::Relaxed);
+    let (head, body) = request.into_parts();
+    let kind = head.headers.get(CONTENT_TYPE).map_or(&[][..], |it| it.as_bytes());
+    let is_grpc = head.version == Version::HTTP_2 && kind.starts_with(grpc::CONTENT_TYPE.as_ref());
+    let protocol = if is_grpc { Protocol::Grpc } else { Protocol::Json };
+    let awaits_sign = head.version == Version::HTTP_11 && head.headers.contains_key(EXPECT);
+    let requests = Requests::new(Arc::clone(peer), protocol, body, awaits_sign);
+    let place = peer.shared.calls.take().filter(|_| !peer.is_refused);
+    let answers = Answers { peer: Arc::clone(peer), protocol, place };
+    let handler = if answers.place.is_some() { handler(&head, protocol) } else { Err(BUSY) };
+    match handler {
+        Ok(handler) => handler(Exchange { call: call(peer, &head), requests, answers }),
+        Err(problem) => refuse(requests, answers, problem).boxed(),
+    }
+}
+
+fn handler(head: &Parts, protocol: Protocol) -> Result<Handler, Problem> {
+    if head.headers.contains_key(ORIGIN) {
+        return Err(Problem::new(Code::PermissionDenied, "web pages can't use this API"));
+    }
+    let path = head.uri.path();
+    let name = match protocol {
+        Protocol::Grpc => Some(path),
+        Protocol::Json => JSON_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)),
+    };
+    let handler = match (&head.method, protocol) {
+        (&Method::POST, _) => name.and_then(method),
+        (&Method::GET | &Method::HEAD, Protocol::Json) => page(path),
+        _ => None,
+    };
+    handler.ok_or_else(|| not_served(path, name))
+}
+
+/// `name` is as for [`method`], if the path belongs to the API.
+fn not_served(path: &str, name: Option<&str>) -> Problem {
+    let code = if name.is_some() { Code::Unimplemented } else { Code::NotFound };
+    let name = name.filter(|name| method(name).is_none()).unwrap_or_default();
+    let name = name.trim_start_matches("/etcdserverpb.");
+    let begins = |start: &&str| name.starts_with(start);
+    let text = match REPLACED.iter().find(|(grpc, json, _)| begins(grpc) || begins(json)) {
+        Some((_, _, advice)) => format!("raft-gate doesn't serve {path}: {advice}"),
+        None => format!(
+            "raft-gate doesn't serve {path} with this method; docs/etcd.md lists what it serves"
+        ),
+    };
+    Problem::new(code, text)
+}
+
+/// What the headers say about the client. The JSON API has gRPC's metadata with a prefix.
+fn call(peer: &Peer, head: &Parts) -> Call {
+    const TOKEN: [HeaderName; 3] = [
+        HeaderName::from_static("token"),
+        AUTHORIZATION,
+        HeaderName::from_static("grpc-metadata-token"),
+    ];
+    const HAS_LEADER: [HeaderName; 2] =
+        [HeaderName::from_static("hasleader"), HeaderName::from_static("grpc-metadata-hasleader")];
+    let first = |names: &[HeaderName]| {
+        let mut values = names.iter().filter_map(|name| head.headers.get(name));
+        values.find(|it| !it.is_empty()).map(|it| String::from_utf8_lossy(it.as_bytes()))
+    };
+    let host = head.uri.authority().map(|it| it.as_str().into()).or_else(|| first(&[HOST]));
+    Call {
+        api: Arc::clone(&peer.shared.api),
+        user: first(&TOKEN).map_or_else(|| peer.user.clone(), |token| User::Token(token.into())),
+        host: host.map(Arc::from),
+        requires_leader: first(&HAS_LEADER).is_some_and(|value| value == "true"),
+    }
+}
+
+async fn refuse(requests: Requests, answers: Answers, problem: Problem) -> Response {
+    requests.discard().await;
+    answers.error(&problem)
+}
+
+async fn waits<A>(
+    answer: impl Future<Output = Result<A, Problem>>,
+    peer: &Peer,
+) -> Result<A, Problem> {
+    tokio::select! {
+        biased;
+        answer = answer => answer,
+        () = peer.shared.stopping() => Err(STOPPED),
+    }
+}
+
+fn page(path: &str) -> Option<Handler> {
+    Some(match path {
+        "/version" => |Exchange { answers, .. }| {
+            let (minor, _) = VERSION.rsplit_once('.').unwrap_or_default();
+            let page = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{minor}.0"}}"#);
+            Box::pin(async { answers.page(json::CONTENT_TYPE, Ok(page.into())) })
+        },
+        "/health" => |Exchange { call, answers, .. }| {
+            Box::pin(async move {
+                let page = call.health().await.map(|()| br#"{"health":"true"}"#.into());
+                answers.page(json::CONTENT_TYPE, page)
+            })
+        },
+        "/metrics" => |Exchange { answers, .. }| {
+            let metrics =
+                [&answers.peer.shared.metrics.list()[..], &certificate_metrics()].concat();
+            let page = prometheus(&metrics).into();
+            Box::pin(async { answers.page("text/plain; version=0.0.4", Ok(page)) })
+        },
+        _ => return None,
+    })
+}
+
+/// Answers with a stream. In JSON its head waits for the first message, so that a refusal has a status.
+async fn answer_all<A: Message + Json + 'static>(answers: Answers, all: Messages<A>) -> Response {
+    let mut all = answers.until_stop(all);
+    if answers.protocol == Protocol::Grpc {
+        return answers.all(all);
+    }
+    match all.next().await {
+        Some(Err(problem)) => answers.error(&problem),
+        first => answers.all(stream::iter(first).chain(all).boxed()),
+    }
+}
+
+async fn observe(Exchange { call, mut requests, answers }: Exchange) -> Response {
+    match requests.only().await {
+        Ok(request) => answer_all(answers, call.observe(request)).await,
+        Err(problem) => refuse(requests, answers, problem).await,
+    }
+}
+
+async fn keep_alive(Exchange { call, requests, answers }: Exchange) -> Response {
+    let is_short = requests.length().is_some_and(|length| length <= SHORT_BODY_BYTES);
+    let all = call.lease_keep_alive(requests.all());
+    if answers.protocol == Protocol::Grpc || !is_short {
+        return answer_all(answers, all).await;
+    }
+    // Most clients of the JSON API take this for a call with one answer.
+    let page = all.map_ok(|answer| json::encode_streamed(&answer)).try_concat().await;
+    answers.page(json::CONTENT_TYPE, page)
+}
+
+async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
+    if answers.protocol == Protocol::Grpc {
+        return answer_all(answers, call.watch(requests.all())).await;
+    }
+    let deadline = answers.peer.deadline();
+    let first = match requests.next::<WatchRequest>().await {
+        Ok(Some(first)) if first.create_request.is_some() => first,
+        other => {
+            let text = "a request to /v3/watch begins with a create_request";
+            let problem = other.err().unwrap_or(Problem::new(Code::Unimplemented, text));
+            return refuse(requests, answers, problem).await;
+        }
+    };
+    drop(deadline);
+    // A client without a revision takes the head of the answer as the beginning of its watch, so it must
+    // wait for a leader. Patroni has a revision, and can't abandon a watch without the head.
+    let has_revision = first.create_request.as_ref().is_some_and(|it| it.start_revision != 0);
+    let needs_head = has_revision && !call.requires_leader;
+    let all = call.watch(stream::iter([Ok(first)]).chain(requests.all()).boxed());
+    let mut all = answers.until_stop(all);
+    let created = match needs_head {
+        true => timeout(answers.peer.shared.head_time, all.next()).await.unwrap_or_default(),
+        false => all.next().await,
+    };
+    match created {
+        Some(Err(problem)) if problem.is_outage() => {
+            answers.error_as(&problem, json::streamed_error)
+        }
+        Some(Err(problem)) => answers.error(&problem),
+        created => answers.all(stream::iter(created).chain(all).boxed()),
+    }
+}

@@ -1,0 +1,109 @@
+//! The socket of a client, with or without TLS.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use raft_node::tls::{FIRST_BYTE, Failure, ServerCertificate};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+
+use crate::etcd::api::User;
+use crate::keepalive::KEEPALIVE;
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+pub(super) struct Socket {
+    stream: Box<dyn Stream>,
+    /// While this is set, the end of the client's input isn't reported. hyper drops a request at that
+    /// end, which is right for calls, but a probe such as `nc` still waits for its page.
+    pub(super) hides_end: Arc<AtomicBool>,
+}
+
+/// Why a connection doesn't begin. A client that has just left, as health checks do, has no reason.
+pub(super) struct Unopened(pub(super) Option<String>);
+
+impl From<io::Error> for Unopened {
+    fn from(error: io::Error) -> Unopened {
+        let error = error.get_ref().and_then(|error| error.downcast_ref());
+        Unopened(error.map(|error| Failure::from_tls(error).to_string()))
+    }
+}
+
+impl Socket {
+    /// Does the TLS handshake if there is a certificate. Also returns the user of calls without a token.
+    pub(super) async fn open(
+        stream: TcpStream,
+        certificate: Option<&ServerCertificate>,
+    ) -> Result<(Socket, User), Unopened> {
+        stream.set_nodelay(true)?;
+        SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 {
+            return Err(Unopened(None));
+        }
+        let mismatch = |reason: &str| Err(Unopened(Some(reason.to_owned())));
+        let (stream, user): (Box<dyn Stream>, _) = match (certificate, first == [FIRST_BYTE]) {
+            (None, false) => (Box::new(stream), User::Own),
+            (None, true) => return mismatch("a client uses TLS, and the gate has no certificate"),
+            (Some(_), false) => return mismatch("a client doesn't use TLS"),
+            (Some(certificate), true) => {
+                let mut config = certificate.config();
+                config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
+                let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
+                (Box::new(stream), User::Own)
+            }
+        };
+        Ok((Socket { stream, hides_end: Arc::default() }, user))
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        let is_hidden = buffer.filled().len() == before && self.hides_end.load(Ordering::Relaxed);
+        if is_hidden { Poll::Pending } else { Poll::Ready(read) }
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+    }
+
+    /// Otherwise hyper would copy answers, and their memory would count as free too early.
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
