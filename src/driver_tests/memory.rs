@@ -196,6 +196,21 @@ fn locks_leases_and_counters_have_a_reserve_that_other_small_writes_cannot_use_u
 }
 
 #[test]
+fn leases_count_as_memory_and_are_renewed_while_it_is_full() {
+    let (mut cluster, leader) = Cluster::elected(with_memory(SMALL));
+    cluster.upgrade(leader);
+    fill(&mut cluster, leader);
+    let mut open = |number: u32| {
+        let name = format!("etcd-lease-{number}");
+        let id = SessionId { name: name.as_bytes(), opened_at: LogTime(1) };
+        cluster.request(leader, command(Command::OpenSession { id, timeout: None }))
+    };
+    let granted = (0..2000).find(|number| open(*number) != "done");
+    assert!(granted.is_some_and(|granted| granted > 300), "they use the reserve: {granted:?}");
+    assert_eq!([open(2000), open(0)], ["disk_full", "done"]);
+}
+
+#[test]
 fn values_move_together_if_the_process_takes_much_more_than_they_need() {
     let (mut cluster, _) = Cluster::elected(Shape { nodes: 1, ..with_memory(SMALL) });
     assert_eq!(cluster.write(1, "k", &"v".repeat(VALUE)), "done");

@@ -157,7 +157,7 @@ fn commands() -> impl Strategy<Value = Vec<u8>> {
         1 => transactions(operations().boxed()).prop_map(|it| transact(None, it)),
         2 => (parts(), transactions(operations_in_a_session().boxed()))
             .prop_map(|(part, it)| transact(Some(part), it)),
-        1 => (ids(), prop::option::of(1..4_u64)).prop_map(|(id, seconds)| {
+        2 => (ids(), prop::option::of(1..6_u64)).prop_map(|(id, seconds)| {
             encoded(&Command::OpenSession { id, timeout: seconds.map(Duration::from_secs) })
         }),
         1 => ids().prop_map(|id| encoded(&Command::CloseSession(id))),
@@ -177,7 +177,7 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Turn>> {
         12 => commands().prop_map(Turn::Command),
         8 => (1..12_usize).prop_map(Turn::Again),
         1 => settings().prop_map(Turn::Settings),
-        1 => (4..7_u32).prop_map(Turn::Level),
+        1 => (4..9_u32).prop_map(Turn::Level),
         4 => (0..3_u64).prop_map(Turn::Wait),
     ];
     prop::collection::vec(step, 1..120)

@@ -52,8 +52,11 @@ impl Twin {
 
     fn expire(&mut self) {
         let (general, now) = (self.settings.session_timeout, self.time);
+        let level = self.level;
         self.forget(|session| {
-            let timeout = session.timeout.map_or(general, |own| own.min(general));
+            let is_uncut = level >= 8 && !session.closed && is_lease(&session.name);
+            let timeout =
+                session.timeout.filter(|own| is_uncut || *own < general).unwrap_or(general);
             session.active_time + timeout.as_nanos() as u64 <= now
         });
     }
@@ -170,12 +173,13 @@ impl Twin {
 
     fn open(&mut self, id: &SessionId<'_>, timeout: Option<Duration>) -> Answer<'static> {
         let (index, time) = (self.index, self.time);
+        let never_shortens = self.level >= 8 && is_lease(id.name) && timeout.is_some();
         if let Some(session) = self.find(id) {
             if session.closed {
                 return Answer::Refused(CommandRefusal::SessionForgotten);
             }
             (session.active_index, session.active_time) = (index, time);
-            session.timeout = timeout;
+            session.timeout = if never_shortens { timeout.max(session.timeout) } else { timeout };
             return Answer::SessionOpened;
         }
         match self.may_begin(id, true, true) {
@@ -238,8 +242,8 @@ impl Twin {
     ) -> Result<(), CommandRefusal> {
         self.may_open(id, opens, replaces)?;
         let leases = self.sessions.iter().filter(|it| self.is_kept(it)).count();
-        let is_full = leases >= self.settings.max_sessions as usize;
-        if is_full && id.name.starts_with(b"etcd-lease-") {
+        let max_leases = self.settings.max_sessions * if self.level >= 8 { 16 } else { 1 };
+        if leases >= max_leases as usize && is_lease(id.name) {
             return Err(match replaces {
                 true => CommandRefusal::TooManyKeys,
                 false => CommandRefusal::SessionForgotten,
@@ -250,7 +254,7 @@ impl Twin {
 
     /// Whether the session is a lease that is never evicted to make room.
     fn is_kept(&self, session: &TwinSession) -> bool {
-        self.level >= 6 && !session.closed && session.name.starts_with(b"etcd-lease-")
+        self.level >= 6 && !session.closed && is_lease(&session.name)
     }
 
     fn evictable(&self) -> impl Iterator<Item = &TwinSession> {
@@ -580,6 +584,10 @@ fn found(is: Option<&(Vec<u8>, u64, u64)>, told: &mut usize) -> Found<'static> {
     }
     *told -= value.len();
     Found::Value(Item { value: value.clone().leak(), version, mod_index })
+}
+
+fn is_lease(name: &[u8]) -> bool {
+    name.starts_with(b"etcd-lease-")
 }
 
 fn bytes(answer: &Answer<'_>) -> Vec<u8> {

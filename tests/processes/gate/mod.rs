@@ -3,6 +3,7 @@
 mod earlier;
 mod etcd;
 mod executed;
+mod leases;
 mod pipelines;
 mod queues;
 mod real_etcd;
