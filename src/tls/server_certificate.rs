@@ -53,7 +53,8 @@ impl ServerCertificate {
             let (own, provider) = (Own::read(&certificate, &key, &[])?, Arc::new(provider()));
             let plain = own.server(&provider, WebPkiClientVerifier::no_client_auth())?;
             let mut http = own.server(&provider, verifier(client_ca.as_deref())?)?;
-            Arc::make_mut(&mut http).alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
+            Arc::make_mut(&mut http).alpn_protocols =
+                ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
             Ok(Loaded { plain, http, validity: own.validity() })
         };
         Followed::load(paths, load).map(ServerCertificate)
@@ -65,7 +66,7 @@ impl ServerCertificate {
         Session::accept(self.0.with(|loaded| Arc::clone(&loaded.plain)))
     }
 
-    /// The configuration for a new connection with HTTP/2 or HTTP/1.1. If there are CAs for clients, a
+    /// The configuration for a new connection with HTTP/2 or HTTP/1. If there are CAs for clients, a
     /// client may show a certificate, which one of them must have issued.
     #[must_use]
     pub fn http_config(&self) -> Arc<ServerConfig> {
@@ -77,12 +78,6 @@ impl ServerCertificate {
     #[must_use]
     pub fn client_name(connection: &ServerConnection) -> Option<String> {
         Some(common_name(connection.peer_certificates()?.first()?).unwrap_or_default())
-    }
-
-    /// The present settings, for a connection whose session another library drives.
-    #[must_use]
-    pub fn config(&self) -> ServerConfig {
-        self.0.with(|(config, _)| ServerConfig::clone(config))
     }
 
     /// When the certificate, and the CAs in its file, are valid.

@@ -54,10 +54,9 @@ impl Socket {
             (None, true) => return mismatch("a client uses TLS, and the gate has no certificate"),
             (Some(_), false) => return mismatch("a client doesn't use TLS"),
             (Some(certificate), true) => {
-                let mut config = certificate.config();
-                config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
-                let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
-                (Box::new(stream), User::Own)
+                let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
+                let name = ServerCertificate::client_name(stream.get_ref().1);
+                (Box::new(stream), name.map_or(User::Own, |name| User::Named(name.into())))
             }
         };
         Ok((Socket { stream, hides_end: Arc::default() }, user))
