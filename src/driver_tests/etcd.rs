@@ -16,7 +16,7 @@ use crate::etcd::messages::{
 use crate::etcd::problem::{
     COMPACTED, Code, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
 };
-use crate::etcd::{self, Answer, Changes, Poll, Request, Span, session_name};
+use crate::etcd::{self, Answer, Changes, LeaseQuery, Poll, Request, Span, session_name};
 use crate::kv::effect::EXECUTE_ETCD;
 use crate::kv::{Command, PermissionChange, Role, SessionId, SessionPart};
 use crate::model::Index;
@@ -376,6 +376,27 @@ fn a_call_needs_the_rights_for_both_branches_and_a_poll_tells_only_what_may_be_r
     assert_eq!(access::ask(&mut etcd.cluster, ROOT, etcd.node, change), "done");
     let after = etcd.poll("a..z", first);
     assert!(after.events.is_empty() && after.rights != before.rights);
+}
+
+#[test]
+fn a_user_lists_only_its_own_leases_and_the_keys_of_a_lease_need_the_right_to_read() {
+    let mut etcd = Etcd::of(access::cluster(Shape::default()));
+    for (client, lease, key) in [(ROOT, 7, "secret"), (ALICE, 8, "a/b/k")] {
+        etcd.client = client;
+        etcd.grant(lease, 60);
+        etcd.write(vec![put_with(key, "1", lease)]);
+    }
+    let about = |id, keys| Request { lease: Some(LeaseQuery { id, keys }), ..Request::default() };
+    assert_eq!(etcd.call(&about(8, true)).unwrap().lease.unwrap().keys, ["a/b/k"]);
+    let others = etcd.call(&about(7, false)).unwrap().lease.unwrap();
+    assert_eq!((others.timeout_nanos, others.keys.len()), (60_000_000_000, 0));
+    let request = etcd.ask(body(&about(7, true), None));
+    assert_eq!(etcd.cluster.wait_for(request), "unsupported");
+
+    let list = Request { lists_leases: true, ..Request::default() };
+    assert_eq!(etcd.call(&list).unwrap().leases, [8]);
+    etcd.client = ROOT;
+    assert_eq!(etcd.call(&list).unwrap().leases, [7, 8]);
 }
 
 #[test]

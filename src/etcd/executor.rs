@@ -56,11 +56,7 @@ pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<
 fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> (Answer, Budget) {
     let may_split = request.may_split;
     let mut run = Run { target, common, budget, may_split, is_partial: false, deleted: 0 };
-    let answer = answer(&mut run, request).unwrap_or_else(|Problem { code, text }| Answer {
-        code: code as u32,
-        text: text.into_owned(),
-        ..Answer::default()
-    });
+    let answer = answer(&mut run, request).unwrap_or_else(Answer::from);
     (Answer { header: header_of(common.applied()), ..answer }, run.budget)
 }
 
@@ -82,7 +78,7 @@ pub(crate) fn header_of(id: LogId) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, raft_term, ..ResponseHeader::default() })
 }
 
-fn encode(answer: &Answer) -> Vec<u8> {
+pub(super) fn encode(answer: &Answer) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + answer.encoded_len());
     out.push(EXECUTED_ANSWER);
     answer.encode(&mut out).expect("a vector has room");

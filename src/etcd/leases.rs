@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::machine::sessions::MAX_LEASE_TIMEOUT;
-
-/// The longest lease that etcd grants.
-pub const MAX_LEASE_SECONDS: i64 = MAX_LEASE_TIMEOUT.as_secs().cast_signed();
+use super::executor::{encode, header_of};
+use super::problem::Problem;
+use super::range::Budget;
+use super::{Answer, Request, lease_of, session_name};
+use crate::kv::{KeyEnd, LEASE_PREFIX, State};
+use crate::model::LogTime;
 
 crate::messages! {
     LeaseQuery {
@@ -23,5 +25,69 @@ crate::messages! {
         3 timeout_nanos: u64 [uint64],
         4 left_nanos: u64 [uint64],
         5 keys: Vec<Bytes> [bytes = "bytes", repeated],
+        /// The longest lease that the cluster grants at its feature level.
+        6 max_seconds: i64 [int64],
     }
+}
+
+impl Request {
+    /// Whether [`read_leases`] answers it.
+    #[must_use]
+    pub const fn is_about_leases(&self) -> bool {
+        self.lease.is_some() || self.lists_leases
+    }
+}
+
+/// Answers a question about leases, as [`read`](super::read) does others. A list has only the leases of
+/// `owner`, if there is one.
+#[must_use]
+pub fn read_leases(
+    (state, now): (&State, LogTime),
+    request: &Request,
+    owner: Option<&str>,
+    is_on_event_loop: bool,
+) -> Option<Vec<u8>> {
+    let mut budget = if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE };
+    let mut answer = Answer::default();
+    let read = match &request.lease {
+        Some(query) => lease(state, now, query, &mut budget).map(|it| answer.lease = Some(it)),
+        None => ids(state, owner, &mut budget).map(|ids| answer.leases = ids),
+    };
+    let answer = read.map_or_else(Answer::from, |()| answer);
+    let answer = Answer { header: header_of(state.applied()), ..answer };
+    (!(is_on_event_loop && budget.is_exhausted)).then(|| encode(&answer))
+}
+
+fn lease(
+    state: &State,
+    now: LogTime,
+    query: &LeaseQuery,
+    budget: &mut Budget,
+) -> Result<Lease, Problem> {
+    let (name, max_seconds) = (session_name(query.id), state.max_lease_timeout().as_secs());
+    let mut lease =
+        Lease { log_time: now.0, max_seconds: max_seconds.cast_signed(), ..Lease::default() };
+    let Some(session) = state.session(&name).filter(|it| !it.is_closed()) else { return Ok(lease) };
+    let timeout = state.timeout_of(&name, &session);
+    lease.opened_at = Some(session.opened_at.0);
+    lease.timeout_nanos = timeout.as_nanos() as u64;
+    lease.left_nanos = (session.active_at + timeout).0.saturating_sub(now.0);
+    if query.keys {
+        for key in state.session_keys(&name) {
+            budget.spend(1, key.len())?;
+            lease.keys.push(Bytes::copy_from_slice(key));
+        }
+    }
+    Ok(lease)
+}
+
+fn ids(state: &State, owner: Option<&str>, budget: &mut Budget) -> Result<Vec<i64>, Problem> {
+    let (mut ids, sessions) = (Vec::new(), state.sessions.states_after(LEASE_PREFIX));
+    for (name, session) in sessions.take_while(|(name, _)| name.starts_with(LEASE_PREFIX)) {
+        budget.spend(1, 0)?;
+        let id = lease_of(KeyEnd::WithSession(name));
+        let is_shown = owner.is_none() || owner == state.session_owner(name);
+        ids.extend((id != 0 && is_shown && !session.is_closed()).then_some(id));
+    }
+    Ok(ids)
 }

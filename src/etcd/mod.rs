@@ -12,7 +12,7 @@ mod txn;
 
 pub use check::{check_length, is_bounded};
 pub use executor::{Environment, execute, read};
-pub use leases::{Lease, LeaseQuery, MAX_LEASE_SECONDS};
+pub use leases::{Lease, LeaseQuery, read_leases};
 pub use request::{
     Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, Request, Span, lease_of, range_of,
     session_name,

@@ -141,6 +141,12 @@ impl Answer {
     }
 }
 
+impl From<Problem> for Answer {
+    fn from(Problem { code, text }: Problem) -> Answer {
+        Answer { code: code as u32, text: text.into_owned(), ..Answer::default() }
+    }
+}
+
 /// The keys that a request means by `key` and `range_end`.
 #[must_use]
 pub fn range_of(key: &[u8], range_end: &[u8]) -> KeyRange {

@@ -102,9 +102,28 @@ impl Expirations {
         self.by_time.first().filter(|((at, _), ())| *at <= now).map(|((_, key), ())| key.clone())
     }
 
-    /// The first key that belongs to this session.
-    pub(super) fn first_of(&self, session: &[u8]) -> Option<Key> {
-        self.key_of(session, b"").cloned()
+    /// The keys that belong to this session, in order, each after the session's name.
+    pub(super) fn of_session<'a>(
+        &'a self,
+        session: &'a [u8],
+    ) -> impl Iterator<Item = &'a (Key, Key)> {
+        let all = self.by_session.from(Bound::Included(&(Key::new(session), Key::new(b""))));
+        all.map(|(owned, ())| owned).take_while(move |(name, _)| name.bytes() == session)
+    }
+
+    /// Clears all keys of this session, and returns them as [`Expirations::of_session`] does.
+    pub(super) fn take_session(&mut self, session: &[u8]) -> Vec<(Key, Key)> {
+        if self.counts.remove(session).is_none() {
+            return Vec::new();
+        }
+        self.changed.push(Key::new(session));
+        let all: Vec<_> = self.of_session(session).cloned().collect();
+        for owned @ (_, key) in &all {
+            self.sum = self.sum.wrapping_sub(element(key.bytes(), KeyEnd::WithSession(session)));
+            self.by_key.remove(key);
+            self.by_session.remove(owned);
+        }
+        all
     }
 
     /// The first key of this session that isn't below `from`.

@@ -88,7 +88,9 @@ impl StateMachine for Store {
         self.journal.index = context.index();
         for _ in 0..MAX_REMOVED {
             let Some(key) = self.expirations.first_due(context.time()) else { break };
-            self.remove_expired(key, context);
+            self.remove(key.bytes());
+            self.expired.push(key);
+            context.count_steps(1);
         }
         self.expired_before = self.expired.len();
     }
@@ -96,13 +98,13 @@ impl StateMachine for Store {
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
         // Sessions expire before keys do.
         self.journal.index = context.index();
-        while let Some(key) = self.expirations.first_of(name) {
+        for (session, key) in self.expirations.take_session(name) {
             match name.starts_with(LEASE_PREFIX) {
-                true => {
-                    self.journaled(key.bytes(), |store| store.remove_expired(key.clone(), context))
-                }
-                false => self.remove_expired(key, context),
+                true => self.remove_with_lease(key.clone(), session),
+                false => drop(self.remove(key.bytes())),
             }
+            self.expired.push(key);
+            context.count_steps(1);
         }
     }
 }
@@ -142,14 +144,6 @@ impl Native for Store {
         let name = self.expirations.take_changed()?;
         let has_keys = self.expirations.count(name.bytes()) > 0;
         Some((name, has_keys))
-    }
-}
-
-impl Store {
-    fn remove_expired(&mut self, key: Key, context: &Context<'_>) {
-        self.remove(key.bytes());
-        self.expired.push(key);
-        context.count_steps(1);
     }
 }
 

@@ -140,6 +140,12 @@ impl State {
         self.machine.expirations.key_of(name, from).map(Key::bytes)
     }
 
+    /// The keys of the session of this name, in order.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn session_keys<'a>(&'a self, name: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+        self.machine.expirations.of_session(name).map(|(_, key)| key.bytes())
+    }
+
     /// How many keys there are.
     #[must_use]
     pub fn keys(&self) -> u64 {

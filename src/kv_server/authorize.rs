@@ -117,6 +117,9 @@ pub(super) fn etcd_request(
             }
         }
     }
+    if let Some(lease) = request.lease.as_ref().filter(|it| it.keys) {
+        authorize_session(requester, Right::Read, &session_name(lease.id), state)?;
+    }
     request.compaction.as_ref().map_or(Ok(()), |_| requester.key(Right::Write, COMPACTION_KEY))
 }
 

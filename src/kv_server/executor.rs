@@ -120,6 +120,13 @@ fn answer(
     let answer = if is_of_etcd(&request.bytes) {
         let asked = etcd_request(query, requester.as_ref(), state);
         match asked.and_then(|it| if it.is_read() { Ok(it) } else { Err(malformed_call()) }) {
+            Ok(asked) if asked.is_about_leases() => {
+                let owner =
+                    requester.as_ref().filter(|it| !it.is_admin()).and_then(Requester::user);
+                let answer =
+                    etcd::read_leases((state, *log_time), &asked, owner, scripts.is_none());
+                Ok(answer.ok_or(Unanswered::Slow)?)
+            }
             Ok(asked) => Ok(etcd::read(state, &asked, scripts.is_none()).ok_or(Unanswered::Slow)?),
             Err(denied) => Err(denied),
         }

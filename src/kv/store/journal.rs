@@ -187,6 +187,17 @@ impl Store {
         }
     }
 
+    /// Removes a key that [no longer expires](super::Expirations::take_session) with this lease, and records
+    /// that. It seeks the key only once, since one entry may do this for very many.
+    pub(in crate::kv) fn remove_with_lease(&mut self, key: Key, lease: Key) {
+        let Some(mut record) = self.take(key.bytes()) else { return };
+        if record.value.map().is_some() {
+            std::mem::replace(&mut record.value, Value::new(b"")).discard(&mut self.garbage);
+        }
+        let old = Some(Kept { record, session: Some(lease) });
+        self.journal.record(Change { key, old, new: None });
+    }
+
     fn kept(&self, key: &[u8]) -> Option<Kept> {
         let KeyVersion { value, version, mod_index, created, end, .. } = self.version_of(key)?;
         // Clients of etcd see a map as an empty value.

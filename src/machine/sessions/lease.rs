@@ -63,6 +63,12 @@ impl Common {
         if self.is_lease_with_limits(name) { MAX_LEASE_KEYS } else { MAX_SESSION_KEYS }
     }
 
+    /// The longest time for which a lease is kept without a renewal.
+    #[cfg(feature = "etcd")]
+    pub(crate) const fn max_lease_timeout(&self) -> Duration {
+        if self.has_lease_limits() { MAX_LEASE_TIMEOUT } else { self.settings.session_timeout }
+    }
+
     /// How long after its last activity the open session of this name expires.
     pub(crate) fn timeout_of(&self, name: &[u8], session: &SessionState) -> Duration {
         let general = self.settings.session_timeout;

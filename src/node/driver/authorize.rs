@@ -131,7 +131,7 @@ impl Requester {
         (!is_exempt).then_some(UserCommand { opens_shared, user, command })
     }
 
-    fn is_admin(&self) -> bool {
+    pub(crate) fn is_admin(&self) -> bool {
         self.roles.iter().any(|role| role.is_admin())
     }
 

@@ -25,7 +25,9 @@ impl Call {
         upstream: &Upstream,
         request: &Request,
     ) -> Result<Answer, Problem> {
-        let (is_read, is_long) = (request.is_read(), request.txn.as_ref().is_some_and(has_ranges));
+        let lists = request.lists_leases || request.lease.as_ref().is_some_and(|it| it.keys);
+        let is_long = lists || request.txn.as_ref().is_some_and(has_ranges);
+        let is_read = request.is_read();
         let client = if is_read && is_long { &upstream.bulk } else { &upstream.client };
         let send = async || match is_read {
             true => client.ask(Ask::etcd_read(request, Consistency::Linearizable)?).await,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use raft_node::client::{Ask, Failure, Reason, Session};
 use raft_node::etcd::problem::{LEASE_EXISTS, LEASE_NOT_FOUND, LEASE_TOO_LONG, NO_SPACE, Problem};
-use raft_node::etcd::{Lease, LeaseQuery, MAX_LEASE_SECONDS, Request, session_name};
+use raft_node::etcd::{Lease, LeaseQuery, Request, session_name};
 use raft_node::kv::CommandRefusal;
 use raft_node::model::LogTime;
 use raft_node::wire::ReplyBody;
@@ -44,12 +44,12 @@ impl Call {
         &self,
         request: LeaseGrantRequest,
     ) -> Result<LeaseResponse, Problem> {
-        if request.ttl > MAX_LEASE_SECONDS {
-            return Err(LEASE_TOO_LONG);
-        }
         let ttl = request.ttl.max(MIN_LEASE_SECONDS);
         let id = if request.id == 0 { rand::random_range(1..=i64::MAX) } else { request.id };
         let (_, found) = self.read_lease(id, false).await?;
+        if ttl > found.max_seconds {
+            return Err(LEASE_TOO_LONG);
+        }
         if found.opened_at.is_some() {
             return Err(LEASE_EXISTS);
         }
@@ -66,14 +66,14 @@ impl Call {
             Some(CommandRefusal::SessionInUse { .. }) => LEASE_EXISTS,
             // That is also the refusal if a grant with a later time has come first.
             _ if failure.is_by_end_of_session() && self.has_lease(id).await => LEASE_EXISTS,
-            _ => problem_of(failure),
+            _ => self.problem(failure),
         })
     }
 
     pub(super) async fn lease_revoke(&self, request: LeaseRequest) -> Result<Headed, Problem> {
         let (_, found) = self.read_lease(request.id, false).await?;
         let closing = session(request.id, found.opened_at.ok_or(LEASE_NOT_FOUND)?).close();
-        Ok(Headed { header: self.change_lease(closing).await?.map_err(problem_of)? })
+        Ok(Headed { header: self.change_lease(closing).await?.map_err(|it| self.problem(it))? })
     }
 
     pub(super) async fn lease_time_to_live(
@@ -134,7 +134,7 @@ impl Call {
         match self.change_lease(session(id, opened_at).with_timeout(timeout).open()).await? {
             Ok(header) => Ok(LeaseResponse { header, id, ttl: seconds(found.timeout_nanos) }),
             Err(failure) if failure.is_by_end_of_session() => Ok(ended),
-            Err(failure) => Err(problem_of(failure)),
+            Err(failure) => Err(self.problem(failure)),
         }
     }
 
