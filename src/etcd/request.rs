@@ -73,7 +73,7 @@ crate::messages! {
         4 through: u64 [uint64],
         /// If it isn't 0, the node doesn't know the changes that were asked for, only those from this entry on.
         5 compact_revision: u64 [uint64],
-        /// It differs from that of the last answer if users or roles have changed.
+        /// No later entry has changed users or roles.
         6 rights: u64 [uint64],
     }
 }

@@ -267,7 +267,7 @@ async fn watch(Exchange { call, mut requests, answers }: Exchange) -> Response {
     // wait for a leader. Patroni has a revision, and can't abandon a watch without the head.
     let has_revision = first.create_request.as_ref().is_some_and(|it| it.start_revision != 0);
     let needs_head = has_revision && !call.requires_leader;
-    let all = call.watch(stream::iter([Ok(first)]).chain(requests.all()).boxed());
+    let all = call.json_watch(stream::iter([Ok(first)]).chain(requests.all()).boxed());
     let mut all = answers.until_stop(all);
     let created = match needs_head {
         true => timeout(answers.peer.shared.head_time, all.next()).await.unwrap_or_default(),
