@@ -27,7 +27,8 @@
 //!
 //! The default features are `server`, the node; `tls`, encrypted connections; `serde`, machines that need
 //! no encodings of their own; and `lua`, the scripts of the program `raft`, which a program with its own
-//! machine leaves out. The feature `tokio` adds an async client.
+//! machine leaves out. The feature `tokio` adds an async client. The feature `history`, which `server`
+//! includes, lets a client read the earlier values of a key.
 
 // Only the executor uses some parts of the store. The default build finds what nobody uses.
 #![cfg_attr(not(feature = "server"), allow(dead_code))]

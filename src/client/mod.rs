@@ -24,6 +24,8 @@
 //!   answer the client sends the change again until the timeout, and the cluster applies it once.
 //! - [`Watch`] reports every change of some keys, in order, and continues at another node when one
 //!   fails.
+//! - `Client::history` and `Client::get_at`, with the feature `history`, read the earlier values of
+//!   a key.
 //! - [`Lock`] is a lock with a fencing token for the resource that it protects.
 //! - [`Access`] encrypts the connections, and proves to the nodes who the client is.
 //! - [`Pipeline`] keeps many changes in flight, each of them applied exactly once.
@@ -48,6 +50,8 @@ mod dial;
 mod dispatcher;
 mod endpoint;
 mod finder;
+#[cfg(feature = "history")]
+mod history;
 mod inspection;
 mod keys;
 mod lock;
@@ -74,6 +78,8 @@ pub use access_files::AccessFiles;
 pub use asynchronous::AsyncClient;
 pub use blocking::Client;
 pub use endpoint::{Endpoint, EndpointError};
+#[cfg(feature = "history")]
+pub use history::{History, KeyChange, ValueAt};
 pub use inspection::{Inspected, InspectedKey, InspectedRange, InspectedSession};
 pub use lock::{Lock, Place, holder};
 pub use options::Options;

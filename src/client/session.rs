@@ -104,7 +104,9 @@ impl Numbering {
         self.ask(|session| Ask::execute(session, batch))
     }
 
-    fn ask(
+    /// Makes any request, with the next number.
+    #[doc(hidden)]
+    pub fn ask(
         &mut self,
         ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
     ) -> Result<Ask, Failure> {

@@ -9,6 +9,7 @@ mod coordination;
 mod damage;
 mod disks;
 mod doors;
+mod earlier_values;
 mod events;
 mod exits;
 mod expired_keys;

@@ -12,6 +12,8 @@ use self::task::{Job, MAX_REQUESTS, Waiter};
 use self::window::{Number, Window};
 use super::clock::Clock;
 use super::dispatcher::Dispatcher;
+#[cfg(feature = "history")]
+use super::history::{Collector, History, ValueAt, value_at};
 use super::keys::{existed, sum, swap, values, version};
 use super::outcome::answer;
 use super::proposals::reply_bytes;
@@ -28,6 +30,8 @@ use crate::kv::{
 };
 #[cfg(feature = "serde")]
 use crate::machine::SerdeMachine;
+#[cfg(feature = "history")]
+use crate::model::Index;
 use crate::model::Time;
 use crate::wire::ReplyBody;
 
@@ -157,6 +161,28 @@ impl AsyncClient {
     /// Reads one page of keys.
     pub async fn scan(&self, scan: &Scan<'_>) -> Result<Seen<Page>, Failure> {
         self.query_store(&Query::Scan(*scan), Page::from_answer).await
+    }
+
+    /// Reads the latest changes of a key, as [`Client::history`](super::Client::history) does.
+    #[cfg(feature = "history")]
+    pub async fn history(&self, key: &[u8]) -> Result<Seen<History>, Failure> {
+        self.collect(Collector::new(key, None)).await
+    }
+
+    /// Reads a key as it was after an entry, as [`Client::get_at`](super::Client::get_at) does.
+    #[cfg(feature = "history")]
+    pub async fn get_at(&self, key: &[u8], index: Index) -> Result<Seen<ValueAt>, Failure> {
+        Ok(value_at(self.collect(Collector::new(key, Some(index))).await?, index))
+    }
+
+    #[cfg(feature = "history")]
+    async fn collect(&self, mut collector: Collector<'_>) -> Result<Seen<History>, Failure> {
+        let deadline = self.deadline();
+        loop {
+            if let Some(history) = collector.take(self.run(collector.ask()?, deadline).await?)? {
+                return Ok(history);
+            }
+        }
     }
 
     /// Sets the value of a key. Returns the key's new version.

@@ -17,6 +17,8 @@ mod call;
 mod certificates;
 mod dispatcher;
 mod fake;
+#[cfg(feature = "history")]
+mod history;
 mod lock;
 mod parts;
 mod pipeline;

@@ -58,7 +58,7 @@ codes! {
     BadInput "bad_input" Usage "error"
         "Some lines of an import are wrong; the others were imported."
     NotFound "not_found" Negative "error"
-        "The log on disk doesn't hold the entry that was asked for."
+        "The log doesn't hold the entry that was asked for."
     NoSnapshot "no_snapshot" Negative "error"
         "No node that answers keeps a snapshot, or the requested one; nothing was written."
     ChangesGone "changes_gone" Negative "error"

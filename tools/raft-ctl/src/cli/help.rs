@@ -4,7 +4,7 @@ use clap::Command;
 
 /// Each group and its commands, the everyday ones first.
 const GROUPS: &[(&str, &str)] = &[
-    ("Keys", "get put del scan du watch incr cas txn ttl lock elect session outcome"),
+    ("Keys", "get put del scan du watch history incr cas txn ttl lock elect session outcome"),
     (
         "Cluster",
         "status health events explain top members user role transfer-leader wait ping metrics \

@@ -20,6 +20,18 @@ pub(crate) struct GetArgs {
     /// Print whole values on a terminal, too; unprintable bytes are escaped
     #[arg(long)]
     pub(crate) full: bool,
+    /// Print the values as they were after this log entry; exit code 1 if that is no longer known
+    #[arg(long, value_name = "INDEX", value_parser = parse::entry)]
+    pub(crate) at: Option<u64>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct HistoryArgs {
+    /// The key
+    pub(crate) key: OsString,
+    /// Print whole values, even if the terminal is too narrow
+    #[arg(long)]
+    pub(crate) full: bool,
 }
 
 #[derive(Args, Debug)]

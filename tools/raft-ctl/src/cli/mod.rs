@@ -33,8 +33,8 @@ pub(crate) use events::EventsArgs;
 pub(crate) use explain::ExplainArgs;
 pub(crate) use global::{Consistency, Format, Global};
 pub(crate) use key_value::{
-    CasArgs, DeleteArgs, GetArgs, ImportArgs, IncrementArgs, KeysArgs, PutArgs, ScanArgs, TtlArgs,
-    TxnArgs,
+    CasArgs, DeleteArgs, GetArgs, HistoryArgs, ImportArgs, IncrementArgs, KeysArgs, PutArgs,
+    ScanArgs, TtlArgs, TxnArgs,
 };
 pub(crate) use lock::{ElectArgs, Holding, LockArgs};
 pub(crate) use members::{ChangeOptions, MembersCommand};
@@ -100,6 +100,12 @@ pub(crate) enum Command {
     /// If a key doesn't exist, the exit code is 1. With --json, one object is printed per key, and
     /// "value" is null for a missing key.
     Get(GetArgs),
+    /// List the recent changes of a key
+    ///
+    /// Prints each change that the leader still knows, the oldest first, with the index of its log
+    /// entry. `get KEY --at INDEX` prints the value after any of these entries. Exit code 1 if the
+    /// key doesn't exist and no change is known.
+    History(HistoryArgs),
     /// Set the value of a key
     #[command(alias = "set")]
     Put(PutArgs),

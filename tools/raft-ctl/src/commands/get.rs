@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::answers;
 use super::collections::{self, CollectionObject};
+use super::history;
 use super::reading::Reading;
 use crate::age::Age;
 use crate::cli::GetArgs;
@@ -42,6 +43,9 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
     if args.raw && keys.len() > 1 {
         return Err(CliError::usage("--raw writes the value of one key, not of several"));
     }
+    if let Some(index) = args.at {
+        return run_at(&keys, Index(index), args, context, out);
+    }
     let mut exit = Exit::Done;
     let mut rest = &keys[..];
     let mut oldest: Option<Age> = None;
@@ -57,21 +61,7 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
                 true => read_typed(key, context)?,
                 false => (value.clone(), None, seen.read_index),
             };
-            let (value, collection) = (value.as_ref(), collection.as_ref());
-            match collection {
-                _ if out.is_json() => out.json(&GetObject {
-                    v: VERSION,
-                    key: Blob(key),
-                    value: value.filter(|_| collection.is_none()).map(|value| Blob(&value.value)),
-                    collection: collection.map(|it| CollectionObject::new(it, true)),
-                    version: value.map(|value| value.version),
-                    mod_index: value.map(|value| value.mod_index.0),
-                    read_index: read_index.0,
-                    age_seconds: age,
-                })?,
-                Some(collection) => print_collection(key, collection, args, out)?,
-                None => print(key, value, args, out)?,
-            }
+            show(key, (value.as_ref(), collection.as_ref()), (read_index, age), args, out)?;
             if value.is_none() {
                 exit = Exit::Negative;
             }
@@ -83,6 +73,46 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
         age.print();
     }
     Ok(exit)
+}
+
+/// Prints the keys as they were after an entry, or nothing if one of them isn't known.
+fn run_at(
+    keys: &[&[u8]],
+    index: Index,
+    args: &GetArgs,
+    context: &Context,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let values = keys.iter().map(|key| history::value_at(key, index, context));
+    let values = values.collect::<Result<Vec<_>, _>>()?;
+    for (key, value) in keys.iter().zip(&values) {
+        show(key, (value.as_ref(), None), (index, None), args, out)?;
+    }
+    Ok(if values.contains(&None) { Exit::Negative } else { Exit::Done })
+}
+
+/// Prints what was read of a key, as JSON or as text.
+fn show(
+    key: &[u8],
+    (value, collection): (Option<&Value>, Option<&Collection>),
+    (read_index, age_seconds): (Index, Option<Age>),
+    args: &GetArgs,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    match collection {
+        _ if out.is_json() => out.json(&GetObject {
+            v: VERSION,
+            key: Blob(key),
+            value: value.filter(|_| collection.is_none()).map(|value| Blob(&value.value)),
+            collection: collection.map(|it| CollectionObject::new(it, true)),
+            version: value.map(|value| value.version),
+            mod_index: value.map(|value| value.mod_index.0),
+            read_index: read_index.0,
+            age_seconds,
+        }),
+        Some(collection) => print_collection(key, collection, args, out),
+        None => print(key, value, args, out),
+    }
 }
 
 /// Reads a key again, with its type.

@@ -12,6 +12,7 @@ mod explain;
 mod get;
 mod hash;
 mod health;
+mod history;
 mod import;
 mod lock;
 mod log;
@@ -63,6 +64,7 @@ pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliEr
     };
     match &cli.command {
         Command::Get(args) => get::run(args, &context()?, out),
+        Command::History(args) => history::run(args, &context()?, out),
         Command::Put(args) => change::put(args, &context()?, out),
         Command::Delete(args) => change::delete(args, &context()?, out),
         Command::Cas(args) => change::cas(args, &context()?, out),

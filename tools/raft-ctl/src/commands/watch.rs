@@ -35,18 +35,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_VARIABLE_BYTES: usize = 64 << 10;
 
 /// Events don't tell the type of a key.
-const EMPTY_VALUE: &str = "note: a change of a hash, list, set, sorted set or stream shows as an empty \
-                           value; `raft-ctl get KEY` shows what the key holds";
+pub(super) const EMPTY_VALUE: &str = "note: a change of a hash, list, set, sorted set or stream shows as \
+                                      an empty value; `raft-ctl get KEY` shows what the key holds";
 
 /// A change, as `--json` prints it.
 #[derive(Serialize)]
-struct EventObject<'a> {
-    index: u64,
-    key: Blob<'a>,
+pub(super) struct EventObject<'a> {
+    pub(super) index: u64,
+    pub(super) key: Blob<'a>,
     #[serde(rename = "type")]
-    kind: &'static str,
-    value: Option<Blob<'a>>,
-    version: Option<u64>,
+    pub(super) kind: &'static str,
+    pub(super) value: Option<Blob<'a>>,
+    pub(super) version: Option<u64>,
 }
 
 pub(crate) fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {

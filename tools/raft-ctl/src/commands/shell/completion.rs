@@ -21,7 +21,7 @@ use crate::output::shell_quoted;
 /// The commands whose arguments are keys, and those of which only the first one is.
 const WITH_KEYS: &[&str] = &["get", "del", "delete"];
 const WITH_KEY: &[&str] =
-    &["put", "set", "cas", "incr", "increment", "ttl", "scan", "export", "du"];
+    &["put", "set", "cas", "incr", "increment", "ttl", "scan", "export", "du", "history"];
 
 /// How long the keys may take.
 const PATIENCE: Duration = Duration::from_millis(500);

@@ -171,6 +171,7 @@ fn is_request(command: &Command) -> bool {
     matches!(
         command,
         Command::Get(_)
+            | Command::History(_)
             | Command::Put(_)
             | Command::Delete(_)
             | Command::Cas(_)
