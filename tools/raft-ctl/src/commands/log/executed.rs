@@ -1,6 +1,7 @@
-//! Formats what a leader has executed: the effects of Redis commands, and their replies.
+//! Formats what a leader has executed: the effects of Redis commands and of etcd's calls, and the replies
+//! to the former.
 
-use raft_node::kv::{Effect, Executed};
+use raft_node::kv::{Effect, Executed, KeyEnd};
 use serde_json::{Value, json};
 
 use super::command::in_session;
@@ -47,6 +48,16 @@ fn effect_text(key: &[u8], effect: Effect<'_>, room: usize) -> String {
         }
         Effect::CopyMap(source) => format!("copy {} to {key}", shown(source)),
         Effect::Publish(message) => format!("publish {key} {}", shown(message)),
+        Effect::JournaledPut { value, end } => {
+            let end = match end {
+                KeyEnd::Never => String::new(),
+                KeyEnd::At(end) => format!(" until {}", output::wall_time(end.0)),
+                KeyEnd::WithSession(name) => format!(" for session {}", shown(name)),
+            };
+            format!("etcd put {key} {}{end}", shown(value))
+        }
+        Effect::JournaledDelete => format!("etcd del {key}"),
+        Effect::Compact(revision) => format!("etcd compact {revision}"),
         _ => format!("unknown {key}"),
     }
 }
@@ -68,6 +79,16 @@ fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
         Effect::Publish(message) => {
             return json!({ "type": "publish", "channel": Blob(key), "message": Blob(message) });
         }
+        Effect::JournaledPut { value, end } => {
+            let (until, session) = match end {
+                KeyEnd::Never => (None, None),
+                KeyEnd::At(end) => (Some(output::wall_time(end.0)), None),
+                KeyEnd::WithSession(name) => (None, Some(Blob(name))),
+            };
+            ("etcd_put", json!({ "value": Blob(value), "until": until, "session": session }))
+        }
+        Effect::JournaledDelete => ("etcd_del", json!({})),
+        Effect::Compact(revision) => return json!({ "type": "compact", "revision": revision.0 }),
         _ => ("unknown", json!({})),
     };
     (fields["type"], fields["key"]) = (json!(name), json!(Blob(key)));
