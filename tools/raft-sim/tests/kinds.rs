@@ -117,6 +117,19 @@ fn batches_are_executed_once_while_leaders_change() {
 }
 
 #[test]
+fn earlier_revisions_are_read_and_polled_while_nodes_restart_and_install_snapshots() {
+    let expected = [
+        "answers a call of etcd that is sent again",
+        "answers a read at an earlier revision",
+        "refuses a read at a compacted revision",
+        "tells a poll a previous value",
+        "tells a poll that a leased key is gone",
+        "installs a snapshot",
+    ];
+    reaches(&[Fault::Etcd, Fault::Crashes], &[Fault::Cuts, Fault::Pauses], &expected);
+}
+
+#[test]
 fn batches_are_refused_until_all_nodes_are_upgraded() {
     let expected =
         ["refuses a batch below its feature level", "answers a batch that is sent again"];

@@ -9,6 +9,7 @@ use raft_node::model::{EntryKind, EntryRef, Index, LogTime};
 use raft_node::redis::{Call, Outcome};
 
 use super::keyspace::Keyspace;
+use super::revisions::Revisions;
 
 /// The string that workers increment both in batches and by plain writes.
 pub(crate) const SHARED: &str = "ws";
@@ -39,6 +40,8 @@ pub(crate) struct Batches {
     pub(crate) refused: BTreeSet<RequestId>,
     /// The lists that only one worker waits for, so that the others can push to them.
     pub(crate) mailboxes: Vec<Bytes>,
+    /// The part of the workers that send etcd's calls.
+    pub(crate) revisions: Revisions,
     told: BTreeMap<Index, Vec<Told>>,
 }
 
@@ -80,7 +83,7 @@ impl Batches {
         let count = increments_shared(entry).then(|| replay.keys.increment(SHARED.as_bytes()));
         // The entry of a request that is repeated, or refused by its session, is empty.
         let executed = Executed::of(entry).filter(|it| !it.answer.is_empty() || it.count() > 0);
-        let executed = executed.map(|it| self.execute(replay, &it)).transpose()?;
+        let executed = executed.map(|it| self.execute(replay, &it)).transpose()?.flatten();
         self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
             Told::Executed(id, outcomes) => match &executed {
                 Some((own, expected)) if own == id => same("the reply", outcomes, expected),
@@ -103,24 +106,28 @@ impl Batches {
     }
 
     /// Runs the request of an entry on the model. The entry says only how many of its calls were executed.
+    /// Of a call of etcd's API, this checks only that it runs once.
     fn execute(
         &self,
         replay: &mut Replay,
         executed: &Executed<'_>,
-    ) -> Result<(RequestId, Vec<Outcome>), String> {
+    ) -> Result<Option<(RequestId, Vec<Outcome>)>, String> {
         let session = executed.session.ok_or("it has lost its session")?;
         let id = (session.id.name.to_vec(), session.number);
-        let calls = self.sent.get(&id).ok_or_else(|| format!("nobody has sent {}", name(&id)))?;
         if replay.numbers.insert(id.0.clone(), id.1) >= Some(id.1) {
             return Err(format!("{} is executed again, or after a later one", name(&id)));
         }
         if self.refused.contains(&id) {
             return Err(format!("{} is executed, although it was refused", name(&id)));
         }
+        if self.revisions.sent.contains_key(&id) {
+            return Ok(None);
+        }
+        let calls = self.sent.get(&id).ok_or_else(|| format!("nobody has sent {}", name(&id)))?;
         let remembered = Outcome::decode_all(&Bytes::copy_from_slice(executed.answer))
             .map_err(|error| format!("its answer can't be read: {error}"))?;
         let expected = first_outcomes(&mut replay.keys, calls, remembered.len());
-        same("the remembered answer", &remembered, &expected).map(|()| (id, expected))
+        same("the remembered answer", &remembered, &expected).map(|()| Some((id, expected)))
     }
 }
 

@@ -16,6 +16,7 @@
 //! - *Payments*: transactions form one sequence, are atomic, and took effect once.
 //! - *Leaders*: of the clients that want to hold one key with their leases, one at a time does.
 //! - *Batches*: Redis commands have the replies that a model gives in the order of the log.
+//! - *Revisions*: so have etcd's calls, also at earlier revisions, and polls have exactly the log's changes.
 //!
 //! A write with unknown outcome may take effect at any time from its call on, or never.
 
@@ -23,6 +24,7 @@ pub(crate) mod batches;
 mod changes;
 mod course;
 mod describe;
+mod etcd_model;
 mod explain;
 mod finding;
 mod history;
@@ -33,6 +35,7 @@ mod model;
 mod payments;
 mod plain;
 mod real_time;
+pub(crate) mod revisions;
 mod search;
 mod stands;
 mod sums;

@@ -2,6 +2,7 @@
 //! records its requests and their answers.
 
 mod election;
+mod etcd;
 mod expiry;
 mod outcomes;
 mod payments;

@@ -6,7 +6,8 @@ use raft_node::node::{Job, Report};
 use super::clients::read_all;
 use super::invariants::Broken;
 use super::queue::Event;
-use super::{Phase, World, journal};
+use super::{Fault, Phase, World, journal};
+use crate::check::revisions::Revisions;
 
 /// The shortest and the longest duration of a usual job, in nanoseconds.
 const USUAL: (u64, u64) = (20_000, 2_000_000);
@@ -62,7 +63,17 @@ impl World {
             return Ok(());
         }
         read_all(state, &mut self.history.batches)?;
-        self.history.batches.check(self.committed_entries())
+        self.history.batches.check(self.committed_entries())?;
+        match self.scenario.has(Fault::Etcd) {
+            true => self.check_revisions(&self.history.batches.revisions),
+            false => Ok(()),
+        }
+    }
+
+    fn check_revisions(&self, revisions: &Revisions) -> Result<(), Broken> {
+        let driver =
+            self.leader().and_then(|it| self.hosts[it].driver()).expect("it has recovered");
+        revisions.check(driver.bootstrap().batch().iter().chain(self.committed_entries()))
     }
 }
 
@@ -74,7 +85,7 @@ mod tests {
 
     use super::*;
     use crate::check::batches::{Batches, Told};
-    use crate::world::{Choices, Fault, Scenario};
+    use crate::world::{Choices, Scenario};
 
     #[test]
     fn what_the_log_does_not_explain_is_found() {

@@ -10,6 +10,9 @@ use raft_node::node::MachineType;
 use super::network::Weather;
 use super::random::Random;
 
+/// With so many `RecentBytes`, the history is too long for the answer to one poll.
+const LONG_HISTORY_BYTES: u64 = 4 << 20;
+
 /// The kinds of faults. A seed has each kind or not.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum Fault {
@@ -73,6 +76,8 @@ pub enum Fault {
     Interruptions,
     /// Workers send batches of Redis commands, and some jobs of the executor thread take long.
     Executions,
+    /// Workers send the calls of etcd's API, read earlier revisions and poll for changes.
+    Etcd,
 }
 
 impl Fault {
@@ -98,6 +103,7 @@ impl Fault {
             Fault::Bootstraps => 100,
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
+            Fault::Etcd => 300,
             Fault::Interruptions | Fault::Executions => 400,
             _ => 500,
         }
@@ -203,6 +209,8 @@ impl Scenario {
             false => 0,
         };
         let most_value_bytes = if writes_much { segment_bytes / 4 } else { 2048 };
+        let may_be_long = faults.contains(&Fault::Etcd) && segment_bytes >= 64 << 10;
+        let is_long = may_be_long && Random::stream(seed, "history").permille(500);
         Scenario {
             seed,
             nodes: choices.nodes.unwrap_or(nodes),
@@ -225,7 +233,7 @@ impl Scenario {
                 false => random.spread(4 << 10, 1 << 20),
             },
             max_unpersisted_bytes: random.spread(4 << 10, 1 << 20),
-            recent_bytes: random.spread(1 << 10, 1 << 20),
+            recent_bytes: random.spread(1 << 10, 1 << 20) + u64::from(is_long) * LONG_HISTORY_BYTES,
             snapshots: match is_short {
                 true => draw_short(&mut lags),
                 false => draw_snapshots(&mut Random::stream(seed, "snapshots")),
@@ -281,9 +289,19 @@ impl Scenario {
         self.machine.name.is_none()
     }
 
-    /// How many more clients send batches: none where committed data may be lost.
+    /// Whether nodes keep many changes. Then the clients of etcd write large values.
+    pub(super) const fn has_long_history(&self) -> bool {
+        self.recent_bytes >= LONG_HISTORY_BYTES
+    }
+
+    /// How many more clients this fault adds: none where committed data may be lost.
+    pub(super) fn workers_of(&self, fault: Fault) -> usize {
+        if self.has(fault) && self.has_atlas { 3 } else { 0 }
+    }
+
+    /// How many more clients send what the leader executes. Those of etcd's API are the last ones.
     pub(super) fn workers(&self) -> usize {
-        if self.has(Fault::Executions) && self.has_atlas { 3 } else { 0 }
+        self.workers_of(Fault::Executions) + self.workers_of(Fault::Etcd)
     }
 
     /// The number of clients, with the workers. These are the last ones.
@@ -350,9 +368,8 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
     let is_short =
         lags.permille(300) || has_interruptions && Random::stream(seed, "short").permille(300);
     if is_short {
-        let stays =
-            |fault| matches!(fault, Fault::Upgrades | Fault::Interruptions | Fault::Executions);
-        faults.retain(|fault| stays(*fault) || lags.permille(500));
+        let staying = [Fault::Upgrades, Fault::Interruptions, Fault::Executions, Fault::Etcd];
+        faults.retain(|fault| staying.contains(fault) || lags.permille(500));
     }
     faults.retain(allowed);
     (faults, is_short)

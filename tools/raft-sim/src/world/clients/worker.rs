@@ -11,11 +11,12 @@ use raft_node::model::{Index, LogTime};
 use raft_node::redis::{self, Batch, Call, Database, Environment, Outcome, Reply, Watched};
 use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
 
+use super::etcd::{Asked, EtcdClient};
 use super::{Client, Purpose};
 use crate::check::batches::{Batches, RequestId, SHARED, Told};
 use crate::world::journal;
 use crate::world::random::Random;
-use crate::world::scenario::Scenario;
+use crate::world::scenario::{Fault, Scenario};
 
 const LISTS: [&str; 3] = ["w0", "w1", "w2"];
 
@@ -41,6 +42,7 @@ pub(super) enum Work {
     },
     Read(Vec<Call>),
     Increment,
+    Etcd(Asked),
 }
 
 #[derive(Debug)]
@@ -53,12 +55,23 @@ pub(super) struct Worker {
     again: Option<Work>,
     /// What its next batch begins with.
     pub(super) next_calls: Vec<Call>,
+    /// With this, it sends the calls of etcd's API instead.
+    pub(super) etcd: Option<EtcdClient>,
 }
 
 impl Worker {
     pub(super) fn new(scenario: &Scenario, index: usize) -> Worker {
         let random = Random::stream(scenario.seed, &format!("worker {index}"));
-        Worker { index, random, names: 0, again: None, next_calls: Vec::new() }
+        let is_etcd = index >= scenario.all_clients() - scenario.workers_of(Fault::Etcd);
+        let etcd = is_etcd.then(|| EtcdClient::new(scenario, index));
+        Worker { index, random, names: 0, again: None, next_calls: Vec::new(), etcd }
+    }
+
+    /// Now and then plans to send an answered write again, as if its reply had been lost.
+    pub(super) fn may_repeat(&mut self, ask: Ask, id: &RequestId) -> bool {
+        let again = Work::Write { ask, id: id.clone(), is_repeated: true };
+        self.again = self.random.permille(50).then_some(again);
+        self.again.is_some()
     }
 
     fn name(&mut self) -> String {
@@ -138,6 +151,9 @@ impl Client {
             return (ask.clone(), Purpose::Work { work: work.clone(), since: Index::ZERO });
         }
         let Some((session, _)) = self.session.clone() else { return self.draw_opening() };
+        if self.worker().etcd.is_some() {
+            return self.draw_etcd(session, &mut batches.revisions);
+        }
         let (worker, mut since) = (self.worker(), batches.latest());
         let count = worker.random.spread(1, 4);
         let (ask, work) = match worker.random.below(100) {
@@ -181,6 +197,26 @@ impl Client {
         batches: &mut Batches,
     ) -> Result<(), String> {
         self.is_answered(now / 1000);
+        let index = match self.worker().etcd {
+            Some(_) => self.told_of_etcd(work, body, &mut batches.revisions)?,
+            None => self.told_of_batch(now, work, body, batches)?,
+        };
+        if index < since {
+            return Err(format!(
+                "a request is answered as of entry {index}, after one as of {since}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the entry as of which the answer is.
+    fn told_of_batch(
+        &mut self,
+        now: u64,
+        work: Work,
+        body: ReplyBody,
+        batches: &mut Batches,
+    ) -> Result<Index, String> {
         let decode = |answer| {
             Outcome::decode_all(answer).map_err(|error| format!("an answer is malformed: {error}"))
         };
@@ -190,10 +226,7 @@ impl Client {
                 if is_repeated {
                     journal::mark("world", "a batch is repeated");
                 }
-                if worker.random.permille(50) {
-                    // As if the reply had been lost.
-                    worker.again = Some(Work::Write { ask, id: id.clone(), is_repeated: true });
-                } else {
+                if !worker.may_repeat(ask, &id) {
                     worker
                         .next_calls
                         .extend(batches.sent[&id].iter().skip(outcomes.len()).cloned());
@@ -213,12 +246,7 @@ impl Client {
             _ => unreachable!("the client's rules take only an answer of the right kind"),
         };
         batches.tell(index, told);
-        if index < since {
-            return Err(format!(
-                "a request is answered as of entry {index}, after one as of {since}"
-            ));
-        }
-        Ok(())
+        Ok(index)
     }
 
     pub(super) fn work_failed(&mut self, work: Work, failure: &Failure, batches: &mut Batches) {

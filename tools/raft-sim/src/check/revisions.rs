@@ -1,0 +1,213 @@
+//! Calls of etcd's API. The committed log is replayed on a store that has no journal and never restarts,
+//! and the keys are noted after each entry. Transactions, reads at earlier revisions and polls must agree
+//! with these notes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+
+use bytes::{Bytes, BytesMut};
+use raft_node::etcd::messages::{Event, EventType, KeyValue};
+use raft_node::etcd::{Answer, Changes, Poll, Request, lease_of, session_name};
+use raft_node::kv::{Executed, KeyEnd, Machine};
+use raft_node::model::{EntryRef, Index};
+
+use super::batches::RequestId;
+use super::etcd_model::{Keys, Model, is_within};
+
+/// How the keys of etcd's clients begin: those that also get plain writes, and the others. All other keys
+/// come before them.
+pub(crate) const MIXED: &str = "y";
+pub(crate) const ONLY_ETCD: &str = "z";
+
+/// The most characters of an answer that a finding shows.
+const SHOWN_CHARACTERS: usize = 600;
+
+/// What a client of etcd's API was told about an entry, or about the state after it.
+#[derive(Clone, Debug)]
+pub(crate) enum Told {
+    /// The entry has executed this request.
+    Executed(RequestId, Answer),
+    Read(Request, Answer),
+    Polled(Poll, Changes),
+}
+
+/// The writes of etcd's clients, and what these clients were told.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Revisions {
+    pub(crate) sent: BTreeMap<RequestId, Request>,
+    /// The last entry with a write that a client was told of.
+    pub(crate) written: Index,
+    pub(crate) told: BTreeMap<Index, Vec<Told>>,
+}
+
+/// The state of a replay. Its lists have an element for each index, from 0 on.
+struct Replay {
+    machine: Machine,
+    states: Vec<Keys>,
+    /// The changes of each entry, ordered by key, with their previous values.
+    events: Vec<Vec<Event>>,
+}
+
+impl Revisions {
+    pub(crate) fn tell(&mut self, index: Index, told: Told) {
+        self.told.entry(index).or_default().push(told);
+    }
+
+    /// The last entry that a client was told of.
+    pub(crate) fn latest(&self) -> Index {
+        self.told.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// Replays all committed entries, which are given in order, and describes the first difference.
+    pub(crate) fn check<'a>(&self, log: impl Iterator<Item = EntryRef<'a>>) -> Result<(), String> {
+        let (states, events) = (vec![Keys::new()], vec![Vec::new()]);
+        let mut replay = Replay { machine: Machine::new(), states, events };
+        for entry in log {
+            self.check_entry(&mut replay, entry)
+                .map_err(|text| format!("revisions: entry {}: {text}", entry.id().index))?;
+        }
+        match self.latest() {
+            latest if latest <= replay.machine.applied().index => Ok(()),
+            latest => {
+                Err(format!("revisions: a reply shows entry {latest}, which isn't committed"))
+            }
+        }
+    }
+
+    fn check_entry(&self, replay: &mut Replay, entry: EntryRef<'_>) -> Result<(), String> {
+        let index = entry.id().index;
+        let before = replay.apply(entry)?;
+        let (states, revision) = (&replay.states[..], index.0.cast_signed());
+        let after = states.last().expect("it has applied an entry");
+        let session = |lease| replay.machine.session(&session_name(lease));
+        // A closed session is remembered for a while, with the highest number.
+        let is_open = |lease| session(lease).is_some_and(|it| it.lowest != u64::MAX);
+        let model = |keys| Model { keys, revision, states, is_open: &is_open };
+        let executed = self.executed(entry);
+        if let Some((id, answer)) = &executed {
+            let mut model = model(before);
+            model.check(&self.sent[id], answer)?;
+            same("the state after a write", after, &model.keys)?;
+        }
+        self.told.get(&index).into_iter().flatten().try_for_each(|told| match told {
+            Told::Executed(id, answer) => {
+                same("the reply", &Some((id, answer)), &executed.as_ref().map(|(id, it)| (id, it)))
+            }
+            Told::Read(request, answer) => model(after.clone()).check(request, answer),
+            Told::Polled(poll, changes) => replay.check_poll(poll, changes),
+        })
+    }
+
+    /// The request of etcd's API that an entry has executed, and the answer that its session remembers.
+    fn executed(&self, entry: EntryRef<'_>) -> Option<(RequestId, Answer)> {
+        let executed = Executed::of(entry)?;
+        let id = executed.session.map(|part| (part.id.name.to_vec(), part.number));
+        let id = id.filter(|id| self.sent.contains_key(id))?;
+        Some((id, Answer::read(Bytes::copy_from_slice(executed.answer))?))
+    }
+}
+
+impl Replay {
+    /// Applies the next entry. Returns the keys that its command has found: those that hadn't expired.
+    fn apply(&mut self, entry: EntryRef<'_>) -> Result<Keys, String> {
+        let revision = entry.id().index.0.cast_signed();
+        self.machine.apply(entry, &mut BytesMut::new()).map_err(|error| error.to_string())?;
+        let mut before = self.states.last().expect("there is an empty state").clone();
+        let expired = self.machine.expired().0.filter_map(|key| before.remove(key));
+        let mut events: Vec<Event> = expired.map(|old| event(revision, Some(&old), None)).collect();
+        let after = self.keys(&before);
+        for key in BTreeSet::from_iter(before.keys().chain(after.keys())) {
+            let (old, new) = (before.get(key), after.get(key));
+            events.extend((old != new).then(|| event(revision, old, new)));
+        }
+        events.sort_by_key(place_of);
+        self.events.push(events);
+        self.states.push(after);
+        Ok(before)
+    }
+
+    /// The keys that the store has now, and that were like this before the last entry.
+    fn keys(&self, before: &Keys) -> Keys {
+        let keys = self.machine.range(MIXED.as_bytes()).map(|(key, item)| {
+            let (old, mod_revision) = (before.get(key), item.mod_index.0.cast_signed());
+            let unchanged = old.filter(|old| old.mod_revision == mod_revision).cloned();
+            unchanged.unwrap_or_else(|| KeyValue {
+                key: Bytes::copy_from_slice(key),
+                create_revision: old.map_or(mod_revision, |old| old.create_revision),
+                mod_revision,
+                version: item.version.cast_signed(),
+                value: Bytes::copy_from_slice(item.value),
+                lease: lease_of(self.machine.key_end(key).unwrap_or(KeyEnd::Never)),
+            })
+        });
+        keys.map(|it| (it.key.clone(), it)).collect()
+    }
+
+    /// Checks the answer of a node that has applied as many entries as the replay.
+    fn check_poll(&self, poll: &Poll, changes: &Changes) -> Result<(), String> {
+        let Changes { from, through, compact_revision, .. } = *changes;
+        if compact_revision != 0 {
+            let is_later = compact_revision > poll.from && changes.events.is_empty();
+            return same("whether a poll is compacted", &true, &is_later);
+        }
+        let what =
+            format!("a poll from entry {}, answered from {from} through {through},", poll.from);
+        let is_empty = through + 1 == from;
+        let entries = self.events.get(from as usize..=through as usize);
+        let Some(entries) = entries.or(is_empty.then_some(&[])) else {
+            return Err(format!("{what} is ahead of what the node has applied"));
+        };
+        if poll.from != 0 && poll.from != from {
+            return Err(format!("{what} begins elsewhere"));
+        }
+        let is_asked =
+            |key: &[u8]| poll.spans.iter().any(|span| is_within(key, &span.key, &span.range_end));
+        let mut expected = entries.iter().flatten().filter(|it| is_asked(&place_of(it).1));
+        if !changes.events.is_sorted_by_key(|it| place_of(it).0) {
+            return Err(format!("{what} has its changes out of order"));
+        }
+        let mut found = changes.events.clone();
+        found.sort_by_key(place_of);
+        // A journal may have lost its beginning, but has all changes by etcd's calls after that.
+        let first_previous = found.iter().find(|it| it.prev_kv.is_some()).map(|it| place_of(it).0);
+        for found in found {
+            let (revision, key) = place_of(&found);
+            let is_journaled = key >= ONLY_ETCD && first_previous.is_some_and(|it| it < revision);
+            let has_previous = poll.prev_kv && (is_journaled || found.prev_kv.is_some());
+            let expected = expected.next().cloned();
+            let expected =
+                expected.map(|it| Event { prev_kv: it.prev_kv.filter(|_| has_previous), ..it });
+            same(&format!("a change of {what}"), &Some(found), &expected)?;
+        }
+        same(&format!("the change after the last one of {what}"), &None, &expected.next())
+    }
+}
+
+fn event(mod_revision: i64, old: Option<&KeyValue>, new: Option<&KeyValue>) -> Event {
+    let kind = if new.is_some() { EventType::Put } else { EventType::Delete };
+    let deleted =
+        old.map(|old| KeyValue { key: old.key.clone(), mod_revision, ..KeyValue::default() });
+    Event { r#type: kind.into(), kv: new.cloned().or(deleted), prev_kv: old.cloned() }
+}
+
+/// The revision and the key of a change.
+fn place_of(event: &Event) -> (i64, Bytes) {
+    event.kv.as_ref().map(|it| (it.mod_revision, it.key.clone())).unwrap_or_default()
+}
+
+pub(super) fn same<T: PartialEq + Debug>(
+    what: &str,
+    found: &T,
+    expected: &T,
+) -> Result<(), String> {
+    if found == expected {
+        return Ok(());
+    }
+    let [found, expected] = [found, expected].map(|it| format!("{it:?}"));
+    let equal = found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
+    let [found, expected] =
+        [&found, &expected].map(|it| &it[equal.saturating_sub(SHOWN_CHARACTERS / 2)..]);
+    Err(format!(
+        "{what} is {found:.SHOWN_CHARACTERS$}, and in the model {expected:.SHOWN_CHARACTERS$}"
+    ))
+}

@@ -1,0 +1,311 @@
+//! A worker that sends the calls of etcd's API, as a gate does for Kubernetes: it compares and writes keys,
+//! some with a lease, lists them in pages and at earlier revisions, compacts, and polls for changes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use raft_node::client::Ask;
+use raft_node::etcd::messages::{
+    CompactionRequest, Compare, CompareTarget, DeleteRangeRequest, EventType, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
+};
+use raft_node::etcd::problem::COMPACTED;
+use raft_node::etcd::{Answer, Changes, Poll, Request, Span, session_name};
+use raft_node::kv::{Command, Lifetime, Operation, SessionId};
+use raft_node::model::{Index, LogTime};
+use raft_node::wire::{Consistency, ReplyBody};
+
+use super::worker::Work;
+use super::{Client, Purpose};
+use crate::check::revisions::{MIXED, ONLY_ETCD, Revisions, Told};
+use crate::world::journal;
+use crate::world::random::Random;
+use crate::world::scenario::Scenario;
+
+/// How many keys of each prefix etcd's calls write. Plain writes go to twice as many.
+const KEYS: u64 = 5;
+
+/// Several prefixes, one, and a single key.
+const SPANS: [(&str, &str); 5] = [("y", "\0"), ("y", "z"), ("z", "{"), ("z", "{"), ("z1", "")];
+
+/// What a call asks for, unless it is a numbered write.
+#[derive(Clone, Debug)]
+pub(super) enum Asked {
+    Read(Request),
+    Poll(Poll),
+    /// A plain write, or the beginning or end of a lease. The log shows what it has done.
+    Plain,
+}
+
+#[derive(Debug)]
+pub(super) struct EtcdClient {
+    random: Random,
+    /// How many of a thousand calls are plain writes, and how many of a thousand writes are compactions.
+    plain_permille: u64,
+    compaction_permille: u64,
+    /// The least and the most padding of a value.
+    padding_bytes: (u64, u64),
+    /// The number of its last value. No other client has these numbers.
+    values: u64,
+    /// Its last lease, which may have ended, and when that was opened.
+    lease: (i64, LogTime),
+    /// The log time of the last read.
+    log_time: LogTime,
+    /// A key that the last read has shown, and its `mod_revision`.
+    seen: (Bytes, i64),
+    /// The next page of a list.
+    page: Option<RangeRequest>,
+    /// Where the next poll begins.
+    from: u64,
+}
+
+impl EtcdClient {
+    pub(super) fn new(scenario: &Scenario, index: usize) -> EtcdClient {
+        let mut world = Random::stream(scenario.seed, "calls of etcd");
+        let first = (index as u64 + 1) * 1_000_000;
+        EtcdClient {
+            random: Random::stream(scenario.seed, &format!("calls of etcd by {index}")),
+            plain_permille: world.spread(2, 200),
+            compaction_permille: world.spread(2, 100),
+            padding_bytes: if scenario.has_long_history() { (2048, 4096) } else { (1, 64) },
+            values: first,
+            lease: (first.cast_signed(), LogTime(0)),
+            log_time: LogTime(0),
+            seen: ("z0".into(), 0),
+            page: None,
+            from: 0,
+        }
+    }
+
+    fn key(&mut self) -> Bytes {
+        let prefix = if self.random.coin() { MIXED } else { ONLY_ETCD };
+        format!("{prefix}{}", self.random.below(KEYS)).into()
+    }
+
+    fn value(&mut self) -> Bytes {
+        self.values += 1;
+        let padding = self.random.spread(self.padding_bytes.0, self.padding_bytes.1);
+        format!("{}{}", self.values, "e".repeat(padding as usize)).into()
+    }
+
+    fn span(&mut self) -> Span {
+        let (key, range_end) = SPANS[self.random.below(SPANS.len() as u64) as usize];
+        Span { key: key.into(), range_end: range_end.into() }
+    }
+
+    /// A revision up to `latest`, usually a recent one.
+    fn revision(&mut self, latest: Index) -> u64 {
+        (latest.0 + 1).saturating_sub(self.random.spread(1, 300)).max(1)
+    }
+
+    fn range(&mut self, latest: Index) -> RangeRequest {
+        let Span { key, range_end } = self.span();
+        let is_earlier = latest > Index::ZERO && self.random.permille(700);
+        let revision = if is_earlier { self.revision(latest).cast_signed() } else { 0 };
+        let limit = if self.random.coin() { self.random.between(1, 4).cast_signed() } else { 0 };
+        RangeRequest { key, range_end, revision, limit, ..RangeRequest::default() }
+    }
+
+    fn put(&mut self, key: Bytes) -> RequestOp {
+        let lease = if self.random.permille(250) { self.lease.0 } else { 0 };
+        let (value, prev_kv) = (self.value(), self.random.coin());
+        let put = PutRequest { key, value, lease, prev_kv, ..PutRequest::default() };
+        RequestOp { request_put: Some(put), ..RequestOp::default() }
+    }
+
+    fn delete(&mut self, key: Bytes, range_end: Bytes) -> RequestOp {
+        let delete = DeleteRangeRequest { key, range_end, prev_kv: self.random.coin() };
+        RequestOp { request_delete_range: Some(delete), ..RequestOp::default() }
+    }
+
+    fn draw_write(&mut self, latest: Index) -> Request {
+        if latest > Index::ZERO && self.random.permille(self.compaction_permille) {
+            let revision = self.revision(latest).cast_signed();
+            return Request {
+                compaction: Some(CompactionRequest { revision }),
+                ..Request::default()
+            };
+        }
+        let (key, mut txn) = (self.key(), TxnRequest::default());
+        txn.success = match self.random.below(100) {
+            0..40 => vec![self.put(key)],
+            40..50 => vec![self.delete(key, Bytes::new())],
+            50..55 => vec![self.delete(key, "z3".into())],
+            55..70 => vec![self.put("z2".into()), self.delete("y2".into(), "y4".into())],
+            70..80 => vec![self.put(key), read(self.range(latest))],
+            _ => {
+                let ((key, mod_revision), target) = (self.seen.clone(), CompareTarget::Mod.into());
+                txn.compare =
+                    vec![Compare { target, key: key.clone(), mod_revision, ..Compare::default() }];
+                txn.failure =
+                    vec![read(RangeRequest { key: key.clone(), ..RangeRequest::default() })];
+                vec![self.put(key)]
+            }
+        };
+        Request { txn: Some(txn), ..Request::default() }
+    }
+
+    fn draw_plain(&mut self) -> Ask {
+        let key = format!("{MIXED}{}", self.random.below(2 * KEYS));
+        let (key, value) = (key.as_bytes(), &self.value()[..]);
+        let lifetime = Lifetime::TimeToLive(Duration::from_millis(self.random.spread(1, 500)));
+        let operation = match self.random.below(4) {
+            0 => Operation::Put { key, value },
+            1 => Operation::Delete { key },
+            _ => Operation::PutFor { key, value, lifetime },
+        };
+        Ask::command(&Command::Change { session: None, operation }).expect("it is short")
+    }
+
+    /// Revokes its lease, or leaves that to expire and opens another.
+    fn draw_lease(&mut self) -> Ask {
+        let revokes = self.random.permille(300);
+        if !revokes {
+            self.lease = (self.lease.0 + 1, self.log_time);
+        }
+        let id = SessionId { name: &session_name(self.lease.0), opened_at: self.lease.1 };
+        let timeout = Some(Duration::from_millis(self.random.between(1000, 2000)));
+        let command =
+            if revokes { Command::CloseSession(id) } else { Command::OpenSession { id, timeout } };
+        Ask::command(&command).expect("it is short")
+    }
+
+    /// Continues with the changes, or goes back to earlier ones.
+    fn draw_poll(&mut self, latest: Index) -> Poll {
+        let from = match self.random.below(10) {
+            0 => 0,
+            1..4 => self.revision(latest),
+            _ => self.from,
+        };
+        let spans = (0..self.random.between(1, 2)).map(|_| self.span()).collect();
+        Poll { from, spans, prev_kv: self.random.permille(800), is_in_step: self.random.coin() }
+    }
+
+    /// Plans the next page, and the next comparison.
+    fn told_of_read(&mut self, request: &Request, answer: &Answer, index: Index, written: Index) {
+        let asked = request.txn.as_ref().and_then(|it| it.success[0].request_range.as_ref());
+        let asked = asked.expect("a read has one range");
+        if answer.text == COMPACTED.text {
+            journal::mark("world", "a revision is compacted");
+        }
+        let found = answer.txn.iter().flat_map(|it| &it.responses).next();
+        let Some(found) = found.and_then(|it| it.response_range.as_ref()) else { return };
+        if (1..written.min(index).0.cast_signed()).contains(&asked.revision) {
+            journal::mark("world", "an earlier revision is read");
+        }
+        let Some(last) = found.kvs.last() else { return };
+        self.seen = (last.key.clone(), last.mod_revision);
+        self.page = found.more.then(|| RangeRequest {
+            key: [&last.key[..], &[0]].concat().into(),
+            revision: if asked.revision == 0 { index.0.cast_signed() } else { asked.revision },
+            ..asked.clone()
+        });
+    }
+
+    fn told_of_changes(&mut self, changes: &Changes) {
+        let applied = changes.header.as_ref().map_or(0, |it| it.revision.cast_unsigned());
+        if changes.compact_revision == 0 && changes.through < applied {
+            journal::mark("world", "a poll is cut short");
+        }
+        self.from = changes.compact_revision.max(changes.through + 1);
+        for (event, previous) in
+            changes.events.iter().filter_map(|it| Some((it, it.prev_kv.as_ref()?)))
+        {
+            journal::mark("world", "a previous value is polled");
+            if event.r#type() == EventType::Delete && previous.lease != 0 {
+                journal::mark("world", "the end of a leased key is polled");
+            }
+        }
+    }
+}
+
+impl Client {
+    fn etcd(&mut self) -> &mut EtcdClient {
+        self.worker().etcd.as_mut().expect("it is a client of etcd")
+    }
+
+    pub(super) fn draw_etcd(
+        &mut self,
+        session: Vec<u8>,
+        revisions: &mut Revisions,
+    ) -> (Ask, Purpose) {
+        let (etcd, latest, mut since) = (self.etcd(), revisions.latest(), Index::ZERO);
+        // Below the feature level of etcd's writes, a key may lack its creation index.
+        let is_plain = revisions.written > Index::ZERO && etcd.random.permille(etcd.plain_permille);
+        let kind = etcd.random.below(100);
+        let (ask, asked) = match kind {
+            _ if is_plain => (etcd.draw_plain(), Asked::Plain),
+            0..4 => (etcd.draw_lease(), Asked::Plain),
+            4..20 => {
+                let poll = etcd.draw_poll(latest);
+                (Ask::poll(&poll), Asked::Poll(poll))
+            }
+            20..60 => {
+                let consistency = match kind {
+                    20..30 => Consistency::Stale,
+                    30..35 => Consistency::Lease,
+                    _ => Consistency::Linearizable,
+                };
+                since = if consistency == Consistency::Stale { Index::ZERO } else { latest };
+                let range = etcd.page.take().unwrap_or_else(|| etcd.range(latest));
+                let request = Request::of(read(range));
+                (Ask::etcd_read(&request, consistency).expect("it is short"), Asked::Read(request))
+            }
+            _ => {
+                let request = etcd.draw_write(latest);
+                let ask = self.numbering.ask(|session| Ask::etcd_write(session, &request));
+                let (ask, id) = (ask.expect("it is short"), (session, self.number));
+                self.number += 1;
+                revisions.sent.insert(id.clone(), request);
+                let work = Work::Write { ask: ask.clone(), id, is_repeated: false };
+                return (ask, Purpose::Work { work, since: latest });
+            }
+        };
+        (ask, Purpose::Work { work: Work::Etcd(asked), since })
+    }
+
+    /// Takes an answer. Returns the entry as of which it is.
+    pub(super) fn told_of_etcd(
+        &mut self,
+        work: Work,
+        body: ReplyBody,
+        revisions: &mut Revisions,
+    ) -> Result<Index, String> {
+        let decode = |answer| Answer::read(answer).ok_or("an answer of etcd's API is malformed");
+        let (index, told) = match (work, body) {
+            (Work::Write { ask, id, is_repeated }, ReplyBody::Done { at, answer }) => {
+                if is_repeated {
+                    journal::mark("world", "a transaction is repeated");
+                }
+                self.worker().may_repeat(ask, &id);
+                revisions.written = revisions.written.max(at.index);
+                (at.index, Told::Executed(id, decode(answer)?))
+            }
+            (
+                Work::Etcd(Asked::Read(request)),
+                ReplyBody::Answer { read_index, log_time, answer, .. },
+            ) => {
+                let (etcd, answer) = (self.etcd(), decode(answer)?);
+                etcd.log_time = log_time;
+                etcd.told_of_read(&request, &answer, read_index, revisions.written);
+                (read_index, Told::Read(request, answer))
+            }
+            (Work::Etcd(Asked::Poll(poll)), ReplyBody::Answer { answer, .. }) => {
+                let changes = Changes::decode(answer).map_err(|error| error.to_string())?;
+                self.etcd().told_of_changes(&changes);
+                let applied =
+                    changes.header.as_ref().ok_or("a poll's answer has no header")?.revision;
+                (Index(applied.cast_unsigned()), Told::Polled(poll, changes))
+            }
+            (Work::Etcd(Asked::Plain), ReplyBody::Done { at, .. }) => return Ok(at.index),
+            (work, body) => return Err(format!("{work:?} is answered with {body:?}")),
+        };
+        revisions.tell(index, told);
+        Ok(index)
+    }
+}
+
+fn read(range: RangeRequest) -> RequestOp {
+    RequestOp { request_range: Some(range), ..RequestOp::default() }
+}
