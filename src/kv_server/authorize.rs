@@ -109,10 +109,8 @@ pub(super) fn etcd_request(
             }
             if let Some(put) = &operation.request_put {
                 write(&put.key, b"", put.prev_kv)?;
-                // Only its owner gives keys to a lease.
-                let owner = (put.lease != 0).then(|| state.session_owner(&session_name(put.lease)));
-                if owner.flatten().is_some_and(|owner| requester.user() != Some(owner)) {
-                    return Err(Denial::Denied(FOREIGN_SESSION.to_owned()));
+                if put.lease != 0 {
+                    authorize_lease(requester, &session_name(put.lease), state)?;
                 }
             }
         }
@@ -121,6 +119,14 @@ pub(super) fn etcd_request(
         authorize_session(requester, Right::Read, &session_name(lease.id), state)?;
     }
     request.compaction.as_ref().map_or(Ok(()), |_| requester.key(Right::Write, COMPACTION_KEY))
+}
+
+/// Only its owner gives keys to a lease.
+fn authorize_lease(requester: &Requester, name: &[u8], state: &State) -> Result<(), Denial> {
+    if state.session_owner(name).is_some_and(|owner| requester.user() != Some(owner)) {
+        return Err(Denial::Denied(FOREIGN_SESSION.to_owned()));
+    }
+    authorize_session(requester, Right::Write, name, state)
 }
 
 fn authorize_operation(requester: &Requester, operation: &Operation<'_>) -> Result<(), Denial> {
