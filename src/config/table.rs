@@ -160,7 +160,8 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
         kind: Kind::Size(|cluster| &mut cluster.recent_bytes, MIB..=64 * GIB),
         doc: "The size of the cache of recent entries, including some overhead for each. A \
               follower that needs older entries is served from disk, and a watch can't start at \
-              them. The cache takes at most an eighth of MaxMemory.",
+              them. The cache takes at most an eighth of MaxMemory. The history of what etcd \
+              clients change may take as much again.",
     },
     Key {
         name: "NodeCount",
