@@ -59,6 +59,36 @@ fn a_node_is_silent_only_from_its_last_reply_on() {
     assert!(dispatcher.connection.is_none() && dispatcher.take_ended().is_none());
 }
 
+#[cfg(feature = "etcd")]
+#[test]
+fn a_call_of_etcd_outlasts_its_deadline_while_the_node_answers_pings() {
+    let (node, mut dispatcher) = two_requests(Time::ZERO);
+    let call = Ask::etcd_read(&Default::default(), crate::wire::Consistency::Linearizable);
+    dispatcher.submit(call.unwrap(), "call", Time::ZERO, TIMEOUT);
+    dispatcher.send(Time::ZERO).unwrap();
+    let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    dispatcher.dialed(Ok((socket, Ipv4Addr::LOCALHOST.into())));
+    for now in [0, 2000, 4000, 6000, 8000].map(at) {
+        while dispatcher.take_ended().is_none() {
+            dispatcher.send(now);
+            thread::sleep(Duration::from_millis(1)); // polls
+            dispatcher.read();
+        }
+        dispatcher.time_passed(now);
+        dispatcher.send(now);
+        if now < at(8000) {
+            dispatcher.submit(Ask::ping(), "ping", now, TIMEOUT);
+        }
+    }
+    dispatcher.time_passed(at(10_999));
+    assert!(matches!(dispatcher.take_ended(), Some(("status", Err(_)))));
+    assert!(dispatcher.take_ended().is_none());
+    // The node has been silent for 3 seconds.
+    dispatcher.time_passed(at(11_000));
+    assert!(matches!(dispatcher.take_ended(), Some(("call", Err(_)))));
+}
+
 #[test]
 fn the_node_that_another_connection_has_found_is_asked_first() {
     let nodes = ["a:1", "b:1", "c:1"].map(|node| Endpoint::parse(node).unwrap());

@@ -1,7 +1,9 @@
 //! Redis clients use a cluster through the gate, while its nodes fail.
 
+mod certificates;
 mod earlier;
 mod etcd;
+mod etcd_calls;
 mod executed;
 mod leases;
 mod pipelines;

@@ -2,7 +2,7 @@
 
 use raft_node::client::Ask;
 use raft_node::etcd::Request;
-use raft_node::etcd::problem::{BAD_TOKEN, Code, DENIED, NO_LEADER, Problem};
+use raft_node::etcd::problem::{Code, NO_LEADER, Problem};
 use raft_node::wire::{ReplyBody, StatusReply};
 
 use super::api::{Call, VERSION};
@@ -139,11 +139,8 @@ impl Call {
     /// Succeeds if the cluster has a leader that a majority follows, and knows etcd's calls.
     pub(super) async fn health(&self) -> Result<(), Problem> {
         let nothing = Request { txn: Some(TxnRequest::default()), ..Request::default() };
-        match self.execute_at(&self.api.upstreams.own, &nothing).await {
-            // The gate's own user needs no permission if all clients log in.
-            Err(problem) if problem != DENIED && problem != BAD_TOKEN => Err(problem),
-            _ => Ok(()),
-        }
+        // This needs no permission.
+        self.execute_at(&self.api.upstreams.own, &nothing).await.map(drop)
     }
 
     /// The status of the node that this upstream is connected to.

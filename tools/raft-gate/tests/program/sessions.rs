@@ -31,7 +31,7 @@ fn changes_are_made_although_the_cluster_has_ended_the_sessions_of_the_gate() {
 fn etcd_users_that_take_turns_share_the_sessions_of_the_gate() {
     let (file, mut cluster) = cluster();
     let mut gate = Gate::start_for_etcd(&file).serving();
-    let users: Vec<String> = (0..24).map(|number| format!("user{number}")).collect();
+    let users: Vec<String> = (0..80).map(|number| format!("user{number}")).collect();
     for name in &users {
         let token = TokenHash::of(name.as_bytes());
         for change in [
@@ -43,11 +43,16 @@ fn etcd_users_that_take_turns_share_the_sessions_of_the_gate() {
     }
     for name in users.iter().chain(&users) {
         let mut client = gate.connect();
+        client.send(&post("kv/put", &format!("Authorization: not-{name}\r\n"), PUT));
+        assert_eq!(client.line(), "HTTP/1.1 401 Unauthorized");
+        let mut client = gate.connect();
         client.send(&post("kv/put", &format!("Authorization: {name}\r\n"), PUT));
         assert_eq!(client.line(), "HTTP/1.1 200 OK");
     }
     let sessions = cluster.sessions(b"").unwrap().answer;
-    assert!((1..=16).contains(&sessions.len()), "{}", sessions.len());
+    assert_eq!(sessions.len(), 64);
+    gate.shut_down();
+    assert!(cluster.sessions(b"").unwrap().answer.iter().all(|(_, state)| state.is_closed()));
 }
 
 /// Clients send a command again if the connection has ended without its reply.
