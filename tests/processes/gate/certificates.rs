@@ -80,7 +80,6 @@ fn a_certificate_names_the_user_of_etcdctl() {
     assert_eq!(ctl("stranger", "put cat/1 secret").expect(0), "OK\n");
     assert_eq!(ctl("nameless", "get cat/1").expect(0), "cat/1\nsecret\n");
     refused("", "get cat/1", "etcdserver: user name is empty");
-    // The client shows its certificate only if the gate names its CA, and else the handshake would fail.
     assert_ne!(ctl("foreign", "get cat/1 --command-timeout=2s").code, 0);
 
     as_root(&cluster, "user enable root");
@@ -162,6 +161,8 @@ fn nodes_of_a_release_refuse_to_act_for_another_user_and_the_calls_of_etcd() {
         let refused = client.ask(path, r#"{"key":"YQ=="}"#);
         assert_contains(&refused, &["the cluster must be upgraded", "\"code\":14"]);
     }
+    client.request("GET /health", "", "");
+    assert!(!client.answer().contains("true"));
     cluster.node(1).shut_down();
     cluster.start_node(1);
     wait_until("the new level", || client.ask("kv/put", r#"{"key":"YQ=="}"#).contains("revision"));

@@ -121,6 +121,11 @@ impl Cluster {
         level
     }
 
+    /// What to do if the cluster is too old.
+    pub(crate) fn advice(&self) -> Option<&'static str> {
+        self.is_outdated.load(Ordering::Relaxed).then_some(MUST_BE_UPGRADED)
+    }
+
     /// Says what to do if nodes have refused a request because they don't know it.
     pub(crate) fn explain(&self, mut failure: Failure) -> Failure {
         if let Failure::Refused(refused) = &mut failure
@@ -128,11 +133,11 @@ impl Cluster {
             && [RefusalCode::BadRequest, RefusalCode::Unsupported, RefusalCode::NotYet]
                 .contains(code)
             && !text.starts_with(PERMISSION_DENIED)
-            && self.is_outdated.load(Ordering::Relaxed)
+            && let Some(advice) = self.advice()
         {
             // Trying again doesn't help.
             *code = RefusalCode::Unsupported;
-            *text = MUST_BE_UPGRADED.to_owned();
+            *text = advice.to_owned();
         }
         failure
     }

@@ -7,7 +7,6 @@ use raft_node::client::{Access, Options};
 use raft_node::config;
 use raft_node::etcd::problem::Problem;
 
-pub(super) use super::failure::problem_of;
 use super::header::Terms;
 use super::members::Members;
 use super::upstream::Upstreams;

@@ -10,21 +10,17 @@ use raft_node::model::Index;
 use raft_node::wire::{Consistency, ReplyBody};
 
 use super::api::{Call, User};
-use super::failure::unreadable;
+use super::failure::{problem_of, unreadable};
 use super::messages::{AuthenticateRequest, AuthenticateResponse};
 use super::upstream::Upstream;
 
 impl Call {
-    /// The user's shared client of the cluster.
-    pub(super) async fn client(&self) -> Result<AsyncClient, Problem> {
-        Ok(self.upstream().await?.client.clone())
-    }
-
     /// A new client of the cluster for this user, with a connection of its own and no session.
     pub(super) async fn own_client(&self) -> Result<AsyncClient, Problem> {
         Ok(self.api.upstreams.connect(&self.upstream().await?.access))
     }
 
+    /// The shared clients of this user.
     pub(super) async fn upstream(&self) -> Result<Arc<Upstream>, Problem> {
         if self.api.requires_login && self.user == User::Own {
             return Err(USER_EMPTY);
@@ -65,7 +61,7 @@ impl Call {
         tokens: Vec<TokenHash>,
     ) -> Result<(Index, KnownUsers), Problem> {
         let ask = Ask::known_users(&UserQuery { tokens }, Consistency::Linearizable);
-        let reply = self.api.upstreams.own.client.ask(ask).await.map_err(|it| self.problem(it))?;
+        let reply = self.api.upstreams.own.client.ask(ask).await.map_err(problem_of)?;
         let ReplyBody::Answer { read_index, answer, .. } = reply else { return Err(unreadable()) };
         Ok((read_index, KnownUsers::decode_answer(&answer).map_err(|_| unreadable())?))
     }

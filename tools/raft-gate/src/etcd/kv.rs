@@ -20,11 +20,7 @@ impl Call {
         self.execute_at(&*self.upstream().await?, &request).await
     }
 
-    pub(super) async fn execute_at(
-        &self,
-        upstream: &Upstream,
-        request: &Request,
-    ) -> Result<Answer, Problem> {
+    async fn execute_at(&self, upstream: &Upstream, request: &Request) -> Result<Answer, Problem> {
         let lists = request.lists_leases || request.lease.as_ref().is_some_and(|it| it.keys);
         let is_long = lists || request.txn.as_ref().is_some_and(has_ranges);
         let is_read = request.is_read();

@@ -15,7 +15,7 @@ use raft_node::model::LogTime;
 use raft_node::wire::ReplyBody;
 use tokio::time::{Instant, sleep};
 
-use super::api::{Call, Messages, problem_of};
+use super::api::{Call, Messages};
 use super::messages::{
     Empty, Headed, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest, LeaseResponse,
     LeaseTimeToLiveResponse, ResponseHeader,
@@ -153,7 +153,8 @@ impl Call {
         &self,
         command: Result<Ask, Failure>,
     ) -> Result<Result<Header, Failure>, Problem> {
-        let reply = self.client().await?.ask(command.map_err(problem_of)?).await;
+        let upstream = self.upstream().await?;
+        let reply = upstream.client.ask(command.map_err(|it| self.problem(it))?).await;
         Ok(reply.map(|reply| match reply {
             ReplyBody::Done { at, .. } => self.header(at.index.0.cast_signed(), at.term.0),
             _ => None,

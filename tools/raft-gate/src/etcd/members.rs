@@ -1,7 +1,6 @@
 //! The gates, which etcd's clients take for the members of the cluster, and the cluster's state.
 
 use raft_node::client::Ask;
-use raft_node::etcd::Request;
 use raft_node::etcd::problem::{Code, NO_LEADER, Problem};
 use raft_node::wire::{ReplyBody, StatusReply};
 
@@ -9,7 +8,7 @@ use super::api::{Call, VERSION};
 use super::failure::unreadable;
 use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, Member,
-    MemberListResponse, StatusResponse, TxnRequest,
+    MemberListResponse, StatusResponse,
 };
 use super::upstream::Upstream;
 
@@ -138,9 +137,8 @@ impl Call {
 
     /// Succeeds if the cluster has a leader that a majority follows, and knows etcd's calls.
     pub(super) async fn health(&self) -> Result<(), Problem> {
-        let nothing = Request { txn: Some(TxnRequest::default()), ..Request::default() };
-        // This needs no permission.
-        self.execute_at(&self.api.upstreams.own, &nothing).await.map(drop)
+        self.known_users(Vec::new()).await?;
+        self.api.cluster.advice().map_or(Ok(()), |text| Err(Problem::new(Code::Unavailable, text)))
     }
 
     /// The status of the node that this upstream is connected to.
