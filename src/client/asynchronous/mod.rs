@@ -6,7 +6,7 @@ mod window;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{RwLock, mpsc, oneshot};
 
 use self::task::{Job, MAX_REQUESTS, Waiter};
 use self::window::{Number, Window};
@@ -72,8 +72,8 @@ struct Shared {
     clock: Clock,
     jobs: mpsc::Sender<Job>,
     /// It stays locked while a session is opened. Two tasks could otherwise open the same session,
-    /// and both would use its numbers from 1 on.
-    session: Mutex<Option<Arc<Window>>>,
+    /// and both would use its numbers from 1 on. With a mutex, writes of several threads would queue here.
+    session: RwLock<Option<Arc<Window>>>,
 }
 
 impl AsyncClient {
@@ -95,7 +95,7 @@ impl AsyncClient {
         let dispatcher = Dispatcher::new(setup.options.clone(), setup.greeting(), rand::random());
         let ((jobs, queue), clock) = (mpsc::channel(MAX_REQUESTS), Clock::start());
         tokio::spawn(task::serve(dispatcher, queue, clock));
-        let session = Mutex::new(None);
+        let session = RwLock::new(None);
         AsyncClient(Arc::new(Shared { options: setup.options, clock, jobs, session }))
     }
 
@@ -245,7 +245,7 @@ impl AsyncClient {
         timeout: Option<Duration>,
     ) -> Result<(), Failure> {
         let deadline = self.deadline();
-        let mut open = self.before(deadline, self.0.session.lock()).await?;
+        let mut open = self.before(deadline, self.0.session.write()).await?;
         let state = self.run(Session::ask(name)?, deadline).await?;
         let opened_at = Seen::decode(state, answer(session_state))?.log_time;
         let session = Session::new(name, opened_at).with_timeout(timeout);
@@ -262,7 +262,7 @@ impl AsyncClient {
     /// are gone. After any other failure you can call this again.
     pub async fn keep_session(&self) -> Result<(), Failure> {
         let deadline = self.deadline();
-        let open = self.before(deadline, self.0.session.lock()).await?.clone();
+        let open = self.before(deadline, self.0.session.read()).await?.clone();
         let Some(window) = open else { return Ok(()) };
         Done::decode(self.run(window.session.open()?, deadline).await?, answer(opened)).map(drop)
     }
@@ -275,7 +275,7 @@ impl AsyncClient {
     /// If this fails, the session may still be open, and you can call this again.
     pub async fn close_session(&self) -> Result<(), Failure> {
         let deadline = self.deadline();
-        let mut open = self.before(deadline, self.0.session.lock()).await?;
+        let mut open = self.before(deadline, self.0.session.write()).await?;
         let Some(window) = &*open else { return Ok(()) };
         Done::decode(self.run(window.session.close()?, deadline).await?, answer(closed))?;
         *open = None;
@@ -308,7 +308,7 @@ impl AsyncClient {
     ) -> Result<ReplyBody, Failure> {
         let deadline = self.deadline();
         let numbered = async {
-            let window = self.0.session.lock().await.clone()?;
+            let window = self.0.session.read().await.clone()?;
             Some(window.take().await)
         };
         let number = self.before(deadline, numbered).await?;
