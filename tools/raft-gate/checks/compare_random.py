@@ -88,11 +88,11 @@ class Sequence(Random):
         """Keeps about this share of the options."""
         return {name: value for name, value in options.items() if self.random() < share}
 
-    def keys(self) -> tuple[bytes, bytes | None]:
+    def keys(self, ends: list[bytes] = ENDS) -> tuple[bytes, bytes | None]:
         """Chooses a key or a range, which may be empty."""
         if self.random() < 0.4:
             return self.choice(KEYS), None
-        return min(self.sample(KEYS, 2)), self.choice(ENDS)
+        return min(self.sample(KEYS, 2)), self.choice(ends)
 
     def revision(self) -> int:
         """Chooses a revision, mostly a recent one."""
@@ -121,9 +121,9 @@ class Sequence(Random):
             options["sort_target"] = self.choice(["KEY", "VERSION", "CREATE", "MOD", "VALUE"])
         return get(*self.keys(), **options)
 
-    def delete(self) -> Request:
+    def delete(self, ends: list[bytes] = ENDS) -> Request:
         """Deletes keys."""
-        keys = self.keys() if self.random() < 0.4 else (self.choice(KEYS), None)
+        keys = self.keys(ends) if self.random() < 0.4 else (self.choice(KEYS), None)
         return delete(*keys, **self.some(0.5, prev_kv=True))
 
     def condition(self) -> Message:
@@ -139,13 +139,27 @@ class Sequence(Random):
         result = self.choice(["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])
         return compare("", target, operands[target], result=result) | span(*self.keys(), {})
 
-    def transaction(self, depth: int = 0) -> Request:
+    def transaction(self, depth: int = 0, *, may_delete: bool = True) -> Request:
         """Makes a transaction, which may contain others."""
-        makers: list[Callable[[], Request]] = [self.put, self.range] * 2 + [self.delete]
-        if depth < 2:
-            makers.append(partial(self.transaction, depth + 1))
-        branches = ([make() for make in self.choices(makers, k=self.randrange(4))] for _ in "sf")
+        branches = (self.branch(depth, may_delete=may_delete) for _ in range(2))
         return txn([self.condition() for _ in range(self.randrange(3))], *branches)
+
+    def branch(self, depth: int, *, may_delete: bool) -> list[Request]:
+        """Makes the operations of a branch.
+
+        No transaction may put and delete one key. etcd overlooks that if the deletion has no end,
+        or is in a later nested transaction than the put. So these are left out.
+        """
+        operations = []
+        for kind in self.choices(["put", "range", "delete", "txn"], [2, 2, 1, 1], k=self.randrange(4)):
+            if kind == "txn" and depth < 2:
+                operations.append(self.transaction(depth + 1, may_delete=may_delete))
+                may_delete = False
+            elif kind == "delete" and may_delete:
+                operations.append(self.delete(ENDS[:-1]))
+            else:
+                operations.append(self.put() if kind == "put" else self.range())
+        return operations
 
     def lease(self) -> Request:
         """Does something with a lease. None expires during a run."""
