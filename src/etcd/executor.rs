@@ -54,8 +54,8 @@ pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<
 }
 
 fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> (Answer, Budget) {
-    let may_split = request.may_split;
-    let mut run = Run { target, common, budget, may_split, is_partial: false, deleted: 0 };
+    let is_lone = request.is_lone;
+    let mut run = Run { target, common, budget, is_lone, is_partial: false, deleted: 0 };
     let answer = answer(&mut run, request).unwrap_or_else(Answer::from);
     (Answer { header: header_of(common.applied()), ..answer }, run.budget)
 }

@@ -23,8 +23,8 @@ crate::messages! {
     Request {
         1 txn: Option<TxnRequest> [message, optional],
         2 compaction: Option<CompactionRequest> [message, optional],
-        /// Whether a deletion that is too large for one entry may delete only its first keys.
-        3 may_split: bool [bool],
+        /// Whether it is a lone operation. Such a deletion, if too large for one entry, deletes only its first keys.
+        3 is_lone: bool [bool],
         /// In place of the above, a question about one lease, or for the ids of all.
         10 lease: Option<LeaseQuery> [message, optional],
         11 lists_leases: bool [bool],
@@ -101,7 +101,7 @@ impl Request {
     #[must_use]
     pub fn of(operation: RequestOp) -> Request {
         let txn = TxnRequest { success: vec![operation], ..TxnRequest::default() };
-        Request { txn: Some(txn), may_split: true, ..Request::default() }
+        Request { txn: Some(txn), is_lone: true, ..Request::default() }
     }
 
     /// Whether it can't change anything.

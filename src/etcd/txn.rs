@@ -36,8 +36,9 @@ pub(super) struct Run<'a> {
     /// Its last entry is that of a write itself.
     pub(super) common: &'a Common,
     pub(super) budget: Budget,
-    /// Whether a deletion may stop at the limit of an entry, and whether one has.
-    pub(super) may_split: bool,
+    /// See [`Request::is_lone`](super::Request::is_lone).
+    pub(super) is_lone: bool,
+    /// Whether a deletion has stopped at the limit of an entry.
     pub(super) is_partial: bool,
     pub(super) deleted: usize,
 }
@@ -80,8 +81,10 @@ impl Run<'_> {
         // As in etcd, all comparisons come first, then the errors of puts, then those of ranges.
         let plan = self.plan(txn)?;
         plan.check(&|it| it.request_put.as_ref().map_or(Ok(()), |put| self.check_put(put)))?;
+        let compacted = 1..self.target.store().journal.compacted.0.cast_signed();
         plan.check(&|it| match &it.request_range {
             Some(range) if range.revision > self.revision() => Err(FUTURE_REVISION),
+            Some(range) if compacted.contains(&range.revision) => Err(COMPACTED),
             _ => Ok(()),
         })?;
         self.carry_out(&plan)
@@ -120,15 +123,15 @@ impl Run<'_> {
     }
 
     fn check_put(&self, put: &PutRequest) -> Result<(), Problem> {
-        if (put.ignore_value || put.ignore_lease)
-            && self.target.store().version_of(&put.key).is_none()
-        {
-            return Err(KEY_NOT_FOUND);
-        }
-        if put.lease != 0 && self.common.sessions.opened_at(&session_name(put.lease)).is_none() {
+        let lacks_key = (put.ignore_value || put.ignore_lease)
+            && self.target.store().version_of(&put.key).is_none();
+        let lacks_lease =
+            put.lease != 0 && self.common.sessions.opened_at(&session_name(put.lease)).is_none();
+        // If both are missing, etcd names the lease for a lone put, and the key in a transaction.
+        if lacks_lease && (self.is_lone || !lacks_key) {
             return Err(LEASE_NOT_FOUND);
         }
-        Ok(())
+        if lacks_key { Err(KEY_NOT_FOUND) } else { Ok(()) }
     }
 
     fn carry_out(&mut self, plan: &Plan<'_>) -> Result<TxnResponse, Problem> {
@@ -192,7 +195,7 @@ impl Run<'_> {
         for key in self.target.store().present(&range).keys() {
             (self.deleted, logged_bytes) = (self.deleted + 1, logged_bytes + key.key.len() + 8);
             if self.deleted > MAX_DELETED || logged_bytes > MAX_EFFECT_BYTES {
-                self.is_partial = self.may_split && !request.prev_kv;
+                self.is_partial = self.is_lone && !request.prev_kv;
                 if self.is_partial {
                     break;
                 }
