@@ -197,6 +197,8 @@ class Comparison:
             for key in etcd | gate:
                 if key == "revision" and key not in etcd:
                     continue  # Etcd leaves it out of some headers.
+                if key == "cancel_reason" and "compact_revision" in etcd:
+                    continue  # In JSON, the gate also says it in words.
                 yield from self.differences(etcd.get(key), gate.get(key), f"{path}.{key}")
         elif isinstance(etcd, list) and name not in OWN:
             if len(etcd) != len(gate):

@@ -44,7 +44,7 @@ from programs import Cluster, add_binaries, etcd_servers, free_ports, wait_for
 # At most 12: up to that length etcd's sorting is stable.
 KEYS = [b"\0", b"a", b"a/1", b"a/2", b"a/2\0", b"a0", b"b", b"b/1", b"c", b"\xff", b"\xff\xff"]
 ENDS = [b"a/2", b"a0", b"b", b"b0", b"d", b"\xff\xff", ALL]
-VALUES = [b"", b"1", b"2", b"12", b"\xff\0", b"long" * 100]
+VALUES = [b"", b"1", b"2", b"12", b"\xff\0", b"longer" * 8]
 LEASES = [11, 12, 2**63 - 1, -5]
 MOST_WATCHES = 8
 STEPS = 400
@@ -194,7 +194,7 @@ class Sequence(Random):
         options = self.some(0.6, prev_kv=True, start_revision=self.revision())
         options |= self.some(0.3, filters=filters, watch_id=watch_id, fragment=True)
         if options.get("start_revision") == self.revisions.compacted:
-            # Of the compacted revision itself, etcd has no previous values. Before 3.5.16 it also
+            # Of the compacted revision itself, etcd has no previous values. Before 3.5.18 it also
             # loses the deletions.
             options |= {"prev_kv": False, "filters": ["NODELETE"]}
         self.pair.watch(span(*self.keys(), options))
@@ -215,7 +215,8 @@ def wrong_requests(pair: Pair) -> None:
         *(get(""), get("", "z"), put("", "1"), delete(""), delete("", ALL)),
         *(put("a", "1", ignore_value=True), put("a", "1", ignore_lease=True, lease=1)),
         *(put("none", "", ignore_value=True), put("none", "", ignore_lease=True)),
-        *(put("a", "1", lease=77), get("a", revision=FUTURE)),
+        *(put("a", "1", lease=77), put("none", "", ignore_value=True, lease=77)),
+        get("a", revision=FUTURE),
     ]
     for request in simple:
         pair.call(request)

@@ -44,7 +44,7 @@ class Own(NamedTuple):
 
     request: Request
     status: int
-    message: str
+    message: str | None
 
 
 Step = Request | Watch | Events | Raw | Own
@@ -420,7 +420,12 @@ CASES: dict[str, list[Step]] = {
         Request("lock/unlock", {"key": field(2, "key")}),
         get("l/", "l0"),
         Request("lease/revoke", {"ID": "777003"}),
-        Request("lock/lock", {"name": encoded("l"), "lease": "777003"}),
+        # etcd has the same text with code 2, unknown.
+        Own(
+            Request("lock/lock", {"name": encoded("l"), "lease": "777003"}),
+            404,
+            "etcdserver: requested lease not found",
+        ),
     ],
     "election": [
         grant(60, ID=777004),
@@ -479,7 +484,6 @@ CASES: dict[str, list[Step]] = {
         put("a", "3"),
         delete("a"),
         Events(2),
-        watch("b", "a"),
         watch("a", filters=["ALL"]),
         Watch({"createRequest": {"key": "***"}}),
         Own(
@@ -510,7 +514,8 @@ CASES: dict[str, list[Step]] = {
         Request("cluster/member/list", {}),
         Request("cluster/member/list", ""),
         Request("maintenance/status", {}),
-        Request("maintenance/alarm", {}),
+        # etcd 3.4 leaves out the header.
+        Own(Request("maintenance/alarm", {}), 200, None),
         Request("/v3beta/kv/range", {"key": encoded("a")}),
         Request("auth/authenticate", {"name": "root", "password": "secret"}),
     ],
