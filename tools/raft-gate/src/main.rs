@@ -1,4 +1,4 @@
-//! `raft-gate`: serves clients of Redis, and of etcd's JSON API, from a cluster.
+//! `raft-gate`: serves clients of Redis and of etcd from a cluster.
 #![allow(dead_code, unused_variables)] // TEMPORARY
 
 mod cli;

@@ -58,7 +58,7 @@ pub(crate) struct Arguments {
     )]
     redis: Option<String>,
 
-    /// Listen for clients of etcd's JSON API at this address, or nowhere (off) [default:
+    /// Listen for etcd clients at this address, or nowhere (off) [default:
     /// 127.0.0.1:2379]
     #[arg(
         long,

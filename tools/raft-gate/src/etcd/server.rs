@@ -7,6 +7,8 @@ mod json;
 mod requests;
 mod routes;
 mod socket;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::net::SocketAddr;
@@ -38,8 +40,9 @@ const MAX_CONNECTIONS: u64 = 10_000;
 /// How many more connections are told that there are too many.
 const MAX_REFUSED: usize = 32;
 
-/// The most calls at a time, streams included.
-const MAX_CALLS: usize = 128 << 10;
+/// The memory of all open calls, without their messages. Each counts as 4 KiB and its headers.
+const CALL_BYTES: usize = 4 << 10;
+const MAX_CALL_BYTES: usize = 640 << 20;
 
 /// Short and long messages have separate memory, so that large lists can't displace other calls.
 const SHORT_MESSAGE_BYTES: usize = 64 << 10;
@@ -71,7 +74,7 @@ struct Shared {
     patience: Duration,
     head_time: Duration,
     refusals: Arc<Places>,
-    calls: Arc<Places>,
+    call_bytes: Arc<Places>,
     short_bytes: Arc<Places>,
     long_bytes: Arc<Places>,
     is_stopping: watch::Sender<bool>,
@@ -114,7 +117,7 @@ impl Etcd {
             patience: PATIENCE.min(settings.timeout * 10),
             head_time: HEAD_TIME.min(settings.timeout),
             refusals: Places::new(MAX_REFUSED),
-            calls: Places::new(MAX_CALLS),
+            call_bytes: Places::new(MAX_CALL_BYTES),
             short_bytes: Places::new(MAX_SHORT_BYTES),
             long_bytes: Places::new(MAX_LONG_BYTES),
             is_stopping: watch::Sender::new(false),

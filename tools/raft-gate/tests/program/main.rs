@@ -5,6 +5,10 @@ mod command_line;
 #[cfg(test)]
 mod encrypted;
 #[cfg(test)]
+mod grpc;
+#[cfg(test)]
+mod http;
+#[cfg(test)]
 mod load;
 #[cfg(test)]
 mod running;

@@ -100,7 +100,12 @@ impl Gate {
 
     /// Starts the gate for etcd clients alone.
     pub(crate) fn start_for_etcd(file: &str) -> Gate {
-        Gate::run("true", file, &["--redis", "off", "--etcd", "127.0.0.1:0"])
+        Gate::start_for_etcd_after("true", file)
+    }
+
+    /// The same from a shell that has run this command.
+    pub(crate) fn start_for_etcd_after(shell: &str, file: &str) -> Gate {
+        Gate::run(shell, file, &["--redis", "off", "--etcd", "127.0.0.1:0"])
     }
 
     /// Waits until it has reached the cluster.
@@ -189,11 +194,27 @@ impl Client {
     }
 
     /// Stops sending, and reads all replies until the gate closes the connection.
-    pub(crate) fn finish(mut self) -> Vec<u8> {
+    pub(crate) fn finish(self) -> Vec<u8> {
         self.0.get_ref().shutdown(Shutdown::Write).unwrap();
+        self.rest()
+    }
+
+    /// Reads until the gate closes the connection.
+    pub(crate) fn rest(mut self) -> Vec<u8> {
         let mut replies = Vec::new();
         self.0.read_to_end(&mut replies).unwrap();
         replies
+    }
+
+    /// Reads an answer of HTTP that has a length. Returns its status and its body.
+    pub(crate) fn answer(&mut self) -> (u16, String) {
+        let status = self.line().split(' ').nth(1).unwrap().parse().unwrap();
+        let head: Vec<_> =
+            std::iter::repeat_with(|| self.line()).take_while(|it| !it.is_empty()).collect();
+        let length = head.iter().find_map(|line| line.strip_prefix("Content-Length: "));
+        let mut body = vec![0; length.unwrap().parse().unwrap()];
+        self.0.read_exact(&mut body).unwrap();
+        (status, String::from_utf8(body).unwrap())
     }
 
     /// The port at this end.

@@ -39,7 +39,7 @@ const MAX_STREAMS: u32 = 16 << 10;
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// The most that HTTP/1 buffers, which also bounds the head of a request.
+/// How much of an answer is taken ahead of the socket. With HTTP/1 it also bounds the head of a request.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// What the calls of a connection share.
@@ -158,6 +158,7 @@ fn builder(is_refused: bool) -> Builder<TokioExecutor> {
         .max_concurrent_streams(MAX_STREAMS)
         // A client may cancel all its calls at once.
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+        .max_send_buf_size(BUFFER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .auto_date_header(false);

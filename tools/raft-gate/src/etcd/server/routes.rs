@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HOST, HeaderName, ORIGIN};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, EXPECT, HOST, HeaderName, HeaderValue, ORIGIN};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Version};
 use prost::Message;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::answers::{Answers, Response, STOPPED};
 use super::connection::Peer;
 use super::requests::Requests;
-use super::{Protocol, grpc, json};
+use super::{CALL_BYTES, Protocol, grpc, json};
 use crate::etcd::api::{Call, Messages, User, VERSION};
 use crate::etcd::fields::Json;
 use crate::etcd::messages::WatchRequest;
@@ -117,7 +117,9 @@ pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<
     let protocol = if is_grpc { Protocol::Grpc } else { Protocol::Json };
     let awaits_sign = head.version == Version::HTTP_11 && head.headers.contains_key(EXPECT);
     let requests = Requests::new(Arc::clone(peer), protocol, body, awaits_sign);
-    let place = peer.shared.calls.take().filter(|_| !peer.is_refused);
+    let header_bytes: usize = head.headers.values().map(HeaderValue::len).sum();
+    let bytes = CALL_BYTES + header_bytes + head.uri.host().map_or(0, str::len);
+    let place = peer.shared.call_bytes.take_many(bytes).filter(|_| !peer.is_refused);
     let answers = Answers { peer: Arc::clone(peer), protocol, place };
     let handler = if answers.place.is_some() { handler(&head, protocol) } else { Err(BUSY) };
     match handler {
@@ -150,9 +152,10 @@ fn not_served(path: &str, name: Option<&str>) -> Problem {
     let name = name.trim_start_matches("/etcdserverpb.");
     let begins = |start: &&str| name.starts_with(start);
     let text = match REPLACED.iter().find(|(grpc, json, _)| begins(grpc) || begins(json)) {
-        Some((_, _, advice)) => format!("raft-gate doesn't serve {path}: {advice}"),
+        Some((_, _, advice)) => format!("raft-gate doesn't serve {path:.200}: {advice}"),
         None => format!(
-            "raft-gate doesn't serve {path} with this method; docs/etcd.md lists what it serves"
+            "raft-gate doesn't serve {path:.200} with this method; docs/etcd.md lists what it \
+             serves"
         ),
     };
     Problem::new(code, text)

@@ -1,0 +1,159 @@
+//! Clients of gRPC, frame by frame. tests/processes has etcd's own clients.
+
+use std::future::poll_fn;
+
+use bytes::Bytes;
+use h2::SendStream;
+use h2::client::{ResponseFuture, SendRequest};
+use hyper::Request;
+use prost::Message;
+use raft_node::etcd::messages::{PutRequest, RangeRequest, RangeResponse};
+use rustix::process::Signal;
+use tokio::net::TcpStream;
+
+use crate::http::metric;
+use crate::support::{Gate, cluster, wait_for};
+
+const PUT: &str = "etcdserverpb.KV/Put";
+const RANGE: &str = "etcdserverpb.KV/Range";
+const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
+
+/// A keepalive for lease 5.
+const LEASE: &[u8] = &[0, 0, 0, 0, 2, 8, 5];
+
+struct Client(SendRequest<Bytes>);
+
+impl Client {
+    async fn connect(gate: &mut Gate) -> Client {
+        let stream = TcpStream::connect(gate.address()).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        let mut builder = h2::client::Builder::new();
+        builder.initial_connection_window_size(16 << 20);
+        let (requests, connection) = builder.handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        Client(requests)
+    }
+
+    async fn open(&mut self, method: &str, token: &str) -> (ResponseFuture, SendStream<Bytes>) {
+        let request = Request::post(format!("http://gate/{method}")).header("token", token);
+        let request = request.header("content-type", "application/grpc").body(()).unwrap();
+        poll_fn(|context| self.0.poll_ready(context)).await.unwrap();
+        self.0.send_request(request, false).unwrap()
+    }
+
+    async fn call(&mut self, method: &str, body: Vec<u8>) -> (Vec<Bytes>, String) {
+        let (response, mut requests) = self.open(method, "").await;
+        requests.send_data(body.into(), true).unwrap();
+        finish(response).await
+    }
+}
+
+fn framed(message: &impl Message) -> Vec<u8> {
+    let length = u32::try_from(message.encoded_len()).unwrap();
+    [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat()
+}
+
+fn put(key: &'static str, length: usize) -> Vec<u8> {
+    framed(&PutRequest { key: key.into(), value: vec![7; length].into(), ..Default::default() })
+}
+
+/// The messages of an answer, and its code with its text.
+async fn finish(response: ResponseFuture) -> (Vec<Bytes>, String) {
+    let (head, mut body) = response.await.unwrap().into_parts();
+    let (mut bytes, mut status) = (Vec::new(), head.headers);
+    if !status.contains_key("grpc-status") {
+        while let Some(piece) = body.data().await.transpose().unwrap() {
+            body.flow_control().release_capacity(piece.len()).unwrap();
+            bytes.extend_from_slice(&piece);
+        }
+        status = body.trailers().await.unwrap().unwrap();
+    }
+    let (mut bytes, mut messages) = (Bytes::from(bytes), Vec::new());
+    while let Some(&[_, ref length @ ..]) = bytes.first_chunk::<5>() {
+        let end = 5 + u32::from_be_bytes(*length) as usize;
+        messages.push(bytes.split_to(end).slice(5..));
+    }
+    let told = ["grpc-status", "grpc-message"].iter().filter_map(|name| status.get(*name));
+    (messages, told.map(|it| it.to_str().unwrap()).collect::<Vec<_>>().join(" "))
+}
+
+#[tokio::test]
+async fn a_connection_outlives_refusals() {
+    let mut gate = Gate::start_for_etcd(&cluster().0).serving();
+    let mut client = Client::connect(&mut gate).await;
+    for (method, body, expected) in [
+        (PUT, put("a", 1_000_000), "0"),
+        (PUT, put("", 1), "3 etcdserver: key is not provided"),
+        (PUT, put("a", 3_000_000), "3 etcdserver: request is too large"),
+        (PUT, Vec::new(), "3 the request can't be read: it has no message"),
+        (PUT, put("a", 1)[..7].into(), "3 the request can't be read: it ends within a message"),
+        (KEEP_ALIVE, [LEASE, &[0]].concat(), "3 the request can't be read: it ends within"),
+        ("etcdserverpb.KV/RangeStream", put("a", 1), "12 raft-gate doesn't serve"),
+        (
+            "etcdserverpb.Auth/RoleAdd",
+            put("a", 1),
+            "12 raft-gate doesn't serve /etcdserverpb.Auth/RoleAdd: see `raft-ctl role`",
+        ),
+    ] {
+        let (_, status) = client.call(method, body).await;
+        assert!(status.starts_with(expected), "{status}, not {expected}");
+    }
+    let (response, mut requests) = client.open(PUT, "nobody").await;
+    requests.send_data(put("a", 1).into(), true).unwrap();
+    assert_eq!(finish(response).await.1, "16 etcdserver: invalid auth token");
+
+    let range = framed(&RangeRequest { key: "a".into(), ..Default::default() });
+    let answer = RangeResponse::decode(client.call(RANGE, range).await.0.remove(0)).unwrap();
+    assert!(answer.kvs[0].value == vec![7; 1_000_000]);
+}
+
+/// A Go client renews all its leases at once, each in a frame of its own.
+#[tokio::test]
+async fn a_burst_of_tiny_frames_is_answered() {
+    let mut gate = Gate::start_for_etcd(&cluster().0).serving();
+    let (response, mut requests) = Client::connect(&mut gate).await.open(KEEP_ALIVE, "").await;
+    for left in (0..10_000).rev() {
+        requests.send_data(LEASE.into(), left == 0).unwrap();
+    }
+    let (messages, status) = finish(response).await;
+    assert_eq!((messages.len(), status.as_str()), (10_000, "0"));
+}
+
+#[tokio::test]
+async fn after_it_stood_still_it_does_not_do_what_clients_have_canceled() {
+    let (file, mut cluster) = cluster();
+    let mut gate = Gate::start_for_etcd(&file).serving();
+    let mut client = Client::connect(&mut gate).await;
+    assert_eq!(client.call(PUT, put("first", 1)).await.1, "0");
+    gate.pause();
+    let mut calls = Vec::new();
+    for _ in 0..50 {
+        let (response, mut requests) = client.open(PUT, "").await;
+        requests.send_data(put("a", 1).into(), true).unwrap();
+        calls.push((response, requests));
+    }
+    // The connection's task writes what is queued.
+    tokio::task::yield_now().await;
+    calls.iter_mut().for_each(|(_, requests)| requests.send_reset(h2::Reason::CANCEL));
+    tokio::task::yield_now().await;
+    gate.signal(Signal::CONT);
+    assert_eq!(client.call(PUT, put("last", 1)).await.1, "0");
+    assert_eq!(cluster.get_one(b"a").unwrap().answer, None);
+    assert_eq!(metric(&mut gate, "requests_total"), 53, "all of them have arrived");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn streams_end_as_unavailable_when_the_gate_stops() {
+    let mut gate = Gate::start_for_etcd(&cluster().0).serving();
+    let (mut client, _idle) = (Client::connect(&mut gate).await, Client::connect(&mut gate).await);
+    let (lease, _keepalives) = client.open(KEEP_ALIVE, "").await;
+    let (watch, mut requests) = client.open("etcdserverpb.Watch/Watch", "").await;
+    requests.send_data(vec![0, 0, 0, 0, 5, 10, 3, 10, 1, b'a'].into(), true).unwrap();
+    wait_for("the watch", || (metric(&mut gate, "watches") == 1).then_some(()));
+    gate.signal(Signal::TERM);
+    for response in [lease, watch] {
+        assert_eq!(finish(response).await.1, "14 etcdserver: server stopped");
+    }
+    assert_eq!(gate.wait(), 0, "{}", gate.output());
+    assert!(!gate.output().contains("_failed"), "{}", gate.output());
+}
