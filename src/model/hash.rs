@@ -19,7 +19,8 @@ const C2: u64 = 0x4cf5_ad43_2745_937f;
 pub struct Hash128 {
     h1: u64,
     h2: u64,
-    block: [u8; 16],
+    /// The bytes after the last whole block, the first one lowest.
+    rest: u128,
     length: u64,
 }
 
@@ -33,64 +34,51 @@ impl Hash128 {
     /// The hash of no bytes yet.
     #[must_use]
     pub const fn new() -> Hash128 {
-        Hash128 { h1: 0, h2: 0, block: [0; 16], length: 0 }
+        Hash128 { h1: 0, h2: 0, rest: 0, length: 0 }
     }
 
     /// Starts the hash of a state element. `tag` is its first byte and tells the kind of the
     /// element.
     #[must_use]
     pub const fn element(tag: u8) -> Hash128 {
-        let mut block = [0; 16];
-        block[0] = tag;
-        Hash128 { h1: 0, h2: 0, block, length: 1 }
+        Hash128 { h1: 0, h2: 0, rest: tag as u128, length: 1 }
     }
 
     /// Feeds a number of 4 bytes.
     #[must_use]
+    #[inline]
     pub fn u32(self, number: u32) -> Hash128 {
-        self.bytes(&number.to_le_bytes())
+        self.feed(number.into(), 4)
     }
 
     /// Feeds a number of 8 bytes.
     #[must_use]
+    #[inline]
     pub fn u64(self, number: u64) -> Hash128 {
-        self.bytes(&number.to_le_bytes())
+        self.feed(number.into(), 8)
     }
 
     /// Feeds any number of bytes.
     #[must_use]
+    #[inline]
     pub fn bytes(mut self, mut bytes: &[u8]) -> Hash128 {
-        let filled = (self.length % 16) as usize;
-        self.length += bytes.len() as u64;
-        if filled > 0 {
-            let taken = bytes.len().min(16 - filled);
-            self.block[filled..filled + taken].copy_from_slice(&bytes[..taken]);
-            bytes = &bytes[taken..];
-            if filled + taken < 16 {
-                return self;
-            }
-            let block = self.block;
-            self.mix(&block);
+        if bytes.len() >= 16 {
+            let (head, tail) = bytes.split_at((16 - self.length % 16) as usize % 16);
+            self = self.feed(number(head), head.len());
+            let (blocks, rest) = tail.as_chunks::<16>();
+            blocks.iter().for_each(|block| self.mix(u128::from_le_bytes(*block)));
+            self.length += 16 * blocks.len() as u64;
+            bytes = rest;
         }
-        let (blocks, rest) = bytes.as_chunks::<16>();
-        for block in blocks {
-            self.mix(block);
-        }
-        self.block[..rest.len()].copy_from_slice(rest);
-        self
+        self.feed(number(bytes), bytes.len())
     }
 
     /// The 128-bit hash. Its first 64 bits are the lower half.
     #[must_use]
     pub fn finish(mut self) -> u128 {
-        let filled = (self.length % 16) as usize;
-        self.block[filled..].fill(0);
-        if filled > 8 {
-            self.h2 ^= mix_second(LittleEndian::read_u64(&self.block[8..]));
-        }
-        if filled > 0 {
-            self.h1 ^= mix_first(LittleEndian::read_u64(&self.block[..8]));
-        }
+        // Zero bytes change nothing here.
+        self.h2 ^= mix_second((self.rest >> 64) as u64);
+        self.h1 ^= mix_first(self.rest as u64);
         let mut h1 = self.h1 ^ self.length;
         let mut h2 = self.h2 ^ self.length;
         h1 = h1.wrapping_add(h2);
@@ -102,13 +90,43 @@ impl Hash128 {
         u128::from(h1) | u128::from(h2) << 64
     }
 
-    fn mix(&mut self, block: &[u8; 16]) {
-        self.h1 ^= mix_first(LittleEndian::read_u64(&block[..8]));
+    /// Feeds fewer than 16 bytes, as a number. In registers, short parts cost far less than in memory.
+    #[inline]
+    fn feed(mut self, bytes: u128, count: usize) -> Hash128 {
+        let filled = (self.length % 16) as usize;
+        self.length += count as u64;
+        self.rest |= bytes << (8 * filled);
+        if filled + count >= 16 {
+            self.mix(self.rest);
+            self.rest = bytes >> (8 * (16 - filled));
+        }
+        self
+    }
+
+    #[inline]
+    fn mix(&mut self, block: u128) {
+        self.h1 ^= mix_first(block as u64);
         self.h1 = self.h1.rotate_left(27).wrapping_add(self.h2);
         self.h1 = self.h1.wrapping_mul(5).wrapping_add(0x52dc_e729);
-        self.h2 ^= mix_second(LittleEndian::read_u64(&block[8..]));
+        self.h2 ^= mix_second((block >> 64) as u64);
         self.h2 = self.h2.rotate_left(31).wrapping_add(self.h1);
         self.h2 = self.h2.wrapping_mul(5).wrapping_add(0x3849_5ab5);
+    }
+}
+
+/// Fewer than 16 bytes as a number, the first one lowest. The two reads may overlap.
+#[inline]
+fn number(bytes: &[u8]) -> u128 {
+    match bytes.len() {
+        len @ 8.. => {
+            let last = u128::from(LittleEndian::read_u64(&bytes[len - 8..]));
+            u128::from(LittleEndian::read_u64(bytes)) | last << (8 * (len - 8))
+        }
+        len @ 4.. => {
+            let last = u64::from(LittleEndian::read_u32(&bytes[len - 4..]));
+            (u64::from(LittleEndian::read_u32(bytes)) | last << (8 * (len - 4))).into()
+        }
+        _ => bytes.iter().rev().fold(0, |all, byte| all << 8 | u32::from(*byte)).into(),
     }
 }
 
