@@ -4,6 +4,7 @@
 //! begins (2 each), and the items. An item is the length of its field (1, or 255 and 4), the field and
 //! the value. This layout is only in memory.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
@@ -12,7 +13,7 @@ use triomphe::ThinArc;
 use super::field_hash;
 
 /// The most bytes and items of a leaf. A single item may be longer. Each change copies the leaf.
-const MAX_BYTES: usize = 1000;
+pub(super) const MAX_BYTES: usize = 1000;
 const MAX_ITEMS: usize = 100;
 
 const HEAD_BYTES: usize = 8 + 1;
@@ -41,11 +42,13 @@ impl<'a> Leaf<'a> {
         u64::from_le_bytes(*self.0.first_chunk().expect("it has a head"))
     }
 
+    #[inline]
     fn items(self) -> &'a [u8] {
         &self.0[HEAD_BYTES + 2 * self.len().saturating_sub(1)..]
     }
 
     /// Where an item begins among the items.
+    #[inline(always)]
     fn start(self, at: usize) -> usize {
         match at {
             0 => 0,
@@ -58,6 +61,7 @@ impl<'a> Leaf<'a> {
     }
 
     /// The field and the value at this position.
+    #[inline(always)]
     pub(super) fn item(self, at: usize) -> (&'a [u8], &'a [u8]) {
         match &self.items()[self.start(at)..self.start(at + 1)] {
             [LONG_FIELD, a, b, c, d, rest @ ..] => {
@@ -72,19 +76,27 @@ impl<'a> Leaf<'a> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.item(middle).0.cmp(field) {
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Equal => return Ok(middle),
-                std::cmp::Ordering::Greater => high = middle,
+            match order(self.item(middle).0, field) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => high = middle,
             }
         }
         Err(low)
     }
 
+    /// The sum of the hashes at these positions. It hashes the others if they are fewer.
     fn sum_of(self, positions: Range<usize>) -> u64 {
-        let hashes =
-            positions.map(|at| self.item(at)).map(|(field, value)| field_hash(field, value));
-        hashes.fold(0, u64::wrapping_add)
+        let sum = |positions: Range<usize>| {
+            let items = positions.map(|at| self.item(at));
+            items.map(|(field, value)| field_hash(field, value)).fold(0, u64::wrapping_add)
+        };
+        if 2 * positions.len() <= self.len() {
+            return sum(positions);
+        }
+        self.sum()
+            .wrapping_sub(sum(0..positions.start))
+            .wrapping_sub(sum(positions.end..self.len()))
     }
 
     /// The leaves that replace this one when a field is set. `whole` is this leaf, if it isn't empty.
@@ -155,6 +167,14 @@ impl Part<'_> {
     }
 }
 
+/// Most fields differ in their first eight bytes, which one instruction compares.
+fn order(one: &[u8], other: &[u8]) -> Ordering {
+    match (one.first_chunk(), other.first_chunk()) {
+        (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b)),
+        _ => one.cmp(other),
+    }
+}
+
 fn size(parts: &[Part<'_>]) -> (usize, usize) {
     parts.iter().map(Part::size).fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
 }
@@ -172,19 +192,19 @@ fn pack(parts: &[Part<'_>], sum: u64) -> Packed {
     out.push(count as u8);
     let mut offset = 0;
     for part in parts {
-        let mut put = |start: usize| {
-            if start > 0 {
-                out.extend_from_slice(&(start as u16).to_le_bytes());
-            }
-        };
-        match part {
-            Part::Items(leaf, positions) => {
-                let first = leaf.start(positions.start);
-                positions.clone().for_each(|at| put(offset + leaf.start(at) - first));
-            }
-            Part::New(..) => put(offset),
+        let (items, bytes) = part.size();
+        if items > 0 && offset > 0 {
+            out.extend((offset as u16).to_le_bytes());
         }
-        offset += part.size().1;
+        if let (Part::Items(leaf, at), 2..) = (part, items) {
+            let (end, shift) =
+                (out.len(), (offset as u16).wrapping_sub(leaf.start(at.start) as u16));
+            out.extend_from_slice(&leaf.0[HEAD_BYTES + 2 * at.start..][..2 * (items - 1)]);
+            for start in out[end..].as_chunks_mut().0 {
+                *start = u16::from_le_bytes(*start).wrapping_add(shift).to_le_bytes();
+            }
+        }
+        offset += bytes;
     }
     for part in parts {
         match part {

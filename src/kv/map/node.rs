@@ -6,8 +6,9 @@ use std::ops::Range;
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
-use super::leaf::{Leaf, Packed};
-use crate::machine::key::Key;
+use super::leaf::{Leaf, MAX_BYTES, Packed};
+use crate::machine::key::{Key, Sought};
+use crate::machine::tree::Seek;
 
 /// The most children of a branch.
 const WIDTH: usize = 24;
@@ -61,6 +62,7 @@ impl<'a> NodeRef<'a> {
 
     /// The leaf that `choose` leads to, and the rank of its first field. `choose` also gets the rank of
     /// the branch's first field.
+    #[inline(always)]
     fn descend(mut self, choose: impl Fn(&Branch, usize) -> usize) -> (Leaf<'a>, usize) {
         let mut first = 0;
         loop {
@@ -74,8 +76,11 @@ impl<'a> NodeRef<'a> {
         }
     }
 
+    /// It is inlined, so that a caller that needs no rank doesn't pay for it.
+    #[inline(always)]
     pub(super) fn leaf_of(self, field: &[u8]) -> (Leaf<'a>, usize) {
-        self.descend(|branch, _| branch.child_of(field))
+        let sought = Sought::new(field);
+        self.descend(|branch, _| branch.child_of(&sought))
     }
 
     /// The leaf with the field of this rank, which exists.
@@ -105,7 +110,7 @@ impl Node {
 
     /// Sets a field below this root.
     pub(crate) fn set(mut self, field: &[u8], value: &[u8]) -> Node {
-        let neighbours = self.set_below(field, value);
+        let neighbours = self.set_below(&Sought::new(field), field, value);
         if neighbours.is_empty() {
             return self;
         }
@@ -133,7 +138,7 @@ impl Node {
     }
 
     /// Returns the node's new right neighbours, if it had no room.
-    fn set_below(&mut self, field: &[u8], value: &[u8]) -> ArrayVec<Child, 2> {
+    fn set_below(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> ArrayVec<Child, 2> {
         let branch = match self {
             Node::Branch(branch) => Arc::make_mut(branch),
             Node::Leaf(packed) => {
@@ -146,14 +151,17 @@ impl Node {
                 return neighbours;
             }
         };
-        let at = branch.child_of(field);
-        let neighbours = branch.children[at].change(|node| node.set_below(field, value));
-        if !neighbours.is_empty() {
-            let end = at + 1 + neighbours.len();
-            branch.children.splice(at + 1..at + 1, neighbours);
-            branch.merge_around(at..end);
+        let at = branch.child_of(sought);
+        let neighbours = branch.change(at, |node| node.set_below(sought, field, value));
+        if neighbours.is_empty() {
+            return neighbours;
         }
+        let end = at + 1 + neighbours.len();
+        branch.children.splice(at + 1..at + 1, neighbours);
+        branch.merge_around(at..end);
         let right = (branch.children.len() > WIDTH).then(|| branch.children.split_off(WIDTH / 2));
+        // Otherwise a branch would keep room for four times its children.
+        branch.children.shrink_to_fit();
         branch.sum_up();
         right
             .map(|right| Child::new(right[0].low.clone(), Node::branch(right)))
@@ -185,8 +193,20 @@ impl Node {
 }
 
 impl Branch {
-    fn child_of(&self, field: &[u8]) -> usize {
-        self.children[1..].partition_point(|child| child.low.bytes() <= field)
+    fn child_of(&self, field: &Sought<'_>) -> usize {
+        self.children[1..].partition_point(|child| field.order(&child.low).is_le())
+    }
+
+    /// Changes a child, and updates the summary without reading the others.
+    fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Node) -> T) -> T {
+        let (all, child) = (self.summary, &mut self.children[at]);
+        let (old, result, new) = (child.summary, child.change(change), child.summary);
+        self.summary = Summary {
+            len: all.len - old.len + new.len,
+            bytes: all.bytes - old.bytes + new.bytes,
+            sum: all.sum.wrapping_sub(old.sum).wrapping_add(new.sum),
+        };
+        result
     }
 
     fn sum_up(&mut self) {
@@ -225,6 +245,12 @@ impl Child {
     }
 
     fn merged(&self, right: &Child) -> Option<Node> {
+        // Most neighbours aren't in the processor's cache, and most are too long.
+        let bytes = self.summary.bytes + right.summary.bytes;
+        if matches!(self.node, Node::Leaf(_)) && bytes > MAX_BYTES as u64 + 2 * LEAF_OVERHEAD_BYTES
+        {
+            return None;
+        }
         match (self.node.as_ref(), right.node.as_ref()) {
             (NodeRef::Leaf(left), NodeRef::Leaf(right)) => left.merged(right).map(Node::Leaf),
             (NodeRef::Branch(left), NodeRef::Branch(branch)) => {
