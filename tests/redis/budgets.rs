@@ -53,3 +53,13 @@ fn a_group_gets_a_backlog_of_long_entries_in_parts() {
     let Reply::Array(summary) = say(&mut store, "XPENDING s group") else { panic!() };
     assert_eq!(summary[0], Reply::Integer(5));
 }
+
+#[test]
+fn sort_without_an_order_reads_only_what_it_answers() {
+    let mut store = local();
+    let long = "v".repeat(1 << 20);
+    (0..70).for_each(|_| drop(store.call(&["RPUSH", "l", &long])));
+    say(&mut store, "RPUSH l a b c");
+    let reply = say(&mut store, "SORT l BY nosort DESC LIMIT 1 2");
+    assert_eq!(reply, Reply::Array(vec![Reply::bulk("b"), Reply::bulk("a")]));
+}

@@ -103,40 +103,58 @@ fn look_up(keys: &Keyspace<'_>, pattern: &[u8], element: &Bytes) -> Result<Optio
     value.map(|value| keys.copy(value)).transpose()
 }
 
-/// The elements of a key in their own order, and whether it is a set, which has none.
-fn elements(keys: &mut Keyspace<'_>, name: Bytes) -> Result<(Vec<Bytes>, bool)> {
-    let range = |command: &'static str| vec![command.into(), name.clone(), "0".into(), "-1".into()];
-    let command = match keys.get(&keys.database.key(&name)?)? {
-        Some(Typed::Map(map)) if map.kind() == MapKind::Set => vec!["smembers".into(), name],
-        Some(Typed::Map(map)) if map.kind() == MapKind::SortedSet => range("zrange"),
-        _ => range("lrange"),
-    };
-    let (items, is_set) = match keys.run(&command)? {
-        Reply::Set(items) => (items, true),
-        Reply::Array(items) => (items, false),
-        _ => return Err(Stop::WRONG_TYPE),
+/// Runs a command that answers elements.
+fn elements(keys: &mut Keyspace<'_>, command: &[Bytes]) -> Result<Vec<Bytes>> {
+    let (Reply::Set(items) | Reply::Array(items)) = keys.run(command)? else {
+        return Err(Stop::WRONG_TYPE);
     };
     let bytes = |item| if let Reply::Bulk(bytes) = item { Some(bytes) } else { None };
-    Ok((items.into_iter().filter_map(bytes).collect(), is_set))
+    Ok(items.into_iter().filter_map(bytes).collect())
+}
+
+/// The elements that `LIMIT` chooses, in order.
+fn chosen(keys: &mut Keyspace<'_>, name: Bytes, options: &Options) -> Result<Vec<Bytes>> {
+    let (kind, len) = match keys.get(&keys.database.key(&name)?)? {
+        Some(Typed::Map(map)) => (map.kind(), map.elements()),
+        Some(_) => return Err(Stop::WRONG_TYPE),
+        None => (MapKind::List, 0),
+    };
+    let (offset, count) = options.limit.unwrap_or((0, -1));
+    let start = len.min(offset.try_into().unwrap_or(0));
+    let end = start + (len - start).min(count.try_into().unwrap_or(usize::MAX));
+    let ranks = if options.is_descending { len - end..len - start } else { start..end };
+    let command = if kind == MapKind::SortedSet { "zrange" } else { "lrange" };
+    let range = |first: i64, last: i64| {
+        [command.into(), name.clone(), first.to_string().into(), last.to_string().into()]
+    };
+    let mut chosen = if options.is_unsorted && kind != MapKind::Set {
+        // An empty range at the beginning ends with -1, which would mean the last element.
+        let first = if ranks.is_empty() { len } else { ranks.start };
+        elements(keys, &range(first as i64, ranks.end as i64 - 1))?
+    } else {
+        let mut all = match kind {
+            MapKind::Set => elements(keys, &["smembers".into(), name])?,
+            _ => elements(keys, &range(0, -1))?,
+        };
+        if options.is_unsorted {
+            // Redis promises this order in scripts and for `STORE`.
+            keys.spend(len * 8)?;
+            all.sort_unstable();
+        } else {
+            all = options.sorted(keys, all)?;
+        }
+        all.drain(ranks).collect()
+    };
+    if options.is_descending {
+        chosen.reverse();
+    }
+    Ok(chosen)
 }
 
 fn sort(keys: &mut Keyspace<'_>, words: &mut Words<'_>, may_store: bool) -> Result {
     let (name, options) = (words.next()?, Options::read(words, may_store)?);
-    let (mut elements, is_set) = elements(keys, name)?;
-    if !options.is_unsorted {
-        elements = options.sorted(keys, elements)?;
-    } else if is_set {
-        // Redis promises this order in scripts and for `STORE`.
-        keys.spend(elements.len() * 8)?;
-        elements.sort_unstable();
-    }
-    if options.is_descending {
-        elements.reverse();
-    }
-    let (offset, count) = options.limit.unwrap_or((0, -1));
-    let chosen = elements.iter().skip(offset.try_into().unwrap_or(0));
     let mut values = Vec::new();
-    for element in chosen.take(count.try_into().unwrap_or(usize::MAX)) {
+    for element in &chosen(keys, name, &options)? {
         for pattern in &options.gets {
             // Each one counts as a part of the reply, also if it is absent.
             let value = look_up(keys, pattern, element)?;
