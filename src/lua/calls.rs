@@ -4,7 +4,7 @@ use mlua::{Error, Lua, Result, Value, Variadic};
 
 use super::errors::Coded;
 use super::limits::Limit;
-use super::link::{CALL, REPLY, put_words, read_reply};
+use super::link::{CALL, REPLY, RUN, put_words, read_reply};
 use super::state::State;
 use super::values::{Room, number, to_lua};
 use crate::redis::{Reply, digits};
@@ -44,8 +44,12 @@ fn ask(lua: &Lua, state: &State, values: &[Value]) -> Result<Reply> {
         words.push(word.into());
     }
     let mut link = state.link.borrow_mut();
-    let answer =
-        link.send(CALL, |out| put_words(&words, out)).and_then(|()| link.receive(usize::MAX));
+    link.send(CALL, |out| put_words(&words, out));
+    let mut answer = link.receive(usize::MAX);
+    if let Ok((RUN, job)) = answer {
+        state.next_job.replace(Some(job));
+        answer = link.receive(usize::MAX);
+    }
     let reply =
         answer.ok().filter(|(kind, _)| *kind == REPLY).and_then(|(_, it)| read_reply(&it).ok());
     reply.ok_or_else(|| state.end(lua, Limit::Command))

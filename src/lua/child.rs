@@ -1,8 +1,7 @@
-//! The interpreter's process: it confines itself, and runs scripts until its socket closes.
+//! The interpreter's process: it confines itself, and runs scripts until its input closes.
 
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use rustix::process::{
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::limits::{MAX_PROCESS_BYTES, STACK_BYTES};
-use super::link::{HALT, Job, READY, REPLY, UNKNOWN};
+use super::link::{HALT, Job, Pipes, READY, REPLY, UNKNOWN};
 use super::machine::Machine;
 use super::state::State;
 
@@ -34,16 +33,17 @@ pub fn serve_if_child() -> Option<ExitCode> {
     if std::env::args_os().nth(1)? != ARGUMENT {
         return None;
     }
-    let served = io::stdin().as_fd().try_clone_to_owned().and_then(|socket| {
+    let served = io::stdin().as_fd().try_clone_to_owned().and_then(|input| {
+        let output = io::stdout().as_fd().try_clone_to_owned()?;
         confine()?;
-        serve(socket.into())
+        serve(Pipes(input.into(), output.into()))
     });
     let is_closed = served.is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
     Some(if is_closed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn confine() -> io::Result<()> {
-    // A loop in C wouldn't notice that the socket has closed.
+    // A loop in C wouldn't notice that the pipes have closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // systemd signals all processes of a service, and a node that stops still needs its scripts.
     for signal in [SIGHUP, SIGINT, SIGTERM] {
@@ -66,18 +66,21 @@ fn confine() -> io::Result<()> {
     Ok(())
 }
 
-/// Runs scripts until the socket fails.
-pub(super) fn serve(socket: UnixStream) -> io::Result<()> {
-    let state = Rc::new(State::new(socket));
+/// Runs scripts until a pipe fails.
+pub(super) fn serve(pipes: Pipes) -> io::Result<()> {
+    let state = Rc::new(State::new(pipes));
     let mut machine = Machine::new(&state).map_err(broken)?;
-    state.link.borrow_mut().send(READY, |_| {})?;
+    state.link.borrow_mut().send(READY, |_| {});
     loop {
-        let (_, message) = state.link.borrow_mut().receive(usize::MAX)?;
+        let message = match state.next_job.take() {
+            Some(message) => message,
+            None => state.link.borrow_mut().receive(usize::MAX)?.1,
+        };
         let ran = Job::read(&message, |job| machine.run(job)).map_err(io::Error::other)?;
         match ran {
-            Ok(None) => state.link.borrow_mut().send(UNKNOWN, |_| {})?,
-            Ok(Some(reply)) => state.link.borrow_mut().send(REPLY, |out| reply.write(out))?,
-            Err(error) => state.link.borrow_mut().send(HALT, |out| error.write(out))?,
+            Ok(None) => state.link.borrow_mut().send(UNKNOWN, |_| {}),
+            Ok(Some(reply)) => state.link.borrow_mut().send(REPLY, |out| reply.write(out)),
+            Err(error) => state.link.borrow_mut().send(HALT, |out| error.write(out)),
         }
         if !machine.has_room() {
             machine = Machine::new(&state).map_err(broken)?;

@@ -6,7 +6,7 @@ use mlua::{Error, Lua, LuaString, Result, Table, Value, Variadic};
 use sha1_smol::Sha1;
 
 use super::errors::{caught, coded, fatal, limit};
-use super::limits::{Limit, MAX_SCRIPT_BYTES, MAX_TEXT_BYTES};
+use super::limits::{Limit, MAX_LINE_BYTES, MAX_SCRIPT_BYTES, MAX_TEXT_BYTES};
 use super::link::LOG;
 use super::state::State;
 use super::{bits, calls, json, msgpack, structs};
@@ -113,7 +113,6 @@ const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNIN
 
 /// `redis.log`. Whatever the level, the text is only for people who look for a mistake in a script.
 fn log(lua: &Lua, state: &State, (level, texts): (Value, Variadic<Value>)) -> Result<()> {
-    const MAX_LINE_BYTES: usize = 1024;
     if texts.is_empty() {
         return Err(coded("redis.log() requires two arguments or more."));
     }
@@ -130,6 +129,7 @@ fn log(lua: &Lua, state: &State, (level, texts): (Value, Variadic<Value>)) -> Re
         line.extend(text.as_bytes().iter().take(MAX_LINE_BYTES));
         line.truncate(MAX_LINE_BYTES);
     }
-    let sent = state.link.borrow_mut().send(LOG, |out| out.extend(line));
-    sent.map_err(|_| state.end(lua, Limit::Command))
+    let mut link = state.link.borrow_mut();
+    link.send(LOG, |out| out.extend(line));
+    link.flush().map_err(|_| state.end(lua, Limit::Command))
 }

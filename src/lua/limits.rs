@@ -36,6 +36,9 @@ pub(super) const MAX_TEXT_BYTES: usize = 4 << 20;
 /// The most bytes of a command's words, of its reply, and of the script's reply.
 pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
+/// The longest line of `redis.log`, with its level. The rest is cut off.
+pub(super) const MAX_LINE_BYTES: usize = 1024;
+
 /// How deep tables can be nested in a reply.
 pub(super) const MAX_NESTING: usize = 100;
 

@@ -1,7 +1,10 @@
 //! The messages between a node and its interpreter. Each is a four-byte length, a kind, and the rest.
 //! Both ends are the same program, so the format can change at any time.
+//!
+//! A switch between the processes costs more than most commands. So each end collects its messages until it
+//! has to wait for the other, and the node may send the next job while a script still runs.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, PipeReader, PipeWriter, Read, Write};
 
 use bytes::Bytes;
 
@@ -25,44 +28,87 @@ pub(super) const UNKNOWN: u8 = b'?';
 
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// One end of the two pipes.
 #[derive(Debug)]
-pub(super) struct Link<S> {
-    stream: BufReader<S>,
-    out: Vec<u8>,
+pub(super) struct Link<S>(BufReader<Collecting<S>>);
+
+/// Writes what was collected before it reads.
+#[derive(Debug)]
+struct Collecting<S> {
+    stream: S,
+    unsent: Vec<u8>,
+}
+
+impl<S: Write> Collecting<S> {
+    fn flush(&mut self) -> io::Result<()> {
+        let sent = self.stream.write_all(&self.unsent);
+        self.unsent.clear();
+        self.unsent.shrink_to(BUFFER_BYTES);
+        sent
+    }
+}
+
+impl<S: Read + Write> Read for Collecting<S> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.flush()?;
+        self.stream.read(bytes)
+    }
+}
+
+/// With one socket for both directions, each read would also wake the end that waits for the answer.
+#[derive(Debug)]
+pub(super) struct Pipes(pub(super) PipeReader, pub(super) PipeWriter);
+
+impl Read for Pipes {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.0.read(bytes)
+    }
+}
+
+impl Write for Pipes {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl<S: Read + Write> Link<S> {
     pub(super) fn new(stream: S) -> Link<S> {
-        Link { stream: BufReader::with_capacity(BUFFER_BYTES, stream), out: Vec::new() }
+        Link(BufReader::with_capacity(BUFFER_BYTES, Collecting { stream, unsent: Vec::new() }))
     }
 
     pub(super) fn stream(&mut self) -> &mut S {
-        self.stream.get_mut()
+        &mut self.0.get_mut().stream
     }
 
-    /// Sends a message in one write.
-    pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
-        self.out.extend([0, 0, 0, 0, kind]);
-        put(&mut self.out);
-        let length = (self.out.len() - 5) as u32;
-        self.out[..4].copy_from_slice(&length.to_le_bytes());
-        let sent = self.stream.get_mut().write_all(&self.out);
-        self.out.clear();
-        self.out.shrink_to(BUFFER_BYTES);
-        sent
+    /// Adds a message to those that are sent together.
+    pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) {
+        let out = &mut self.0.get_mut().unsent;
+        let start = out.len();
+        out.extend([0, 0, 0, 0, kind]);
+        put(out);
+        let length = (out.len() - start - 5) as u32;
+        out[start..][..4].copy_from_slice(&length.to_le_bytes());
+    }
+
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.0.get_mut().flush()
     }
 
     /// The kind and the rest of the next message.
     pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Bytes)> {
         let mut head = [0; 5];
-        self.stream.read_exact(&mut head)?;
+        self.0.read_exact(&mut head)?;
         let [length @ .., kind] = head;
         let length = u32::from_le_bytes(length) as usize;
         if length > max_bytes {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let mut rest = vec![0; length];
-        self.stream.read_exact(&mut rest)?;
+        self.0.read_exact(&mut rest)?;
         Ok((kind, rest.into()))
     }
 }

@@ -1,7 +1,7 @@
 //! Lua scripts. They run in a child process of the node, which is killed if it takes too long, so that
-//! no script can end or hold up a node. Their commands come back over a socket.
+//! no script can end or hold up a node. Their commands come back over a pipe.
 //!
-//! `runner` is the node's side, `link` has the messages, and the other modules are the child's.
+//! `runner` and `timed` are the node's side, `link` has the messages, and the other modules are the child's.
 
 mod bits;
 mod calls;
@@ -17,6 +17,7 @@ mod pinning;
 mod runner;
 mod state;
 mod structs;
+mod timed;
 mod values;
 
 pub use child::serve_if_child;

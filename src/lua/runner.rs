@@ -1,9 +1,7 @@
 //! The node's side: starts the interpreter, gives it scripts, and kills it. Nothing that it sends is trusted.
 
 use std::collections::HashMap;
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
+use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::Ordering;
@@ -13,10 +11,12 @@ use bytes::Bytes;
 
 use super::child::{ARGUMENT, CAN_BE_CHILD, NAME, serve};
 use super::limits::{
-    Limit, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, MAX_TIME, MAX_WAIT, STACK_BYTES,
+    Limit, MAX_LINE_BYTES, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, MAX_WAIT,
+    STACK_BYTES,
 };
-use super::link::{CALL, HALT, Job, LOG, Link, REPLY, RUN, UNKNOWN, read_reply, read_words};
+use super::link::{CALL, HALT, Job, LOG, Link, Pipes, REPLY, RUN, UNKNOWN, read_reply, read_words};
 use super::pinning::Pinned;
+use super::timed::Timed;
 use crate::model::ByteReader;
 use crate::redis::{Halt, Invocation, Reply, Scripts};
 
@@ -26,8 +26,11 @@ const TURN: Duration = Duration::from_millis(15);
 /// How long an interpreter may take to start.
 const MAX_START: Duration = Duration::from_secs(10);
 
-/// The timeout of the socket. No single wait counts for more, since the node itself may have been paused.
-const TICK: Duration = Duration::from_millis(100);
+/// The longest job that is sent ahead. It fits into any pipe, so the two ends never both wait to write.
+const MAX_AHEAD_BYTES: usize = 2048;
+
+/// The most lines of `redis.log` that are kept for a batch.
+const MAX_LOG_LINES: usize = 64;
 
 /// Runs scripts in a child process, which is started for the first one. It ends with the thread that has
 /// started it. In a program that doesn't call [`serve_if_child`](super::serve_if_child), a thread stands in.
@@ -45,6 +48,7 @@ pub struct Runner<const IS_PROCESS: bool> {
     pinned: Option<Pinned>,
     /// How long the scripts of this call have made the node wait; `None` before the first.
     waited: Option<Duration>,
+    log: Vec<Bytes>,
 }
 
 impl Interpreter {
@@ -58,7 +62,12 @@ type Commands<'a> = &'a mut dyn FnMut(&[Bytes]) -> Result<Reply, Halt>;
 
 impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
     fn end_turn(&mut self) {
+        self.peer.take_if(|peer| peer.cancel().is_err());
         (self.turn, self.pinned) = (Duration::ZERO, None);
+    }
+
+    fn take_log(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.log)
     }
 
     fn has_had_its_turn(&self) -> bool {
@@ -77,12 +86,17 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
         let ran = self.try_run(invocation, call);
         self.turn += began.elapsed();
         ran.unwrap_or_else(|error| {
+            let has_two = self.peer.as_ref().is_some_and(|peer| peer.ahead.is_some());
             let status = self.peer.take().and_then(|mut peer| peer.kill());
             let cause = match status {
                 Some(status) if error.kind() != ErrorKind::TimedOut => status.to_string(),
                 _ => error.to_string(),
             };
             log::warn!(cause; "interpreter_ended");
+            // The next script may be the cause. This one gets another try, alone.
+            if has_two {
+                return Err(Halt::Exhausted("has lost its interpreter"));
+            }
             Err(Halt::Limit(match error.kind() {
                 ErrorKind::TimedOut => error.downcast().unwrap_or(Limit::Wait).into(),
                 _ => Reply::error(format_args!(
@@ -114,7 +128,7 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
         if self.pinned.is_none() {
             self.pinned = peer.child.as_ref().and_then(Pinned::with);
         }
-        let ran = peer.finish(invocation, call);
+        let ran = peer.finish(invocation, call, &mut self.log);
         self.waited = Some(peer.link.stream().waited);
         ran
     }
@@ -129,13 +143,13 @@ struct Peer {
     /// The text that was last sent with each digest. Any user can choose both.
     texts: HashMap<Box<[u8]>, Box<[u8]>>,
     text_bytes: usize,
+    /// The job that was sent before its turn. The interpreter runs it up to its first command.
+    ahead: Option<Vec<u8>>,
 }
 
 impl Peer {
     fn start(is_process: bool) -> io::Result<Peer> {
-        let (socket, other) = UnixStream::pair()?;
-        socket.set_read_timeout(Some(TICK))?;
-        socket.set_write_timeout(Some(TICK))?;
+        let (timed, other) = Timed::new(MAX_START)?;
         let child = if is_process {
             Some(spawn(other)?)
         } else {
@@ -143,9 +157,8 @@ impl Peer {
             thread.spawn(move || serve(other))?;
             None
         };
-        let link =
-            Link::new(Timed { socket, waited: Duration::ZERO, most: MAX_START, child: None });
-        let mut peer = Peer { child, link, texts: HashMap::new(), text_bytes: 0 };
+        let (link, texts) = (Link::new(timed), HashMap::new());
+        let mut peer = Peer { child, link, texts, text_bytes: 0, ahead: None };
         peer.link.receive(0)?;
         peer.link.stream().child = peer.child.as_ref().map(Child::id);
         peer.link.stream().most = if is_process { MAX_WAIT } else { Duration::MAX };
@@ -153,15 +166,54 @@ impl Peer {
     }
 
     fn begin(&mut self, invocation: &Invocation<'_>, waited: Option<Duration>) -> io::Result<()> {
+        let has_begun = self.ahead.is_some() && self.ahead == self.job_ahead(invocation);
+        if has_begun && waited.is_none() {
+            self.ahead = None;
+        } else {
+            self.cancel()?;
+            self.send(invocation, waited.is_none());
+            self.link.flush()?;
+        }
         self.link.stream().waited = waited.unwrap_or_default();
-        self.send(invocation, waited.is_none())
+        self.ahead = invocation.next.and_then(|next| self.job_ahead(next));
+        self.ahead.iter().for_each(|job| self.link.send(RUN, |out| out.extend_from_slice(job)));
+        Ok(())
     }
 
-    fn send(&mut self, invocation: &Invocation<'_>, begins_call: bool) -> io::Result<()> {
+    fn has_text(&self, invocation: &Invocation<'_>) -> bool {
+        self.texts.get(invocation.digest).is_some_and(|known| **known == *invocation.text)
+    }
+
+    /// The job for the first script of a call, if it can be sent ahead.
+    fn job_ahead(&self, invocation: &Invocation<'_>) -> Option<Vec<u8>> {
+        let words = invocation.keys.iter().chain(invocation.arguments);
+        let bytes = words.map(|word| 4 + word.len()).sum::<usize>() + 128;
+        (bytes <= MAX_AHEAD_BYTES && self.has_text(invocation)).then(|| {
+            let mut out = Vec::with_capacity(bytes);
+            job(invocation, true, false).write(&mut out);
+            out
+        })
+    }
+
+    /// Ends the script that was sent ahead. It has no effect, since none of its commands is carried out.
+    fn cancel(&mut self) -> io::Result<()> {
+        if self.ahead.take().is_none() {
+            return Ok(());
+        }
+        self.link.stream().waited = Duration::ZERO;
+        loop {
+            match self.link.receive(MAX_MESSAGE_BYTES)?.0 {
+                CALL => self.link.send(HALT, |_| {}),
+                LOG => {}
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    fn send(&mut self, invocation: &Invocation<'_>, begins_call: bool) {
         /// What the table needs for a script beside its bytes.
         const ENTRY_BYTES: usize = 128;
-        let &Invocation { digest, text, keys, arguments, seed, only_compiles } = invocation;
-        let is_new = self.texts.get(digest).is_none_or(|known| **known != *text);
+        let (&Invocation { digest, text, .. }, is_new) = (invocation, !self.has_text(invocation));
         if is_new {
             if self.text_bytes > MAX_MEMORY_KEPT {
                 (self.texts, self.text_bytes) = Default::default();
@@ -169,9 +221,7 @@ impl Peer {
             self.text_bytes += digest.len() + text.len() + ENTRY_BYTES;
             self.texts.insert(digest.into(), text.into());
         }
-        let text = is_new.then_some(text);
-        let job = Job { begins_call, only_compiles, seed, digest, text, keys, arguments };
-        self.link.send(RUN, |out| job.write(out))
+        self.link.send(RUN, |out| job(invocation, begins_call, is_new).write(out));
     }
 
     /// Carries out the commands of the script until it has ended.
@@ -179,6 +229,7 @@ impl Peer {
         &mut self,
         invocation: &Invocation<'_>,
         call: Commands<'_>,
+        log: &mut Vec<Bytes>,
     ) -> io::Result<Result<Reply, Halt>> {
         let mut halt = None;
         loop {
@@ -186,22 +237,28 @@ impl Peer {
             let words = || read_words(&mut ByteReader::new(&message), &message);
             match kind {
                 CALL if halt.is_none() => match call(&words().map_err(io::Error::other)?) {
-                    Ok(reply) => self.link.send(REPLY, |out| reply.write(out))?,
+                    Ok(reply) => self.link.send(REPLY, |out| reply.write(out)),
                     Err(reason) => {
                         halt = Some(reason);
-                        self.link.send(HALT, |_| {})?;
+                        self.link.send(HALT, |_| {});
                     }
                 },
                 REPLY if halt.is_none() => return read_reply(&message).map(Ok),
                 HALT => return Ok(Err(halt.unwrap_or(Halt::Limit(read_reply(&message)?)))),
                 UNKNOWN if halt.is_none() => {
+                    let waited = self.link.stream().waited;
+                    // The cancelled script has begun a call, whose time isn't that of this one.
+                    let begins_call = self.ahead.is_some();
+                    self.cancel()?;
+                    self.link.stream().waited = waited;
                     self.texts.remove(invocation.digest);
-                    self.send(invocation, false)?;
+                    self.send(invocation, begins_call);
                 }
-                LOG => {
+                LOG if message.len() <= MAX_LINE_BYTES => {
                     let line = String::from_utf8_lossy(&message);
                     let (level, text) = line.split_once(' ').unwrap_or_default();
                     log::debug!(level, text = text.trim_end(); "script_log");
+                    log.extend((log.len() < MAX_LOG_LINES).then_some(message));
                 }
                 _ => return Err(ErrorKind::InvalidData.into()),
             }
@@ -220,7 +277,20 @@ impl Drop for Peer {
     }
 }
 
-fn spawn(socket: UnixStream) -> io::Result<Child> {
+fn job<'a>(invocation: &Invocation<'a>, begins_call: bool, has_text: bool) -> Job<'a> {
+    let &Invocation { digest, text, keys, arguments, seed, only_compiles, .. } = invocation;
+    Job {
+        begins_call,
+        only_compiles,
+        seed,
+        digest,
+        text: has_text.then_some(text),
+        keys,
+        arguments,
+    }
+}
+
+fn spawn(Pipes(input, output): Pipes) -> io::Result<Child> {
     // This path names the node's own program, also after an upgrade has replaced its file.
     Command::new("/proc/self/exe")
         .arg0(NAME)
@@ -231,62 +301,8 @@ fn spawn(socket: UnixStream) -> io::Result<Child> {
         .current_dir("/")
         // Out of the reach of Ctrl-C.
         .process_group(0)
-        .stdin(OwnedFd::from(socket))
-        .stdout(Stdio::null())
+        .stdin(input)
+        .stdout(output)
         .stderr(Stdio::null())
         .spawn()
-}
-
-/// A socket that fails once it has been waited for too long in all.
-#[derive(Debug)]
-struct Timed {
-    socket: UnixStream,
-    waited: Duration,
-    most: Duration,
-    /// The process at its other end.
-    child: Option<u32>,
-}
-
-/// The processor time of all threads of a process. Linux counts it in hundredths of a second.
-fn processor_time(process: u32) -> Option<Duration> {
-    let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-    times.map(|time| Some(Duration::from_millis(10 * time.parse::<u64>().ok()?))).sum()
-}
-
-impl Timed {
-    fn wait(&mut self, mut io: impl FnMut(&UnixStream) -> io::Result<usize>) -> io::Result<usize> {
-        let mut first = None;
-        while self.waited < self.most {
-            let began = Instant::now();
-            let result = io(&self.socket);
-            self.waited += began.elapsed().min(TICK);
-            if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-                return result;
-            }
-            // Lua can't check its time within a function of C.
-            if let Some(time) = self.child.and_then(processor_time)
-                && time > *first.get_or_insert(time) + MAX_TIME
-            {
-                return Err(io::Error::new(ErrorKind::TimedOut, Limit::Time));
-            }
-        }
-        Err(ErrorKind::TimedOut.into())
-    }
-}
-
-impl Read for Timed {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.wait(|mut socket| socket.read(bytes))
-    }
-}
-
-impl Write for Timed {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.wait(|mut socket| socket.write(bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -1,21 +1,23 @@
 //! What belongs to the script that runs: its time, its end, and what it has set.
 
 use std::cell::{Cell, RefCell};
-use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use mlua::{Error, FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, Result, VmState};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::json::Settings;
 use super::limits::{INSTRUCTIONS_PER_CHECK, Limit, MAX_TIME};
-use super::link::Link;
+use super::link::{Link, Pipes};
 use crate::redis::Version;
 
 #[derive(Debug)]
 pub(super) struct State {
-    pub(super) link: RefCell<Link<UnixStream>>,
+    pub(super) link: RefCell<Link<Pipes>>,
+    /// The next job, if it has arrived while a script waited for a reply.
+    pub(super) next_job: RefCell<Option<Bytes>>,
     /// The processor time of this thread when the call began. The scripts of a call share their time.
     worked: Cell<Duration>,
     /// How long they had run at the last pause, and when they went on.
@@ -34,9 +36,10 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(socket: UnixStream) -> State {
+    pub(super) fn new(pipes: Pipes) -> State {
         State {
-            link: RefCell::new(Link::new(socket)),
+            link: RefCell::new(Link::new(pipes)),
+            next_job: RefCell::new(None),
             worked: Cell::new(processor_time()),
             ran: Cell::default(),
             resumed: Cell::new(Instant::now()),

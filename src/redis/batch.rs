@@ -25,6 +25,8 @@ pub struct Batch {
     /// The scripts that `EVALSHA` finds. Nodes know no others.
     pub scripts: Vec<Script>,
     pub calls: Vec<Call>,
+    /// Whether the answer is to have the lines of `redis.log`.
+    pub wants_log: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -136,6 +138,7 @@ impl Batch {
             out.put_long_bytes(&script.text);
         });
         put_list(&self.calls, &mut out, Call::encode);
+        out.extend(self.wants_log.then_some(LINE));
         out
     }
 
@@ -147,8 +150,10 @@ impl Batch {
             Ok(Script { digest: read_bytes(reader, source)?, text: read_bytes(reader, source)? })
         })?;
         let calls = read_list(&mut reader, |reader| Call::decode(reader, source))?;
+        let wants_log = source.get(reader.offset()) == Some(&LINE);
+        reader.take("flag", wants_log.into())?;
         reader.finish()?;
-        Ok(Batch { wall, seed, scripts, calls })
+        Ok(Batch { wall, seed, scripts, calls, wants_log })
     }
 }
 
@@ -169,12 +174,22 @@ impl Outcome {
 
     /// Reads the answer to a batch: the outcomes of its first calls.
     pub fn decode_all(answer: &Bytes) -> Result<Vec<Outcome>, Malformed> {
+        Outcome::decode_with_log(answer).map(|(outcomes, _)| outcomes)
+    }
+
+    /// The same, and the lines of `redis.log`. Each is a level, a space and a text.
+    pub fn decode_with_log(answer: &Bytes) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
         let mut reader = reader_after(EXECUTED_ANSWER, "answer", answer)?;
-        let mut outcomes = Vec::new();
-        while reader.left() > 0 {
-            outcomes.push(Outcome::decode(&mut reader, answer)?);
+        let (mut outcomes, mut lines) = (Vec::new(), Vec::new());
+        while let Some(&first) = answer.get(reader.offset()) {
+            if first == LINE {
+                reader.u8("line")?;
+                lines.push(read_bytes(&mut reader, answer)?);
+            } else {
+                outcomes.push(Outcome::decode(&mut reader, answer)?);
+            }
         }
-        Ok(outcomes)
+        Ok((outcomes, lines))
     }
 
     fn decode(reader: &mut ByteReader<'_>, source: &Bytes) -> Result<Outcome, Malformed> {
@@ -191,6 +206,14 @@ impl Outcome {
 
 /// The first byte of a [`Wait`]. No reply begins with it.
 const WAIT: u8 = b'W';
+
+/// The same for a line of `redis.log`. At the end of a batch, it asks for them.
+const LINE: u8 = b'L';
+
+pub(super) fn put_line(line: &[u8], answer: &mut Vec<u8>) {
+    answer.put_u8(LINE);
+    answer.put_long_bytes(line);
+}
 
 pub(super) fn put_list<T, O: BufMut>(items: &[T], out: &mut O, put: impl Fn(&T, &mut O)) {
     out.put_u32_le(items.len() as u32);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::batch::put_line;
 use super::keyspace::{Budget, Keyspace, MAX_CHANGES, Target};
 use super::stop::{Halt, MEMORY_FULL, NOT_PERMITTED, Result, Stop};
 use super::table::find;
@@ -73,15 +74,21 @@ pub fn execute(
     environment: &Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Execution {
-    state.execute((id, time), (request.session, request.sent), |store, context, log, room| {
+    let mut lines = Vec::new();
+    let sender = (request.session, request.sent);
+    let mut done = state.execute((id, time), sender, |store, context, log, room| {
         let before = store.clone();
         let target = Target::Write(store, log, id.index);
         let mut keys =
             Keyspace::new(target, context.time(), request.batch, environment, scripts, WHOLE);
         let outcomes = keys.run_batch(Some(&before), room).expect("only reads are left unanswered");
         let is_enough = keys.has_done_enough(WHOLE, outcomes.len());
+        keys.put_log(&mut lines);
         (outcomes, is_enough)
-    })
+    });
+    // No session remembers them.
+    done.answer.iter_mut().for_each(|answer| answer.extend(&lines));
+    done
 }
 
 /// Why a read has no answer yet.
@@ -104,7 +111,10 @@ pub fn read(
 ) -> std::result::Result<Vec<u8>, Unanswered> {
     let budget = if scripts.is_some() { WHOLE } else { QUICK };
     let target = Target::Read(&state.0.machine);
-    Keyspace::new(target, now, batch, environment, scripts, budget).run_batch(None, usize::MAX)
+    let mut keys = Keyspace::new(target, now, batch, environment, scripts, budget);
+    let mut answer = keys.run_batch(None, usize::MAX)?;
+    keys.put_log(&mut answer);
+    Ok(answer)
 }
 
 impl<'a> Keyspace<'a> {
@@ -128,6 +138,8 @@ impl<'a> Keyspace<'a> {
             adds_lasting_data: false,
             budget: Cell::new(budget),
             random: Cell::new(batch.seed),
+            next_command: &[],
+            next_seed: None,
         }
     }
 
@@ -141,6 +153,13 @@ impl<'a> Keyspace<'a> {
         let (mut answer, whole) = (vec![EXECUTED_ANSWER], self.budget.get());
         for (at, call) in self.batch.calls.iter().enumerate() {
             let (mark, size) = (self.mark(), self.store().size());
+            // The first call can't be left to the next batch, so nothing else may make it fail.
+            self.next_command = match self.batch.calls.get(at + 1) {
+                Some(next) if at > 0 && !call.is_transaction && !next.is_transaction => {
+                    &next.commands[0]
+                }
+                _ => &[],
+            };
             let ran = self.run_call(call);
             let ran = ran.and_then(|outcome| self.check_memory(size).map(|()| outcome));
             if let (Err(_), Some(before)) = (&ran, before) {
@@ -173,6 +192,12 @@ impl<'a> Keyspace<'a> {
             }
         }
         Ok(answer)
+    }
+
+    /// Appends what the scripts have logged, if the gate wants it.
+    fn put_log(&mut self, answer: &mut Vec<u8>) {
+        let lines = self.scripts.as_mut().map(|scripts| scripts.take_log()).unwrap_or_default();
+        lines.iter().filter(|_| self.batch.wants_log).for_each(|line| put_line(line, answer));
     }
 
     fn logged(&self) -> usize {

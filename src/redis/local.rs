@@ -77,8 +77,7 @@ impl Local {
             words.iter().map(|it| Bytes::copy_from_slice(it.as_ref())).collect();
         let writes = find(&words[0]).is_none_or(|entry| entry.writes());
         let calls = vec![Call::one(Database::default(), words)];
-        let batch =
-            Batch { wall: self.wall, seed: self.next().index.0, calls, scripts: Vec::new() };
+        let batch = Batch { wall: self.wall, seed: self.next().index.0, calls, ..Batch::default() };
         let answer = if writes { self.execute(None, &batch).1 } else { self.read(&batch) };
         Outcome::decode_all(&answer).expect("it was just encoded").remove(0)
     }

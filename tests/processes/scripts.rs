@@ -34,32 +34,38 @@ impl Scripts {
     }
 
     fn send(&mut self, text: &str) {
+        self.send_calls(text, &[""]);
+    }
+
+    /// Sends a batch that runs a script with each of these arguments.
+    fn send_calls(&mut self, text: &str, arguments: &[&'static str]) {
         let scripts = vec![Script { digest: "x".into(), text: text.to_owned().into() }];
-        let words = ["EVALSHA", "x", "0"].map(Bytes::from).to_vec();
-        let calls = vec![Call::one(Database::default(), words)];
+        let words = |argument| ["EVALSHA", "x", "0", argument].map(Bytes::from).to_vec();
+        let calls = arguments.iter().map(|it| Call::one(Database::default(), words(it))).collect();
         let batch = Batch { scripts, calls, ..Batch::default() }.encode();
         // The command that `Ask::execute` makes without a session.
         self.client.send(RequestBody::Write([&[12, 0], &batch[..]].concat().into()));
     }
 
     fn reply(&mut self) -> Reply {
+        self.replies().remove(0)
+    }
+
+    fn replies(&mut self) -> Vec<Reply> {
         let body = self.client.reply().body;
         let ReplyBody::Done { answer, .. } = &body else { panic!("{body:?}") };
-        match Outcome::decode_all(answer).expect("it is an answer").remove(0) {
+        let reply = |outcome| match outcome {
             Outcome::Reply(reply) => reply,
             Outcome::Wait(wait) => panic!("{wait:?}"),
-        }
+        };
+        Outcome::decode_all(answer).expect("it is an answer").into_iter().map(reply).collect()
     }
 
     /// A script works, and sees the key as it was at first. Returns the interpreter.
     fn check(&mut self) -> Pid {
         self.send("return redis.call('get', 'a')");
         assert_eq!(self.reply(), Reply::bulk("100"));
-        let threads = fs::read_dir(format!("/proc/{}/task", self.node)).expect("the node runs");
-        let of_thread = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children"));
-        let children: String = threads.flatten().flat_map(of_thread).collect();
-        let only = children.trim().parse().ok().and_then(Pid::from_raw);
-        only.unwrap_or_else(|| panic!("the node's children are {children:?}"))
+        interpreter_of(self.node)
     }
 
     /// Starts a script that changes the key and never ends. Returns the interpreter once it computes.
@@ -80,6 +86,14 @@ impl Scripts {
         assert_contains(text, &[part, "nothing was done"]);
         self.check();
     }
+}
+
+pub(crate) fn interpreter_of(node: Pid) -> Pid {
+    let threads = fs::read_dir(format!("/proc/{node}/task")).expect("the node runs");
+    let of_thread = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children"));
+    let children: String = threads.flatten().flat_map(of_thread).collect();
+    let only = children.trim().parse().ok().and_then(Pid::from_raw);
+    only.unwrap_or_else(|| panic!("the node's children are {children:?}"))
 }
 
 fn about(process: Pid, file: &str) -> String {
@@ -131,6 +145,23 @@ fn no_script_ends_a_node_or_causes_an_election() {
 }
 
 #[test]
+fn a_script_that_begins_early_and_crashes_does_not_fail_the_one_before_it() {
+    let mut cluster = Cluster::start(&Shape::LONE);
+    let mut scripts = Scripts::of(&mut cluster);
+    let text = "if ARGV[1] == 'crash' then string.find(('a'):rep(1e6), ('a?'):rep(1e6)) end
+        return redis.call('incr', 'n')";
+    let (mut left, mut replies) = (&["", "", "", "crash", ""][..], Vec::new());
+    while !left.is_empty() {
+        scripts.send_calls(text, left);
+        let more = scripts.replies();
+        left = &left[more.len()..];
+        replies.extend(more);
+    }
+    assert_contains(&format!("{:?}", replies.remove(3)), &["nothing was done"]);
+    assert_eq!(replies, [1, 2, 3, 4].map(Reply::Integer));
+}
+
+#[test]
 fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
     let mut cluster = Cluster::start(&Shape::LONE);
     let mut scripts = Scripts::of(&mut cluster);
@@ -143,7 +174,9 @@ fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
     );
     // The node passes on what it has inherited itself, but nothing that it has opened.
     let shared = &(&files(child) & &files(scripts.node)) - &files(getpid());
-    assert!(shared.iter().all(|path| path.ends_with("null")), "{shared:?}");
+    let shared: Vec<_> = shared.iter().filter(|path| !path.ends_with("null")).collect();
+    let is_pipe = |path: &&PathBuf| path.to_string_lossy().starts_with("pipe:");
+    assert!(shared.len() == 2 && shared.iter().all(is_pipe), "{shared:?}");
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         kill_process(child, signal).unwrap();
         assert_eq!(scripts.check(), child);

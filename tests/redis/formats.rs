@@ -29,7 +29,7 @@ fn the_examples_of_the_page_follow_from_each_other() {
     let words = |line: &'static str| line.split(' ').map(Bytes::from).collect();
     let commands = vec![words("HSET h f v"), words("PEXPIRE h 1000")];
     let calls = vec![Call { is_transaction: true, commands, ..Call::default() }];
-    let batch = Batch { wall: 1_700_000_000_000, seed: 7, scripts: Vec::new(), calls };
+    let batch = Batch { wall: 1_700_000_000_000, seed: 7, calls, ..Batch::default() };
     assert_eq!(batch.encode(), example("batch"));
 
     let mut local = Local::new(Box::new(()));

@@ -51,7 +51,7 @@ pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 pub(crate) fn changes(local: &mut Local, line: &str) -> Vec<Change> {
     let words = line.split(' ').map(|word| word.to_owned().into()).collect();
     let calls = vec![Call::one(Database::default(), words)];
-    let batch = Batch { wall: local.wall, seed: 0, calls, scripts: Vec::new() };
+    let batch = Batch { wall: local.wall, calls, ..Batch::default() };
     let request = Request { session: None, sent: None, batch: &batch };
     let applied = local.machine.applied();
     let at = (LogId::new(applied.term, applied.index.next()), local.log_time);

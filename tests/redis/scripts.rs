@@ -99,6 +99,50 @@ fn a_digest_stands_for_the_text_that_comes_with_it() {
 }
 
 #[test]
+fn scripts_that_begin_early_do_what_they_do_alone() {
+    let texts = [
+        "return redis.call('incr', 'n') .. ARGV[1]",
+        "return ARGV[1]",
+        "redis.call('incr', 'n') return redis.call('get', 'n')",
+        "redis.call('incr', 'n') error(ARGV[1])",
+        // It is halted.
+        "redis.call('incr', 'n') redis.call('set', 'long', ('x'):rep(2e6))",
+        // It ends the batch.
+        "return redis.call('incr', 'n') .. ('x'):rep(1.1e6)",
+        // After it, Lua begins anew and has no script.
+        "redis.call('incr', 'n') local s = ('x'):rep(4e6) return #(s .. s .. s .. s .. s)",
+    ];
+    let (mut together, mut alone, mut all) = (local(), local(), Batch::default());
+    for pair in 0..texts.len().pow(2) {
+        for text in [texts[0], texts[pair / texts.len()], texts[pair % texts.len()]] {
+            let one = batch(&[&["EVALSHA", text, "0", &pair.to_string()]]);
+            all.scripts.extend(one.scripts);
+            all.calls.extend(one.calls);
+        }
+    }
+    while !all.calls.is_empty() {
+        for outcome in Outcome::decode_all(&together.execute(None, &all).1).unwrap() {
+            let one = Batch { calls: vec![all.calls.remove(0)], ..all.clone() };
+            assert!(outcome == Outcome::Reply(execute(&mut alone, &one)), "{:?}", one.calls);
+        }
+    }
+}
+
+#[test]
+fn a_batch_gets_the_first_lines_of_the_log_if_it_asks() {
+    let mut local = local();
+    let plain =
+        batch(&[&["EVALSHA", "for i = 1, 99 do redis.log(redis.LOG_NOTICE, 'a', i) end", "0"]]);
+    let asking = Batch { wants_log: true, ..plain.clone() };
+    assert_eq!(Batch::decode(&asking.encode().into()).as_ref(), Ok(&asking));
+    let lines = |answer| Outcome::decode_with_log(&answer).unwrap().1;
+    assert_eq!(lines(local.execute(None, &plain).1), [""; 0]);
+    let expected: Vec<_> = (1..=64).map(|number| format!("LOG_NOTICE a {number}")).collect();
+    assert_eq!(lines(local.execute(None, &asking).1), expected);
+    assert_eq!(lines(local.read(&asking)), expected);
+}
+
+#[test]
 fn compiling_runs_nothing_and_needs_the_executor() {
     let mut local = local();
     let good = batch(&[&["RAFT.COMPILE", "error()"]]);

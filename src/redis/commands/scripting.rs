@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::redis::keyspace::{Budget, Keyspace};
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, Keys, NO, find, read, write};
-use crate::redis::{Halt, Reply, Script, Words, quoted};
+use crate::redis::{Halt, Mistake, Reply, Script, Words, integer, quoted};
 
 const USAGE: &str = "sha1 numkeys [key ...] [arg ...]";
 
@@ -38,12 +38,20 @@ pub struct Invocation<'a> {
     pub seed: u32,
     /// Then the reply is [`Reply::Null`], or the error of the compiler.
     pub only_compiles: bool,
+    /// The script that will probably be the next call. With it, [`Halt::Exhausted`] leaves this call to the
+    /// next batch.
+    pub next: Option<&'a Invocation<'a>>,
 }
 
 /// Runs Lua. It alone knows how long that takes. `()` stands for a node without it.
 pub trait Scripts: Send {
     /// The executor has finished a piece of work.
     fn end_turn(&mut self) {}
+
+    /// Takes the first lines of `redis.log` since the last time. Each is a level, a space and a text.
+    fn take_log(&mut self) -> Vec<Bytes> {
+        Vec::new()
+    }
 
     /// Whether scripts have run for so long since then that other work should have its turn.
     fn has_had_its_turn(&self) -> bool {
@@ -74,21 +82,35 @@ fn evalsha_ro(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 fn evaluate(keys: &mut Keyspace<'_>, words: &mut Words<'_>, may_write: bool) -> Result {
-    let digest = words.next()?;
-    let count = usize::try_from(words.integer()?);
-    let count = count.map_err(|_| Stop::error("Number of keys can't be negative"))?;
-    let Some((names, arguments)) = words.rest().split_at_checked(count) else {
-        return Err(Stop::error("Number of keys can't be greater than number of args"));
-    };
-    let script = find_script(keys, &digest)?;
-    let (writes, text) = split_header(&script.text)?;
+    let draw = || keys.random_below(u32::MAX as usize) as u32;
+    let (seed, next_seed) = (keys.next_seed.unwrap_or_else(draw), draw());
+    keys.next_seed = Some(next_seed);
+    let (invocation, writes) = read_invocation(keys, words.rest(), seed)?;
     if writes == Some(true) && !may_write {
         return Err(Stop::error("Can not execute a script with write flag using *_ro command."));
     }
-    let (digest, seed) = (&script.digest, keys.random_below(u32::MAX as usize) as u32);
-    let invocation =
-        Invocation { digest, text, keys: names, arguments, seed, only_compiles: false };
+    let is_script = |name: &[u8]| find(name).is_some_and(|it| it.name.starts_with("evalsha"));
+    let next = keys.next_command.split_first().filter(|(name, _)| is_script(name));
+    let next = next.and_then(|(_, words)| read_invocation(keys, words, next_seed).ok());
+    let invocation = Invocation { next: next.as_ref().map(|(next, _)| next), ..invocation };
     run(keys, &invocation, writes.unwrap_or(may_write))
+}
+
+/// Reads the words after `EVALSHA`. Also returns whether the script's header lets it write, if it has one.
+fn read_invocation<'k: 'a, 'a>(
+    keys: &Keyspace<'k>,
+    words: &'a [Bytes],
+    seed: u32,
+) -> Result<(Invocation<'a>, Option<bool>)> {
+    let [digest, count, words @ ..] = words else { return Err(Mistake::Syntax.into()) };
+    let count = usize::try_from(integer(count).ok_or(Mistake::NotAnInteger)?);
+    let count = count.map_err(|_| Stop::error("Number of keys can't be negative"))?;
+    let Some((names, arguments)) = words.split_at_checked(count) else {
+        return Err(Stop::error("Number of keys can't be greater than number of args"));
+    };
+    let Script { digest, text } = find_script(keys, digest)?;
+    let (writes, text) = split_header(text)?;
+    Ok((Invocation { digest, text, keys: names, arguments, seed, ..Invocation::default() }, writes))
 }
 
 fn compile(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {

@@ -65,7 +65,7 @@ pub fn redis_commands(input: &[u8]) {
         let calls = vec![Call { is_transaction, commands, ..Call::default() }];
         run(
             &mut local,
-            &Batch { wall: 1_700_000_000_000, seed: how.into(), calls, scripts: vec![] },
+            &Batch { wall: 1_700_000_000_000, seed: how.into(), calls, ..Batch::default() },
         );
         local.pass(std::time::Duration::from_millis((how / 64).into()));
     }
