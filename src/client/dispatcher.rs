@@ -180,6 +180,32 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.requests.iter().map(|request| &request.tag)
     }
 
+    /// Whether a request awaits its reply.
+    #[doc(hidden)]
+    pub const fn awaits_reply(&self) -> bool {
+        self.in_flight > 0
+    }
+
+    /// Whether a request that hasn't ended may have taken effect.
+    #[doc(hidden)]
+    pub fn has_doubt(&self) -> bool {
+        self.requests.iter().any(|it| it.sent.is_some() || it.run.doubt.is_some())
+    }
+
+    /// Sends this in place of the only request, which has [certainly](Self::has_doubt) had no effect.
+    #[doc(hidden)]
+    pub fn replace(&mut self, ask: Ask) {
+        assert!(self.requests.len() == 1 && !self.has_doubt(), "it can still be taken back");
+        self.bytes = ask.bytes();
+        self.requests[0].run.ask = ask;
+    }
+
+    /// The memory of the answers that have arrived in part.
+    #[doc(hidden)]
+    pub fn partial_bytes(&self) -> usize {
+        self.requests.iter().map(|request| request.parts.len()).sum()
+    }
+
     /// Takes the next outcome.
     pub fn take_ended(&mut self) -> Option<(T, Result<ReplyBody, Failure>)> {
         self.ended.pop_front()
@@ -336,8 +362,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Why no request has ended since the last report, or `None` if there is no request. The failure is
     /// a refusal only if none of them can have taken effect.
     pub(super) fn report(&mut self) -> Option<Failure> {
-        let has_doubt = self.requests.iter().any(|it| it.sent.is_some() || it.run.doubt.is_some());
-        let doubt = has_doubt.then_some(Doubt::TimedOut(self.options.timeout));
+        let doubt = self.has_doubt().then_some(Doubt::TimedOut(self.options.timeout));
         Some(self.requests.front_mut()?.run.report(doubt))
     }
 

@@ -5,10 +5,12 @@ use std::thread;
 use std::time::Duration;
 
 use redis::{Commands, RedisResult};
+use rustix::process::{Signal, kill_process};
 
 use super::{Gate, PATIENT, ask, start};
-use crate::bench::{Shape, wait_for_more};
+use crate::bench::{Cluster, Shape, wait_for_more, wait_until};
 use crate::changing::Tapped;
+use crate::scripts::interpreter_of;
 
 /// Takes the counter, and leaves its value in 500 keys that it doesn't name.
 const SPREAD: &str = "
@@ -75,4 +77,37 @@ fn a_script_a_transaction_and_a_long_pop_are_repeated_at_another_leader_and_gate
     let client = &mut gate.connect();
     assert_eq!(ask(client, "MGET by_script in_transaction"), Ok((1, 1)));
     assert_eq!(ask(client, "LLEN jobs"), Ok(2));
+}
+
+#[test]
+fn the_gate_logs_what_a_script_logs() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let mut gate = Gate::start_with(&cluster, &[PATIENT[0], PATIENT[1], "--log", "debug"]);
+    assert_eq!(ask(&mut gate.connect(), "EVAL redis.log(redis.LOG_WARNING,'hello') 0"), Ok(()));
+    gate.process.wait_for_outputs(&["script_log", "LOG_WARNING", "hello"]);
+}
+
+#[test]
+fn a_read_that_takes_longer_than_a_node_may_be_silent_runs_once() {
+    let mut cluster = Cluster::new(&Shape::LONE);
+    cluster.start_node_with(1, &["--log", "debug"]);
+    let gate = Gate::start_with(&cluster, &[]);
+    let (connection, node) = (&mut gate.connect(), cluster.node(1));
+    wait_until("a script to run", || ask::<()>(connection, "EVAL_RO return 0").is_ok());
+    // On a busy machine, the node may really be silent.
+    wait_until("a slow read to run once", || {
+        let runs = || node.output().matches("script_log").count();
+        let (before, interpreter) = (runs(), interpreter_of(node.pid()));
+        kill_process(interpreter, Signal::STOP).unwrap();
+        let read = thread::scope(|scope| {
+            scope.spawn(|| {
+                thread::sleep(Duration::from_millis(1300));
+                kill_process(interpreter, Signal::CONT)
+            });
+            ask::<()>(connection, "EVAL_RO redis.log(redis.LOG_DEBUG,'run') 0")
+        });
+        wait_until("the next script to run", || ask::<()>(connection, "EVAL_RO return 0").is_ok());
+        wait_until("the log", || read.is_err() || runs() > before);
+        read.is_ok() && runs() == before + 1
+    });
 }

@@ -123,6 +123,24 @@ fn clients_of_both_gates_are_served_in_order_unless_they_have_left() {
 }
 
 #[test]
+fn nothing_is_popped_for_a_client_that_leaves_while_the_gate_looks_for_a_leader() {
+    let mut cluster = Cluster::elected(&Shape::LONE);
+    let gate = Gate::start(&cluster);
+    let [mut stayer, mut leaver] = [(); 2].map(|()| Client::new(&gate));
+    assert_eq!(stayer.ask("RPUSH jobs a b"), "2");
+    cluster.node(1).kill();
+    // Each reply takes a turn of the gate's event loop.
+    let mut wait_for_gate = || assert_eq!(stayer.ask("PING"), "PONG");
+    wait_for_gate();
+    leaver.send("BLPOP jobs 0");
+    (0..2).for_each(|_| wait_for_gate());
+    drop(leaver);
+    (0..2).for_each(|_| wait_for_gate());
+    cluster.start_node(1);
+    assert_eq!(stayer.ask("RPUSH jobs c"), "3");
+}
+
+#[test]
 fn clients_keep_their_places_through_a_killed_and_a_paused_leader() {
     let (mut cluster, gate) = start(&IMPATIENT);
     let gates = [gate, Gate::start_with(&cluster, &IMPATIENT)];

@@ -78,10 +78,7 @@ fn the_events_of_nodes_and_gates_keep_their_names() {
     for earlier in Earlier::find_since(Release::V0_4) {
         let before = earlier.read("docs/monitoring.md");
         for heading in ["Events", "Events of raft-gate"] {
-            let mut kept = documented(now, heading);
-            // The program that runs a script logs this one, and that is the node.
-            kept.extend(documented(now, "Events").take("script_log"));
-            assert_kept(heading, &documented(&before, heading), &kept);
+            assert_kept(heading, &documented(&before, heading), &documented(now, heading));
         }
     }
 }

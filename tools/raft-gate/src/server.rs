@@ -297,15 +297,32 @@ impl Server {
         act: impl FnOnce(&mut Upstream, &Io<'_>) -> Option<Ended>,
     ) {
         let io = Io { registry: self.polls.main.registry(), dialer: &self.dialer, now: now.time };
-        if let Some((work, result)) = act(self.upstreams.get_mut(number), &io) {
-            self.upstreams.ended(number, result.is_ok());
-            let result = result.map_err(|failure| self.cluster.explain(failure));
-            if let Ok(ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }) = &result {
-                while let Some(heaviest) = self.gate.heaviest(answer.len()) {
-                    self.expel(heaviest, TOO_HEAVY);
-                }
+        let upstream = self.upstreams.get_mut(number);
+        upstream.revise(|batch| self.gate.withdraw_unwanted(batch));
+        let ended = act(upstream, &io);
+        let answer_bytes = match &ended {
+            Some((_, Ok(ReplyBody::Done { answer, .. } | ReplyBody::Answer { answer, .. }))) => {
+                answer.len()
             }
-            self.gate.answered(work, result, now);
+            _ => 0,
+        };
+        // The replies are copied from the answer.
+        let bytes = 2 * answer_bytes + self.upstreams.partial_bytes();
+        while let Some(heaviest) = self.gate.heaviest(bytes) {
+            self.expel(heaviest, TOO_HEAVY);
+        }
+        let Some((work, result)) = ended else { return };
+        self.upstreams.ended(number, result.is_ok());
+        self.gate.answered(work, result.map_err(|failure| self.cluster.explain(failure)), now);
+        // Another answer may follow in this turn.
+        self.take_woken();
+    }
+
+    fn take_woken(&mut self) {
+        while let Some(client) = self.gate.woken.pop() {
+            self.mark_busy(client.place);
+            // Its turn may come much later.
+            self.weigh(client.place);
         }
     }
 
@@ -376,11 +393,7 @@ impl Server {
 
     /// Reads once from each client that has sent something, and begins what it asks for.
     fn read_clients(&mut self, now: Now) {
-        while let Some(client) = self.gate.woken.pop() {
-            self.mark_busy(client.place);
-            // Its turn may come much later.
-            self.weigh(client.place);
-        }
+        self.take_woken();
         let is_over = |since| now.time.since(since) >= self.gate.timeout();
         let reads = !self.stopping.is_some_and(is_over);
         let began = Instant::now();

@@ -15,6 +15,17 @@ use super::once::{earlier_reply, other_command};
 use super::parts::is_about_one;
 use super::{Gate, Now, Work, failed, not_ready};
 
+/// Whether the gate's log takes the lines of `redis.log`.
+pub(super) fn logs_scripts() -> bool {
+    log::log_enabled!(log::Level::Debug)
+}
+
+fn log_line(line: &[u8]) {
+    let line = String::from_utf8_lossy(line);
+    let (level, text) = line.split_once(' ').unwrap_or_default();
+    log::debug!(level, text = text.trim_end(); "script_log");
+}
+
 impl Gate {
     /// Takes the answer to what was asked.
     pub(crate) fn answered(&mut self, work: Work, result: Result<ReplyBody, Failure>, now: Now) {
@@ -66,12 +77,13 @@ impl Gate {
     /// Replies to the client, and lets its next commands begin.
     pub(super) fn finish(&mut self, id: ClientId, reply: &Reply) {
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
+        let now = self.now.time;
         let Some(client) = self.client(id) else { return };
         // Each later command would wait as long, until the client times out and sends everything again.
         if let Some(("UNKNOWN", _)) = reply.code() {
             client.refuse_rest(not_ready());
         }
-        client.stage = Stage::Free;
+        (client.stage, client.answered) = (Stage::Free, now);
         client.was_denied = matches!(reply, Reply::Error(text) if **text == *NOT_PERMITTED);
         self.deliver(id.place, reply);
         self.wake(id);
@@ -111,12 +123,15 @@ impl Gate {
     /// The first calls of a batch were executed as of this entry.
     fn executed(&mut self, batch: Batch, answer: &Bytes, index: Index, now: Now) {
         let count = batch.calls.calls.len();
-        let mut outcomes = match Outcome::decode_all(answer) {
-            Ok(outcomes) if (1..=count).contains(&outcomes.len()) => outcomes.into_iter(),
+        let mut outcomes = match Outcome::decode_with_log(answer) {
+            Ok((outcomes, lines)) if (1..=count).contains(&outcomes.len()) => {
+                lines.iter().for_each(|line| log_line(line));
+                outcomes.into_iter()
+            }
             _ => return self.misunderstood(batch, answer, now),
         };
         let total = outcomes.len();
-        let (origin, is_whole) = ((batch.user, batch.kind), total == count);
+        let (origin, is_whole) = ((batch.user, batch.kind, batch.deadline), total == count);
         let (mut parts, mut served) = (batch.into_parts(), BTreeSet::new());
         while let Some((id, part)) = parts.next() {
             let job = match part {

@@ -48,6 +48,8 @@ pub(crate) struct Client {
     pub(super) queue: Option<Queue>,
     pub(super) watched: Watches,
     pub(super) stage: Stage,
+    /// When it last got a reply from the cluster.
+    pub(super) answered: Time,
     pub(super) blocked: Option<Box<Blocked>>,
     pub(super) subscriber: Subscriber,
     pub(super) timer: Option<Timer>,

@@ -212,6 +212,7 @@ impl Gate {
 
     fn seal(&self, mut batch: Batch) -> Work {
         (batch.calls.wall, batch.calls.seed) = (self.now.wall, rand::random());
+        batch.calls.wants_log = !batch.calls.scripts.is_empty() && answers::logs_scripts();
         Work::Batch(batch)
     }
 

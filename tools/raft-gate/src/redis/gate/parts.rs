@@ -9,12 +9,13 @@
 use std::collections::BTreeSet;
 
 use raft_node::client::{Failure, Reason};
+use raft_node::model::Time;
 use raft_node::wire::RefusalCode;
 
 use super::batch::{Batch, Kind, Part};
 use super::clients::{ClientId, Stage};
 use super::users::UserId;
-use super::{Gate, Now};
+use super::{Gate, Now, not_ready};
 
 /// Whether perhaps only one of several commands was refused.
 pub(super) fn is_about_one(failure: &Failure) -> bool {
@@ -40,9 +41,11 @@ impl Gate {
     /// Sends the calls again that the leader has left. Those of the clients that it has `served` come last, so
     /// that no pipeline holds up others. Clients that must read their replies first are taken out: otherwise
     /// the values of a thousand keys could be sent to a client that reads none.
+    ///
+    /// Only a reply renews a client's deadline, so none waits for longer than the timeout.
     pub(super) fn send_rest(
         &mut self,
-        (user, kind): (UserId, Kind),
+        (user, kind, deadline): (UserId, Kind, Time),
         mut rest: Vec<(ClientId, Part)>,
         served: &BTreeSet<ClientId>,
         now: Now,
@@ -52,15 +55,23 @@ impl Gate {
         // Nobody joins, since that would mean waiting for all of these.
         batch.is_closed = true;
         let (max_output, mut waiting) = (self.max_output(), BTreeSet::new());
+        let (timeout, mut late) = (self.timeout(), BTreeSet::new());
         for (id, part) in rest {
             let Some(client) = self.client(id) else { continue };
             if let Some(reply) = client.take_last_reply() {
                 self.end_wait(id, &reply);
                 continue;
             }
+            let deadline = deadline.max(client.answered + timeout);
             match (part, &mut client.stage) {
                 (Part::Say(reply), _) if !waiting.contains(&id) => {
                     self.finish(id, &reply);
+                    continue;
+                }
+                // With too little time for a script, the outcome would be unknown.
+                (Part::Job(job), _) if deadline < now.time + timeout / 8 || late.contains(&id) => {
+                    late.insert(id);
+                    self.replied(id, job, not_ready(), now);
                     continue;
                 }
                 (part, Stage::Unread(_, parts)) => parts.push(part),
@@ -70,6 +81,7 @@ impl Gate {
                 (part, stage) => {
                     *stage = Stage::Awaiting;
                     batch.add(id, part);
+                    batch.deadline = batch.deadline.min(deadline);
                 }
             }
             waiting.insert(id);

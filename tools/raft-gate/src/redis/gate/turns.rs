@@ -158,10 +158,11 @@ impl Gate {
         self.heaviest(0)
     }
 
-    /// The heaviest connection, if all take more than they may together with an answer of so many bytes and
-    /// the replies that are copied from it.
+    /// The heaviest connection, if all take more than they may together with so many bytes of the cluster's
+    /// answers. These count for at most half of the memory, or even idle clients would have to go.
     pub(crate) fn heaviest(&self, answer_bytes: usize) -> Option<usize> {
-        if self.held_bytes + 2 * answer_bytes <= self.settings.max_held_bytes {
+        let most = self.settings.max_held_bytes;
+        if self.held_bytes + answer_bytes.min(most / 2) <= most {
             return None;
         }
         let heaviest = self.clients.iter().max_by_key(|(_, client)| client.held_bytes)?;

@@ -172,8 +172,10 @@ impl Gate {
         }
     }
 
-    /// Takes the attempts of clients that have left out of a batch that is about to be sent.
-    pub(super) fn withdraw_unwanted(&mut self, batch: &mut Batch) {
+    /// Takes the attempts of clients that have left out of a batch that no leader has taken yet. Returns whether
+    /// there were any.
+    pub(crate) fn withdraw_unwanted(&mut self, batch: &mut Batch) -> bool {
+        let calls = batch.calls.calls.len();
         for id in batch.waiting() {
             if self.client(id).is_some_and(|client| !client.has_hung_up) {
                 continue;
@@ -187,6 +189,7 @@ impl Gate {
                 false => self.end_wait(id, &Reply::NullArray),
             }
         }
+        batch.calls.calls.len() < calls
     }
 
     /// The client has closed its side of the connection.

@@ -20,6 +20,9 @@ use crate::redis::gate::{self, Batch, Work};
 /// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
 
+/// A read that takes all of the timeout has so many pings. Three intervals are what a node may be silent for.
+const PINGS: u32 = 9;
+
 /// What an upstream connection carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
@@ -43,6 +46,10 @@ pub(crate) struct Upstream {
     /// The number of the last socket that was dialed. Earlier ones come too late.
     attempt: u64,
     work: Option<Work>,
+    /// Whether the dispatcher has the work itself, not only what prepares it.
+    is_submitted: bool,
+    /// When the node is next asked whether it still works on a read.
+    next_ping: Option<Time>,
     numbering: Numbering,
     /// What the names of the connection's sessions begin with.
     name: String,
@@ -62,6 +69,8 @@ pub(super) enum Purpose {
     /// It asks for what the cluster remembers of a session that a client uses.
     AskNumber,
     Work,
+    /// Its answer shows that the node isn't silent.
+    Ping,
 }
 
 /// What an upstream connection needs from the event loop.
@@ -104,6 +113,8 @@ impl Upstream {
             used: Time::ZERO,
             attempt: 0,
             work: None,
+            is_submitted: false,
+            next_ping: None,
             numbering: Numbering::default(),
             name: format!("gate-{seed:016x}"),
             sessions: 0,
@@ -139,7 +150,19 @@ impl Upstream {
 
     /// When [`Upstream::time_passed`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.dispatcher.timer()
+        self.dispatcher.timer().into_iter().chain(self.next_ping).min()
+    }
+
+    /// Lets `withdraw` take calls out of the batch, unless that may have taken effect. It returns whether it has.
+    pub(crate) fn revise(&mut self, withdraw: impl FnOnce(&mut Batch) -> bool) {
+        let Some(Work::Batch(batch @ Batch { once: None, .. })) = &mut self.work else { return };
+        if self.kind == Kind::Reads || self.is_submitted && self.dispatcher.has_doubt() {
+            return;
+        }
+        if withdraw(batch) && self.is_submitted {
+            let ask = change(batch, &mut self.numbering).expect("it was longer before");
+            self.dispatcher.replace(ask);
+        }
     }
 
     /// Begins a piece of work. Returns it if it has ended already.
@@ -178,6 +201,14 @@ impl Upstream {
     /// The [deadline](Upstream::deadline) has come.
     pub(crate) fn time_passed(&mut self, io: &Io<'_>) -> Option<Ended> {
         self.dispatcher.time_passed(io.now);
+        // Otherwise a long read would count as lost, and begin anew until its time is over.
+        if self.next_ping.is_some_and(|time| time <= io.now) {
+            let interval = self.timeout / PINGS;
+            self.next_ping = Some(io.now + interval);
+            if self.dispatcher.awaits_reply() {
+                self.dispatcher.submit(Ask::ping(), Purpose::Ping, io.now, 2 * interval);
+            }
+        }
         self.advance(io)
     }
 
@@ -185,6 +216,7 @@ impl Upstream {
     fn begin_work(&mut self, io: &Io<'_>) -> Option<Ended> {
         let ask = match self.work.as_ref().expect("it has work") {
             Work::Batch(batch) if self.kind == Kind::Reads => {
+                self.next_ping = Some(io.now + self.timeout / PINGS);
                 Ask::execute_read(&batch.calls.encode(), Consistency::Lease)
             }
             Work::Batch(batch) => {
@@ -208,6 +240,7 @@ impl Upstream {
         };
         // What has waited for its turn has less time left.
         let left = self.work.as_ref().map_or(self.timeout, |work| work.deadline().since(io.now));
+        self.is_submitted = matches!(purpose, Purpose::Work);
         self.dispatcher.submit(ask, purpose, io.now, left.max(LEAST_TIMEOUT));
         self.advance(io)
     }
@@ -218,7 +251,8 @@ impl Upstream {
             self.attempt += 1;
             io.dialer.dial(self.number, self.attempt, dial.address, dial.until.since(io.now));
         }
-        match self.dispatcher.take_ended()? {
+        let mut ended = std::iter::from_fn(|| self.dispatcher.take_ended());
+        match ended.find(|(purpose, _)| !matches!(purpose, Purpose::Ping))? {
             (Purpose::AskSession, Ok(ReplyBody::Answer { log_time, .. })) => {
                 let session = Session::new(&self.session_name(), log_time);
                 self.submit(session.open(), Purpose::OpenSession(session), io)
@@ -241,6 +275,7 @@ impl Upstream {
 
     fn end(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_>) -> Option<Ended> {
         let work = self.work.take()?;
+        self.next_ping = None;
         let is_own = !matches!(work, Work::Batch(Batch { once: Some(_), .. }));
         if let Err(failure) = &result
             && is_own

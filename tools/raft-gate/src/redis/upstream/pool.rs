@@ -87,6 +87,11 @@ impl Pool {
         batches.next().is_some_and(|commands| commands >= MANY) && batches.next().is_none()
     }
 
+    /// The memory of the answers that have arrived in part.
+    pub(crate) fn partial_bytes(&self) -> usize {
+        self.all.iter().map(|upstream| upstream.dispatcher.partial_bytes()).sum()
+    }
+
     pub(crate) fn get_mut(&mut self, number: usize) -> &mut Upstream {
         &mut self.all[number]
     }

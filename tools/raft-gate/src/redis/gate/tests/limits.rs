@@ -76,7 +76,9 @@ fn the_heaviest_client_is_named_once_all_together_take_too_much() {
     store.gate.disconnect(clients[1].place);
     assert_eq!(store.gate.weigh(clients[0].place), None);
     // A long answer makes room before it is copied.
-    assert_eq!(store.gate.heaviest(20_000), Some(clients[3].place));
+    assert_eq!(store.gate.heaviest(40_000), Some(clients[3].place));
+    store.gate.settings.max_held_bytes = 200_000;
+    assert_eq!(store.gate.heaviest(1 << 30), None, "no client is to blame for that");
     for place in [0, 2, 3] {
         store.gate.disconnect(clients[place].place);
     }
@@ -245,6 +247,25 @@ fn calls_that_are_sent_again_get_a_fresh_timeout_and_nothing_overtakes_them() {
         store.give(client, &requests("LLEN l"));
     }
     assert_eq!(store.replies(client), ":1\r\n:2\r\n:3\r\n:3\r\n:3\r\n:3\r\n");
+}
+
+#[test]
+fn a_client_that_no_part_of_its_batch_reaches_in_time_is_refused() {
+    let mut store = Store::new();
+    store.max_calls = 1;
+    let clients = [(); 4].map(|()| store.connect());
+    clients.iter().for_each(|client| store.give(*client, &requests("RPUSH l a; PING; RPUSH l b")));
+    for _ in 0..2 {
+        store.wait(store.gate.timeout() * 9 / 20);
+        assert!(store.step());
+    }
+    for late in &clients[2..] {
+        let replies = store.output(*late);
+        let codes: Vec<_> = replies.lines().filter_map(|line| line.split(' ').next()).collect();
+        assert_eq!(codes, ["-NOTREADY", "+PONG", "-NOTREADY"]);
+    }
+    assert_eq!(store.replies(clients[0]), ":1\r\n+PONG\r\n:3\r\n");
+    assert_eq!(store.replies(clients[1]), ":2\r\n+PONG\r\n:4\r\n");
 }
 
 #[test]
