@@ -32,6 +32,11 @@ const PUBLISH: u8 = 9;
 const JOURNALED_PUT: u8 = 10;
 const JOURNALED_DELETE: u8 = 11;
 const COMPACT: u8 = 12;
+const PATCH: u8 = 13;
+
+/// The feature level from which entries may have [`Effect::Patch`].
+#[cfg(feature = "redis")]
+pub(crate) const PATCH_LEVEL: u32 = 8;
 
 /// The most bytes of an entry's effects. The rest is for its session, and a short answer.
 pub(crate) const MAX_EFFECT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
@@ -79,6 +84,13 @@ pub enum Effect<'a> {
     JournaledDelete,
     /// Changes no key, and has an empty one. The history before this entry is no longer wanted.
     Compact(Index),
+    /// Writes over a part of its value, which zero bytes lengthen as needed. When it expires stays as it is.
+    Patch {
+        /// Where the part begins.
+        offset: u32,
+        /// Its new bytes.
+        bytes: &'a [u8],
+    },
 }
 
 /// The command that a leader makes of what it has executed. No client can send one.
@@ -206,6 +218,13 @@ fn read_effect<'a>(
             let end = KeyEnd::decode(reader)?;
             Effect::JournaledPut { end, value: reader.long_bytes("value", VALUE_BOUND)? }
         }
+        PATCH => {
+            let offset = reader.u32("offset")?;
+            let Some(room) = VALUE_BOUND.checked_sub(offset) else {
+                return Err(reader.invalid("offset", 4, offset.into()));
+            };
+            Effect::Patch { offset, bytes: reader.long_bytes("bytes", room)? }
+        }
         JOURNALED_DELETE => Effect::JournaledDelete,
         _ => return Err(reader.invalid("effect", 1, tag.into())),
     };
@@ -261,6 +280,11 @@ impl EffectLog {
                 out.put_u8(JOURNALED_PUT);
                 end.encode(out);
                 return out.put_long_bytes(value);
+            }
+            Effect::Patch { offset, bytes } => {
+                out.put_u8(PATCH);
+                out.put_u32_le(offset);
+                return out.put_long_bytes(bytes);
             }
             Effect::JournaledDelete => (JOURNALED_DELETE, &[]),
             Effect::Compact(revision) => {

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use super::action::Action;
 use super::command::Command;
-use super::effect::{EXECUTED_ANSWER, Executed, put_answer};
+use super::effect::{EXECUTED_ANSWER, Effect, Executed, put_answer};
 use super::item::CREATION_LEVEL;
 use super::requirements::Requirements;
 use super::snapshot::{self, Part};
@@ -49,6 +49,10 @@ impl StateMachine for Store {
             Decoded::Executed(executed) => {
                 for (key, effect) in executed.effects() {
                     self.apply_effect(key, effect, context.index());
+                    // It is short, but the whole value is copied and hashed.
+                    if let Effect::Patch { .. } = effect {
+                        context.count_steps(self.get(key).map_or(0, |it| it.value.len() / 512));
+                    }
                 }
                 put_answer(executed.session.as_ref(), executed.answer, out);
             }

@@ -65,6 +65,14 @@ impl Value {
         std::mem::replace(self, Value::new(b""))
     }
 
+    /// The value with these bytes at this offset. A map counts as an empty value.
+    pub(super) fn patched(&self, offset: usize, bytes: &[u8]) -> Value {
+        let mut whole = self.bytes().to_vec();
+        whole.resize(whole.len().max(offset + bytes.len()), 0);
+        whole[offset..][..bytes.len()].copy_from_slice(bytes);
+        Value::new(&whole)
+    }
+
     /// The map with this field. A value of another kind counts as a map without fields.
     pub(super) fn with_field(self, kind: MapKind, field: &[u8], value: &[u8]) -> Value {
         let root = self.into_root().filter(|(own, _)| *own == kind);

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::batch::put_line;
-use super::keyspace::{Budget, Keyspace, MAX_CHANGES, Target};
+use super::keyspace::{Budget, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, Target};
 use super::stop::{Halt, MEMORY_FULL, NOT_PERMITTED, Result, Stop};
 use super::table::find;
 use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
-use crate::kv::effect::EXECUTED_ANSWER;
+use crate::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
 use crate::kv::execution::can_remember;
 use crate::kv::{Execution, Right, Role, SessionPart, State, Store, UserCommand};
 use crate::model::{Index, LogId, LogTime};
@@ -81,6 +81,7 @@ pub fn execute(
         let target = Target::Write(store, log, id.index);
         let mut keys =
             Keyspace::new(target, context.time(), request.batch, environment, scripts, WHOLE);
+        keys.patch_bytes = (context.common.feature_level() >= PATCH_LEVEL).then_some(0);
         let outcomes = keys.run_batch(Some(&before), room).expect("only reads are left unanswered");
         let is_enough = keys.has_done_enough(WHOLE, outcomes.len());
         keys.put_log(&mut lines);
@@ -136,6 +137,7 @@ impl<'a> Keyspace<'a> {
             may_wait: false,
             is_newcomer: false,
             adds_lasting_data: false,
+            patch_bytes: None,
             budget: Cell::new(budget),
             random: Cell::new(batch.seed),
             next_command: &[],
@@ -241,6 +243,7 @@ impl<'a> Keyspace<'a> {
     fn run_call(&mut self, call: &Call) -> std::result::Result<Outcome, Halt> {
         (self.database, self.may_wait) = (call.database, !call.is_transaction);
         (self.adds_lasting_data, self.is_newcomer) = (false, call.is_newcomer);
+        self.patch_bytes = self.patch_bytes.and(Some(PATCH_BUDGET_BYTES));
         self.scripts.iter_mut().for_each(|scripts| scripts.begin_call());
         let ran = match call.is_transaction {
             true => self.run_transaction(call),

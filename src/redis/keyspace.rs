@@ -40,6 +40,16 @@ const FIELD_SLACK_BYTES: u64 = 64;
 /// A write with at most this time to live may be a lock.
 const LOCK_TIME: Duration = Duration::from_secs(3600);
 
+/// A shorter value is logged whole.
+const MIN_PATCHED_BYTES: usize = 256;
+
+/// Each patch makes every node copy and hash the whole value. So about one in so many is logged whole, and
+/// snapshots, which follow the bytes of the log, keep its replay short.
+const PATCHES: usize = 64;
+
+/// The values that a call patches have so many bytes in all. Then it logs them whole, which can be merged.
+pub(super) const PATCH_BUDGET_BYTES: usize = 16 << 20;
+
 /// What a batch may still use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
@@ -71,6 +81,8 @@ pub(super) struct Keyspace<'a> {
     pub(super) is_newcomer: bool,
     /// Whether the call has written a field, or a new key that doesn't expire soon. Then it isn't a lock.
     pub(super) adds_lasting_data: bool,
+    /// What is left of [`PATCH_BUDGET_BYTES`]; `None` before the feature level of patches.
+    pub(super) patch_bytes: Option<usize>,
     pub(super) budget: Cell<Budget>,
     pub(super) random: Cell<u64>,
     /// The words of the next call, if its script may begin early, and the seed for the next script.
@@ -241,6 +253,22 @@ impl Keyspace<'_> {
         self.adds_lasting_data |= !existed && !is_lock;
         self.record(key, Effect::Put(value), 1)?;
         self.set_left(key, left)
+    }
+
+    /// Sets a string that differs from the present one, lengthened with zero bytes, only in this part. If it
+    /// is longer, the part reaches its end.
+    pub(super) fn patch(&mut self, key: &[u8], value: &[u8], part: Range<usize>) -> Result<()> {
+        let is_worth_it = value.len() >= MIN_PATCHED_BYTES + part.len();
+        let left = self.patch_bytes.and_then(|left| left.checked_sub(value.len()));
+        if !is_worth_it || left.is_none() || self.random_below(PATCHES) == 0 {
+            return self.put(key, value, Left::Kept);
+        }
+        self.check_length(value.len(), 0)?;
+        self.visit(value.len())?;
+        self.adds_lasting_data |= !self.prepare(key)?;
+        self.patch_bytes = left;
+        let effect = Effect::Patch { offset: part.start as u32, bytes: &value[part] };
+        self.record(key, effect, 1)
     }
 
     /// Deletes a key of any type, and returns whether it existed.

@@ -1,7 +1,9 @@
 //! Calls that look small and are much work: they are refused, or do a part.
 
-use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply};
+use raft_node::model::{LogId, Term};
+use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply, Request, execute};
 
+use crate::formats::local_of_level_7;
 use crate::keys::{error, say};
 use crate::twin::local;
 
@@ -62,4 +64,35 @@ fn sort_without_an_order_reads_only_what_it_answers() {
     say(&mut store, "RPUSH l a b c");
     let reply = say(&mut store, "SORT l BY nosort DESC LIMIT 1 2");
     assert_eq!(reply, Reply::Array(vec![Reply::bulk("b"), Reply::bulk("a")]));
+}
+
+/// How many of 640 executions of a command log a long value whole.
+fn whole_values(store: &mut Local, line: &'static str) -> usize {
+    store.call(&["SET", "k", &"v".repeat(2000)]);
+    let calls = vec![Call::one(Database::default(), line.split(' ').map(Into::into).collect())];
+    let at = (LogId::new(Term(1), store.machine.applied().index.next()), store.log_time);
+    let is_whole = |seed: &u64| {
+        let batch = Batch { seed: *seed, calls: calls.clone(), ..Batch::default() };
+        let request = Request { session: None, sent: None, batch: &batch };
+        execute(&mut store.machine.view(), at, &request, &store.environment, None).command.len()
+            > 99
+    };
+    (0..640).filter(is_whole).count()
+}
+
+#[test]
+fn a_small_change_of_a_long_string_is_mostly_logged_as_a_patch_from_level_8_on() {
+    let (mut store, mut earlier) = (local(), local_of_level_7());
+    for line in ["APPEND k a", "SETRANGE k 5 a", "SETBIT k 99999 1", "BITFIELD k SET u9 77 1"] {
+        assert!((1..30).contains(&whole_values(&mut store, line)), "{line}");
+        assert_eq!(whole_values(&mut earlier, line), 640, "{line}");
+    }
+}
+
+#[test]
+fn a_transaction_can_change_a_long_string_very_often() {
+    let mut store = local();
+    store.call(&["SET", "k", &"v".repeat(1_000_000)]);
+    let Reply::Array(lengths) = repeat(&mut store, &["APPEND k a"], 700) else { panic!() };
+    assert_eq!(lengths[699], Reply::Integer(1_000_700));
 }

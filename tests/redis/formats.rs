@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raft_node::kv::{Effect, Executed, MapKind, Scan, SessionId, SessionPart};
+use raft_node::kv::{
+    Effect, Executed, FeatureLevel, Machine, MapKind, Scan, SessionId, SessionPart,
+};
 use raft_node::model::{EntryKind, Index, LogId, LogTime, Term};
 use raft_node::redis::typed_scan::{Detail, Resume, TypedScan};
 use raft_node::redis::{Batch, Call, Local, Outcome, Reply, Request, Wait, execute};
@@ -24,6 +26,14 @@ fn example(name: &str) -> Bytes {
     bytes
 }
 
+pub(crate) fn local_of_level_7() -> Local {
+    let (mut local, mut level) = (Local::new(Box::new(())), Vec::new());
+    local.machine = Machine::new();
+    FeatureLevel { level: 7, version: "0.6.0" }.encode(&mut level);
+    local.apply(EntryKind::FEATURE_LEVEL, &level);
+    local
+}
+
 #[test]
 fn the_examples_of_the_page_follow_from_each_other() {
     let words = |line: &'static str| line.split(' ').map(Bytes::from).collect();
@@ -32,7 +42,7 @@ fn the_examples_of_the_page_follow_from_each_other() {
     let batch = Batch { wall: 1_700_000_000_000, seed: 7, calls, ..Batch::default() };
     assert_eq!(batch.encode(), example("batch"));
 
-    let mut local = Local::new(Box::new(()));
+    let mut local = local_of_level_7();
     let id = SessionId { name: b"c", opened_at: LogTime(1) };
     let session = Some(SessionPart { id, number: 1, lowest: 1 });
     let (request, at) =
@@ -49,11 +59,11 @@ fn the_examples_of_the_page_follow_from_each_other() {
 
 #[test]
 fn each_effect_keeps_its_bytes() {
-    let bytes = hex(
-        "0b00 00000000  01 010000006b  02 0100000076  03  04  0500  06 05 0100000066 00000000
-         07 0100000061 00000000  07 0100000061 010000007a  08 0100000073  09 0100000063 010000006d",
-    );
-    let expected: [(&[u8], _); 9] = [
+    let bytes =
+        hex("0b00 00000000  01 010000006b  02 0100000076  03  04  0500  06 05 0100000066 00000000
+         07 0100000061 00000000  07 0100000061 010000007a  08 0100000073  09 0100000063 010000006d
+         0d 02000000 0100000070");
+    let expected: [(&[u8], _); 10] = [
         (b"k", Effect::Put(b"v")),
         (b"k", Effect::Delete),
         (b"k", Effect::Expire),
@@ -63,6 +73,7 @@ fn each_effect_keeps_its_bytes() {
         (b"k", Effect::RemoveFields { first: b"a", last: b"z" }),
         (b"k", Effect::CopyMap(b"s")),
         (b"c", Effect::Publish(b"m")),
+        (b"k", Effect::Patch { offset: 2, bytes: b"p" }),
     ];
     assert_eq!(Executed::decode(&bytes).unwrap().effects().collect::<Vec<_>>(), expected);
 }

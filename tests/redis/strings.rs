@@ -135,3 +135,21 @@ fn what_would_be_too_large_is_refused() {
     }
     assert_eq!(say(&mut store, "EXISTS a"), Reply::Integer(0));
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn patches_of_long_values_give_what_redis_gives() {
+    let parts = [("at", "0|3|299|300|700|5001"), ("bit", "0|9|2399|2400|9001|50003")];
+    let templates = [
+        "SETRANGE k $at a|bcd",
+        "APPEND k e|fgh",
+        "SETBIT k $bit 0|1",
+        "BITFIELD k SET u13 $bit 0|5000 INCRBY i7 $bit 3",
+        "DEL,k|PERSIST,k|EXPIRE,k,1000",
+    ];
+    Twin::start().rounds(20, 30, |twin, dice| {
+        let template = dice.one(&templates);
+        twin.same(&dice.fill(template, &parts));
+        twin.same(&["GET", "k"]);
+    });
+}

@@ -69,6 +69,9 @@ impl Store {
     pub(crate) fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>, index: Index) {
         match effect {
             Effect::Put(value) => self.rewrite(key, index, |_| Value::new(value)),
+            Effect::Patch { offset, bytes } => {
+                self.rewrite(key, index, |old| old.patched(offset as usize, bytes));
+            }
             Effect::Delete => self.delete(key, index),
             Effect::Expire if self.remove(key) => {
                 self.expired.push(Key::new(key));
@@ -83,7 +86,10 @@ impl Store {
             }
             Effect::RemoveFields { first, last } => {
                 let Some((Typed::Map(map), _)) = self.typed(key) else { return };
-                let ranks = map.rank(first)..map.rank_after(last);
+                let ranks = match map.find(first) {
+                    Ok(rank) if first == last => rank..rank + 1,
+                    Ok(rank) | Err(rank) => rank..map.rank_after(last),
+                };
                 if ranks.len() == map.len() {
                     self.delete(key, index);
                 } else if !ranks.is_empty() {
@@ -121,13 +127,11 @@ impl Store {
     fn rewrite(&mut self, key: &[u8], index: Index, change: impl FnOnce(&mut Value) -> Value) {
         self.journal.skip(key);
         let Store { map, sum, bytes, touched, garbage, .. } = self;
-        let elements =
-            |it: &Record| it.element(key).wrapping_add(creation_element(key, it.stored()));
         map.alter(&Sought::new(key), |present| {
             let mut new = None;
             let record = match present {
                 Some(record) => {
-                    *sum = sum.wrapping_sub(elements(record));
+                    *sum = sum.wrapping_sub(record.element(key));
                     *bytes -= record.value.size();
                     record
                 }
@@ -140,10 +144,14 @@ impl Store {
             if record.mod_index != index {
                 (record.version, record.mod_index) = (record.version + 1, index);
                 touched.push((Key::new(key), true));
+                // Later writes leave the element with the creation index as it is.
+                if record.version == 2 {
+                    *sum = sum.wrapping_add(creation_element(key, record.stored()));
+                }
             }
             let value = change(&mut record.value);
             std::mem::replace(&mut record.value, value).discard(garbage);
-            *sum = sum.wrapping_add(elements(record));
+            *sum = sum.wrapping_add(record.element(key));
             *bytes += record.value.size();
             new.map(|record| (Key::new(key), record))
         });

@@ -65,7 +65,7 @@ proptest! {
     /// A node applies whatever is committed, also effects that no command would make in this order.
     #[test]
     fn any_effects_leave_a_state_that_its_snapshot_gives_back(
-        entries in prop::collection::vec(prop::collection::vec((0..9, 0..3_usize, 0..3_usize), 1..8), 1..8),
+        entries in prop::collection::vec(prop::collection::vec((0..10, 0..3_usize, 0..3_usize), 1..8), 1..8),
     ) {
         let (mut fed, names) = (with_maps(), [&b"a"[..], b"b", &[b'c'; 1200]]);
         for entry in entries {
@@ -79,6 +79,7 @@ proptest! {
                     4 => Effect::RemoveFields { first: other, last: key },
                     5 => Effect::CopyMap(other),
                     6 => Effect::SetField { kind: MapKind::Set, field: other, value: key },
+                    7 => Effect::Patch { offset: key.len() as u32, bytes: other },
                     _ => set(other, key),
                 })
             });

@@ -50,19 +50,20 @@ fn getbit(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     Ok(Reply::Integer(bit(keys.string(&key)?.unwrap_or_default(), at).into()))
 }
 
-/// Changes a value that is made at least so many bits long, and writes it unless it is the same.
+/// Changes these bits of a value that is made long enough for them, and writes it unless it is the same.
 fn change<T>(
     keys: &mut Keyspace<'_>,
     key: &[u8],
-    bits: usize,
+    bits: Range<usize>,
     change: impl FnOnce(&mut [u8]) -> T,
 ) -> Result<T> {
     keys.permit(Right::Write, key)?;
     let old = keys.string(key)?.unwrap_or_default();
-    let mut new = padded(keys, old, bits.div_ceil(8))?;
+    let part = bits.start / 8..bits.end.div_ceil(8);
+    let mut new = padded(keys, old, part.end)?;
     let result = change(&mut new);
     if new != old {
-        keys.put(key, &new, Left::Kept)?;
+        keys.patch(key, &new, part)?;
     }
     Ok(result)
 }
@@ -72,7 +73,7 @@ fn setbit(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let Ok(new @ 0..=1) = words.integer() else {
         return Err(Stop::error("bit is not an integer or out of range"));
     };
-    change(keys, &key, at + 1, |value| {
+    change(keys, &key, at..at + 1, |value| {
         let old = bit(value, at);
         set_bit(value, at, new == 1);
         Reply::Integer(old.into())
@@ -266,7 +267,8 @@ fn read_actions(words: &mut Words<'_>) -> Result<Vec<(Field, Action)>> {
 fn bitfield(keys: &mut Keyspace<'_>, words: &mut Words<'_>, may_write: bool) -> Result {
     let (key, actions) = (words.key()?, read_actions(words)?);
     let written = actions.iter().filter(|(_, action)| !matches!(action, Action::Get));
-    let replies = match written.map(|(field, _)| field.bits.end).max() {
+    let written = written.map(|(field, _)| field.bits.clone());
+    let replies = match written.reduce(|all, it| all.start.min(it.start)..all.end.max(it.end)) {
         None => {
             let value = keys.string(&key)?.unwrap_or_default();
             actions.iter().map(|(field, _)| Reply::Integer(field.get(value))).collect()

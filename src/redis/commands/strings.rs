@@ -196,8 +196,9 @@ fn msetnx(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 
 fn append(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
-    let whole = [keys.string(&key)?.unwrap_or_default(), &words.next()?].concat();
-    keys.put(&key, &whole, Left::Kept).map(|()| Reply::count(whole.len()))
+    let old = keys.string(&key)?.unwrap_or_default();
+    let (start, whole) = (old.len(), [old, &words.next()?].concat());
+    keys.patch(&key, &whole, start..whole.len()).map(|()| Reply::count(whole.len()))
 }
 
 /// A copy of a value, with zero bytes after it if it is shorter than `bytes`.
@@ -220,7 +221,7 @@ fn setrange(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     }
     let mut whole = padded(keys, old, offset.saturating_add(part.len()))?;
     whole[offset..][..part.len()].copy_from_slice(&part);
-    keys.put(&key, &whole, Left::Kept).map(|()| Reply::count(whole.len()))
+    keys.patch(&key, &whole, offset..offset + part.len()).map(|()| Reply::count(whole.len()))
 }
 
 fn decrby(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {

@@ -33,6 +33,7 @@ fn effect_text(key: &[u8], effect: Effect<'_>, room: usize) -> String {
     let key = shown(key);
     match effect {
         Effect::Put(value) => format!("put {key} {}", shown(value)),
+        Effect::Patch { offset, bytes } => format!("patch {key} at {offset} {}", shown(bytes)),
         Effect::Delete => format!("del {key}"),
         Effect::Expire => format!("expire {key}"),
         Effect::SetEnd(None) => format!("ttl {key} ever"),
@@ -65,6 +66,9 @@ fn effect_text(key: &[u8], effect: Effect<'_>, room: usize) -> String {
 fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
     let (name, mut fields) = match effect {
         Effect::Put(value) => ("put", json!({ "value": Blob(value) })),
+        Effect::Patch { offset, bytes } => {
+            ("patch", json!({ "offset": offset, "value": Blob(bytes) }))
+        }
         Effect::Delete => ("del", json!({})),
         Effect::Expire => ("expire", json!({})),
         Effect::SetEnd(end) => ("ttl", json!({ "until": end.map(|it| output::wall_time(it.0)) })),
