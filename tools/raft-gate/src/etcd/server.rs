@@ -22,6 +22,7 @@ use raft_node::client::{Access, Options};
 use raft_node::config;
 use raft_node::tls::ServerCertificate;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
 use super::api::Api;
@@ -101,9 +102,8 @@ impl Etcd {
         cluster: Arc<Cluster>,
     ) -> Result<Etcd, Exit> {
         let refused = |error| Exit::System { what: "to wait for events", error };
-        // The runtime lasts as long as the process: dropping it would wait for name look-ups.
-        let runtime = Box::leak(Box::new(runtime().map_err(refused)?));
-        let _entered = runtime.enter();
+        let threads = start_threads().map_err(|error| Exit::System { what: "a thread", error })?;
+        let _entered = threads[0].enter();
         let scheme = if certificate.is_some() { "https" } else { "http" };
         let own_url = format!("{scheme}://{}", listener.local_addr().map_err(refused)?);
         listener.set_nonblocking(true).map_err(refused)?;
@@ -124,7 +124,7 @@ impl Etcd {
             handshake_failed: Seldom::default(),
             connection_failed: Seldom::default(),
         });
-        runtime.spawn(Arc::clone(&shared).accept(listener));
+        tokio::spawn(Arc::clone(&shared).accept(listener, threads.clone()));
         Ok(Etcd(shared))
     }
 
@@ -148,25 +148,32 @@ impl Etcd {
     }
 }
 
-/// A runtime for half of the processors, since a node often has the others. With one thread, a call
-/// never changes threads.
-fn runtime() -> io::Result<tokio::runtime::Runtime> {
+/// Starts a thread for every second processor, since a node often has the others.
+///
+/// Each has a runtime of its own, which runs tasks in the order in which they were woken. So a connection
+/// writes once for all answers that are ready. A shared runtime would run it after each of them.
+fn start_threads() -> io::Result<Vec<Handle>> {
+    let start = |_| {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let run = move || runtime.block_on(std::future::pending::<()>());
+        thread::Builder::new().name("etcd".to_owned()).spawn(run).map(|_| handle)
+    };
     let processors = thread::available_parallelism().map_or(1, usize::from);
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads((processors / 2).clamp(1, MAX_THREADS));
-    builder.thread_name("etcd").enable_all().build()
+    (0..(processors / 2).clamp(1, MAX_THREADS)).map(start).collect()
 }
 
 impl Shared {
-    async fn accept(self: Arc<Shared>, listener: TcpListener) {
-        loop {
+    /// Gives the connections to the threads in turn.
+    async fn accept(self: Arc<Shared>, listener: TcpListener, threads: Vec<Handle>) {
+        for thread in threads.iter().cycle() {
             let accepted = tokio::select! {
                 biased;
                 () = self.stopping() => return,
                 accepted = listener.accept() => accepted,
             };
-            match accepted {
-                Ok((stream, address)) => self.admit(stream, address),
+            match accepted.and_then(|(stream, address)| self.admit(stream, address, thread)) {
+                Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     warn!(reason:% = error; "accept_failed");
@@ -176,18 +183,27 @@ impl Shared {
         }
     }
 
-    fn admit(self: &Arc<Shared>, stream: TcpStream, address: SocketAddr) {
+    fn admit(
+        self: &Arc<Shared>,
+        stream: TcpStream,
+        address: SocketAddr,
+        thread: &Handle,
+    ) -> io::Result<()> {
+        // The runtime of that thread polls the socket from now on.
+        let _entered = thread.enter();
+        let stream = TcpStream::from_std(stream.into_std()?)?;
         let place = self.metrics.connections.take();
         let is_refused = place.is_none();
         let counter = if is_refused { &self.metrics.refused } else { &self.metrics.accepted };
         counter.fetch_add(1, Ordering::Relaxed);
         // If there are too many even for a refusal, the connection just ends.
-        let Some(place) = place.or_else(|| self.refusals.take()) else { return };
+        let Some(place) = place.or_else(|| self.refusals.take()) else { return Ok(()) };
         let shared = Arc::clone(self);
         tokio::spawn(async move {
             connection::serve(shared, stream, address, is_refused).await;
             drop(place);
         });
+        Ok(())
     }
 
     /// Ends when the gate begins to stop.
