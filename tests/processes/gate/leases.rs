@@ -92,7 +92,7 @@ fn a_full_lease_refuses_another_key_and_takes_all_keys_with_it() {
     }
     let mut put = |key| client.ask("kv/put", &format!(r#"{{"key":"{key}","lease":1}}"#));
     assert_contains(&put(JOB), &["revision"]);
-    assert_contains(&put(JOB_1), &[r#""code":8"#]);
+    assert_contains(&put(JOB_1), &["database space exceeded"]);
     let told = client.ask("lease/timetolive", r#"{"ID":1,"keys":true}"#);
     let (_, keys) = told.split_once(r#""keys":["#).unwrap();
     assert_eq!(keys.split(',').count(), KEYS as usize);
