@@ -183,18 +183,19 @@ impl Found<'_> {
     /// The same where other clients have changed keys, too. Only the recent entries tell those changes.
     fn add_recent(&mut self, store: &Store, history: &History, mut from: Index) -> Index {
         while let Some(batch) = history.piece(from).filter(|_| self.work_bytes < ANSWER_BYTES) {
-            let mut journaled = BTreeSet::new();
-            for (index, change) in store.journal.from(from).take_while(|it| it.0 <= batch.last()) {
-                journaled.insert((index, change.key(), change.after().is_some()));
-                self.add_change(index, change);
-            }
-            for it in batch.events(from) {
-                let is_new =
-                    !journaled.contains(&(it.event.index, it.event.key, it.written.is_some()));
-                if is_new && self.wants(it.event.key) {
-                    self.add(event_of(&it, store));
-                }
-            }
+            let changes = || store.journal.from(from).take_while(|it| it.0 <= batch.last());
+            let journaled = changes().map(|(index, it)| (index, it.key(), it.after().is_some()));
+            let journaled: BTreeSet<_> = journaled.collect();
+            let has = |it: &DetailedEvent<'_>, is_put| {
+                journaled.contains(&(it.event.index, it.event.key, is_put))
+            };
+            let mut others = batch.events(from);
+            others.retain(|it| !has(it, it.written.is_some()) && self.wants(it.event.key));
+            // A key expires before the command of the same entry writes it again.
+            let (early, late): (Vec<_>, Vec<_>) = others.iter().partition(|it| has(it, true));
+            early.into_iter().for_each(|it| self.add(event_of(it, store)));
+            changes().for_each(|(index, change)| self.add_change(index, change));
+            late.into_iter().for_each(|it| self.add(event_of(it, store)));
             self.work_bytes += CHANGE_BYTES * batch.len();
             from = batch.last().next();
         }
