@@ -19,7 +19,7 @@ const ALL_ACCOUNTS: Condition<'_> = Condition {
 };
 
 /// A key that expires, so that all replicas have something to remove at the same entry.
-const FLEETING: &[u8] = b"z";
+const FLEETING: &[u8] = b"u";
 
 /// All payments of a history.
 #[derive(Clone, Debug, Default)]
