@@ -356,6 +356,8 @@ const NEEDS: &[(&str, &str)] = &[
     ("Twin::start", "redis-server"),
     (" python()", "redis-py"),
     ("(python()", "redis-py"),
+    ("run_scenario(", "etcdctl"),
+    ("run_scenario(\"apiserver\")", "kube-apiserver"),
     ("new(\"redis-cli\")", "redis-cli"),
     ("new(\"strace\")", "strace"),
 ];

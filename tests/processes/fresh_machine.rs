@@ -159,10 +159,10 @@ fn checkout_without(missing: &[&str]) -> Checkout {
     let script = script.expect("it is there");
     let wanted = script.lines().filter_map(|line| Some(line.split_once("  command -v ")?.1));
     let wanted = wanted.filter_map(|rest| rest.split(' ').next());
-    for name in wanted.chain(["python3"]).filter(|name| !missing.contains(name)) {
+    for name in wanted.chain(["python3", "kube-apiserver"]).filter(|name| !missing.contains(name)) {
         checkout.write_script(&format!("bin/{name}"), "");
     }
-    for name in ["bash", "dirname", "grep", "sed"] {
+    for name in ["bash", "dirname", "grep", "rm", "sed"] {
         let path = env::var("PATH").expect("there is one");
         let real = env::split_paths(&path).map(|folder| folder.join(name)).find(|it| it.exists());
         symlink(real.expect("Linux has it"), checkout.path("bin").join(name)).expect("a link");
@@ -189,6 +189,23 @@ fn the_test_command_names_what_it_cannot_install_and_runs_nothing() {
     checkout.write_script("bin/id", "echo 1000");
     let (code, output) = run_tests(&checkout);
     assert!(code == 1 && output.contains("need root, and sudo is missing"), "{output}");
+}
+
+#[test]
+fn the_test_command_installs_kube_apiserver_once_or_says_how_to_get_it() {
+    let checkout = checkout_without(&["kube-apiserver"]);
+    let (code, output) = run_tests(&checkout);
+    assert!(code == 1 && output.contains("or micromamba, conda or mamba"), "{output}");
+
+    checkout.write_script("bin/conda", "exit 1");
+    let (code, output) = run_tests(&checkout);
+    assert!(code == 1 && output.contains("couldn't install kubernetes-server"), "{output}");
+
+    let install = "/bin/mkdir -p \"$5/bin\" && /bin/cp bin/jq \"$5/bin/kube-apiserver\"";
+    checkout.write_script("bin/micromamba", install);
+    assert_eq!(run_tests(&checkout).0, 0);
+    checkout.write_script("bin/micromamba", "exit 1");
+    assert_eq!(run_tests(&checkout).0, 0);
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod certificates;
 mod earlier;
 mod etcd;
 mod etcd_calls;
+mod etcd_programs;
 mod executed;
 mod leases;
 mod pipelines;

@@ -3,16 +3,20 @@
 import argparse
 import json
 import os
+import random
 import signal
 import socket
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TypeVar
 
 Found = TypeVar("Found")
+
+# Below the ports of outgoing connections, which could take that of a killed server.
+PORTS = iter(random.sample(range(10_000, 32_000), 22_000))
 
 
 def add_binaries(parser: argparse.ArgumentParser) -> None:
@@ -93,11 +97,11 @@ class Program:
 
 def free_ports(count: int) -> list[int]:
     """Finds ports that nobody uses."""
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [int(one.getsockname()[1]) for one in sockets]
+    ports: list[int] = []
+    while len(ports) < count:
+        with suppress(OSError), socket.create_server(("127.0.0.1", next(PORTS))) as free:
+            ports.append(free.getsockname()[1])
+    return ports
 
 
 def wait_for(what: str, look: Callable[[], Found | None], seconds: float = 60) -> Found:
@@ -120,8 +124,10 @@ def is_served(port: int) -> bool:
 class Cluster:
     """Three nodes with their raft.ini in a directory, and gates for them."""
 
-    def __init__(self, binaries: Path, directory: Path, stack: ExitStack) -> None:
-        """Starts the nodes."""
+    def __init__(
+        self, binaries: Path, directory: Path, stack: ExitStack, settings: str = ""
+    ) -> None:
+        """Starts the nodes. `settings` are further sections of raft.ini."""
         self.binaries = binaries
         self.directory = directory
         self.stack = stack
@@ -129,10 +135,9 @@ class Cluster:
         text = "[Cluster]\nName = test\nDataDirectory = data\n[Nodes]\n"
         text += "".join(f"Node{number} = N{number}\n" for number in ports)
         text += "".join(
-            f"[Node.N{number}]\nHost = 127.0.0.1\nPort = {port}\n"
-            for number, port in ports.items()
+            f"[Node.N{number}]\nHost = 127.0.0.1\nPort = {port}\n" for number, port in ports.items()
         )
-        (directory / "raft.ini").write_text(text)
+        (directory / "raft.ini").write_text(text + settings)
         self.nodes = {
             number: self.start(f"raft-{number}", "raft", "-n", str(number)) for number in ports
         }
