@@ -24,7 +24,16 @@ from functools import partial
 from pathlib import Path
 
 from programs import add_binaries
-from scenarios import concurrency, coredns, etcdctl, kubernetes, speed, traefik, vault
+from scenarios import (
+    certificates,
+    concurrency,
+    coredns,
+    etcdctl,
+    kubernetes,
+    speed,
+    traefik,
+    vault,
+)
 from scenarios.store import Etcd, Raft, Store
 
 # Where tools/install-test-tools puts kube-apiserver.
@@ -47,6 +56,7 @@ SCENARIOS: dict[str, tuple[Scenario, str]] = {
         lambda store: kubernetes.run(store, UNCACHED, event_ttl_seconds=30),
         KUBERNETES,
     ),
+    "kubernetes-tls": (certificates.run, KUBERNETES),
 }
 
 
@@ -64,7 +74,8 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     arguments.scenarios = {}
     needs = ["etcdctl", "etcd" if arguments.etcd else str(arguments.binaries / "raft-gate")]
-    for name in arguments.names or SCENARIOS:
+    usual = [name for name in SCENARIOS if not (arguments.etcd and name == "kubernetes-tls")]
+    for name in arguments.names or usual:
         if name == "speed":
             measure = partial(speed.run, objects=arguments.objects)
             arguments.scenarios["speed"] = measure

@@ -7,7 +7,7 @@ from typing import Any
 
 from programs import Program
 
-from .load import Failed, Load, eventually, expect, retry, wait
+from .load import Load, eventually, expect, retry, wait
 from .store import Store, output
 
 # More keys than `make-mirror` reads in one page.
@@ -77,14 +77,6 @@ def has(program: Program, start: str) -> bool:
     return any(line.startswith(start) for line in output(program))
 
 
-def expect_error(store: Store, line: str, error: str) -> None:
-    try:
-        found = store.etcdctl(line)
-    except Failed as failure:
-        found = str(failure).splitlines()[-1]
-    expect(line, found[-len(error) :], error)
-
-
 def check_members(store: Store) -> None:
     members = store.etcdctl_json("member list")["members"]
     expect("members", sorted(it["clientURLs"][0] for it in members), sorted(store.urls))
@@ -114,7 +106,7 @@ def check_leases(store: Store) -> None:
     expect("lease list", store.etcdctl("lease list"), f"found 1 leases\n{lease}\n")
     store.etcdctl(f"lease revoke {lease}")
     expect("keys of a revoked lease", count(store, "leased/"), 0)
-    expect_error(store, f"put --lease {lease} leased/day x", "requested lease not found")
+    store.expect_error(f"put --lease {lease} leased/day x", "requested lease not found")
 
     def put_briefly() -> None:
         store.etcdctl(f"put --lease {store.etcdctl('lease grant 2').split()[1]} leased/brief x")
@@ -146,6 +138,6 @@ def check_watch(watch: Program, acknowledged: dict[int, str]) -> None:
 def check_history(store: Store, old: int, new: int) -> None:
     expect("get --rev", store.etcdctl(f"get history --rev {old}"), "history\nold\n")
     expect("compact", store.etcdctl(f"compact {new}"), f"compacted revision {new}\n")
-    expect_error(store, f"get history --rev {old}", "required revision has been compacted")
+    store.expect_error(f"get history --rev {old}", "required revision has been compacted")
     expect("get --rev", store.etcdctl(f"get history --rev {new}"), "history\nnew\n")
-    expect_error(store, f"get history --rev {2**40}", "required revision is a future revision")
+    store.expect_error(f"get history --rev {2**40}", "required revision is a future revision")

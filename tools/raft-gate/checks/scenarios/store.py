@@ -70,6 +70,13 @@ class Store(ABC):
     def etcdctl_json(self, line: str) -> Any:
         return json.loads(self.etcdctl(f"-w json {line}"))
 
+    def expect_error(self, line: str, error: str) -> None:
+        try:
+            found = self.etcdctl(line)
+        except Failed as failure:
+            found = str(failure).splitlines()[-1]
+        expect(line, found[-len(error) :], error)
+
     def disturb(self, *counters: Callable[[], int]) -> None:
         """Kills and restarts the leader, then each gate. The counters must rise all the while."""
 
