@@ -1,6 +1,7 @@
 //! Accepts connections, and bounds what they take together.
 
 mod answers;
+mod authority;
 mod connection;
 mod grpc;
 mod json;

@@ -175,6 +175,9 @@ fn call(peer: &Peer, head: &Parts) -> Call {
         values.find(|it| !it.is_empty()).map(|it| String::from_utf8_lossy(it.as_bytes()))
     };
     let host = head.uri.authority().map(|it| it.as_str().into()).or_else(|| first(&[HOST]));
+    // Of the malformed ones that `authority` lets through, a URL still tells the address.
+    let host =
+        host.as_deref().filter(|it| !it.starts_with('#')).and_then(|it| it.rsplit('/').next());
     Call {
         api: Arc::clone(&peer.shared.api),
         user: first(&TOKEN).map_or_else(|| peer.user.clone(), |token| User::Token(token.into())),

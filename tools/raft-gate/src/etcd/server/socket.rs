@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
+use super::authority::Frames;
 use crate::etcd::api::User;
 use crate::keepalive::KEEPALIVE;
 
@@ -21,6 +22,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 pub(super) struct Socket {
     stream: Box<dyn Stream>,
+    frames: Frames,
     /// While this is set, the end of the client's input isn't reported. hyper drops a request at that
     /// end, which is right for calls, but a probe such as `nc` still waits for its page.
     pub(super) hides_end: Arc<AtomicBool>,
@@ -59,7 +61,7 @@ impl Socket {
                 (Box::new(stream), name.map_or(User::Own, |name| User::Named(name.into())))
             }
         };
-        Ok((Socket { stream, hides_end: Arc::default() }, user))
+        Ok((Socket { stream, frames: Frames::default(), hides_end: Arc::default() }, user))
     }
 }
 
@@ -71,6 +73,7 @@ impl AsyncRead for Socket {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        self.frames.mend(&mut buffer.filled_mut()[before..]);
         let is_hidden = buffer.filled().len() == before && self.hides_end.load(Ordering::Relaxed);
         if is_hidden { Poll::Pending } else { Poll::Ready(read) }
     }

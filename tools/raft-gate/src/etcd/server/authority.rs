@@ -1,0 +1,125 @@
+//! Admits Go clients whose `:authority` is malformed, as etcd does. Version 3.4 sends `http://HOST:PORT`
+//! for `endpoint status`, and 3.5.0 sends `#initially=[...]` for every call. The HTTP/2 library refuses
+//! both, and has no setting for that. So the header is renamed to `host` before the library reads it.
+//!
+//! That changes one byte of HPACK. The new name is shorter, so the gate's table of headers still has
+//! every entry that the client's has.
+
+/// A literal header with this name, which enters the table.
+const AUTHORITY: u8 = 0x40 | 1;
+const HOST: u8 = 0x40 | 38;
+
+/// How a malformed value begins: `htt` or `#`, as text and in Huffman code.
+const MALFORMED: [&[u8]; 4] = [b"htt", b"#", &[0x9d, 0x29], &[0xff]];
+
+const PREFACE_BYTES: usize = 24;
+const FRAME_HEADER_BYTES: usize = 9;
+
+/// Enough for a frame's header, the longest path of a call, and the beginning of the authority.
+const HEAD_BYTES: usize = 96;
+
+/// Follows the frames that a client sends.
+#[derive(Default)]
+pub(super) struct Frames {
+    /// The beginning of the current frame.
+    head: Vec<u8>,
+    /// How much of that frame has arrived.
+    read_bytes: usize,
+}
+
+impl Frames {
+    /// Takes the next bytes of the connection, and renames each malformed authority in them.
+    pub(super) fn mend(&mut self, mut input: &mut [u8]) {
+        while !input.is_empty() {
+            let missing = self.frame_bytes() - self.read_bytes;
+            let (part, rest) = input.split_at_mut(missing.min(input.len()));
+            self.head.extend_from_slice(&part[..part.len().min(HEAD_BYTES - self.head.len())]);
+            let at = malformed_authority(&self.head).and_then(|at| at.checked_sub(self.read_bytes));
+            if let Some(name) = at.and_then(|at| part.get_mut(at)) {
+                *name = HOST;
+            }
+            self.read_bytes += part.len();
+            if self.read_bytes == self.frame_bytes() {
+                self.head.clear();
+                self.read_bytes = 0;
+            }
+            input = rest;
+        }
+    }
+
+    /// The length of the current frame, or of its length field while that is incomplete.
+    fn frame_bytes(&self) -> usize {
+        match self.head[..] {
+            [b'P', b'R', b'I', ..] => PREFACE_BYTES,
+            [0, high, low, ..] => FRAME_HEADER_BYTES + usize::from(u16::from_be_bytes([high, low])),
+            // No frame may be so long: this is HTTP/1.
+            [_, _, _, ..] => usize::MAX,
+            _ => 3,
+        }
+    }
+}
+
+/// Where the authority is, if this begins a request as Go sends it: a HEADERS frame without padding or
+/// priority, with `POST`, the scheme and the path. A value that hasn't arrived yet may be malformed, and
+/// renaming a good one does no harm, since no pseudo-header follows.
+fn malformed_authority(head: &[u8]) -> Option<usize> {
+    let [0, _, _, 1, 0..=5, _, _, _, _, 0x83, 0x86 | 0x87, path @ ..] = head else { return None };
+    let authority = match path {
+        [0x44 | 0x45, length, rest @ ..] => rest.get(usize::from(length & 0x7f)..)?,
+        // The path is in the table. Its index takes two bytes or one.
+        [0xff, _, rest @ ..] | [0x80..=0xff, rest @ ..] => rest,
+        _ => return None,
+    };
+    let value = match authority {
+        [AUTHORITY, 0x7f | 0xff, _, value @ ..] | [AUTHORITY, _, value @ ..] => value,
+        [AUTHORITY] => &[],
+        _ => return None,
+    };
+    let is_malformed = MALFORMED.iter().any(|start| start.iter().zip(value).all(|(a, b)| a == b));
+    is_malformed.then(|| head.len() - authority.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+    fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+        let [high, low] = (payload.len() as u16).to_be_bytes();
+        [&[0, high, low, kind, 4, 0, 0, 0, 1], payload].concat()
+    }
+
+    fn fields(path: &[u8], name: u8, value: &[u8]) -> Vec<u8> {
+        [&[0x83, 0x86], path, &[name, value.len() as u8], value].concat()
+    }
+
+    fn mended(mut input: Vec<u8>, chunk_bytes: usize) -> Vec<u8> {
+        let mut frames = Frames::default();
+        input.chunks_mut(chunk_bytes).for_each(|chunk| frames.mend(chunk));
+        input
+    }
+
+    #[test]
+    fn a_malformed_authority_is_renamed_however_the_input_is_split() {
+        let connection = |name| {
+            let data = frame(0, &frame(1, &fields(b"\xbe", AUTHORITY, b"#")).repeat(30));
+            let first = frame(1, &fields(b"\x45\x04/a/b", name, b"http://gate:2379"));
+            let second = frame(1, &fields(b"\xff\x01", name, b"#initially=[gate:2379]"));
+            [PREFACE, &frame(4, b""), &first, &data, &second].concat()
+        };
+        for chunk_bytes in 1..=connection(HOST).len() {
+            assert_eq!(mended(connection(AUTHORITY), chunk_bytes), connection(HOST));
+        }
+    }
+
+    #[test]
+    fn a_good_authority_and_http_1_stay_as_they_are() {
+        let request = |value| frame(1, &fields(b"\xbe", AUTHORITY, value));
+        let good = [PREFACE, &request(b"host:2379")].concat();
+        let old = [b"POST /v3/kv/put HTTP/1.1", &request(b"#")[..]].concat();
+        for input in [good, old] {
+            assert_eq!(mended(input.clone(), input.len()), input);
+        }
+    }
+}
