@@ -81,10 +81,12 @@ impl World {
 mod tests {
     use std::time::Duration;
 
+    use raft_node::etcd::Answer;
     use raft_node::redis::{Outcome, Reply};
 
     use super::*;
     use crate::check::batches::{Batches, Told};
+    use crate::check::revisions;
     use crate::world::{Choices, Scenario};
 
     #[test]
@@ -110,5 +112,33 @@ mod tests {
         let told = Told::Executed((b"nobody".into(), 1), vec![Outcome::Reply(Reply::OK)]);
         let invented = finding(&|it| it.tell(last, told.clone()));
         assert!(invented.contains("and hasn't"), "{invented}");
+    }
+
+    #[test]
+    fn wrong_revisions_and_missing_changes_are_found() {
+        let (time, faults) = (Some(Duration::from_secs(3)), Some(vec![Fault::Etcd]));
+        journal::begin(false);
+        let scenario = Scenario::draw(1, &Choices { time, faults, ..Choices::default() });
+        let mut world = World::new(&scenario, false);
+        world.live();
+        assert_eq!(world.finding, None);
+        let finds = |text: &str, change: fn(&mut revisions::Told)| {
+            let mut revisions = world.history.batches.revisions.clone();
+            revisions.told.values_mut().flatten().for_each(change);
+            let finding = world.check_revisions(&revisions).unwrap_err();
+            assert!(finding.contains(text), "{finding}");
+        };
+        finds("the change after the last one", |told| {
+            if let revisions::Told::Polled(_, changes) = told {
+                changes.events.clear();
+            }
+        });
+        // Only the answers at earlier revisions differ from the present keys.
+        finds("an answer is Ok", |told| {
+            if let revisions::Told::Read(request, Answer { code: 0, .. }) = told {
+                let operations = request.txn.iter_mut().flat_map(|it| &mut it.success);
+                operations.flat_map(|it| &mut it.request_range).for_each(|it| it.revision = 0);
+            }
+        });
     }
 }
