@@ -128,7 +128,7 @@ def write_collections() -> None:
 
 
 def use_gate():
-    """Leave a session of RAFT.ONCE, and a lease of etcd's API with a key."""
+    """Leave a session of RAFT.ONCE, a lease of etcd's API with a key, and entries of its calls."""
     redis, etcd = free_port(), free_port()
     addresses = ["--redis", f"{HOST}:{redis}", "--etcd", f"{HOST}:{etcd}"]
     command = [PROGRAMS / "raft-gate", "-c", "one.ini", *addresses]
@@ -148,6 +148,15 @@ def use_gate():
 
     key = base64.b64encode(b"leased").decode()
     post("kv/put", key=key, value=key, lease=post("lease/grant", TTL=3600)["ID"])
+    if status()["feature_level"] >= 8:
+        # Longer than any other session may be.
+        lease = post("lease/grant", TTL=400 * 86400)["ID"]
+        kept, gone = (base64.b64encode(name).decode() for name in (b"long-leased", b"etcd-gone"))
+        puts = [{"key": kept, "value": kept, "lease": lease}, {"key": gone, "value": gone}]
+        post("kv/txn", success=[{"request_put": put} for put in puts])
+        deleted = post("kv/deleterange", key=gone)
+        post("kv/compaction", revision=deleted["header"]["revision"])
+        LISTED.append("ttl long-leased --json")
     gate.terminate()
     gate.communicate(timeout=60)
 
