@@ -198,7 +198,7 @@ class OverGrpc:
             )
         )
         if found["errors"]:
-            print(f"{self.name}: {found['errors']} requests have failed", file=sys.stderr)
+            print(f"{self.name}: {found['errors']} requests of {load.op} have failed", file=sys.stderr)
         return found
 
     def fill(self, keys):

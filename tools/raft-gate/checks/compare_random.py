@@ -9,7 +9,7 @@ Answers and the events of watches must be equal, but for ids and the numbers of 
 requests go in JSON. FUZZ_SEED is the first seed, and FUZZ_RUNS the number of sequences. The exit
 code is 1 if there is a difference.
 
-The gate claims to be etcd 3.5, and Debian has 3.4.23. Comments name what is left out for that reason.
+The gate claims to be etcd 3.5, and Debian has 3.4.23. Comments say where that matters.
 """
 
 import argparse
@@ -19,7 +19,6 @@ import tempfile
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -151,7 +150,8 @@ class Sequence(Random):
         or is in a later nested transaction than the put. So these are left out.
         """
         operations = []
-        for kind in self.choices(["put", "range", "delete", "txn"], [2, 2, 1, 1], k=self.randrange(4)):
+        kinds = ["put", "range", "delete", "txn"]
+        for kind in self.choices(kinds, [2, 2, 1, 1], k=self.randrange(4)):
             if kind == "txn" and depth < 2:
                 operations.append(self.transaction(depth + 1, may_delete=may_delete))
                 may_delete = False

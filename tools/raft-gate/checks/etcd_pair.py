@@ -56,14 +56,15 @@ class Revisions:
             self.changes.append(at_gate)
 
     def of_change(self, revision: int) -> int:
-        """Finds the gate's revision of a change. The next change comes after the latest revision."""
+        """Finds the gate's revision of a change; of the next one, the earliest it can have."""
         return [*self.changes, self.latest + 1][revision - self.first]
 
     def for_gate(self, name: str, revision: int) -> int:
         """Translates a field of a request, to either end of the range that means the same."""
         if revision <= 0:
             return revision
-        if revision > self.now + (name == "start_revision"):
+        # A lower bound may name the next change, which a transaction itself may make.
+        if revision > self.now + name.startswith(("start_", "min_")):
             return FUTURE
         same = [self.of_change(revision)]
         if name == "revision":
