@@ -57,7 +57,7 @@ pub(super) const GATE: &[Key<Gate>] = &[
             store: |gate, text| parse_listener(text).map(|address| gate.etcd = address),
             show: |gate| Some(show_listener(gate.etcd)),
         },
-        doc: "Where the gate listens for clients of [etcd's JSON API](etcd.md). As with Redis, \
+        doc: "Where the gate listens for clients of [etcd](etcd.md). As with Redis, \
               they needn't log in unless `RequireLogin` is on. If neither this key nor `--etcd` is \
               given and the port is in use, the gate serves only Redis clients.",
     },
