@@ -55,7 +55,7 @@ impl Client {
     }
 
     /// The first answer that has this field. Until then the cluster may lack a leader.
-    fn ask_for(&mut self, name: &str, path: &str, body: &str) -> String {
+    pub(super) fn ask_for(&mut self, name: &str, path: &str, body: &str) -> String {
         wait_for(name, || Some(self.ask(path, body)).filter(|it| field(it, name).is_some()))
     }
 

@@ -12,6 +12,7 @@ mod queues;
 mod real_etcd;
 mod users;
 mod waiting;
+mod watches;
 
 use std::io::{BufRead, BufReader};
 use std::net::IpAddr;

@@ -1,1 +1,185 @@
-//! Tests.
+//! What the [model](super::model) doesn't show: limits, costs, and the ends of streams.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use raft_node::etcd::Changes;
+use raft_node::etcd::problem::{BAD_TOKEN, Problem, TIMED_OUT};
+
+use super::*;
+use crate::etcd::messages::{KeyValue, WatchResponse};
+use crate::etcd::places::Places;
+use crate::etcd::watch::outbox::MAX_OUTBOX_BYTES;
+
+/// A feed of a cluster at revision 10, with a stream.
+struct Bench {
+    feed: Feed,
+    stream: Serial,
+    places: Arc<Places>,
+}
+
+fn of_key(key: &'static str) -> WatchCreateRequest {
+    WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() }
+}
+
+fn put(key: &'static str, mod_revision: i64, bytes: usize) -> Event {
+    let value = Bytes::from(vec![0; bytes]);
+    let kv = KeyValue { key: key.into(), mod_revision, value, ..KeyValue::default() };
+    Event { kv: Some(kv), ..Event::default() }
+}
+
+impl Bench {
+    fn new(places: usize, requests: &[WatchCreateRequest]) -> Bench {
+        let (mut feed, places) = (Feed::default(), Places::new(places));
+        let stream = feed.open(false);
+        requests.iter().for_each(|request| feed.create(stream, request, 10, places.take()));
+        Bench { feed, stream, places }
+    }
+
+    fn job(&mut self) -> Job {
+        self.feed.next_job(Waker::noop()).expect("there is a job")
+    }
+
+    fn answer(&mut self, job: Job, events: &[Event]) {
+        let through = events.last().map_or(10, revision_of);
+        let changes = Changes { events: events.to_vec(), through, ..Changes::default() };
+        self.feed.finish(job, Outcome::Polled(Ok(changes)));
+    }
+
+    fn read_of(&mut self, stream: Serial) -> Vec<Result<WatchResponse, Problem>> {
+        let Poll::Ready(all) = self.feed.poll_take(stream, Waker::noop()) else {
+            return Vec::new();
+        };
+        all.into_iter().flat_map(|message| message.responses(None)).collect()
+    }
+
+    fn read(&mut self) -> Vec<WatchResponse> {
+        self.read_of(self.stream).into_iter().map(|it| it.expect("the stream goes on")).collect()
+    }
+}
+
+#[test]
+fn ids_are_assigned_around_the_chosen_ones_and_refusals_have_the_texts_of_etcd() {
+    let chosen = WatchCreateRequest { watch_id: 1, ..of_key("a") };
+    let empty = WatchCreateRequest { range_end: "a".into(), ..of_key("a") };
+    let mut bench =
+        Bench::new(3, &[chosen.clone(), of_key("a"), chosen, empty, of_key("a"), of_key("a")]);
+    let answers = bench.read();
+    assert!(answers.iter().all(|it| it.created && it.canceled == (it.watch_id == -1)));
+    assert_eq!(
+        Vec::from_iter(answers.iter().map(|it| (it.watch_id, &it.cancel_reason[..]))),
+        [
+            (1, ""),
+            (0, ""),
+            (-1, "mvcc: duplicate watch ID provided on the WatchStream"),
+            (-1, "mvcc: watcher range is empty"),
+            (2, ""),
+            (-1, "etcdserver: too many requests"),
+        ]
+    );
+    [7, 0, 0].into_iter().for_each(|id| bench.feed.cancel(bench.stream, id));
+    assert_eq!(bench.read(), [WatchResponse { canceled: true, ..WatchResponse::default() }]);
+    assert_eq!(bench.places.taken(), 2);
+}
+
+#[test]
+fn the_leader_is_asked_only_for_keys_that_begin_like_watched_ones() {
+    let prefix = WatchCreateRequest { range_end: "c".into(), ..of_key("b") };
+    let mut bench = Bench::new(9, &[of_key("/x"), of_key("ab"), prefix]);
+    let Question::Poll(poll) = bench.job().question else { panic!("it is a check") };
+    let spans = Vec::from_iter(poll.spans.iter().map(|it| [&it.key[..], &it.range_end].concat()));
+    assert_eq!((poll.from, poll.prev_kv, spans), (11, false, vec![b"/0".into(), b"ac".into()]));
+}
+
+#[test]
+fn a_stream_that_is_not_read_holds_little_and_asks_for_nothing_and_its_watches_share_polls() {
+    let mut bench = Bench::new(1000, &vec![of_key("a"); 1000]);
+    let events = [put("a", 11, MAX_OUTBOX_BYTES / 100)];
+    bench.read();
+    let job = bench.job();
+    bench.answer(job, &events);
+    let _following = bench.job();
+    assert!(bench.feed.next_job(Waker::noop()).is_none());
+    let mut ids = Vec::new();
+    for round in 0..11 {
+        let responses = bench.read();
+        assert!(responses.len() <= 100 && responses.iter().all(|it| it.events == events));
+        ids.extend(responses.iter().map(|it| it.watch_id));
+        if round < 10 {
+            let job = bench.job();
+            bench.answer(job, &events);
+        }
+    }
+    assert_eq!(ids, Vec::from_iter(0..1000));
+    assert!(bench.feed.next_job(Waker::noop()).is_none(), "all are in step");
+}
+
+#[test]
+fn a_large_revision_is_one_message_unless_fragments_are_wanted() {
+    let all = WatchCreateRequest { range_end: "z".into(), ..of_key("a") };
+    let events = [("a", 900_000), ("b", 900_000), ("c", 3_000_000), ("d", 1)];
+    let events = events.map(|(key, bytes)| put(key, 11, bytes));
+    for (fragment, expected) in
+        [(false, &[(4, false)][..]), (true, &[(2, true), (1, true), (1, false)])]
+    {
+        let mut bench = Bench::new(1, &[WatchCreateRequest { fragment, ..all.clone() }]);
+        let job = bench.job();
+        bench.answer(job, &events);
+        let parts = bench.read().split_off(1);
+        assert_eq!(Vec::from_iter(parts.iter().map(|it| (it.events.len(), it.fragment))), expected);
+        assert_eq!(parts[0].encoded_len() < 2 << 20, fragment);
+    }
+}
+
+#[test]
+fn only_a_quiet_watch_is_told_its_progress() {
+    let notified = |key| WatchCreateRequest { progress_notify: true, ..of_key(key) };
+    let mut bench = Bench::new(3, &[notified("a"), notified("b"), of_key("c")]);
+    (1..QUIET_TICKS).for_each(|_| bench.feed.tick());
+    let job = bench.job();
+    bench.answer(job, &[put("a", 11, 1)]);
+    assert_eq!(bench.read().len(), 4);
+    bench.feed.tick();
+    assert_eq!(bench.read(), [WatchResponse { watch_id: 1, ..WatchResponse::default() }]);
+}
+
+#[test]
+fn an_outage_ends_only_streams_that_require_a_leader_and_a_revoked_token_ends_all_watches() {
+    let mut bench = Bench::new(1, &[of_key("a")]);
+    let strict = bench.feed.open(true);
+    bench.read();
+    for _ in 0..2 {
+        let job = bench.job();
+        bench.feed.finish(job, Outcome::Polled(Err(TIMED_OUT)));
+    }
+    assert_eq!((bench.read(), bench.read_of(strict)), (vec![], vec![Err(NO_LEADER)]));
+    let job = bench.job();
+    bench.feed.finish(job, Outcome::Polled(Err(BAD_TOKEN)));
+    let end = bench.read().remove(0);
+    assert_eq!((end.canceled, &end.cancel_reason[..]), (true, &BAD_TOKEN.text[..]));
+}
+
+#[test]
+fn after_a_restore_the_watches_end_and_new_ones_begin_at_lower_revisions() {
+    let mut bench = Bench::new(1, &[of_key("a")]);
+    bench.feed.reset(&End { compact_revision: 1, reason: "restored".into() });
+    bench.feed.create(bench.stream, &of_key("a"), 3, bench.places.take());
+    let job = bench.job();
+    bench.answer(job, &[put("a", 4, 1)]);
+    let brief = |it: WatchResponse| (it.watch_id, it.compact_revision, it.events.len());
+    let told = Vec::from_iter(bench.read().into_iter().map(brief));
+    assert_eq!(told, [(0, 0, 0), (0, 1, 0), (1, 0, 0), (1, 0, 1)]);
+}
+
+#[test]
+fn a_watch_does_not_rely_on_a_poll_from_before_its_user_got_the_right() {
+    let mut bench = Bench::new(2, &[of_key("a")]);
+    let early = bench.job();
+    let late = WatchCreateRequest { start_revision: 11, ..of_key("ab") };
+    bench.feed.create(bench.stream, &late, 12, bench.places.take());
+    let without = Changes { through: 11, ..Changes::default() };
+    bench.feed.finish(early, Outcome::Polled(Ok(without)));
+    let [_following, own] = [(); 2].map(|()| bench.job());
+    assert!(matches!(own.question, Question::Poll(poll) if poll.from == 11));
+}

@@ -1,0 +1,389 @@
+//! A feed between a model of the cluster and clients that check all they get. A seed decides what
+//! happens, and in which order.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, Wake, Waker};
+
+use bytes::Bytes;
+use raft_node::etcd::problem::{BUSY, DENIED, Problem, TIMED_OUT};
+use raft_node::etcd::{self, Changes, Span, range_of};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::{Feed, Job, Outcome, Question, Serial};
+use crate::etcd::messages::{
+    Event, EventType, Filter, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
+};
+use crate::etcd::places::Places;
+use crate::etcd::watch::index::revision_of;
+
+const KEYS: [&[u8]; 9] = [b"\0", b"a", b"a\0", b"ab", b"b", b"ba", b"d", b"\xff", b"\xff\xff"];
+
+/// Two events with this fill an outbox, or need fragments.
+static LARGE: [u8; 1_100_000] = [0; _];
+
+#[derive(Default)]
+struct Cluster {
+    /// The events of each revision, from 1 on.
+    log: Vec<Vec<Event>>,
+    compacted: u64,
+    /// The first revision in the history of each key.
+    known_from: [u64; KEYS.len()],
+    /// The key that the user may not read, and since when that is so.
+    forbidden: Option<&'static [u8]>,
+    rights: u64,
+}
+
+fn has(key: &[u8], range_end: &[u8], other: &[u8]) -> bool {
+    range_of(key, range_end).contains(other)
+}
+
+fn key_of(event: &Event) -> &[u8] {
+    event.kv.as_ref().map_or(&[], |kv| &kv.key)
+}
+
+impl Cluster {
+    fn revision(&self) -> u64 {
+        self.log.len() as u64
+    }
+
+    fn write(&mut self, random: &mut StdRng) {
+        let mod_revision = self.revision().cast_signed() + 1;
+        let count = random.random_range(0..4);
+        let keys: Vec<_> = KEYS.sample(random, count).collect();
+        let event = |key: &&'static [u8]| {
+            let kv = KeyValue { key: Bytes::from_static(key), mod_revision, ..KeyValue::default() };
+            let value = Bytes::from_static(if random.random_bool(0.07) { &LARGE } else { b"1" });
+            let kind = if random.random_bool(0.3) { EventType::Delete } else { EventType::Put };
+            let prev_kv = random.random_bool(0.8).then(|| kv.clone());
+            Event { r#type: kind.into(), kv: Some(KeyValue { value, ..kv }), prev_kv }
+        };
+        self.log.push(keys.into_iter().map(event).collect());
+    }
+
+    fn events(&self, from: u64, through: u64) -> impl Iterator<Item = &Event> {
+        self.log.iter().take(through as usize).skip(from as usize - 1).flatten()
+    }
+
+    fn check(&self, key: &[u8], range_end: &[u8]) -> Result<u64, Problem> {
+        let is_denied = self.forbidden.is_some_and(|it| has(key, range_end, it));
+        if is_denied { Err(DENIED) } else { Ok(self.revision()) }
+    }
+
+    /// Where the history ends for the keys that begin like any in this range.
+    fn first_known(&self, key: &[u8], range_end: &[u8]) -> u64 {
+        let range = range_of(key, range_end);
+        let is_near = |it: &[u8]| key[0] <= it[0] && range.to().is_none_or(|to| it[..1] < *to);
+        KEYS.iter().zip(self.known_from).filter(|it| is_near(it.0)).fold(0, |max, it| it.1.max(max))
+    }
+
+    fn poll(&self, poll: &etcd::Poll, max_entries: u64) -> Changes {
+        let etcd::Poll { from, spans, prev_kv, is_in_step } = poll;
+        let known = spans.iter().map(|it| self.first_known(&it.key, &it.range_end));
+        let first = known.fold(if *is_in_step { 0 } else { self.compacted }, u64::max);
+        let compact_revision = if *from < first { first } else { 0 };
+        let last = if *from < first { 0 } else { self.revision() };
+        let through = last.clamp(from - 1, from - 1 + max_entries);
+        let is_seen = |event: &&Event| {
+            spans.iter().any(|it| has(&it.key, &it.range_end, key_of(event)))
+                && self.forbidden != Some(key_of(event))
+        };
+        let events = self.events(*from, through).filter(is_seen).map(|it| with_prev(it, *prev_kv));
+        let revision = self.revision().cast_signed();
+        let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+        let (events, from, rights) = (events.collect(), *from, self.rights);
+        Changes { header, events, from, through, compact_revision, rights }
+    }
+
+    fn answer(&self, question: &Question, random: &mut StdRng, fails: bool) -> Outcome {
+        let problem = if random.random() { TIMED_OUT } else { BUSY };
+        let check = |it: &Span| self.check(&it.key, &it.range_end);
+        match question {
+            Question::Poll(_) if fails => Outcome::Polled(Err(problem)),
+            Question::Poll(poll) => {
+                Outcome::Polled(Ok(self.poll(poll, random.random_range(1..30))))
+            }
+            Question::Check(spans) if fails => Outcome::Checked(vec![Err(problem); spans.len()]),
+            Question::Check(spans) => Outcome::Checked(spans.iter().map(check).collect()),
+        }
+    }
+}
+
+fn with_prev(event: &Event, prev_kv: bool) -> Event {
+    Event { prev_kv: event.prev_kv.clone().filter(|_| prev_kv), ..event.clone() }
+}
+
+/// Whether a task was woken. Tasks run only then, so that a missing wake-up shows.
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Woken>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Woken {
+    fn new() -> Arc<Woken> {
+        Arc::new(Woken(true.into()))
+    }
+
+    fn take(self: &Arc<Woken>) -> Option<Waker> {
+        self.0.swap(false, Ordering::Relaxed).then(|| Arc::clone(self).into())
+    }
+}
+
+struct Client {
+    stream: Serial,
+    woken: Arc<Woken>,
+    /// How likely it is to read when it has the turn.
+    speed: f64,
+    /// Its requests for watches with the revisions of their checks: before and after the feed has them.
+    checked: VecDeque<(WatchCreateRequest, u64)>,
+    sent: VecDeque<(WatchCreateRequest, u64)>,
+    /// Its watches, each with the revision from which it would resume.
+    watches: BTreeMap<i64, (WatchCreateRequest, u64)>,
+    canceled: Vec<i64>,
+    /// The revision of its last request for progress, until that is answered.
+    asked: Option<u64>,
+    fragments: Vec<Event>,
+}
+
+/// How often each kind of thing has happened.
+type Counts = BTreeMap<&'static str, u64>;
+
+impl Client {
+    fn receive(&mut self, mut response: WatchResponse, cluster: &Cluster) -> &'static str {
+        let revision = response.header.as_ref().map_or(0, |it| it.revision.cast_unsigned());
+        let id = response.watch_id;
+        assert!(self.fragments.is_empty() || !response.events.is_empty(), "fragments are adjacent");
+        self.fragments.append(&mut response.events);
+        if response.fragment {
+            assert!(self.watches[&id].0.fragment);
+            "fragment"
+        } else if response.created {
+            self.created(&response, revision)
+        } else if response.canceled {
+            let (request, next) = self.watches.remove(&id).expect("it ends once");
+            let first = response.compact_revision.cast_unsigned();
+            let known = cluster.first_known(&request.key, &request.range_end);
+            assert!(first == 0 || next < first && first <= known.max(cluster.compacted));
+            match (first, &response.cancel_reason[..]) {
+                (0, "") if self.canceled.contains(&id) => "canceled",
+                (0, reason) if reason == DENIED.text && cluster.rights > 0 => "denied",
+                (1.., "") => "compacted",
+                _ => panic!("no reason: {response:?}"),
+            }
+        } else if id == -1 {
+            let ids: Vec<i64> = self.watches.keys().copied().collect();
+            ids.into_iter().for_each(|id| self.advance(id, revision, &[], cluster));
+            self.asked = self.asked.filter(|asked| *asked > revision);
+            "progress"
+        } else {
+            let events = std::mem::take(&mut self.fragments);
+            self.advance(id, revision, &events, cluster);
+            assert!(!events.is_empty() || self.watches[&id].0.progress_notify);
+            if events.is_empty() { "notification" } else { "events" }
+        }
+    }
+
+    fn created(&mut self, response: &WatchResponse, revision: u64) -> &'static str {
+        let (request, checked) = self.sent.pop_front().expect("it was requested");
+        let is_empty = request.range_end[..] > b"\0"[..] && request.range_end <= request.key;
+        let is_duplicate = request.watch_id != 0 && self.watches.contains_key(&request.watch_id);
+        assert_eq!(response.canceled, is_empty || is_duplicate, "{request:?}");
+        if response.canceled {
+            assert_eq!(response.watch_id, -1);
+            return "refused";
+        }
+        assert!(revision == checked && [0, response.watch_id].contains(&request.watch_id));
+        let start = Some(request.start_revision.cast_unsigned()).filter(|start| *start > 0);
+        let watch = (request, start.unwrap_or(revision + 1));
+        assert!(self.watches.insert(response.watch_id, watch).is_none(), "the id was in use");
+        "created"
+    }
+
+    /// Checks that these are all events of a watch up to this revision.
+    fn advance(&mut self, id: i64, revision: u64, events: &[Event], cluster: &Cluster) {
+        let (request, next) = self.watches.get_mut(&id).expect("the watch is open");
+        assert!(*next <= revision + 1, "it goes back from {next} to {revision}");
+        assert!(revision <= cluster.revision());
+        let is_wanted = |event: &&Event| {
+            let filter = if event.r#type == 0 { Filter::Noput } else { Filter::Nodelete };
+            has(&request.key, &request.range_end, key_of(event))
+                && !request.filters().any(|it| it == filter)
+        };
+        let wanted = cluster.events(*next, revision).filter(is_wanted);
+        let wanted: Vec<Event> = wanted.map(|it| with_prev(it, request.prev_kv)).collect();
+        let brief = |all: &[Event]| Vec::from_iter(all.iter().map(revision_of));
+        assert!(events == wanted, "{:?} for {:?}: {request:?}", brief(events), brief(&wanted));
+        *next = revision + 1;
+    }
+}
+
+struct World {
+    random: StdRng,
+    cluster: Cluster,
+    feed: Feed,
+    places: Arc<Places>,
+    worker: Arc<Woken>,
+    /// The jobs under way, with their outcomes once the cluster has answered.
+    jobs: Vec<(Job, Option<Outcome>)>,
+    clients: Vec<Client>,
+    counts: Counts,
+}
+
+impl World {
+    fn connect(&mut self) {
+        self.clients.push(Client {
+            stream: self.feed.open(false),
+            woken: Woken::new(),
+            speed: if self.random.random() { 1.0 } else { 0.03 },
+            checked: VecDeque::new(),
+            sent: VecDeque::new(),
+            watches: BTreeMap::new(),
+            canceled: Vec::new(),
+            asked: None,
+            fragments: Vec::new(),
+        });
+    }
+
+    fn request(&mut self) -> WatchCreateRequest {
+        let (random, now) = (&mut self.random, self.cluster.revision().cast_signed());
+        let [key, end] = [(); 2].map(|()| KEYS[random.random_range(0..KEYS.len())]);
+        let start = (now + random.random_range(-30..5)).max(1);
+        WatchCreateRequest {
+            key: Bytes::from_static(key),
+            range_end: Bytes::from_static(if random.random() { end } else { b"" }),
+            start_revision: if random.random() { start } else { 0 },
+            progress_notify: random.random(),
+            filters: (0..2).filter(|_| random.random_bool(0.2)).collect(),
+            prev_kv: random.random_bool(0.2),
+            watch_id: random.random_range(-9..6).max(0),
+            fragment: random.random(),
+        }
+    }
+
+    fn step(&mut self) {
+        let (at, now) = (self.random.random_range(0..self.clients.len()), self.cluster.revision());
+        let client = &mut self.clients[at];
+        match self.random.random_range(0..1000) {
+            0..150 => self.cluster.write(&mut self.random),
+            150..190 => {
+                let request = self.request();
+                if let Ok(revision) = self.cluster.check(&request.key, &request.range_end) {
+                    self.clients[at].checked.push_back((request, revision));
+                }
+            }
+            190..270 => {
+                if let Some((request, revision)) = client.checked.pop_front() {
+                    self.feed.create(client.stream, &request, revision, self.places.take());
+                    client.sent.push_back((request, revision));
+                }
+            }
+            270..310 => {
+                let id = self.random.random_range(0..12);
+                client.canceled.push(id);
+                self.feed.cancel(client.stream, id);
+            }
+            310..340 => self.ask_for_progress(at),
+            340..370 => self.feed.tick(),
+            370..373 => self.cluster.compacted = now.saturating_sub(3).max(self.cluster.compacted),
+            373..376 => self.cluster.known_from[self.random.random_range(0..KEYS.len())] = now,
+            376..382 => {
+                self.cluster.log.push(Vec::new());
+                let key =
+                    KEYS.choose(&mut self.random).filter(|_| self.cluster.forbidden.is_none());
+                (self.cluster.forbidden, self.cluster.rights) = (key.copied(), now + 1);
+            }
+            382..386 => {
+                self.feed.close(self.clients.swap_remove(at).stream);
+                self.connect();
+            }
+            386..550 if self.random.random_bool(client.speed) => self.read(at),
+            _ => self.work(0.05),
+        }
+    }
+
+    fn ask_for_progress(&mut self, at: usize) {
+        self.clients[at].asked = Some(self.cluster.revision());
+        self.feed.request_progress(self.clients[at].stream, self.cluster.revision());
+    }
+
+    fn read(&mut self, at: usize) {
+        let client = &mut self.clients[at];
+        let Some(waker) = client.woken.take() else { return };
+        while let Poll::Ready(messages) = self.feed.poll_take(client.stream, &waker) {
+            let header = Some(ResponseHeader::default());
+            for response in messages.into_iter().flat_map(|it| it.responses(header.clone())) {
+                let kind = client.receive(response.expect("no stream fails"), &self.cluster);
+                *self.counts.entry(kind).or_default() += 1;
+            }
+        }
+    }
+
+    /// Takes one of the jobs a step further.
+    fn work(&mut self, failure_rate: f64) {
+        if let Some(waker) = self.worker.take() {
+            let jobs = std::iter::from_fn(|| self.feed.next_job(&waker));
+            self.jobs.extend(jobs.map(|job| (job, None)));
+        }
+        if self.jobs.is_empty() {
+            return;
+        }
+        match self.jobs.swap_remove(self.random.random_range(0..self.jobs.len())) {
+            (job, None) => {
+                let fails = self.random.random_bool(failure_rate);
+                let outcome = self.cluster.answer(&job.question, &mut self.random, fails);
+                self.jobs.push((job, Some(outcome)));
+            }
+            (job, Some(outcome)) => {
+                self.feed.finish(job, outcome);
+                Arc::clone(&self.worker).wake();
+                let is_full = self.feed.streams.values().any(|it| it.outbox.is_full());
+                *self.counts.entry("full").or_default() += u64::from(is_full);
+            }
+        }
+    }
+
+    /// Without further failures, each watch gets all its events, and each stream its progress.
+    fn settle(&mut self) {
+        (0..5).for_each(|_| self.cluster.write(&mut self.random));
+        (0..self.clients.len()).for_each(|at| self.ask_for_progress(at));
+        for step in 0.. {
+            assert!(step < 100_000, "a stream never gets its progress");
+            self.work(0.0);
+            self.read(step % self.clients.len());
+            if self.clients.iter().all(|client| client.asked.is_none()) {
+                break;
+            }
+        }
+        self.clients.iter().for_each(|client| self.feed.close(client.stream));
+        assert_eq!(self.places.taken(), 0);
+    }
+}
+
+#[test]
+fn each_watch_gets_exactly_its_events_or_ends_and_no_progress_runs_ahead() {
+    let mut counts = Counts::new();
+    for seed in 0..300 {
+        println!("seed {seed}");
+        let mut world = World {
+            random: StdRng::seed_from_u64(seed),
+            cluster: Cluster { log: vec![Vec::new()], ..Cluster::default() },
+            feed: Feed::default(),
+            places: Places::new(1000),
+            worker: Woken::new(),
+            jobs: Vec::new(),
+            clients: Vec::new(),
+            counts,
+        };
+        (0..=seed % 4).for_each(|_| world.connect());
+        (0..1500).for_each(|_| world.step());
+        world.settle();
+        counts = world.counts;
+    }
+    assert!(counts.len() == 10 && counts.values().all(|count| *count >= 20), "{counts:?}");
+}
