@@ -58,12 +58,15 @@ class Objects:
             self.api.call("DELETE", f"{self.path}/{name}")
 
     def read(self, _: int) -> None:
-        items, versions = [], set()
+        items, versions, acknowledged = [], set(), max(self.written.copy(), default=0)
         for page in pages(self.api, self.path, PAGE_OBJECTS):
             items += page["items"]
             versions.add(version(page))
             time.sleep(0.1)  # Lets writes come between the pages.
         expect("resource versions in one list", len(versions), 1)
+        expect(
+            f"the list at {versions} has write {acknowledged}", min(versions) >= acknowledged, True
+        )
         expect("objects in a list", len(items), len(state_of(items)))
         self.listed[versions.pop()] = state_of(items)
 
