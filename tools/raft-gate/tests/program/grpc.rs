@@ -157,3 +157,17 @@ async fn streams_end_as_unavailable_when_the_gate_stops() {
     assert_eq!(gate.wait(), 0, "{}", gate.output());
     assert!(!gate.output().contains("_failed"), "{}", gate.output());
 }
+
+/// Its socket takes everything, but it allows no more bytes on the stream.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_client_that_withholds_flow_control_is_disconnected() {
+    let mut gate = Gate::start_for_etcd(&(cluster().0 + "[Gate]\nTimeout = 100ms\n"));
+    let stream = TcpStream::connect(gate.address()).await.unwrap();
+    let handshake = h2::client::Builder::new().initial_window_size(1).handshake::<_, Bytes>(stream);
+    let (mut requests, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    let request = Request::get("http://gate/version").body(()).unwrap();
+    let response = requests.send_request(request, true).unwrap().0.await.unwrap();
+    assert_eq!(response.status(), 200);
+    gate.wait_for_output("client_expelled");
+}
