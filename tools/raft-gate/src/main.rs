@@ -1,5 +1,4 @@
 //! `raft-gate`: serves clients of Redis and of etcd from a cluster.
-#![allow(dead_code, unused_variables)] // TEMPORARY
 
 mod cli;
 mod cluster;
