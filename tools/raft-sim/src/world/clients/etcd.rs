@@ -54,6 +54,8 @@ pub(super) struct EtcdClient {
     log_time: LogTime,
     /// A key that the last read has shown, and its `mod_revision`.
     seen: (Bytes, i64),
+    /// A key that it has given a time to live. Its next write races with that.
+    expiring: Option<Bytes>,
     /// The next page of a list.
     page: Option<RangeRequest>,
     /// Where the next poll begins.
@@ -64,15 +66,18 @@ impl EtcdClient {
     pub(super) fn new(scenario: &Scenario, index: usize) -> EtcdClient {
         let mut world = Random::stream(scenario.seed, "calls of etcd");
         let first = (index as u64 + 1) * 1_000_000;
+        // Without compactions, and at times without plain writes, the journal grows long.
+        let is_long = scenario.has_long_history();
         EtcdClient {
             random: Random::stream(scenario.seed, &format!("calls of etcd by {index}")),
-            plain_permille: world.spread(2, 200),
-            compaction_permille: world.spread(2, 100),
-            padding_bytes: if scenario.has_long_history() { (2048, 4096) } else { (1, 64) },
+            plain_permille: if is_long && world.coin() { 0 } else { world.spread(2, 200) },
+            compaction_permille: if is_long { 0 } else { world.spread(2, 100) },
+            padding_bytes: if is_long { (2048, 4096) } else { (1, 64) },
             values: first,
             lease: (first.cast_signed(), LogTime(0)),
             log_time: LogTime(0),
             seen: ("z0".into(), 0),
+            expiring: None,
             page: None,
             from: 0,
         }
@@ -120,6 +125,9 @@ impl EtcdClient {
     }
 
     fn draw_write(&mut self, latest: Index) -> Request {
+        if let Some(key) = self.expiring.take() {
+            return Request::of(self.put(key));
+        }
         if latest > Index::ZERO && self.random.permille(self.compaction_permille) {
             let revision = self.revision(latest).cast_signed();
             return Request {
@@ -149,11 +157,14 @@ impl EtcdClient {
     fn draw_plain(&mut self) -> Ask {
         let key = format!("{MIXED}{}", self.random.below(2 * KEYS));
         let (key, value) = (key.as_bytes(), &self.value()[..]);
-        let lifetime = Lifetime::TimeToLive(Duration::from_millis(self.random.spread(1, 500)));
+        let lifetime = Lifetime::TimeToLive(Duration::from_millis(self.random.spread(1, 100)));
         let operation = match self.random.below(4) {
             0 => Operation::Put { key, value },
             1 => Operation::Delete { key },
-            _ => Operation::PutFor { key, value, lifetime },
+            _ => {
+                self.expiring = Some(Bytes::copy_from_slice(key));
+                Operation::PutFor { key, value, lifetime }
+            }
         };
         Ask::command(&Command::Change { session: None, operation }).expect("it is short")
     }
@@ -233,7 +244,7 @@ impl Client {
         let (etcd, latest, mut since) = (self.etcd(), revisions.latest(), Index::ZERO);
         // Below the feature level of etcd's writes, a key may lack its creation index.
         let is_plain = revisions.written > Index::ZERO && etcd.random.permille(etcd.plain_permille);
-        let kind = etcd.random.below(100);
+        let kind = if etcd.expiring.is_some() { 99 } else { etcd.random.below(100) };
         let (ask, asked) = match kind {
             _ if is_plain => (etcd.draw_plain(), Asked::Plain),
             0..4 => (etcd.draw_lease(), Asked::Plain),
