@@ -15,7 +15,7 @@ use super::table::{HOUR, millis, with_defaults};
 pub struct Gate {
     /// Where it listens for Redis clients, if anywhere.
     pub redis: Option<SocketAddr>,
-    /// Where it listens for clients of etcd's JSON API, if anywhere.
+    /// Where it listens for clients of etcd, if anywhere.
     pub etcd: Option<SocketAddr>,
     /// The URLs of all gates, as these clients are told; empty if they aren't known.
     pub etcd_urls: Vec<String>,

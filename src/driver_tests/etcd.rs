@@ -10,16 +10,18 @@ use super::cluster::{CLIENT, Cluster, Shape, id};
 use super::permissions::{changed, command, encoded};
 use super::snapshots::{installs, often};
 use crate::etcd::messages::{
-    CompactionRequest, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    CompactionRequest, Compare, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest,
+    RangeRequest, RequestOp, SortTarget, TxnRequest,
 };
 use crate::etcd::problem::{
     COMPACTED, Code, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
 };
-use crate::etcd::{self, Answer, Changes, LeaseQuery, Poll, Request, Span, session_name};
+use crate::etcd::{
+    self, Answer, Changes, Environment, LeaseQuery, Poll, Request, Span, session_name,
+};
 use crate::kv::effect::EXECUTE_ETCD;
-use crate::kv::{Command, PermissionChange, Role, SessionId, SessionPart};
-use crate::model::Index;
+use crate::kv::{Command, KeyEnd, PermissionChange, Role, SessionId, SessionPart};
+use crate::model::{Index, LogId};
 use crate::node::driver::ClientId;
 use crate::wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
 
@@ -234,6 +236,8 @@ fn the_journal_outlasts_the_entries_of_other_clients_but_not_its_limit() {
     assert!(etcd.poll("k", first).compact_revision > first.cast_unsigned());
     let later: Vec<i64> = (0..10).map(|_| etcd.write(vec![put("/b", &long)])).collect();
     assert_eq!(etcd.range("/a", first, 0), Err(COMPACTED));
+    // The recent entries have this change, but not what it has replaced.
+    assert_eq!(etcd.poll("/b", later[7]).compact_revision, later[8].cast_unsigned());
     assert_eq!(etcd.range("/a", later[8], 0).unwrap(), "/a=1 of 1");
     assert!(etcd.cluster.node(etcd.node).store().machine.journal.bytes() <= 256 << 10);
 }
@@ -294,6 +298,69 @@ fn long_answers_to_polls_end_with_a_whole_entry() {
     let [first, second] = ["a", "b"].map(|name| etcd.write(entry(name)));
     let changes = etcd.poll("a..z", first);
     assert_eq!((changes.events.len(), changes.through), (100, second.cast_unsigned() - 1));
+}
+
+#[test]
+fn an_entry_with_too_many_bytes_of_events_counts_as_compacted() {
+    let mut etcd = Etcd::start(Shape { recent_bytes: 256 << 20, ..Shape::lone() });
+    let long = "v".repeat(60_000);
+    for part in 0..12 {
+        etcd.write((0..100).map(|it| put(&format!("k{part}/{it}"), &long)).collect());
+    }
+    let before = etcd.write(vec![put("k", "1")]);
+    let deletion = etcd.write(vec![delete("k..l")]);
+    let changes = etcd.poll("k..l", before);
+    assert_eq!(
+        (events(&changes), changes.through),
+        (vec!["Put k=1".into()], before.cast_unsigned())
+    );
+    assert_eq!(etcd.poll("k..l", deletion).compact_revision, deletion.cast_unsigned() + 1);
+    assert_eq!(events(&etcd.poll("k", deletion)), ["Delete k= was 1"]);
+}
+
+#[test]
+fn short_requests_that_are_much_work_leave_the_event_loop_and_share_no_job() {
+    let mut etcd = Etcd::start(Shape::lone());
+    let (long, keys) = ("v".repeat(60_000), (0..100).map(|it| format!("k{it}")));
+    etcd.write(keys.clone().map(|key| put(&key, &long)).collect());
+    etcd.write(keys.clone().map(|key| put(&format!("{key}/"), &long)).collect());
+    let mut state = etcd.cluster.node(1).store().view();
+    let mut sorted = range("k..l", 0, 1);
+    sorted.request_range.as_mut().unwrap().set_sort_target(SortTarget::Value);
+    let (key, range_end) = span("k..l");
+    let mut compare = Compare { key, range_end, value: bytes(&long), ..Compare::default() };
+    compare.set_target(CompareTarget::Value);
+    let txn_of = |compare| Some(TxnRequest { compare: vec![compare], ..TxnRequest::default() });
+    for request in [Request::of(sorted), Request { txn: txn_of(compare), ..Request::default() }] {
+        assert_eq!(
+            [true, false].map(|it| etcd::read(&state, &request, it).is_some()),
+            [false, true]
+        );
+    }
+    let mut touches: Vec<RequestOp> = keys.map(|key| put(&key, "")).collect();
+    touches.iter_mut().for_each(|it| it.request_put.as_mut().unwrap().ignore_value = true);
+    let at = (LogId::new(state.applied().term, state.applied().index.next()), state.log_time());
+    let most = u64::MAX;
+    let environment =
+        Environment { max_value_bytes: most, max_bytes: most, max_bytes_for_locks: most };
+    assert!(etcd::execute(&mut state, at, (None, None), &txn(touches), &environment).is_enough);
+}
+
+#[test]
+fn the_polls_of_others_leave_room_for_the_first_one_of_a_client() {
+    let mut etcd = Etcd::start(Shape::lone());
+    let first = etcd.write(vec![put("a", "1")]);
+    for client in 0..16 * 256 {
+        etcd.cluster.ask_as(ClientId(1000 + client % 16), 1, 0, poll("a", first + 1000, false));
+    }
+    etcd.cluster.run(20);
+    assert_eq!(events(&etcd.poll("a", first)), ["Put a=1"]);
+}
+
+#[test]
+fn only_the_name_that_a_gate_gives_is_that_of_a_lease() {
+    let names = [&session_name(-26)[..], b"etcd-lease-1a", b"etcd-lease-+00000000000001a"];
+    assert_eq!(names.map(|name| etcd::lease_of(KeyEnd::WithSession(name))), [-26, 0, 0]);
 }
 
 #[test]
@@ -406,7 +473,10 @@ fn a_write_sent_as_a_read_is_refused_and_so_are_countless_operations() {
     let read = RequestBody::Read { consistency: Consistency::Stale, query };
     let nested = txn(vec![RequestOp::default(); 20_000]).txn;
     let countless = Request::of(RequestOp { request_txn: nested, ..RequestOp::default() });
-    for body in [read, body(&countless, None)] {
+    let twice = Request::of(range("a", 0, 0)).encode_to_vec().repeat(2);
+    let query = [&[EXECUTE_ETCD][..], &twice].concat().into();
+    let merged = RequestBody::Read { consistency: Consistency::Stale, query };
+    for body in [read, body(&countless, None), merged] {
         assert_eq!(etcd.cluster.request(etcd.node, body), "bad_request");
     }
 }

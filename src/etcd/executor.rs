@@ -13,6 +13,9 @@ use crate::kv::{Execution, SessionPart, State, UserCommand};
 use crate::machine::state::Common;
 use crate::model::{LogId, LogTime};
 
+/// After so many bytes of effects, other work has its turn. A short request can have many.
+const ENOUGH_BYTES: usize = 1 << 20;
+
 /// What a write may add to the store.
 #[derive(Clone, Copy, Debug)]
 pub struct Environment {
@@ -40,7 +43,7 @@ pub fn execute(
         if let Some(before) = before.filter(|_| answer.code != 0) {
             (*store, *log) = (before, EffectLog::default());
         }
-        (encode(&answer), budget.is_much_spent())
+        (encode(&answer), budget.is_much_spent() || log.len() > ENOUGH_BYTES)
     })
 }
 

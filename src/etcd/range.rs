@@ -11,6 +11,9 @@ use crate::model::Index;
 /// What a key takes in an answer, and in memory before that, beside its own bytes and its value.
 const KEY_BYTES: usize = 160;
 
+/// Comparing so many bytes takes as long as looking at a key.
+pub(super) const STEP_BYTES: usize = 4096;
+
 /// What is left of the work that a request may be.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
@@ -97,6 +100,11 @@ pub(super) fn range(
     let needed = if needs_only_first(request) { limit.saturating_add(1) } else { usize::MAX };
     budget.spend(needed.min(revision.count), 0)?;
     let mut found: Vec<_> = revision.keys().take(needed).filter(|it| passes(request, it)).collect();
+    if request.sort_target() == SortTarget::Value {
+        // Sorting compares each value about a dozen times.
+        let bytes: usize = found.iter().map(|it| it.value.bytes().len()).sum();
+        budget.spend(12 * bytes / STEP_BYTES, 0)?;
+    }
     sort(request, &mut found);
     response.more = found.len() > limit;
     let shown = found.into_iter().take(limit).map(|it| budget.show(it, !request.keys_only));

@@ -15,8 +15,9 @@ use crate::kv::{KeyEnd, KeyRange, LEASE_PREFIX};
 /// The longest request of a client, as in etcd.
 pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
 
-/// The most ranges of a [`Poll`].
+/// The most ranges of a [`Poll`], and its most bytes.
 pub const MAX_SPANS: usize = 256;
+const MAX_POLL_BYTES: usize = 16 << 10;
 
 crate::messages! {
     /// A transaction or a compaction. A lone range, put or deletion is a transaction of one operation.
@@ -82,7 +83,8 @@ impl Poll {
     /// Reads a poll from outside. `None` if it is malformed or beyond the limits.
     #[must_use]
     pub fn read(encoded: Bytes) -> Option<Poll> {
-        let is_short = fields(&encoded).nth(MAX_SPANS + 3).is_none();
+        let is_short =
+            encoded.len() <= MAX_POLL_BYTES && fields(&encoded).nth(MAX_SPANS + 3).is_none();
         let poll = is_short.then(|| Poll::decode(encoded).ok())??;
         poll.spans.iter().all(|it| check_length(&it.key, &it.range_end).is_ok()).then_some(poll)
     }
@@ -92,7 +94,8 @@ impl Request {
     /// Reads a request from outside. `None` if it is malformed, or far beyond the limits.
     #[must_use]
     pub fn read(encoded: Bytes) -> Option<Request> {
-        let is_small = |(at, (tag, field))| at < 8 && (tag != 1 || is_bounded(field));
+        // Several transactions would be merged, so only the first field may be one.
+        let is_small = |(at, (tag, field))| at < 8 && (tag != 1 || at == 0 && is_bounded(field));
         let is_small = fields(&encoded).enumerate().all(is_small);
         is_small.then(|| Request::decode(encoded).ok())?
     }
@@ -168,5 +171,7 @@ pub fn session_name(lease: i64) -> Vec<u8> {
 pub fn lease_of(end: KeyEnd<'_>) -> i64 {
     let KeyEnd::WithSession(name) = end else { return 0 };
     let number = name.strip_prefix(LEASE_PREFIX).and_then(|number| str::from_utf8(number).ok());
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    let number = number.filter(|it| it.len() == 16 && it.bytes().all(is_digit));
     number.and_then(|number| u64::from_str_radix(number, 16).ok()).unwrap_or(0).cast_signed()
 }

@@ -8,7 +8,7 @@ use super::messages::{
 use super::problem::{
     COMPACTED, Code, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
 };
-use super::range::{Budget, range};
+use super::range::{Budget, STEP_BYTES, range};
 use super::{lease_of, range_of, session_name};
 use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
 use crate::kv::{Effect, KEY_BYTES, KeyEnd, KeyVersion, Store};
@@ -115,7 +115,7 @@ impl Run<'_> {
     fn holds(&mut self, compare: &Compare) -> Result<bool, Problem> {
         let range = range_of(&compare.key, &compare.range_end);
         let found = self.target.store().present(&range);
-        self.budget.spend(found.count, 0)?;
+        self.budget.spend(found.count * (1 + compare.value.len() / STEP_BYTES), 0)?;
         Ok(match found.count {
             0 => relates(compare, None),
             _ => found.keys().all(|key| relates(compare, Some(key))),

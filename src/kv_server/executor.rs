@@ -159,7 +159,8 @@ fn etcd_request(
     let request = etcd::Request::read(encoded).ok_or_else(malformed_call)?;
     match requester.map(|it| authorize::etcd_request(it, &request, state)) {
         Some(Err(Denial::Denied(text))) => Err((RefusalCode::Unsupported, text)),
-        _ => Ok(request),
+        Some(Err(Denial::Malformed(_))) => Err(malformed_call()),
+        Some(Ok(())) | None => Ok(request),
     }
 }
 

@@ -17,7 +17,8 @@ use crate::model::{Index, Time};
 use crate::node::driver::{BUSY, ClientId, ClientRead, Clients, Host, Requester, STOPPING};
 use crate::wire::{RefusalCode, encode_answer};
 
-/// The most polls that wait, of all clients together and of one.
+/// The most polls that wait, of all clients together and of one. A client's only poll is always admitted, so
+/// others can't stop a gate's watches.
 const MAX_POLLS: usize = 4096;
 const MAX_POLLS_OF_CLIENT: usize = 256;
 
@@ -26,6 +27,9 @@ const WAIT: Duration = Duration::from_millis(200);
 
 /// An answer ends with the entry that takes its work beyond this, in bytes of events.
 const ANSWER_BYTES: usize = 1 << 20;
+
+/// An entry whose events take more counts as compacted: encoding them would hold up the event loop.
+const MAX_ENTRY_EVENT_BYTES: usize = 64 << 20;
 
 /// Looking at a change takes as long as encoding this many bytes.
 const CHANGE_BYTES: usize = 128;
@@ -62,7 +66,7 @@ impl Polls {
             return host.clients.refuse(client, request, RefusalCode::BadRequest, text);
         };
         let own = self.waiting.iter().filter(|it| it.client == client).count();
-        if self.waiting.len() >= MAX_POLLS || own >= MAX_POLLS_OF_CLIENT {
+        if own > 0 && self.waiting.len() >= MAX_POLLS || own >= MAX_POLLS_OF_CLIENT {
             return host.clients.refuse(client, request, RefusalCode::Busy, BUSY);
         }
         let ranges = joined(spans.iter().map(|it| range_of(&it.key, &it.range_end)).collect());
@@ -96,7 +100,8 @@ impl Polls {
         let permissions = state.permissions();
         let is_checked = permissions.is_enabled() && !host.ignores_permissions;
         let requester = is_checked.then(|| host.clients.requester(poll.client, permissions));
-        let mut found = Found { poll: &poll, requester, events: Vec::new(), work_bytes: 0 };
+        let mut found =
+            Found { poll: &poll, requester, events: Vec::new(), work_bytes: 0, too_long: None };
         let changes = found.changes(&state.machine, history, id.index);
         let answer =
             Changes { header: header_of(id), rights: self.rights.0, ..changes }.encode_to_vec();
@@ -148,13 +153,20 @@ struct Found<'a> {
     requester: Option<Arc<Requester>>,
     events: Vec<Event>,
     work_bytes: usize,
+    /// The first entry of which an event had no room.
+    too_long: Option<Index>,
 }
 
 impl Found<'_> {
     fn changes(&mut self, store: &Store, history: &History, last: Index) -> Changes {
         let complete = self.poll.ranges.iter().map(|it| store.journal.complete_from(it)).max();
         let complete = complete.unwrap_or(last.next());
-        let compacted = if self.poll.is_in_step { Index::ZERO } else { store.journal.compacted };
+        let compacted = match self.poll {
+            Waiting { is_in_step: true, .. } => Index::ZERO,
+            // Recent entries may reach further back than the journal, but have no previous values.
+            Waiting { prev_kv: true, .. } => store.journal.compacted.max(store.journal.first),
+            _ => store.journal.compacted,
+        };
         let first = complete.min(history.first()).max(compacted);
         let from = if self.poll.from == Index::ZERO { first } else { self.poll.from };
         let through = match from {
@@ -162,6 +174,10 @@ impl Found<'_> {
             _ if from >= complete => self.add_journal(store, from, last),
             _ => self.add_recent(store, history, from),
         };
+        // The next poll begins with that entry, and then it has all the room.
+        let through = self.too_long.map_or(through, Index::previous);
+        self.events.retain(|it| index_of(it) <= through);
+        let first = if self.too_long == Some(from) { from.next() } else { first };
         let compact_revision = if from < first { first.0 } else { 0 };
         let (events, from, through) = (std::mem::take(&mut self.events), from.0, through.0);
         Changes { events, from, through, compact_revision, ..Changes::default() }
@@ -199,7 +215,7 @@ impl Found<'_> {
             self.work_bytes += CHANGE_BYTES * batch.len();
             from = batch.last().next();
         }
-        self.events.sort_by_key(|it| it.kv.as_ref().map(|kv| kv.mod_revision));
+        self.events.sort_by_key(index_of);
         from.previous()
     }
 
@@ -224,8 +240,16 @@ impl Found<'_> {
 
     fn add(&mut self, event: Event) {
         self.work_bytes += event.encoded_len();
-        self.events.push(event);
+        if self.work_bytes <= MAX_ENTRY_EVENT_BYTES {
+            self.events.push(event);
+        } else if self.too_long.is_none_or(|index| index_of(&event) < index) {
+            self.too_long = Some(index_of(&event));
+        }
     }
+}
+
+fn index_of(event: &Event) -> Index {
+    Index(event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned()))
 }
 
 fn deletion(index: Index, key: &[u8]) -> Event {

@@ -51,9 +51,9 @@ pub use reply::{KeptSnapshot, LeaderHint, Reply, ReplyBody};
 pub use request::{Consistency, Request, RequestBody};
 pub use status::{Awaited, HealthReason, PeerReport, StatusReply, StatusRole, StorageKind};
 
-// For this project's programs and tests.
 pub(crate) use hello::Claim;
 
+// For this project's programs and tests.
 #[doc(hidden)]
 pub use self::{
     append::{SplitAppend, encode_append_head, split_append},

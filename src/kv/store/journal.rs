@@ -25,7 +25,7 @@ pub(crate) struct Journal {
     bytes: usize,
     pub(crate) max_bytes: usize,
     /// No change of this entry or a later one was dropped.
-    first: Index,
+    pub(crate) first: Index,
     /// The revision of the last compaction that a client has asked for.
     pub(crate) compacted: Index,
     /// The entry that is being applied.
