@@ -17,10 +17,8 @@ const SESSION_ELEMENT: u8 = 8;
 pub(super) struct Expirations {
     by_key: Tree<Key, Expiration>,
     by_time: Tree<(LogTime, Key), ()>,
-    /// By the session's name, then the key.
-    by_session: Tree<(Key, Key), ()>,
-    /// How many keys belong to each session.
-    counts: Tree<Key, u32>,
+    /// The keys of each session that has any.
+    by_session: Tree<Key, Tree<Key, ()>>,
     /// The sessions that have got their first key or lost their last one, and haven't been taken by
     /// [`Expirations::take_changed`] yet.
     changed: Vec<Key>,
@@ -37,7 +35,7 @@ impl Value for Expiration {}
 
 impl Value for () {}
 
-impl Value for u32 {}
+impl Value for Tree<Key, ()> {}
 
 impl Expirations {
     /// When `key`, which exists, expires.
@@ -58,12 +56,11 @@ impl Expirations {
             }
             KeyEnd::WithSession(name) => {
                 let name = Key::new(name);
-                self.by_session.insert((name.clone(), owned.clone()), ());
-                let count = self.count(name.bytes());
-                if count == 0 {
+                if self.by_session.get(&name).is_none() {
+                    self.by_session.insert(name.clone(), Tree::default());
                     self.changed.push(name.clone());
                 }
-                self.counts.insert(name.clone(), count + 1);
+                self.by_session.get_mut(&name).expect("it is there now").insert(owned.clone(), ());
                 Expiration::Session(name)
             }
         };
@@ -80,14 +77,12 @@ impl Expirations {
         match end {
             Expiration::Time(at) => drop(self.by_time.remove(&(at, Key::new(key)))),
             Expiration::Session(name) => {
-                match self.count(name.bytes()) {
-                    ..=1 => {
-                        self.counts.remove(name.bytes());
-                        self.changed.push(name.clone());
-                    }
-                    count => self.counts.insert(name.clone(), count - 1),
+                let keys = self.by_session.get_mut(&name).expect("the key belongs to it");
+                keys.remove(key);
+                if keys.len() == 0 {
+                    self.by_session.remove(&name);
+                    self.changed.push(name);
                 }
-                self.by_session.remove(&(name, Key::new(key)));
             }
         }
     }
@@ -102,43 +97,30 @@ impl Expirations {
         self.by_time.first().filter(|((at, _), ())| *at <= now).map(|((_, key), ())| key.clone())
     }
 
-    /// The keys that belong to this session, in order, each after the session's name.
-    pub(super) fn of_session<'a>(
+    /// The keys of this session that aren't below `from`, in order.
+    pub(super) fn keys_of<'a>(
         &'a self,
-        session: &'a [u8],
-    ) -> impl Iterator<Item = &'a (Key, Key)> {
-        let all = self.by_session.from(Bound::Included(&(Key::new(session), Key::new(b""))));
-        all.map(|(owned, ())| owned).take_while(move |(name, _)| name.bytes() == session)
+        session: &[u8],
+        from: &[u8],
+    ) -> impl Iterator<Item = &'a Key> + use<'a> {
+        let keys = self.by_session.get(session).map(|keys| keys.from(Bound::Included(from)));
+        keys.into_iter().flatten().map(|(key, ())| key)
     }
 
-    /// Clears all keys of this session, and returns them as [`Expirations::of_session`] does.
-    pub(super) fn take_session(&mut self, session: &[u8]) -> Vec<(Key, Key)> {
-        if self.counts.remove(session).is_none() {
-            return Vec::new();
-        }
+    /// Clears all keys of this session, and returns them.
+    pub(super) fn take_session(&mut self, session: &[u8]) -> Option<Tree<Key, ()>> {
+        let keys = self.by_session.remove(session)?;
         self.changed.push(Key::new(session));
-        let all: Vec<_> = self.of_session(session).cloned().collect();
-        for owned @ (_, key) in &all {
+        for (key, ()) in keys.iter() {
             self.sum = self.sum.wrapping_sub(element(key.bytes(), KeyEnd::WithSession(session)));
-            self.by_key.remove(key);
-            self.by_session.remove(owned);
+            self.by_key.remove_present(key);
         }
-        all
-    }
-
-    /// The first key of this session that isn't below `from`.
-    pub(super) fn key_of(&self, session: &[u8], from: &[u8]) -> Option<&Key> {
-        if self.by_session.len() == 0 {
-            return None;
-        }
-        let from = (Key::new(session), Key::new(from));
-        let ((name, key), ()) = self.by_session.from(Bound::Included(&from)).next()?;
-        (name.bytes() == session).then_some(key)
+        Some(keys)
     }
 
     /// How many keys belong to this session.
     pub(super) fn count(&self, session: &[u8]) -> u32 {
-        self.counts.get(session).copied().unwrap_or(0)
+        self.by_session.get(session).map_or(0, |keys| keys.len() as u32)
     }
 
     /// Takes one of the sessions that have got their first key or lost their last one.

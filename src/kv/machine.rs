@@ -102,14 +102,16 @@ impl StateMachine for Store {
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
         // Sessions expire before keys do.
         self.journal.index = context.index();
-        for (session, key) in self.expirations.take_session(name) {
+        let Some(keys) = self.expirations.take_session(name) else { return };
+        let session = Key::new(name);
+        for (key, ()) in keys.iter() {
             match name.starts_with(LEASE_PREFIX) {
-                true => self.remove_with_lease(key.clone(), session),
+                true => self.remove_with_lease(key.clone(), session.clone()),
                 false => drop(self.remove(key.bytes())),
             }
-            self.expired.push(key);
-            context.count_steps(1);
+            self.expired.push(key.clone());
         }
+        context.count_steps(keys.len());
     }
 }
 

@@ -137,13 +137,16 @@ impl State {
     /// below `from`.
     #[must_use]
     pub fn key_of_session(&self, name: &[u8], from: &[u8]) -> Option<&[u8]> {
-        self.machine.expirations.key_of(name, from).map(Key::bytes)
+        self.machine.expirations.keys_of(name, from).next().map(Key::bytes)
     }
 
     /// The keys of the session of this name, in order.
     #[cfg(feature = "etcd")]
-    pub(crate) fn session_keys<'a>(&'a self, name: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-        self.machine.expirations.of_session(name).map(|(_, key)| key.bytes())
+    pub(crate) fn session_keys<'a>(
+        &'a self,
+        name: &[u8],
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.machine.expirations.keys_of(name, b"").map(Key::bytes)
     }
 
     /// How many keys there are.

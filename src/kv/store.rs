@@ -199,20 +199,19 @@ impl Store {
 
     /// Removes `key` and returns whether it existed.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
-        let Some(record) = self.take(key) else { return false };
+        let Some(record) = self.map.remove(&Sought::new(key)) else { return false };
+        self.subtract(key, &record);
         self.journal.skip(key);
         self.expirations.clear(key);
         record.value.discard(&mut self.garbage);
         true
     }
 
-    /// Removes `key` from the map, but not from the expirations.
-    fn take(&mut self, key: &[u8]) -> Option<Record> {
-        let record = self.map.remove(&Sought::new(key))?;
+    /// Takes a key that was removed out of the hash and the size.
+    fn subtract(&mut self, key: &[u8], record: &Record) {
         self.sum = self.sum.wrapping_sub(record.element(key));
         self.sum = self.sum.wrapping_sub(creation_element(key, record.stored()));
         self.bytes -= key.len() as u64 + record.value.size();
-        Some(record)
     }
 
     /// Removes the first keys from `from` up to `to`, `most` of them, and returns whether there were

@@ -181,6 +181,11 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     pub(crate) fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         // If the key doesn't exist, no node may be copied.
         self.get(key)?;
+        self.remove_present(key)
+    }
+
+    /// The same in half the time, for a key that is known to exist.
+    pub(crate) fn remove_present<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         let root = self.root.as_mut()?;
         let removed = root.remove(key)?;
         self.len -= 1;

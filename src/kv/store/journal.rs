@@ -190,7 +190,8 @@ impl Store {
     /// Removes a key that [no longer expires](super::Expirations::take_session) with this lease, and records
     /// that. It seeks the key only once, since one entry may do this for very many.
     pub(in crate::kv) fn remove_with_lease(&mut self, key: Key, lease: Key) {
-        let Some(mut record) = self.take(key.bytes()) else { return };
+        let Some(mut record) = self.map.remove_present(&Sought::new(key.bytes())) else { return };
+        self.subtract(key.bytes(), &record);
         if record.value.map().is_some() {
             std::mem::replace(&mut record.value, Value::new(b"")).discard(&mut self.garbage);
         }

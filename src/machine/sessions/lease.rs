@@ -26,9 +26,9 @@ const MAX_LEASE_KEYS: u32 = 1 << 17;
 /// How many leases there may be for each session that the settings allow.
 const LEASES_PER_SESSION: u64 = 16;
 
-/// What a lease takes in memory, without its keys.
+/// What a lease takes in memory, with the smallest index of keys but not the keys themselves.
 #[cfg(feature = "server")]
-const LEASE_BYTES: u64 = 512;
+const LEASE_BYTES: u64 = 768;
 
 /// How the names of leases begin.
 pub const LEASE_PREFIX: &[u8] = b"etcd-lease-";

@@ -55,6 +55,8 @@ impl<V: Value> Node<u32, V> {
     }
 }
 
+impl Value for u32 {}
+
 fn filled(keys: impl IntoIterator<Item = u32>) -> Tree<u32, u32> {
     let mut tree = Tree::default();
     for key in keys {
