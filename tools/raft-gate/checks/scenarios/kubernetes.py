@@ -106,7 +106,9 @@ def create_deployment(api: Web) -> None:
 
 
 def count_pods(api: Web) -> int:
-    return len(api.call("GET", f"{CORE}/pods")["items"])
+    """A deletion takes two writes. If a fault stops the second, no kubelet is there to finish."""
+    pods = api.call("GET", f"{CORE}/pods")["items"]
+    return sum("deletionTimestamp" not in pod["metadata"] for pod in pods)
 
 
 def scale(api: Web, number: int) -> None:
