@@ -184,15 +184,15 @@ impl Gate {
         self.settings.timeout
     }
 
-    /// The next changes of this user for the cluster, given the kinds of those that are under way.
+    /// The next changes of this user for the cluster, given how many batches of each kind are under way.
     pub(crate) fn next_change(
         &mut self,
         user: UserId,
-        is_under_way: impl Fn(Kind) -> bool,
+        under_way: impl Fn(Kind) -> usize,
     ) -> Option<Work> {
         let unconfirmed = self.users[user].registry.unconfirmed();
         loop {
-            let mut batch = self.users[user].outbox.next_change(&is_under_way, unconfirmed)?;
+            let mut batch = self.users[user].outbox.next_change(&under_way, unconfirmed)?;
             self.withdraw_unwanted(&mut batch);
             if batch.commands() > 0 {
                 self.counters.changes += 1;

@@ -24,13 +24,14 @@ impl Outbox {
     }
 
     /// The changes that have waited longest. While others of their kind are under way, it pays to wait for
-    /// more that can go with them.
+    /// more that can go with them. But scripts take about as long as a commit, so the leader gets a second
+    /// batch of them to execute meanwhile.
     ///
     /// Changes also wait for the `unconfirmed` subscriptions that came before them. Celery subscribes to a
     /// result and sends its job on another connection at once, and a new leader might get the job first.
     pub(super) fn next_change(
         &mut self,
-        is_under_way: impl Fn(Kind) -> bool,
+        under_way: impl Fn(Kind) -> usize,
         unconfirmed: Option<(u64, u64)>,
     ) -> Option<Batch> {
         if let Some((_, last)) = unconfirmed {
@@ -43,7 +44,8 @@ impl Outbox {
                 return false;
             }
             let is_followed = self.changes.range(at + 1..).any(|next| next.kind == batch.kind);
-            batch.is_closed || batch.is_half_full() || is_followed || !is_under_way(batch.kind)
+            let most = if batch.calls.scripts.is_empty() { 1 } else { 2 };
+            batch.is_closed || batch.is_half_full() || is_followed || under_way(batch.kind) < most
         };
         self.changes.remove(self.changes.iter().enumerate().position(is_due)?)
     }

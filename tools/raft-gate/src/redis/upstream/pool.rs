@@ -131,7 +131,9 @@ impl Pool {
             let upstreams = numbers.clone().map(|number| (number, &self.all[number]));
             let upstreams = upstreams.filter(|(_, upstream)| upstream.kind == kind);
             let busy = upstreams.clone().map(|(_, it)| it).filter(|it| !it.is_idle() && serves(it));
-            let has = |kind| busy.clone().any(|it| it.batch().is_some_and(|it| it.kind == kind));
+            let has = |kind| {
+                busy.clone().filter_map(Upstream::batch).filter(|it| it.kind == kind).count()
+            };
             let (count, direct, executed) =
                 (busy.clone().count(), has(gate::Kind::Direct), has(gate::Kind::Executed));
             // One that has a connection for this user, or else the one that was idle for longest.

@@ -295,7 +295,7 @@ fn changes_wait_for_company_only_behind_those_of_their_kind() {
         let client = store.connect();
         store.give(client, &requests(command));
     }
-    let mut next = || store.gate.next_change(UserId::GATE, |kind| kind == Kind::Direct);
+    let mut next = || store.gate.next_change(UserId::GATE, |kind| (kind == Kind::Direct).into());
     assert!(matches!(next(), Some(Work::Batch(Batch { kind: Kind::Executed, .. }))));
     assert!(next().is_none());
 }

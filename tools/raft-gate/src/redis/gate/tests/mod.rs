@@ -155,7 +155,7 @@ impl Store {
     fn next_work(&mut self) -> Option<Work> {
         let users = [vec![UserId::GATE], self.gate.users.waiting(UserId::GATE)].concat();
         users.into_iter().find_map(|user| {
-            let work = self.gate.next_change(user, |_| false).or_else(|| self.gate.next_read(user));
+            let work = self.gate.next_change(user, |_| 0).or_else(|| self.gate.next_read(user));
             work.inspect(|work| assert_eq!(work.user(), user))
         })
     }

@@ -284,7 +284,7 @@ impl Network {
             match self.dice.below(7) {
                 0 => self.send_part(),
                 1 => {
-                    let work = self.store.gate.next_change(user, |_| false);
+                    let work = self.store.gate.next_change(user, |_| 0);
                     self.questions.extend(work.map(|work| (gate, work)));
                 }
                 2 => {

@@ -100,3 +100,14 @@ fn a_script_that_can_not_be_compiled_is_not_kept() {
     assert!(store.call(client, &["EVAL", "error()", "0"]).starts_with("-ERR "));
     assert_eq!(store.call(client, &["SCRIPT", "EXISTS", &digest("error()")]), "*1\r\n:1\r\n");
 }
+
+#[test]
+fn only_a_batch_with_scripts_is_sent_while_another_is_under_way() {
+    let mut store = Store::new();
+    let [pusher, scripter] = [(); 2].map(|()| store.connect());
+    store.give(pusher, &requests("RPUSH l a"));
+    assert!(store.gate.next_change(UserId::GATE, |_| 1).is_none());
+    store.give(scripter, &requests("EVAL return 0"));
+    assert!(store.gate.next_change(UserId::GATE, |_| 2).is_none());
+    assert!(store.gate.next_change(UserId::GATE, |_| 1).is_some());
+}
