@@ -180,6 +180,20 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.requests.iter().map(|request| &request.tag)
     }
 
+    /// Ends the unwanted requests that [`Dispatcher::send`] would send now. The search for a node goes
+    /// on, or callers with little patience would never get a connection.
+    #[cfg(feature = "tokio")]
+    pub(super) fn abandon(&mut self, is_unwanted: impl Fn(&T) -> bool) {
+        if matches!(self.stage, Stage::Pausing { .. } | Stage::Connecting { .. }) {
+            return;
+        }
+        for at in (self.in_flight..self.requests.len()).rev() {
+            if self.requests[at].sent.is_none() && is_unwanted(&self.requests[at].tag) {
+                self.give_up(at);
+            }
+        }
+    }
+
     /// Whether a request awaits its reply.
     #[doc(hidden)]
     pub const fn awaits_reply(&self) -> bool {

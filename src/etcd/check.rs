@@ -20,11 +20,6 @@ fn check_range(key: &[u8], range_end: &[u8]) -> Result<(), Problem> {
     if key.is_empty() {
         return Err(NO_KEY);
     }
-    check_length(key, range_end)
-}
-
-/// The same for a watch, whose key may be empty: then it begins with the first key.
-pub fn check_length(key: &[u8], range_end: &[u8]) -> Result<(), Problem> {
     if key.len().max(range_end.len()) > MAX_KEY_BYTES as usize {
         let text = format!("a key has at most {MAX_KEY_BYTES} bytes");
         return Err(Problem::new(Code::InvalidArgument, text));

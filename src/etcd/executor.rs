@@ -16,6 +16,9 @@ use crate::model::{LogId, LogTime};
 /// After so many bytes of effects, other work has its turn. A short request can have many.
 const ENOUGH_BYTES: usize = 1 << 20;
 
+/// An answer without its header, and what is left of the budget.
+type Outcome = (Result<Answer, Problem>, Budget);
+
 /// What a write may add to the store.
 #[derive(Clone, Copy, Debug)]
 pub struct Environment {
@@ -40,10 +43,10 @@ pub fn execute(
         let before = transactions.any(has_several).then(|| store.clone());
         let target = Target::Write(store, log, environment);
         let (answer, budget) = run(target, context.common, request, Budget::WHOLE);
-        if let Some(before) = before.filter(|_| answer.code != 0) {
+        if let Some(before) = before.filter(|_| answer.is_err()) {
             (*store, *log) = (before, EffectLog::default());
         }
-        (encode(&answer), budget.is_much_spent() || log.len() > ENOUGH_BYTES)
+        (encode(answer, context.common), budget.is_much_spent() || log.len() > ENOUGH_BYTES)
     })
 }
 
@@ -51,16 +54,25 @@ pub fn execute(
 /// work for that.
 #[must_use]
 pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<Vec<u8>> {
-    let budget = if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE };
-    let (answer, budget) = run(Target::Read(&state.machine), state, request, budget);
-    (!(is_on_event_loop && budget.is_exhausted)).then(|| encode(&answer))
+    read_with(state, is_on_event_loop, |budget| {
+        run(Target::Read(&state.machine), state, request, budget)
+    })
 }
 
-fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> (Answer, Budget) {
+/// Gives a read its budget, and encodes its answer.
+pub(super) fn read_with(
+    state: &State,
+    is_on_event_loop: bool,
+    read: impl FnOnce(Budget) -> Outcome,
+) -> Option<Vec<u8>> {
+    let (answer, budget) = read(if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE });
+    (!(is_on_event_loop && budget.is_exhausted)).then(|| encode(answer, state))
+}
+
+fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> Outcome {
     let is_lone = request.is_lone;
     let mut run = Run { target, common, budget, is_lone, is_partial: false, deleted: 0 };
-    let answer = answer(&mut run, request).unwrap_or_else(Answer::from);
-    (Answer { header: header_of(common.applied()), ..answer }, run.budget)
+    (answer(&mut run, request), run.budget)
 }
 
 fn answer(run: &mut Run<'_>, request: &Request) -> Result<Answer, Problem> {
@@ -81,7 +93,9 @@ pub(crate) fn header_of(id: LogId) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, raft_term, ..ResponseHeader::default() })
 }
 
-pub(super) fn encode(answer: &Answer) -> Vec<u8> {
+fn encode(answer: Result<Answer, Problem>, common: &Common) -> Vec<u8> {
+    let answer =
+        Answer { header: header_of(common.applied()), ..answer.unwrap_or_else(Answer::from) };
     let mut out = Vec::with_capacity(1 + answer.encoded_len());
     out.push(EXECUTED_ANSWER);
     answer.encode(&mut out).expect("a vector has room");

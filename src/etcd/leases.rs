@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::executor::{encode, header_of};
+use super::executor::read_with;
 use super::problem::Problem;
 use super::range::Budget;
 use super::{Answer, Request, lease_of, session_name};
@@ -47,15 +47,14 @@ pub fn read_leases(
     owner: Option<&str>,
     is_on_event_loop: bool,
 ) -> Option<Vec<u8>> {
-    let mut budget = if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE };
-    let mut answer = Answer::default();
-    let read = match &request.lease {
-        Some(query) => lease(state, now, query, &mut budget).map(|it| answer.lease = Some(it)),
-        None => ids(state, owner, &mut budget).map(|ids| answer.leases = ids),
-    };
-    let answer = read.map_or_else(Answer::from, |()| answer);
-    let answer = Answer { header: header_of(state.applied()), ..answer };
-    (!(is_on_event_loop && budget.is_exhausted)).then(|| encode(&answer))
+    read_with(state, is_on_event_loop, |mut budget| {
+        let mut answer = Answer::default();
+        let read = match &request.lease {
+            Some(query) => lease(state, now, query, &mut budget).map(|it| answer.lease = Some(it)),
+            None => ids(state, owner, &mut budget).map(|ids| answer.leases = ids),
+        };
+        (read.map(|()| answer), budget)
+    })
 }
 
 fn lease(

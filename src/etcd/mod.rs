@@ -10,7 +10,7 @@ mod range;
 mod request;
 mod txn;
 
-pub use check::{check_length, is_bounded};
+pub use check::is_bounded;
 pub use executor::{Environment, execute, read};
 pub use leases::{Lease, LeaseQuery, read_leases};
 pub use request::{

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::check::{check_length, fields, is_bounded};
+use super::check::{fields, is_bounded};
 use super::leases::{Lease, LeaseQuery};
 use super::messages::{
     CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use super::problem::Problem;
 use crate::kv::effect::EXECUTED_ANSWER;
-use crate::kv::{KeyEnd, KeyRange, LEASE_PREFIX};
+use crate::kv::{KeyEnd, KeyRange, LEASE_PREFIX, MAX_KEY_BYTES};
 
 /// The longest request of a client, as in etcd.
 pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
@@ -86,7 +86,12 @@ impl Poll {
         let is_short =
             encoded.len() <= MAX_POLL_BYTES && fields(&encoded).nth(MAX_SPANS + 3).is_none();
         let poll = is_short.then(|| Poll::decode(encoded).ok())??;
-        poll.spans.iter().all(|it| check_length(&it.key, &it.range_end).is_ok()).then_some(poll)
+        // A span that ends with the longest key has an end of one more byte.
+        let most = MAX_KEY_BYTES as usize;
+        poll.spans
+            .iter()
+            .all(|it| it.key.len() <= most && it.range_end.len() <= most + 1)
+            .then_some(poll)
     }
 }
 

@@ -326,7 +326,7 @@ impl AsyncClient {
         self.submit(ask, None, deadline).await
     }
 
-    /// Hands a request to the task, which carries it out whether this future is dropped or not.
+    /// Hands a request to the task, which doesn't send it, or send it again, once this future is dropped.
     async fn submit(
         &self,
         ask: Ask,

@@ -37,6 +37,7 @@ pub(super) async fn serve(
 ) {
     let (mut jobs, mut dialing, mut has_clients) = (Vec::new(), None, true);
     loop {
+        dispatcher.abandon(|waiter| waiter.outcome.is_closed());
         if let Some(to) = dispatcher.send(clock.now()) {
             // Looking up a name blocks.
             dialing = Some(spawn_blocking(move || dial(&to.address, clock.instant(to.until))));
@@ -53,7 +54,7 @@ pub(super) async fn serve(
         tokio::select! {
             count = queue.recv_many(&mut jobs, room), if has_clients && room > 0 => {
                 has_clients = count > 0;
-                for (run, waiter) in jobs.drain(..).filter(|(_, it)| !it.outcome.is_closed()) {
+                for (run, waiter) in jobs.drain(..) {
                     dispatcher.start(run, waiter);
                 }
             }

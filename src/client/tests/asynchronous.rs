@@ -67,7 +67,8 @@ async fn a_silent_node_leaves_each_write_unknown_at_its_deadline() {
 
 /// The first write is dropped, and stays unanswered until the window is full.
 #[tokio::test]
-async fn a_dropped_write_keeps_its_number_and_holds_the_window_until_it_is_answered() {
+async fn a_dropped_write_keeps_its_number_and_holds_the_window_while_in_flight_and_is_not_sent_again()
+ {
     let (arrived, arrival) = tokio::sync::oneshot::channel();
     let (mut arrived, mut is_cut) = (Some(arrived), false);
     let node = by_number(move |number| match number {
@@ -85,10 +86,11 @@ async fn a_dropped_write_keeps_its_number_and_holds_the_window_until_it_is_answe
     let (mut used, mut attempts_of_first) = (BTreeSet::new(), 0);
     for (number, lowest, _) in node.requests().iter().filter_map(numbers) {
         attempts_of_first += u32::from(number == 1);
-        assert!(lowest == 1 || attempts_of_first == 2, "{number} with {lowest}");
+        assert!(lowest == 1 || used.contains(&SESSION_WINDOW), "{number} with {lowest}");
         assert!(number < lowest + SESSION_WINDOW, "{number} with {lowest}");
         used.insert(number);
     }
+    assert_eq!(attempts_of_first, 1);
     assert!(used.into_iter().eq(1..=2 * SESSION_WINDOW + 1));
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raft_node::kv::{Action, TransactionBuilder};
+use rustix::process::Signal;
 
 use super::etcd::Client;
 use super::{Gate, PATIENT, start};
@@ -140,6 +141,36 @@ fn waiters_get_a_lock_in_their_order_also_after_an_election() {
     assert!(number(&locked, "revision") >= number(&unlocked, "revision"), "it has waited");
     assert_contains(&expiring.answer(), &["mutex: session is expired"]);
     assert_contains(&compete(&gate, "lock/lock", 3, "").answer(), &["requested lease not found"]);
+}
+
+#[test]
+fn a_gate_takes_back_the_keys_of_its_waiters_but_no_lock_that_one_has_got_elsewhere() {
+    let (cluster, gate) = start_lone();
+    let (mut client, mut paused) = (Client::connect(&gate), Gate::start(&cluster));
+    [1, 2, 26].into_iter().for_each(|lease| grant(&mut client, lease, 3600));
+    assert_eq!(field(&compete(&gate, "lock/lock", 1, "").answer(), "key"), Some(JOB_1));
+
+    // The call that has put a key last takes it back.
+    let _first = compete(&gate, "lock/lock", 2, "");
+    wait_for_candidates(&mut client, 2);
+    let second = compete(&gate, "lock/lock", 2, "");
+    wait_until("its put", || client.ask("kv/range", CANDIDATES).contains(r#""version":"2""#));
+    drop(second);
+    wait_for_candidates(&mut client, 1);
+
+    let given_up = compete(&paused, "lock/lock", 26, "");
+    wait_for_candidates(&mut client, 2);
+    let _stopped = compete(&paused, "lock/lock", 2, "");
+    wait_for_candidates(&mut client, 3);
+    paused.process.signal(Signal::STOP);
+    let mut retry = compete(&gate, "lock/lock", 26, "");
+    client.ask("lock/unlock", &format!(r#"{{"key":"{JOB_1}"}}"#));
+    assert_eq!(field(&retry.answer(), "key"), Some(JOB_1A));
+    drop(given_up);
+    paused.process.signal(Signal::CONT);
+    paused.process.shut_down();
+    let left = client.ask("kv/range", CANDIDATES);
+    assert_eq!((field(&left, "key"), field(&left, "count")), (Some(JOB_1A), Some("1")), "{left}");
 }
 
 #[test]

@@ -93,6 +93,21 @@ fn a_change_of_a_redis_client_is_reported_without_the_previous_value() {
 }
 
 #[test]
+fn a_watch_of_the_longest_key_catches_up_together_with_another() {
+    let (_cluster, gate) = start(&PATIENT);
+    let [mut client, mut stream] = [&gate; 2].map(Client::connect);
+    let longest = format!(r#""key":"{}YQ==""#, "YWFh".repeat(1365));
+    let put = client.ask_for("revision", "kv/put", &format!("{{{longest}}}"));
+    let from = field(&put, "revision").expect("it was written");
+    // The first watch may get a poll of its own.
+    let watches =
+        [KEY, KEY, &longest].map(|key| create(&format!(r#"{key},"start_revision":{from}"#)));
+    stream.send("watch", &watches.concat());
+    let messages = [(); 4].map(|()| stream.wait_for("{"));
+    assert_contains(&messages[3], &[&longest]);
+}
+
+#[test]
 fn a_watch_ends_when_its_user_may_no_longer_read_its_keys_and_others_go_on() {
     let (cluster, gate, [bot, _]) = users::start(&tool("raft-gate"));
     let login = format!("Authorization: {bot}\r\n");

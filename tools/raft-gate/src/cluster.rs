@@ -53,6 +53,11 @@ impl Cluster {
         self.id.load(Ordering::Relaxed)
     }
 
+    /// Takes the id from a node's status, unless it is known.
+    pub(crate) fn learn_id(&self, status: &StatusReply) {
+        let _ = self.id.compare_exchange(0, id_in(status), Ordering::Relaxed, Ordering::Relaxed);
+    }
+
     /// Starts to look at the cluster regularly, and logs when that changes what clients can do.
     pub(crate) fn watch(
         cluster: Arc<Cluster>,
@@ -90,8 +95,7 @@ impl Cluster {
 
     fn answered(&self, status: &StatusReply, expected: Option<&str>, told: Told) -> Told {
         let (name, level) = (status.cluster_name.as_str(), status.feature_level);
-        let id = status.cluster.map_or(0, |cluster| (cluster.0 >> 65) as u64);
-        let level = self.level_of(id, level);
+        let level = self.level_of(id_in(status), level);
         let is_outdated = level < self.needed_level;
         let was_outdated = self.is_outdated.swap(is_outdated, Ordering::Relaxed);
         let now = if is_outdated { Told::Outdated } else { Told::Serves };
@@ -141,6 +145,10 @@ impl Cluster {
         }
         failure
     }
+}
+
+fn id_in(status: &StatusReply) -> u64 {
+    status.cluster.map_or(0, |cluster| (cluster.0 >> 65) as u64)
 }
 
 /// The clients that don't log in. They act as the gate's own user.

@@ -8,7 +8,8 @@ use raft_node::config;
 use raft_node::etcd::problem::Problem;
 
 use super::header::Terms;
-use super::members::Members;
+use super::members::{Members, Reached};
+use super::places::Places;
 use super::upstream::Upstreams;
 use super::watch::Watches;
 use crate::cluster::Cluster;
@@ -18,6 +19,12 @@ pub(super) const VERSION: &str = "3.5.13";
 
 /// The messages of one direction of a streaming call. An error is the last one.
 pub(super) type Messages<T> = BoxStream<'static, Result<T, Problem>>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Protocol {
+    Grpc,
+    Json,
+}
 
 /// Who a client is.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
@@ -37,6 +44,8 @@ pub(super) struct Api {
     pub(super) upstreams: Upstreams,
     pub(super) terms: Terms,
     pub(super) members: Members,
+    /// The calls that wait for a lock or an election, or still give up their key.
+    pub(super) candidates: Arc<Places>,
     /// Whether only clients are served that have logged in.
     pub(super) requires_login: bool,
 }
@@ -46,8 +55,7 @@ pub(super) struct Api {
 pub(super) struct Call {
     pub(super) api: Arc<Api>,
     pub(super) user: User,
-    /// The address by which the client has reached this gate.
-    pub(super) host: Option<Arc<str>>,
+    pub(super) reached: Reached,
     /// Whether it has sent `hasleader`.
     pub(super) requires_leader: bool,
 }
@@ -66,6 +74,7 @@ impl Api {
             upstreams: Upstreams::new(options, access),
             terms: Terms::default(),
             members: Members::new(own_url, &settings.etcd_urls),
+            candidates: Places::new(usize::MAX),
             requires_login: settings.require_login,
         })
     }

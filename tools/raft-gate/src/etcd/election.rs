@@ -6,18 +6,18 @@ use std::future::ready;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use raft_node::etcd::Request;
-use raft_node::etcd::problem::{BUSY, Code, Problem, TIMED_OUT};
+use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::api::{Call, Messages};
-use super::lease::RETRY_PAUSE;
+use super::failure::{RETRY_PAUSE, is_transient};
 use super::messages::{
-    CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, Event,
-    EventType, Headed, KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest,
-    LockRequest, LockResponse, ProclaimRequest, PutRequest, RangeRequest, RequestOp,
-    ResponseHeader, SortOrder, SortTarget, TxnRequest, UnlockRequest, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    CampaignRequest, CampaignResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
+    Event, EventType, Headed, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
+    LeaseGrantRequest, LockRequest, LockResponse, ProclaimRequest, PutRequest, RangeRequest,
+    RequestOp, ResponseHeader, SortOrder, SortTarget, TxnRequest, UnlockRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 
 /// The lease of a candidate that names none, as in etcd.
@@ -40,6 +40,15 @@ struct Outcome {
     succeeded: bool,
     /// The first key that each operation has read.
     found: Vec<Option<KeyValue>>,
+}
+
+/// A candidate whose key a call has put.
+struct Enqueued {
+    candidate: LeaderKey,
+    header: Header,
+    /// The revision of that put. It is the candidate's own if the put has created the key.
+    put_at: i64,
+    is_first: bool,
 }
 
 impl Call {
@@ -102,8 +111,11 @@ impl Call {
         lost: &'static str,
     ) -> Result<CampaignResponse, Problem> {
         let (call, (mut client, answer)) = (self.clone(), oneshot::channel());
+        let place = self.api.candidates.take();
         tokio::spawn(async move {
-            let (candidate, header, is_first) = match call.enqueue(request).await {
+            let _place = place;
+            let Enqueued { candidate, header, put_at, is_first } = match call.enqueue(request).await
+            {
                 Ok(enqueued) => enqueued,
                 Err(problem) => return drop(client.send(Err(problem))),
             };
@@ -113,21 +125,18 @@ impl Call {
                 () = client.closed() => Err(TIMED_OUT),
                 won = call.patiently(|| call.await_turn(&candidate, lost)) => won,
             };
-            if won.is_err() {
-                call.withdraw(&candidate).await;
+            let (has_lost, leader) = (won.is_err(), Some(candidate.clone()));
+            let has_left =
+                client.send(won.map(|header| CampaignResponse { header, leader })).is_err();
+            if has_lost || has_left {
+                call.withdraw(&candidate, put_at).await;
             }
-            drop(
-                client.send(won.map(|header| CampaignResponse { header, leader: Some(candidate) })),
-            );
         });
         answer.await.unwrap_or(Err(TIMED_OUT))
     }
 
-    /// Puts a candidate's key. One that exists keeps its place. Also returns whether it is the first.
-    async fn enqueue(
-        &self,
-        request: CampaignRequest,
-    ) -> Result<(LeaderKey, Header, bool), Problem> {
+    /// Puts a candidate's key. One that exists keeps its place.
+    async fn enqueue(&self, request: CampaignRequest) -> Result<Enqueued, Problem> {
         let CampaignRequest { name, mut lease, value } = request;
         if lease == 0 {
             lease =
@@ -136,22 +145,14 @@ impl Call {
         let sign = if lease < 0 { "-" } else { "" };
         let key = [&name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
         let mut candidate = LeaderKey { name, key, rev: 0, lease };
-        let reads =
-            [get(only(&candidate.key)), get(by_creation(&candidate.name, SortOrder::Ascend))];
-        let is_same = Compare {
-            target: CompareTarget::Value.into(),
-            key: candidate.key.clone(),
-            value: value.clone(),
-            ..Compare::default()
-        };
-        let failure = [put(&candidate, value)].into_iter().chain(reads.clone()).collect();
-        let txn = TxnRequest { compare: vec![is_same], success: reads.into(), failure };
-        let Outcome { header, mut found, .. } = self.transact(txn).await?;
-        let mut created = || found.pop().flatten().map_or(0, |kv| kv.create_revision);
-        let first = created();
-        candidate.rev = created();
-        let is_first = first == candidate.rev;
-        Ok((candidate, header, is_first))
+        let first = get(by_creation(&candidate.name, SortOrder::Ascend));
+        let success = vec![put(&candidate, value), get(only(&candidate.key)), first];
+        let Outcome { header, mut found, .. } =
+            self.transact(TxnRequest { success, ..TxnRequest::default() }).await?;
+        let [first, own] = [(); 2].map(|()| found.pop().flatten().unwrap_or_default());
+        candidate.rev = own.create_revision;
+        let is_first = first.create_revision == candidate.rev;
+        Ok(Enqueued { candidate, header, put_at: own.mod_revision, is_first })
     }
 
     /// Waits until no earlier candidate is left. Each watches only the one before it.
@@ -173,10 +174,42 @@ impl Call {
         }
     }
 
-    async fn withdraw(&self, candidate: &LeaderKey) {
+    /// Deletes a candidate's key, unless the client may hold the lock by another call with the same lease:
+    /// one that has put the key later, or one that has created it, if it is the first.
+    async fn withdraw(&self, candidate: &LeaderKey, put_at: i64) {
+        let mut deletion = delete(&candidate.key);
+        if put_at != candidate.rev {
+            let RangeRequest { key, range_end, .. } =
+                by_creation(&candidate.name, SortOrder::Ascend);
+            let is_first = Compare {
+                target: CompareTarget::Create.into(),
+                result: CompareResult::Greater.into(),
+                key,
+                range_end,
+                create_revision: candidate.rev - 1,
+                ..Compare::default()
+            };
+            let txn = TxnRequest {
+                compare: vec![is_first],
+                success: Vec::new(),
+                failure: vec![deletion],
+            };
+            deletion = RequestOp { request_txn: Some(txn), ..RequestOp::default() };
+        }
+        let is_unchanged = Compare {
+            target: CompareTarget::Mod.into(),
+            key: candidate.key.clone(),
+            mod_revision: put_at,
+            ..Compare::default()
+        };
+        let txn = TxnRequest {
+            compare: vec![is_unchanged],
+            success: vec![deletion],
+            failure: Vec::new(),
+        };
         for _ in 0..MAX_WITHDRAWALS {
-            match self.if_standing(candidate, delete(&candidate.key)).await {
-                Err(problem) if is_passing(&problem) => sleep(RETRY_PAUSE).await,
+            match self.transact(txn.clone()).await {
+                Err(problem) if is_transient(&problem) => sleep(RETRY_PAUSE).await,
                 _ => return,
             }
         }
@@ -207,7 +240,7 @@ impl Call {
     {
         loop {
             match attempt().await {
-                Err(problem) if is_passing(&problem) && !self.requires_leader => {}
+                Err(problem) if is_transient(&problem) && !self.requires_leader => {}
                 ended => return ended,
             }
             sleep(RETRY_PAUSE).await;
@@ -273,11 +306,6 @@ impl Call {
 
 fn problem(text: &'static str) -> Problem {
     Problem::new(Code::Unknown, text)
-}
-
-/// Whether a later attempt may succeed.
-fn is_passing(problem: &Problem) -> bool {
-    problem.is_outage() || problem.text == BUSY.text
 }
 
 fn only(key: &Bytes) -> RangeRequest {

@@ -1,7 +1,6 @@
 //! The errors of etcd for requests to the cluster that have failed.
 
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_node::client::{Failure, Reason};
 use raft_node::etcd::problem::{
@@ -11,10 +10,15 @@ use raft_node::kv::CommandRefusal;
 use raft_node::wire::{HelloRefusal, RefusalCode};
 
 use super::api::{Call, User};
+use super::seldom::Seldom;
 
-/// A certificate that the nodes don't let act as its user is logged once in this time.
-const REPEAT: Duration = Duration::from_secs(10);
-static DENIAL_LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
+/// The pause before a request is repeated. Most have already waited for their timeout by then.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Whether a request may succeed if it is repeated.
+pub(super) fn is_transient(problem: &Problem) -> bool {
+    problem.code == Code::Unavailable || *problem == BUSY
+}
 
 /// The error of etcd for a request to the cluster that has failed.
 pub(super) fn problem_of(failure: Failure) -> Problem {
@@ -58,9 +62,8 @@ impl Call {
         let is_unknown = failure.is_by_unknown_user();
         match problem_of(failure) {
             _ if is_unknown => {
-                let mut logged = DENIAL_LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
-                if logged.is_none_or(|at| at.elapsed() >= REPEAT) {
-                    *logged = Some(Instant::now());
+                static CERTIFICATE_DENIED: Seldom = Seldom::new();
+                if CERTIFICATE_DENIED.is_due() {
                     log::warn!(user = &**user, reason; "certificate_denied");
                 }
                 DENIED

@@ -47,7 +47,7 @@ impl Call {
     pub(super) fn header(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
         let (api, cluster_id) = (&self.api, self.api.cluster.id());
         let raft_term = if term == 0 { 0 } else { api.terms.tell(cluster_id, term) };
-        let member_id = api.members.own_id(self.host.as_deref());
+        let member_id = api.members.own_id(&self.reached);
         Some(ResponseHeader { cluster_id, member_id, revision, raft_term })
     }
 
@@ -55,13 +55,14 @@ impl Call {
     /// one. All calls that wait meanwhile share the next request to the cluster.
     pub(super) async fn confirmed_term(&self) -> Option<u64> {
         let needed = Instant::now();
-        let mut confirmed = self.api.terms.confirmed.lock().await;
-        if confirmed.is_none_or(|(began, _)| began <= needed) {
-            let began = Instant::now();
-            let term = timeout(MAX_CONFIRMATION_TIME, self.ask_for_term()).await;
-            *confirmed = Some((began, term.ok().flatten()));
-        }
-        confirmed.and_then(|(_, term)| term)
+        let confirm = async {
+            let mut confirmed = self.api.terms.confirmed.lock().await;
+            if confirmed.is_none_or(|(began, _)| began <= needed) {
+                *confirmed = Some((Instant::now(), self.ask_for_term().await));
+            }
+            confirmed.and_then(|(_, term)| term)
+        };
+        timeout(MAX_CONFIRMATION_TIME, confirm).await.ok().flatten()
     }
 
     /// Unlike a read of keys, this needs no permission.

@@ -38,6 +38,10 @@ impl Call {
         };
         let mut answer = answer.checked()?;
         let ResponseHeader { revision, raft_term, .. } = answer.header.ok_or_else(unreadable)?;
+        // The cluster has answered before the gate's regular look at it.
+        if self.api.cluster.id() == 0 {
+            let _ = Box::pin(self.node_status(&self.api.upstreams.own)).await;
+        }
         answer.header = self.header(revision, raft_term);
         Ok(answer)
     }

@@ -16,6 +16,7 @@ use raft_node::wire::ReplyBody;
 use tokio::time::{Instant, sleep};
 
 use super::api::{Call, Messages};
+use super::failure::RETRY_PAUSE;
 use super::messages::{
     Empty, Headed, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest, LeaseResponse,
     LeaseTimeToLiveResponse, ResponseHeader,
@@ -29,9 +30,6 @@ const MAX_RENEWALS: usize = 512;
 
 /// How long a keepalive is retried without a leader, as in etcd. Then its client tries another gate.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
-
-/// The pause before a request is retried that has found no leader.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Grants of the same id may read the same log time. They open their sessions up to this many nanoseconds
 /// before it, so that one doesn't count as a repetition of the other.

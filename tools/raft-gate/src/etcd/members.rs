@@ -1,10 +1,12 @@
 //! The gates, which etcd's clients take for the members of the cluster, and the cluster's state.
 
+use std::sync::Arc;
+
 use raft_node::client::Ask;
 use raft_node::etcd::problem::{Code, NO_LEADER, Problem};
 use raft_node::wire::{ReplyBody, StatusReply};
 
-use super::api::{Call, VERSION};
+use super::api::{Call, Protocol, VERSION};
 use super::failure::unreadable;
 use super::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, Member,
@@ -21,6 +23,26 @@ pub(super) struct Members {
     own: Gate,
     /// All gates; empty if they aren't configured.
     listed: Vec<Gate>,
+}
+
+/// The addresses at which a client has reached this gate.
+#[derive(Clone)]
+pub(super) struct Reached {
+    /// It certainly belongs to this gate.
+    certain: Arc<str>,
+    /// Another one that the client may need, for a name in a certificate or for a forwarded port.
+    possible: Option<Arc<str>>,
+}
+
+impl Reached {
+    /// `local` is the address of the socket, and `named` the one in the request. Over gRPC that may be of
+    /// another gate: the Go client 3.4 names its first endpoint to all.
+    pub(super) fn new(protocol: Protocol, local: &Arc<str>, named: Option<&str>) -> Reached {
+        match (protocol, named.filter(|named| **named != **local).map(Arc::from)) {
+            (Protocol::Json, Some(certain)) => Reached { certain, possible: None },
+            (_, possible) => Reached { certain: Arc::clone(local), possible },
+        }
+    }
 }
 
 struct Gate {
@@ -48,29 +70,29 @@ impl Members {
         Members { own: Gate::new(&own_url), listed: urls.iter().map(|it| Gate::new(it)).collect() }
     }
 
-    /// `reached` is the address at which the client has just reached this gate, so it is certainly right.
-    fn list(&self, reached: Option<&str>) -> Vec<Member> {
-        match reached {
-            _ if !self.listed.is_empty() => self.listed.iter().map(Gate::member).collect(),
-            Some(reached) => vec![Gate::new(&format!("{}://{reached}", self.own.scheme)).member()],
-            None => vec![self.own.member()],
+    fn list(&self, reached: &Reached) -> Vec<Member> {
+        if !self.listed.is_empty() {
+            return self.listed.iter().map(Gate::member).collect();
         }
+        let url = |address: &str| format!("{}://{address}", self.own.scheme);
+        let mut member = Gate::new(&url(&reached.certain)).member();
+        member.client_urls.extend(reached.possible.as_deref().map(url));
+        vec![member]
     }
 
-    pub(super) fn own_id(&self, reached: Option<&str>) -> u64 {
+    pub(super) fn own_id(&self, Reached { certain, possible }: &Reached) -> u64 {
         let own = &self.own;
-        let reached = reached.unwrap_or(&own.authority);
         let listed = |address: &str| self.listed.iter().find(|it| it.authority == address);
-        match listed(reached).or_else(|| listed(&own.authority)) {
+        match [&**certain, &own.authority].into_iter().chain(possible.as_deref()).find_map(listed) {
             Some(gate) => gate.id,
-            None if reached == own.authority => own.id,
-            None => id_of(&own.scheme, reached),
+            None if **certain == own.authority => own.id,
+            None => id_of(&own.scheme, certain),
         }
     }
 
     /// The id of the gate that stands for the leader at this address: the first one on its host, or
     /// else the first of all. So all gates of a list name the same one.
-    fn leader_id(&self, reached: Option<&str>, leader: &str) -> u64 {
+    fn leader_id(&self, reached: &Reached, leader: &str) -> u64 {
         let near = self.listed.iter().find(|it| host(&it.authority) == host(leader));
         near.or(self.listed.first()).map_or_else(|| self.own_id(reached), |gate| gate.id)
     }
@@ -97,7 +119,7 @@ impl Call {
         }
         // As that of etcd, this header has no revision.
         let header = self.header(0, term.unwrap_or(0));
-        Ok(MemberListResponse { header, members: self.api.members.list(self.host.as_deref()) })
+        Ok(MemberListResponse { header, members: self.api.members.list(&self.reached) })
     }
 
     pub(super) async fn status(&self, _: Empty) -> Result<StatusResponse, Problem> {
@@ -106,7 +128,7 @@ impl Call {
         let leader = status.leader.map(|node| {
             let member = status.configuration.members().iter().find(|member| member.id == node);
             let address = member.map_or("", |member| member.address.as_str());
-            self.api.members.leader_id(self.host.as_deref(), address)
+            self.api.members.leader_id(&self.reached, address)
         });
         let bytes = i64::try_from(status.state_bytes).unwrap_or(i64::MAX);
         Ok(StatusResponse {
@@ -130,7 +152,7 @@ impl Call {
         let header = self.now().await?;
         let status = self.node_status(&*self.upstream().await?).await?;
         let is_full = status.reasons.iter().any(|it| NO_SPACE_REASONS.contains(&it.code.as_str()));
-        let member_id = self.api.members.own_id(self.host.as_deref());
+        let member_id = self.api.members.own_id(&self.reached);
         let alarm = is_full.then_some(AlarmMember { member_id, alarm: AlarmType::Nospace as i32 });
         Ok(AlarmResponse { header, alarms: alarm.into_iter().collect() })
     }
@@ -144,8 +166,33 @@ impl Call {
     /// The status of the node that this upstream is connected to.
     pub(super) async fn node_status(&self, upstream: &Upstream) -> Result<StatusReply, Problem> {
         match upstream.client.ask(Ask::status()).await.map_err(|failure| self.problem(failure))? {
-            ReplyBody::Status(status) => Ok(*status),
+            ReplyBody::Status(status) => {
+                self.api.cluster.learn_id(&status);
+                Ok(*status)
+            }
             _ => Err(unreadable()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gate_is_not_taken_for_the_one_that_a_grpc_client_names() {
+        let urls = ["http://10.0.0.2:1", "http://10.0.0.1:1"].map(String::from);
+        let reached = |protocol| Reached::new(protocol, &"10.0.0.2:1".into(), Some("10.0.0.1:1"));
+        let (grpc, json) = (reached(Protocol::Grpc), reached(Protocol::Json));
+        let alone = Members::new("http://0.0.0.0:1".into(), &[]);
+        assert_eq!(alone.list(&grpc)[0].client_urls, urls);
+        assert_eq!(alone.list(&grpc)[0].id, alone.own_id(&grpc));
+        assert_eq!(alone.list(&json)[0].client_urls, urls[1..]);
+
+        let listed = Members::new("http://0.0.0.0:1".into(), &urls);
+        let ids = Vec::from_iter(listed.list(&grpc).iter().map(|it| it.id));
+        assert_eq!(ids, [listed.own_id(&grpc), listed.own_id(&json)]);
+        let forwarded = Reached::new(Protocol::Grpc, &"172.17.0.2:1".into(), Some("10.0.0.1:1"));
+        assert_eq!(listed.own_id(&forwarded), ids[1]);
     }
 }

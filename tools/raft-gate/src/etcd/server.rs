@@ -13,10 +13,10 @@ mod tests;
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use log::warn;
 use raft_node::client::{Access, Options};
@@ -26,9 +26,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
-use super::api::Api;
+use super::api::{Api, Protocol};
 use super::metrics::Metrics;
 use super::places::{Place, Places};
+use super::seldom::Seldom;
 use crate::cluster::Cluster;
 use crate::exit::Exit;
 
@@ -60,9 +61,6 @@ const HEAD_TIME: Duration = Duration::from_millis(2400);
 /// The pause after a failure to accept a connection.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Each kind of failed connection is logged once in this time.
-const REPEAT: Duration = Duration::from_secs(10);
-
 const MAX_THREADS: usize = 8;
 
 /// The server for clients of etcd.
@@ -82,16 +80,6 @@ struct Shared {
     is_stopping: watch::Sender<bool>,
     handshake_failed: Seldom,
     connection_failed: Seldom,
-}
-
-/// When an event was last logged.
-#[derive(Default)]
-struct Seldom(Mutex<Option<Instant>>);
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Protocol {
-    Grpc,
-    Json,
 }
 
 impl Etcd {
@@ -122,8 +110,8 @@ impl Etcd {
             short_bytes: Places::new(MAX_SHORT_BYTES),
             long_bytes: Places::new(MAX_LONG_BYTES),
             is_stopping: watch::Sender::new(false),
-            handshake_failed: Seldom::default(),
-            connection_failed: Seldom::default(),
+            handshake_failed: Seldom::new(),
+            connection_failed: Seldom::new(),
         });
         tokio::spawn(Arc::clone(&shared).accept(listener, threads.clone()));
         Ok(Etcd(shared))
@@ -138,9 +126,9 @@ impl Etcd {
         self.0.is_stopping.send_replace(true);
     }
 
-    /// Whether every call is answered.
+    /// Whether every call is answered, and those that waited for a lock have given up their keys.
     pub(crate) fn has_stopped(&self) -> bool {
-        self.0.metrics.connections.taken() == 0
+        self.0.metrics.connections.taken() == 0 && self.0.api.candidates.taken() == 0
     }
 
     /// The sessions that the gate has opened for the changes of clients.
@@ -213,21 +201,16 @@ impl Shared {
         async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
     }
 
+    /// Whether messages take so much memory that clients which read may soon be refused or slowed down.
+    fn is_short_of_memory(&self) -> bool {
+        self.short_bytes.taken() > MAX_SHORT_BYTES / 2
+            || self.long_bytes.taken() > MAX_LONG_BYTES / 2
+            || self.api.watches.is_short_of_memory()
+    }
+
     /// Reserves the memory of a message.
     fn reserve(&self, bytes: usize) -> Option<Place> {
         let is_short = bytes <= SHORT_MESSAGE_BYTES;
         if is_short { &self.short_bytes } else { &self.long_bytes }.take_many(bytes)
-    }
-}
-
-impl Seldom {
-    /// Whether the event is to be logged now.
-    fn is_due(&self) -> bool {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = last.is_none_or(|last| last.elapsed() >= REPEAT);
-        if is_due {
-            *last = Some(Instant::now());
-        }
-        is_due
     }
 }

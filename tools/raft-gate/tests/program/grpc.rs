@@ -171,3 +171,25 @@ async fn a_client_that_withholds_flow_control_is_disconnected() {
     assert_eq!(response.status(), 200);
     gate.wait_for_output("client_expelled");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_stream_that_is_not_read_does_not_end_its_connection() {
+    let (file, mut cluster) = cluster();
+    let mut gate = Gate::start_for_etcd(&(file + "[Gate]\nTimeout = 200ms\n")).serving();
+    let mut client = Client::connect(&mut gate).await;
+    let (watch, mut requests) = client.open("etcdserverpb.Watch/Watch", "").await;
+    requests.send_data(vec![0, 0, 0, 0, 5, 10, 3, 10, 1, b'a'].into(), true).unwrap();
+    let mut body = watch.await.unwrap().into_body();
+    body.data().await.unwrap().unwrap();
+    cluster.put(b"a", &vec![7; 200_000]).unwrap();
+    let mut read = body.data().await.unwrap().unwrap().len();
+    // By the time that this client has missed its deadline, the stream would have missed its own.
+    let mut slow = gate.connect();
+    slow.send("POST /v3/kv/put HTTP/1.1\r\nContent-Length: 1\r\n\r\n");
+    assert_eq!(slow.rest(), b"");
+    while read < 200_000 {
+        let used = body.flow_control().used_capacity();
+        body.flow_control().release_capacity(used).unwrap();
+        read += body.data().await.unwrap().unwrap().len();
+    }
+}

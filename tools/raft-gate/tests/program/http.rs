@@ -3,7 +3,8 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use crate::support::{Client, Gate, PUT, cluster, post, wait_for};
+use crate::support::lone_node::{Begin, free_port, start_from};
+use crate::support::{Client, Gate, PUT, cluster, file, post, wait_for};
 
 const MAX_BODY_BYTES: usize = 2 << 20;
 
@@ -122,6 +123,19 @@ fn streams_take_several_requests() {
     let answer = client.answer().1;
     let ends: Vec<_> = answer.lines().filter_map(|line| line.split("},").nth(1)).collect();
     assert_eq!(ends, [r#""ID":"5","TTL":"600"}}"#, r#""ID":"6"}}"#]);
+}
+
+#[test]
+fn the_first_answer_names_the_cluster() {
+    let file = file(free_port(), "", "");
+    let mut gate = Gate::start_for_etcd(&file);
+    let mut client = gate.connect();
+    start_from(&file, Begin::Together);
+    let (_, answer) = wait_for("an answer", || {
+        client.send(&post("kv/put", "", PUT));
+        Some(client.answer()).filter(|(status, _)| *status == 200)
+    });
+    assert!(answer.contains("cluster_id"), "{answer}");
 }
 
 #[test]

@@ -26,6 +26,7 @@ pub(super) const STOPPED: Problem = Problem {
     text: std::borrow::Cow::Borrowed("etcdserver: server stopped"),
 };
 
+type Deadline = fn(&Peer) -> Option<Place>;
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 pub(super) type Response = hyper::Response<Body>;
 
@@ -55,7 +56,7 @@ impl Answers {
         if self.protocol == Protocol::Json {
             return self.page(json::CONTENT_TYPE, answer.map(|it| json::encode(&it)));
         }
-        match answer.and_then(|it| self.unsent(grpc::encode(&it))) {
+        match answer.and_then(|it| self.unsent(grpc::encode(&it), Peer::deadline)) {
             Ok(bytes) => {
                 let frames = [Frame::data(bytes), Frame::trailers(grpc::status(None))];
                 streamed(grpc::CONTENT_TYPE, stream::iter(frames))
@@ -66,7 +67,7 @@ impl Answers {
 
     /// An answer with a known length.
     pub(super) fn page(self, kind: &'static str, page: Result<Vec<u8>, Problem>) -> Response {
-        match page.and_then(|page| self.unsent(page)) {
+        match page.and_then(|page| self.unsent(page, Peer::deadline)) {
             Ok(bytes) => response(kind, Full::new(bytes).boxed_unsync()),
             Err(problem) => self.error(&problem),
         }
@@ -102,13 +103,13 @@ impl Answers {
 
     /// Sends each message in a frame of its own, since clients of the JSON API parse each chunk alone.
     pub(super) fn all<A: Message + Json + 'static>(self, messages: Messages<A>) -> Response {
-        let (kind, encode): (_, fn(&A) -> _) = match self.protocol {
-            Protocol::Grpc => (grpc::CONTENT_TYPE, |it| grpc::encode(it)),
-            Protocol::Json => (json::CONTENT_TYPE, |it| json::encode_streamed(it)),
+        let (kind, encode, deadline): (_, fn(&A) -> _, Deadline) = match self.protocol {
+            Protocol::Grpc => (grpc::CONTENT_TYPE, |it| grpc::encode(it), Peer::lenient_deadline),
+            Protocol::Json => (json::CONTENT_TYPE, |it| json::encode_streamed(it), Peer::deadline),
         };
         let next = move |state: Option<(Answers, Messages<A>)>| async move {
             let (answers, mut messages) = state?;
-            match messages.next().await.map(|message| answers.unsent(encode(&message?))) {
+            match messages.next().await.map(|message| answers.unsent(encode(&message?), deadline)) {
                 Some(Ok(bytes)) => Some((Frame::data(bytes), Some((answers, messages)))),
                 end => Some((answers.last_frame(end.and_then(Result::err))?, None)),
             }
@@ -128,10 +129,10 @@ impl Answers {
     }
 
     /// Counts the bytes as memory, and gives the client a deadline to read them.
-    fn unsent(&self, bytes: Vec<u8>) -> Result<Bytes, Problem> {
+    fn unsent(&self, bytes: Vec<u8>, deadline: Deadline) -> Result<Bytes, Problem> {
         // Unlike `BUSY`, this error says that the call may have taken effect.
         let memory = self.peer.shared.reserve(bytes.len()).ok_or(TIMED_OUT)?;
-        Ok(Bytes::from_owner(Unsent { bytes, _memory: memory, _deadline: self.peer.deadline() }))
+        Ok(Bytes::from_owner(Unsent { bytes, _memory: memory, _deadline: deadline(&self.peer) }))
     }
 
     fn count_error(&self) {

@@ -47,11 +47,15 @@ pub(super) struct Peer {
     pub(super) shared: Arc<Shared>,
     /// The user of calls without a token.
     pub(super) user: User,
+    /// The gate's address on this connection.
+    pub(super) local: Arc<str>,
     /// Whether the connection is beyond the limit.
     pub(super) is_refused: bool,
     /// The messages that the client hasn't fully sent or read: those begun in an even period of patience,
     /// and in an odd one. This saves a timer for each message.
     unfinished: [Arc<Places>; 2],
+    /// The same for the unread messages of gRPC streams, which share the connection with other calls.
+    unread: [Arc<Places>; 2],
     period: AtomicUsize,
 }
 
@@ -61,11 +65,19 @@ impl Peer {
         self.unfinished[self.period.load(Ordering::Relaxed) % 2].take()
     }
 
+    /// The same, but only if the gate is short of memory.
+    pub(super) fn lenient_deadline(&self) -> Option<Place> {
+        self.unread[self.period.load(Ordering::Relaxed) % 2].take()
+    }
+
     /// Ends when the client has missed a deadline.
     async fn too_slow(&self) {
         for next in 1.. {
             sleep(self.shared.patience).await;
-            if self.unfinished[next % 2].taken() > 0 {
+            let is_late = |messages: &[Arc<Places>; 2]| messages[next % 2].taken() > 0;
+            if is_late(&self.unfinished)
+                || is_late(&self.unread) && self.shared.is_short_of_memory()
+            {
                 return;
             }
             self.period.store(next, Ordering::Relaxed);
@@ -80,6 +92,8 @@ pub(super) async fn serve(
     client: SocketAddr,
     is_refused: bool,
 ) {
+    let Ok(local) = stream.local_addr() else { return };
+    let local = SocketAddr::new(local.ip().to_canonical(), local.port()).to_string().into();
     let lifetime = |usual| if is_refused { REFUSAL_TIME } else { usual };
     let open = timeout(lifetime(IDLE_TIME), Socket::open(stream, shared.certificate.as_ref()));
     let opened = tokio::select! {
@@ -93,8 +107,9 @@ pub(super) async fn serve(
         }
         _ => return,
     };
-    let unfinished = [(); 2].map(|()| Places::new(usize::MAX));
-    let peer = Arc::new(Peer { shared, user, is_refused, unfinished, period: AtomicUsize::new(0) });
+    let [unfinished, unread] = [(); 2].map(|()| [(); 2].map(|()| Places::new(usize::MAX)));
+    let period = AtomicUsize::new(0);
+    let peer = Arc::new(Peer { shared, user, local, is_refused, unfinished, unread, period });
     tokio::select! {
         biased;
         served = serve_requests(&peer, socket) => {

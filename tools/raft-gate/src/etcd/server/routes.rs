@@ -19,6 +19,7 @@ use super::requests::Requests;
 use super::{CALL_BYTES, Protocol, grpc, json};
 use crate::etcd::api::{Call, Messages, User, VERSION};
 use crate::etcd::fields::Json;
+use crate::etcd::members::Reached;
 use crate::etcd::messages::WatchRequest;
 use crate::files::certificate_metrics;
 use crate::metrics::prometheus;
@@ -123,7 +124,7 @@ pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<
     let answers = Answers { peer: Arc::clone(peer), protocol, place };
     let handler = if answers.place.is_some() { handler(&head, protocol) } else { Err(BUSY) };
     match handler {
-        Ok(handler) => handler(Exchange { call: call(peer, &head), requests, answers }),
+        Ok(handler) => handler(Exchange { call: call(peer, &head, protocol), requests, answers }),
         Err(problem) => refuse(requests, answers, problem).boxed(),
     }
 }
@@ -162,7 +163,7 @@ fn not_served(path: &str, name: Option<&str>) -> Problem {
 }
 
 /// What the headers say about the client. The JSON API has gRPC's metadata with a prefix.
-fn call(peer: &Peer, head: &Parts) -> Call {
+fn call(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
     const TOKEN: [HeaderName; 3] = [
         HeaderName::from_static("token"),
         AUTHORIZATION,
@@ -181,7 +182,7 @@ fn call(peer: &Peer, head: &Parts) -> Call {
     Call {
         api: Arc::clone(&peer.shared.api),
         user: first(&TOKEN).map_or_else(|| peer.user.clone(), |token| User::Token(token.into())),
-        host: host.map(Arc::from),
+        reached: Reached::new(protocol, &peer.local, host),
         requires_leader: first(&HAS_LEADER).is_some_and(|value| value == "true"),
     }
 }

@@ -18,9 +18,9 @@ use tokio::task::JoinHandle;
 
 use self::feed::Feed;
 use self::index::Serial;
-use self::outbox::{Body, Message};
+use self::outbox::{Backlog, Body, Message};
 use self::requests::Requests;
-use super::api::{Call, Messages, User};
+use super::api::{Call, Messages, Protocol, User};
 use super::messages::{WatchRequest, WatchResponse};
 use super::places::Places;
 
@@ -34,17 +34,16 @@ pub(super) struct Watches {
     /// It is locked before any feed.
     feeds: Mutex<HashMap<User, SharedFeed>>,
     places: Arc<Places>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Protocol {
-    Grpc,
-    Json,
+    backlog: Arc<Backlog>,
 }
 
 impl Default for Watches {
     fn default() -> Watches {
-        Watches { feeds: Mutex::default(), places: Places::new(MAX_WATCHES) }
+        Watches {
+            feeds: Mutex::default(),
+            places: Places::new(MAX_WATCHES),
+            backlog: Arc::default(),
+        }
     }
 }
 
@@ -54,10 +53,14 @@ impl Watches {
         self.places.taken()
     }
 
+    pub(super) fn is_short_of_memory(&self) -> bool {
+        self.backlog.is_full()
+    }
+
     fn open(&self, call: &Call) -> (SharedFeed, Serial) {
         let mut feeds = lock(&self.feeds);
         let feed = feeds.entry(call.user.clone()).or_insert_with(|| {
-            let feed = SharedFeed::default();
+            let feed = Arc::new(Mutex::new(Feed::new(Arc::clone(&self.backlog))));
             let call = Call { requires_leader: false, ..call.clone() };
             tokio::spawn(worker::work(call, Arc::clone(&feed)));
             feed

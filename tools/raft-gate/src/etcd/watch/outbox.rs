@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
 use prost::Message as _;
@@ -16,6 +17,9 @@ pub(super) const NO_WATCH: i64 = -1;
 
 /// An outbox with this much takes no further events.
 pub(super) const MAX_OUTBOX_BYTES: usize = 2 << 20;
+
+/// The same for all outboxes of a gate together.
+pub(super) const MAX_BACKLOG_BYTES: usize = 512 << 20;
 
 /// As in etcd, a fragment is shorter than this, unless it has only one event.
 const MAX_FRAGMENT_BYTES: usize = MAX_REQUEST_BYTES + (512 << 10);
@@ -53,10 +57,23 @@ pub(super) struct End {
     pub(super) reason: Cow<'static, str>,
 }
 
+/// The bytes of the messages that wait in all outboxes of a gate, or that their readers still hold.
+#[derive(Default)]
+pub(super) struct Backlog(pub(super) AtomicUsize);
+
+impl Backlog {
+    pub(super) fn is_full(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= MAX_BACKLOG_BYTES
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Outbox {
     messages: Vec<Message>,
     bytes: usize,
+    /// What the reader has taken last. It has passed that on when it comes again.
+    taken_bytes: usize,
+    backlog: Arc<Backlog>,
     /// It waits for a message.
     reader: Option<Waker>,
     /// It waits for room, before it takes further requests.
@@ -64,27 +81,36 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
+    pub(super) fn new(backlog: Arc<Backlog>) -> Outbox {
+        let (messages, bytes, taken_bytes, reader, writer) = Default::default();
+        Outbox { messages, bytes, taken_bytes, backlog, reader, writer }
+    }
+
+    /// A reader that waits always gets one message, so streams that aren't read can't starve it.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= MAX_OUTBOX_BYTES
+        self.bytes >= MAX_OUTBOX_BYTES || self.reader.is_none() && self.backlog.is_full()
     }
 
     pub(super) fn push(&mut self, message: Message) {
-        self.bytes += size_of::<Message>();
+        let mut bytes = size_of::<Message>();
         if let Body::Events { events, .. } = &message.body {
-            self.bytes += events.iter().map(|event| event.bytes).sum::<usize>();
+            bytes += events.iter().map(|event| event.bytes).sum::<usize>();
         }
+        self.bytes += bytes;
+        self.backlog.0.fetch_add(bytes, Ordering::Relaxed);
         self.messages.push(message);
         self.reader.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Takes all messages.
+    /// Takes all messages. That may make room even if there are none.
     pub(super) fn poll_take(&mut self, waker: &Waker) -> Poll<Vec<Message>> {
+        self.backlog.0.fetch_sub(self.taken_bytes, Ordering::Relaxed);
+        self.taken_bytes = std::mem::take(&mut self.bytes);
+        self.writer.take().into_iter().for_each(Waker::wake);
         if self.messages.is_empty() {
             self.reader = Some(waker.clone());
             return Poll::Pending;
         }
-        self.bytes = 0;
-        self.writer.take().into_iter().for_each(Waker::wake);
         Poll::Ready(std::mem::take(&mut self.messages))
     }
 
@@ -94,6 +120,12 @@ impl Outbox {
         }
         self.writer = Some(waker.clone());
         Poll::Pending
+    }
+}
+
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        self.backlog.0.fetch_sub(self.bytes + self.taken_bytes, Ordering::Relaxed);
     }
 }
 

@@ -10,12 +10,13 @@ use raft_node::etcd::Span;
 use raft_node::etcd::problem::{BUSY, Code, FUTURE_REVISION, NO_LEADER, Problem};
 use tokio::time::sleep;
 
-use super::feed::{EMPTY_RANGE, Feed, is_transient};
+use super::feed::{EMPTY_RANGE, Feed};
 use super::index::{Keys, Serial};
 use super::outbox::{Body, End, NO_WATCH};
-use super::worker::{RETRY_PAUSE, check};
-use super::{Protocol, SharedFeed, lock};
-use crate::etcd::api::{Call, Messages};
+use super::worker::check;
+use super::{SharedFeed, lock};
+use crate::etcd::api::{Call, Messages, Protocol};
+use crate::etcd::failure::{RETRY_PAUSE, is_transient};
 use crate::etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest};
 
 /// The most requests of a stream for which the cluster is asked at a time.

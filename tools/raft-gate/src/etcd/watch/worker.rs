@@ -13,19 +13,16 @@ use raft_node::wire::ReplyBody;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
-use super::feed::{Job, Outcome, Question, is_transient};
+use super::feed::{Job, Outcome, Question};
 use super::outbox::End;
 use super::{SharedFeed, lock};
 use crate::etcd::api::Call;
-use crate::etcd::failure::unreadable;
+use crate::etcd::failure::{RETRY_PAUSE, is_transient, unreadable};
 use crate::etcd::messages::{RangeRequest, RequestOp, ResponseHeader, TxnRequest};
 use crate::etcd::upstream::patiently;
 
 /// `QUIET_TICKS` of these are a minute.
 const TICK: Duration = Duration::from_secs(10);
-
-/// The pause before a request is repeated. Most have already waited for their timeout by then.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The most checks of a job that are under way at a time.
 const MAX_CHECKS: usize = 64;

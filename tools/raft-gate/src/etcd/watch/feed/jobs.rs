@@ -2,10 +2,11 @@
 
 use std::task::Waker;
 
-use raft_node::etcd::problem::{BUSY, Code, Problem};
+use raft_node::etcd::problem::Problem;
 use raft_node::etcd::{Changes, Poll, Span};
 
 use super::{Feed, Watch};
+use crate::etcd::failure::is_transient;
 use crate::etcd::watch::index::{Batch, Serial, revision_of};
 use crate::etcd::watch::outbox::{Body, End, Message};
 
@@ -31,11 +32,6 @@ pub(crate) enum Outcome {
     Polled(Result<Changes, Problem>),
     /// The revision at which each span could be read.
     Checked(Vec<Result<u64, Problem>>),
-}
-
-/// Whether a request may succeed if it is repeated.
-pub(crate) fn is_transient(problem: &Problem) -> bool {
-    problem.code == Code::Unavailable || *problem == BUSY
 }
 
 impl Feed {

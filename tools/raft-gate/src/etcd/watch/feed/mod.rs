@@ -11,14 +11,15 @@ mod model;
 mod tests;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use raft_node::etcd::problem::{BUSY, NO_LEADER};
 
-pub(super) use self::jobs::{Job, Outcome, Question, is_transient};
+pub(super) use self::jobs::{Job, Outcome, Question};
 use super::cover::Cover;
 use super::index::{Index, Keys, Serial, revision_of};
-use super::outbox::{Body, End, Message, NO_WATCH, Outbox};
+use super::outbox::{Backlog, Body, End, Message, NO_WATCH, Outbox};
 use crate::etcd::messages::{Event, EventType, Filter, WatchCreateRequest};
 use crate::etcd::places::Place;
 
@@ -33,6 +34,7 @@ pub(super) struct Feed {
     streams: HashMap<Serial, Stream>,
     watches: HashMap<Serial, Watch>,
     last_serial: Serial,
+    backlog: Arc<Backlog>,
     /// The watches that are in step.
     index: Index,
     cover: Cover,
@@ -112,9 +114,15 @@ impl Stream {
 }
 
 impl Feed {
+    pub(super) fn new(backlog: Arc<Backlog>) -> Feed {
+        Feed { backlog, ..Feed::default() }
+    }
+
     pub(super) fn open(&mut self, requires_leader: bool) -> Serial {
         self.last_serial += 1;
-        self.streams.insert(self.last_serial, Stream { requires_leader, ..Stream::default() });
+        let outbox = Outbox::new(Arc::clone(&self.backlog));
+        self.streams
+            .insert(self.last_serial, Stream { requires_leader, outbox, ..Stream::default() });
         self.last_serial
     }
 
@@ -218,9 +226,9 @@ impl Feed {
         let Some(Stream { outbox, .. }) = self.streams.get_mut(&stream) else {
             return Poll::Pending;
         };
-        let messages = std::task::ready!(outbox.poll_take(waker));
+        let messages = outbox.poll_take(waker);
         self.attend(stream);
-        Poll::Ready(messages)
+        messages
     }
 
     /// Whether a stream has room for the answers to further requests.

@@ -19,6 +19,7 @@ use crate::etcd::messages::{
 };
 use crate::etcd::places::Places;
 use crate::etcd::watch::index::revision_of;
+use crate::etcd::watch::outbox::MAX_BACKLOG_BYTES;
 
 const KEYS: [&[u8]; 9] = [b"\0", b"a", b"a\0", b"ab", b"b", b"ba", b"d", b"\xff", b"\xff\xff"];
 
@@ -380,6 +381,9 @@ fn each_watch_gets_exactly_its_events_or_ends_and_no_progress_runs_ahead() {
             clients: Vec::new(),
             counts,
         };
+        // Other users may have filled the gate's memory.
+        let others = if seed % 5 == 0 { MAX_BACKLOG_BYTES } else { 0 };
+        world.feed.backlog.0.store(others, Ordering::Relaxed);
         (0..=seed % 4).for_each(|_| world.connect());
         (0..1500).for_each(|_| world.step());
         world.settle();

@@ -1,6 +1,7 @@
 //! What the [model](super::model) doesn't show: limits, costs, and the ends of streams.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,7 +11,7 @@ use raft_node::etcd::problem::{BAD_TOKEN, Problem, TIMED_OUT};
 use super::*;
 use crate::etcd::messages::{KeyValue, WatchResponse};
 use crate::etcd::places::Places;
-use crate::etcd::watch::outbox::MAX_OUTBOX_BYTES;
+use crate::etcd::watch::outbox::{MAX_BACKLOG_BYTES, MAX_OUTBOX_BYTES};
 
 /// A feed of a cluster at revision 10, with a stream.
 struct Bench {
@@ -113,6 +114,30 @@ fn a_stream_that_is_not_read_holds_little_and_asks_for_nothing_and_its_watches_s
     }
     assert_eq!(ids, Vec::from_iter(0..1000));
     assert!(bench.feed.next_job(Waker::noop()).is_none(), "all are in step");
+}
+
+#[test]
+fn streams_that_are_not_read_share_one_budget_and_starve_no_other() {
+    const BYTES: usize = 1 << 20;
+    let mut bench = Bench::new(1000, &[]);
+    bench.feed.backlog.0.store(MAX_BACKLOG_BYTES - 10 * BYTES, Ordering::Relaxed);
+    let old = WatchCreateRequest { start_revision: 5, ..of_key("a") };
+    let deaf = [(); 100].map(|()| bench.feed.open(false));
+    for stream in deaf.into_iter().chain([bench.stream]) {
+        bench.feed.create(stream, &old, 10, bench.places.take());
+    }
+    let (_following, events) = (bench.job(), [put("a", 10, BYTES)]);
+    while let Some(job) = bench.feed.next_job(Waker::noop()) {
+        bench.answer(job, &events);
+    }
+    assert_eq!((bench.read().len(), bench.read().len()), (1, 0));
+    let job = bench.job();
+    bench.answer(job, &events);
+    assert_eq!(bench.read()[0].events, events);
+    assert_eq!(deaf.into_iter().filter(|it| bench.read_of(*it).len() == 2).count(), 10);
+    assert!(bench.feed.backlog.is_full(), "their readers hold the messages");
+    deaf.into_iter().chain([bench.stream]).for_each(|stream| bench.feed.close(stream));
+    assert_eq!(bench.feed.backlog.0.load(Ordering::Relaxed), MAX_BACKLOG_BYTES - 10 * BYTES);
 }
 
 #[test]

@@ -1,0 +1,26 @@
+//! Keeps an event that clients can cause at will from flooding the log.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The event is logged once in this time.
+const REPEAT: Duration = Duration::from_secs(10);
+
+/// When an event was last logged.
+pub(super) struct Seldom(Mutex<Option<Instant>>);
+
+impl Seldom {
+    pub(super) const fn new() -> Seldom {
+        Seldom(Mutex::new(None))
+    }
+
+    /// Whether the event is to be logged now.
+    pub(super) fn is_due(&self) -> bool {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last.is_none_or(|last| last.elapsed() >= REPEAT);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
+}
