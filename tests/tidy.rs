@@ -493,7 +493,8 @@ fn no_test_sleeps_instead_of_waiting_for_a_condition() {
         }
         let text = fs::read_to_string(&path).expect("a test is readable UTF-8");
         for (number, line) in text.lines().enumerate() {
-            let is_meant = line.contains("// polls") || line.contains("// delays a link");
+            let reasons = ["// polls", "// delays a link", "// pauses a process"];
+            let is_meant = reasons.iter().any(|reason| line.contains(reason));
             if line.contains("thread::sleep") && !is_meant {
                 findings.push(format!("{name}:{}: a sleep", number + 1));
             }

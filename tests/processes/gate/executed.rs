@@ -101,7 +101,7 @@ fn a_read_that_takes_longer_than_a_node_may_be_silent_runs_once() {
         kill_process(interpreter, Signal::STOP).unwrap();
         let read = thread::scope(|scope| {
             scope.spawn(|| {
-                thread::sleep(Duration::from_millis(1300));
+                thread::sleep(Duration::from_millis(1300)); // pauses a process
                 kill_process(interpreter, Signal::CONT)
             });
             ask::<()>(connection, "EVAL_RO redis.log(redis.LOG_DEBUG,'run') 0")
