@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::batch::put_line;
-use super::keyspace::{Budget, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, Target};
+use super::keyspace::{Budget, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, PATCHES, Target};
 use super::stop::{Halt, MEMORY_FULL, NOT_PERMITTED, Result, Stop};
 use super::table::find;
 use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
@@ -243,7 +243,8 @@ impl<'a> Keyspace<'a> {
     fn run_call(&mut self, call: &Call) -> std::result::Result<Outcome, Halt> {
         (self.database, self.may_wait) = (call.database, !call.is_transaction);
         (self.adds_lasting_data, self.is_newcomer) = (false, call.is_newcomer);
-        self.patch_bytes = self.patch_bytes.and(Some(PATCH_BUDGET_BYTES));
+        let budget = |_| if self.random_below(PATCHES) == 0 { 0 } else { PATCH_BUDGET_BYTES };
+        self.patch_bytes = self.patch_bytes.map(budget);
         self.scripts.iter_mut().for_each(|scripts| scripts.begin_call());
         let ran = match call.is_transaction {
             true => self.run_transaction(call),

@@ -43,9 +43,9 @@ const LOCK_TIME: Duration = Duration::from_secs(3600);
 /// A shorter value is logged whole.
 const MIN_PATCHED_BYTES: usize = 256;
 
-/// Each patch makes every node copy and hash the whole value. So about one in so many is logged whole, and
-/// snapshots, which follow the bytes of the log, keep its replay short.
-const PATCHES: usize = 64;
+/// Each patch makes every node copy and hash the whole value. So about one call in so many logs its values
+/// whole, and snapshots, which follow the bytes of the log, keep its replay short.
+pub(super) const PATCHES: usize = 64;
 
 /// The values that a call patches have so many bytes in all. Then it logs them whole, which can be merged.
 pub(super) const PATCH_BUDGET_BYTES: usize = 16 << 20;
@@ -260,7 +260,7 @@ impl Keyspace<'_> {
     pub(super) fn patch(&mut self, key: &[u8], value: &[u8], part: Range<usize>) -> Result<()> {
         let is_worth_it = value.len() >= MIN_PATCHED_BYTES + part.len();
         let left = self.patch_bytes.and_then(|left| left.checked_sub(value.len()));
-        if !is_worth_it || left.is_none() || self.random_below(PATCHES) == 0 {
+        if !is_worth_it || left.is_none() {
             return self.put(key, value, Left::Kept);
         }
         self.check_length(value.len(), 0)?;

@@ -90,6 +90,19 @@ fn a_small_change_of_a_long_string_is_mostly_logged_as_a_patch_from_level_8_on()
 }
 
 #[test]
+fn a_call_logs_a_long_string_whole_at_most_once() {
+    let mut store = local();
+    store.call(&["SET", "k", &"v".repeat(20_000)]);
+    let commands = vec![["APPEND", "k", "a"].map(Into::into).to_vec(); 500];
+    let call = Call { is_transaction: true, commands, ..Call::default() };
+    let batch = Batch { calls: vec![call], ..Batch::default() };
+    let at = (LogId::new(Term(1), store.machine.applied().index.next()), store.log_time);
+    let request = Request { session: None, sent: None, batch: &batch };
+    let done = execute(&mut store.machine.view(), at, &request, &store.environment, None);
+    assert!(done.command.len() < 40_000, "{}", done.command.len());
+}
+
+#[test]
 fn a_transaction_can_change_a_long_string_very_often() {
     let mut store = local();
     store.call(&["SET", "k", &"v".repeat(1_000_000)]);

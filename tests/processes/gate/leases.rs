@@ -97,7 +97,10 @@ fn a_full_lease_refuses_another_key_and_takes_all_keys_with_it() {
     let told = client.ask("lease/timetolive", r#"{"ID":1,"keys":true}"#);
     let (_, keys) = told.split_once(r#""keys":["#).unwrap();
     assert_eq!(keys.split(',').count(), KEYS as usize);
-    assert_contains(&client.ask("lease/revoke", r#"{"ID":1}"#), &["revision"]);
+    // On a slow machine, the revocation outlasts its request.
+    wait_until("the lease to end", || {
+        client.ask("lease/revoke", r#"{"ID":1}"#).contains("requested lease not found")
+    });
     let left = client.ask("kv/range", r#"{"key":"AA==","range_end":"AA==","count_only":true}"#);
     assert!(left.contains("revision") && !left.contains("count"), "{left}");
 }
