@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use raft_node::tls::{FIRST_BYTE, Failure, ServerCertificate};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
@@ -16,12 +16,17 @@ use super::authority::Frames;
 use crate::etcd::api::User;
 use crate::keepalive::KEEPALIVE;
 
+/// How much is gathered for one write.
+const WRITE_BYTES: usize = 32 << 10;
+
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 pub(super) struct Socket {
-    stream: Box<dyn Stream>,
+    stream: BufWriter<Box<dyn Stream>>,
+    /// Whether something was written since the last flush.
+    is_gathering: bool,
     frames: Frames,
     /// While this is set, the end of the client's input isn't reported. hyper drops a request at that
     /// end, which is right for calls, but a probe such as `nc` still waits for its page.
@@ -61,7 +66,8 @@ impl Socket {
                 (Box::new(stream), name.map_or(User::Own, |name| User::Named(name.into())))
             }
         };
-        Ok((Socket { stream, frames: Frames::default(), hides_end: Arc::default() }, user))
+        let (stream, frames) = (BufWriter::with_capacity(WRITE_BYTES, stream), Frames::default());
+        Ok((Socket { stream, is_gathering: false, frames, hides_end: Arc::default() }, user))
     }
 }
 
@@ -85,6 +91,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.is_gathering = true;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -93,6 +100,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.is_gathering = true;
         Pin::new(&mut self.stream).poll_write_vectored(context, parts)
     }
 
@@ -101,7 +109,13 @@ impl AsyncWrite for Socket {
         true
     }
 
+    /// h2 flushes after each message of 256 bytes or more, which would cost a system call each. So only a
+    /// flush without a write before it counts. hyper makes that one when it is polled again.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if std::mem::take(&mut self.is_gathering) {
+            context.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
