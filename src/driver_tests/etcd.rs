@@ -20,7 +20,7 @@ use crate::etcd::{
     self, Answer, Changes, Environment, LeaseQuery, Poll, Request, Span, session_name,
 };
 use crate::kv::effect::EXECUTE_ETCD;
-use crate::kv::{Command, KeyEnd, PermissionChange, Role, SessionId, SessionPart};
+use crate::kv::{Command, KeyEnd, Operation, PermissionChange, Role, SessionId, SessionPart};
 use crate::model::{Index, LogId};
 use crate::node::driver::ClientId;
 use crate::wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
@@ -223,6 +223,28 @@ fn other_clients_leave_nothing_in_the_journal_and_watches_get_their_changes_all_
     assert_eq!(etcd.range("k", first, 0), Err(COMPACTED));
     assert_eq!(etcd.range("k", last - 1, 0).unwrap(), "k=other of 1");
     assert_eq!(events(&etcd.poll("k", first)), ["Put k=1", "Put k=other", "Put k=2 was other"]);
+}
+
+#[test]
+fn a_plain_put_is_journaled_in_the_session_of_a_gate_and_only_once() {
+    let mut etcd = Etcd::start(Shape::default());
+    etcd.grant(7, 60);
+    let first = etcd.write(vec![put_with("a", "1", 7)]);
+    let opened_at = etcd.cluster.node(etcd.node).driver.state().log_time();
+    let id = SessionId { name: b"gate-etcd-0123456789abcdef", opened_at };
+    let session = Some(SessionPart { id, number: 1, lowest: 1 });
+    let operation = Operation::Put { key: b"a", value: b"2" };
+    for _ in 0..2 {
+        assert_eq!(
+            etcd.cluster.request(etcd.node, command(Command::Change { session, operation })),
+            "done"
+        );
+    }
+    assert_eq!(etcd.range("a", first, 0).unwrap(), "a=1 of 1");
+    let changes = etcd.poll("a", first + 1);
+    assert_eq!(events(&changes), ["Put a=2 was 1"]);
+    let event = &changes.events[0];
+    assert_eq!([&event.prev_kv, &event.kv].map(|it| it.as_ref().unwrap().lease), [7, 0]);
 }
 
 #[test]

@@ -6,13 +6,14 @@ use super::action::Action;
 use super::command::Command;
 use super::effect::{EXECUTED_ANSWER, Effect, Executed, put_answer};
 use super::item::CREATION_LEVEL;
+use super::operation::Operation;
 use super::requirements::Requirements;
 use super::snapshot::{self, Part};
 use super::store::Store;
 use super::transaction::Transaction;
 use crate::machine::fields::MAX_REMOVED;
 use crate::machine::key::Key;
-use crate::machine::sessions::LEASE_PREFIX;
+use crate::machine::sessions::{GATE_SESSION_PREFIX, LEASE_PREFIX};
 use crate::machine::{Chunks, Context, Error, Native, StateMachine};
 use crate::model::{LogTime, Malformed};
 
@@ -40,6 +41,15 @@ impl StateMachine for Store {
     fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, out: &mut BytesMut) {
         self.keeps_creation = context.common.feature_level >= CREATION_LEVEL;
         match &command {
+            Decoded::Plain(
+                Command::Change { operation: put @ Operation::Put { key, .. }, .. },
+                _,
+            ) if context
+                .session()
+                .is_some_and(|it| it.starts_with(GATE_SESSION_PREFIX.as_bytes())) =>
+            {
+                self.journaled(key, |store| store.change(put, context, out));
+            }
             Decoded::Plain(Command::Change { operation, .. }, _) => {
                 self.change(operation, context, out)
             }

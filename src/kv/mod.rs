@@ -85,12 +85,12 @@ pub use crate::machine::fields::{
     MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_SESSION_NAME_BYTES,
 };
 pub use crate::machine::keeper::{CheckpointKeeper, CheckpointVerdict, KEPT_CHECKPOINTS};
-#[doc(hidden)]
-pub use crate::machine::sessions::LEASE_PREFIX;
 pub use crate::machine::sessions::{
     ANSWER_OVERHEAD, CommandRefusal, CommandRefusal as Refusal, MAX_SESSION_KEYS, NumberOutcome,
     SESSION_WINDOW, SessionState,
 };
+#[doc(hidden)]
+pub use crate::machine::sessions::{GATE_SESSION_PREFIX, LEASE_PREFIX};
 pub use crate::machine::settings::{Settings, check_settings};
 pub use crate::machine::snapshot::{Image, LAYOUT as IMAGE_LAYOUT, LoadError};
 pub use crate::machine::users::{

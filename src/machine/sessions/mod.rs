@@ -19,6 +19,9 @@ pub(crate) use table::{Admission, CLOSED, Moment, Sessions};
 /// number whose answer the client still waits for.
 pub const SESSION_WINDOW: u64 = 1024;
 
+/// How the names of the sessions begin in which `raft-gate` makes the changes of etcd's clients.
+pub const GATE_SESSION_PREFIX: &str = "gate-etcd-";
+
 /// The bytes that each remembered answer counts for in addition to its own, see
 /// [`Settings::max_answer_bytes`](super::settings::Settings::max_answer_bytes).
 pub const ANSWER_OVERHEAD: u64 = 64;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::service::Service;
 use crate::machine::command::Envelope;
-use crate::machine::sessions::SessionQuery;
+use crate::machine::sessions::{GATE_SESSION_PREFIX, SessionQuery};
 use crate::machine::state::Common;
 use crate::machine::users::{
     KeyRange, PermissionChange, Permissions, Right, Role, TokenHash, UserCommand, UserQuery,
@@ -256,7 +256,8 @@ fn authorize_query(requester: &Requester, query: &[u8], state: &Common) -> Resul
 /// Whether this is a session in which `raft-gate` numbers its own requests. It sends those of one user
 /// after another in it, so it can't have an owner. Its name has 64 random bits that only admins learn.
 fn is_of_gate(name: &[u8]) -> bool {
-    let rest = name.strip_prefix(b"gate-etcd-").or_else(|| name.strip_prefix(b"gate-"));
+    let rest =
+        name.strip_prefix(GATE_SESSION_PREFIX.as_bytes()).or_else(|| name.strip_prefix(b"gate-"));
     let random = rest.and_then(|rest| rest.split(|byte| *byte == b'-').next());
     random.is_some_and(|it| it.len() == 16 && it.iter().all(u8::is_ascii_hexdigit))
 }

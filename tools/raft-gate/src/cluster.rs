@@ -53,6 +53,11 @@ impl Cluster {
         self.id.load(Ordering::Relaxed)
     }
 
+    /// Whether a node has told this feature level, or a higher one.
+    pub(crate) fn has_level(&self, level: u32) -> bool {
+        self.level.load(Ordering::Relaxed) >= level
+    }
+
     /// Takes the id from a node's status, unless it is known.
     pub(crate) fn learn_id(&self, status: &StatusReply) {
         let _ = self.id.compare_exchange(0, id_in(status), Ordering::Relaxed, Ordering::Relaxed);

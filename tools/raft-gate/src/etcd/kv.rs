@@ -2,7 +2,8 @@
 
 use raft_node::client::Ask;
 use raft_node::etcd::problem::{Problem, TIMED_OUT};
-use raft_node::etcd::{Answer, Request};
+use raft_node::etcd::{self, Answer, Request};
+use raft_node::kv::{Command, MAX_KEY_BYTES, Operation, SessionPart};
 use raft_node::wire::{Consistency, ReplyBody};
 
 use super::api::Call;
@@ -27,7 +28,11 @@ impl Call {
         let client = if is_read && is_long { &upstream.bulk } else { &upstream.client };
         let send = async || match is_read {
             true => client.ask(Ask::etcd_read(request, Consistency::Linearizable)?).await,
-            false => upstream.write(request).await,
+            false => {
+                upstream
+                    .write(&|session: Option<SessionPart<'_>>| Ask::etcd_write(session, request))
+                    .await
+            }
         };
         let reply = if is_long { Box::pin(patiently(client, send())).await } else { send().await };
         let answer = match reply.map_err(|failure| self.problem(failure))? {
@@ -38,12 +43,16 @@ impl Call {
         };
         let mut answer = answer.checked()?;
         let ResponseHeader { revision, raft_term, .. } = answer.header.ok_or_else(unreadable)?;
+        answer.header = self.header_of_answer(revision, raft_term).await;
+        Ok(answer)
+    }
+
+    async fn header_of_answer(&self, revision: i64, term: u64) -> Option<ResponseHeader> {
         // The cluster has answered before the gate's regular look at it.
         if self.api.cluster.id() == 0 {
             let _ = Box::pin(self.node_status(&self.api.upstreams.own)).await;
         }
-        answer.header = self.header(revision, raft_term);
-        Ok(answer)
+        self.header(revision, term)
     }
 
     /// The header of a linearizable read.
@@ -58,9 +67,29 @@ impl Call {
     }
 
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse, Problem> {
+        let PutRequest { ref key, ref value, lease, prev_kv, ignore_value, ignore_lease } = request;
+        let needs_state = lease != 0 || prev_kv || ignore_value || ignore_lease;
+        // An outdated cluster would carry it out, and refuse all other calls.
+        let is_plain = !needs_state && self.api.cluster.has_level(etcd::LEVEL);
+        if is_plain && (1..=MAX_KEY_BYTES as usize).contains(&key.len()) {
+            return self.plain_put(Operation::Put { key, value }).await;
+        }
         let put = RequestOp { request_put: Some(request), ..RequestOp::default() };
-        let mut answer = self.execute(Request::of(put)).await?;
+        let mut answer = Box::pin(self.execute(Request::of(put))).await?;
         Ok(PutResponse { header: answer.header.take(), ..lone(answer, |it| it.response_put)? })
+    }
+
+    /// The store carries it out by itself, which spares the leader half of its work.
+    async fn plain_put(&self, operation: Operation<'_>) -> Result<PutResponse, Problem> {
+        let ask = |session: Option<SessionPart<'_>>| {
+            Ask::command(&Command::Change { session, operation })
+        };
+        let reply = self.upstream().await?.write(&ask).await;
+        let ReplyBody::Done { at, .. } = reply.map_err(|failure| self.problem(failure))? else {
+            return Err(unreadable());
+        };
+        let header = self.header_of_answer(at.index.0.cast_signed(), at.term.0).await;
+        Ok(PutResponse { header, prev_kv: None })
     }
 
     /// A deletion that is too large for one entry takes several, and others may see some of the keys

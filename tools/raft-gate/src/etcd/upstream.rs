@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use lru::LruCache;
 use raft_node::client::{Access, Ask, AsyncClient, Failure, Options, Reason, Refused};
-use raft_node::etcd::Request;
 use raft_node::etcd::problem::{BUSY, Problem};
+use raft_node::kv::{GATE_SESSION_PREFIX, SessionPart};
 use raft_node::wire::ReplyBody;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -30,6 +30,11 @@ const FRESH_SESSION: Duration = Duration::from_secs(600);
 
 /// How often a node that works on a long request is asked for a sign of life.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Makes the request for a change, with its number in the session.
+pub(super) trait Numbered: Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure> {}
+
+impl<F: Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure>> Numbered for F {}
 
 /// The upstreams of all users.
 pub(super) struct Upstreams {
@@ -129,24 +134,24 @@ impl Upstream {
     }
 
     /// Makes a change that takes effect once, even if its answer is lost and it is sent again.
-    pub(super) async fn write(&self, request: &Request) -> Result<ReplyBody, Failure> {
-        let result = self.write_once(request).await;
+    pub(super) async fn write(&self, ask: &impl Numbered) -> Result<ReplyBody, Failure> {
+        let result = self.write_once(ask).await;
         // The cluster has evicted the session, or was restored from an earlier backup. If that was the
         // answer to the first attempt, nothing was done.
         let is_refused = |it: &Failure| it.is_by_end_of_session() && it.tried().is_empty();
         match result.as_ref().is_err_and(is_refused) {
-            true => Box::pin(self.write_once(request)).await,
+            true => Box::pin(self.write_once(ask)).await,
             false => result,
         }
     }
 
-    async fn write_once(&self, request: &Request) -> Result<ReplyBody, Failure> {
+    async fn write_once(&self, ask: &impl Numbered) -> Result<ReplyBody, Failure> {
         let session = &self.session;
         if !session.is_fresh() {
             Box::pin(self.open_session()).await?;
         }
         let opening = session.openings();
-        let result = self.client.write(|part| Ask::etcd_write(part, request)).await;
+        let result = self.client.write(ask).await;
         match &result {
             Err(failure) if failure.is_by_end_of_session() => session.has_ended(opening).await,
             Err(_) => {}
@@ -175,7 +180,7 @@ impl Upstream {
 impl Session {
     fn new() -> Session {
         Session {
-            name: format!("gate-etcd-{:016x}", rand::random::<u64>()).into_bytes(),
+            name: format!("{GATE_SESSION_PREFIX}{:016x}", rand::random::<u64>()).into_bytes(),
             openings: AtomicU64::new(0),
             fresh_until_s: AtomicU64::new(0),
             origin: Instant::now(),
