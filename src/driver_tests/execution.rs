@@ -216,9 +216,9 @@ fn a_long_read_runs_beside_the_event_loop_and_its_answer_comes_in_parts() {
 #[test]
 fn what_no_entry_can_hold_is_refused_and_the_calls_before_it_stay() {
     let (mut cluster, leader) = ready(Shape::default());
-    let copies: Vec<String> = (0..140).map(|it| format!("SETRANGE big{it} 60000 x")).collect();
-    let calls = format!("APPEND k a; {}", copies.join(", "));
-    assert_eq!(call_as(&mut cluster, CLIENT, leader, write(&calls)), [Reply::Integer(1)]);
+    let copies: Vec<String> = (0..140).map(|it| format!("COPY k big{it}")).collect();
+    let calls = format!("SETRANGE k 60000 x; {}", copies.join(", "));
+    assert_eq!(call_as(&mut cluster, CLIENT, leader, write(&calls)), [Reply::Integer(60_001)]);
     let refusal = "the command writes more than an entry of the log can hold; nothing was done";
     assert_eq!(call(&mut cluster, leader, write(&copies.join(", "))), Reply::error(refusal));
     assert_eq!(call(&mut cluster, leader, read("DBSIZE")), Reply::Integer(1));
