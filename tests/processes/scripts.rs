@@ -80,11 +80,12 @@ impl Scripts {
         child
     }
 
-    fn assert_failed(&mut self, part: &str) {
+    fn assert_failed(&mut self, part: &str) -> String {
         let reply = self.reply();
         let Reply::Error(text) = &reply else { panic!("{reply:?}") };
         assert_contains(text, &[part, "nothing was done"]);
         self.check();
+        text.to_string()
     }
 }
 
@@ -124,12 +125,17 @@ fn no_script_ends_a_node_or_causes_an_election() {
         (BACKTRACKING, "ended after 200ms"),
         (&format!("while true do {colliding} end"), "ended after"),
         ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", "interpreter has failed (signal"),
-        ("local s = ('x'):rep(4e6) while true do s = s .. s end", "not enough memory"),
     ];
     for (code, expected) in cases {
         scripts.send(&format!("redis.call('del', 'a') {code}"));
         scripts.assert_failed(expected);
     }
+    // On a busy machine, the time may be up before the memory is.
+    wait_until("a script to run out of memory", || {
+        scripts
+            .send("redis.call('del', 'a') local s = ('x'):rep(4e6) while true do s = s .. s end");
+        scripts.assert_failed("").contains("not enough memory")
+    });
     // On a busy machine, the node may have ended it first.
     let _ = kill_process(scripts.hang(), Signal::KILL);
     scripts.assert_failed("");
