@@ -148,6 +148,15 @@ impl Access {
         }
     }
 
+    /// Loads the files that have changed. [`Access::revision`] looks at them only now and then.
+    pub(super) fn refresh(&self) {
+        #[cfg(feature = "tls")]
+        {
+            self.credentials.iter().for_each(|it| it.with(|_| ()));
+            self.token_file().iter().for_each(|it| it.with(|_| ()));
+        }
+    }
+
     /// A number that rises when a file has new credentials or a new token.
     #[cfg(feature = "tls")]
     pub(super) fn revision(&self) -> u64 {

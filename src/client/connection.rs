@@ -56,6 +56,8 @@ impl<S: Read + Write> Connection<S> {
         socket: S,
         address: IpAddr,
     ) -> Result<Connection<S>, AccessError> {
+        // Otherwise the handshake would load a changed file, and the connection be outdated at once.
+        greeting.access().refresh();
         let (access, revision) = (greeting.access().clone(), greeting.access().revision());
         let stream = Stream::new(greeting, node, socket)?;
         let is_private = !stream.is_plain() || address.to_canonical().is_loopback();
