@@ -2,7 +2,7 @@
 //!
 //! A watch is a position in the log. If it is *in step*, it gets its events from the one poll with which
 //! the feed follows the leader. It is *behind* if it begins in the past, if its client reads too slowly,
-//! or if rights have changed. Then [jobs](jobs) of its stream bring it in step again.
+//! or if rights have changed. Then [jobs] of its stream bring it in step again.
 
 mod jobs;
 #[cfg(test)]
