@@ -10,7 +10,7 @@ use super::proposals::{from_cbor, to_cbor};
 use super::run::Run;
 use super::session::Session;
 use super::{Ask, Changed, Client, Done, Failure, Options, Setup};
-use crate::kv::{Command, Operation, SessionPart};
+use crate::kv::{Command, Operation, SessionPart, Transaction};
 #[cfg(feature = "serde")]
 use crate::machine::SerdeMachine;
 use crate::model::Malformed;
@@ -105,6 +105,12 @@ impl Pipeline {
     #[doc(hidden)]
     pub fn execute(&mut self, batch: &[u8]) -> Option<Ticket> {
         self.start(|session| Ask::execute(session, batch))
+    }
+
+    /// Like [`Pipeline::submit`], with a transaction.
+    #[doc(hidden)]
+    pub fn transact(&mut self, transaction: Transaction<'_>) -> Option<Ticket> {
+        self.start(|session| Ask::command(&Command::Transact { session, transaction }))
     }
 
     fn start(
