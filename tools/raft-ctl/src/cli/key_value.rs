@@ -1,7 +1,6 @@
 //! The options of the key-value commands.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -179,18 +178,4 @@ pub(crate) struct ScanArgs {
     /// Print whole values, even if the terminal is too narrow
     #[arg(long)]
     pub(crate) full: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct ImportArgs {
-    /// File with JSON lines, or - for standard input
-    pub(crate) file: PathBuf,
-    /// Number of connections
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 4,
-        value_parser = clap::value_parser!(u16).range(1..=256)
-    )]
-    pub(crate) clients: u16,
 }

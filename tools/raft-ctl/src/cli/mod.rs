@@ -11,6 +11,7 @@ mod help;
 mod key_value;
 mod lock;
 mod members;
+mod moving;
 mod offline;
 mod pages;
 mod parse;
@@ -33,11 +34,12 @@ pub(crate) use events::EventsArgs;
 pub(crate) use explain::ExplainArgs;
 pub(crate) use global::{Consistency, Format, Global};
 pub(crate) use key_value::{
-    CasArgs, DeleteArgs, GetArgs, HistoryArgs, ImportArgs, IncrementArgs, KeysArgs, PutArgs,
-    ScanArgs, TtlArgs, TxnArgs,
+    CasArgs, DeleteArgs, GetArgs, HistoryArgs, IncrementArgs, KeysArgs, PutArgs, ScanArgs, TtlArgs,
+    TxnArgs,
 };
 pub(crate) use lock::{ElectArgs, Holding, LockArgs};
 pub(crate) use members::{ChangeOptions, MembersCommand};
+pub(crate) use moving::ImportArgs;
 pub(crate) use offline::{
     DiffArgs, DirArgs, DumpArgs, LogCommand, MetaCommand, ShowArgs, TailArgs,
 };

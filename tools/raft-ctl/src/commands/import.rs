@@ -45,7 +45,7 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let (input, size) = open(&args.file)?;
+    let (input, size) = open(args.input())?;
     let mut progress = match size {
         Some(size) => Progress::bytes(size),
         None => Progress::counting("imported", true),
@@ -150,7 +150,7 @@ fn ended_early(
     let done = output::count(imported.done);
     let first = stopped.first_undone;
     let made = match &stopped.why {
-        Why::Input(error) => CliError::file(&args.file, "read", error),
+        Why::Input(error) => CliError::file(args.input(), "read", error),
         Why::Wrong => {
             CliError::new(Code::BadInput, "too many lines are wrong: the import has stopped")
         }
@@ -165,11 +165,11 @@ fn ended_early(
         let unsure = output::count(stopped.unsure);
         made = made.detail(format!("{unsure} lines were in flight and may be done"));
     }
-    let again = match args.file.to_str() {
+    let again = match args.input().to_str() {
         Some("-") => format!("run it again from the start, or from line {first} on"),
         _ if !imported.can_be_cut => "run it again from the start".to_owned(),
         _ => {
-            let file = output::shell_quoted(args.file.as_os_str().as_bytes());
+            let file = output::shell_quoted(args.input().as_os_str().as_bytes());
             format!(
                 "run it again from the start, or from that line: tail -n +{first} {file} | raft-ctl \
                  import -"

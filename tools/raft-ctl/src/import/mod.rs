@@ -4,6 +4,10 @@
 mod collection;
 mod foreign;
 mod lines;
+#[allow(dead_code, reason = "its sources follow")]
+mod remote;
+#[allow(dead_code, reason = "its sources follow")]
+mod source;
 mod worker;
 
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,0 +1,70 @@
+//! The options of `import` and `export`.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use raft_node::kv::Lifetime;
+
+use super::parse;
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("input").args(["file", "from"]).required(true))]
+#[command(
+    override_usage = "raft-ctl import [OPTIONS] FILE\n       raft-ctl import [OPTIONS] --from URL"
+)]
+#[allow(dead_code, reason = "its sources follow")]
+pub(crate) struct ImportArgs {
+    /// JSON lines, dump.rdb, or an export of etcd or Consul; - for standard input
+    file: Option<PathBuf>,
+    /// redis://HOST:PORT[/DATABASE], etcd://HOST:PORT, or a file
+    ///
+    /// rediss:// and etcds:// connect with TLS. USER@ or USER:PASSWORD@ before the host logs in.
+    #[arg(long, value_name = "URL")]
+    from: Option<PathBuf>,
+    /// Keep up with the server's changes until Ctrl-C
+    #[arg(long)]
+    pub(crate) follow: bool,
+    /// First delete the cluster's keys where the source has its own
+    #[arg(long)]
+    pub(crate) replace: bool,
+    /// Go on although some of the source can't be imported
+    #[arg(long)]
+    pub(crate) skip_unsupported: bool,
+    /// Only compare the source with the cluster
+    #[arg(long, conflicts_with_all = ["follow", "replace"])]
+    pub(crate) compare: bool,
+    /// Take only etcd's keys that begin with this
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) prefix: Option<OsString>,
+    /// Time to live for the keys with a lease in a file of etcdctl; ever: no limit
+    #[arg(long, value_name = "TIME", value_parser = parse::key_time)]
+    pub(crate) lease_ttl: Option<Lifetime>,
+    /// File with the password for the server; or set RAFT_FROM_PASSWORD
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from_password_file: Option<PathBuf>,
+    /// Certificates of the server's CA (default: those of the system)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from_ca: Option<PathBuf>,
+    /// Certificate to show to the server
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    pub(crate) from_cert: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    pub(crate) from_key: Option<PathBuf>,
+    /// Number of connections
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 4,
+        value_parser = clap::value_parser!(u16).range(1..=256)
+    )]
+    pub(crate) clients: u16,
+}
+
+impl ImportArgs {
+    /// The file or the URL. A URL may contain a password.
+    pub(crate) fn input(&self) -> &Path {
+        self.from.as_ref().or(self.file.as_ref()).expect("the parser requires one of them")
+    }
+}
