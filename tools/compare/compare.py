@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
 """Puts the same load on raft, etcd and Redis, in turn and several rounds, and tells the ratios.
 
-    tools/compare/compare.py                       everything that takes minutes
+    tools/compare/compare.py --plot latency.svg    the README's table and plot, in 8 minutes
     tools/compare/compare.py --quick               once and briefly, to see that it works
     tools/compare/compare.py --only 1x1,64x32      only these works
-    tools/compare/compare.py --only grpc           the gate beside etcd, with the same generator
+    tools/compare/compare.py --only killed --systems raft --kills 100
+    tools/compare/compare.py --only puts --link-delay 10 --sync-delay 2
     tools/compare/compare.py --only entries,keys   growth, which takes half an hour
 
-The table goes to standard output as Markdown, with --json also to a file with all that was
+The tables go to standard output as Markdown, with --json also to a file with all that was
 measured. What isn't installed is left out: etcd (Debian: etcd-server), Redis (redis-server).
 Each system has its data below --directory, whose disk is measured as well.
 """
@@ -22,16 +23,21 @@ import statistics
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Callable, Optional
+from typing import Callable
 
+import delays
+import leader_loss
+import many_keys
+import summary
 import systems
 from systems import ETCD_LOAD, NODES, ROOT, TARGET, Etcd, Gate, GrpcGate, Load, Raft, Redis, run
 
-PUTS = {f"{clients}x{depth}": Load("put", clients, depth) for clients, depth in
-        [(1, 1), (64, 1), (256, 1), (64, 4), (64, 32)]}
+PUTS = {f"{clients}x{depth}": Load("put", clients, depth, limits=clients == 1) for clients, depth in
+        [(1, 1), (4, 1), (16, 1), (64, 1), (256, 1), (64, 32)]}
 # What Redis clients do. The keys are there when they are read.
 MANY_KEYS = {
     f"{op}x{depth}": Load(op, 64, depth) for depth in [32, 1]
@@ -51,33 +57,29 @@ GRPC = {
 }
 LOADS = PUTS | COMMANDS | GRPC | {
     "reads": Load("get", 64, 32),
-    "large": Load("put", 64, 4, value_size=64 << 10, keys=1000),
+    "large": Load("put", 64, 4, value_size=64 << 10, keys=1000, limits=True),
 }
+# The size of the values.
+MEMORY = {f"memory-{size}": size for size in [20, 100, 256]}
 
 # Who takes part in what, where it isn't these.
 ALL = {"raft", "etcd", "redis"}
-PARTS = {"64x4": {"etcd"}, "reads": {"raft", "etcd"}, "large": {"raft"}}
+PARTS = {"reads": {"raft", "etcd"}, "large": {"raft"}}
 PARTS |= {work: {"gate", "redis"} for work in COMMANDS}
 PARTS |= {work: {"grpc", "etcd"} for work in GRPC}
+# etcd takes more than a minute for a million keys.
+PARTS |= {"memory-20": {"raft", "redis"}, "memory-100": {"raft", "redis"}}
 
 
 @dataclass(frozen=True)
-class Goal:
-    """A figure beside another one of the same round, and the ratio to be reached."""
+class Comparison:
+    """A figure beside another one of the same round."""
 
     work: str
     figure: str
     versus: str
     # Both figures out of what a round has measured; a KeyError where one is missing.
     pair: Callable[[dict], tuple]
-    least: Optional[float] = None
-    most: Optional[float] = None
-
-    def text(self):
-        return f"at least {self.least:.3g}" if self.most is None else f"at most {self.most:.3g}"
-
-    def is_met(self, ratio):
-        return ratio >= self.least if self.most is None else ratio <= self.most
 
 
 def beside(work, key, other):
@@ -95,14 +97,6 @@ def over_grpc(work, key):
     return lambda seen: (seen[work]["grpc"][key], seen[work]["etcd"][key])
 
 
-def best_of_etcd(seen):
-    """The most that etcd reached in this round, whatever the load."""
-    rates = [seen[work]["etcd"]["ops_per_second"] for work in PUTS if "etcd" in seen.get(work, {})]
-    if not rates:
-        raise KeyError("etcd")
-    return seen["64x32"]["raft"]["ops_per_second"], max(rates)
-
-
 def least_latency(seen):
     """A sync and two round trips: what a write can't do without."""
     one = seen["1x1"]["raft"]
@@ -118,41 +112,34 @@ def bandwidth(seen):
 
 
 RATE, P50, P99 = "ops_per_second", "p50_us", "p99_us"
-GOALS = [
-    Goal("1x1", "median, us", "etcd", beside("1x1", P50, "etcd"), most=1 / 4),
-    Goal("1x1", "median, us", "a sync and two round trips", least_latency, most=2),
-    Goal("1x1", "median, us", "one Redis", beside("1x1", P50, "redis")),
-    Goal("64x1", "puts/s", "etcd", beside("64x1", RATE, "etcd"), least=10),
-    Goal("64x1", "99 %, us", "etcd", beside("64x1", P99, "etcd"), most=1 / 8),
-    Goal("64x1", "puts/s", "one Redis", beside("64x1", RATE, "redis")),
-    Goal("256x1", "puts/s", "etcd", beside("256x1", RATE, "etcd"), least=12),
-    Goal("256x1", "puts/s", "one Redis", beside("256x1", RATE, "redis")),
-    Goal("64x32", "puts/s", "etcd's best of all loads", best_of_etcd, least=40),
-    Goal("64x32", "puts/s", "one Redis", beside("64x32", RATE, "redis"), least=1),
-    Goal("reads", "reads/s", "etcd", beside("reads", RATE, "etcd"), least=30),
-    Goal("large", "bytes/s", "the disk, each of three writers", bandwidth, least=0.7),
-    *(Goal(work, "commands/s", "one Redis", through_gate(work), least=least)
-      for op, least in [("set", 0.6), ("get", 0.5), ("incr", 0.6), ("eval", None),
-                        ("lpush", None), ("hset", None), ("zadd", None)]
-      for work, load in COMMANDS.items() if load.op == op),
-    Goal("grpc-puts", "puts/s", "etcd", over_grpc("grpc-puts", RATE), least=3),
-    Goal("grpc-reads", "reads/s", "etcd", over_grpc("grpc-reads", RATE), least=3),
-    *(Goal(work, figure, "etcd", over_grpc(work, key), most=1)
+OTHERS = {"etcd": "etcd", "redis": "one Redis"}
+COMPARISONS = [
+    *(Comparison("1x1", "median, us", name, beside("1x1", P50, it)) for it, name in OTHERS.items()),
+    Comparison("1x1", "median, us", "a sync and two round trips", least_latency),
+    Comparison("64x1", "99 %, us", "etcd", beside("64x1", P99, "etcd")),
+    *(Comparison(work, "puts/s", name, beside(work, RATE, it))
+      for work in list(PUTS)[1:] for it, name in OTHERS.items()),
+    *(Comparison(work, "leader's processor time, us", "one Redis", beside(work, "leader_us", "redis"))
+      for work in ["64x1", "64x32"]),
+    Comparison("reads", "reads/s", "etcd", beside("reads", RATE, "etcd")),
+    Comparison("large", "bytes/s", "the disk, each of three writers", bandwidth),
+    *(Comparison(work, "commands/s", "one Redis", through_gate(work)) for work in COMMANDS),
+    Comparison("grpc-puts", "puts/s", "etcd", over_grpc("grpc-puts", RATE)),
+    Comparison("grpc-reads", "reads/s", "etcd", over_grpc("grpc-reads", RATE)),
+    *(Comparison(work, figure, "etcd", over_grpc(work, key))
       for work in ["grpc-put", "grpc-read", "grpc-streams", "grpc-watches"]
       for figure, key in [("median, us", P50), ("99 %, us", P99)]),
-    Goal("memory", "resident bytes", "etcd", beside("memory", "bytes", "etcd"), most=1 / 3),
-    Goal("idle", "% of a core for each node", "0.5 %", beside("idle", "percent", "goal"), most=1),
-    Goal("idle", "% of a core for each node", "etcd", beside("idle", "percent", "etcd")),
-    Goal("entries", "puts/s", "a new cluster", beside("entries", RATE, "new"), least=0.9),
-    Goal("keys", "puts/s", "100,000 keys", beside("keys", RATE, "few"), least=0.5),
-    Goal("core", "entries/s", "5 million", beside("core", RATE, "goal"), least=1),
-    Goal("core", "entries/s", "openraft", beside("core", RATE, "openraft"), least=6),
+    *(Comparison(work, "MiB of a node", name, beside(work, "mib", it))
+      for work in MEMORY for it, name in OTHERS.items()),
+    Comparison("idle", "% of a core for each node", "etcd", beside("idle", "percent", "etcd")),
+    Comparison("entries", "puts/s", "a new cluster", beside("entries", RATE, "new")),
+    Comparison("keys", "puts/s", "100,000 keys", beside("keys", RATE, "few")),
+    Comparison("core", "entries/s", "openraft", beside("core", RATE, "openraft")),
 ]
 
 MEANINGS = {
     "1x1": "1 client, one request at a time",
-    "64x1": "64 clients, one request at a time",
-    "256x1": "256 clients, one request at a time",
+    **{f"{count}x1": f"{count} clients, one request at a time" for count in [4, 16, 64, 256]},
     "64x32": "64 clients, 32 requests under way of each",
     "reads": "linearizable reads, 64 x 32",
     "large": "values of 64 KiB, 64 x 4",
@@ -164,15 +151,19 @@ MEANINGS = {
     "grpc-read": "over gRPC: linearizable reads, 1 x 1",
     "grpc-streams": "over gRPC: a put reaches 1,000 watches, each on its own stream",
     "grpc-watches": "over gRPC: a put reaches 1,000 watches on 10 streams",
-    "memory": "keys with 256 bytes each, written once",
+    **{work: f"a million keys with values of {size} bytes" for work, size in MEMORY.items()},
+    "killed": "fail-over, leader killed",
+    "silent": "fail-over, leader silent",
+    "expiry": "1.5 million keys expire together",
     "idle": "a quiet cluster of three",
     "entries": "behind many entries, 64 x 32",
     "keys": "with many keys, 64 x 32",
     "core": "the protocol alone, three nodes in memory, 4,096 clients",
 }
 
-# What takes long, or needs something that isn't here, is measured where it is asked for.
-USUAL = [work for work in MEANINGS if work not in ("entries", "keys", "core")]
+# Names for several works.
+GROUPS = {"puts": [*PUTS], "memory": [*MEMORY], "failover": [*leader_loss.FAULTS], "grpc": [*GRPC]}
+GROUPS["readme"] = GROUPS["puts"] + GROUPS["memory"] + GROUPS["failover"]
 
 
 def say(text):
@@ -181,15 +172,16 @@ def say(text):
 
 def under_load(kinds, args):
     """The works that are a load: in each round on one system after the other."""
-    # What is etcd's best isn't known before.
-    asked = {*args.only, "64x4"} if "64x32" in args.only else args.only
-    chosen = [work for work in LOADS if work in asked]
+    chosen = [work for work in LOADS if work in args.only]
     if not chosen:
         return
     needed = set().union(*(PARTS.get(work, ALL) for work in chosen))
     kinds = [kind for kind in kinds if kind.name in needed]
     with ExitStack() as stack:
         systems = [stack.enter_context(kind(args.directory)) for kind in kinds]
+        for system in systems:
+            # A warm-up, which also writes most keys.
+            system.load(PUTS["64x32"], 1)
         for number in range(args.rounds):
             # Whoever is first in one round is last in the next.
             order = systems if number % 2 == 0 else systems[::-1]
@@ -204,25 +196,58 @@ def under_load(kinds, args):
             yield seen
 
 
+def servers(kinds):
+    """The systems by the names in the results, with a gate in front of raft."""
+    return {"raft" if kind is Gate else kind.name: kind for kind in kinds if kind in (Gate, Etcd, Redis)}
+
+
 def memory(kinds, args):
     """What nodes hold in memory when each of many keys was written once."""
     keys = 20_000 if args.quick else 1_000_000
-    seen = {}
-    for kind in kinds:
-        if kind in (Raft, Etcd):
+    for work in [work for work in MEMORY if work in args.only]:
+        seen = {}
+        for name, kind in servers(kinds).items():
+            if name in PARTS.get(work, ALL):
+                with kind(args.directory) as system:
+                    seen[name] = {"keys": keys, "mib": many_keys.memory_mib(system, keys, MEMORY[work])}
+                say(f"{work:10} {name:6} {seen[name]['mib']:,.0f} MiB, {keys:,} keys")
+        yield {work: seen}
+
+
+def failover(kinds, args):
+    """How long a client can't write when the leader is lost."""
+    faults = [fault for fault in leader_loss.FAULTS if fault in args.only]
+
+    def measure(job):
+        delay_ms = args.link_delay + args.sync_delay
+        found = leader_loss.measure(*job, args.kills, args.directory, delay_ms)
+        say(f"{job[1]}  {job[0]:6} median {found['p50_ms']:,.0f} ms, 99 % {found['p99_ms']:,.0f} ms")
+        return found
+
+    # The clusters mostly wait, so several run at a time. The starts of the others would show in
+    # the short times of raft.
+    names = list(servers(kinds))
+    for together in ([it for it in names if it == "raft"], [it for it in names if it != "raft"]):
+        jobs = [(name, fault) for fault in faults for name in together]
+        with ThreadPoolExecutor(4) as pool:
+            for (name, fault), found in zip(jobs, pool.map(measure, jobs)):
+                yield {fault: {name: found}}
+
+
+def expiry(kinds, args):
+    """How long requests wait while many keys expire."""
+    for name, kind in servers(kinds).items():
+        if kind is not Etcd:
             with kind(args.directory) as system:
-                before = system.resident_bytes()
-                system.fill(keys)
-                after = system.resident_bytes()
-            seen[system.name] = {"keys": keys, "bytes": after / NODES, "empty": before / NODES}
-            say(f"memory  {system.name:6} {after / NODES / 1e6:,.0f} MB a node, {keys:,} keys")
-    yield {"memory": seen}
+                waits = many_keys.expiry_waits_ms(system, 20_000 if args.quick else 1_500_000)
+            say(f"expiry  {name:6} {max(waits.values()):,.0f} ms at most")
+            yield {"expiry": {name: waits}}
 
 
 def idle(kinds, args):
     """What a cluster costs that nobody uses."""
     seconds = 3 if args.quick else 60
-    seen = {"goal": {"percent": 0.5}}
+    seen = {}
     for kind in kinds:
         if kind in (Raft, Etcd):
             with kind(args.directory) as system:
@@ -274,7 +299,7 @@ def core(_, args):
     """The protocol without network and disk, beside openraft's own benchmark of the same."""
     clients = 4096
     for _ in range(args.rounds):
-        seen = {"goal": {RATE: 5e6}}
+        seen = {}
         run(["cargo", "bench", "--bench", "core", "--", f"{clients}_clients"], cwd=ROOT)
         found = TARGET / "criterion" / "core" / f"{clients}_clients" / "new" / "estimates.json"
         nanoseconds = json.loads(found.read_text())["median"]["point_estimate"]
@@ -293,29 +318,25 @@ def core(_, args):
         yield {"core": seen}
 
 
-def judged(goal, rounds):
-    """What came of a goal: medians, and the median of the ratios of each round."""
+def compared(comparison, rounds):
+    """The medians of both figures, and the median of the ratios of each round."""
     pairs = []
     for seen in rounds:
         try:
-            pairs.append(goal.pair(seen))
+            pairs.append(comparison.pair(seen))
         except (KeyError, TypeError):
             continue
     if not pairs:
         return None
     ratios = [own / other for own, other in pairs]
-    ratio = statistics.median(ratios)
-    has_goal = goal.least is not None or goal.most is not None
     return {
-        "work": goal.work,
-        "figure": goal.figure,
-        "versus": goal.versus,
+        "work": comparison.work,
+        "figure": comparison.figure,
+        "versus": comparison.versus,
         "raft": statistics.median(own for own, _ in pairs),
         "other": statistics.median(other for _, other in pairs),
-        "ratio": ratio,
+        "ratio": statistics.median(ratios),
         "ratios": ratios,
-        "goal": goal.text() if has_goal else None,
-        "met": goal.is_met(ratio) if has_goal else None,
     }
 
 
@@ -326,17 +347,15 @@ def number(value):
 
 def table(results):
     """The results as Markdown."""
-    lines = ["| Work | Figure | raft | Beside | | Ratio, median (all rounds) | Goal | |"]
-    lines.append("|---|---|---:|---|---:|---|---|---|")
+    lines = ["| Work | Figure | raft | Beside | | Ratio, median (all rounds) |"]
+    lines.append("|---|---|---:|---|---:|---|")
     for it in results:
         ratios = ", ".join(f"{ratio:.3g}" for ratio in sorted(it["ratios"]))
-        verdict = {True: "met", False: "**missed**", None: ""}[it["met"]]
         lines.append(
             f"| {MEANINGS[it['work']]} | {it['figure']} | {number(it['raft'])} | {it['versus']} "
-            f"| {number(it['other'])} | **{it['ratio']:.3g}** ({ratios}) | {it['goal'] or ''} "
-            f"| {verdict} |"
+            f"| {number(it['other'])} | **{it['ratio']:.3g}** ({ratios}) |"
         )
-    return "\n".join(lines)
+    return "\n".join(lines) if results else ""
 
 
 def machine(directory):
@@ -352,15 +371,17 @@ def machine(directory):
     }
 
 
-def installed():
-    """The systems that can take part."""
-    kinds = [Raft]
+def installed(names):
+    """Those of these systems that can take part."""
+    kinds = [Raft] if "raft" in names else []
     for kind, needed in [
         (Etcd, ["etcd"]),
         (GrpcGate, ["etcd"]),
         (Redis, ["redis-server", "redis-benchmark"]),
         (Gate, ["redis-benchmark"]),
     ]:
+        if ("raft" if issubclass(kind, Gate) else kind.name) not in names:
+            continue
         missing = [program for program in needed if shutil.which(program) is None]
         if missing:
             say(f"{kind.name} is left out: no {' and no '.join(missing)} here")
@@ -372,22 +393,39 @@ def installed():
 def build(kinds, args):
     """Everything as it is compared: optimised."""
     if not args.programs:
-        subprocess.run(["cargo", "build", "--release", "--workspace"], cwd=ROOT, check=True)
+        subprocess.run(["cargo", "build", "--release"], cwd=ROOT, check=True)
     if Etcd in kinds:
         own = ["--manifest-path", ROOT / "tools/compare/Cargo.toml"]
         target = ["--target-dir", ETCD_LOAD.parents[1]]
         subprocess.run(["cargo", "build", "--release", *own, *target], check=True)
 
 
+def positive(text):
+    if int(text) < 1:
+        raise ValueError(text)
+    return int(text)
+
+
 def arguments():
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--only", type=lambda text: text.split(","), default=USUAL,
-                        metavar="WORK,...", help=f"of {', '.join(MEANINGS)}; grpc is all grpc-...")
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=int, default=5, help="of each measurement")
-    parser.add_argument("--quick", action="store_true", help="one round of a second each")
+    parser.add_argument("--only", type=lambda text: text.split(","), default=["readme"],
+                        metavar="WORK,...", help=f"of {', '.join(MEANINGS)}; or of the groups "
+                        f"{', '.join(GROUPS)}. The default is readme: puts, memory and failover")
+    parser.add_argument("--systems", type=lambda text: set(text.split(",")), default=ALL,
+                        metavar="NAME,...", help="of raft, etcd, redis")
+    parser.add_argument("--rounds", type=positive, default=3)
+    parser.add_argument("--seconds", type=positive, default=2, help="of each measurement")
+    parser.add_argument("--kills", type=positive, default=20, help="of each kind of fail-over")
+    parser.add_argument("--quick", action="store_true",
+                        help="one round of a second each, two kills, and few keys")
+    parser.add_argument("--link-delay", type=float, default=0, metavar="MS",
+                        help="delay every packet by this time, in each direction")
+    parser.add_argument("--sync-delay", type=float, default=0, metavar="MS",
+                        help="make every sync take this much longer")
+    parser.add_argument("--plot", type=Path, metavar="FILE",
+                        help="draw the latency of puts against their load into this file, as SVG")
     parser.add_argument("--programs", type=Path, metavar="DIR",
                         help="take raft, raft-ctl and raft-gate from here instead of building them")
     parser.add_argument("--no-build", action="store_true", help="take the programs as they are")
@@ -397,12 +435,18 @@ def arguments():
     parser.add_argument("--openraft", type=Path, metavar="DIR",
                         help="a checkout of github.com/databendlabs/openraft, for `core`")
     args = parser.parse_args()
-    args.only = [work for word in args.only for work in (GRPC if word == "grpc" else [word])]
+    args.only = [work for word in args.only for work in GROUPS.get(word, [word])]
     unknown = set(args.only) - set(MEANINGS)
     if unknown:
         parser.error(f"no such work: {', '.join(sorted(unknown))}")
+    if not args.systems <= ALL:
+        parser.error(f"no such system: {', '.join(sorted(args.systems - ALL))}")
+    if min(args.link_delay, args.sync_delay) < 0:
+        parser.error("a delay can't be negative")
+    if args.plot and not set(args.only) & set(PUTS):
+        parser.error("--plot needs the works of the group puts")
     if args.quick:
-        args.rounds = args.seconds = 1
+        args.rounds, args.seconds, args.kills = 1, 1, 2
     args.directory = args.directory.absolute()
     if args.programs:
         args.programs = args.programs.absolute()
@@ -414,36 +458,46 @@ def arguments():
 def main():
     args = arguments()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
-    kinds = installed()
+    kinds = installed(args.systems)
     if args.programs:
         systems.BUILT = args.programs
-    if not args.no_build:
+    # With the delays, there is no way to a registry.
+    if not args.no_build and delays.MARK not in os.environ:
         build(kinds, args)
     args.directory.mkdir(parents=True, exist_ok=True)
+    delays.impose(args.link_delay, args.sync_delay, args.directory)
     about = {
-        "v": 1,
+        "v": 2,
         "date": time.strftime("%Y-%m-%d"),
         "machine": machine(args.directory),
         "versions": [kind.version() for kind in kinds if not issubclass(kind, Gate)],
         "seconds": args.seconds,
+        "link_delay_ms": args.link_delay,
+        "sync_delay_ms": args.sync_delay,
     }
     rounds = []
     try:
-        for work in (under_load, memory, idle, entries, keys, core):
-            if work is under_load or work.__name__ in args.only:
+        for work in (under_load, memory, failover, expiry, idle, entries, keys, core):
+            if work in (under_load, memory, failover) or work.__name__ in args.only:
                 # One after the other, so that what was measured isn't lost.
                 for seen in work(kinds, args):
                     rounds.append(seen)
     except KeyboardInterrupt:
         say("ended early; what was measured follows")
-    results = [found for goal in GOALS if (found := judged(goal, rounds))]
+    results = [found for it in COMPARISONS if (found := compared(it, rounds))]
     if args.json:
         args.json.write_text(json.dumps(about | {"results": results, "rounds": rounds}, indent=1))
     where = about["machine"]
     print(f"{about['date']}; {where['processor']}, {where['cores']} cores, "
           f"{where['memory_gib']} GiB; Linux {where['kernel']}, {where['file_system']}; "
-          f"{'; '.join(about['versions'])}\n")
-    print(table(results))
+          f"{'; '.join(about['versions'])}")
+    if args.link_delay or args.sync_delay:
+        print(f"Delays: {args.link_delay:g} ms each way, {args.sync_delay:g} ms for a sync")
+    for text in [summary.table(rounds, [*PUTS]), table(results), summary.waits(rounds)]:
+        if text:
+            print(f"\n{text}")
+    if args.plot and (picture := summary.plot(rounds, [*PUTS])):
+        args.plot.write_text(picture)
 
 
 if __name__ == "__main__":

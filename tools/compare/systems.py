@@ -1,6 +1,7 @@
 """The systems that are compared: each is started on loopback, put under load, and stopped."""
 
 import csv
+import itertools
 import json
 import os
 import re
@@ -10,7 +11,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +29,9 @@ for name in [name for name in os.environ if name.startswith("RAFT_")]:
 # How long a system may take until it serves, in seconds.
 PATIENCE = 60
 
+# Below the ephemeral ports, so that no connection takes the port of a node that is restarted.
+PORTS = itertools.cycle(range(23000, 24000))
+
 
 @dataclass(frozen=True)
 class Load:
@@ -38,6 +42,8 @@ class Load:
     depth: int
     value_size: int = 256
     keys: int = 100_000
+    # Whether raft-ctl also measures the disk and the network, which takes seconds.
+    limits: bool = False
 
 
 def run(command, **options):
@@ -52,20 +58,30 @@ def run(command, **options):
 
 def free_ports(count):
     """Ports on which nobody listens."""
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [each.getsockname()[1] for each in sockets]
+    return list(itertools.islice(filter(is_free, PORTS), count))
 
 
-def until(is_so, what):
-    """Waits for a condition."""
+def is_free(port):
+    with suppress(OSError), socket.socket() as probe:
+        probe.bind(("127.0.0.1", port))
+        return True
+    return False
+
+
+def until(is_so, what, pause_s=0.05):
+    """Waits for a condition, and returns its value."""
     end = time.monotonic() + PATIENCE
-    while not is_so():
+    while not (value := is_so()):
         if time.monotonic() > end:
             raise SystemExit(f"{what} took more than {PATIENCE} s")
-        time.sleep(0.05)
+        time.sleep(pause_s)
+    return value
+
+
+def processor_seconds(process):
+    """How long all threads of a process have been running."""
+    threads = Path(f"/proc/{process.pid}/task").iterdir()
+    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
 
 
 class System:
@@ -92,35 +108,44 @@ class System:
             process.kill()
         for process in self.processes:
             process.wait()
+        self.processes = []
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def spawn(self, command):
         """Starts a process, which writes into a file beside its data."""
-        with open(self.directory / f"{len(self.processes)}.log", "wb") as log:
-            self.processes.append(
-                subprocess.Popen(
-                    [str(word) for word in command],
-                    cwd=self.directory,
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=subprocess.STDOUT,
-                )
+        self.processes.append(self.launch(command, len(self.processes)))
+
+    def launch(self, command, number):
+        with open(self.directory / f"{number}.log", "ab") as log:
+            return subprocess.Popen(
+                [str(word) for word in command],
+                cwd=self.directory,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
             )
 
-    def resident_bytes(self):
-        """What all processes have in memory together."""
-        pages = 0
-        for process in self.processes:
-            pages += int(Path(f"/proc/{process.pid}/statm").read_text().split()[1])
-        return pages * os.sysconf("SC_PAGE_SIZE")
+    def restart(self, process):
+        """Kills a process, and starts it again on its data."""
+        process.kill()
+        process.wait()
+        number = self.processes.index(process)
+        self.processes[number] = self.launch(process.args, number)
+
+    def anonymous_bytes(self):
+        """The anonymous resident memory of each node."""
+        texts = [Path(f"/proc/{it.pid}/status").read_text() for it in self.processes[:NODES]]
+        return [int(re.search(r"RssAnon:\s*(\d+)", text)[1]) * 1024 for text in texts]
 
     def processor_seconds(self):
         """How long all threads of all processes have been running."""
-        nanoseconds = 0
-        for process in self.processes:
-            for thread in Path(f"/proc/{process.pid}/task").iterdir():
-                nanoseconds += int((thread / "schedstat").read_text().split()[0])
-        return nanoseconds / 1e9
+        return sum(map(processor_seconds, self.processes))
+
+    def with_cost(self, leader, requests):
+        """The figures of `requests()`, with the leader's processor time for each request."""
+        before = processor_seconds(leader)
+        found = requests()
+        return found | {"leader_us": (processor_seconds(leader) - before) * 1e6 / found["ops"]}
 
 
 def bench(load, seconds):
@@ -154,7 +179,10 @@ class Raft(System):
         return run([BUILT / "raft-ctl", "-c", "raft.ini", *words], cwd=self.directory)
 
     def load(self, load, seconds):
-        return json.loads(self.control(*bench(load, seconds)))
+        # A warm-up would take processor time for requests that aren't counted.
+        words = [*bench(load, seconds), "--warm-up", 0, *([] if load.limits else ["--no-limits"])]
+        leader = self.processes[self.leader() - 1]
+        return self.with_cost(leader, lambda: json.loads(self.control(*words)))
 
     def start_load(self, load, seconds):
         """The same in the background, for whoever looks at the nodes meanwhile."""
@@ -194,15 +222,15 @@ class OverGrpc:
             run(
                 [ETCD_LOAD, load.op, "--endpoint", f"127.0.0.1:{self.endpoint()}"]
                 + ["--clients", load.clients, "--depth", load.depth, "--keys", load.keys]
-                + ["--value-size", load.value_size, "--seconds", seconds]
+                + ["--value-size", load.value_size, "--seconds", seconds, "--warm-up", 0]
             )
         )
         if found["errors"]:
             print(f"{self.name}: {found['errors']} requests of {load.op} have failed", file=sys.stderr)
         return found
 
-    def fill(self, keys):
-        self.load(Load("fill", 64, 32, keys=keys), 0)
+    def fill(self, keys, value_size=256):
+        self.load(Load("fill", 64, 32, value_size, keys), 0)
         self.filled = keys
 
 
@@ -210,6 +238,9 @@ class Etcd(OverGrpc, System):
     """Three members with etcd's defaults, but for a larger quota."""
 
     name = "etcd"
+
+    # More flags for each member.
+    flags: tuple[str, ...] = ()
 
     def start(self):
         ports = free_ports(2 * NODES)
@@ -221,7 +252,7 @@ class Etcd(OverGrpc, System):
                 ["etcd", "--name", f"n{at}", "--data-dir", f"n{at}"]
                 + ["--listen-client-urls", client, "--advertise-client-urls", client]
                 + ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-                + ["--initial-cluster", members, "--quota-backend-bytes", "8000000000"]
+                + ["--initial-cluster", members, "--quota-backend-bytes", "8000000000", *self.flags]
             )
         until(self.leader, "the election of etcd")
 
@@ -247,8 +278,9 @@ class Etcd(OverGrpc, System):
 def redis_benchmark(port, load, seconds):
     """Puts a load on whatever speaks the protocol of Redis."""
     # It counts requests, not seconds: the first ones tell how many those are.
-    warm_up = redis_requests(port, load, 100 * load.clients * load.depth)
-    return redis_requests(port, load, int(warm_up["ops_per_second"] * seconds) + 1)
+    warm_up = redis_requests(port, load, 50 * load.clients * load.depth)
+    found = redis_requests(port, load, int(warm_up["ops_per_second"] * seconds) + 1)
+    return found | {"ops": warm_up["ops"] + found["ops"]}
 
 
 def redis_requests(port, load, requests):
@@ -265,6 +297,7 @@ def redis_requests(port, load, requests):
     names, figures = csv.reader(lines[-2:])
     found = dict(zip(names, figures))
     return {
+        "ops": requests,
         "ops_per_second": float(found["rps"]),
         "p50_us": float(found["p50_latency_ms"]) * 1000,
         "p99_us": float(found["p99_latency_ms"]) * 1000,
@@ -276,15 +309,12 @@ class Gate(Raft):
 
     name = "gate"
 
-    # The flag of the protocol that it serves, and of the other one.
-    serves, other = "--redis", "--etcd"
-
     def start(self):
         super().start()
-        [self.port] = free_ports(1)
-        flags = [self.serves, f"127.0.0.1:{self.port}", self.other, "off"]
+        self.port, self.etcd_port = free_ports(2)
+        flags = ["--redis", f"127.0.0.1:{self.port}", "--etcd", f"127.0.0.1:{self.etcd_port}"]
         self.spawn([BUILT / "raft-gate", "-c", "raft.ini", *flags])
-        until(lambda: listens(self.port), "the start of the gate")
+        until(lambda: listens(self.port) and listens(self.etcd_port), "the start of the gate")
 
     def load(self, load, seconds):
         return redis_benchmark(self.port, load, seconds)
@@ -294,10 +324,9 @@ class GrpcGate(OverGrpc, Gate):
     """The same for clients of etcd."""
 
     name = "grpc"
-    serves, other = "--etcd", "--redis"
 
     def endpoint(self):
-        return self.port
+        return self.etcd_port
 
 
 def listens(port):
@@ -322,7 +351,7 @@ class Redis(System):
         until(lambda: listens(self.port), "the start of Redis")
 
     def load(self, load, seconds):
-        return redis_benchmark(self.port, load, seconds)
+        return self.with_cost(self.processes[0], lambda: redis_benchmark(self.port, load, seconds))
 
     @staticmethod
     def version():

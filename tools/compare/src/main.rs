@@ -5,8 +5,9 @@
 
 mod watch;
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -51,7 +52,7 @@ enum Operation {
     Put,
     /// Read keys that are drawn at random, linearizably
     Get,
-    /// Write each key once, however long that takes
+    /// Write each key once, in random order, however long that takes
     Fill,
     /// Write one key, and wait until the watches of all clients have reported it
     Watch,
@@ -97,22 +98,25 @@ struct Plan {
     args: Args,
     measured_from: Instant,
     end: Instant,
-    /// The next key that is written, where each is.
-    next: AtomicU64,
+    /// The keys of a fill, and how many of them have been taken.
+    order: Vec<u64>,
+    next: AtomicUsize,
 }
 
 impl Plan {
     fn new(args: Args) -> Plan {
+        let keys = if args.operation == Operation::Fill { args.keys } else { 0 };
+        let (mut order, random) = (Vec::from_iter(0..keys), RandomState::new());
+        order.sort_by_cached_key(|key| random.hash_one(key));
         let measured_from = Instant::now() + Duration::from_secs_f64(args.warm_up);
         let end = measured_from + Duration::from_secs_f64(args.seconds);
-        Plan { args, measured_from, end, next: AtomicU64::new(0) }
+        Plan { args, measured_from, end, order, next: AtomicUsize::new(0) }
     }
 
     /// The next key, or `None` at the end.
     fn key(&self, random: &mut u64) -> Option<u64> {
         if self.args.operation == Operation::Fill {
-            let next = self.next.fetch_add(1, Ordering::Relaxed);
-            return (next < self.args.keys).then_some(next);
+            return self.order.get(self.next.fetch_add(1, Ordering::Relaxed)).copied();
         }
         // Marsaglia: Xorshift RNGs, 2003.
         *random ^= *random << 13;
