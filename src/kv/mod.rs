@@ -26,8 +26,11 @@ mod lookup;
 mod machine;
 mod map;
 mod operation;
+#[cfg(feature = "server")]
+mod prefetch;
 mod query;
 mod read;
+mod records;
 mod requirements;
 mod snapshot;
 mod state;

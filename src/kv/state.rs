@@ -264,7 +264,7 @@ impl Machine {
     ///
     /// Values that a view shares are copied, so there should be none.
     pub fn relocate_values(&mut self, after: &[u8], most: usize) -> Option<Vec<u8>> {
-        self.state.0.machine.relocate_some(after, most).map(|key| key.bytes().to_vec())
+        self.state.0.machine.map.relocate_some(after, most).map(|key| key.bytes().to_vec())
     }
 
     /// An immutable view of the state, made without copying it. It may be read and dropped on

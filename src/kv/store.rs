@@ -15,10 +15,10 @@ use super::expirations::Expirations;
 use super::item::{Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
 use super::map::{Map, MapKind};
+use super::records::{self, Record, RecordRef, Records};
 use super::snapshot::Restoring;
-use super::value::Value;
-use crate::machine::key::{Key, Sought};
-use crate::machine::tree::{self, Tree};
+use super::value::{Value, ValueRef};
+use crate::machine::key::Key;
 use crate::model::{Hash128, Index, LogTime};
 
 /// The tags of a key's element in the state hash, of that of a key with a map, and of that with its
@@ -27,17 +27,14 @@ const ELEMENT: u8 = 1;
 const MAP_ELEMENT: u8 = 12;
 const CREATION_ELEMENT: u8 = 10;
 
-/// What a key takes in addition to its own bytes and those of its value. A key that expires takes as
+/// What a key takes at most in addition to its own bytes and those of its value. A key that expires takes as
 /// much again, since it is also found by its end.
 pub(crate) const KEY_BYTES: u64 = 96;
-
-/// Finding a key takes about as long as copying this many bytes.
-const VISITED_BYTES: usize = 1024;
 
 /// The map. Cloning it takes no time and shares all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
-    map: Tree<Key, Record>,
+    pub(super) map: Records,
     /// Which keys expire. All of them are in the map.
     pub(super) expirations: Expirations,
     pub(crate) journal: Journal,
@@ -62,36 +59,22 @@ pub struct Store {
     sum: u128,
 }
 
-#[derive(Clone, Debug)]
-struct Record {
-    value: Value,
-    version: u64,
-    mod_index: Index,
-    created: Index,
-}
-
-impl tree::Value for Record {
-    fn count(&self) -> usize {
-        self.value.count()
-    }
-}
-
-impl Record {
-    fn new(Stored { item, created }: Stored<'_>) -> Record {
+impl<'a> RecordRef<'a> {
+    const fn new(Stored { item, created }: Stored<'a>) -> RecordRef<'a> {
         let Item { value, version, mod_index } = item;
-        Record { value: Value::new(value), version, mod_index, created }
+        Record { value: ValueRef::Plain(value), version, mod_index, created }
     }
 
-    fn item(&self) -> Item<'_> {
+    fn item(self) -> Item<'a> {
         Item { value: self.value.bytes(), version: self.version, mod_index: self.mod_index }
     }
 
-    fn stored(&self) -> Stored<'_> {
+    fn stored(self) -> Stored<'a> {
         Stored { item: self.item(), created: self.created }
     }
 
     /// The hash of its element.
-    fn element(&self, key: &[u8]) -> u128 {
+    fn element(self, key: &[u8]) -> u128 {
         element_of(key, self.item(), self.value.map())
     }
 }
@@ -108,7 +91,7 @@ impl Store {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Item<'_>> {
-        self.map.get(&Sought::new(key)).map(Record::item)
+        self.map.get(key).map(Record::item)
     }
 
     /// The keys from `from` on, in order.
@@ -121,7 +104,7 @@ impl Store {
         &'a self,
         bound: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Stored<'a>)> + use<'a> {
-        self.map.from(bound).map(|(key, record)| (key.bytes(), record.stored()))
+        self.map.from(bound).map(|(key, record)| (key, record.stored()))
     }
 
     /// The same, with their maps.
@@ -129,7 +112,7 @@ impl Store {
         &'a self,
         bound: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Stored<'a>, Option<Map<'a>>)> + use<'a> {
-        self.map.from(bound).map(|(key, record)| (key.bytes(), record.stored(), record.value.map()))
+        self.map.from(bound).map(|(key, record)| (key, record.stored(), record.value.map()))
     }
 
     /// The keys before `to`, the last one first; all keys if it is `None`.
@@ -137,7 +120,7 @@ impl Store {
         &'a self,
         to: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Item<'a>)> + use<'a> {
-        self.map.before(to).map(|(key, record)| (key.bytes(), record.item()))
+        self.map.before(to).map(|(key, record)| (key, record.item()))
     }
 
     /// Sets the value of `key` and returns its new version.
@@ -155,52 +138,44 @@ impl Store {
         decide: impl FnOnce(Option<Item<'_>>) -> Result<V, E>,
     ) -> Result<u64, E> {
         self.journal.skip(key);
-        let (sum, bytes) = (&mut self.sum, &mut self.bytes);
-        let (keeps_creation, rewritten) = (self.keeps_creation, &mut self.rewritten);
-        let (mut version, garbage) = (Ok(1), &mut self.garbage);
-        self.map.alter(&Sought::new(key), |mut present| {
-            let value = match decide(present.as_deref().map(Record::item)) {
-                Ok(value) => value,
-                Err(error) => {
-                    version = Err(error);
-                    return None;
-                }
-            };
-            let value = value.as_ref();
-            *bytes += value.len() as u64;
-            if let Some(record) = &mut present {
-                *sum = sum.wrapping_sub(record.element(key));
-                *bytes -= record.value.size();
-                if record.value.map().is_some() {
-                    record.value.take().discard(garbage);
-                }
-                record.value.set(value);
-                record.version += 1;
-                record.mod_index = index;
-                *sum = sum.wrapping_add(element(key, record.item()));
+        let Store { map, sum, bytes, keeps_creation, rewritten, garbage, .. } = self;
+        map.alter(key, |mut slot| {
+            let present = slot.record();
+            let value = decide(present.map(Record::item))?;
+            let item = Item { value: value.as_ref(), version: 1, mod_index: index };
+            let mut record = Record::new(Stored::of(item));
+            *bytes += item.value.len() as u64;
+            if let Some(old) = present {
+                *sum = sum.wrapping_sub(old.element(key));
+                *bytes -= old.value.size();
+                (record.version, record.created) = (old.version + 1, old.created);
                 // Later writes leave the element with the creation index as it is.
                 if record.version == 2 {
-                    if !keeps_creation {
+                    if !*keeps_creation {
                         record.created = UNKNOWN_CREATION;
                     }
                     *sum = sum.wrapping_add(creation_element(key, record.stored()));
                 }
                 rewritten.push(record.created);
-                version = Ok(record.version);
-                return None;
+                if old.value.map().is_some() {
+                    slot.take_value().discard(garbage);
+                }
+            } else {
+                *bytes += key.len() as u64;
             }
-            let record = Record::new(Stored::of(Item { value, version: 1, mod_index: index }));
             *sum = sum.wrapping_add(element(key, record.item()));
-            *bytes += key.len() as u64;
-            Some((Key::new(key), record))
-        });
-        version
+            slot.set(record);
+            Ok(record.version)
+        })
     }
 
     /// Removes `key` and returns whether it existed.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
-        let Some(record) = self.map.remove(&Sought::new(key)) else { return false };
-        self.subtract(key, &record);
+        // If the key doesn't exist, nothing that a clone shares may be copied.
+        let Some(record) = self.map.get(key).is_some().then(|| self.map.take(key)).flatten() else {
+            return false;
+        };
+        self.subtract(key, record.as_ref());
         self.journal.skip(key);
         self.expirations.clear(key);
         record.value.discard(&mut self.garbage);
@@ -208,7 +183,7 @@ impl Store {
     }
 
     /// Takes a key that was removed out of the hash and the size.
-    fn subtract(&mut self, key: &[u8], record: &Record) {
+    fn subtract(&mut self, key: &[u8], record: RecordRef<'_>) {
         self.sum = self.sum.wrapping_sub(record.element(key));
         self.sum = self.sum.wrapping_sub(creation_element(key, record.stored()));
         self.bytes -= key.len() as u64 + record.value.size();
@@ -218,8 +193,8 @@ impl Store {
     /// any.
     pub(super) fn remove_range(&mut self, from: &[u8], to: &[u8], most: u32) -> bool {
         let all = self.map.from(Bound::Included(from)).map(|(key, _)| key);
-        let range = all.take_while(|key| to.is_empty() || key.bytes() < to);
-        let keys: Vec<Key> = range.take(most as usize).cloned().collect();
+        let range = all.take_while(|key| to.is_empty() || *key < to);
+        let keys: Vec<Key> = range.take(most as usize).map(Key::new).collect();
         for key in &keys {
             self.remove(key.bytes());
         }
@@ -227,26 +202,6 @@ impl Store {
         self.swept.extend(keys);
         self.swept.push(Key::new(b""));
         existed
-    }
-
-    /// Gives the values of the keys after `after` another place in memory, until that has taken about as
-    /// long as copying `most` bytes. Returns the last of these keys, or `None` if no more follow.
-    pub(super) fn relocate_some(&mut self, after: &[u8], most: usize) -> Option<Key> {
-        let mut left = most;
-        let rest = self.map.from(Bound::Excluded(&Sought::new(after)));
-        let part = rest.take_while(|(key, record)| {
-            let is_wanted = left > 0;
-            let bytes = key.bytes().len() + record.value.bytes().len();
-            left = left.saturating_sub(VISITED_BYTES + bytes);
-            is_wanted
-        });
-        let keys: Vec<Key> = part.map(|(key, _)| key.clone()).collect();
-        for key in &keys {
-            if let Some(record) = self.map.get_mut(&Sought::new(key.bytes())) {
-                record.value.relocate();
-            }
-        }
-        keys.into_iter().next_back()
     }
 
     pub(crate) fn len(&self) -> u64 {
@@ -287,7 +242,10 @@ impl Store {
 /// Builds a map from the keys of a snapshot, which come in order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Builder {
-    map: tree::Builder<Key, Record>,
+    map: records::Builder,
+    last_key: Vec<u8>,
+    /// The record of the last key, while fields may follow.
+    open: Option<Record<Value>>,
     expirations: Expirations,
     bytes: u64,
     sum: u128,
@@ -296,8 +254,14 @@ pub(super) struct Builder {
 impl Builder {
     /// Adds a key. Returns false if it doesn't come after the last one.
     pub(super) fn push(&mut self, key: &[u8], stored: Stored<'_>) -> bool {
-        if !self.map.push(Key::new(key), Record::new(stored)) {
+        if *key <= *self.last_key {
             return false;
+        }
+        self.close();
+        key.clone_into(&mut self.last_key);
+        match stored.item.value {
+            [] => self.open = Some(Record::new(stored).with(Value::Empty)),
+            _ => self.map.push(key, Record::new(stored)),
         }
         self.sum = self.sum.wrapping_add(element(key, stored.item));
         self.sum = self.sum.wrapping_add(creation_element(key, stored));
@@ -308,16 +272,22 @@ impl Builder {
     /// Adds a field to the last key. Returns false unless that has an empty value, or a map of this kind
     /// whose fields are all less.
     pub(super) fn push_field(&mut self, kind: MapKind, field: &[u8], value: &[u8]) -> bool {
-        let Some((key, record)) = self.map.last_mut() else { return false };
+        let (key, Some(record)) = (&self.last_key, &mut self.open) else { return false };
         let follows = |map: Map<'_>| map.kind() == kind && map.rank(field) == map.len();
-        if !record.value.map().map_or(record.value.bytes().is_empty(), follows) {
+        if !record.value.as_ref().map().is_none_or(follows) {
             return false;
         }
-        let before = (record.element(key.bytes()), record.value.size());
-        record.value = record.value.take().with_field(kind, field, value);
-        self.sum = self.sum.wrapping_sub(before.0).wrapping_add(record.element(key.bytes()));
-        self.bytes = self.bytes - before.1 + record.value.size();
+        let before = (record.as_ref().element(key), record.value.as_ref().size());
+        record.value = std::mem::take(&mut record.value).with_field(kind, field, value);
+        self.sum = self.sum.wrapping_sub(before.0).wrapping_add(record.as_ref().element(key));
+        self.bytes = self.bytes - before.1 + record.value.as_ref().size();
         true
+    }
+
+    fn close(&mut self) {
+        if let Some(record) = self.open.take() {
+            self.map.push(&self.last_key, record.as_ref());
+        }
     }
 
     /// How many keys belong to this session so far.
@@ -330,8 +300,9 @@ impl Builder {
         self.expirations.set(key, end);
     }
 
-    pub(super) fn finish(self) -> Store {
-        let Builder { map, expirations, bytes, sum } = self;
+    pub(super) fn finish(mut self) -> Store {
+        self.close();
+        let Builder { map, expirations, bytes, sum, .. } = self;
         Store { map: map.finish(), expirations, bytes, sum, ..Store::default() }
     }
 }
@@ -383,12 +354,6 @@ mod tests {
     }
 
     #[test]
-    fn a_leaf_of_the_map_with_its_counters_fits_into_1024_bytes() {
-        let counters = 2 * size_of::<usize>();
-        assert!(counters + tree::WIDTH * size_of::<(Key, Record)>() <= 1024);
-    }
-
-    #[test]
     fn values_that_move_in_memory_stay_what_they_are() {
         let mut store = Store::default();
         for number in 0..100 {
@@ -396,13 +361,11 @@ mod tests {
         }
         let place = |store: &Store| store.get(&[7]).unwrap().value.as_ptr();
         let (before, first) = (store.clone(), place(&store));
-        let mut after = Vec::new();
-        let mut steps = 0;
-        while let Some(key) = store.relocate_some(&after, 20 * (VISITED_BYTES + 51)) {
-            after = key.bytes().to_vec();
-            steps += 1;
+        let (mut from, mut steps) = (Key::new(b""), 0);
+        while let Some(key) = store.map.relocate_some(from.bytes(), 10_000) {
+            (from, steps) = (key, steps + 1);
         }
-        assert_eq!(steps, 5, "20 keys each time: also short values take time");
+        assert_eq!(steps, 4, "two pages each time: also short values take time");
         assert_ne!(place(&store), first);
         assert_eq!((store.sum(), store.bytes(), store.len()), (before.sum(), before.bytes(), 100));
         assert!(store.from(b"").eq(before.from(b"")) && has_sound_image(&store));
@@ -415,7 +378,8 @@ mod tests {
             store.put(&[number], b"value", Index(u64::from(number)));
         }
         assert!(has_sound_image(&store));
-        store.map.get_mut(&[7][..]).unwrap().value = Value::new(b"valuf");
+        let changed = store.map.get(&[7]).unwrap().with(ValueRef::Plain(b"valuf"));
+        store.map.alter(&[7], |slot| slot.set(changed));
         assert!(!has_sound_image(&store));
     }
 }

@@ -8,66 +8,97 @@ use triomphe::{Arc, ThinArc};
 
 use super::map::{Branch, Map, MapKind, Node, Packed};
 
-/// A value of at most this many bytes is stored in the map's node itself.
-const INLINE_BYTES: usize = 14;
-
-/// A value. Clones share a long one.
-///
-/// Counters, flags and other short values need no allocation, and reading one follows no pointer.
-#[derive(Clone)]
+/// A value of its own. Clones share its bytes.
+#[derive(Clone, Default)]
 pub(crate) enum Value {
-    Short { length: u8, bytes: [u8; INLINE_BYTES] },
-    Long(ThinArc<(), u8>),
+    #[default]
+    Empty,
+    Plain(ThinArc<(), u8>),
     // Two variants, since the kind wouldn't fit beside a `Node`.
     SmallMap(MapKind, Packed),
     LargeMap(MapKind, Arc<Branch>),
 }
 
-impl Value {
-    pub(super) fn new(value: &[u8]) -> Value {
-        if value.len() > INLINE_BYTES {
-            return Value::Long(ThinArc::from_header_and_slice((), value));
+/// A value that may lie inside a page of the store.
+#[derive(Clone, Copy)]
+pub(crate) enum ValueRef<'a> {
+    Plain(&'a [u8]),
+    SmallMap(MapKind, &'a [u8]),
+    Owned(&'a Value),
+}
+
+impl<'a> ValueRef<'a> {
+    /// The bytes of a plain value, or the kind and the bytes of a small map.
+    pub(super) fn flat(self) -> Option<(Option<MapKind>, &'a [u8])> {
+        match self {
+            ValueRef::Plain(bytes) => Some((None, bytes)),
+            ValueRef::SmallMap(kind, packed) => Some((Some(kind), packed)),
+            ValueRef::Owned(Value::Empty) => Some((None, &[])),
+            ValueRef::Owned(Value::Plain(bytes)) => Some((None, &bytes.slice)),
+            ValueRef::Owned(Value::SmallMap(kind, packed)) => Some((Some(*kind), &packed.slice)),
+            ValueRef::Owned(Value::LargeMap(..)) => None,
         }
-        let mut bytes = [0; INLINE_BYTES];
-        bytes[..value.len()].copy_from_slice(value);
-        Value::Short { length: value.len() as u8, bytes }
     }
 
     /// The bytes of a plain value. A map has none, so readers that don't know maps see an empty value.
-    pub(crate) fn bytes(&self) -> &[u8] {
-        match self {
-            Value::Short { length, bytes } => &bytes[..usize::from(*length)],
-            Value::Long(long) => &long.slice,
-            Value::SmallMap(..) | Value::LargeMap(..) => &[],
-        }
+    pub(crate) fn bytes(self) -> &'a [u8] {
+        if let Some((None, bytes)) = self.flat() { bytes } else { &[] }
     }
 
     /// The same bytes, without a copy of long ones.
-    pub(crate) fn shared(&self) -> Bytes {
-        Bytes::from_owner(self.clone())
-    }
-
-    pub(super) fn map(&self) -> Option<Map<'_>> {
+    pub(crate) fn shared(self) -> Bytes {
         match self {
-            Value::Short { .. } | Value::Long(_) => None,
-            Value::SmallMap(kind, packed) => Some(Map::small(*kind, packed)),
-            Value::LargeMap(kind, branch) => Some(Map::large(*kind, branch)),
+            ValueRef::Owned(Value::Plain(bytes)) => Bytes::from_owner(Shared(bytes.clone())),
+            _ => Bytes::copy_from_slice(self.bytes()),
         }
     }
 
+    pub(super) fn map(self) -> Option<Map<'a>> {
+        if let ValueRef::Owned(Value::LargeMap(kind, branch)) = self {
+            return Some(Map::large(*kind, branch));
+        }
+        let (kind, packed) = self.flat()?;
+        Some(Map::small(kind?, packed))
+    }
+
     /// What it counts for in the size of the store.
-    pub(super) fn size(&self) -> u64 {
+    pub(super) fn size(self) -> u64 {
         self.map().map_or(self.bytes().len() as u64, Map::bytes)
     }
 
-    /// Takes the value, and leaves an empty one.
-    pub(super) fn take(&mut self) -> Value {
-        std::mem::replace(self, Value::new(b""))
+    pub(super) fn to_owned(self) -> Value {
+        match self {
+            ValueRef::Plain(bytes) => Value::new(bytes),
+            ValueRef::SmallMap(kind, packed) => Value::SmallMap(kind, copy(packed)),
+            ValueRef::Owned(value) => value.clone(),
+        }
+    }
+}
+
+fn copy(bytes: &[u8]) -> ThinArc<(), u8> {
+    ThinArc::from_header_and_slice((), bytes)
+}
+
+struct Shared(ThinArc<(), u8>);
+
+impl AsRef<[u8]> for Shared {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.slice
+    }
+}
+
+impl Value {
+    pub(super) fn new(value: &[u8]) -> Value {
+        if value.is_empty() { Value::Empty } else { Value::Plain(copy(value)) }
+    }
+
+    pub(super) const fn as_ref(&self) -> ValueRef<'_> {
+        ValueRef::Owned(self)
     }
 
     /// The value with these bytes at this offset. A map counts as an empty value.
     pub(super) fn patched(&self, offset: usize, bytes: &[u8]) -> Value {
-        let mut whole = self.bytes().to_vec();
+        let mut whole = self.as_ref().bytes().to_vec();
         whole.resize(whole.len().max(offset + bytes.len()), 0);
         whole[offset..][..bytes.len()].copy_from_slice(bytes);
         Value::new(&whole)
@@ -88,7 +119,7 @@ impl Value {
 
     fn into_root(self) -> Option<(MapKind, Node)> {
         match self {
-            Value::Short { .. } | Value::Long(_) => None,
+            Value::Empty | Value::Plain(_) => None,
             Value::SmallMap(kind, packed) => Some((kind, Node::Leaf(packed))),
             Value::LargeMap(kind, branch) => Some((kind, Node::Branch(branch))),
         }
@@ -108,54 +139,52 @@ impl Value {
         }
     }
 
-    /// Replaces the value, in place if a long one keeps its length and no clone shares it.
-    pub(super) fn set(&mut self, value: &[u8]) {
-        let is_set = match self {
-            Value::Long(long) if long.slice.len() == value.len() => {
-                long.with_arc_mut(|long| match Arc::get_mut(long) {
-                    Some(own) => {
-                        own.slice_mut().copy_from_slice(value);
-                        true
-                    }
-                    None => false,
+    /// Replaces the value, in place if a plain one keeps its length and no clone shares it.
+    pub(super) fn set(&mut self, value: ValueRef<'_>) {
+        let is_set = match (&mut *self, value) {
+            (Value::Plain(old), ValueRef::Plain(new)) if old.slice.len() == new.len() => old
+                .with_arc_mut(|old| {
+                    Arc::get_mut(old).map(|own| own.slice_mut().copy_from_slice(new))
                 })
-            }
+                .is_some(),
             _ => false,
         };
         if !is_set {
-            *self = Value::new(value);
+            *self = value.to_owned();
         }
     }
 
-    /// Gives a long value or a small map another place in memory.
-    pub(super) fn relocate(&mut self) {
-        if let Value::Long(long) | Value::SmallMap(_, long) = self {
-            *long = ThinArc::from_header_and_slice((), &long.slice);
+    /// The same value at another place in memory. A large map stays where it is.
+    pub(super) fn relocated(&self) -> Value {
+        match self {
+            Value::Plain(bytes) => Value::new(&bytes.slice),
+            Value::SmallMap(kind, packed) => Value::SmallMap(*kind, copy(&packed.slice)),
+            Value::Empty | Value::LargeMap(..) => self.clone(),
         }
     }
 
     /// Reads the reference count that a clone increments, if there is one.
     pub(super) fn count(&self) -> usize {
         match self {
-            Value::Short { .. } => 0,
-            Value::Long(long) | Value::SmallMap(_, long) => ThinArc::strong_count(long),
+            Value::Empty => 0,
+            Value::Plain(bytes) | Value::SmallMap(_, bytes) => ThinArc::strong_count(bytes),
             Value::LargeMap(_, branch) => Arc::strong_count(branch),
         }
     }
 }
 
-impl AsRef<[u8]> for Value {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes()
-    }
-}
-
-impl fmt::Debug for Value {
+impl fmt::Debug for ValueRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.map() {
             Some(map) => map.fmt(f),
             None => write!(f, "\"{}\"", self.bytes().escape_ascii()),
         }
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.as_ref().fmt(f)
     }
 }
 
@@ -175,11 +204,14 @@ mod tests {
         for old in texts {
             for new in texts {
                 let mut value = Value::new(old.as_bytes());
-                value.set(new.as_bytes());
-                assert_eq!(value.bytes(), new.as_bytes());
+                value.set(ValueRef::Plain(new.as_bytes()));
+                assert_eq!(value.as_ref().bytes(), new.as_bytes());
                 let clone = value.clone();
-                value.set(old.as_bytes());
-                assert_eq!((value.bytes(), clone.bytes()), (old.as_bytes(), new.as_bytes()));
+                value.set(ValueRef::Plain(old.as_bytes()));
+                assert_eq!(
+                    (value.as_ref().bytes(), clone.as_ref().bytes()),
+                    (old.as_bytes(), new.as_bytes())
+                );
             }
         }
     }

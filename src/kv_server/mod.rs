@@ -195,6 +195,10 @@ impl Service for StoreService {
         if is_newer_answer(answer) { NESTED_ANSWERS_LEVEL } else { 0 }
     }
 
+    fn prefetch(&self, entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
+        self.machine.machine.prefetch(entries)
+    }
+
     fn relocate(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {
         self.machine.relocate_values(after, bytes)
     }

@@ -1,9 +1,10 @@
 //! An ordered map whose clones share everything that hasn't changed since.
 //!
 //! It is a B+ tree with reference-counted nodes. A change copies the nodes on its path that a clone
-//! shares, and modifies the others in place. It can be filled from sorted keys without a search, and keys
-//! that are inserted in order leave full leaves instead of half-empty ones.
+//! shares, and modifies the others in place. Keys that are inserted in order
+//! leave full leaves instead of half-empty ones.
 
+mod floor;
 mod ranks;
 
 use std::cmp::Ordering;
@@ -14,12 +15,12 @@ use std::slice;
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
-use self::ranks::items_below;
+pub(crate) use self::floor::PREFETCHED;
+use self::ranks::{items_below, weight_of};
 
-/// The most items of a leaf, and children of a branch. The items of the map of keys have 64 bytes, so
-/// a leaf just fits into the 1,024 bytes that the allocator has for it. With one more item it would
-/// take 1,280.
-pub(crate) const WIDTH: usize = 15;
+/// The most items of a leaf, and children of a branch. With the store's items of 40 bytes, a node just fits
+/// into the 640 bytes that the allocator has for it.
+const WIDTH: usize = 15;
 
 /// A node with fewer items is merged with its neighbour, or filled up from it.
 const LEAST: usize = WIDTH / 3;
@@ -32,21 +33,19 @@ const SPLIT: (usize, usize) = (5, 10);
 #[derive(Clone, Debug)]
 pub(crate) struct Tree<K, V> {
     root: Option<Node<K, V>>,
-    len: usize,
 }
 
+/// With the [weight](Value::weight) of the items below it. That fits beside the variant's tag.
 #[derive(Debug)]
 enum Node<K, V> {
-    Leaf(Arc<Leaf<K, V>>),
-    /// With the number of items below it. That fits beside the variant's tag.
+    Leaf(u32, Arc<Leaf<K, V>>),
     Branch(u32, Arc<Branch<K, V>>),
 }
 
 type Leaf<K, V> = ArrayVec<(K, V), WIDTH>;
 
-/// Children, each with a key: no key below the child is less, and all keys below its left neighbour
-/// are. The first child's key has no meaning and is never read.
-type Branch<K, V> = ArrayVec<(K, Node<K, V>), WIDTH>;
+/// Children, each with the least key below it. The first child's key has no meaning and is never read.
+type Branch<K, V> = ArrayVec<Child<K, V>, WIDTH>;
 
 /// What a node contains beside the keys: values or children.
 pub(crate) trait Value: Clone {
@@ -54,12 +53,17 @@ pub(crate) trait Value: Clone {
     fn count(&self) -> usize {
         0
     }
+
+    /// How many items it counts for in lengths and ranks.
+    fn weight(&self) -> u32 {
+        1
+    }
 }
 
 impl<K, V> Value for Node<K, V> {
     fn count(&self) -> usize {
         match self {
-            Node::Leaf(leaf) => Arc::strong_count(leaf),
+            Node::Leaf(_, leaf) => Arc::strong_count(leaf),
             Node::Branch(_, branch) => Arc::strong_count(branch),
         }
     }
@@ -94,24 +98,19 @@ impl<K: Ord> Seek<K> for K {
     }
 }
 
-/// How a node has grown.
-enum Grown<K, V> {
-    Nothing,
-    Item,
-    /// It was split to make room for an item: this is its new right neighbour.
-    Neighbour((K, Node<K, V>)),
-}
+/// A child of a branch.
+type Child<K, V> = (K, Node<K, V>);
 
 impl<K, V> Default for Tree<K, V> {
     fn default() -> Tree<K, V> {
-        Tree { root: None, len: 0 }
+        Tree { root: None }
     }
 }
 
 impl<K, V> Clone for Node<K, V> {
     fn clone(&self) -> Node<K, V> {
         match self {
-            Node::Leaf(leaf) => Node::Leaf(Arc::clone(leaf)),
+            Node::Leaf(items, leaf) => Node::Leaf(*items, Arc::clone(leaf)),
             Node::Branch(items, branch) => Node::Branch(*items, Arc::clone(branch)),
         }
     }
@@ -119,24 +118,25 @@ impl<K, V> Clone for Node<K, V> {
 
 impl<K: Ord + Clone, V: Value> Tree<K, V> {
     pub(crate) const fn len(&self) -> usize {
-        self.len
+        if let Some(root) = &self.root { root.items() as usize } else { 0 }
     }
 
     pub(crate) fn get<Q: Seek<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
         let mut node = self.root.as_ref()?;
         loop {
             match node {
-                Node::Leaf(leaf) => return Some(&leaf[find(leaf, key).ok()?].1),
+                Node::Leaf(_, leaf) => return Some(&leaf[find(leaf, key).ok()?].1),
                 Node::Branch(_, branch) => node = &branch[child(branch, key)].1,
             }
         }
     }
 
+    /// The value must keep its weight.
     pub(crate) fn get_mut<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
         let mut node = self.root.as_mut()?;
         loop {
             match node {
-                Node::Leaf(leaf) => {
+                Node::Leaf(_, leaf) => {
                     let leaf = make_mut(leaf);
                     let at = find(leaf, key).ok()?;
                     return Some(&mut leaf[at].1);
@@ -150,32 +150,31 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         }
     }
 
-    /// Has `alter` change the value of `key`. If there is none, what `alter` returns is added.
-    pub(crate) fn alter<Q: Seek<K> + ?Sized>(
-        &mut self,
-        key: &Q,
-        alter: impl FnOnce(Option<&mut V>) -> Option<(K, V)>,
-    ) {
-        let root = self.root.get_or_insert_with(|| Node::Leaf(Arc::default()));
-        match root.alter(key, true, alter) {
-            Grown::Nothing if self.len == 0 => self.root = None,
-            Grown::Nothing => {}
-            Grown::Item => self.len += 1,
-            Grown::Neighbour(neighbour) => {
-                self.len += 1;
-                self.raise(neighbour);
-            }
-        }
-    }
-
     pub(crate) fn insert(&mut self, key: K, value: V) {
-        self.alter(&key.clone(), |present| match present {
-            None => Some((key, value)),
-            Some(present) => {
-                *present = value;
-                None
+        self.alter_leaf(&key.clone(), |items, leaf| {
+            *items += value.weight();
+            match find(leaf, &key) {
+                Err(at) => Some((at, (key, value))),
+                Ok(at) => {
+                    *items -= std::mem::replace(&mut leaf[at].1, value).weight();
+                    None
+                }
             }
         });
+    }
+
+    /// Has `alter` change the leaf that `key` belongs to, and its weight. An item that it returns is inserted at
+    /// the position that comes with it.
+    fn alter_leaf<Q: Seek<K> + ?Sized>(
+        &mut self,
+        key: &Q,
+        alter: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<(usize, (K, V))>,
+    ) {
+        let root = self.root.get_or_insert_with(|| Node::leaf(Leaf::new()));
+        if let Some(neighbour) = root.alter_leaf(key, true, alter) {
+            let first = (neighbour.0.clone(), self.root.take().expect("it was just split"));
+            self.root = Some(Node::branch(Branch::from_iter([first, neighbour])));
+        }
     }
 
     pub(crate) fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
@@ -188,27 +187,18 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
     pub(crate) fn remove_present<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         let root = self.root.as_mut()?;
         let removed = root.remove(key)?;
-        self.len -= 1;
         while let Some(Node::Branch(_, branch)) = &self.root
             && branch.len() <= 1
         {
             let only = branch.first().map(|(_, child)| child.clone());
             self.root = only;
         }
-        if self.len == 0 {
-            self.root = None;
-        }
+        self.root.take_if(|root| root.len() == 0);
         Some(removed)
     }
 
     pub(crate) fn first(&self) -> Option<(&K, &V)> {
-        let mut node = self.root.as_ref()?;
-        loop {
-            match node {
-                Node::Leaf(leaf) => return leaf.first().map(|(key, value)| (key, value)),
-                Node::Branch(_, branch) => node = &branch.first()?.1,
-            }
-        }
+        self.root.as_ref().map(Node::first).map(|(key, value)| (key, value))
     }
 
     /// All items in order.
@@ -227,7 +217,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         let mut next = self.root.as_ref();
         while let Some(node) = next {
             next = match node {
-                Node::Leaf(leaf) => {
+                Node::Leaf(_, leaf) => {
                     let start = match (find(leaf, key), bound) {
                         (Ok(at), Bound::Excluded(_)) => at + 1,
                         (Ok(at) | Err(at), _) => at,
@@ -251,7 +241,7 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         let mut next = self.root.as_ref();
         while let Some(node) = next {
             next = match node {
-                Node::Leaf(leaf) => {
+                Node::Leaf(_, leaf) => {
                     let end = key.map_or(leaf.len(), |key| {
                         find(leaf, key).unwrap_or_else(|would_be| would_be)
                     });
@@ -267,95 +257,87 @@ impl<K: Ord + Clone, V: Value> Tree<K, V> {
         }
         iter
     }
-
-    /// Puts a new root above the present one and its new right neighbour.
-    fn raise(&mut self, neighbour: (K, Node<K, V>)) {
-        let Some(root) = self.root.take() else { return };
-        let first = (neighbour.0.clone(), root);
-        self.root = Some(Node::branch(Branch::from_iter([first, neighbour])));
-    }
 }
 
 impl<K: Ord + Clone, V: Value> Node<K, V> {
     fn len(&self) -> usize {
         match self {
-            Node::Leaf(leaf) => leaf.len(),
+            Node::Leaf(_, leaf) => leaf.len(),
             Node::Branch(_, branch) => branch.len(),
         }
     }
 
-    /// See [`Tree::alter`]. `is_last` means that no item of the tree comes after this node.
-    fn alter<Q: Seek<K> + ?Sized>(
+    fn first(&self) -> &(K, V) {
+        match self {
+            Node::Leaf(_, leaf) => &leaf[0],
+            Node::Branch(_, branch) => branch[0].1.first(),
+        }
+    }
+
+    /// See [`Tree::alter_leaf`]. `is_last` means that no item of the tree comes after this node. If the node
+    /// is split, returns its new right neighbour.
+    fn alter_leaf<Q: Seek<K> + ?Sized>(
         &mut self,
         key: &Q,
         is_last: bool,
-        alter: impl FnOnce(Option<&mut V>) -> Option<(K, V)>,
-    ) -> Grown<K, V> {
+        alter: impl FnOnce(&mut u32, &mut Leaf<K, V>) -> Option<(usize, (K, V))>,
+    ) -> Option<Child<K, V>> {
         match self {
-            Node::Leaf(leaf) => {
+            Node::Leaf(items, leaf) => {
                 let leaf = make_mut(leaf);
-                let at = match find(leaf, key) {
-                    Ok(at) => {
-                        alter(Some(&mut leaf[at].1));
-                        return Grown::Nothing;
-                    }
-                    Err(at) => at,
-                };
-                let Some(item) = alter(None) else { return Grown::Nothing };
-                match insert(leaf, at, item, is_last) {
-                    None => Grown::Item,
-                    Some(right) => {
-                        Grown::Neighbour((right[0].0.clone(), Node::Leaf(Arc::new(right))))
-                    }
-                }
+                let (at, item) = alter(items, leaf)?;
+                let right = insert(leaf, at, item, is_last)?;
+                *items = weight_of(leaf);
+                Some((right[0].0.clone(), Node::leaf(right)))
             }
             Node::Branch(items, branch) => {
                 let branch = make_mut(branch);
                 let at = child(branch, key);
                 let is_last = is_last && at + 1 == branch.len();
-                let grown = branch[at].1.alter(key, is_last, alter);
-                *items += u32::from(!matches!(grown, Grown::Nothing));
-                let Grown::Neighbour(neighbour) = grown else { return grown };
-                match insert(branch, at + 1, neighbour, is_last) {
-                    None => Grown::Item,
-                    Some(right) => {
-                        *items = items_below(branch);
-                        Grown::Neighbour((right[0].0.clone(), Node::branch(right)))
-                    }
-                }
+                *items -= branch[at].1.items();
+                let neighbour = branch[at].1.alter_leaf(key, is_last, alter);
+                *items += branch[at].1.items();
+                let right = insert(branch, at + 1, neighbour?, is_last);
+                *items = items_below(branch);
+                right.map(|right| (right[0].0.clone(), Node::branch(right)))
             }
         }
     }
 
     fn remove<Q: Seek<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
-        match self {
-            Node::Leaf(leaf) => {
+        let (items, removed) = match self {
+            Node::Leaf(items, leaf) => {
                 let leaf = make_mut(leaf);
-                let at = find(leaf, key).ok()?;
-                Some(leaf.remove(at).1)
+                (items, leaf.remove(find(leaf, key).ok()?).1)
             }
             Node::Branch(items, branch) => {
                 let branch = make_mut(branch);
                 let at = child(branch, key);
-                let removed = branch[at].1.remove(key);
-                *items -= u32::from(removed.is_some());
-                match branch[at].1.len() {
+                let (low, node) = &mut branch[at];
+                let (removed, length) = (node.remove(key)?, node.len());
+                if length > 0 && key.order(low).is_eq() {
+                    *low = node.first().0.clone();
+                }
+                match length {
                     0 => drop(branch.remove(at)),
-                    length if length < LEAST && branch.len() > 1 => refill(branch, at.max(1)),
+                    _ if length < LEAST && branch.len() > 1 => refill(branch, at.max(1)),
                     _ => {}
                 }
-                removed
+                (items, removed)
             }
-        }
+        };
+        *items -= removed.weight();
+        Some(removed)
     }
 
     /// Merges the right neighbour into this node. If not everything fits, returns what is left of
     /// the neighbour.
-    fn join(&mut self, low: K, right: Node<K, V>) -> Option<(K, Node<K, V>)> {
+    fn join(&mut self, low: K, right: Node<K, V>) -> Option<Child<K, V>> {
         match (self, right) {
-            (Node::Leaf(left), Node::Leaf(right)) => {
-                let right = balance(make_mut(left), Arc::unwrap_or_clone(right))?;
-                Some((right[0].0.clone(), Node::Leaf(Arc::new(right))))
+            (Node::Leaf(items, left), Node::Leaf(_, right)) => {
+                let right = balance(make_mut(left), Arc::unwrap_or_clone(right));
+                *items = weight_of(left);
+                right.map(|right| (right[0].0.clone(), Node::leaf(right)))
             }
             (Node::Branch(items, left), Node::Branch(_, right)) => {
                 let mut right = Arc::unwrap_or_clone(right);
@@ -451,7 +433,7 @@ fn balance<T>(
 /// Items in order, or in reverse order.
 pub(crate) struct Iter<'a, K, V, const BACKWARD: bool = false> {
     /// The children still to be visited, for each branch above the present leaf.
-    branches: Vec<slice::Iter<'a, (K, Node<K, V>)>>,
+    branches: Vec<slice::Iter<'a, Child<K, V>>>,
     items: slice::Iter<'a, (K, V)>,
 }
 
@@ -463,7 +445,7 @@ impl<'a, K, V, const BACKWARD: bool> Iter<'a, K, V, BACKWARD> {
     /// Visits the items below `node` next.
     fn enter(&mut self, node: &'a Node<K, V>) {
         match node {
-            Node::Leaf(leaf) => self.items = leaf.iter(),
+            Node::Leaf(_, leaf) => self.items = leaf.iter(),
             Node::Branch(_, branch) => self.branches.push(branch.iter()),
         }
     }
@@ -482,77 +464,6 @@ impl<'a, K, V, const BACKWARD: bool> Iterator for Iter<'a, K, V, BACKWARD> {
                 None => drop(self.branches.pop()),
             }
         }
-    }
-}
-
-/// Builds a tree from items that come in order.
-#[derive(Clone, Debug)]
-pub(crate) struct Builder<K, V> {
-    tree: Tree<K, V>,
-    /// The last leaf, which isn't in the tree yet.
-    leaf: Leaf<K, V>,
-}
-
-impl<K, V> Default for Builder<K, V> {
-    fn default() -> Builder<K, V> {
-        Builder { tree: Tree::default(), leaf: Leaf::new() }
-    }
-}
-
-impl<K: Ord + Clone, V: Value> Builder<K, V> {
-    /// Adds an item at the end. Returns false if its key doesn't come after the last one.
-    pub(crate) fn push(&mut self, key: K, value: V) -> bool {
-        if self.leaf.last().is_some_and(|(last, _)| *last >= key) {
-            return false;
-        }
-        if self.leaf.is_full() {
-            self.append();
-        }
-        self.leaf.push((key, value));
-        true
-    }
-
-    /// The item that was added last.
-    pub(crate) fn last_mut(&mut self) -> Option<(&K, &mut V)> {
-        self.leaf.last_mut().map(|(key, value)| (&*key, value))
-    }
-
-    pub(crate) fn finish(mut self) -> Tree<K, V> {
-        if !self.leaf.is_empty() {
-            self.append();
-        }
-        self.tree
-    }
-
-    fn append(&mut self) {
-        let leaf = std::mem::take(&mut self.leaf);
-        self.tree.len += leaf.len();
-        let item = (leaf[0].0.clone(), Node::Leaf(Arc::new(leaf)));
-        match &mut self.tree.root {
-            None => self.tree.root = Some(item.1),
-            Some(root) => {
-                if let Some(neighbour) = root.append(item) {
-                    self.tree.raise(neighbour);
-                }
-            }
-        }
-    }
-}
-
-impl<K: Ord + Clone, V: Value> Node<K, V> {
-    /// Adds a leaf at the end. If the node has no room, returns its new right neighbour.
-    fn append(&mut self, leaf: (K, Node<K, V>)) -> Option<(K, Node<K, V>)> {
-        let Node::Branch(items, branch) = self else { return Some(leaf) };
-        let branch = make_mut(branch);
-        *items += leaf.1.items() as u32;
-        let item = match branch.last_mut() {
-            Some((_, last)) => last.append(leaf)?,
-            None => leaf,
-        };
-        let low = item.0.clone();
-        let right = insert(branch, branch.len(), item, true)?;
-        *items = items_below(branch);
-        Some((low, Node::branch(right)))
     }
 }
 

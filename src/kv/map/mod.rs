@@ -62,8 +62,8 @@ impl<'a> Map<'a> {
         Map { kind, root: NodeRef::Leaf(Leaf::EMPTY) }
     }
 
-    pub(super) fn small(kind: MapKind, packed: &'a Packed) -> Map<'a> {
-        Map { kind, root: NodeRef::Leaf(Leaf(&packed.slice)) }
+    pub(super) fn small(kind: MapKind, packed: &'a [u8]) -> Map<'a> {
+        Map { kind, root: NodeRef::Leaf(Leaf(packed)) }
     }
 
     pub(super) const fn large(kind: MapKind, branch: &'a Branch) -> Map<'a> {

@@ -1,13 +1,15 @@
 //! What executed commands read of the store, and what their effects do to it.
 
+use std::mem;
 use std::ops::Bound;
 
-use super::{Record, Store, creation_element};
+use super::{Store, creation_element};
 use crate::kv::effect::Effect;
 use crate::kv::map::Map;
+use crate::kv::records::{Record, RecordRef};
 use crate::kv::value::Value;
 use crate::kv::{DetailedEvent, Event, EventKind, KeyEnd, Written};
-use crate::machine::key::{Key, Sought};
+use crate::machine::key::Key;
 use crate::model::Index;
 
 /// The value of a key, of any type.
@@ -30,8 +32,8 @@ impl Typed<'_> {
     }
 }
 
-impl Record {
-    fn typed(&self) -> Typed<'_> {
+impl<'a> RecordRef<'a> {
+    fn typed(self) -> Typed<'a> {
         self.value.map().map_or(Typed::String(self.value.bytes()), Typed::Map)
     }
 }
@@ -39,7 +41,7 @@ impl Record {
 impl Store {
     /// The value of a key, and the entry that wrote it last.
     pub(crate) fn typed(&self, key: &[u8]) -> Option<(Typed<'_>, Index)> {
-        self.map.get(&Sought::new(key)).map(|record| (record.typed(), record.mod_index))
+        self.map.get(key).map(|record| (record.typed(), record.mod_index))
     }
 
     /// The keys from this one on, in order.
@@ -47,7 +49,7 @@ impl Store {
         &'a self,
         from: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], Typed<'a>)> + use<'a> {
-        self.map.from(Bound::Included(from)).map(|(key, record)| (key.bytes(), record.typed()))
+        self.map.from(Bound::Included(from)).map(|(key, record)| (key, record.typed()))
     }
 
     /// How many keys are less than this one.
@@ -62,7 +64,7 @@ impl Store {
 
     /// The key that has so many before it.
     pub(crate) fn nth(&self, rank: usize) -> Option<&[u8]> {
-        self.map.nth(rank).map(|(key, _)| key.bytes())
+        self.map.nth(rank)
     }
 
     /// Applies an effect of the entry at `index`.
@@ -82,7 +84,7 @@ impl Store {
                 self.expirations.set(key, end.map_or(KeyEnd::Never, KeyEnd::At));
             }
             Effect::SetField { kind, field, value } => {
-                self.rewrite(key, index, |old| old.take().with_field(kind, field, value));
+                self.rewrite(key, index, |old| mem::take(old).with_field(kind, field, value));
             }
             Effect::RemoveFields { first, last } => {
                 let Some((Typed::Map(map), _)) = self.typed(key) else { return };
@@ -93,12 +95,12 @@ impl Store {
                 if ranks.len() == map.len() {
                     self.delete(key, index);
                 } else if !ranks.is_empty() {
-                    self.rewrite(key, index, |old| old.take().without_fields(ranks));
+                    self.rewrite(key, index, |old| mem::take(old).without_fields(ranks));
                 }
             }
             Effect::CopyMap(source) => {
                 let source = self.map.get(source).filter(|it| it.value.map().is_some());
-                if let Some(map) = source.map(|it| it.value.clone()) {
+                if let Some(map) = source.map(|it| it.value.to_owned()) {
                     self.rewrite(key, index, |_| map);
                 }
             }
@@ -127,20 +129,22 @@ impl Store {
     fn rewrite(&mut self, key: &[u8], index: Index, change: impl FnOnce(&mut Value) -> Value) {
         self.journal.skip(key);
         let Store { map, sum, bytes, touched, garbage, .. } = self;
-        map.alter(&Sought::new(key), |present| {
-            let mut new = None;
-            let record = match present {
-                Some(record) => {
-                    *sum = sum.wrapping_sub(record.element(key));
-                    *bytes -= record.value.size();
-                    record
+        map.alter(key, |mut slot| {
+            let numbers = match slot.record() {
+                Some(old) => {
+                    *sum = sum.wrapping_sub(old.element(key));
+                    *bytes -= old.value.size();
+                    old.with(())
                 }
                 None => {
                     *bytes += key.len() as u64;
-                    let value = Value::new(b"");
-                    new.insert(Record { value, version: 0, mod_index: Index::ZERO, created: index })
+                    Record { value: (), version: 0, mod_index: Index::ZERO, created: index }
                 }
             };
+            let mut old = slot.take_value();
+            let value = change(&mut old);
+            old.discard(garbage);
+            let mut record = numbers.with(value.as_ref());
             if record.mod_index != index {
                 (record.version, record.mod_index) = (record.version + 1, index);
                 touched.push((Key::new(key), true));
@@ -149,11 +153,9 @@ impl Store {
                     *sum = sum.wrapping_add(creation_element(key, record.stored()));
                 }
             }
-            let value = change(&mut record.value);
-            std::mem::replace(&mut record.value, value).discard(garbage);
             *sum = sum.wrapping_add(record.element(key));
             *bytes += record.value.size();
-            new.map(|record| (Key::new(key), record))
+            slot.set(record);
         });
     }
 

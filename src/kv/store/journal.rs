@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::{Record, Store};
-use crate::kv::value::Value;
+use super::Store;
+use crate::kv::records::{Record, RecordRef};
+use crate::kv::value::{Value, ValueRef};
 use crate::kv::{KeyEnd, KeyRange};
-use crate::machine::key::{Key, Sought};
+use crate::machine::key::Key;
 use crate::machine::tree::{self, Tree};
 use crate::model::Index;
 
@@ -44,7 +45,7 @@ pub(crate) struct Change {
 
 #[derive(Debug)]
 struct Kept {
-    record: Record,
+    record: Record<Value>,
     session: Option<Key>,
 }
 
@@ -52,7 +53,7 @@ struct Kept {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyVersion<'a> {
     pub(crate) key: &'a [u8],
-    pub(crate) value: &'a Value,
+    pub(crate) value: ValueRef<'a>,
     pub(crate) version: u64,
     pub(crate) mod_index: Index,
     pub(crate) created: Index,
@@ -156,7 +157,8 @@ impl Change {
     }
 
     fn bytes(&self) -> usize {
-        let values = self.old.iter().chain(&self.new).map(|it| it.record.value.bytes().len());
+        let values =
+            self.old.iter().chain(&self.new).map(|it| it.record.value.as_ref().bytes().len());
         CHANGE_BYTES + self.key().len() + values.sum::<usize>()
     }
 }
@@ -164,13 +166,13 @@ impl Change {
 impl Kept {
     fn version<'a>(&'a self, key: &'a [u8]) -> KeyVersion<'a> {
         let end = self.session.as_ref().map(|name| KeyEnd::WithSession(name.bytes()));
-        self.record.version_of(key, end.unwrap_or(KeyEnd::Never))
+        self.record.as_ref().version_of(key, end.unwrap_or(KeyEnd::Never))
     }
 }
 
-impl Record {
-    const fn version_of<'a>(&'a self, key: &'a [u8], end: KeyEnd<'a>) -> KeyVersion<'a> {
-        let Record { ref value, version, mod_index, created } = *self;
+impl<'a> RecordRef<'a> {
+    const fn version_of(self, key: &'a [u8], end: KeyEnd<'a>) -> KeyVersion<'a> {
+        let Record { value, version, mod_index, created } = self;
         KeyVersion { key, value, version, mod_index, created, end }
     }
 }
@@ -190,10 +192,10 @@ impl Store {
     /// Removes a key that [no longer expires](super::Expirations::take_session) with this lease, and records
     /// that. It seeks the key only once, since one entry may do this for very many.
     pub(in crate::kv) fn remove_with_lease(&mut self, key: Key, lease: Key) {
-        let Some(mut record) = self.map.remove_present(&Sought::new(key.bytes())) else { return };
-        self.subtract(key.bytes(), &record);
-        if record.value.map().is_some() {
-            std::mem::replace(&mut record.value, Value::new(b"")).discard(&mut self.garbage);
+        let Some(mut record) = self.map.take(key.bytes()) else { return };
+        self.subtract(key.bytes(), record.as_ref());
+        if record.value.as_ref().map().is_some() {
+            std::mem::take(&mut record.value).discard(&mut self.garbage);
         }
         let old = Some(Kept { record, session: Some(lease) });
         self.journal.record(Change { key, old, new: None });
@@ -202,14 +204,14 @@ impl Store {
     fn kept(&self, key: &[u8]) -> Option<Kept> {
         let KeyVersion { value, version, mod_index, created, end, .. } = self.version_of(key)?;
         // Clients of etcd see a map as an empty value.
-        let value = if value.map().is_some() { Value::new(b"") } else { value.clone() };
+        let value = if value.map().is_some() { Value::Empty } else { value.to_owned() };
         let session = if let KeyEnd::WithSession(name) = end { Some(Key::new(name)) } else { None };
         Some(Kept { record: Record { value, version, mod_index, created }, session })
     }
 
     /// A key as it is now.
     pub(crate) fn version_of<'a>(&'a self, key: &'a [u8]) -> Option<KeyVersion<'a>> {
-        Some(self.map.get(&Sought::new(key))?.version_of(key, self.end_of(key)))
+        Some(self.map.get(key)?.version_of(key, self.end_of(key)))
     }
 
     /// The keys of a range as they are now.
@@ -247,17 +249,17 @@ impl<'a> Revision<'a> {
     pub(crate) fn keys(self) -> impl Iterator<Item = KeyVersion<'a>> {
         let Revision { store, range, undone, .. } = self;
         let all = store.map.from(Bound::Included(range.from()));
-        let mut present = all.take_while(|(key, _)| range.contains(key.bytes())).peekable();
+        let mut present = all.take_while(|(key, _)| range.contains(key)).peekable();
         let mut undone = undone.into_values().peekable();
         std::iter::from_fn(move || {
             loop {
-                let next = present.peek().map(|(key, _)| key.bytes());
+                let next = present.peek().map(|(key, _)| *key);
                 let Some(change) = undone.next_if(|it| next.is_none_or(|key| it.key() <= key))
                 else {
                     let (key, record) = present.next()?;
-                    return Some(record.version_of(key.bytes(), store.end_of(key.bytes())));
+                    return Some(record.version_of(key, store.end_of(key)));
                 };
-                present.next_if(|(key, _)| key.bytes() == change.key());
+                present.next_if(|(key, _)| *key == change.key());
                 if let Some(old) = change.before() {
                     return Some(old);
                 }

@@ -14,14 +14,14 @@ impl<V: Value> Tree<u32, V> {
         let mut leaves = 0;
         if let Some(root) = &self.root {
             root.check(None, None, &mut leaves);
-            assert!(matches!(root, Node::Leaf(_)) || root.len() > 1);
+            assert!(matches!(root, Node::Leaf(..)) || root.len() > 1);
         }
-        assert_eq!(self.iter().count(), self.len);
+        assert_eq!(self.iter().count(), self.len());
         for (rank, (key, _)) in self.iter().enumerate() {
-            assert_eq!((self.rank(key), self.nth(rank).map(|it| it.0)), (rank, Some(*key)));
+            assert_eq!((self.rank(key), self.nth(rank).map(|it| it.0.0)), (rank, Some(*key)));
         }
-        assert!(self.nth(self.len).is_none());
-        self.len as f64 / (leaves * WIDTH).max(1) as f64
+        assert!(self.nth(self.len()).is_none());
+        self.len() as f64 / (leaves * WIDTH).max(1) as f64
     }
 }
 
@@ -30,10 +30,10 @@ impl<V: Value> Node<u32, V> {
     fn check(&self, low: Option<u32>, high: Option<u32>, leaves: &mut usize) -> usize {
         assert!(self.len() > 0);
         match self {
-            Node::Leaf(leaf) => {
+            Node::Leaf(_, leaf) => {
                 *leaves += 1;
                 assert!(leaf.is_sorted_by(|one, other| one.0 < other.0));
-                assert!(low.is_none_or(|low| low <= leaf[0].0));
+                assert!(low.is_none_or(|low| low == leaf[0].0));
                 assert!(high.is_none_or(|high| leaf[leaf.len() - 1].0 < high));
                 0
             }
@@ -102,10 +102,7 @@ fn a_tree_that_is_emptied_in_any_order_shrinks_all_the_way() {
 #[test]
 fn a_tree_of_keys_in_order_has_full_leaves_and_can_be_changed() {
     for count in [0, 1, 15, 16, 225, 226, 5000] {
-        let mut builder = Builder::default();
-        assert!((0..count).all(|key| builder.push(key * 2, key * 2)));
-        assert!(count == 0 || !builder.push(count * 2 - 2, 0));
-        let mut tree = builder.finish();
+        let mut tree = filled((0..count).map(|key| key * 2));
         assert_eq!(tree.len(), count as usize);
         assert!(count < 256 || tree.check() > 0.93);
         assert!(tree.iter().map(|(key, _)| *key).eq((0..count).map(|key| key * 2)));
@@ -176,6 +173,7 @@ fn assert_same(tree: &Tree<u32, usize>, model: &Model) {
     for key in (0..2200).step_by(17) {
         assert!(tree.before(Some(&key)).eq(model.range(..key).rev()));
         assert_eq!(tree.get(&key), model.get(&key));
+        assert_eq!(tree.floor(&key), model.range(..=key).next_back());
         for bound in [Bound::Included(&key), Bound::Excluded(&key)] {
             assert!(tree.from(bound).eq(model.range((bound, Bound::Unbounded))));
         }

@@ -16,9 +16,9 @@ use crate::wire::RefusalCode;
 /// How many bytes of entries are read from disk at a time.
 const READ_BYTES: u64 = 4 << 20;
 
-/// What an entry copies of a kept state in addition to its own bytes: the tree's nodes on the path
-/// to its key.
-const COPIED_BYTES: u64 = 1024;
+/// What an entry copies of a kept state in addition to its own bytes: the page of its key, and the
+/// tree's nodes above it.
+const COPIED_BYTES: u64 = 2048;
 
 /// The state machine and everything that moves with it.
 #[derive(Debug)]
@@ -184,7 +184,13 @@ impl Driver {
     /// Applies the first of these entries, and as many more as this turn allows. Returns whether
     /// the node can go on.
     fn apply(&mut self, entries: &Batch) -> bool {
-        for entry in entries.iter() {
+        let (mut rest, mut prefetched) = (entries.iter(), 0);
+        loop {
+            if prefetched == 0 {
+                prefetched = self.replica.machine.prefetch(&mut rest.clone());
+            }
+            let Some(entry) = rest.next() else { break };
+            prefetched -= 1;
             match self.apply_entry(entry) {
                 Ok(steps) => {
                     self.budget.apply_steps = self.budget.apply_steps.saturating_sub(steps)

@@ -68,6 +68,11 @@ pub(crate) trait Service: Streams + Any + Send {
         0
     }
 
+    /// Prepares to apply some of these entries, and returns how many.
+    fn prefetch(&self, _entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
+        usize::MAX
+    }
+
     /// Defragments about `bytes` of memory after this position. Returns where to go on.
     fn relocate(&mut self, _after: &[u8], _bytes: usize) -> Option<Vec<u8>> {
         None

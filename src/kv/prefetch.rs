@@ -1,0 +1,61 @@
+//! Looks up the keys of many entries together, before they are applied one by one. That changes nothing but the
+//! processor's cache.
+
+use arrayvec::ArrayVec;
+
+use super::machine::Decoded;
+use super::{Action, Command, Store, UserCommand};
+use crate::machine::StateMachine;
+use crate::model::{EntryKind, EntryRef};
+
+/// So many records stay in the cache until their entries are applied.
+const KEYS: usize = 256;
+
+impl Store {
+    /// Prepares for some of these entries, and returns for how many.
+    pub(crate) fn prefetch(&self, entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
+        if !self.map.exceed_cache() {
+            return KEYS;
+        }
+        let (mut keys, mut count) = (ArrayVec::<&[u8], KEYS>::new(), 0);
+        while count < KEYS
+            && keys.len() < KEYS / 2
+            && let Some(entry) = entries.next()
+        {
+            count += 1;
+            let mut add = |key| keys.last() == Some(&key) || keys.try_push(key).is_ok();
+            match command_of(entry) {
+                Some(Decoded::Plain(Command::Change { operation, .. }, _)) => add(operation.key()),
+                Some(Decoded::Plain(Command::Transact { transaction, .. }, _)) => {
+                    transaction.actions(true).filter_map(key_of).all(add)
+                }
+                Some(Decoded::Executed(executed)) => executed.effects().all(|(key, _)| add(key)),
+                _ => true,
+            };
+        }
+        // A single look-up has no other to wait with.
+        if keys.len() > 1 {
+            self.map.prefetch(&keys);
+        }
+        count
+    }
+}
+
+fn command_of(entry: EntryRef<'_>) -> Option<Decoded<'_>> {
+    let command = match entry.kind() {
+        EntryKind::COMMAND => entry.payload(),
+        EntryKind::USER_COMMAND => UserCommand::decode(entry.payload()).ok()?.command,
+        _ => return None,
+    };
+    Store::decode(command).ok()
+}
+
+const fn key_of(action: Action<'_>) -> Option<&[u8]> {
+    match action {
+        Action::Change(operation) | Action::Attempt(operation) => Some(operation.key()),
+        Action::Get { key } | Action::Replace { key, .. } | Action::PutWithSession { key, .. } => {
+            Some(key)
+        }
+        Action::DeleteRange { .. } | Action::Nested(_) => None,
+    }
+}
