@@ -68,8 +68,9 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
         name: "ElectionTimeout",
         default: Given("500ms"),
         kind: Kind::Duration(|cluster| &mut cluster.election_timeout, millis(10)..=HOUR),
-        doc: "A follower starts an election when it hears no leader for a random time between 1 \
-              and 2 times this timeout. So a failed leader is replaced after about that time. Must \
+        doc: "A follower starts an election when it hears no leader for this long. So a silent \
+              leader is replaced after about that time, and one whose process has ended at once. \
+              After a failed election, a node waits a random time of up to twice this timeout. Must \
               be at least 3 times HeartbeatInterval; 10 times is good. Set it well above the \
               round-trip time between the hosts and the longest sync of their disks.",
     },
@@ -84,7 +85,8 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
         default: Given("True"),
         kind: Kind::Switch(|cluster| &mut cluster.pre_vote),
         doc: "A node asks the others whether it could win an election before it starts one. So \
-              a node that was cut off doesn't disrupt the cluster when it returns.",
+              a node that was cut off doesn't disrupt the cluster when it returns. Without this, \
+              every failed leader is replaced only after 1 to 2 times ElectionTimeout.",
     },
     Key {
         name: "CheckQuorum",
@@ -100,7 +102,8 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
               `raft-gate` without asking a majority. This relies on clocks: their speeds may \
               differ by at most 10 % between nodes, and none may stop, as in a paused or migrated \
               virtual machine. Set it on all nodes. After a start, a node then waits one election \
-              timeout before it votes. Needs CheckQuorum.",
+              timeout before it votes, and a leader whose process has ended is replaced only after \
+              that time. Needs CheckQuorum.",
     },
     Key {
         name: "ShutdownTimeout",

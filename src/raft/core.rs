@@ -64,6 +64,10 @@ pub struct Raft {
     pub(super) led_until: Option<Time>,
     /// Whether a candidate with an older log has asked for this node's vote since a leader was heard.
     pub(super) has_newer_log: bool,
+    /// The leader that this node has heard since its last election timeout. Only kept with PreVote.
+    pub(super) followed: Option<Member>,
+    /// The sign that the process of the last leader has ended, if there was one since it was heard.
+    pub(super) leader_gone: Option<&'static str>,
     /// The last report that the log thread was waiting for the disk.
     pub(super) disk: Option<DiskReport>,
     /// The boot number and connection of each member, and of other connected nodes.
@@ -139,6 +143,8 @@ impl Raft {
             disk: None,
             contacts: BTreeMap::new(),
             has_newer_log: false,
+            followed: None,
+            leader_gone: None,
             last_ticket: 0,
             outputs: Outputs::default(),
             unsettled: false,
@@ -160,6 +166,7 @@ impl Raft {
             Input::Message(message) => self.step(message),
             Input::Connected { peer, boot } => self.connected(peer, boot),
             Input::Disconnected(peer) => self.disconnected(peer),
+            Input::PortClosed(node) => self.port_closed(node),
             Input::Propose { token, kind, bytes } => self.propose(token, kind, bytes),
             Input::Read { token, by_lease } => self.read(token, by_lease),
             Input::Transfer { token, to, reason } => self.transfer_leadership(token, to, reason),
@@ -205,7 +212,7 @@ impl Raft {
     /// The latest time for the next [`Input::Tick`].
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
-        self.timers.next()
+        self.timers.next().into_iter().chain(self.grace_deadline()).min()
     }
 
     /// Works out what the inputs since the last call require. Writes come before messages, because
@@ -233,6 +240,9 @@ impl Raft {
     fn tick(&mut self) {
         if self.timers.take(Timer::Election, self.now) {
             self.election_timeout();
+        }
+        if self.grace_deadline().is_some_and(|at| at <= self.now) {
+            self.end_grace();
         }
         if self.timers.take(Timer::Heartbeat, self.now) {
             self.heartbeat_due();

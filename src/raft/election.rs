@@ -7,6 +7,7 @@ use super::follower::Following;
 use super::io::RoleKind;
 use super::quorum::Tally;
 use super::replication::Leading;
+use super::succession::Succession;
 use super::timers::Timer;
 use crate::model::{Body, ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Term, WriteSeq};
 
@@ -14,15 +15,23 @@ use crate::model::{Body, ENTRY_HEADER_BYTES, EntryKind, LogId, Member, Term, Wri
 /// the new leader couldn't answer clients for about as long as another election takes.
 const MAX_UNAPPLIED: u64 = 100_000;
 
+pub(super) const NO_MESSAGE: &str = "no message from a leader";
+
 /// The answers of the others to a candidate or pre-candidate.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Votes {
     answers: Vec<(Member, bool)>,
     /// Whether the leader asked for this election, as part of a leadership transfer.
     transfer: bool,
+    /// Present in the first pre-vote after a leader is lost.
+    pub(super) succession: Option<Succession>,
 }
 
 impl Votes {
+    pub(super) fn of_successor(succession: Succession) -> Votes {
+        Votes { succession: Some(succession), ..Votes::default() }
+    }
+
     /// Records an answer. A refusal never replaces a granted vote: it may answer an earlier
     /// request, and a vote can't be taken back.
     fn record(&mut self, from: Member, granted: bool) {
@@ -32,7 +41,7 @@ impl Votes {
         }
     }
 
-    fn answer(&self, voter: Member) -> Option<bool> {
+    pub(super) fn answer(&self, voter: Member) -> Option<bool> {
         self.answers.iter().find(|(from, _)| *from == voter).map(|(_, granted)| *granted)
     }
 }
@@ -59,6 +68,10 @@ impl Raft {
     }
 
     pub(super) fn election_timeout(&mut self) {
+        if self.followed.is_some() && self.has_granted_lease() {
+            return self.timers.set(Timer::Election, self.granted_until);
+        }
+        let lost = self.followed.take();
         self.report_silence();
         self.set_election_timer();
         // A candidate can't ask for votes before its own is durable, so it would only raise terms.
@@ -68,8 +81,10 @@ impl Raft {
             // The others get the first chance. If none of them takes over, this node stands for
             // election at the next timeout.
             self.forget_leader("too many committed entries aren't applied yet");
+        } else if let Some(lost) = lost.filter(|_| self.may_stand()) {
+            self.begin_succession(lost);
         } else {
-            self.stand_if_allowed("no message from a leader");
+            self.stand_if_allowed(NO_MESSAGE);
         }
     }
 
@@ -77,7 +92,8 @@ impl Raft {
         let (Some(leader), Some(heard)) = (self.leader(), self.leader_heard) else { return };
         let is_connected = self.is_connected(leader);
         let heard_ago = self.now.since(heard);
-        self.event(Event::LeaderSilent { leader, heard_ago, is_connected });
+        let reason = self.leader_gone.unwrap_or(NO_MESSAGE);
+        self.event(Event::LeaderSilent { leader, heard_ago, is_connected, reason });
     }
 
     fn has_much_to_apply(&self) -> bool {
@@ -96,7 +112,7 @@ impl Raft {
             return;
         }
         if !self.may_stand() {
-            self.forget_leader("no message from a leader");
+            self.forget_leader(NO_MESSAGE);
         } else if self.config.pre_vote {
             self.begin_pre_vote(reason);
         } else {
@@ -107,10 +123,7 @@ impl Raft {
     fn begin_pre_vote(&mut self, reason: &'static str) {
         self.set_election_timer();
         self.change_role(Role::PreCandidate(Votes::default()), reason);
-        for peer in self.others() {
-            self.request_vote(peer);
-        }
-        self.count_votes();
+        self.ask_for_votes();
     }
 
     /// Raises the term and asks for votes. The requests are sent once this node's own vote is
@@ -123,6 +136,10 @@ impl Raft {
         self.gates.vote_for(self.config.me);
         self.role = Role::Candidate(Votes { transfer, ..Votes::default() });
         self.report_role(kind_before, term_before, leader_before, reason);
+        self.ask_for_votes();
+    }
+
+    pub(super) fn ask_for_votes(&mut self) {
         for peer in self.others() {
             self.request_vote(peer);
         }
@@ -145,7 +162,7 @@ impl Raft {
         }
     }
 
-    fn change_role(&mut self, role: Role, reason: &'static str) {
+    pub(super) fn change_role(&mut self, role: Role, reason: &'static str) {
         let (kind_before, leader_before) = (self.role.kind(), self.leader());
         self.role = role;
         self.report_role(kind_before, self.gates.term(), leader_before, reason);
@@ -165,6 +182,9 @@ impl Raft {
             voters.tally(|voter| if voter == me { Some(true) } else { votes.answer(voter) });
         match (tally, self.role.kind()) {
             (Tally::Open, _) => {}
+            // Voters that have refused may miss the leader a moment later.
+            (Tally::Lost, _) if votes.succession.is_some() => {}
+            (Tally::Won, _) if self.awaits_rival(votes) => {}
             (Tally::Lost, _) => self.become_follower(self.gates.term(), None, "lost the vote"),
             (Tally::Won, RoleKind::PreCandidate) => self.stand(false, "won the pre-vote"),
             (Tally::Won, _) => self.lead(),
@@ -187,26 +207,28 @@ impl Raft {
     }
 
     /// Whether this node should refuse its vote to others: it heard from a leader less than an
-    /// election timeout ago, or has granted a lease that still runs. A leader counts as hearing
-    /// itself while a quorum answers it.
+    /// election timeout ago and has no sign of its end, or has granted a lease that still runs. A
+    /// leader counts as hearing itself while a quorum answers it.
     pub(super) fn has_heard_leader(&self) -> bool {
         let heard = match &self.role {
             Role::Leader(leading) => Some(self.quorum_heard(leading)),
-            _ => self.leader_heard,
+            _ => self.leader_heard.filter(|_| self.leader_gone.is_none()),
         };
         heard.is_some_and(|heard| self.now < heard + self.config.election_timeout)
             || self.has_granted_lease()
     }
 
-    /// Answers whether the sender would get a vote. This promises nothing and changes nothing.
+    /// Answers whether the sender would get a vote. This promises nothing and changes no term.
     pub(super) fn on_pre_vote(&mut self, from: Member, candidate_term: Term, last: LogId) {
         let granted = candidate_term > self.gates.term()
             && last >= self.log.last()
-            && !self.has_heard_leader();
+            && !self.has_heard_leader()
+            && !self.goes_before(from, last);
         self.send(from, Body::PreVoteReply { candidate_term, granted });
         if !granted {
             self.report_refusal(from, candidate_term, last, true);
         }
+        self.meet_rival(granted);
     }
 
     /// Reports why this node refuses its vote, or would refuse it.
@@ -217,6 +239,8 @@ impl Raft {
             "the candidate's log is older"
         } else if self.leader() == Some(self.config.me) {
             "this node leads"
+        } else if is_pre_vote && self.goes_before(candidate, last) {
+            "this node stands too, and has the lower number"
         } else if is_pre_vote || self.leader().is_some() {
             "this node hears a leader"
         } else {

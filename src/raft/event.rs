@@ -23,13 +23,16 @@ pub enum Event {
         is_pre_vote: bool,
         reason: &'static str,
     },
-    /// An election timeout has passed without a message from the leader.
+    /// An election timeout has passed without a message from the leader, or its process seems to
+    /// have ended.
     LeaderSilent {
         leader: Member,
         /// How long ago its last message arrived.
         heard_ago: Duration,
         /// Whether there is still a connection to it.
         is_connected: bool,
+        /// Why this node waits no longer.
+        reason: &'static str,
     },
     /// The leader has heard nothing from a member for an election timeout.
     PeerSilent {

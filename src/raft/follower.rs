@@ -118,7 +118,7 @@ impl Raft {
         }
         self.leader_heard = Some(self.now);
         self.has_newer_log = false;
-        self.set_election_timer();
+        self.await_leader(from);
         true
     }
 

@@ -15,8 +15,8 @@ use crate::model::{
 #[derive(Clone, Debug)]
 pub struct Config {
     pub me: Member,
-    /// The shortest election timeout. Each timeout is chosen at random between this and twice as
-    /// much.
+    /// How long a follower waits for its leader. After a failed election, and without PreVote, the
+    /// timeout is chosen at random between this and twice as much.
     pub election_timeout: Duration,
     /// The time between two heartbeats of a leader.
     pub heartbeat_interval: Duration,
@@ -65,6 +65,8 @@ pub enum Input {
     },
     /// The connection to this member has ended.
     Disconnected(Member),
+    /// The address at which this node was last reached has refused a connection.
+    PortClosed(NodeId),
     /// A client proposes an entry.
     Propose {
         /// Returned in [`Output::Proposed`] or [`Output::Refused`].

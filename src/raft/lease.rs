@@ -29,7 +29,8 @@ impl Raft {
     }
 
     /// Whether a leader may rely on this node to vote for nobody else.
-    pub(super) fn has_granted_lease(&self) -> bool {
+    #[must_use]
+    pub fn has_granted_lease(&self) -> bool {
         self.now < self.granted_until
     }
 

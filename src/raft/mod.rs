@@ -29,6 +29,7 @@ mod snapshots;
 mod stamp;
 mod status;
 mod step;
+mod succession;
 mod timers;
 mod view;
 

@@ -113,6 +113,7 @@ impl Raft {
 
     pub(super) fn connected(&mut self, peer: Member, boot: Boot) {
         let contact = self.contacts.entry(peer).or_default();
+        let was_restarted = contact.boot != Boot::default() && boot > contact.boot;
         *contact = PeerContact { boot: boot.max(contact.boot), is_connected: true };
         let base = self.log.base().index;
         if let Role::Leader(leading) = &mut self.role {
@@ -122,6 +123,9 @@ impl Raft {
         } else if peer != self.config.me && self.configurations.current().member(peer).is_some() {
             // A candidate's earlier request may have been lost with the last connection.
             self.request_vote(peer);
+        }
+        if self.leader() == Some(peer) && was_restarted {
+            self.give_up_leader("the leader was restarted");
         }
         if self.leader() == Some(peer) {
             self.ask_leader_again();

@@ -14,6 +14,7 @@ mod events;
 mod exits;
 mod expired_keys;
 mod explaining;
+mod failover;
 mod forming;
 mod fresh_machine;
 mod gate;

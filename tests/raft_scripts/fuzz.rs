@@ -410,6 +410,7 @@ impl Cluster {
                 let to = self.random.one_in(2).then_some(peer.id);
                 Input::Transfer { token, to, reason: "asked for" }
             }
+            2 if self.random.one_in(2) => Input::PortClosed(peer.id),
             2 => Input::Disconnected(peer),
             3 => Input::Connected { peer, boot: Boot(1) },
             4 if !self.hosts[at].writes.is_empty() => {

@@ -200,6 +200,7 @@ fn one_step(random: &mut Random, host: &mut Host, token: Token) {
             let boot = Boot(random.pick(&[0, 1, u64::MAX]));
             host.handle(match random.below(4) {
                 0 => Input::Connected { peer, boot },
+                1 if random.one_in(2) => Input::PortClosed(peer.id),
                 1 => Input::Disconnected(peer),
                 2 => Input::Transfer { token, to: None, reason: "asked for" },
                 3 if random.one_in(2) => {

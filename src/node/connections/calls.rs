@@ -14,6 +14,13 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
+/// The first pause after an urgent call. A process that is ending may still accept that one.
+const URGENT_PAUSE: Duration = Duration::from_millis(2);
+
+/// The time between two urgent calls of a node, so that connections that end at once don't make this
+/// node spin.
+const URGENT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Who has reported a node's address, the most reliable source first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Source {
@@ -44,6 +51,10 @@ struct Call {
     found: Vec<SocketAddr>,
     state: State,
     pause: Duration,
+    /// Where the node has last accepted a call.
+    reached_at: Option<SocketAddr>,
+    /// The earliest time for the next urgent call.
+    urgent_from: Time,
 }
 
 impl Call {
@@ -83,6 +94,8 @@ impl Calls {
             found: Vec::new(),
             state: State::Due(now),
             pause: SHORTEST_PAUSE,
+            reached_at: None,
+            urgent_from: Time::ZERO,
         });
         if call.addresses.get(&source) == Some(address) {
             return;
@@ -152,6 +165,22 @@ impl Calls {
         }
     }
 
+    /// Calls a node at once where it was last reached, to learn whether its process has ended.
+    pub(crate) fn hurry(&mut self, callee: Callee, now: Time) {
+        if let Some(call) = self.calls.get_mut(&callee)
+            && let (State::Due(_), Some(address)) = (call.state, call.reached_at)
+            && now >= call.urgent_from
+        {
+            (call.state, call.pause) = (State::Due(now), URGENT_PAUSE);
+            (call.found, call.urgent_from) = (vec![address], now + URGENT_INTERVAL);
+        }
+    }
+
+    /// Whether the node has last accepted a call at this address.
+    pub(crate) fn was_reached_at(&self, callee: Callee, address: SocketAddr) -> bool {
+        self.calls.get(&callee).is_some_and(|call| call.reached_at == Some(address))
+    }
+
     pub(crate) fn called(&mut self, callee: Callee, connection: ConnectionId) {
         if let Some(call) = self.calls.get_mut(&callee) {
             call.state = State::Called(connection);
@@ -164,9 +193,9 @@ impl Calls {
     }
 
     /// The other node has accepted the connection, so the next pause is a short one.
-    pub(crate) fn accepted(&mut self, callee: Callee) {
+    pub(crate) fn accepted(&mut self, callee: Callee, address: SocketAddr) {
         if let Some(call) = self.calls.get_mut(&callee) {
-            call.pause = SHORTEST_PAUSE;
+            (call.pause, call.reached_at) = (SHORTEST_PAUSE, Some(address));
         }
     }
 
@@ -236,9 +265,26 @@ mod tests {
             now = calls.deadline().unwrap();
         }
         calls.called(callee, ConnectionId(99));
-        calls.accepted(callee);
+        calls.accepted(callee, SocketAddr::from(([127, 0, 0, 1], 3111)));
         calls.ended(ConnectionId(99), now);
         assert!(calls.deadline().unwrap().since(now) <= SHORTEST_PAUSE);
+    }
+
+    #[test]
+    fn an_urgent_call_goes_at_once_to_where_the_node_was_reached_but_only_once_a_second() {
+        let (mut calls, callee) = calls();
+        let address = SocketAddr::from(([127, 0, 0, 2], 3111));
+        for (millis, is_urgent) in [(0, true), (999, false), (1000, true)] {
+            let now = Time::ZERO + Duration::from_millis(millis);
+            calls.called(callee, ConnectionId(1));
+            calls.accepted(callee, address);
+            calls.ended(ConnectionId(1), now);
+            calls.hurry(callee, now);
+            assert_eq!(calls.due(now), is_urgent.then_some(callee));
+            assert_eq!(calls.next_address(callee), is_urgent.then_some(address));
+        }
+        assert!(calls.was_reached_at(callee, address));
+        assert!(!calls.was_reached_at(callee, SocketAddr::from(([127, 0, 0, 1], 3111))));
     }
 
     #[test]

@@ -76,7 +76,7 @@ use self::turn::Budget;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::settings::Settings;
 use crate::machine::state::Common;
-use crate::model::{Boot, BootstrapEntry, Index, Member, Message, PeerMatch, Term, Time};
+use crate::model::{Boot, BootstrapEntry, Index, Member, Message, NodeId, PeerMatch, Term, Time};
 use crate::raft::{Input, Raft};
 use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
@@ -123,6 +123,8 @@ pub enum DriverInput {
     },
     /// The last connection to a member has ended.
     PeerDisconnected(Member),
+    /// The address at which a node was last reached has refused a connection.
+    PortClosed(NodeId),
     /// A client has connected.
     ClientConnected(ClientId),
     /// A client that has connected can read the answers up to this feature level. Without this
@@ -312,6 +314,7 @@ impl Driver {
                 }
                 self.core(Input::Disconnected(peer));
             }
+            DriverInput::PortClosed(node) => self.core(Input::PortClosed(node)),
             DriverInput::ClientConnected(client) => self.clients.connect(client),
             DriverInput::ClientSupports { client, level } => self.clients.supports(client, level),
             DriverInput::ClientIs { client, identity } => self.clients.identify(client, identity),

@@ -1,5 +1,7 @@
 //! Which nodes this node connects to, and at which addresses.
 
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use log::Level;
@@ -11,6 +13,7 @@ use crate::model::{Member, NodeId};
 use crate::node::bootstrap::Begin;
 use crate::node::connections::calls::Source;
 use crate::node::connections::connection::{Callee, Connection, ConnectionId, Stage};
+use crate::node::driver::DriverInput;
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
 
@@ -94,7 +97,29 @@ impl<O: Outside> Server<O> {
                     self.calls.called(callee, connection);
                 }
             }
-            Err(error) => self.call_failed(callee, &error.to_string()),
+            Err(error) => {
+                self.call_failed(callee, &error.to_string());
+                self.note_closed_port(callee, found, &error);
+            }
+        }
+    }
+
+    /// The last connection to a member has ended. If it is the leader, a call shows at once whether
+    /// its port is closed.
+    pub(super) fn call_lost_leader(&mut self, member: Member) {
+        if self.driver().is_some_and(|driver| driver.raft().term_and_leader().1 == Some(member)) {
+            self.calls.hurry(Callee::Node(member.id), self.now);
+        }
+    }
+
+    /// Tells the driver if a call has failed because nothing listens where the node did before. A
+    /// refusal at another address says nothing about its process.
+    pub(super) fn note_closed_port(&mut self, callee: Callee, at: SocketAddr, error: &io::Error) {
+        if let Some(node) = callee.node()
+            && error.kind() == io::ErrorKind::ConnectionRefused
+            && self.calls.was_reached_at(callee, at)
+        {
+            self.tell_driver(DriverInput::PortClosed(node));
         }
     }
 

@@ -31,7 +31,11 @@ impl<O: Outside> Server<O> {
             Ok(true) => {}
             // The event came too early; another one follows.
             Ok(false) => return,
-            Err(error) => return self.close(id, &error.to_string()),
+            Err(error) => {
+                let remote = connection.remote;
+                self.close(id, &error.to_string());
+                return self.note_closed_port(to, remote, &error);
+            }
         }
         connection.stage = Stage::Calling(to);
         self.encrypt_call(id, to);
@@ -173,7 +177,9 @@ impl<O: Outside> Server<O> {
         match checked.and_then(|()| self.handshake.check_answer(to.node(), answer, &local)) {
             Ok((member, relation)) => {
                 self.state.deadlines.clear(Due::Hello(id));
-                self.calls.accepted(to);
+                if let Some(connection) = self.state.connections.get(&id) {
+                    self.calls.accepted(to, connection.remote);
+                }
                 self.state.refusals.accepted(member.id);
                 let earlier = self.earlier_call(id).filter(|_| relation == Relation::Bootstrapping);
                 self.node_connected(id, member, true, relation, &answer.party);
@@ -326,6 +332,7 @@ impl<O: Outside> Server<O> {
             Some(None) => {
                 self.state.refusals.is_gone(member.id);
                 self.tell_driver(DriverInput::PeerDisconnected(member));
+                self.call_lost_leader(member);
             }
         }
     }

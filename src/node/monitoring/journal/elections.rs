@@ -22,9 +22,10 @@ impl Journal {
                 event!(self, RAFT, Info, candidate = candidate, asked_term = asked,
                     pre_vote = is_pre_vote, reason = reason, repeated = more; "vote_refused");
             }
-            Event::LeaderSilent { leader, heard_ago, is_connected } => {
+            Event::LeaderSilent { leader, heard_ago, is_connected, reason } => {
                 event!(self, RAFT, Info, leader = leader.id.number(),
-                    seconds = heard_ago.as_secs_f64(), connected = is_connected; "leader_silent");
+                    seconds = heard_ago.as_secs_f64(), connected = is_connected, reason = reason;
+                    "leader_silent");
             }
             Event::PeerSilent { peer, heard_ago, is_connected } => {
                 let peer = peer.id.number();

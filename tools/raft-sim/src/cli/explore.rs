@@ -92,6 +92,7 @@ impl ScopeArgs {
     fn replace(&self, scope: &mut Scope) {
         let limits = [
             (self.elections, &mut scope.elections),
+            (self.closed_ports, &mut scope.closed_ports),
             (self.entries, &mut scope.entries),
             (self.losses, &mut scope.losses),
             (self.doubles, &mut scope.doubles),

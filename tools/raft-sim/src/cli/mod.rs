@@ -238,6 +238,9 @@ pub(crate) struct ScopeArgs {
     /// How often a disk has room for term and vote, but not for entries
     #[arg(long)]
     full_disks: Option<u8>,
+    /// How often a follower loses the connection to its leader and finds its port closed
+    #[arg(long)]
+    closed_ports: Option<u8>,
     /// How many snapshots are taken
     #[arg(long)]
     snapshots: Option<u8>,

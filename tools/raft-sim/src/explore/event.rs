@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use raft_node::model::{Body, MemberRole, Message, NodeId};
+use raft_node::model::{Body, Member, MemberRole, Message, NodeId};
 use raft_node::raft::{Input, Token};
 
 use crate::script::{Host, member_info};
@@ -26,6 +26,8 @@ pub(super) enum Event {
     Lose(u32),
     /// The next deadline of the node has come.
     TimeOut,
+    /// The connection to the node's leader ends and its port refuses, whether or not it runs.
+    PortClosed,
     /// The first writes that wait are durable.
     Persist(u8),
     /// Term and vote of all writes are durable, but there is no room on the disk for entries yet.
@@ -79,6 +81,7 @@ pub(super) enum Limited {
     Reordering,
     Entry,
     Election,
+    ClosedPort,
     Heartbeat,
     Crash,
     Read,
@@ -101,6 +104,7 @@ impl Event {
             Event::Lose(_) => Limited::Loss,
             Event::TimeOut if host.raft().leads().is_some() => Limited::Heartbeat,
             Event::TimeOut => Limited::Election,
+            Event::PortClosed => Limited::ClosedPort,
             Event::Restart { .. } => Limited::Crash,
             Event::Propose => Limited::Entry,
             Event::Read(_) => Limited::Read,
@@ -144,6 +148,7 @@ impl Event {
             }
             Event::Lose(_) => {}
             Event::TimeOut => host.time_out(),
+            Event::PortClosed => host.find_port_closed(followed(host).expect("it has a leader")),
             Event::Persist(count) => host.persist(usize::from(count)),
             Event::PersistVotes => host.persist_votes(),
             Event::Restart { survived, then_vote } => {
@@ -174,6 +179,11 @@ impl Event {
             Event::Load => host.load(None),
         }
     }
+}
+
+/// The leader that a node follows.
+pub(super) fn followed(host: &Host) -> Option<Member> {
+    host.raft().term_and_leader().1.filter(|leader| *leader != host.me())
 }
 
 /// The node ids of a set.

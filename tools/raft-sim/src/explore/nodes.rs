@@ -14,7 +14,7 @@ use raft_node::model::{
 use raft_node::raft::{Output, RoleKind};
 
 use super::entries::Entries;
-use super::event::{Arrival, Event, Letter, Limited, depends_on_patience};
+use super::event::{Arrival, Event, Letter, Limited, depends_on_patience, followed};
 use super::fingerprint;
 use super::panics::attempt;
 use super::scope::Scope;
@@ -232,6 +232,7 @@ impl Nodes {
             events.extend(is_next.then_some(Event::Lose(letter)));
         }
         events.push(Event::TimeOut);
+        events.extend(followed(host).map(|_| Event::PortClosed));
         let writes = host.writes.len() as u8;
         events.extend((1..=writes).map(Event::Persist));
         events.extend((writes > 0).then_some(Event::PersistVotes));
@@ -270,6 +271,9 @@ fn happen(before: &Host, event: Event, letters: &[Letter]) -> Result<Outcome, St
         event.happen(&mut host, letters);
         if let Event::Deliver { letter, waits: false, .. } = event {
             check_heard_leader(before, &host, &letters[letter as usize]);
+        }
+        if event == Event::PortClosed {
+            check_closed_port(before, &host);
         }
         let mut answers = Vec::new();
         host.drain(|host, output| match output {
@@ -320,6 +324,15 @@ fn check_heard_leader(before: &Host, now: &Host, letter: &Letter) {
     if follows && is_vote && depends_on_patience(before, message) {
         assert!(old == new, "node {} gives up a leader that it hears", now.me());
     }
+}
+
+/// A closed port proves nothing: it neither ends the leader's term nor a lease grant.
+fn check_closed_port(before: &Host, now: &Host) {
+    let (old, new) = (before.raft().hard_state().term, now.raft().hard_state().term);
+    assert!(old == new, "node {} alone ends the term of its leader", now.me());
+    let is_bound = before.raft().has_granted_lease();
+    let has_kept = now.raft().has_granted_lease() && followed(now).is_some();
+    assert!(!is_bound || has_kept, "node {} cuts its lease grant short", now.me());
 }
 
 /// A member gets a vote once it has the log up to the configuration that let it join.

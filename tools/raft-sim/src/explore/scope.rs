@@ -18,6 +18,8 @@ pub struct Scope {
     /// How often a node that doesn't lead waits in vain for a leader. In each term there is an
     /// election at most, so this also limits the terms.
     pub elections: u8,
+    /// How often a follower loses the connection to its leader and finds its port closed.
+    pub closed_ports: u8,
     /// Whether messages that a node sends to another one in the same turn arrive in one turn too, or
     /// are lost together. They then count as one.
     pub together: bool,
@@ -71,6 +73,7 @@ impl Scope {
             Limited::Double => self.doubles,
             Limited::Reordering => self.reorderings,
             Limited::Election => self.elections,
+            Limited::ClosedPort => self.closed_ports,
             Limited::Entry => self.entries,
             Limited::Heartbeat => self.heartbeats,
             Limited::Crash => self.crashes,
@@ -96,7 +99,8 @@ impl Scope {
             return Err("the script must leave one to five nodes, all running".to_owned());
         }
         let highest = |value: fn(&Raft) -> u64| running.iter().map(|raft| value(raft)).max();
-        let leaders = u64::from(self.elections) + u64::from(self.transfers);
+        let leaders: u64 =
+            [self.elections, self.closed_ports, self.transfers].map(u64::from).iter().sum();
         let terms = highest(|raft| raft.hard_state().term.0).unwrap_or_default() + leaders;
         let entries = u64::from(self.entries) + 3 * u64::from(self.changes) + leaders;
         let last = highest(|raft| raft.last().index.0).unwrap_or_default() + entries;

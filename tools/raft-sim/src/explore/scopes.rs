@@ -54,7 +54,8 @@ fn after(cluster: &str, commands: &[&[&str]]) -> String {
 pub fn named() -> Vec<Named> {
     let new = Scope::two_elections();
     let led = Scope { elections: 1, setup: after("3 pre-vote=off", &[LED]), ..new.clone() };
-    [elections(&new, &led), requests(&led), members(&new, &led), snapshots(&led)].concat()
+    [elections(&new, &led), closed_ports(), requests(&led), members(&new, &led), snapshots(&led)]
+        .concat()
 }
 
 /// Elections, crashes and logs that differ.
@@ -94,6 +95,28 @@ fn elections(new: &Scope, led: &Scope) -> Vec<Named> {
                 setup: after("3", &[LED, ALONE]),
                 ..new.clone()
             },
+        },
+    ]
+}
+
+/// Followers that don't wait for the timeout, although their leader may still run.
+fn closed_ports() -> Vec<Named> {
+    let connected: &[&str] = &["connect 2 3", "connect 3 2"];
+    let scope = |cluster| Scope {
+        closed_ports: 2,
+        recovery: 50,
+        ..Scope::after(&after(cluster, &[LED, connected]))
+    };
+    vec![
+        Named {
+            name: "closed-ports",
+            about: "followers that find their leader's port closed, whether or not it runs",
+            scope: scope("3"),
+        },
+        Named {
+            name: "leases",
+            about: "the same with followers that have granted leases",
+            scope: Scope { elections: 1, ..scope("3 leases=on") },
         },
     ]
 }

@@ -2,7 +2,7 @@
 
 use raft_node::model::Message;
 
-use super::event::{Event, Letter, voters};
+use super::event::{Event, Letter, followed, voters};
 use super::fingerprint;
 use super::panics::attempt;
 use super::scope::Scope;
@@ -69,6 +69,10 @@ impl Writer {
                 format!("drop {}", self.place(letter.as_ref().expect("a letter is lost")))
             }
             Event::TimeOut => format!("timeout {node}"),
+            Event::PortClosed => {
+                let leader = followed(&self.world.hosts[node]).expect("it has a leader");
+                format!("port-closed {node} {}", leader.id)
+            }
             Event::Persist(count) => format!("persist {node} count={count}"),
             Event::PersistVotes => format!("persist-votes {node}"),
             Event::Restart { survived, then_vote } => {

@@ -123,6 +123,10 @@ impl World {
                 self.input(arguments.node(), Input::DiskWaiting(age));
             }
             "connect" | "disconnect" => self.connection(name, &arguments),
+            "port-closed" => {
+                let peer = member(number(arguments.plain[1]));
+                self.on(arguments.node(), |host| host.find_port_closed(peer));
+            }
             "persist" => self.persist(&arguments),
             "persist-votes" => self.each(&arguments, |it, id| it.on(id, Host::persist_votes)),
             "read-log" => self.on(arguments.node(), Host::read_log),

@@ -291,10 +291,16 @@ impl Host {
         self.advance(self.patience());
     }
 
-    /// Advances the node's clock to just before its next deadline. The core learns of it with the
-    /// next input.
+    /// The connection to this node ends, and its port refuses the next one.
+    pub(crate) fn find_port_closed(&mut self, peer: Member) {
+        self.handle(Input::Disconnected(peer));
+        self.handle(Input::PortClosed(peer.id));
+    }
+
+    /// Advances the node's clock to its next deadline, without a tick. The core learns of it with
+    /// the next input.
     pub(crate) fn wait(&mut self) {
-        self.now = self.now + self.patience().saturating_sub(Duration::from_nanos(1));
+        self.now = self.now + self.patience();
     }
 
     /// Completes the first `count` writes and reports the last of them.

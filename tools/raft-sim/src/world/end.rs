@@ -145,7 +145,7 @@ impl World {
         self.found(format!("liveness: {what} {since:?} after the faults ended: {states}"));
     }
 
-    fn leader_can_commit(&self) -> bool {
+    pub(super) fn leader_can_commit(&self) -> bool {
         let Some(raft) = self.leading() else { return false };
         raft.id(raft.commit()).map(|id| id.term) == raft.leads()
     }

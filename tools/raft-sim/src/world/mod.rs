@@ -9,6 +9,7 @@ mod configurations;
 mod copies;
 mod damage;
 mod disks;
+mod drills;
 mod ear;
 mod end;
 mod faults;
@@ -53,6 +54,7 @@ use std::time::Duration;
 use raft_node::model::{Batch, EntryRef, Index, LogId};
 
 use self::clients::Client;
+use self::drills::Drills;
 use self::faults::Faults;
 pub use self::findings::{Finding, Outcome};
 use self::host::{Host, State};
@@ -142,6 +144,7 @@ struct World {
     /// With such a machine or with workers, all entries that any node has written.
     written: Vec<Batch>,
     faults: Faults,
+    drills: Drills,
     latecomer: Option<Latecomer>,
     /// The index of the committed configuration that was last checked.
     members_at: Index,
@@ -190,6 +193,7 @@ impl World {
             invariant: None,
             written: Vec::new(),
             faults: Faults::new(scenario),
+            drills: Drills::new(scenario),
             latecomer: Latecomer::draw(scenario),
             members_at: Index::ZERO,
             phase: Phase::Faulty,
@@ -232,6 +236,7 @@ impl World {
         world.plan_bootstraps();
         world.plan_upgrades();
         world.plan_fault();
+        world.plan_drill(2 * world.all_started_by() + 4 * world.faults.election);
         world.plan_look_at_leaders();
         world
     }
@@ -261,6 +266,7 @@ impl World {
         self.network.borrow_mut().now = at;
         self.step(event);
         self.settle();
+        self.check_drill();
     }
 
     fn step(&mut self, event: Event) {
@@ -287,6 +293,8 @@ impl World {
                 self.plan_fault();
             }
             Event::Trouble => self.fault(),
+            Event::Drill => self.drill(),
+            Event::Outage(outage) => self.begin_outage(outage),
             Event::Upset => self.upset(),
             Event::Bootstrap => self.trouble_a_bootstrap(),
             Event::Upgrade { machine } => self.upgrade(machine),

@@ -5,6 +5,7 @@ use std::collections::BinaryHeap;
 
 use raft_node::model::Member;
 
+use super::drills::Outage;
 use super::network::Transit;
 use super::process::Death;
 
@@ -34,6 +35,10 @@ pub(crate) enum Event {
     Trouble,
     /// The leader is to be replaced.
     Upset,
+    /// The next drill begins.
+    Drill,
+    /// A link fails for a while.
+    Outage(Outage),
     /// The next fault begins while a cluster forms.
     Bootstrap,
     /// A node of an earlier version is upgraded.

@@ -78,6 +78,9 @@ pub enum Fault {
     Executions,
     /// Workers send the calls of etcd's API, read earlier revisions and poll for changes.
     Etcd,
+    /// The leader of a healthy cluster fails, or only seems to, and the time until the next one
+    /// commits is checked. Such a world has no other faults.
+    Drills,
 }
 
 impl Fault {
@@ -103,6 +106,7 @@ impl Fault {
             Fault::Bootstraps => 100,
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
+            Fault::Drills => 40,
             Fault::Etcd => 300,
             Fault::Interruptions | Fault::Executions => 400,
             _ => 500,
@@ -189,6 +193,7 @@ impl Scenario {
         let is_quiet = random.permille(50);
         let election_ms = random.spread(100, 800);
         let seconds = if is_quiet { random.between(60, 300) } else { random.between(3, 20) };
+        let seconds = if faults == [Fault::Drills] { seconds.max(60) } else { seconds };
         let delays = faults.contains(&Fault::Delays);
         let weather = draw_weather(&mut random, election_ms, delays);
         let segment_bytes = random.spread(8 << 10, 256 << 10) & !4095;
@@ -313,14 +318,15 @@ impl Scenario {
     /// decides for itself what it promises.
     pub(crate) fn election_timeout_of(&self, machine: usize) -> Duration {
         let mut random = Random::stream(self.seed, &format!("timeout {machine}"));
-        let percent = if self.lease_reads { random.between(70, 100) } else { 100 };
+        let differs = self.lease_reads && !self.has(Fault::Drills);
+        let percent = if differs { random.between(70, 100) } else { 100 };
         self.election_timeout * percent as u32 / 100
     }
 
     /// Whether a machine's raft.ini allows lease reads. In one of the files that may be missing.
     pub(crate) fn lease_reads_of(&self, machine: usize) -> bool {
         let mut random = Random::stream(self.seed, &format!("leases {machine}"));
-        self.lease_reads && random.permille(850)
+        self.lease_reads && (random.permille(850) || self.has(Fault::Drills))
     }
 
     /// The highest feature level that a machine's program supports at first.
@@ -362,6 +368,9 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
     let has = |fault: &Fault| Random::stream(seed, &fault.name()).permille(fault.permille());
     let allowed =
         |fault: &Fault| choices.faults.as_ref().is_none_or(|faults| faults.contains(fault));
+    if has(&Fault::Drills) && allowed(&Fault::Drills) {
+        return (vec![Fault::Drills], false);
+    }
     let mut faults: Vec<Fault> = Fault::all().iter().copied().filter(has).collect();
     // Some interruptions need short logs, the others long ones.
     let has_interruptions = has(&Fault::Interruptions) && allowed(&Fault::Interruptions);

@@ -42,7 +42,8 @@ impl Network {
             return;
         }
         let is_walled = self.machines[machine].is_walled && matches!(from, Party::Host(_));
-        if is_walled || !self.machines[machine].listens {
+        let is_rejected = self.rejected_until.get(&(from, to)).is_some_and(|at| self.now < *at);
+        if is_walled || is_rejected || !self.machines[machine].listens {
             self.later(Transit::Reset { connection: number, end: 0 });
             return;
         }

@@ -8,7 +8,7 @@ mod arrivals;
 mod ends;
 mod transit;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
@@ -88,6 +88,8 @@ pub(crate) struct Network {
     connections: Vec<Option<Box<Connection>>>,
     /// How many cuts there are at present from one machine to another.
     cuts: Vec<u32>,
+    /// Until when a firewall rejects calls from one party to another.
+    rejected_until: BTreeMap<(Party, Party), u64>,
     random: Random,
     /// The planned events and their times.
     pub(crate) transits: Vec<(u64, Transit)>,
@@ -103,6 +105,7 @@ impl Network {
             homes: (0..machines).map(Some).collect(),
             connections: Vec::new(),
             cuts: vec![0; machines * machines],
+            rejected_until: BTreeMap::new(),
             random,
             transits: Vec::new(),
             wakes: Vec::new(),
@@ -114,6 +117,21 @@ impl Network {
         let place = from * self.machines.len() + to;
         let cuts = &mut self.cuts[place];
         *cuts = if is_cut { *cuts + 1 } else { cuts.saturating_sub(1) };
+    }
+
+    /// Resets all connections between two machines, and refuses new ones until then.
+    pub(crate) fn reject(&mut self, one: usize, other: usize, until: u64) {
+        let (one, other) = (Party::Host(one), Party::Host(other));
+        let ways = [(one, other), (other, one)];
+        self.rejected_until.extend(ways.map(|way| (way, until)));
+        for number in 0..self.connections.len() {
+            let Some(Connection { ends, .. }) = self.connections[number].as_deref() else {
+                continue;
+            };
+            if ways.contains(&(ends[0].party, ends[1].party)) {
+                (0..2).for_each(|end| self.fail(number, end, ErrorKind::ConnectionReset));
+            }
+        }
     }
 
     /// Repairs all links, and tells each end whether the other one still exists.

@@ -1,0 +1,250 @@
+//! Drills: one fault at a time hits a healthy cluster, so it is known what must follow, and how soon.
+
+use std::time::Duration;
+
+use super::process::Death;
+use super::queue::Event;
+use super::random::Random;
+use super::{Fault, Phase, Scenario, World, journal};
+
+/// For how many election timeouts the fault of a drill lasts.
+const TIMEOUTS: u64 = 8;
+
+/// The time after that in which all connections come back, in nanoseconds.
+const REST: u64 = 5_000_000_000;
+
+/// How long the messages and syncs of an election may take on the slowest disks, in nanoseconds.
+const ELECTION: u64 = 60_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    /// The leader's process is killed.
+    Crash,
+    /// The leader's process ends unnoticed, and is started again at once.
+    Restart,
+    /// The leader's machine loses its power.
+    Silence,
+    /// A firewall rejects all connections between the leader and its followers.
+    Firewall,
+    /// All connections of the leader break, but its port stays open.
+    Reset,
+    /// The link between the leader and one follower drops or rejects packets again and again.
+    FlappingLink,
+    /// All links of the leader drop packets again and again.
+    FlappingLeader,
+}
+
+const KINDS: [Kind; 7] = [
+    Kind::Crash,
+    Kind::Restart,
+    Kind::Silence,
+    Kind::Firewall,
+    Kind::Reset,
+    Kind::FlappingLink,
+    Kind::FlappingLeader,
+];
+
+#[derive(Clone, Copy, Debug)]
+struct Drill {
+    kind: Kind,
+    began: u64,
+    /// The leader's term at that time.
+    term: u64,
+    /// How long it took until a new leader had committed.
+    took: Option<u64>,
+    /// By how much the term has risen.
+    elections: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Drills {
+    random: Random,
+    present: Option<Drill>,
+    done: Vec<Drill>,
+}
+
+impl Drills {
+    pub(super) fn new(scenario: &Scenario) -> Drills {
+        Drills { random: Random::stream(scenario.seed, "drill"), present: None, done: Vec::new() }
+    }
+}
+
+/// A time in which the link between two machines doesn't work.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outage {
+    link: (usize, usize),
+    until: u64,
+    /// Whether packets are rejected instead of dropped.
+    rejects: bool,
+}
+
+impl World {
+    pub(super) fn plan_drill(&mut self, pause: u64) {
+        if self.scenario.has(Fault::Drills) {
+            let pause = pause + self.drills.random.below(self.faults.election);
+            self.queue.push(self.now + pause, Event::Drill);
+        }
+    }
+
+    /// Ends the present drill and begins the next one.
+    pub(super) fn drill(&mut self) {
+        self.drills.done.extend(self.drills.present.take());
+        let (now, length) = (self.now, TIMEOUTS * self.faults.election);
+        let has_time = now + length <= self.scenario.time.as_nanos() as u64;
+        if self.phase != Phase::Faulty || !has_time || self.scenario.nodes < 3 {
+            return;
+        }
+        self.plan_drill(length + REST);
+        let Some(leader) = self.leader().filter(|_| self.leader_can_commit()) else { return };
+        let kind = KINDS[self.drills.random.below(KINDS.len() as u64) as usize];
+        let term = self.seen[leader].term.0;
+        self.drills.present = Some(Drill { kind, began: now, term, took: None, elections: 0 });
+        self.note(Some(leader), || format!("leads at the start of the drill {kind:?}"));
+        journal::mark("world", "drill");
+        let others: Vec<usize> = (0..self.scenario.nodes).filter(|it| *it != leader).collect();
+        match kind {
+            Kind::Crash | Kind::Restart | Kind::Silence => {
+                self.kill(
+                    leader,
+                    if kind == Kind::Crash { Death::Killed } else { Death::PowerCut },
+                );
+                let at = if kind == Kind::Restart { now } else { now + length };
+                self.queue.push(at, Event::Start { machine: leader });
+            }
+            Kind::Firewall => self.plan_outages(leader, &others, (now, now + length), true),
+            Kind::Reset => self.plan_outages(leader, &others, (now, now), true),
+            Kind::FlappingLink => {
+                let other = others[self.drills.random.below(others.len() as u64) as usize];
+                let rejects = self.drills.random.permille(500);
+                self.flap(leader, &[other], now + length, rejects);
+            }
+            Kind::FlappingLeader => self.flap(leader, &others, now + length, false),
+        }
+    }
+
+    fn flap(&mut self, machine: usize, others: &[usize], end: u64, rejects: bool) {
+        let (election, mut at) = (self.faults.election, self.now);
+        while at < end {
+            let until = end.min(at + self.drills.random.spread(election / 20, 3 * election));
+            self.plan_outages(machine, others, (at, until), rejects);
+            at = until + self.drills.random.spread(election / 4, 3 * election);
+        }
+    }
+
+    fn plan_outages(&mut self, machine: usize, others: &[usize], time: (u64, u64), rejects: bool) {
+        for other in others {
+            let outage = Outage { link: (machine, *other), until: time.1, rejects };
+            self.queue.push(time.0, Event::Outage(outage));
+        }
+    }
+
+    pub(super) fn begin_outage(&mut self, Outage { link: (one, other), until, rejects }: Outage) {
+        if rejects {
+            self.network.borrow_mut().reject(one, other, until);
+            self.note(None, || format!("rejects the link of {} and {}", one + 1, other + 1));
+        } else {
+            self.cut(one, other, until);
+            self.cut(other, one, until);
+        }
+    }
+
+    /// Checks the present drill after an event.
+    pub(super) fn check_drill(&mut self) {
+        let Some(mut drill) = self.drills.present else { return };
+        let term = self.seen.iter().map(|seen| seen.term.0).max().unwrap_or_default();
+        drill.elections = drill.elections.max(term.saturating_sub(drill.term));
+        let is_new =
+            self.leading().and_then(|raft| raft.leads()).is_some_and(|it| it.0 > drill.term);
+        let lasted = self.now - drill.began;
+        if drill.took.is_none() && is_new && self.leader_can_commit() {
+            drill.took = Some(lasted);
+            self.note(None, || format!("a new leader commits after {lasted} ns"));
+        }
+        self.drills.present = Some(drill);
+        if let Some(text) = self.flaw(drill, lasted) {
+            let lasted = Duration::from_nanos(lasted);
+            self.found(format!("drill {:?}, after {lasted:?}: {text}", drill.kind));
+        }
+    }
+
+    fn flaw(&self, drill: Drill, lasted: u64) -> Option<&'static str> {
+        let (election, has_leases) = (self.faults.election, self.scenario.lease_reads);
+        let waits = match drill.kind {
+            Kind::FlappingLeader => return None,
+            Kind::Reset | Kind::FlappingLink => {
+                return (drill.elections > 0).then_some("a working leader is deposed");
+            }
+            Kind::Crash | Kind::Firewall if !has_leases => 0,
+            Kind::Crash | Kind::Firewall | Kind::Restart | Kind::Silence => election,
+        };
+        // The last grant began with the last heartbeat.
+        let granted = election - 2 * self.scenario.heartbeat_interval.as_nanos() as u64;
+        if drill.elections > 1 {
+            Some("it takes more than one election")
+        } else if drill.elections > 0 && has_leases && lasted < granted {
+            Some("an election begins while the leader has its lease")
+        } else {
+            let is_late = drill.took.is_none() && lasted > waits + ELECTION;
+            is_late.then_some("no new leader has committed")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::Choices;
+
+    /// The drills of some worlds with the timings of raft.ini. `DRILL_SEEDS=100` runs more.
+    fn drills(lease_reads: bool) -> Vec<Drill> {
+        let seeds = std::env::var("DRILL_SEEDS").map_or(2, |it| it.parse().expect("a number"));
+        let run = |seed: u64| {
+            let scenario = Scenario {
+                nodes: if seed.is_multiple_of(2) { 3 } else { 5 },
+                clients: 2,
+                time: Duration::from_secs(200),
+                faults: vec![Fault::Drills],
+                election_timeout: Duration::from_millis(500),
+                heartbeat_interval: Duration::from_millis(50),
+                think: 300_000_000,
+                lease_reads,
+                ..Scenario::draw(seed, &Choices { faults: Some(Vec::new()), ..Choices::default() })
+            };
+            let mut world = World::new(&scenario, false);
+            world.live();
+            assert_eq!(world.finding, None, "seed {seed}");
+            world.drills.done.clone()
+        };
+        (0..seeds).flat_map(run).collect()
+    }
+
+    /// The median and the longest time until a new leader had committed, in milliseconds.
+    fn times(drills: &[Drill], kind: Kind) -> (u64, u64) {
+        let drills: Vec<&Drill> = drills.iter().filter(|drill| drill.kind == kind).collect();
+        let mut times: Vec<u64> =
+            drills.iter().map(|it| it.took.unwrap_or(0) / 1_000_000).collect();
+        times.sort_unstable();
+        let elections: u64 = drills.iter().map(|drill| drill.elections).sum();
+        let (count, median, most) = (times.len(), times[times.len() / 2], times[times.len() - 1]);
+        println!("{kind:?}: {count} drills, {elections} elections, {median} ms, at most {most} ms");
+        (median, most)
+    }
+
+    #[test]
+    fn a_crashed_leader_is_replaced_at_once_and_a_silent_one_after_one_timeout() {
+        let drills = drills(false);
+        let [crash, restart, silence, ..] = KINDS.map(|kind| times(&drills, kind));
+        assert!(crash.0 <= 30 && crash.1 <= 50, "{crash:?}");
+        assert!(restart.0 <= 50 && restart.1 < 450, "{restart:?}");
+        assert!(silence.0 >= 450 && silence.0 <= 525 && silence.1 <= 550, "{silence:?}");
+    }
+
+    #[test]
+    fn with_leases_a_closed_port_saves_no_time() {
+        let drills = drills(true);
+        for kind in [Kind::Crash, Kind::Firewall] {
+            let (median, most) = times(&drills, kind);
+            assert!(median >= 450 && most <= 550, "{kind:?}: {median}, {most}");
+        }
+    }
+}
