@@ -50,7 +50,7 @@ fn a_leader_that_is_killed_is_named_while_it_is_down_and_when_it_is_back() {
     let killed = format!("node {leader}, the leader, ended without shutting down");
     let text = wait_for_cause(&cluster, &[], &killed);
     for said in [
-        format!("Node {new} stood because it had heard nothing from node {leader} for "),
+        format!("Node {new} stood because its connection to node {leader} had ended, and the port"),
         format!(" voted for node {new}."),
         "Writes stopped for ".to_owned(),
         format!("The events of node {leader} are missing"),

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::cause::Cause;
 use super::change::{Change, Leadership};
+use super::silence::Silence;
 use super::timeline::{LATE_VOTE, Moment, Timeline};
 use super::trouble::{LASTS, Span};
 use super::words::{clock, lasted, moment, nodes, sentence};
@@ -132,6 +133,9 @@ impl Change<'_> {
             return Some(format!("Node {leader} took over from node {}.", old.leader));
         }
         Some(match self.silence_of(leader) {
+            Some(Silence { sign: Some(sign), .. }) => {
+                format!("Node {leader} stood because its connection to node {} {sign}.", old.leader)
+            }
             Some(silence) => format!(
                 "Node {leader} stood because it had heard nothing from node {} for {}.",
                 old.leader,
@@ -183,6 +187,7 @@ impl Change<'_> {
                 && moment.number("asked_term").is_some_and(|term| self.covers(term))
                 // Two nodes have stood at once, which says nothing about either of them.
                 && moment.text("reason") != "this node is in that term already"
+                && moment.text("reason") != "this node stands too, and has the lower number"
             {
                 let reason = Some(moment.text("reason").to_owned());
                 Vote { node, candidate, granted: false, reason }

@@ -94,6 +94,16 @@ impl Change<'_> {
             && own.last().is_some_and(|last| last.at > span.from + span.length() / 3);
         match self.certificate(leader, silence.node, span) {
             Some(cause) => cause,
+            None if is_recorded && silence.sign.is_some() => {
+                let message = format!(
+                    "node {leader}, the leader, kept running, but its port refused connections, as \
+                     when a firewall rejects them or a proxy has ended"
+                );
+                Cause::new("network", leader, message, None)
+            }
+            None if silence.sign.is_some() => {
+                Cause::of_parting(leader, parting.max(Some(Parting::Vanished)))
+            }
             None if is_recorded => self.network(leader, &[silence.node], span),
             None => Cause::of_parting(leader, parting),
         }

@@ -15,6 +15,8 @@ pub(super) struct Silence {
     pub(super) span: Span,
     /// Whether the node still had a connection to its leader.
     pub(super) is_connected: bool,
+    /// What showed the node before its timeout that the leader's process had ended.
+    pub(super) sign: Option<&'static str>,
     /// Whether the leader was lost for the whole cluster when this silence began.
     pub(super) dates_the_loss: bool,
 }
@@ -39,7 +41,12 @@ impl<'a> Change<'a> {
         let span = Span { from: moment.at - moment.millis("seconds")?.max(0), to: moment.at };
         let is_connected = moment.flag("connected").unwrap_or_default();
         let dates_the_loss = !self.heard_late(node, span) && !self.kept_majority(node, span);
-        Some(Silence { node, span, is_connected, dates_the_loss })
+        let sign = match moment.text("reason") {
+            "the leader's port is closed" => Some("had ended, and the port refused a new one"),
+            "the leader was restarted" => Some("had been replaced by one from a new process"),
+            _ => None,
+        };
+        Some(Silence { node, span, is_connected, sign, dates_the_loss })
     }
 
     /// The silence that tells best when the old leader was lost: that of the new leader, or else the
