@@ -40,11 +40,11 @@ fn put_with(key: &str, value: &str, lease: i64) -> RequestOp {
     RequestOp { request_put: Some(put), ..RequestOp::default() }
 }
 
-fn put(key: &str, value: &str) -> RequestOp {
+pub(super) fn put(key: &str, value: &str) -> RequestOp {
     put_with(key, value, 0)
 }
 
-fn delete(keys: &str) -> RequestOp {
+pub(super) fn delete(keys: &str) -> RequestOp {
     let (key, range_end) = span(keys);
     let request_delete_range = Some(DeleteRangeRequest { key, range_end, prev_kv: false });
     RequestOp { request_delete_range, ..RequestOp::default() }
@@ -56,7 +56,7 @@ fn range(keys: &str, revision: i64, limit: i64) -> RequestOp {
     RequestOp { request_range: Some(range), ..RequestOp::default() }
 }
 
-fn txn(success: Vec<RequestOp>) -> Request {
+pub(super) fn txn(success: Vec<RequestOp>) -> Request {
     Request { txn: Some(TxnRequest { success, ..TxnRequest::default() }), ..Request::default() }
 }
 
@@ -97,14 +97,14 @@ fn events(changes: &Changes) -> Vec<String> {
 }
 
 /// A client and the node that it asks.
-struct Etcd {
-    cluster: Cluster,
-    node: u16,
+pub(super) struct Etcd {
+    pub(super) cluster: Cluster,
+    pub(super) node: u16,
     client: ClientId,
 }
 
 impl Etcd {
-    fn of((mut cluster, node): (Cluster, u16)) -> Etcd {
+    pub(super) fn of((mut cluster, node): (Cluster, u16)) -> Etcd {
         cluster.until("the level", |it| it.feature_level(node) >= etcd::LEVEL);
         Etcd { cluster, node, client: CLIENT }
     }
@@ -131,7 +131,7 @@ impl Etcd {
     }
 
     #[track_caller]
-    fn call(&mut self, request: &Request) -> Result<Answer, Problem> {
+    pub(super) fn call(&mut self, request: &Request) -> Result<Answer, Problem> {
         let request = self.ask(body(request, None));
         Answer::read(self.joined(request)).expect("it is an answer").checked()
     }
@@ -144,7 +144,12 @@ impl Etcd {
 
     /// The keys of an answer, then the count.
     #[track_caller]
-    fn range(&mut self, keys: &str, revision: i64, limit: i64) -> Result<String, Problem> {
+    pub(super) fn range(
+        &mut self,
+        keys: &str,
+        revision: i64,
+        limit: i64,
+    ) -> Result<String, Problem> {
         let answer = self.call(&Request::of(range(keys, revision, limit)))?;
         let range =
             answer.txn.and_then(|mut it| it.responses.pop()?.response_range).expect("it is one");

@@ -42,11 +42,11 @@ fn numbered(session: Option<(LogTime, u64)>, text: &str) -> RequestBody {
     }))
 }
 
-fn write(text: &str) -> RequestBody {
+pub(super) fn write(text: &str) -> RequestBody {
     numbered(None, text)
 }
 
-fn read(text: &str) -> RequestBody {
+pub(super) fn read(text: &str) -> RequestBody {
     read_with(Consistency::Linearizable, text)
 }
 
@@ -83,7 +83,7 @@ fn call_as(cluster: &mut Cluster, client: ClientId, number: u16, body: RequestBo
 }
 
 #[track_caller]
-fn call(cluster: &mut Cluster, number: u16, body: RequestBody) -> Reply {
+pub(super) fn call(cluster: &mut Cluster, number: u16, body: RequestBody) -> Reply {
     call_as(cluster, CLIENT, number, body).pop().expect("a call was executed")
 }
 

@@ -7,7 +7,7 @@ use super::messages::{ResponseHeader, TxnRequest};
 use super::problem::Problem;
 use super::range::Budget;
 use super::txn::{Run, Target};
-use super::{Answer, Request};
+use super::{Answer, Request, range_of};
 use crate::kv::effect::{EXECUTED_ANSWER, EffectLog};
 use crate::kv::{Execution, SessionPart, State, UserCommand};
 use crate::machine::state::Common;
@@ -15,6 +15,9 @@ use crate::model::{LogId, LogTime};
 
 /// After so many bytes of effects, other work has its turn. A short request can have many.
 const ENOUGH_BYTES: usize = 1 << 20;
+
+/// A read is compared with at most so many keys that have expired. With more, it waits in any case.
+const COMPARED_KEYS: usize = 64;
 
 /// An answer without its header, and what is left of the budget.
 type Outcome = (Result<Answer, Problem>, Budget);
@@ -57,6 +60,22 @@ pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<
     read_with(state, is_on_event_loop, |budget| {
         run(Target::Read(&state.machine), state, request, budget)
     })
+}
+
+/// Whether the answer to a read might show a key whose time to live had ended by `now`. Only other clients
+/// set one; a lease ends with an entry.
+#[must_use]
+pub fn might_show_expired(state: &State, request: &Request, now: LogTime) -> bool {
+    let expired: Vec<_> = state.living().expired_by(now).take(COMPARED_KEYS + 1).collect();
+    let is_named = |txn: &TxnRequest| {
+        let read = txn.operations().filter_map(|it| it.request_range.as_ref());
+        let read = read.map(|it| range_of(&it.key, &it.range_end));
+        let mut all = txn.compare.iter().map(|it| range_of(&it.key, &it.range_end)).chain(read);
+        all.any(|range| {
+            expired.len() > COMPARED_KEYS || expired.iter().any(|it| range.contains(it))
+        })
+    };
+    !expired.is_empty() && request.txn.iter().flat_map(TxnRequest::with_nested).any(is_named)
 }
 
 /// Gives a read its budget, and encodes its answer.

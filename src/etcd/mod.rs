@@ -11,7 +11,7 @@ mod request;
 mod txn;
 
 pub use check::is_bounded;
-pub use executor::{Environment, execute, read};
+pub use executor::{Environment, execute, might_show_expired, read};
 pub use leases::{Lease, LeaseQuery, read_leases};
 pub use request::{
     Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, Request, Span, lease_of, range_of,

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::messages::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use super::problem::{COMPACTED, Code, Problem};
 use super::{lease_of, range_of};
-use crate::kv::{KeyVersion, Store};
+use crate::kv::living::Living;
+use crate::kv::{KeyRange, KeyVersion};
 use crate::model::Index;
 
 /// What a key takes in an answer, and in memory before that, beside its own bytes and its value.
@@ -13,6 +14,12 @@ const KEY_BYTES: usize = 160;
 
 /// Comparing so many bytes takes as long as looking at a key.
 pub(super) const STEP_BYTES: usize = 4096;
+
+/// Passing so many hidden keys takes as long as looking at a key.
+const STEP_HIDDEN: usize = 16;
+
+/// How many keys a range has, and these in order.
+type Keys<'a> = (usize, Box<dyn Iterator<Item = KeyVersion<'a>> + 'a>);
 
 /// What is left of the work that a request may be.
 #[derive(Clone, Copy, Debug)]
@@ -76,30 +83,67 @@ pub(crate) fn key_value(key: KeyVersion<'_>, has_value: bool) -> KeyValue {
     }
 }
 
+/// The keys of a range as they are now.
+pub(super) fn present<'a>(
+    living: Living<'a>,
+    range: &'a KeyRange,
+    budget: &mut Budget,
+) -> Result<Keys<'a>, Problem> {
+    let (all, hidden) = (living.store.present(range), count_hidden(living, range, budget)?);
+    let count = all.count - hidden;
+    if hidden == 0 {
+        return Ok((count, Box::new(all.keys())));
+    }
+    budget.spend(if count > 0 { hidden / STEP_HIDDEN } else { 0 }, 0)?;
+    let keys = living.from(range.from());
+    let keys = keys.filter_map(move |(key, item)| item.and_then(|_| living.store.version_of(key)));
+    Ok((count, Box::new(keys.take(count))))
+}
+
+/// The keys of a range after the entry `index`.
+fn past<'a>(
+    living: Living<'a>,
+    range: &'a KeyRange,
+    index: Index,
+    budget: &mut Budget,
+) -> Result<Keys<'a>, Problem> {
+    // The journal doesn't tell since when a key is hidden, as it doesn't tell when one was deleted.
+    if count_hidden(living, range, budget)? > 0 {
+        return Err(COMPACTED);
+    }
+    // Looking at a change is several times quicker than copying a key.
+    budget.spend(living.store.changes_since(index) / 4, 0)?;
+    let revision = living.store.past(range, index).ok_or(COMPACTED)?;
+    Ok((revision.count, Box::new(revision.keys())))
+}
+
+fn count_hidden(
+    living: Living<'_>,
+    range: &KeyRange,
+    budget: &mut Budget,
+) -> Result<usize, Problem> {
+    living.count_hidden(range, |keys| budget.spend(keys / STEP_HIDDEN, 0))
+}
+
 /// The answer, without a header. The request's revision isn't in the future.
 pub(super) fn range(
-    store: &Store,
+    living: Living<'_>,
     request: &RangeRequest,
     budget: &mut Budget,
 ) -> Result<RangeResponse, Problem> {
     let range = range_of(&request.key, &request.range_end);
-    let revision = match request.revision {
-        ..=0 => store.present(&range),
-        past => {
-            let index = Index(past.cast_unsigned());
-            // Looking at a change is several times quicker than copying a key.
-            budget.spend(store.changes_since(index) / 4, 0)?;
-            store.past(&range, index).ok_or(COMPACTED)?
-        }
+    let (count, keys) = match request.revision {
+        ..=0 => present(living, &range, budget)?,
+        revision => past(living, &range, Index(revision.cast_unsigned()), budget)?,
     };
-    let mut response = RangeResponse { count: revision.count as i64, ..RangeResponse::default() };
+    let mut response = RangeResponse { count: count as i64, ..RangeResponse::default() };
     if request.count_only {
         return Ok(response);
     }
     let limit = usize::try_from(request.limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
     let needed = if needs_only_first(request) { limit.saturating_add(1) } else { usize::MAX };
-    budget.spend(needed.min(revision.count), 0)?;
-    let mut found: Vec<_> = revision.keys().take(needed).filter(|it| passes(request, it)).collect();
+    budget.spend(needed.min(count), 0)?;
+    let mut found: Vec<_> = keys.take(needed).filter(|it| passes(request, it)).collect();
     if request.sort_target() == SortTarget::Value {
         // Sorting compares each value about a dozen times.
         let bytes: usize = found.iter().map(|it| it.value.bytes().len()).sum();

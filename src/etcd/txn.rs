@@ -8,7 +8,7 @@ use super::messages::{
 use super::problem::{
     COMPACTED, Code, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
 };
-use super::range::{Budget, STEP_BYTES, range};
+use super::range::{Budget, STEP_BYTES, present, range};
 use super::{lease_of, range_of, session_name};
 use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
 use crate::kv::{Effect, KEY_BYTES, KeyEnd, KeyVersion, Store};
@@ -114,17 +114,22 @@ impl Run<'_> {
     /// Whether a comparison holds for all keys of its range, or for an absent one if there are none.
     fn holds(&mut self, compare: &Compare) -> Result<bool, Problem> {
         let range = range_of(&compare.key, &compare.range_end);
-        let found = self.target.store().present(&range);
-        self.budget.spend(found.count * (1 + compare.value.len() / STEP_BYTES), 0)?;
-        Ok(match found.count {
+        let living = self.target.store().living(self.common);
+        let (count, mut keys) = present(living, &range, &mut self.budget)?;
+        self.budget.spend(count * (1 + compare.value.len() / STEP_BYTES), 0)?;
+        Ok(match count {
             0 => relates(compare, None),
-            _ => found.keys().all(|key| relates(compare, Some(key))),
+            _ => keys.all(|key| relates(compare, Some(key))),
         })
+    }
+
+    fn is_hidden(&self, key: &[u8]) -> bool {
+        self.target.store().living(self.common).hides(key)
     }
 
     fn check_put(&self, put: &PutRequest) -> Result<(), Problem> {
         let lacks_key = (put.ignore_value || put.ignore_lease)
-            && self.target.store().version_of(&put.key).is_none();
+            && (self.target.store().version_of(&put.key).is_none() || self.is_hidden(&put.key));
         let lacks_lease =
             put.lease != 0 && self.common.sessions.opened_at(&session_name(put.lease)).is_none();
         // If both are missing, etcd names the lease for a lone put, and the key in a transaction.
@@ -140,7 +145,8 @@ impl Run<'_> {
         for operation in plan.operations {
             let mut response = ResponseOp::default();
             if let Some(request) = &operation.request_range {
-                let found = range(self.target.store(), request, &mut self.budget)?;
+                let living = self.target.store().living(self.common);
+                let found = range(living, request, &mut self.budget)?;
                 response.response_range = Some(RangeResponse { header: self.header(), ..found });
             } else if let Some(put) = &operation.request_put {
                 response.response_put = Some(self.put(put)?);
@@ -161,7 +167,8 @@ impl Run<'_> {
         let Target::Write(store, _, environment) = &self.target else {
             unreachable!("a read has no put");
         };
-        let previous = store.version_of(&put.key);
+        let is_hidden = self.is_hidden(&put.key);
+        let previous = store.version_of(&put.key).filter(|_| !is_hidden);
         let kept = |is_ignored: bool| previous.filter(|_| is_ignored);
         let value =
             kept(put.ignore_value).map_or_else(|| put.value.clone(), |it| it.value.shared());
@@ -185,6 +192,9 @@ impl Run<'_> {
         }
         environment.check_memory(store, previous, (&put.key, &value), session.is_some())?;
         let prev_kv = kept(put.prev_kv).map(|it| self.budget.show(it, true)).transpose()?;
+        if is_hidden {
+            self.apply(&put.key, Effect::Expire);
+        }
         self.apply(&put.key, Effect::JournaledPut { value: &value, end });
         Ok(PutResponse { header: self.header(), prev_kv })
     }
@@ -192,7 +202,8 @@ impl Run<'_> {
     fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Problem> {
         let range = range_of(&request.key, &request.range_end);
         let (mut found, mut logged_bytes) = (Vec::new(), self.target.logged_bytes());
-        for key in self.target.store().present(&range).keys() {
+        let living = self.target.store().living(self.common);
+        for key in present(living, &range, &mut self.budget)?.1 {
             (self.deleted, logged_bytes) = (self.deleted + 1, logged_bytes + key.key.len() + 8);
             if self.deleted > MAX_DELETED || logged_bytes > MAX_EFFECT_BYTES {
                 self.is_partial = self.is_lone && !request.prev_kv;

@@ -16,6 +16,7 @@ use super::operation::{Expected, Operation};
 use super::store::{Store, Typed};
 use super::transaction::Transaction;
 use crate::machine::Context;
+use crate::machine::key::Key;
 use crate::model::{Index, LogTime};
 
 impl Store {
@@ -92,7 +93,7 @@ impl Store {
                 found.unwrap_or_default().cmp(&(mod_index, expires_at))
             }
             Comparand::Range { to, keys, newest } => {
-                self.extent(key, to, keys).cmp(&(keys, newest))
+                self.extent(key, to, keys, context).cmp(&(keys, newest))
             }
             Comparand::SessionOpened(time) => {
                 context.common.sessions.opened_at(key).unwrap_or_default().cmp(&time)
@@ -103,12 +104,37 @@ impl Store {
 
     /// How many keys there are from `from` up to `to`, and the highest of their modification
     /// indexes. At most one key above `most` is counted.
-    fn extent(&self, from: &[u8], to: &[u8], most: u32) -> (u32, Index) {
-        let range = self.from(from).take_while(|(key, _)| to.is_empty() || *key < to);
-        let counted = range.take(most as usize + 1);
+    fn extent(&self, from: &[u8], to: &[u8], most: u32, context: &Context<'_>) -> (u32, Index) {
+        let counted = self.range(from, to, context).take(most as usize + 1);
         counted.fold((0, Index::ZERO), |(keys, newest), (_, item)| {
             (keys + 1, newest.max(item.mod_index))
         })
+    }
+
+    /// The keys from `from` up to `to`, without hidden ones.
+    fn range<'a>(
+        &'a self,
+        from: &[u8],
+        to: &'a [u8],
+        context: &Context<'_>,
+    ) -> impl Iterator<Item = (&'a [u8], Item<'a>)> + use<'a> {
+        let all = self.living(context.common).from(from);
+        let range = all.take_while(move |(key, _)| to.is_empty() || *key < to);
+        range.filter_map(|(key, item)| Some((key, item?)))
+    }
+
+    /// Removes the first keys from `from` up to `to`, `most` of them, and returns whether there were
+    /// any.
+    fn remove_range(&mut self, from: &[u8], to: &[u8], most: u32, context: &Context<'_>) -> bool {
+        let range = self.range(from, to, context).take(most as usize);
+        let keys: Vec<Key> = range.map(|(key, _)| Key::new(key)).collect();
+        for key in &keys {
+            self.remove(key.bytes());
+        }
+        let existed = !keys.is_empty();
+        self.swept.extend(keys);
+        self.swept.push(Key::new(b""));
+        existed
     }
 
     /// The log time at which a key expires, as [`Comparand::State`] compares it.
@@ -150,7 +176,8 @@ impl Store {
                     })
                 }
                 Action::DeleteRange { from, to, most } => {
-                    Answer::Deleted { existed: self.remove_range(from, to, most) }.encode(out);
+                    let existed = self.remove_range(from, to, most, context);
+                    Answer::Deleted { existed }.encode(out);
                     Ok(())
                 }
                 Action::Attempt(operation) => {

@@ -246,6 +246,11 @@ impl EffectLog {
         self.bytes.len()
     }
 
+    /// How many effects it has.
+    pub(crate) fn count(&self) -> usize {
+        effects(&self.bytes).count()
+    }
+
     pub(crate) fn push(&mut self, key: &[u8], effect: Effect<'_>) {
         let (out, last_put) = (&mut self.bytes, self.last_put.take());
         if self.key != key && !matches!(effect, Effect::Publish(_) | Effect::Compact(_)) {

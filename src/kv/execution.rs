@@ -53,6 +53,7 @@ impl State {
             let room = if session.is_some() { room as usize } else { usize::MAX };
             let made;
             (made, is_enough) = run(store, context, &mut log, room);
+            store.expire_after(|| 1 + log.count(), context);
             is_remembered = session.is_some() && can_remember(made.len(), log.len(), room);
             put_answer(session.as_ref(), if is_remembered { &made } else { &[] }, out);
             answer = Some(made);

@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 
+use super::KeyRange;
 use super::lifetime::KeyEnd;
 use crate::machine::key::Key;
 use crate::machine::tree::{Tree, Value};
@@ -97,6 +98,39 @@ impl Expirations {
         self.by_time.first().filter(|((at, _), ())| *at <= now).map(|((_, key), ())| key.clone())
     }
 
+    /// How many keys have expired by `now`.
+    pub(super) fn count_due(&self, now: LogTime) -> usize {
+        self.by_time.rank(&just_after(now))
+    }
+
+    /// The keys whose time to live ends after `time`, in the order of their ends.
+    pub(super) fn after(&self, time: LogTime) -> impl Iterator<Item = (LogTime, &[u8])> {
+        let later = self.by_time.from(Bound::Included(&just_after(time)));
+        later.map(|((end, key), ())| (*end, key.bytes()))
+    }
+
+    /// The keys from `from` on, in order.
+    pub(super) fn from<'a>(
+        &'a self,
+        from: &[u8],
+    ) -> impl Iterator<Item = (&'a [u8], KeyEnd<'a>)> + use<'a> {
+        self.by_key.from(Bound::Included(from)).map(|(key, end)| (key.bytes(), end.key_end()))
+    }
+
+    /// The keys before `to`, the last one first; all keys if it is `None`.
+    pub(super) fn before<'a>(
+        &'a self,
+        to: Option<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], KeyEnd<'a>)> + use<'a> {
+        self.by_key.before(to).map(|(key, end)| (key.bytes(), end.key_end()))
+    }
+
+    /// How many keys of a range expire.
+    pub(super) fn count_in(&self, range: &KeyRange) -> usize {
+        let end = range.to().map_or(self.by_key.len(), |to| self.by_key.rank(to));
+        end.saturating_sub(self.by_key.rank(range.from()))
+    }
+
     /// The keys of this session that aren't below `from`, in order.
     pub(super) fn keys_of<'a>(
         &'a self,
@@ -136,6 +170,11 @@ impl Expirations {
     pub(super) const fn sum(&self) -> u128 {
         self.sum
     }
+}
+
+/// The first place in [`Expirations::by_time`] after this time.
+fn just_after(time: LogTime) -> (LogTime, Key) {
+    (LogTime(time.0.saturating_add(1)), Key::new(b""))
 }
 
 impl Expiration {

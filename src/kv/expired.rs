@@ -1,4 +1,4 @@
-//! Keys that have expired and that no entry has deleted yet: which queries would show them.
+//! Keys that have expired since the last entry: which queries would show them.
 
 use super::inspection::{Inspection, RangeQuery};
 use super::lifetime::KeyEnd;
@@ -9,20 +9,29 @@ use crate::machine::state::Common;
 use crate::model::LogTime;
 
 impl State {
-    /// The earliest end of a time to live. No other key expires before it.
+    /// The earliest end of a time to live, of the keys that queries show.
     #[must_use]
     pub fn next_expiry(&self) -> Option<LogTime> {
-        self.machine.expirations.due()
+        self.living().next_expiry()
     }
 
     /// Whether the answer to `query` might show a key whose time to live had ended by `now`. An
-    /// entry with this log time or a later one deletes such keys.
+    /// entry with this log time or a later one deletes or hides such keys.
     #[must_use]
     pub fn might_show_expired(&self, query: &[u8], now: LogTime) -> bool {
         let has_expired =
-            |key: &&[u8]| matches!(self.key_end(key), Some(KeyEnd::At(end)) if end <= now);
+            |key: &&[u8]| matches!(self.living().key_end(key), Some(KeyEnd::At(end)) if end <= now);
         self.next_expiry().is_some_and(|end| end <= now)
             && named_keys(query).is_none_or(|keys| keys.iter().any(has_expired))
+    }
+
+    /// Whether `query` is a scan that may have to pass many hidden keys to find its first one.
+    #[cfg(feature = "server")]
+    pub(crate) fn might_pass_many_hidden(&self, query: &[u8]) -> bool {
+        let living = self.living();
+        living.hides_any()
+            && matches!(Query::decode(query), Ok(Query::Scan(scan))
+                if living.most_hidden(&scan.range()) > super::living::FEW_HIDDEN)
     }
 }
 

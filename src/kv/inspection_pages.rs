@@ -95,12 +95,20 @@ impl State {
         page: &mut Page<'_>,
     ) -> bool {
         let next = std::mem::take(&mut position.next);
-        let keys = self.machine.stored(Bound::Included(query.from.max(&next[..])));
+        let from = query.from.max(&next[..]);
+        let keys = self.living().marked(from, self.machine.stored(Bound::Included(from)));
         let mut keys = keys.take_while(|(key, _)| query.to.is_empty() || *key < query.to);
         let mut last = None;
         let is_finished = loop {
             let Some((key, stored)) = keys.next() else {
                 break page.put(&position.range_end(false));
+            };
+            let Some(stored) = stored else {
+                if !page.count() {
+                    break false;
+                }
+                last = Some(key);
+                continue;
             };
             let value_bytes = if query.keys_only { 0 } else { stored.item.value.len() };
             let bytes = position.bytes + (key.len() + value_bytes) as u64;

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 
 use super::action::Action;
+use super::answer::Answer;
 use super::command::Command;
 use super::effect::{EXECUTED_ANSWER, Effect, Executed, put_answer};
 use super::item::CREATION_LEVEL;
@@ -40,6 +41,11 @@ impl StateMachine for Store {
 
     fn apply(&mut self, context: &Context<'_>, command: Self::Command<'_>, out: &mut BytesMut) {
         self.keeps_creation = context.common.feature_level >= CREATION_LEVEL;
+        if let Decoded::Plain(command, _) = &command
+            && let Err(refusal) = self.expire_named(command, context)
+        {
+            return Answer::Refused(refusal).encode(out);
+        }
         match &command {
             Decoded::Plain(
                 Command::Change { operation: put @ Operation::Put { key, .. }, .. },
@@ -68,10 +74,11 @@ impl StateMachine for Store {
             }
             other => unreachable!("{other:?} isn't for the machine"),
         }
+        self.expire_after(|| 1 + Self::steps(&command), context);
     }
 
-    fn query(&self, _: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
-        Ok(self.answer(query, out)?)
+    fn query(&self, context: &Context<'_>, query: &[u8], out: &mut BytesMut) -> Result<(), Error> {
+        Ok(self.living(context.common).answer(query, out)?)
     }
 
     fn snapshot(&self) -> Chunks {
@@ -100,13 +107,7 @@ impl StateMachine for Store {
 
     fn expire(&mut self, context: &Context<'_>) {
         self.journal.index = context.index();
-        for _ in 0..MAX_REMOVED {
-            let Some(key) = self.expirations.first_due(context.time()) else { break };
-            self.remove(key.bytes());
-            self.expired.push(key);
-            context.count_steps(1);
-        }
-        self.expired_before = self.expired.len();
+        self.expire_before(context);
     }
 
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
@@ -134,6 +135,10 @@ impl Native for Store {
 
     fn restored(&mut self) {
         *self = self.restoring.take().unwrap_or_default().finish();
+    }
+
+    fn clean_up(&mut self, context: &Context<'_>) {
+        self.expire_after(|| MAX_REMOVED, context);
     }
 
     fn keys(&self) -> u64 {

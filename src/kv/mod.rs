@@ -6,6 +6,7 @@
 
 mod action;
 mod answer;
+mod backlog;
 mod change;
 mod command;
 mod condition;
@@ -22,6 +23,7 @@ mod inspection;
 mod inspection_pages;
 mod item;
 mod lifetime;
+pub(crate) mod living;
 mod lookup;
 mod machine;
 mod map;

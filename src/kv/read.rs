@@ -5,9 +5,9 @@ use bytes::{BufMut, BytesMut};
 use super::answer::{Answer, PAGE, VALUES};
 use super::item::{self, Item, PageItem};
 use super::lifetime::KeyEnd;
+use super::living::{FEW_HIDDEN, Living};
 use super::lookup::{KeyState, Lookup};
 use super::query::{MAX_ANSWER_BYTES, Query, Scan};
-use super::store::Store;
 use crate::model::Malformed;
 
 /// Where a page of keys ends.
@@ -19,27 +19,27 @@ pub struct PageEnd<'a> {
     pub cursor: Option<&'a [u8]>,
 }
 
-impl Store {
+impl<'a> Living<'a> {
     /// Appends the answer to a [`Lookup`] or to a [`Query`] that isn't about sessions.
-    pub(super) fn answer(&self, query: &[u8], out: &mut BytesMut) -> Result<(), Malformed> {
+    pub(super) fn answer(self, query: &[u8], out: &mut BytesMut) -> Result<(), Malformed> {
         if Lookup::is_kind_of(query) {
             self.answer_lookup(&Lookup::decode(query)?, out);
             return Ok(());
         }
         match Query::decode(query)? {
             Query::Get { keys } => self.answer_get(&keys, out),
-            Query::Scan(scan) => drop(self.scan(&scan, out)),
+            Query::Scan(scan) => drop(self.scan(&scan, false, out)),
             Query::Lifetime { key } => Answer::KeyEnd(self.key_end(key)).encode(out),
             other => unreachable!("{other:?} isn't for the machine"),
         }
         Ok(())
     }
 
-    pub(super) fn key_end(&self, key: &[u8]) -> Option<KeyEnd<'_>> {
-        self.get(key).map(|_| self.expirations.get(key))
+    pub(super) fn key_end(self, key: &[u8]) -> Option<KeyEnd<'a>> {
+        self.get(key).map(|_| self.store.end_of(key))
     }
 
-    fn answer_get(&self, keys: &[&[u8]], out: &mut BytesMut) {
+    fn answer_get(self, keys: &[&[u8]], out: &mut BytesMut) {
         out.put_u8(VALUES);
         let count_at = out.len();
         out.put_u32_le(0);
@@ -57,14 +57,14 @@ impl Store {
         out[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
     }
 
-    fn answer_lookup(&self, lookup: &Lookup<'_>, out: &mut BytesMut) {
+    fn answer_lookup(self, lookup: &Lookup<'_>, out: &mut BytesMut) {
         let mut states = Vec::with_capacity(lookup.keys.len());
         let mut bytes = 0;
         for key in &lookup.keys {
             let state = self.get(key).map(|item| KeyState {
                 version: item.version,
                 mod_index: item.mod_index,
-                end: self.expirations.get(key),
+                end: self.store.end_of(key),
                 length: item.value.len() as u32,
                 value: lookup.with_values.then_some(item.value),
             });
@@ -77,19 +77,25 @@ impl Store {
         KeyState::encode_all(&states, out);
     }
 
-    pub(super) fn scan(&self, scan: &Scan<'_>, out: &mut BytesMut) -> PageEnd<'_> {
+    /// Appends a page. It ends after [`FEW_HIDDEN`] hidden keys if it has a key, or `may_be_empty`.
+    pub(crate) fn scan(
+        self,
+        scan: &Scan<'_>,
+        may_be_empty: bool,
+        out: &mut BytesMut,
+    ) -> PageEnd<'a> {
         match scan.backward {
-            false => put_page(scan, self.from(scan.prefix.max(scan.from)), out),
-            true => put_page(scan, self.before(scan.end().as_deref()), out),
+            false => put_page(scan, self.from(scan.prefix.max(scan.from)), may_be_empty, out),
+            true => put_page(scan, self.before(scan.end().as_deref()), may_be_empty, out),
         }
     }
 
-    /// The keys that a scan covers, in its order.
+    /// The keys that a scan covers, in its order, with `None` for those that are hidden.
     #[cfg(feature = "redis")]
-    pub(crate) fn scanned<'a>(
-        &'a self,
+    pub(crate) fn scanned(
+        self,
         scan: &'a Scan<'_>,
-    ) -> impl Iterator<Item = (&'a [u8], Item<'a>)> {
+    ) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> {
         let all: Box<dyn Iterator<Item = _>> = match scan.backward {
             false => Box::new(self.from(scan.prefix.max(scan.from))),
             true => Box::new(self.before(scan.end().as_deref())),
@@ -101,25 +107,39 @@ impl Store {
 /// Appends the page of these keys, which come in the order of the scan.
 fn put_page<'a>(
     scan: &Scan<'_>,
-    all: impl Iterator<Item = (&'a [u8], Item<'a>)>,
+    all: impl Iterator<Item = (&'a [u8], Option<Item<'a>>)>,
+    may_be_empty: bool,
     out: &mut BytesMut,
 ) -> PageEnd<'a> {
     out.put_u8(PAGE);
     let budget = scan.max_bytes.min(MAX_ANSWER_BYTES) as usize;
-    let (mut keys, mut bytes) = (0, 0);
+    let (mut keys, mut bytes, mut hidden) = (0, 0, 0);
     let mut last = None;
     for (key, item) in all.take_while(|(key, _)| scan.covers(key)) {
-        let value = if scan.keys_only { None } else { Some(item.value) };
-        let item = PageItem { key, value, version: item.version, mod_index: item.mod_index };
-        bytes += item::page_item_bytes(item);
-        if keys == scan.limit || (keys > 0 && bytes > budget) {
+        let item = item.map(|Item { value, version, mod_index }| PageItem {
+            key,
+            value: (!scan.keys_only).then_some(value),
+            version,
+            mod_index,
+        });
+        bytes += item.map_or(0, item::page_item_bytes);
+        let is_full = match item {
+            Some(_) => keys == scan.limit || (keys > 0 && bytes > budget),
+            None => hidden >= FEW_HIDDEN && (keys > 0 || may_be_empty),
+        };
+        if is_full {
             let cursor = if scan.backward { last } else { Some(key) };
             item::put_page_end(cursor, out);
             return PageEnd { keys, cursor };
         }
-        item::put_page_item(item, out);
+        match item {
+            Some(item) => {
+                item::put_page_item(item, out);
+                keys += 1;
+            }
+            None => hidden += 1,
+        }
         last = Some(key);
-        keys += 1;
     }
     item::put_page_end(None, out);
     PageEnd { keys, cursor: None }

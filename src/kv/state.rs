@@ -7,6 +7,7 @@ use bytes::BytesMut;
 
 use super::item::Item;
 use super::lifetime::KeyEnd;
+use super::living::Living;
 use super::query::Scan;
 use super::read::PageEnd;
 use super::store::Store;
@@ -113,7 +114,13 @@ impl State {
 
     /// Appends the answer to a scan to `out`, and returns where the page ends.
     pub fn scan(&self, scan: &Scan<'_>, out: &mut BytesMut) -> PageEnd<'_> {
-        self.machine.scan(scan, out)
+        self.living().scan(scan, false, out)
+    }
+
+    /// The keys that queries show. [`State::get`] and the like also have those that have expired and
+    /// aren't deleted yet.
+    pub(crate) const fn living(&self) -> Living<'_> {
+        self.0.machine.living(&self.0.common)
     }
 
     /// The value of `key`.
@@ -125,7 +132,7 @@ impl State {
     /// When `key` expires; `None` if there is no such key.
     #[must_use]
     pub fn key_end(&self, key: &[u8]) -> Option<KeyEnd<'_>> {
-        self.machine.key_end(key)
+        self.get(key).map(|_| self.machine.end_of(key))
     }
 
     /// All keys from `from` on, in order, with their values.

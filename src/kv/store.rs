@@ -189,21 +189,6 @@ impl Store {
         self.bytes -= key.len() as u64 + record.value.size();
     }
 
-    /// Removes the first keys from `from` up to `to`, `most` of them, and returns whether there were
-    /// any.
-    pub(super) fn remove_range(&mut self, from: &[u8], to: &[u8], most: u32) -> bool {
-        let all = self.map.from(Bound::Included(from)).map(|(key, _)| key);
-        let range = all.take_while(|key| to.is_empty() || *key < to);
-        let keys: Vec<Key> = range.take(most as usize).map(Key::new).collect();
-        for key in &keys {
-            self.remove(key.bytes());
-        }
-        let existed = !keys.is_empty();
-        self.swept.extend(keys);
-        self.swept.push(Key::new(b""));
-        existed
-    }
-
     pub(crate) fn len(&self) -> u64 {
         self.map.len() as u64
     }

@@ -63,8 +63,12 @@ impl Executor for StoreService {
         is_request(request)
     }
 
+    fn is_slow(&self, query: &[u8]) -> bool {
+        self.machine.might_pass_many_hidden(query)
+    }
+
     fn read(&self, read: &Read) -> Result<BytesMut, Unread> {
-        if read.request.bytes.len() > QUICK_QUERY_BYTES {
+        if read.request.bytes.len() > QUICK_QUERY_BYTES || !is_request(&read.request.bytes) {
             return Err(Unread::Slow);
         }
         answer(&self.machine, read, self.environment(), None).map_err(|why| match why {
@@ -117,7 +121,11 @@ fn answer(
     let Read { request, log_time, heard_ago } = read;
     let (index, mut frames) = (state.applied().index, BytesMut::new());
     let (requester, query) = (requester(request, state), request.bytes.slice(1..));
-    let answer = if is_of_etcd(&request.bytes) {
+    let answer = if !is_request(&request.bytes) {
+        let mut page = BytesMut::new();
+        state.query(&request.bytes, &mut page).expect("it was decoded as a scan");
+        Ok(page.into())
+    } else if is_of_etcd(&request.bytes) {
         let asked = etcd_request(query, requester.as_ref(), state);
         match asked.and_then(|it| if it.is_read() { Ok(it) } else { Err(malformed_call()) }) {
             Ok(asked) if asked.is_about_leases() => {
@@ -126,6 +134,9 @@ fn answer(
                 let answer =
                     etcd::read_leases((state, *log_time), &asked, owner, scripts.is_none());
                 Ok(answer.ok_or(Unanswered::Slow)?)
+            }
+            Ok(asked) if etcd::might_show_expired(state, &asked, *log_time) => {
+                return Err(Unanswered::Expired);
             }
             Ok(asked) => Ok(etcd::read(state, &asked, scripts.is_none()).ok_or(Unanswered::Slow)?),
             Err(denied) => Err(denied),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
+use crate::kv::living::FEW_HIDDEN;
 use crate::kv::{Inspection, InspectionPage, InspectionPosition, Query, Scan, State};
 use crate::model::{LogTime, Time};
 use crate::node::driver::{ClientId, ClientRead, Clients, Denied, Host};
@@ -115,6 +116,7 @@ impl OpenScan {
     fn put_page(&mut self, out: &mut BytesMut) -> InspectionPage {
         let read_index = self.state.applied().index;
         let frame = open_part(self.request, read_index, self.log_time, self.heard_ago, out);
+        let counted = if self.state.living().hides_any() { FEW_HIDDEN } else { 0 };
         let page = match &mut self.cursor {
             Cursor::Keys { next, left } => {
                 let Ok(Query::Scan(asked)) = Query::decode(&self.query) else {
@@ -122,10 +124,10 @@ impl OpenScan {
                 };
                 let max_bytes = asked.max_bytes.min(PAGE_BYTES);
                 let scan = Scan { limit: *left, max_bytes, ..asked.behind(next) };
-                let end = self.state.scan(&scan, out);
+                let end = self.state.living().scan(&scan, true, out);
                 *left -= end.keys;
                 *next = end.cursor.unwrap_or_default().to_vec();
-                InspectionPage { is_last: end.cursor.is_none() || *left == 0, counted: 0 }
+                InspectionPage { is_last: end.cursor.is_none() || *left == 0, counted }
             }
             Cursor::Inspection(position) => {
                 let Ok(asked) = Inspection::decode(&self.query) else { unreachable!("{ASKED}") };
@@ -135,7 +137,7 @@ impl OpenScan {
                 let Ok(asked) = TypedScan::decode(&self.query) else { unreachable!("{ASKED}") };
                 let rest = asked.put_page(&self.state, PAGE_BYTES, out);
                 let is_last = rest.map(|rest| self.query = rest).is_none();
-                InspectionPage { is_last, counted: 0 }
+                InspectionPage { is_last, counted }
             }
         };
         frame.seal(page.is_last, out);

@@ -190,6 +190,7 @@ impl<M: Native> Replicated<M> {
                 Applied::Answered { id }
             }
             Work::Checkpoint(Checkpoint { snapshot }) => {
+                self.call(None, None, M::clean_up);
                 let report = CheckpointReport { index: id.index, hash: self.state_hash() };
                 Applied::Point { report, snapshot }
             }

@@ -22,6 +22,9 @@ pub trait Native: StateMachine {
     /// All parts of a snapshot were restored.
     fn restored(&mut self) {}
 
+    /// A checkpoint is being applied. No client waits for it, so it can do what other entries have left.
+    fn clean_up(&mut self, _context: &super::Context<'_>) {}
+
     /// How many keys there are.
     fn keys(&self) -> u64 {
         0

@@ -113,6 +113,7 @@ pub fn read(
     let budget = if scripts.is_some() { WHOLE } else { QUICK };
     let target = Target::Read(&state.0.machine);
     let mut keys = Keyspace::new(target, now, batch, environment, scripts, budget);
+    keys.hidden_until = state.living().time;
     let mut answer = keys.run_batch(None, usize::MAX)?;
     keys.put_log(&mut answer);
     Ok(answer)
@@ -133,6 +134,7 @@ impl<'a> Keyspace<'a> {
             batch,
             scripts: scripts.map(|scripts| scripts as &mut dyn Scripts),
             now,
+            hidden_until: now,
             database: super::Database::default(),
             may_wait: false,
             is_newcomer: false,

@@ -13,6 +13,7 @@ use super::link::Topic;
 use super::stop::{Halt, Result, Stop};
 use super::{Batch, Database, Reply, Wait};
 use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
+use crate::kv::living::Living;
 use crate::kv::{Effect, KeyEnd, KeyRange, Map, MapKind, Right, Store, Typed};
 use crate::model::{Index, LogTime};
 
@@ -74,6 +75,8 @@ pub(super) struct Keyspace<'a> {
     pub(super) scripts: Option<&'a mut dyn super::Scripts>,
     /// Log time, by which keys expire.
     pub(super) now: LogTime,
+    /// Keys that have expired by this time are hidden: by `now` for a write, by the last entry for a read.
+    pub(super) hidden_until: LogTime,
     pub(super) database: Database,
     /// Whether a command may wait: not in a transaction or script.
     pub(super) may_wait: bool,
@@ -177,23 +180,23 @@ impl Keyspace<'_> {
         if is_permitted { Ok(()) } else { Err(Halt::Denied.into()) }
     }
 
-    /// Whether a key's time to live has ended, and no entry has deleted it yet. An entry may hide it, since
-    /// log time never goes back behind a committed entry. A read can't.
+    pub(super) fn living(&self) -> Living<'_> {
+        Living { store: self.store(), time: self.hidden_until }
+    }
+
+    /// Whether a key is hidden. A read of a key that has expired since the last entry waits for the next.
     pub(super) fn has_expired(&self, key: &[u8]) -> Result<bool> {
-        let has_expired = matches!(self.store().end_of(key), KeyEnd::At(end) if end <= self.now);
-        match self.target {
-            Target::Read(_) if has_expired => Err(Halt::Expired.into()),
-            _ => Ok(has_expired),
+        match self.store().end_of(key) {
+            KeyEnd::At(end) if end <= self.hidden_until => Ok(true),
+            KeyEnd::At(end) if end <= self.now => Err(Halt::Expired.into()),
+            _ => Ok(false),
         }
     }
 
-    /// Lets a read wait until the keys that have expired are deleted, so that it can count keys.
+    /// Lets a read wait until the keys that have expired are hidden, so that it can count keys.
     pub(super) fn await_expirations(&self) -> Result<()> {
-        let is_due = self.store().next_expiry().is_some_and(|end| end <= self.now);
-        match self.target {
-            Target::Read(_) if is_due => Err(Halt::Expired.into()),
-            _ => Ok(()),
-        }
+        let is_due = self.living().next_expiry().is_some_and(|end| end <= self.now);
+        if is_due { Err(Halt::Expired.into()) } else { Ok(()) }
     }
 
     /// The value of a key and the entry that wrote it last, whatever the user's rights are.

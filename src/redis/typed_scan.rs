@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::batch::{put_list, put_words, read_words};
 use super::elements::{self, Element};
 use super::reply_codec::{read_bytes, read_list};
+use crate::kv::living::FEW_HIDDEN;
 use crate::kv::{Item, MAX_KEY_BYTES, Map, MapKind, Query, Scan, State, Typed};
 use crate::machine::fields::{read_up_to, reader_after};
 use crate::model::{ByteReader, Index, Malformed, PutBytes};
@@ -130,8 +131,16 @@ impl<'a> TypedScan<'a> {
         let (scan, store) = (self.scan, &state.0.machine);
         out.put_u8(TYPED_PAGE);
         let (start, max_bytes) = (out.len(), scan.max_bytes.clamp(1, max_bytes) as usize);
-        let mut last = scan.to;
-        for (key, item) in store.scanned(&scan) {
+        let (mut last, mut hidden) = (scan.to, 0);
+        for (key, item) in state.living().scanned(&scan) {
+            let cursor = if scan.backward { last } else { key };
+            let Some(item) = item else {
+                if hidden == FEW_HIDDEN {
+                    return self.end_page(cursor, out);
+                }
+                (last, hidden) = (key, hidden + 1);
+                continue;
+            };
             let map = match item.value.is_empty().then(|| store.typed(key)).flatten() {
                 Some((Typed::Map(map), _)) => Some(map),
                 _ => None,
@@ -141,13 +150,9 @@ impl<'a> TypedScan<'a> {
             }
             loop {
                 if self.scan.limit == 0 || out.len() - start >= max_bytes {
-                    let cursor = if scan.backward { last } else { key };
-                    out.put_u8(CURSOR);
-                    out.put_long_bytes(cursor);
                     self.resume =
                         Resume { key: key.into(), mod_index: item.mod_index, ..self.resume };
-                    let rest = TypedScan { scan: self.scan.behind(cursor), ..self };
-                    return (rest.scan.limit > 0).then(|| rest.encode());
+                    return self.end_page(cursor, out);
                 }
                 self.resume.offset = self.put_record(key, item, map, out);
                 if self.resume.offset == 0 {
@@ -158,6 +163,14 @@ impl<'a> TypedScan<'a> {
         }
         out.put_u8(LAST);
         None
+    }
+
+    /// Appends the end of a page that isn't the last. Returns the query for the others, if any are wanted.
+    fn end_page(self, cursor: &[u8], out: &mut BytesMut) -> Option<Vec<u8>> {
+        out.put_u8(CURSOR);
+        out.put_long_bytes(cursor);
+        let rest = TypedScan { scan: self.scan.behind(cursor), ..self };
+        (rest.scan.limit > 0).then(|| rest.encode())
     }
 
     /// Appends a record, and returns the offset of the key's next one; 0 if none follows.

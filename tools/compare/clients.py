@@ -64,9 +64,12 @@ def redis_pipe(port: int, commands: Iterable[bytes]) -> None:
     subprocess.run(command, input=b"".join(commands), stdout=subprocess.DEVNULL, check=True)
 
 
-def etcd_call(port: int, path: str, timeout_s: float = 60, **fields: str) -> Any:
-    """One call of etcd's API as JSON. The fields are keys and values."""
-    body = {name: base64.b64encode(text.encode()).decode() for name, text in fields.items()}
+def etcd_call(port: int, path: str, timeout_s: float = 60, **fields: str | int) -> Any:
+    """One call of etcd's API as JSON. Its text fields are keys and values."""
+    body = {
+        name: base64.b64encode(value.encode()).decode() if isinstance(value, str) else value
+        for name, value in fields.items()
+    }
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout_s)) as connection:
         connection.request("POST", f"/v3/{path}", json.dumps(body).encode())
         answer = connection.getresponse()

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 
 from clients import RedisClient, encoded, etcd_call, redis_call, redis_pipe
 from systems import Etcd, Gate, Redis, until
@@ -49,8 +50,12 @@ def requests(system: Gate | Redis) -> dict[str, Request]:
         "INCR of another key": lambda client, _: client.call("INCR", "counter"),
     }
     if isinstance(system, Gate):
-        found["etcd's range"] = lambda _, name: etcd_call(system.etcd_port, "kv/range", key=name)
-        found["raft-ctl scan"] = lambda _, name: system.control("scan", name[:-2])
+        etcd = partial(etcd_call, system.etcd_port, "kv/range")
+        found["etcd's get"] = lambda _, name: etcd(key=name)
+        found["raft-ctl scan of 100"] = lambda _, name: system.control("scan", name[:-2])
+        # These two pass all expired keys to find the first one that was written again.
+        found["etcd's range of all"] = lambda *_: etcd(key="key:", range_end="key;", limit=1)
+        found["raft-ctl scan of all"] = lambda *_: system.control("scan", "key:", "--limit", 1)
     return found
 
 
@@ -67,13 +72,15 @@ def expiry_waits_ms(system: Gate | Redis, keys: int) -> dict[str, float]:
 
     def longest_wait_ms(request: Request) -> float:
         longest_s = 0.0
+        time.sleep(random.uniform(0, 0.1))
         with closing(RedisClient(system.port)) as client:
             # Deleting a key takes some microseconds.
             while time.time() < end + 1 + keys * 4e-6:
                 sent = time.monotonic()
-                request(client, key(random.randrange(keys)))
+                # The last keys are deleted last.
+                request(client, key(random.randrange(keys - 10_000, keys)))
                 longest_s = max(longest_s, time.monotonic() - sent)
-                time.sleep(0.02)
+                time.sleep(0.1)
         return longest_s * 1000
 
     kinds = requests(system)

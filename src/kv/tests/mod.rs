@@ -1,6 +1,7 @@
 //! Tests of the state machine through its public interface.
 
 mod actions;
+mod backlog;
 mod checkpoints;
 mod creation;
 mod encodings;

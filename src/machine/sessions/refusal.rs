@@ -14,7 +14,11 @@ pub enum CommandRefusal {
     Overflow,
     /// The session already has as many keys as may belong to one. This also refuses a lease of etcd's
     /// clients, a session whose name begins with `etcd-lease-`, if the cluster has no room for more.
-    #[error("the session already has {MAX_SESSION_KEYS} keys, the maximum; nothing was changed")]
+    /// And it refuses a transaction whose ranges have millions of keys that have just expired.
+    #[error(
+        "the session already has {MAX_SESSION_KEYS} keys, the maximum (or a range has millions \
+             that have just expired); nothing was changed"
+    )]
     TooManyKeys,
     /// The session isn't remembered: it was closed, has expired, was evicted to make room for
     /// others, or was never opened. Whether an earlier attempt took effect isn't known.

@@ -43,6 +43,9 @@ pub(crate) trait Executor {
     /// Whether a command or query is of that kind.
     fn executes(&self, request: &[u8]) -> bool;
 
+    /// Whether a query of another kind is too much work for the event loop at present.
+    fn is_slow(&self, query: &[u8]) -> bool;
+
     /// Answers a read at once, if that is little work.
     fn read(&self, read: &Read) -> Result<BytesMut, Unread>;
 
@@ -191,6 +194,11 @@ impl Driver {
         self.replica.machine.executor().is_some_and(|executor| executor.executes(request))
     }
 
+    /// Whether [`Driver::execute_read`] answers a query.
+    pub(super) fn is_executed_read(&self, query: &[u8]) -> bool {
+        self.replica.machine.executor().is_some_and(|it| it.executes(query) || it.is_slow(query))
+    }
+
     fn executor(&self) -> &dyn Executor {
         self.replica.machine.executor().expect("it has taken a request")
     }
@@ -218,7 +226,7 @@ impl Driver {
 
     fn read_of(&self, read: &ClientRead) -> Read {
         let mut log_time = read.log_time.expect("the read is being answered");
-        // A stale read doesn't wait for a leader to delete what has expired.
+        // A stale read doesn't wait for an entry that ends what has expired.
         if let (Consistency::Stale, Some(due)) =
             (read.consistency, self.replica.machine.next_expiry())
         {

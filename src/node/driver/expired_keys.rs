@@ -1,6 +1,6 @@
-//! Reads of keys that have expired. Only an entry deletes a key, at the same index on every node.
-//! So a read that would show an expired key waits for that entry. A node can't hide the key instead:
-//! the next leader's log time may be a little earlier, and it would show the key again.
+//! Reads of keys that have expired since the last entry. They wait for the next one, which deletes or hides
+//! the key. A node can't hide it without an entry: the next leader's log time may be a little earlier, and
+//! it would show the key again.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::model::Time;
 use crate::raft::{Raft, Refusal};
 
 impl Driver {
-    /// Holds a read whose answer would show an expired key, until an entry has deleted the key.
+    /// Holds a read whose answer would show an expired key, until an entry has deleted or hidden it.
     pub(super) fn hold_read(&mut self, read: ClientRead) {
         self.replica.checkpoints.read(self.now);
         if let Err(read) = self.requests.reads.hold(read) {

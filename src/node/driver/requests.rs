@@ -284,7 +284,7 @@ impl Driver {
         let supports = self.clients.level_if_older(read.client);
         let (machine, raft) = (&self.replica.machine, &self.raft);
         let log_time = *read.log_time.get_or_insert_with(|| raft.log_time());
-        if !read.is_scan && self.is_executed(&read.query) {
+        if !read.is_scan && self.is_executed_read(&read.query) {
             return self.execute_read(read);
         }
         if read.consistency != Consistency::Stale

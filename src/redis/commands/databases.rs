@@ -84,6 +84,24 @@ impl Area {
         Ok(store.typed_from(store.nth(ranks.start).unwrap_or_default()).take(ranks.len()))
     }
 
+    /// The keys from this name on that aren't hidden.
+    fn living<'a>(
+        &self,
+        keys: &'a Keyspace<'_>,
+        name: &[u8],
+    ) -> Result<impl Iterator<Item = &'a [u8]> + use<'a>> {
+        let ranks = self.ranks(keys, name)?;
+        keys.spend(keys.living().most_hidden(&self.keys))?;
+        let all = keys.living().from(keys.store().nth(ranks.start).unwrap_or_default());
+        Ok(all.take(ranks.len()).filter_map(|(key, item)| item.and(Some(key))))
+    }
+
+    /// How many of its keys aren't hidden.
+    fn count(&self, keys: &Keyspace<'_>) -> Result<usize> {
+        let all = self.ranks(keys, b"")?.len();
+        Ok(all - keys.living().count_hidden(&self.keys, |steps| keys.spend(steps))?)
+    }
+
     fn name<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         &key[self.prefix.len()..]
     }
@@ -120,7 +138,7 @@ fn read_pattern(words: &mut Words<'_>) -> Result<Bytes> {
 fn list(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let pattern = read_pattern(words)?;
     let (area, mut names) = (Area::new(words.database(), &pattern), Vec::new());
-    for (key, _) in area.from(keys, b"")? {
+    for key in area.living(keys, b"")? {
         if area.shows(keys, key, &pattern)? {
             names.push(keys.bulk(area.name(key))?);
         }
@@ -157,10 +175,12 @@ fn scan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 
 fn randomkey(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let area = Area::new(words.database(), b"");
+    if area.count(keys)? == 0 {
+        return Ok(Reply::Null);
+    }
     let ranks = area.ranks(keys, b"")?;
-    let start = ranks.start + keys.random_below(ranks.len().max(1));
-    let all = (start..ranks.end).chain(ranks.start..start);
-    for key in all.filter_map(|rank| keys.store().nth(rank)) {
+    let start = keys.store().nth(ranks.start + keys.random_below(ranks.len())).unwrap_or_default();
+    for key in area.living(keys, area.name(start))?.chain(area.living(keys, b"")?) {
         if keys.peek(key)?.is_some() {
             return keys.bulk(area.name(key));
         }
@@ -169,8 +189,8 @@ fn randomkey(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 fn dbsize(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let ranks = Area::new(words.database(), b"").ranks(keys, b"")?;
-    keys.await_expirations().map(|()| Reply::count(ranks.len()))
+    let count = Area::new(words.database(), b"").count(keys)?;
+    keys.await_expirations().map(|()| Reply::count(count))
 }
 
 fn watch(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
@@ -183,12 +203,13 @@ fn watch(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 fn keyspace(keys: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
-    let totals = [keys.store().size(), keys.store().expiring_keys()];
+    let totals =
+        [keys.store().size(), keys.store().expiring_keys() - keys.living().hidden() as u64];
     let mut numbers = Vec::from(totals.map(|total| Reply::Integer(total.cast_signed())));
     for number in 0..DATABASES {
         let area = Area::new(Database::new(number.into())?, b"");
         let may_read = keys.permit_range(Right::Read, &area.keys).is_ok();
-        numbers.push(Reply::count(if may_read { area.ranks(keys, b"")?.len() } else { 0 }));
+        numbers.push(Reply::count(if may_read { area.count(keys)? } else { 0 }));
     }
     Ok(Reply::Array(numbers))
 }

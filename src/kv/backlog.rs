@@ -1,0 +1,118 @@
+//! Which entries delete the keys that have expired.
+//!
+//! An entry deletes all of them, unless they are too many. If every entry then deleted its limit, a
+//! thousand writes in flight would wait for a million deletions. So checkpoints work off such a backlog,
+//! and its keys are [hidden](super::living) meanwhile.
+
+use super::action::Action;
+use super::command::Command;
+use super::condition::Comparand;
+use super::store::Store;
+use super::transaction::Transaction;
+use super::{CommandRefusal, KeyRange};
+use crate::machine::Context;
+use crate::machine::fields::MAX_REMOVED;
+use crate::machine::key::Key;
+
+/// The most keys of a backlog that a command deletes after its own work.
+const MAX_REMOVED_AFTER: usize = 4 * MAX_REMOVED;
+
+/// The most hidden keys that the ranges of a transaction may have together. Every node passes them in
+/// one turn.
+const MAX_PASSED: usize = 1 << 21;
+
+impl Store {
+    /// Deletes keys before the own work of an entry.
+    pub(super) fn expire_before(&mut self, context: &Context<'_>) {
+        let living = self.living(context.common);
+        if !living.hides_any() || living.hidden() <= MAX_REMOVED {
+            self.expire_first(MAX_REMOVED, context);
+        }
+        self.expired_before = self.expired.len();
+    }
+
+    /// Deletes a key of the backlog for each step of a command. So clients can't add keys to it faster
+    /// than they are deleted.
+    pub(super) fn expire_after(&mut self, steps: impl FnOnce() -> usize, context: &Context<'_>) {
+        if self.living(context.common).hides_any() {
+            self.expire_first(steps().min(MAX_REMOVED_AFTER), context);
+        }
+    }
+
+    fn expire_first(&mut self, most: usize, context: &Context<'_>) {
+        for _ in 0..most {
+            let Some(key) = self.expirations.first_due(context.time()) else { break };
+            self.expire_key(key, context);
+        }
+    }
+
+    fn expire_key(&mut self, key: Key, context: &Context<'_>) {
+        self.remove(key.bytes());
+        self.expired.push(key);
+        context.count_steps(1);
+    }
+
+    /// Deletes the hidden keys that a command names, so that it doesn't find them.
+    pub(super) fn expire_named(
+        &mut self,
+        command: &Command<'_>,
+        context: &Context<'_>,
+    ) -> Result<(), CommandRefusal> {
+        let living = self.living(context.common);
+        if !living.hides_any() {
+            return Ok(());
+        }
+        let mut named = Named::default();
+        match command {
+            Command::Change { operation, .. } => named.keys.push(operation.key()),
+            Command::Transact { transaction, .. } => named.add(transaction),
+            Command::OpenSession { .. } | Command::CloseSession(_) => {}
+        }
+        let passed: usize = named.ranges.iter().map(|range| living.most_hidden(range)).sum();
+        if passed > MAX_PASSED {
+            return Err(CommandRefusal::TooManyKeys);
+        }
+        context.count_steps(passed / 64);
+        for key in named.keys {
+            if self.living(context.common).hides(key) {
+                self.expire_key(Key::new(key), context);
+            }
+        }
+        self.expired_before = self.expired.len();
+        Ok(())
+    }
+}
+
+/// What a command names.
+#[derive(Default)]
+struct Named<'a> {
+    keys: Vec<&'a [u8]>,
+    ranges: Vec<KeyRange>,
+}
+
+impl<'a> Named<'a> {
+    /// Adds what the conditions name, and the steps of both lists.
+    fn add(&mut self, transaction: &Transaction<'a>) {
+        for condition in transaction.conditions() {
+            match condition.operand {
+                Comparand::Range { to, .. } => {
+                    self.ranges.push(KeyRange::between(condition.key, to))
+                }
+                Comparand::SessionOpened(_) => {}
+                _ => self.keys.push(condition.key),
+            }
+        }
+        for action in transaction.actions(true).chain(transaction.actions(false)) {
+            match action {
+                Action::Get { key }
+                | Action::Replace { key, .. }
+                | Action::PutWithSession { key, .. } => self.keys.push(key),
+                Action::Change(it) | Action::Attempt(it) => self.keys.push(it.key()),
+                Action::DeleteRange { from, to, .. } => {
+                    self.ranges.push(KeyRange::between(from, to))
+                }
+                Action::Nested(nested) => self.add(&nested),
+            }
+        }
+    }
+}
