@@ -5,15 +5,15 @@ use bytes::Bytes;
 use super::cluster::{Cluster, Shape};
 use super::etcd::{Etcd, delete, put, txn};
 use super::execution::{self, call, write};
-use super::permissions::read;
+use super::permissions::{encoded, read};
 use crate::etcd::problem::COMPACTED;
 use crate::kv::{Answer, Operation, Query, Scan};
 use crate::redis::Reply;
 use crate::redis::typed_scan::{Detail, Resume, TypedPage, TypedScan};
 use crate::wire::{Consistency, ReplyBody, RequestBody};
 
-/// It takes 59 checkpoints to delete them.
-const KEYS: usize = 60_000;
+/// It takes 40 checkpoints to delete them.
+const KEYS: usize = 40_000;
 
 /// A cluster in which `k00000` and so on have just expired, and `z` lives on. Returns the leader.
 fn expired(shape: Shape, keys: usize) -> (Cluster, u16) {
@@ -53,29 +53,19 @@ fn keys_of(page: &Bytes) -> Vec<Vec<u8>> {
 fn reads_are_answered_long_before_the_keys_are_deleted() {
     let (mut cluster, node) = expired(Shape::lone(), KEYS);
     let consistency = Consistency::Linearizable;
-    let get = cluster.get(node, "k59999", consistency);
+    let get = cluster.get(node, "k39999", consistency);
     let page = cluster.ask(node, 0, read(&Query::Scan(Scan { limit: 1, ..Scan::ALL })));
-    let RequestBody::Read { query, .. } = read(&Query::Scan(Scan::ALL)) else { panic!("a read") };
-    let stream = cluster.ask(node, 0, RequestBody::Scan { consistency, query });
-    let typed = TypedScan { scan: Scan::ALL, detail: Detail::All, resume: Resume::default() };
-    let typed =
-        cluster.ask(node, 0, RequestBody::Scan { consistency, query: typed.encode().into() });
     assert_eq!(cluster.wait_for(get), "absent");
     assert_eq!(keys_of(&pages(&mut cluster, page)[0]), [b"z"]);
-    assert_eq!(Vec::from_iter(pages(&mut cluster, stream).iter().flat_map(keys_of)), [b"z"]);
-    let typed = pages(&mut cluster, typed);
-    let records = typed.iter().flat_map(|page| TypedPage::decode(page).expect("a page").records);
-    assert_eq!(Vec::from_iter(records.map(|record| record.key)), ["z"]);
-    assert!(typed.len() > 1, "each page passes a limited number of keys");
 
     let (z, none) = (Reply::bulk("z"), Reply::Array(Vec::new()));
-    let commands = "GET k59999, DBSIZE, KEYS *, RANDOMKEY, SCAN 0 MATCH k5999* COUNT 99";
+    let commands = "GET k39999, DBSIZE, KEYS *, RANDOMKEY, SCAN 0 MATCH k3999* COUNT 99";
     let scanned = Reply::Array(vec![Reply::bulk("0"), none]);
     let expected = vec![Reply::Null, Reply::Integer(1), Reply::Array(vec![z.clone()]), z, scanned];
     assert_eq!(call(&mut cluster, node, execution::read(commands)), Reply::Array(expected));
 
     let mut etcd = Etcd::of((cluster, node));
-    assert_eq!(etcd.range("k59999", 0, 0).unwrap(), " of 0");
+    assert_eq!(etcd.range("k39999", 0, 0).unwrap(), " of 0");
     assert_eq!(etcd.range("a..zz", 0, 1).unwrap(), "z=v of 1");
     let revision = etcd.cluster.applied(node).0.cast_signed();
     assert_eq!(etcd.range("a..zz", revision, 0), Err(COMPACTED));
@@ -86,11 +76,23 @@ fn reads_are_answered_long_before_the_keys_are_deleted() {
 
 #[test]
 fn a_scan_that_passes_many_hidden_keys_leaves_the_event_loop_free() {
-    let (mut cluster, node) = expired(Shape::lone(), 30_000);
-    assert_eq!(cluster.read(node, "k29999", Consistency::Linearizable), "absent");
+    let (mut cluster, node) = expired(Shape::lone(), KEYS);
+    // With so many keys that expire later, a scan can't leap.
+    let sets = (0..5000).map(|number| format!("SET a{number} 7 EX 60"));
+    call(&mut cluster, node, write(&Vec::from_iter(sets).join(", ")));
+    let (scan, consistency) = (Scan { from: b"k", ..Scan::ALL }, Consistency::Linearizable);
+    let typed = TypedScan { scan, detail: Detail::All, resume: Resume::default() }.encode().into();
+    let [stream, typed] = [encoded(|out| Query::Scan(scan).encode(out)), typed]
+        .map(|query| cluster.ask(node, 0, RequestBody::Scan { consistency, query }));
+    let [stream, typed] = [stream, typed].map(|request| pages(&mut cluster, request));
+    assert!(stream.len() > 1 && typed.len() > 1, "a page passes a limited number of keys");
+    assert_eq!(Vec::from_iter(stream.iter().flat_map(keys_of)), [b"z"]);
+    let records = typed.iter().flat_map(|page| TypedPage::decode(page).expect("a page").records);
+    assert_eq!(Vec::from_iter(records.map(|record| record.key)), ["z"]);
+
     cluster.executing.insert(node);
-    let page = cluster.ask(node, 0, read(&Query::Scan(Scan::ALL)));
-    assert_eq!(cluster.read(node, "z", Consistency::Linearizable), "v");
+    let page = cluster.ask(node, 0, read(&Query::Scan(scan)));
+    assert_eq!(cluster.read(node, "z", consistency), "v");
     assert!(cluster.node(node).job.is_some() && cluster.outcome(page).is_none());
     cluster.executing.clear();
     assert_eq!(keys_of(&pages(&mut cluster, page)[0]), [b"z"]);

@@ -127,8 +127,23 @@ impl Expirations {
 
     /// How many keys of a range expire.
     pub(super) fn count_in(&self, range: &KeyRange) -> usize {
-        let end = range.to().map_or(self.by_key.len(), |to| self.by_key.rank(to));
-        end.saturating_sub(self.by_key.rank(range.from()))
+        let end = range.to().map_or(self.by_key.len(), |to| self.rank(to));
+        end.saturating_sub(self.rank(range.from()))
+    }
+
+    /// How many keys are less than this one.
+    pub(super) fn rank(&self, key: &[u8]) -> usize {
+        self.by_key.rank(key)
+    }
+
+    /// The key that has so many before it.
+    pub(super) fn nth(&self, rank: usize) -> Option<&[u8]> {
+        self.by_key.nth(rank).map(|((key, _), _)| key.bytes())
+    }
+
+    /// The keys of all sessions.
+    pub(super) fn of_sessions(&self) -> impl Iterator<Item = &[u8]> {
+        self.by_session.iter().flat_map(|(_, keys)| keys.iter()).map(|(key, ())| key.bytes())
     }
 
     /// The keys of this session that aren't below `from`, in order.

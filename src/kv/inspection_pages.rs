@@ -1,7 +1,5 @@
 //! Answering an [`Inspection`], page by page.
 
-use std::ops::Bound;
-
 use bytes::BytesMut;
 
 use super::inspection::{
@@ -95,8 +93,7 @@ impl State {
         page: &mut Page<'_>,
     ) -> bool {
         let next = std::mem::take(&mut position.next);
-        let from = query.from.max(&next[..]);
-        let keys = self.living().marked(from, self.machine.stored(Bound::Included(from)));
+        let keys = self.living().stored(query.from.max(&next[..]));
         let mut keys = keys.take_while(|(key, _)| query.to.is_empty() || *key < query.to);
         let mut last = None;
         let is_finished = loop {

@@ -4,7 +4,7 @@
 use std::ops::Bound;
 
 use super::KeyRange;
-use super::item::Item;
+use super::item::{Item, Stored};
 use super::lifetime::KeyEnd;
 use super::store::Store;
 use crate::machine::state::Common;
@@ -15,6 +15,9 @@ pub(super) const HIDING_LEVEL: u32 = 9;
 
 /// So many hidden keys can be passed in less than a millisecond.
 pub(crate) const FEW_HIDDEN: usize = 16_384;
+
+/// After so many hidden keys in a row, it is worth looking for the end of their run.
+const LONG_RUN: usize = 4096;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Living<'a> {
@@ -59,12 +62,25 @@ impl<'a> Living<'a> {
         later.take_while(move |(end, _)| *end <= now).map(|(_, key)| key)
     }
 
-    /// The keys from `from` on, in order, with `None` for those that are hidden.
+    /// The keys from `from` on, in order, with `None` for those that are hidden. It leaves out what it can of
+    /// the hidden ones. Callers see the others, so that they can limit their work.
+    pub(super) fn stored(
+        self,
+        from: &[u8],
+    ) -> impl Iterator<Item = (&'a [u8], Option<Stored<'a>>)> + use<'a> {
+        let walk = move |from: &[u8]| {
+            let ends = self.hides_any().then(|| self.store.expirations.from(from));
+            self.merged(self.store.stored(Bound::Included(from)), ends)
+        };
+        self.leaping(walk(from), 1, walk)
+    }
+
+    /// The same without creation indexes.
     pub(crate) fn from(
         self,
         from: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> + use<'a> {
-        self.marked(from, self.store.stored(Bound::Included(from)).map(|(key, it)| (key, it.item)))
+        self.stored(from).map(|(key, stored)| (key, stored.map(|it| it.item)))
     }
 
     /// The same for the keys before `to`, the last one first.
@@ -72,17 +88,58 @@ impl<'a> Living<'a> {
         self,
         to: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Option<Item<'a>>)> + use<'a> {
-        let ends = self.hides_any().then(|| self.store.expirations.before(to));
-        self.merged(self.store.before(to), ends)
+        let walk = move |to: Option<&[u8]>| {
+            let ends = self.hides_any().then(|| self.store.expirations.before(to));
+            self.merged(self.store.before(to), ends)
+        };
+        self.leaping(walk(to), -1, move |to| walk(Some(to)))
     }
 
-    /// Replaces the values of the hidden keys with `None`. `all` has every key from `from` on.
-    pub(crate) fn marked<T, I: Iterator<Item = (&'a [u8], T)>>(
+    /// Goes on at the end of each long run of hidden keys, with `walk`. `direction` is 1 or -1.
+    fn leaping<T, I: Iterator<Item = (&'a [u8], Option<T>)>>(
         self,
-        from: &[u8],
-        all: I,
-    ) -> impl Iterator<Item = (&'a [u8], Option<T>)> + use<'a, T, I> {
-        self.merged(all, self.hides_any().then(|| self.store.expirations.from(from)))
+        mut keys: I,
+        direction: isize,
+        walk: impl Fn(&[u8]) -> I,
+    ) -> impl Iterator<Item = I::Item> {
+        let mut run = 0;
+        std::iter::from_fn(move || {
+            let (key, value) = keys.next()?;
+            run = if value.is_some() { 0 } else { run + 1 };
+            if run == LONG_RUN
+                && let Some(last) = self.last_of_run(key, direction)
+            {
+                keys = walk(last);
+            }
+            Some((key, value))
+        })
+    }
+
+    /// The last of the hidden keys that directly follow this hidden one. `None` if there are none, or if too
+    /// many keys expire later: only a walk can tell those from hidden ones.
+    fn last_of_run(self, key: &[u8], direction: isize) -> Option<&'a [u8]> {
+        let (ends, hidden) = (&self.store.expirations, self.hidden());
+        if ends.len() as usize - hidden > LONG_RUN {
+            return None;
+        }
+        let later = ends.after(self.time).map(|(_, key)| key).chain(ends.of_sessions());
+        let (rank, rank_of_end) = (self.store.rank(key), ends.rank(key));
+        let limit = match direction {
+            1 => later.filter(|it| *it > key).min().map_or(ends.len() as usize, |it| ends.rank(it)),
+            _ => later.filter(|it| *it < key).max().map_or(0, |it| ends.rank(it)),
+        };
+        // Until a permanent key comes, a step leads to the same key in both trees.
+        let after = |steps: usize| {
+            let steps = direction * steps.cast_signed();
+            let key = self.store.nth(rank.checked_add_signed(steps)?)?;
+            (ends.nth(rank_of_end.checked_add_signed(steps)?)? == key).then_some(key)
+        };
+        let (mut within, mut beyond) = (0, limit.abs_diff(rank_of_end));
+        while within + 1 < beyond {
+            let middle = within.midpoint(beyond);
+            *if after(middle).is_some() { &mut within } else { &mut beyond } = middle;
+        }
+        after(within).filter(|_| within > 0)
     }
 
     /// Both go through the keys in the same order, which is ten times quicker than a lookup for each.

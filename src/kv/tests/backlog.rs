@@ -12,6 +12,11 @@ fn name(number: usize) -> Vec<u8> {
 /// A machine with so many keys that have just expired, and with `k00100+`, `k01500+`, `z` and `zz`. Its twin
 /// has as many entries, but never had the keys that expire.
 fn expired(keys: usize, level: u32) -> [Fed; 2] {
+    expired_beside(keys, level, |_| {})
+}
+
+/// The same with more keys, which `write` writes.
+fn expired_beside(keys: usize, level: u32, write: impl Fn(&mut Fed)) -> [Fed; 2] {
     [true, false].map(|has_them| {
         let mut fed = Fed::at(SECOND);
         fed.raise(level);
@@ -30,6 +35,7 @@ fn expired(keys: usize, level: u32) -> [Fed; 2] {
         for key in [&b"k01500+"[..], b"zz"] {
             fed.apply(Operation::PutFor { key, value: b"v", lifetime: seconds(9) });
         }
+        write(&mut fed);
         fed.time = 2 * SECOND;
         fed.entry(EntryKind::NOOP, b"").unwrap();
         fed
@@ -146,14 +152,19 @@ fn hidden_keys_are_counted_by_looking_at_the_fewest_keys() {
 
 #[test]
 fn a_page_ends_amid_many_hidden_keys_but_only_that_of_a_stream_is_empty() {
-    let [fed, twin] = expired(2 * FEW_HIDDEN + 2000, HIDING_LEVEL);
+    // With so many keys that expire later, a scan can't leap.
+    let [fed, twin] = expired_beside(2 * FEW_HIDDEN + 2000, HIDING_LEVEL, |fed| {
+        for key in (0..5000).map(|number| format!("a{number}")) {
+            fed.apply(Operation::PutFor { key: key.as_bytes(), value: b"", lifetime: seconds(9) });
+        }
+    });
     for (backward, may_be_empty, expected) in [
         (false, true, &[2, 0, 2][..]),
         (false, false, &[2, 2]),
         (true, true, &[2, 0, 2]),
         (true, false, &[2, 1, 1]),
     ] {
-        let (mut scan, mut pages) = (Scan { backward, ..Scan::ALL }, Vec::new());
+        let (mut scan, mut pages) = (Scan { from: b"k", backward, ..Scan::ALL }, Vec::new());
         loop {
             let end = fed.machine.living().scan(&scan, may_be_empty, &mut BytesMut::new());
             pages.push(end.keys);
@@ -163,6 +174,23 @@ fn a_page_ends_amid_many_hidden_keys_but_only_that_of_a_stream_is_empty() {
         assert_eq!(pages, expected, "backward: {backward}");
     }
     assert_eq!(all_keys(&fed.machine), all_keys(&twin.machine));
+}
+
+#[test]
+fn a_scan_leaps_over_runs_of_hidden_keys_up_to_the_next_key_of_any_lifetime() {
+    let [fed, twin] = expired_beside(40_000, HIDING_LEVEL, |fed| {
+        fed.put(b"k10000+", b"");
+        fed.apply(Operation::PutFor { key: b"k20000+", value: b"", lifetime: seconds(9) });
+        let bound = Operation::PutFor { key: b"k30000+", value: b"", lifetime: Lifetime::Session };
+        fed.command(&numbered(session("s", 1), 1, bound));
+    });
+    assert_eq!(twin.machine.keys(), 7);
+    assert_eq!(all_keys(&fed.machine), all_keys(&twin.machine));
+    let (living, twin) = (fed.machine.living(), twin.machine.living());
+    assert!(living.before(None).filter(|(_, item)| item.is_some()).eq(twin.before(None)));
+    for visited in [living.from(b"").count(), living.before(None).count()] {
+        assert!((4 * 4096..4 * 4096 + 1520).contains(&visited), "{visited}");
+    }
 }
 
 #[test]
