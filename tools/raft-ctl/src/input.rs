@@ -1,8 +1,8 @@
-//! Keys and values from the command line.
+//! Keys, values and confirmations from the command line.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raft_node::kv::{MAX_COMMAND_BYTES, MAX_KEY_BYTES, MAX_SESSION_NAME_BYTES};
 
 use crate::codes::Code;
+use crate::context::Context;
 use crate::error::CliError;
 use crate::output;
 use crate::text::{BYTE_ORDER_MARK, Text};
@@ -93,6 +94,22 @@ fn read(what: &str, argument: Option<&OsString>) -> Result<Vec<u8>, CliError> {
             bounded(path, File::open(path).map_err(|error| CliError::file(path, "read", &error))?)
         }
         None => Ok(bytes.to_vec()),
+    }
+}
+
+/// Says `what` will happen, and asks whether to go on. Only a person at a terminal is asked.
+pub(crate) fn confirm(what: &str, context: &Context) -> Result<(), CliError> {
+    let (stdin, stderr) = (io::stdin(), io::stderr());
+    if context.global.yes || !stdin.is_terminal() || !stderr.is_terminal() {
+        return Ok(());
+    }
+    output::note(what);
+    write!(stderr.lock(), "continue? [y/N] ").map_err(CliError::output)?;
+    let mut answer = String::new();
+    stdin.read_line(&mut answer).map_err(CliError::output)?;
+    match answer.trim() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(CliError::usage("not confirmed").hint("nothing was changed; -y answers yes")),
     }
 }
 

@@ -59,6 +59,19 @@ impl Progress {
         Progress::new(ProgressBar::new(total), template, true)
     }
 
+    /// Shows progress in percent.
+    pub(crate) fn percent(doing: &str) -> Progress {
+        let template = format!("{doing} {{wide_bar}} {{percent}}%  {{elapsed}}");
+        Progress::new(ProgressBar::no_length(), &template, true)
+    }
+
+    /// Shows progress through a known number of keys.
+    pub(crate) fn keys(doing: &str, total: u64) -> Progress {
+        let template =
+            format!("{doing} {{wide_bar}} {{human_pos}}/{{human_len}} keys  {{eta}} left");
+        Progress::new(ProgressBar::new(total), &template, true)
+    }
+
     fn new(bar: ProgressBar, template: &str, shown: bool) -> Progress {
         let target = match shown && io::stderr().is_terminal() {
             true => ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND),
@@ -74,6 +87,27 @@ impl Progress {
         self.bar.set_position(position);
     }
 
+    pub(crate) fn set_part(&mut self, position: u64, total: u64) {
+        if self.bar.length() != Some(total) {
+            self.bar.set_length(total);
+        }
+        self.set(position);
+    }
+
+    pub(crate) fn is_shown(&self) -> bool {
+        !self.bar.is_hidden()
+    }
+
+    /// Takes the line away while `print` runs.
+    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.bar.suspend(print)
+    }
+
+    /// Prints a note above the line.
+    pub(crate) fn note(&self, text: &str) {
+        self.suspend(|| crate::output::note(text));
+    }
+
     pub(crate) fn say(&mut self, message: String) {
         self.bar.set_message(crate::output::printable(&message));
     }
@@ -85,7 +119,7 @@ impl Progress {
 
     /// Removes the line, and prints the result if standard error is a terminal.
     pub(crate) fn finish(&mut self, message: &str) {
-        let shown = !self.bar.is_hidden();
+        let shown = self.is_shown();
         self.clear();
         if shown {
             crate::output::note(message);

@@ -39,7 +39,7 @@ pub(crate) use key_value::{
 };
 pub(crate) use lock::{ElectArgs, Holding, LockArgs};
 pub(crate) use members::{ChangeOptions, MembersCommand};
-pub(crate) use moving::ImportArgs;
+pub(crate) use moving::{ExportArgs, ImportArgs};
 pub(crate) use offline::{
     DiffArgs, DirArgs, DumpArgs, LogCommand, MetaCommand, ShowArgs, TailArgs,
 };
@@ -153,15 +153,19 @@ pub(crate) enum Command {
     /// Prints every change, in the order of the log, or runs a command for each. If a node fails,
     /// it continues at another one and misses nothing.
     Watch(WatchArgs),
-    /// Put many keys from JSON lines
+    /// Put many keys from a file, Redis or etcd
     ///
     /// Takes one JSON object per line: {"key":"user:1","value":"ann"}. Bytes that aren't UTF-8 are
-    /// written as {"b64":"..."}. Other fields are ignored, so the output of `export` can be
-    /// imported, also its lines with the elements of hashes, lists, sets, sorted sets and streams.
+    /// written as {"b64":"..."}. The output of `export` can be imported, with its collections and times
+    /// to live. Every line takes effect exactly once, even if leaders change meanwhile. Lines with the
+    /// same key take effect in their order.
     ///
-    /// Every line takes effect exactly once, even if leaders change meanwhile. Lines with the same
-    /// key take effect in their order. If nothing could be written for --timeout (30s here), the
-    /// command gives up and says which lines are done. You can always run it again from the start.
+    /// It also recognizes a dump.rdb and the output of `etcdctl get -w json` and `consul kv export`.
+    /// These, and whatever --from names, are checked before anything is written, and compared with the
+    /// cluster afterwards.
+    ///
+    /// If nothing could be written for --timeout (30s here), the command gives up. You can always run
+    /// it again from the start.
     Import(ImportArgs),
     /// Print all keys as JSON lines
     ///
@@ -169,7 +173,7 @@ pub(crate) enum Command {
     /// log. If a node fails in the middle, another one continues with a later state, and a note on
     /// standard error says so. A hash, list, set, sorted set or stream takes one line for each 1,000
     /// elements.
-    Export(KeysArgs),
+    Export(ExportArgs),
     /// Open, list and close sessions
     ///
     /// A request in a session takes effect once, even if it is repeated: give the session's name as

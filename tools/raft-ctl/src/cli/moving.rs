@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args};
 use raft_node::kv::Lifetime;
 
-use super::parse;
+use super::{KeysArgs, parse};
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("input").args(["file", "from"]).required(true))]
 #[command(
     override_usage = "raft-ctl import [OPTIONS] FILE\n       raft-ctl import [OPTIONS] --from URL"
 )]
-#[allow(dead_code, reason = "its sources follow")]
 pub(crate) struct ImportArgs {
     /// JSON lines, dump.rdb, or an export of etcd or Consul; - for standard input
     file: Option<PathBuf>,
@@ -34,7 +33,7 @@ pub(crate) struct ImportArgs {
     /// Only compare the source with the cluster
     #[arg(long, conflicts_with_all = ["follow", "replace"])]
     pub(crate) compare: bool,
-    /// Take only etcd's keys that begin with this
+    /// Take only the keys of etcd or Consul that begin with this
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<OsString>,
     /// Time to live for the keys with a lease in a file of etcdctl; ever: no limit
@@ -67,4 +66,18 @@ impl ImportArgs {
     pub(crate) fn input(&self) -> &Path {
         self.from.as_ref().or(self.file.as_ref()).expect("the parser requires one of them")
     }
+
+    /// Whether JSON lines are written as they arrive, without a check before and a comparison after.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.from.is_none() && !(self.replace || self.skip_unsupported || self.compare)
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    pub(crate) keys: KeysArgs,
+    /// Keep times to live: add expires_at_ms to the keys that expire
+    #[arg(long)]
+    pub(crate) ttl: bool,
 }

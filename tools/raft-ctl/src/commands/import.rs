@@ -1,12 +1,8 @@
-//! `import`: put many keys from JSON lines.
+//! `import`: put many keys from a file or another store.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use raft_node::client::Options;
 use serde::Serialize;
 
 use crate::cli::ImportArgs;
@@ -15,7 +11,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
-use crate::import::{self, Imported, Stopped, Why};
+use crate::import::{self, Imported, Input, Stopped, Why};
 use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
 use crate::progress::Progress;
 
@@ -24,9 +20,6 @@ const USUAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many of the wrong lines are printed.
 const SHOWN_WRONG: usize = 20;
-
-/// How many bytes of the input are read at once.
-const READ_BYTES: usize = 256 << 10;
 
 #[derive(Serialize)]
 struct ImportObject {
@@ -45,7 +38,15 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let (input, size) = open(args.input())?;
+    let mut patient = context.clone();
+    patient.global.timeout = Some(context.timeout_or(USUAL_TIMEOUT));
+    patient.global.consistency = None;
+    let (input, size) = match import::open(args, &patient)? {
+        Input::Lines(input, size) => (input, size),
+        Input::Source(mut source) => {
+            return import::run(&mut *source, args, &patient, out).map(|()| Exit::Done);
+        }
+    };
     let mut progress = match size {
         Some(size) => Progress::bytes(size),
         None => Progress::counting("imported", true),
@@ -53,18 +54,23 @@ pub(crate) fn run(
     let known = size.is_some();
     let begun = Instant::now();
     let result = if context.global.dry_run {
-        Ok(import::check(input, |bytes| progress.set(if known { bytes } else { 0 })))
+        import::check(input, Some(context), |bytes| progress.set(if known { bytes } else { 0 }))
     } else {
-        let options = Options { timeout: context.timeout_or(USUAL_TIMEOUT), ..context.options() };
-        import::import(input, &options.with(&context.access), args.clients, |bytes, done| {
-            progress.set(if known { bytes } else { done });
-            if known {
-                progress.say(format!("{} done", output::count(done)));
-            }
-        })
+        import::import(
+            input,
+            &patient.options().with(&context.access),
+            args.clients,
+            |bytes, done| {
+                progress.set(if known { bytes } else { done });
+                if known {
+                    progress.say(format!("{} done", output::count(done)));
+                }
+            },
+        )
+        .map_err(|failure| explain::failed(&failure, context))
     };
     progress.clear();
-    let imported = result.map_err(|failure| explain::failed(&failure, context))?;
+    let imported = result?;
     if let Some(stopped) = &imported.stopped {
         return Err(ended_early(stopped, &imported, args, context));
     }
@@ -73,18 +79,6 @@ pub(crate) fn run(
     }
     print(&imported, begun.elapsed(), context.global.dry_run, out)?;
     Ok(Exit::Done)
-}
-
-/// The input and, if it is a file, its size.
-fn open(path: &Path) -> Result<(Box<dyn BufRead>, Option<u64>), CliError> {
-    if path == Path::new("-") {
-        return Ok((Box::new(BufReader::with_capacity(READ_BYTES, io::stdin())), None));
-    }
-    let unreadable = |error| CliError::file(path, "read", &error);
-    let file = File::open(path).map_err(unreadable)?;
-    let metadata = file.metadata().map_err(unreadable)?;
-    let size = metadata.is_file().then_some(metadata.len());
-    Ok((Box::new(BufReader::with_capacity(READ_BYTES, file)), size))
 }
 
 fn print(

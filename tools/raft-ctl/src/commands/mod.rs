@@ -9,6 +9,7 @@ mod descendants;
 mod du;
 mod events;
 mod explain;
+mod export;
 mod get;
 mod hash;
 mod health;
@@ -77,7 +78,7 @@ pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliEr
         Command::Du(args) => du::run(args, &context()?, out),
         Command::Import(args) => import::run(args, &context()?, out),
         Command::Watch(args) => watch::run(args, &context()?, out),
-        Command::Export(args) => scan::export(args, &context()?, out),
+        Command::Export(args) => export::run(args, &context()?, out),
         Command::Session(command) => session::run(command, &context()?, out),
         Command::Outcome => session::outcome(&context()?, out),
         Command::Status(args) => status::run(args, &context()?, out),

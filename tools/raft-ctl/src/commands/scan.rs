@@ -1,13 +1,11 @@
-//! `scan` and `export`: print keys in order, all as of one entry.
+//! `scan`: print keys in order, all as of one entry.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use bytes::Bytes;
-use raft_node::kv::{MAX_KEY_BYTES, MapKind, Scan};
+use raft_node::kv::{MAX_KEY_BYTES, Scan};
 use raft_node::redis::typed_scan::{Content, Detail, TypedRecord};
 use serde::Serialize;
-use serde_json::json;
 
 use super::answers;
 use super::collections::{self, CollectionObject};
@@ -19,11 +17,10 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Blob, DIM, Output, VERSION, styled};
-use crate::progress::Progress;
 
 /// A key, as `--json` and `export` print it.
 #[derive(Serialize)]
-struct RecordObject<'a> {
+pub(super) struct RecordObject<'a> {
     key: Blob<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Blob<'a>>,
@@ -35,6 +32,9 @@ struct RecordObject<'a> {
     /// Whether the next line continues it.
     #[serde(skip_serializing_if = "Option::is_none")]
     more: Option<bool>,
+    /// In milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<i64>,
     version: u64,
     mod_index: u64,
 }
@@ -52,7 +52,11 @@ struct EndObject<'a> {
 }
 
 impl RecordObject<'_> {
-    fn new(record: &TypedRecord, with_elements: bool) -> RecordObject<'_> {
+    pub(super) fn expiring(self, expires_at_ms: Option<i64>) -> Self {
+        RecordObject { expires_at_ms, ..self }
+    }
+
+    pub(super) fn new(record: &TypedRecord, with_elements: bool) -> RecordObject<'_> {
         let part = record.collection().filter(|_| with_elements);
         RecordObject {
             key: Blob(&record.key),
@@ -64,6 +68,7 @@ impl RecordObject<'_> {
             collection: record.collection().map(|it| CollectionObject::new(it, with_elements)),
             offset: part.map(|it| it.offset),
             more: part.map(|it| it.has_more),
+            expires_at_ms: None,
             version: record.version,
             mod_index: record.mod_index.0,
         }
@@ -116,44 +121,7 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
     Ok(Exit::Done)
 }
 
-pub(crate) fn export(
-    keys: &KeysArgs,
-    context: &Context,
-    out: &mut Output,
-) -> Result<Exit, CliError> {
-    let mut reading = Reading::new(context, scan_of(keys)?, Detail::All);
-    let mut progress = Progress::counting("exported", !out.is_terminal());
-    let mut unfinished = None;
-    let result = reading.each_page(|page, keys_read| {
-        for record in &page.answer.records {
-            let collection = record.collection();
-            let next = collection.filter(|it| it.has_more).map(|it| (record.key.clone(), it.kind));
-            let before = std::mem::replace(&mut unfinished, next);
-            withdraw(before.filter(|_| collection.is_none_or(|it| it.offset == 0)), out)?;
-            out.json(&RecordObject::new(record, true))?;
-        }
-        progress.set(keys_read);
-        out.flush()
-    });
-    if let Err(error) = result {
-        progress.clear();
-        out.flush()?;
-        return Err(stopped(&reading, error));
-    }
-    withdraw(unfinished, out)?;
-    progress.finish(&format!("{} keys exported", output::count(reading.keys_read)));
-    reading.note_moments();
-    Ok(Exit::Done)
-}
-
-/// If a collection has changed while a node failed, its lines so far aren't all of it. An empty one makes
-/// `import` delete them again.
-fn withdraw(unfinished: Option<(Bytes, MapKind)>, out: &mut Output) -> Result<(), CliError> {
-    let Some((key, kind)) = unfinished else { return Ok(()) };
-    out.json(&json!({ "key": Blob(&key), "type": kind.name(), "elements": [] }))
-}
-
-fn scan_of(keys: &KeysArgs) -> Result<Scan<'_>, CliError> {
+pub(super) fn scan_of(keys: &KeysArgs) -> Result<Scan<'_>, CliError> {
     Ok(Scan {
         prefix: bounded("PREFIX", &keys.prefix)?,
         from: bounded("--from", &keys.from)?,
@@ -170,18 +138,4 @@ fn bounded<'a>(what: &str, key: &'a OsString) -> Result<&'a [u8], CliError> {
     }
     let message = format!("{what} has {} bytes, {MAX_KEY_BYTES} are allowed", bytes.len());
     Err(CliError::new(Code::TooLarge, message).hint("nothing was sent"))
-}
-
-/// Adds to the error how far the command got.
-fn stopped(reading: &Reading<'_>, error: CliError) -> CliError {
-    let next = reading.cursor.as_deref().unwrap_or_default();
-    let (before, on) = match reading.scan.backward {
-        true => ("below", "--to"),
-        false => ("equal to or above", "--from"),
-    };
-    error.detail(format!(
-        "{} keys were printed; the next one is {before} {}: continue with {on}",
-        output::count(reading.keys_read),
-        output::quoted(next)
-    ))
 }

@@ -8,25 +8,12 @@ use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
 use serde_json::Error;
 
-use super::lines::{Line, Value, WrongLine};
+use super::lines::{Line, WrongLine, life};
+use super::source::{Part, Record, Value};
 use crate::output::{self, OwnedBlob};
 
-/// Some elements of a collection.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Part {
-    pub(super) kind: MapKind,
-    pub(super) database: Database,
-    pub(super) elements: Vec<Element>,
-    /// How many elements the lines before it have. The first line replaces the key.
-    pub(super) offset: u64,
-    /// Whether the next line continues it.
-    more: bool,
-    /// The number of the collection's first line.
-    pub(super) start: u64,
-}
-
 #[derive(Deserialize)]
-struct Record {
+struct Object {
     #[serde(deserialize_with = "super::lines::key")]
     key: OwnedBlob,
     #[serde(rename = "type")]
@@ -36,6 +23,7 @@ struct Record {
     offset: u64,
     #[serde(default)]
     more: bool,
+    expires_at_ms: Option<i64>,
 }
 
 impl Part {
@@ -50,9 +38,8 @@ impl Part {
         serde_json::from_slice::<Marks>(object).is_ok_and(|marks| marks.value.is_none())
     }
 
-    /// Reads the line of this number, and returns its key too.
-    pub(super) fn parse(object: &[u8], number: u64) -> Result<(Vec<u8>, Part), Error> {
-        let Record { key: OwnedBlob(key), kind, elements, offset, more } =
+    pub(super) fn parse(object: &[u8]) -> Result<Record, Error> {
+        let Object { key: OwnedBlob(key), kind, elements, offset, more, expires_at_ms } =
             serde_json::from_slice(object)?;
         let kind = MapKind::ALL.into_iter().find(|it| it.name() == kind);
         let kind =
@@ -76,7 +63,8 @@ impl Part {
         if more && elements.is_empty() {
             return Err(Error::custom("a line with \"more\" must have elements"));
         }
-        Ok((key, Part { kind, database, elements, offset, more, start: number }))
+        let value = Value::Part(Part { kind, database, elements, offset, more });
+        Ok(Record { key, value, life: life(expires_at_ms) })
     }
 }
 
@@ -107,12 +95,12 @@ impl Sequence {
     /// Takes the next line, or the end of the input. Also returns the collection that it leaves incomplete.
     pub(super) fn check(&mut self, mut read: Read) -> (Option<WrongLine>, Read) {
         let mut open = self.open.take();
-        if let Some(Ok(Line { number, key, value })) = &mut read {
+        if let Some(Ok(Line { number, start, record: Record { key, value, .. } })) = &mut read {
             let before = open.take_if(|open| open.key == *key);
             if let Value::Part(part) = value {
                 if part.offset > 0 {
                     match before.filter(|it| (it.kind, it.offset) == (part.kind, part.offset)) {
-                        Some(before) => part.start = before.start,
+                        Some(before) => *start = before.start,
                         None => {
                             let reason = "it continues a collection, but not the line before it";
                             let wrong = WrongLine { number: *number, reason: reason.to_owned() };
@@ -120,7 +108,7 @@ impl Sequence {
                         }
                     }
                 }
-                let (kind, start) = (part.kind, part.start);
+                let (kind, start) = (part.kind, *start);
                 let offset = part.offset + part.elements.len() as u64;
                 self.open = part.more.then(|| Open { key: key.clone(), kind, offset, start });
             }

@@ -26,9 +26,8 @@ const BINARY_FILES: &[(usize, &[u8], &str)] = &[
     (
         16,
         b"\xed\xda\x0c\xed",
-        "a database of etcd (bbolt): export the keys with `etcdctl get '' --prefix -w json`",
+        "a database of etcd (bbolt): start etcd with it, and use `--from etcd://HOST:PORT`",
     ),
-    (0, b"REDIS0", "a dump of Redis (RDB), not JSON lines"),
     (0, b"SQLite format 3\0", "a database of SQLite, not JSON lines"),
     (0, b"\x1f\x8b", "compressed with gzip: use `gzip -dc FILE | raft-ctl import -`"),
     (0, b"\x28\xb5\x2f\xfd", "compressed with zstd: use `zstd -dc FILE | raft-ctl import -`"),

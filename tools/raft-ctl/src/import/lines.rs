@@ -5,46 +5,24 @@ use std::io::{self, BufRead};
 use raft_node::kv::MAX_COMMAND_BYTES;
 use serde::de::{Deserialize, Deserializer, Error as _};
 
-use super::collection::{Part, Sequence};
+use super::collection::Sequence;
 use super::foreign;
+use super::source::{Life, Part, Record, Value};
 use crate::input;
 use crate::output::OwnedBlob;
 use crate::text::{BYTE_ORDER_MARK, Text};
 
 /// The longest line that is accepted: a key and a value of the greatest length, with each of their
 /// bytes written as `\u00ff`.
-const MAX_LINE_BYTES: usize = 6 * MAX_COMMAND_BYTES + (64 << 10);
+pub(super) const MAX_LINE_BYTES: usize = 6 * MAX_COMMAND_BYTES + (64 << 10);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Line {
     /// From 1.
     pub(crate) number: u64,
-    pub(crate) key: Vec<u8>,
-    pub(crate) value: Value,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Value {
-    String(Vec<u8>),
-    Part(Part),
-}
-
-impl Line {
-    /// The bytes of its value or elements.
-    pub(crate) fn bytes(&self) -> u64 {
-        match &self.value {
-            Value::String(value) => value.len() as u64,
-            Value::Part(part) => part.elements.iter().flatten().map(|it| it.len() as u64).sum(),
-        }
-    }
-
     /// The line at which its key begins. An import can only be continued at such a line.
-    pub(crate) fn start(&self) -> u64 {
-        match &self.value {
-            Value::String(_) => self.number,
-            Value::Part(part) => part.start,
-        }
-    }
+    pub(crate) start: u64,
+    pub(crate) record: Record,
 }
 
 /// A line that can't be imported.
@@ -73,11 +51,16 @@ pub(crate) struct Lines<R> {
 }
 
 #[derive(serde::Deserialize)]
-struct Record {
+struct Object {
     #[serde(deserialize_with = "key")]
     key: OwnedBlob,
     #[serde(deserialize_with = "value")]
     value: OwnedBlob,
+    expires_at_ms: Option<i64>,
+}
+
+pub(super) fn life(expires_at_ms: Option<i64>) -> Life {
+    expires_at_ms.map_or(Life::Permanent, Life::Until)
 }
 
 pub(super) fn key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
@@ -210,16 +193,15 @@ fn parse(text: &[u8], number: u64) -> Result<Line, WrongLine> {
         return Err(wrong(advice.to_owned()));
     }
     let unreadable = |error| wrong(explain(text, &error));
-    let (key, value) = match serde_json::from_slice(text) {
-        Ok(Record { key: OwnedBlob(key), value: OwnedBlob(value) }) => (key, Value::String(value)),
-        Err(_) if Part::is_kind_of(text) => {
-            let (key, part) = Part::parse(text, number).map_err(unreadable)?;
-            (key, Value::Part(part))
+    let record = match serde_json::from_slice(text) {
+        Ok(Object { key, value, expires_at_ms }) => {
+            Record { key: key.0, value: Value::String(value.0), life: life(expires_at_ms) }
         }
+        Err(_) if Part::is_kind_of(text) => Part::parse(text).map_err(unreadable)?,
         Err(error) => return Err(unreadable(error)),
     };
-    input::check_key(&key).map_err(wrong)?;
-    Ok(Line { number, key, value })
+    input::check_key(&record.key).map_err(wrong)?;
+    Ok(Line { number, start: number, record })
 }
 
 /// What a line is, if it isn't text in UTF-8.
@@ -259,6 +241,11 @@ mod tests {
         Value::String(value.to_vec())
     }
 
+    fn line(number: u64, key: Vec<u8>, value: &[u8]) -> Line {
+        let record = Record { key, value: string(value), life: Life::Permanent };
+        Line { number, start: number, record }
+    }
+
     fn all(text: &[u8]) -> Vec<Result<Line, WrongLine>> {
         // A small buffer, so that lines don't end where reads do.
         let mut lines = Lines::new(io::BufReader::with_capacity(7, text));
@@ -275,8 +262,8 @@ mod tests {
         let text = b"{\"key\":\"a\",\"value\":\"1\"}\n\n  \r\n\
                      {\"key\":{\"b64\":\"/w==\"},\"value\":\"\",\"version\":3,\"mod_index\":9}";
         let lines: Vec<Line> = all(text).into_iter().map(Result::unwrap).collect();
-        assert_eq!(lines[0], Line { number: 1, key: b"a".to_vec(), value: string(b"1") });
-        assert_eq!(lines[1], Line { number: 4, key: vec![255], value: string(b"") });
+        assert_eq!(lines[0], line(1, b"a".to_vec(), b"1"));
+        assert_eq!(lines[1], line(4, vec![255], b""));
     }
 
     #[test]
@@ -304,7 +291,7 @@ mod tests {
             assert_eq!(error.number, 1);
             assert!(error.reason.contains(reason), "{wrong}: {}", error.reason);
             assert!(!error.reason.contains("line 1"), "{}", error.reason);
-            assert_eq!(lines[1].as_ref().unwrap().key, b"b");
+            assert_eq!(lines[1].as_ref().unwrap().record.key, b"b");
         }
     }
 
@@ -332,7 +319,7 @@ mod tests {
             (r#"{"key":{"b64":"YQ=="},"mod_revision":2,"value":{"b64":"Yg=="}}"#, "b"),
             (r#"{"key":"a","value":"Yg==","version":1,"mod_index":2}"#, "Yg=="),
         ] {
-            let found = all(line.as_bytes()).remove(0).unwrap();
+            let found = all(line.as_bytes()).remove(0).unwrap().record;
             assert_eq!(
                 (&found.key[..], found.value),
                 (&b"a"[..], string(value.as_bytes())),
@@ -367,8 +354,8 @@ mod tests {
         for saved in [text.as_bytes(), &little, &big] {
             let lines: Vec<Line> = all(saved).into_iter().map(Result::unwrap).collect();
             let key = "\u{fc}".as_bytes().to_vec();
-            assert_eq!(lines[0], Line { number: 1, key, value: string(b"1") });
-            assert_eq!(lines[1], Line { number: 3, key: b"b".to_vec(), value: string(b"2") });
+            assert_eq!(lines[0], line(1, key, b"1"));
+            assert_eq!(lines[1], line(3, b"b".to_vec(), b"2"));
         }
     }
 
@@ -388,7 +375,7 @@ mod tests {
     fn letters_of_another_encoding_are_named() {
         let lines = all(b"{\"key\":\"a\",\"value\":\"\xfc\"}\n{\"key\":\"b\",\"value\":\"2\"}");
         assert!(lines[0].as_ref().unwrap_err().reason.starts_with("not UTF-8"));
-        assert_eq!(lines[1].as_ref().unwrap().key, b"b");
+        assert_eq!(lines[1].as_ref().unwrap().record.key, b"b");
     }
 
     #[test]

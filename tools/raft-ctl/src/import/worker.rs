@@ -8,21 +8,24 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_node::client::{Failure, Pipeline, Received, Setup, Ticket};
-use raft_node::kv::Operation;
+use raft_node::etcd::session_name;
+use raft_node::kv::{Action, Lifetime, Operation, TransactionBuilder};
 use raft_node::redis::{Batch, Outcome, Reply, elements};
 
-use super::{Line, Value, WrongLine};
+use super::lines::{Line, WrongLine};
+use super::source::{Life, Record, Value};
 
 /// State that the workers share.
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) done: AtomicU64,
     pub(super) value_bytes: AtomicU64,
-    refused: Mutex<Vec<WrongLine>>,
+    /// The lines that the cluster has refused, with their keys.
+    refused: Mutex<Vec<(Vec<u8>, WrongLine)>>,
 }
 
 impl Shared {
-    pub(super) fn refused(&self) -> MutexGuard<'_, Vec<WrongLine>> {
+    pub(super) fn refused(&self) -> MutexGuard<'_, Vec<(Vec<u8>, WrongLine)>> {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -68,12 +71,41 @@ struct Job {
 
 impl Job {
     fn new(line: Line) -> Job {
-        let Value::Part(part) = &line.value else { return Job { line, batches: Vec::new() } };
-        let name = Bytes::copy_from_slice(part.database.name(&line.key));
+        let Value::Part(part) = &line.record.value else {
+            return Job { line, batches: Vec::new() };
+        };
+        let name = Bytes::copy_from_slice(part.database.name(&line.record.key));
         let target = elements::Target { database: part.database, name, kind: part.kind };
         let mut batches = target.restore(&part.elements, part.offset == 0);
+        // With its time before the last part, the collection could expire and begin again.
+        if let Some(left) = line.record.life.left().filter(|_| !part.more) {
+            let expire = vec!["PEXPIRE".into(), target.name, left.as_millis().to_string().into()];
+            batches.last_mut().expect("there is always one").calls[0].commands.push(expire);
+        }
         batches.reverse();
         Job { line, batches }
+    }
+
+    /// Submits its next request, if the pipeline has room.
+    fn submit(&self, pipeline: &mut Pipeline) -> Option<Ticket> {
+        let Record { key, value, life } = &self.line.record;
+        match (value, life, life.left()) {
+            (Value::Part(_), ..) => pipeline.execute(&self.batches.last()?.encode()),
+            (Value::Absent, ..) | (_, _, Some(Duration::ZERO)) => {
+                pipeline.submit(&Operation::Delete { key })
+            }
+            (Value::String(value), _, Some(left)) => {
+                let lifetime = Lifetime::TimeToLive(left);
+                pipeline.submit(&Operation::PutFor { key, value, lifetime })
+            }
+            (Value::String(value), Life::Lease(lease), _) => {
+                let mut builder = TransactionBuilder::default();
+                let session = &session_name(*lease);
+                builder.then_do(&Action::PutWithSession { key, value, session });
+                pipeline.transact(builder.transaction().expect("the record has passed the check"))
+            }
+            (Value::String(value), ..) => pipeline.submit(&Operation::Put { key, value }),
+        }
     }
 }
 
@@ -122,9 +154,9 @@ impl Worker {
                 };
                 self.waiting = group.into_iter().flatten().map(Job::new).collect();
             }
-            let next = self.waiting.front().filter(|job| !self.keys.contains(&job.line.key));
-            let Some(Job { line, batches }) = next else { break };
-            if self.broken.contains(&line.start()) {
+            let next = self.waiting.front().filter(|job| !self.keys.contains(&job.line.record.key));
+            let Some(job @ Job { line, .. }) = next else { break };
+            if self.broken.contains(&line.start) {
                 self.refuse(line, "an earlier line of its collection was refused".to_owned());
                 self.waiting.pop_front();
                 continue;
@@ -133,14 +165,8 @@ impl Worker {
                 self.pipeline = Pipeline::open_with(self.setup.clone(), self.session.as_bytes())?;
                 self.used = Instant::now();
             }
-            let ticket = match &line.value {
-                Value::String(value) => {
-                    self.pipeline.submit(&Operation::Put { key: &line.key, value })
-                }
-                Value::Part(_) => batches.last().and_then(|it| self.pipeline.execute(&it.encode())),
-            };
-            let Some(ticket) = ticket else { break };
-            self.keys.insert(line.key.clone());
+            let Some(ticket) = job.submit(&mut self.pipeline) else { break };
+            self.keys.insert(line.record.key.clone());
             self.under_way.extend(self.waiting.pop_front().map(|job| (ticket, job)));
         }
         Ok(())
@@ -148,25 +174,26 @@ impl Worker {
 
     fn settle(&mut self, (ticket, result): Received<Vec<u8>>) {
         let Some(mut job) = self.under_way.remove(&ticket) else { return };
-        self.keys.remove(&job.line.key);
+        self.keys.remove(&job.line.record.key);
         self.used = Instant::now();
         let refusal = match result {
             Ok(done) => job.batches.pop().and_then(|_| first_error(done.answer.into())),
             Err(failure) => Some(failure.to_string()),
         };
         if let Some(reason) = refusal {
-            self.broken.insert(job.line.start());
+            self.broken.insert(job.line.start);
             self.refuse(&job.line, reason);
         } else if job.batches.is_empty() {
             self.shared.done.fetch_add(1, Ordering::Relaxed);
-            self.shared.value_bytes.fetch_add(job.line.bytes(), Ordering::Relaxed);
+            self.shared.value_bytes.fetch_add(job.line.record.bytes(), Ordering::Relaxed);
         } else {
             self.waiting.push_front(job);
         }
     }
 
     fn refuse(&self, line: &Line, reason: String) {
-        self.shared.refused().push(WrongLine { number: line.number, reason });
+        let wrong = WrongLine { number: line.number, reason };
+        self.shared.refused().push((line.record.key.clone(), wrong));
     }
 
     fn stop(&self, failure: Failure) -> Failed {
@@ -176,8 +203,8 @@ impl Worker {
             Failure::Refused(_) => 0,
         };
         // Nor are lines that never left the queue.
-        let taken = self.under_way.values().chain(&self.waiting).map(|job| job.line.start());
-        let queued = self.groups.try_iter().flatten().map(|line| line.start());
+        let taken = self.under_way.values().chain(&self.waiting).map(|job| job.line.start);
+        let queued = self.groups.try_iter().flatten().map(|line| line.start);
         Failed { failure, first_undone: taken.chain(queued).min(), unsure }
     }
 }
