@@ -43,5 +43,5 @@ fn load(loaded: &Loaded, node: &Node, with_own: bool) -> Result<Credentials, Str
     let name = name.map_err(|error| error.to_string())?;
     let mut files = Files::of_node(loaded.tls(), node.id);
     files.own = files.own.filter(|_| with_own);
-    Credentials::load_as(&files, &name).map_err(|error| error.to_string())
+    Credentials::load_as(&files, &loaded.tls().names, &name).map_err(|error| error.to_string())
 }

@@ -2,8 +2,12 @@
 
 use std::fmt;
 use std::sync::Arc;
+#[cfg(feature = "tls")]
+use std::sync::{Mutex, PoisonError};
 
 use super::{Greeting, Options};
+#[cfg(feature = "tls")]
+use crate::config::Names;
 #[cfg(feature = "tls")]
 use crate::model::NodeId;
 use crate::model::StartNumber;
@@ -23,8 +27,9 @@ const MAX_TOKEN_BYTES: usize = 1024;
 /// use raft_node::client::{Access, Client, Endpoint, Options};
 /// use raft_node::tls::{Credentials, Files};
 ///
-/// let files = Files::of_client(&raft_node::config::Tls::default());
-/// let access = Access::new().tls(Credentials::load(&files)?);
+/// let settings = raft_node::config::Tls::default();
+/// let credentials = Credentials::load_with(&Files::of_client(&settings), &settings.names)?;
+/// let access = Access::new().tls(credentials);
 /// let options = Options::new(vec![Endpoint::parse("10.0.0.1:3111")?]);
 /// let mut client = Client::with(options.with(&access));
 /// client.put(b"greeting", b"hello")?;
@@ -34,6 +39,9 @@ const MAX_TOKEN_BYTES: usize = 1024;
 pub struct Access {
     #[cfg(feature = "tls")]
     credentials: Option<Followed<Credentials>>,
+    /// The names with which the credentials are loaded from their files.
+    #[cfg(feature = "tls")]
+    names: Arc<Mutex<Names>>,
     token: Option<Token>,
     on_behalf_of: Option<Arc<str>>,
 }
@@ -81,9 +89,29 @@ impl Access {
     /// If a file can't be read or used. The error names the file and says what to do.
     #[cfg(feature = "tls")]
     pub fn tls_files(self, files: Files) -> Result<Access, AccessError> {
-        let paths = files.paths().cloned().collect();
-        let credentials = Followed::load(paths, move || Credentials::load(&files))?;
-        Ok(Access { credentials: Some(credentials), ..self })
+        self.tls_files_with(files, Names::default())
+    }
+
+    /// Like [`Access::tls_files`], with the [`names`](crate::config::Tls::names) that raft.ini gives nodes
+    /// and users.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Access::tls_files`].
+    #[cfg(feature = "tls")]
+    pub fn tls_files_with(self, files: Files, names: Names) -> Result<Access, AccessError> {
+        let (paths, names) = (files.paths().cloned().collect(), Arc::new(Mutex::new(names)));
+        let shared = Arc::clone(&names);
+        let load = move || {
+            Credentials::load_with(&files, &shared.lock().unwrap_or_else(PoisonError::into_inner))
+        };
+        Ok(Access { credentials: Some(Followed::load(paths, load)?), names, ..self })
+    }
+
+    /// Uses these names from the next [`Access::reload`] on, also in all clones.
+    #[cfg(feature = "tls")]
+    pub fn set_names(&self, names: Names) {
+        *self.names.lock().unwrap_or_else(PoisonError::into_inner) = names;
     }
 
     /// Proves with this token which user the client is. It is sent only with TLS, or to an address
@@ -176,7 +204,7 @@ impl Access {
     pub fn certificate_user(&self) -> Option<String> {
         let followed = self.credentials.as_ref().filter(|_| self.token.is_none())?;
         let certificate = followed.with(|credentials| credentials.certificate().cloned())?;
-        certificate.names().iter().find_map(|name| match name.holder() {
+        certificate.holders(None).find_map(|holder| match holder {
             Holder::User(user) => Some(user.clone()),
             Holder::Node(_) => None,
         })

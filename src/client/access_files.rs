@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::access::{Access, AccessError, checked_token};
-use crate::config::{Tls, TlsMode, without_byte_order_mark};
+use crate::config::{Names, Tls, TlsMode, without_byte_order_mark};
 use crate::tls::{Files, Followed, LoadError};
 
 /// How much of a token's file is read. That is more than a token may have.
@@ -36,9 +36,18 @@ impl AccessFiles {
     ///
     /// If a file can't be read or used. The error names the file and says what to do.
     pub fn load(&self, settings: Option<&Tls>) -> Result<Access, AccessError> {
+        self.load_with(settings, settings.map(|it| it.names.clone()).unwrap_or_default())
+    }
+
+    /// Like [`AccessFiles::load`], with these names in the place of those in `settings`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`AccessFiles::load`].
+    pub fn load_with(&self, settings: Option<&Tls>, names: Names) -> Result<Access, AccessError> {
         let mut access = Access::new();
         if let Some(files) = self.tls(settings)? {
-            access = access.tls_files(files)?;
+            access = access.tls_files_with(files, names)?;
         }
         if let Some(path) = self.token.clone() {
             access =

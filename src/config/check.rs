@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::names::Names;
 use super::report::{Origin, Origins, Report};
 use super::settings::{Config, Node, Role};
 use super::table::SEGMENT_RESERVE;
@@ -29,7 +30,13 @@ const MANY_VOTERS: usize = 7;
 
 /// Checks the values against each other. `named` is the number of nodes that the file lists,
 /// including those with mistakes.
-pub(super) fn check(config: &Config, named: usize, origins: &Origins, report: &mut Report<'_>) {
+pub(super) fn check(
+    config: &Config,
+    names: &Names,
+    named: usize,
+    origins: &Origins,
+    report: &mut Report<'_>,
+) {
     let mut checker = Checker { config, origins, report };
     checker.timing();
     checker.lease_reads();
@@ -38,6 +45,7 @@ pub(super) fn check(config: &Config, named: usize, origins: &Origins, report: &m
     checker.voters(named);
     checker.addresses();
     checker.directories();
+    checker.certificate_names(names);
 }
 
 struct Checker<'a, 'b> {
@@ -215,6 +223,30 @@ impl Checker<'_, '_> {
                 );
                 self.report.error(&given, message);
             }
+        }
+    }
+
+    fn certificate_names(&mut self, names: &Names) {
+        if !names.are_given() || self.any_broken("Tls", &["NodeNames"]) {
+            return;
+        }
+        let origin = self.first_given("Tls", &["NodeNames", "UserNames"]);
+        let unnamed = self.config.nodes.iter().find(|node| names.of_node(node.id).is_empty());
+        if names.show_nodes().is_none() {
+            let message = format!(
+                "UserNames needs NodeNames; for nodes with certificates of `raft-ctl tls`, write \
+                 NodeNames = DNS:node-{{node}}.{}.raft.internal",
+                self.config.cluster.name
+            );
+            self.report.error(&origin, message);
+        } else if let Some(Node { id, .. }) = unnamed {
+            let message = format!("NodeNames has no name for node {id}: add one, as {id}=DNS:NAME");
+            self.report.error(&origin, message);
+        }
+        if names.trusts_any_common_name() {
+            let message = "UserNames has CN:{user}: whoever gets a certificate with CN=admin from \
+                           the CA is the user admin. If the CA also signs for others, list the users";
+            self.report.warning(&self.origin("Tls", "UserNames"), message.to_owned());
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::ini::folded;
 use super::keys::{Fallback, Key, Kind};
+use super::names::Names;
 use super::table::{HOUR, millis, with_defaults};
 
 /// `[Gate]`: settings of `raft-gate`, which serves Redis and etcd clients from a cluster. The default has the
@@ -26,6 +27,8 @@ pub struct Gate {
     pub key: Option<PathBuf>,
     /// The CAs whose certificates name the users of etcd clients.
     pub client_ca: Option<PathBuf>,
+    /// Which name in these certificates is which user. Without rules, the Common Name is the user.
+    pub client_names: Names,
     /// How long a command may take.
     pub timeout: Duration,
     /// The most clients that may be connected at a time.
@@ -97,6 +100,18 @@ pub(super) const GATE: &[Key<Gate>] = &[
               a certificate or a token.",
     },
     Key {
+        name: "ClientNames",
+        default: Fallback::Absent("the Common Name is the user"),
+        kind: Kind::Text {
+            allowed: "names, with commas between them",
+            store: |gate, text| gate.client_names.set_users(text),
+            show: |gate| gate.client_names.show_users(),
+        },
+        doc: "Which name in a certificate of `ClientCa` is which user, written as \
+              [`UserNames`](security.md#names). The gate refuses all other certificates. Set this if \
+              the CA also signs for others.",
+    },
+    Key {
         name: "Timeout",
         default: Fallback::Text("2800ms"),
         kind: Kind::Duration(|gate| &mut gate.timeout, millis(100)..=HOUR),
@@ -162,6 +177,7 @@ impl Default for Gate {
             certificate: None,
             key: None,
             client_ca: None,
+            client_names: Names::default(),
             timeout: Duration::ZERO,
             max_clients: 0,
             allow_flush: false,

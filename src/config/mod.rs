@@ -16,6 +16,7 @@ mod keys;
 mod links;
 mod literal;
 mod load;
+mod names;
 mod overrides;
 mod reference;
 mod report;
@@ -30,6 +31,9 @@ pub use diagnostics::{Diagnostic, Diagnostics, Place, Severity};
 #[cfg(feature = "tls")]
 pub(crate) use ini::without_byte_order_mark;
 pub use load::{Loaded, load, parse, usual_file};
+pub use names::Names;
+#[cfg(feature = "tls")]
+pub(crate) use names::{MAX_USER_BYTES, is_user_name};
 pub use overrides::Overrides;
 pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::keys::Fallback::{Absent, Text as Given};
 use super::keys::{Key, Kind};
+use super::names::Names;
 use super::table::with_defaults;
 use crate::model::NodeId;
 
@@ -24,6 +25,8 @@ pub struct Tls {
     pub key: Option<PathBuf>,
     /// The list of revoked certificates, if it isn't in `directory`; see [`Tls::revoked_file`].
     pub revoked: Option<PathBuf>,
+    /// Which name in a certificate is which node or user.
+    pub names: Names,
 }
 
 /// Which connections use TLS.
@@ -100,6 +103,29 @@ pub(super) const TLS: &[Key<Tls>] = &[
         kind: Kind::File(|tls| &mut tls.revoked),
         doc: "Lists of revoked certificates (CRLs), signed by their CAs.",
     },
+    Key {
+        name: "NodeNames",
+        default: Absent("the names that `raft-ctl tls` writes"),
+        kind: Kind::Text {
+            allowed: "names, with commas between them",
+            store: |tls, text| tls.names.set_nodes(text),
+            show: |tls| tls.names.show_nodes(),
+        },
+        doc: "Which name in a certificate of [your company's CA](security.md#your-companys-ca) is \
+              which node, such as `DNS:{host}`, `DNS:raft-{node}.example.com` or `1=CN:db-a, \
+              2=CN:db-b`. With this key, only these names and those of `UserNames` count.",
+    },
+    Key {
+        name: "UserNames",
+        default: Absent("with NodeNames, no certificate is a user's"),
+        kind: Kind::Text {
+            allowed: "names, with commas between them",
+            store: |tls, text| tls.names.set_users(text),
+            show: |tls| tls.names.show_users(),
+        },
+        doc: "Which name is which user, such as `admin=email:ann@example.com, \
+              URI:spiffe://example.com/billing/{user}`. This needs `NodeNames`.",
+    },
 ];
 
 impl Tls {
@@ -140,6 +166,7 @@ impl Default for Tls {
             certificate: None,
             key: None,
             revoked: None,
+            names: Names::default(),
         };
         with_defaults(blank, TLS)
     }

@@ -9,7 +9,9 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use super::failure::expired;
 use super::names::{CertificateName, Holder};
+use super::subject;
 use super::validity::Validity;
+use crate::config::Names;
 use crate::model::NodeId;
 
 /// The most names that are read from one certificate.
@@ -22,6 +24,10 @@ const MAX_NAMES: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
     names: Vec<CertificateName>,
+    /// Its holders by the rules of raft.ini, each with the name that says so.
+    listed: Vec<(Holder, String)>,
+    /// The names that it has, for a message. Empty if it has a holder.
+    unknown: String,
     validity: Validity,
 }
 
@@ -30,28 +36,50 @@ impl Certificate {
     pub(super) fn read(
         chain: &[CertificateDer<'_>],
         cas: &[CertificateDer<'_>],
+        rules: &Names,
     ) -> Result<Certificate, webpki::Error> {
         let validity = Validity::of_chain(chain, cas)?;
         let parsed = EndEntityCert::try_from(&chain[0])?;
-        let names = parsed.valid_dns_names().take(MAX_NAMES);
-        let names = names.filter_map(|name| name.parse().ok()).collect();
-        Ok(Certificate { names, validity })
+        // A CA that signs for others may give them any name that raft.ini doesn't list.
+        let names = parsed.valid_dns_names().take(MAX_NAMES).filter(|_| !rules.are_given());
+        let names: Vec<_> = names.filter_map(|name| name.parse().ok()).collect();
+        let all = if names.is_empty() { subject::names(&chain[0]) } else { Vec::new() };
+        let nodes = rules.nodes(&all).into_iter().map(|(id, name)| (Holder::Node(id), name));
+        let mut listed: Vec<_> = nodes.collect();
+        if listed.is_empty() {
+            listed.extend(rules.user(&all).map(|(user, name)| (Holder::User(user), name)));
+        }
+        let is_known = !names.is_empty() || !listed.is_empty();
+        let unknown = if is_known { String::new() } else { subject::shown(&all) };
+        Ok(Certificate { names, listed, unknown, validity })
     }
 
-    /// The nodes and users that it names. Usually one.
+    /// Reads a certificate without verifying it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_der(der: &[u8], rules: &Names) -> Option<Certificate> {
+        Certificate::read(&[der.into()], &[], rules).ok()
+    }
+
+    /// The names of `raft-ctl tls` that it has. Usually one, and none if raft.ini has other [`Names`].
     #[must_use]
     pub fn names(&self) -> &[CertificateName] {
         &self.names
+    }
+
+    /// The nodes and users of this cluster, or of any, for which it is. Usually one. `cluster` is written
+    /// as by [`cluster_label`](super::cluster_label).
+    pub fn holders<'a>(&'a self, cluster: Option<&'a str>) -> impl Iterator<Item = &'a Holder> {
+        let is_ours = move |name: &&CertificateName| cluster.is_none_or(|it| name.cluster() == it);
+        let named = self.names.iter().filter(is_ours).map(CertificateName::holder);
+        named.chain(self.listed.iter().map(|(holder, _)| holder))
     }
 
     /// Whether it names this node of this cluster. `cluster` is written as by
     /// [`cluster_label`](super::cluster_label).
     #[must_use]
     pub fn is_for_node(&self, cluster: &str, id: NodeId) -> bool {
-        let is_it = |name: &CertificateName| {
-            name.cluster() == cluster && *name.holder() == Holder::Node(id)
-        };
-        self.names.iter().any(is_it)
+        self.holders(Some(cluster)).any(|holder| *holder == Holder::Node(id))
     }
 
     /// The last second in which it is valid.
@@ -83,10 +111,12 @@ impl Certificate {
 /// Writes the names, for a message.
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut names = self.names.iter();
-        let Some(first) = names.next() else { return f.write_str("neither a node nor a user") };
-        write!(f, "{first}")?;
-        names.try_for_each(|name| write!(f, ", {name}"))
+        let listed = self.listed.iter().map(|(holder, name)| format!("{holder} ({name})"));
+        let names: Vec<String> = self.names.iter().map(ToString::to_string).chain(listed).collect();
+        match names.is_empty() {
+            true => write!(f, "neither a node nor a user (it has {})", self.unknown),
+            false => f.write_str(&names.join(", ")),
+        }
     }
 }
 

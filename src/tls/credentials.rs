@@ -4,10 +4,8 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::version::TLS13;
@@ -24,6 +22,7 @@ use super::reasons;
 use super::session::Session;
 use super::validity::Validity;
 use super::verifier::{Expected, NodeVerifier};
+use crate::config::Names;
 
 /// The certificates of the CAs and, if there is one, the own certificate with its key.
 #[derive(Clone)]
@@ -36,10 +35,11 @@ pub struct Credentials {
     validity: Validity,
     /// Verifies certificates of callers.
     callers: Arc<dyn ClientCertVerifier>,
+    names: Arc<Names>,
 }
 
 impl Credentials {
-    /// Loads the files.
+    /// Loads the files, for a cluster with the certificates of `raft-ctl tls`.
     ///
     /// An own certificate that has expired is no error: other certificates may replace it while
     /// the program runs.
@@ -48,6 +48,16 @@ impl Credentials {
     ///
     /// If a file can't be read or used. The error names the file and says what to do.
     pub fn load(files: &Files) -> Result<Credentials, LoadError> {
+        Credentials::load_with(files, &Names::default())
+    }
+
+    /// Like [`Credentials::load`], with the [`names`](crate::config::Tls::names) that raft.ini gives nodes
+    /// and users.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Credentials::load`].
+    pub fn load_with(files: &Files, names: &Names) -> Result<Credentials, LoadError> {
         let provider = Arc::new(provider());
         let cas = files::certificates(&files.ca)?;
         let roots = roots(&files.ca, &cas)?;
@@ -60,26 +70,25 @@ impl Credentials {
             },
             None => Vec::new(),
         };
-        let chain = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .with_crls(lists.clone())
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(|error| files.unverifying(&error))?;
-        let callers = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
+        let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .with_crls(lists)
             .allow_unknown_revocation_status()
             .allow_unauthenticated()
             .build()
             .map_err(|error| files.unverifying(&error))?;
-        let own = Own::load(files, &cas, &*callers, &chain)?;
+        let (algorithms, names) =
+            (provider.signature_verification_algorithms, Arc::new(names.clone()));
+        let verifier =
+            NodeVerifier { roots, algorithms, callers: callers.clone(), names: names.clone() };
+        let own = Own::load(files, &cas, &verifier)?;
         let validity = match &own {
             Some(own) => own.validity(),
             None => Validity::of_cas(&cas).expect("they were read above").in_file(&files.ca),
         };
         let certificate = own.as_ref().map(|own| own.certificate.clone());
         let server = own.as_ref().map(|own| own.server(&provider, callers.clone())).transpose()?;
-        let client = client(&provider, NodeVerifier { chain }, own)?;
-        Ok(Credentials { server, client, certificate, validity, callers })
+        let client = client(&provider, verifier, own)?;
+        Ok(Credentials { server, client, certificate, validity, callers, names })
     }
 
     /// Loads the files of the node or user with this name. A node does this at its start and at each
@@ -88,18 +97,23 @@ impl Credentials {
     /// # Errors
     ///
     /// As for [`Credentials::load`], and if the certificate is for somebody else.
-    pub fn load_as(files: &Files, name: &CertificateName) -> Result<Credentials, LoadError> {
-        let credentials = Credentials::load(files)?;
+    pub fn load_as(
+        files: &Files,
+        names: &Names,
+        name: &CertificateName,
+    ) -> Result<Credentials, LoadError> {
+        let credentials = Credentials::load_with(files, names)?;
+        let (holder, cluster) = (name.holder(), name.cluster());
         match (&files.own, &credentials.certificate) {
-            (Some((path, _)), Some(own)) if !own.names().contains(name) => {
-                let holder = match name.holder() {
-                    Holder::Node(id) => format!("node {id}"),
-                    Holder::User(user) => format!("user {user}"),
+            (Some((path, _)), Some(own)) if !own.holders(Some(cluster)).any(|it| it == holder) => {
+                let wanted = match holder {
+                    _ if !names.are_given() => format!("the subject alternative name DNS:{name}"),
+                    Holder::Node(id) => names.of_node(*id).join(" or "),
+                    Holder::User(_) => "a name of UserNames".to_owned(),
                 };
                 let problem = format!(
-                    "the certificate names {own}, but this is {holder} of the cluster {}: use its own \
-                     certificate, with the subject alternative name DNS:{name}",
-                    name.cluster()
+                    "the certificate names {own}, but this is {holder} of the cluster {cluster}: use \
+                     its own certificate, with {wanted}, or see NodeNames in [Tls]"
                 );
                 Err(LoadError::new(path, problem))
             }
@@ -127,7 +141,17 @@ impl Credentials {
     ///
     /// Why not.
     pub fn verify_again(&self, session: &Session) -> Result<(), Failure> {
-        session.certificates().map_or(Ok(()), |certificates| self.verify(certificates))
+        let Some(certificates) = session.certificates() else { return Ok(()) };
+        self.verify(certificates)?;
+        let now = Certificate::read(certificates, &[], &self.names).ok();
+        let is_kept = |holder| now.iter().flat_map(|it| it.holders(None)).any(|it| it == holder);
+        match session.peer().and_then(|peer| peer.holders(None).find(|it| !is_kept(*it))) {
+            Some(holder) => Err(Failure::Refused(format!(
+                "the other side's certificate is no longer one of {holder}: NodeNames or UserNames \
+                 in [Tls] has changed"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Verifies everything about a certificate, and those of its intermediate CAs, but the time.
@@ -149,14 +173,15 @@ impl Credentials {
     /// Without an own certificate.
     #[must_use]
     pub fn accept(&self) -> Session {
-        Session::accept(self.server.clone().expect("only a side with a certificate accepts"))
+        let config = self.server.clone().expect("only a side with a certificate accepts");
+        Session::accept(config, self.names.clone())
     }
 
     /// Begins a session on a connection that this side has made, to the expected node.
     #[must_use]
     pub fn call(&self, expected: &Expected) -> Session {
         let connection = rustls::ClientConnection::new(self.client.clone(), expected.server_name());
-        Session::new(connection.expect("the configuration is complete").into())
+        Session::new(connection.expect("the configuration is complete").into(), self.names.clone())
     }
 }
 
@@ -179,20 +204,17 @@ impl Own<'_> {
     fn load<'a>(
         files: &'a Files,
         cas: &[CertificateDer<'_>],
-        callers: &dyn ClientCertVerifier,
-        called: &WebPkiServerVerifier,
+        verifier: &NodeVerifier,
     ) -> Result<Option<Own<'a>>, LoadError> {
         let Some((path, key_path)) = &files.own else { return Ok(None) };
-        let own = Own::read(path, key_path, cas)?;
+        let own = Own::read(path, key_path, cas, &verifier.names)?;
         let (certificate, chain) = (&own.certificate, &own.chain);
         // At a time when it is valid, so that its end hides nothing else.
         let (first, rest, then) = (&chain[0], &chain[1..], certificate.validity().last_accepted());
-        let mut result = callers.verify_client_cert(first, rest, then).map(drop);
-        let node = certificate.names().iter().find(|name| matches!(name.holder(), Holder::Node(_)));
-        if let Some(name) = node.and_then(|name| ServerName::try_from(name.to_string()).ok()) {
-            let as_node = called.verify_server_cert(first, rest, &name, &[], then);
-            result = result.and(as_node.map(drop));
-        }
+        let result = match certificate.holders(None).any(|it| matches!(it, Holder::Node(_))) {
+            true => verifier.verify_chain(first, rest, then),
+            false => verifier.callers.verify_client_cert(first, rest, then).map(drop),
+        };
         match result {
             Err(error) if !is_about_time(&error) => {
                 return Err(files.wrong_certificate(path, &error));
@@ -206,10 +228,11 @@ impl Own<'_> {
         path: &'a Path,
         key_path: &'a Path,
         cas: &[CertificateDer<'_>],
+        names: &Names,
     ) -> Result<Own<'a>, LoadError> {
         let chain = files::certificates(path)?;
         let key = files::private_key(key_path)?;
-        let certificate = Certificate::read(&chain, cas).map_err(|reason| {
+        let certificate = Certificate::read(&chain, cas, names).map_err(|reason| {
             LoadError::new(path, format!("its certificate {}", reasons::of_chain(&reason)))
         })?;
         Ok(Own { files: (path, key_path), certificate, chain, key })

@@ -3,10 +3,10 @@
 //! [`Credentials`] are loaded from [`Files`]: the certificates of the CAs, and the own certificate
 //! with its key.
 //!
-//! A [`CertificateName`] says for whom a certificate is. Host names and IP addresses don't matter.
+//! A [`CertificateName`] says for whom a certificate is, unless raft.ini has other
+//! [`Names`](crate::config::Names). The address at which a node is called doesn't matter.
 
 mod certificate;
-mod common_name;
 mod credentials;
 mod failure;
 mod files;
@@ -16,6 +16,7 @@ mod reasons;
 mod server_certificate;
 mod session;
 mod stream;
+mod subject;
 mod validity;
 mod verifier;
 

@@ -3,13 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::config::{MAX_USER_BYTES, is_user_name};
 use crate::model::NodeId;
 
 /// What all names end with. No public name does (`internal` is reserved for private use).
 const SUFFIX: &str = ".raft.internal";
-
-/// The longest name of a user: with `user-` it is one label of a DNS name.
-const MAX_USER_BYTES: usize = 63 - "user-".len();
 
 /// The longest name of a cluster, as in raft.ini. With it, every name is a DNS name.
 const MAX_CLUSTER_BYTES: usize = 64;
@@ -42,6 +40,15 @@ pub enum Holder {
     User(String),
 }
 
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Holder::Node(id) => write!(f, "node {id}"),
+            Holder::User(user) => write!(f, "user {user}"),
+        }
+    }
+}
+
 /// A name can't be used in a certificate.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
@@ -57,7 +64,7 @@ impl CertificateName {
     pub fn new(holder: Holder, cluster: &str) -> Result<CertificateName, NameError> {
         let cluster = cluster_label(cluster)?;
         if let Holder::User(user) = &holder
-            && !(user.len() <= MAX_USER_BYTES && is_label(user) && !has_capital(user))
+            && !is_user_name(user)
         {
             return Err(NameError(format!(
                 "the user name \"{}\" can't be used in a certificate: choose one of at most \
@@ -140,10 +147,6 @@ fn is_label(text: &str) -> bool {
         && text.bytes().all(allowed)
         && !text.starts_with('-')
         && !text.ends_with('-')
-}
-
-fn has_capital(text: &str) -> bool {
-    text.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
 #[cfg(test)]

@@ -66,8 +66,8 @@ pub(super) fn of_chain(reason: &webpki::Error) -> &'static str {
              closer to the root"
         }
         Reason::NameConstraintViolation => {
-            "has a name that its CA may not issue (nameConstraints): use a CA that may issue names \
-             in raft.internal"
+            "has a name that its CA may not issue (nameConstraints): use a CA that may issue it, \
+             or another name (NodeNames and UserNames in [Tls])"
         }
         Reason::UnsupportedCertVersion => {
             "isn't of X.509 version 3, so it has no subject alternative name: issue one with \

@@ -13,6 +13,7 @@ use rustls::{Connection, ServerConfig, ServerConnection};
 
 use super::certificate::Certificate;
 use super::failure::Failure;
+use crate::config::Names;
 
 /// The most bytes that one read takes from the socket: one record of the largest size, about.
 const READ_BYTES: usize = 16 << 10;
@@ -49,6 +50,8 @@ pub struct Session {
     /// Whether the other side has closed the connection.
     has_ended: bool,
     is_established: bool,
+    /// The rules by which `peer` is read.
+    names: Arc<Names>,
     peer: Option<Certificate>,
     /// Why the connection has failed, if it has.
     failure: Option<Failure>,
@@ -56,12 +59,12 @@ pub struct Session {
 
 impl Session {
     /// A session on a connection that the other side has made.
-    pub(super) fn accept(config: Arc<ServerConfig>) -> Session {
+    pub(super) fn accept(config: Arc<ServerConfig>, names: Arc<Names>) -> Session {
         let connection = ServerConnection::new(config);
-        Session::new(connection.expect("the configuration is complete").into())
+        Session::new(connection.expect("the configuration is complete").into(), names)
     }
 
-    pub(super) fn new(mut tls: Connection) -> Session {
+    pub(super) fn new(mut tls: Connection, names: Arc<Names>) -> Session {
         tls.set_buffer_limit(Some(WRITE_BYTES));
         Session {
             tls,
@@ -71,6 +74,7 @@ impl Session {
             has_heard: false,
             has_ended: false,
             is_established: false,
+            names,
             peer: None,
             failure: None,
         }
@@ -258,7 +262,8 @@ impl Session {
     /// Notes who the other side is. A resumed session hasn't verified the certificate again, which
     /// may have expired since. The called side says so itself, in the answer to the hello.
     fn establish(&mut self) -> io::Result<()> {
-        self.peer = self.certificates().and_then(|chain| Certificate::read(chain, &[]).ok());
+        self.peer =
+            self.certificates().and_then(|chain| Certificate::read(chain, &[], &self.names).ok());
         if let Connection::Client(_) = self.tls
             && let Some(expired) =
                 self.peer.as_ref().and_then(|peer| peer.expired(SystemTime::now()))

@@ -3,13 +3,19 @@
 use std::slice;
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
+};
 
 use super::certificate::Certificate;
-use super::names::{CertificateName, Holder, NameError, cluster_label};
+use super::names::{Holder, NameError, cluster_label};
+use crate::config::Names;
 use crate::model::NodeId;
 
 /// The end of the name for a node of any cluster.
@@ -66,15 +72,10 @@ impl Expected {
         Some(Expected { cluster, node })
     }
 
-    /// The name in the certificate that is the expected one.
-    fn find<'a>(&self, certificate: &'a Certificate) -> Option<&'a CertificateName> {
-        certificate.names().iter().find(|name| {
-            let is_node = match (name.holder(), self.node) {
-                (Holder::Node(id), Some(expected)) => *id == expected,
-                (Holder::Node(_), None) => true,
-                (Holder::User(_), _) => false,
-            };
-            is_node && self.cluster.as_ref().is_none_or(|cluster| name.cluster() == cluster)
+    fn accepts(&self, certificate: &Certificate) -> bool {
+        certificate.holders(self.cluster.as_deref()).any(|holder| match holder {
+            Holder::Node(id) => self.node.is_none_or(|expected| *id == expected),
+            Holder::User(_) => false,
         })
     }
 }
@@ -93,7 +94,7 @@ impl WrongName {
         };
         WrongName(format!(
             "this side called {node}{cluster}, but the certificate there names \
-             {certificate}: compare the addresses, and the certificate on that host"
+             {certificate}: compare the addresses, the certificate on that host, and NodeNames in [Tls]"
         ))
     }
 }
@@ -101,8 +102,26 @@ impl WrongName {
 /// Verifies the certificate of a node that was called.
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
-    /// Checks everything but for whom the certificate is.
-    pub(super) chain: Arc<WebPkiServerVerifier>,
+    pub(super) roots: Arc<RootCertStore>,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    /// Verifies certificates of callers.
+    pub(super) callers: Arc<dyn ClientCertVerifier>,
+    pub(super) names: Arc<Names>,
+}
+
+impl NodeVerifier {
+    /// Checks everything about a node's certificate but for whom it is. rustls' verifier for servers
+    /// would want a DNS name. A node is a caller, too, and that verifier reads the revocation lists.
+    pub(super) fn verify_chain(
+        &self,
+        first: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.callers.verify_client_cert(first, rest, now)?;
+        let (first, algorithms) = (ParsedCertificate::try_from(first)?, self.algorithms.all);
+        verify_server_cert_signed_by_trust_anchor(&first, &self.roots, rest, now, algorithms)
+    }
 }
 
 impl ServerCertVerifier for NodeVerifier {
@@ -111,32 +130,15 @@ impl ServerCertVerifier for NodeVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let bad_encoding = Error::InvalidCertificate(CertificateError::BadEncoding);
-        let certificate =
-            Certificate::read(slice::from_ref(end_entity), &[]).or(Err(bad_encoding))?;
+        self.verify_chain(end_entity, intermediates, now)?;
+        let certificate = Certificate::read(slice::from_ref(end_entity), &[], &self.names)
+            .or(Err(Error::InvalidCertificate(CertificateError::BadEncoding)))?;
         let expected = Expected::from_server_name(server_name).ok_or(Error::UnsupportedNameType)?;
-        let found = expected.find(&certificate);
-        // A certificate for somebody else is checked under its own name: if it is from another CA
-        // or has expired, that is the better message.
-        let own = found.or(certificate.names().first()).map(ToString::to_string);
-        let own = own.and_then(|own| ServerName::try_from(own).ok());
-        let own = own.unwrap_or_else(|| server_name.to_owned());
-        let result =
-            self.chain.verify_server_cert(end_entity, intermediates, &own, ocsp_response, now);
-        let is_named = !matches!(
-            result,
-            Err(Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
-            ))
-        );
-        if is_named {
-            let verified = result?;
-            if found.is_some() {
-                return Ok(verified);
-            }
+        if expected.accepts(&certificate) {
+            return Ok(ServerCertVerified::assertion());
         }
         let wrong = OtherError(Arc::new(WrongName::new(&expected, &certificate)));
         Err(Error::InvalidCertificate(CertificateError::Other(wrong)))
@@ -148,7 +150,7 @@ impl ServerCertVerifier for NodeVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, cert, dss)
+        self.callers.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -157,10 +159,10 @@ impl ServerCertVerifier for NodeVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, cert, dss)
+        self.callers.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
+        self.callers.supported_verify_schemes()
     }
 }

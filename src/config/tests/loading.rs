@@ -105,7 +105,10 @@ Ca = /etc/ssl/our-ca.pem
 Certificate = two.pem
 Key = two.key
 Revoked = /etc/ssl/our.crl
+NodeNames = DNS:{host}, 2=CN:Node Two
+UserNames = email:{user}@example.org
 [Gate]
+ClientNames = ann=CN:Ann
 Redis = [::1]:7000
 Etcd = 0.0.0.0:7001
 EtcdUrls = http://10.0.0.1:7001/, https://ten.example.org
@@ -179,6 +182,10 @@ fn every_key_reaches_its_field() {
     let two = NodeId::new(2).unwrap();
     assert_eq!(tls.node_files(two), (PathBuf::from("two.pem"), PathBuf::from("two.key")));
     assert_eq!(tls.revoked_file(), Path::new("/etc/ssl/our.crl"));
+    assert_eq!(tls.names.of_node(NodeId::new(10).unwrap()), ["DNS:ten.example.org"]);
+    let names = ["email:bob@example.org", "CN:Ann"].map(str::to_owned);
+    let users = [&tls.names, &gate.client_names].map(|it| it.user(&names).unwrap().0);
+    assert_eq!(users, ["bob", "ann"]);
     assert_eq!(loaded.http(two), Some(&"[::]:8111".parse().unwrap()));
     assert_eq!(loaded.http(NodeId::new(10).unwrap()), None, "off unless it is given");
 }

@@ -479,3 +479,15 @@ fn http_has_an_address_of_its_own() {
     }
     assert!(with("127.0.0.1").contains("must be HOST:PORT; the port is missing"));
 }
+
+#[test]
+fn names_in_certificates_must_cover_all_nodes() {
+    let message = "NodeNames has no name for node 3: add one, as 3=DNS:NAME";
+    one("[Tls]\nNodeNames = 1=CN:a, 2=CN:b", 13, message);
+    let message = "UserNames needs NodeNames; for nodes with certificates of `raft-ctl tls`, write \
+                   NodeNames = DNS:node-{node}.raft.raft.internal";
+    one("[Tls]\nUserNames = ann=CN:a", 13, message);
+    let loaded = load(&three_nodes("[Tls]\nNodeNames = DNS:{host}\nUserNames = CN:{user}"));
+    let warnings = loaded.unwrap().warnings;
+    assert!(warnings.iter().any(|it| it.to_string().contains("CN=admin")), "{warnings:?}");
+}

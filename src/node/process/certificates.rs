@@ -29,7 +29,7 @@ pub(super) fn load(
     }
     keep_secrets();
     let name = CertificateName::new(Holder::Node(me), name).map_err(|error| error.to_string())?;
-    let credentials = Credentials::load_as(&Files::of_node(settings, me), &name);
+    let credentials = Credentials::load_as(&Files::of_node(settings, me), &settings.names, &name);
     credentials.map(Some).map_err(|error| error.to_string())
 }
 
@@ -42,7 +42,7 @@ pub(super) fn access(settings: &config::Tls, me: NodeId) -> Result<Access, Exit>
     match settings.mode {
         TlsMode::Off | TlsMode::Allow => Ok(Access::new()),
         TlsMode::Prefer | TlsMode::Require => Access::new()
-            .tls_files(Files::of_node(settings, me))
+            .tls_files_with(Files::of_node(settings, me), settings.names.clone())
             .map_err(|error| Exit::Configuration(error.to_string())),
     }
 }

@@ -313,7 +313,8 @@ impl<O: Outside> Server<O> {
             && let Some(credentials) = &self.state.tls.credentials
             && credentials.verify_again(session).is_err()
         {
-            let text = "the caller's certificate was revoked, or its CA is no longer trusted";
+            let text =
+                "the caller's certificate was revoked, or its CA or its name is no longer trusted";
             return refused(text.to_owned());
         }
         if session.peer().is_some_and(|peer| peer.has_ended(self.system_time())) {
@@ -396,7 +397,7 @@ impl<O: Outside> Server<O> {
     }
 
     /// Verifies some certificates again after the credentials have changed, and closes the
-    /// connections whose certificate was revoked or comes from a CA that is no longer trusted.
+    /// connections whose certificate was revoked, or has a CA or a name that is no longer trusted.
     pub(super) fn verify_certificates(&mut self) {
         for _ in 0..TURN_VERIFICATIONS {
             let Some(id) = self.state.tls.unverified.pop_front() else { return };
@@ -501,19 +502,18 @@ fn identify(
             true => Ok(Identity::Unknown),
             false => Err(format!(
                 "the sender says that it is node {} of the cluster {cluster}, but its certificate \
-                 names {certificate}: use the certificate of that node there",
+                 names {certificate}: use the certificate of that node there, or see NodeNames in [Tls]",
                 node.id
             )),
         };
     }
-    let name = certificate.names().iter().find(|name| name.cluster() == label);
-    match name.map(|name| name.holder()) {
+    match certificate.holders(Some(&label)).next() {
         Some(Holder::User(user)) => Ok(Identity::User(user.clone())),
         // A node that repairs its log connects as a client of the others.
         Some(Holder::Node(_)) => Ok(Identity::Node),
         None => Err(format!(
             "the certificate names {certificate}, but this is the cluster {cluster}: use a \
-             certificate of this cluster"
+             certificate of this cluster, or add its name to UserNames in [Tls] of the nodes"
         )),
     }
 }

@@ -107,6 +107,25 @@ fn a_certificate_names_the_user_of_etcdctl() {
     refused("bot", "put bot/1 v", DENIED);
 }
 
+#[test]
+#[ignore = "needs etcd and openssl"]
+fn with_client_names_only_the_listed_certificates_are_users() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", CERTIFICATES, "sh", &cluster.address(1).0.to_string()]);
+    run(shell.current_dir(cluster.directory())).expect(0);
+    add_users(&cluster);
+    cluster.configure("[Gate]\nCertificate = gate.pem\nClientCa = ca.pem");
+    let flags = ["--token-file", "gate.token", "--client-names", "bot=CN:No Such User"];
+    let mut gate = Gate::start_with(&cluster, &[&PATIENT[..], &flags].concat());
+    gate.process.wait_for_output("cluster_serves");
+    assert_ne!(etcdctl((&cluster, &gate), "cat", "put cat/1 v --command-timeout=1s").code, 0);
+    gate.process.wait_for_output("has CN:cat, which ClientNames in [Gate] doesn't list");
+    as_root(&cluster, "user enable root");
+    assert_eq!(etcdctl((&cluster, &gate), "stranger", "put bot/1 v").expect(0), "OK\n");
+    assert_contains(&etcdctl((&cluster, &gate), "stranger", "get cat/1").errors, &[DENIED]);
+}
+
 fn on_behalf(cluster: &Cluster, token: Option<&str>, user: &str) -> Client {
     let access = token.map_or(Ok(Access::new()), |token| Access::new().token(token.as_bytes()));
     let access = access.and_then(|access| access.on_behalf_of(user)).expect("both are short");

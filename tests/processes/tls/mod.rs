@@ -4,6 +4,7 @@
 mod certificates;
 mod checking;
 mod client;
+mod company;
 mod ending;
 mod falling_back;
 mod gate;

@@ -43,7 +43,9 @@ impl Context {
         let names_it = |loaded: &&Loaded| loaded.is_given("Cluster", "Name");
         let cluster =
             loaded.as_ref().filter(names_it).map(|loaded| loaded.config.cluster.name.clone());
-        let access = global.access_files().load(loaded.as_ref().map(Loaded::tls));
+        let tls = loaded.as_ref().map(Loaded::tls);
+        let names = config::Names::of_program(tls, global.node_names.as_deref());
+        let access = global.access_files().load_with(tls, names.map_err(CliError::usage)?);
         let access = access.map_err(|error| {
             CliError::new(Code::Configuration, error.to_string())
                 .hint("see --ca, --cert and --token-file, and [Tls] in raft.ini; nothing was sent")

@@ -18,6 +18,7 @@ struct Origin {
     options: Options,
     config: Option<PathBuf>,
     access: AccessFiles,
+    node_names: Option<String>,
 }
 
 /// A client, which is kept when it is dropped.
@@ -32,7 +33,8 @@ impl Kept {
     pub(crate) fn lend(&self, context: &Context) -> Lent {
         let options = context.options();
         let (config, access) = (context.global.config.clone(), context.global.access_files());
-        let origin = Origin { options, config, access };
+        let origin =
+            Origin { options, config, access, node_names: context.global.node_names.clone() };
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let client = kept.filter(|(other, _)| *other == origin).unwrap_or_else(|| {
             let client = Client::with(origin.options.clone().with(&context.access));

@@ -1,6 +1,6 @@
 //! The gate's certificates and token: warns before a certificate ends, and answers SIGHUP.
 
-use std::fs;
+use std::env;
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use log::{error, info, warn};
 use raft_node::client::Access;
+use raft_node::config::{self, Loaded, Names, Overrides};
 use raft_node::tls::{ServerCertificate, Validity};
 use signal_hook::consts::SIGHUP;
 
@@ -42,19 +43,21 @@ impl Hangups {
 
 /// The raft.ini with which the gate was started.
 pub(crate) struct ConfigFile {
-    path: PathBuf,
-    text: Vec<u8>,
+    pub(crate) path: PathBuf,
+    pub(crate) loaded: Loaded,
+    /// The option that overrides `NodeNames`.
+    pub(crate) node_names: Option<String>,
 }
 
 impl ConfigFile {
-    /// `None` if it can't be read a second time, as a pipe.
-    pub(crate) fn read(path: PathBuf) -> Option<ConfigFile> {
-        let text = path.is_file().then(|| fs::read(&path))?.ok()?;
-        Some(ConfigFile { path, text })
-    }
-
-    fn has_changed(&self) -> bool {
-        fs::read(&self.path).is_ok_and(|text| text != self.text)
+    /// Gives `access` the names that the file has now. Returns whether other settings have changed.
+    fn reload_names(&self, access: &Access) -> Result<bool, String> {
+        let now = config::load(&self.path, &Overrides::default(), env::vars_os());
+        let (now, then) = (now.map_err(|mistakes| mistakes.listing())?, &self.loaded);
+        access.set_names(Names::of_program(Some(now.tls()), self.node_names.as_deref())?);
+        let mut tls = now.tls().clone();
+        tls.names = then.tls().names.clone();
+        Ok((&now.config, now.gate(), &tls) != (&then.config, then.gate(), then.tls()))
     }
 }
 
@@ -95,17 +98,19 @@ impl Files {
     }
 
     fn reload(&self, config: Option<&ConfigFile>) {
+        let has_changed = config.map_or(Ok(false), |config| config.reload_names(&self.access));
         let access = self.access.reload().err().map(|error| error.to_string());
         let certificate = self.certificate.as_ref().and_then(|it| it.reload().err());
-        let errors = [access, certificate.map(|error| error.to_string())];
-        if errors == [None, None] {
+        let errors =
+            [has_changed.clone().err(), access, certificate.map(|error| error.to_string())];
+        if errors.iter().all(Option::is_none) {
             info!(detail = "the certificates and the token were read again"; "reloaded");
         }
         for error in errors.into_iter().flatten() {
             error!(reason = format!("{error}; what was loaded earlier stays in use"); "not_reloaded");
         }
-        if config.is_some_and(ConfigFile::has_changed) {
-            let reason = "raft.ini has changed, and is read only at the start: restart the gate";
+        if has_changed == Ok(true) {
+            let reason = "raft.ini has changed, and all but NodeNames is read only at the start: restart the gate";
             warn!(reason; "not_reloaded");
         }
     }

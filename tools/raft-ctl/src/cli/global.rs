@@ -112,6 +112,16 @@ pub(crate) struct Global {
     )]
     pub(crate) ca: Option<PathBuf>,
 
+    /// Which name in a certificate is which node
+    #[arg(
+        long,
+        value_name = "NAMES",
+        env = "RAFT_TLS_NODENAMES",
+        long_help = "Say which name in a certificate is which node, as NodeNames in [Tls] does, for \
+                     example DNS:raft-{node}.example.com."
+    )]
+    pub(crate) node_names: Option<String>,
+
     /// Certificate of this client (default: client.pem)
     #[arg(
         long,

@@ -59,6 +59,7 @@ pub(crate) enum TlsCommand {
     ///
     /// Exit code 1 if anything is wrong, or a certificate ends within a tenth of its lifetime (30
     /// days at most).
+    #[command(visible_alias = "check")]
     Show,
 }
 

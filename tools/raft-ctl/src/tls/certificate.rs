@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pem::Pem;
-use raft_node::tls::CertificateName;
+use raft_node::config::Names;
+use raft_node::tls::{self, CertificateName, Holder};
 use rcgen::{KeyPair, PublicKeyData};
 use x509_parser::asn1_rs::FromDer;
 use x509_parser::certificate::X509Certificate;
@@ -51,6 +52,11 @@ impl Certificate {
         let parts = parts.iter().map(|part| Certificate::read(part.contents()));
         let found: Vec<Certificate> = parts.collect::<Result<_, _>>()?;
         if found.is_empty() { Err("there is no certificate in it".to_owned()) } else { Ok(found) }
+    }
+
+    /// For whom a node with these names takes it.
+    pub(crate) fn holder(&self, names: &Names) -> Option<Holder> {
+        tls::Certificate::from_der(&self.der, names)?.holders(None).next().cloned()
     }
 
     pub(crate) fn pem(&self) -> String {

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use raft_node::config::Tls;
+use raft_node::config::{Names, Tls};
 use rcgen::KeyPair;
 use tempfile::NamedTempFile;
 
@@ -36,6 +36,8 @@ pub(crate) struct Directory {
     pub(crate) path: PathBuf,
     ca: PathBuf,
     revoked: PathBuf,
+    /// Which name in a certificate is which node or user.
+    pub(crate) certificate_names: Names,
     /// Whether nothing is to be written.
     pub(crate) is_dry: bool,
 }
@@ -46,6 +48,7 @@ impl Directory {
             path: settings.directory.clone(),
             ca: settings.ca_file(),
             revoked: settings.revoked_file(),
+            certificate_names: settings.names.clone(),
             is_dry,
         }
     }

@@ -36,6 +36,11 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FILE", env = "RAFT_CA")]
     ca: Option<PathBuf>,
 
+    /// Say which name in a certificate is which node, for example DNS:raft-{node}.example.com
+    /// [default: NodeNames in raft.ini]
+    #[arg(long, value_name = "NAMES", env = "RAFT_TLS_NODENAMES")]
+    pub(crate) node_names: Option<String>,
+
     /// Prove with this certificate which user of the cluster the gate is [default: client.pem, if
     /// raft.ini turns TLS on]
     #[arg(long, value_name = "FILE", env = "RAFT_CERT")]
@@ -93,6 +98,15 @@ pub(crate) struct Arguments {
     /// Let etcd clients log in with certificates of these CAs, whose Common Name is the user
     #[arg(long, value_name = "FILE", value_parser = value_of("ClientCa"), env = "RAFT_GATE_CLIENTCA")]
     client_ca: Option<String>,
+
+    /// Say which name in these certificates is which user, and refuse all others
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_parser = value_of("ClientNames"),
+        env = "RAFT_GATE_CLIENTNAMES"
+    )]
+    client_names: Option<String>,
 
     /// Answer each command within this time [default: 2800ms]
     #[arg(long, value_name = "TIME", value_parser = value_of("Timeout"), env = "RAFT_GATE_TIMEOUT")]
@@ -163,6 +177,7 @@ impl Arguments {
             ("Certificate", &self.server_cert),
             ("Key", &self.server_cert_key),
             ("ClientCa", &self.client_ca),
+            ("ClientNames", &self.client_names),
             ("Timeout", &self.timeout),
             ("MaxClients", &self.max_clients),
         ];

@@ -65,7 +65,10 @@ fn carry_out(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         (None, true) => Some(config::usual_file().ok_or_else(|| refuse(no_configuration()))?),
     };
     let loaded = path.as_deref().map(|path| load(path, lines)).transpose()?;
-    let file = path.and_then(ConfigFile::read);
+    // A pipe can't be read a second time.
+    let file = path.filter(|path| path.is_file()).zip(loaded.clone());
+    let node_names = arguments.node_names.clone();
+    let file = file.map(|(path, loaded)| ConfigFile { path, loaded, node_names });
     let log = Log::start(
         lines,
         LogOptions {
@@ -138,7 +141,9 @@ fn serve(
     let few_descriptors =
         daemon::bound_clients("MaxClients", &mut gate.max_clients, own_descriptors);
     let options = options(arguments, loaded, &gate);
-    let access = arguments.access_files().load(loaded.map(Loaded::tls));
+    let tls = loaded.map(Loaded::tls);
+    let names = config::Names::of_program(tls, arguments.node_names.as_deref());
+    let access = arguments.access_files().load_with(tls, names.map_err(Exit::Configuration)?);
     let access = access.map_err(|error| Exit::Configuration(error.to_string()))?;
     if access != Access::new() || certificate.is_some() {
         daemon::keep_secrets();
@@ -196,7 +201,8 @@ fn certificate(gate: &Gate) -> Result<Option<ServerCertificate>, Exit> {
         let text = "EtcdUrls in [Gate] has only http URLs, and a gate with a Certificate serves only https";
         return Err(Exit::Configuration(text.to_owned()));
     }
-    let loaded = ServerCertificate::load_with(certificate, key, gate.client_ca.clone());
+    let (ca, names) = (gate.client_ca.clone(), gate.client_names.clone());
+    let loaded = ServerCertificate::load_with(certificate, key, ca, names);
     loaded.map(Some).map_err(|error| Exit::Configuration(error.to_string()))
 }
 

@@ -76,9 +76,8 @@ fn pairs(files: &Files) -> Result<Vec<Pair>, CliError> {
         pairs.push(Pair { name, certificate, key, loader });
     }
     let node = settings.certificate.clone().map(|certificate| {
-        let named = first(&certificate).and_then(|first| first.name);
-        let usual = match named.as_ref().map(CertificateName::holder) {
-            Some(Holder::Node(id)) => settings.node_files(*id).1,
+        let usual = match first(&certificate).and_then(|first| first.holder(&settings.names)) {
+            Some(Holder::Node(id)) => settings.node_files(id).1,
             _ => certificate.with_extension("key"),
         };
         (certificate, settings.key.clone().unwrap_or(usual))
@@ -143,7 +142,8 @@ impl<'a> Check<'a> {
 
     fn load(&self, pair: &Pair, first: Option<&Certificate>) -> Result<Validity, Unusable> {
         let own = (pair.certificate.clone(), pair.key.clone());
-        let named = first.and_then(|first| Some(first.name.as_ref()?.holder().clone()));
+        let names = &self.files.settings.names;
+        let named = first.and_then(|first| first.holder(names));
         let holder = match pair.loader {
             Loader::Gate => return Ok(ServerCertificate::load(own.0, own.1)?.validity()),
             Loader::Node(Some(id)) => Some(Holder::Node(id)),
@@ -152,14 +152,20 @@ impl<'a> Check<'a> {
         };
         let files = tls::Files { own: Some(own), ..self.shared.clone() };
         let Some(holder) = holder else {
-            Credentials::load(&files)?;
-            let text = "its certificate lacks the subject alternative name of its node or user, such as \
-                        DNS:node-1.NAME.raft.internal or DNS:user-alice.NAME.raft.internal";
-            return Err(Unusable::Name(text.to_owned()));
+            let loaded = Credentials::load_with(&files, names)?;
+            let own = loaded.certificate().map(ToString::to_string).unwrap_or_default();
+            let remedy = match names.are_given() {
+                true => "compare its names with NodeNames and UserNames in [Tls]",
+                false => {
+                    "it needs a subject alternative name such as DNS:node-1.NAME.raft.internal or \
+                     DNS:user-alice.NAME.raft.internal, or see NodeNames and UserNames in [Tls]"
+                }
+            };
+            return Err(Unusable::Name(format!("its certificate names {own}: {remedy}")));
         };
         let name = CertificateName::new(holder, &self.files.config.cluster.name);
         let name = name.map_err(|error| Unusable::Name(error.to_string()))?;
-        Ok(Credentials::load_as(&files, &name)?.validity().clone())
+        Ok(Credentials::load_as(&files, names, &name)?.validity().clone())
     }
 
     /// The text of an error, unless it belongs in the row of a shared file.
@@ -178,10 +184,9 @@ impl<'a> Check<'a> {
 
     /// Adds the command that renews a certificate, if this tool has made it and that is the remedy.
     fn advise(&self, problems: &mut [String], pair: &Pair, certificate: &Certificate) {
-        let Some(authority) = first(&self.shared.ca).filter(|it| certificate.is_signed_by(it))
-        else {
-            return;
-        };
+        let is_ours = certificate.name.is_some() || pair.loader == Loader::Gate;
+        let authority = first(&self.shared.ca).filter(|it| is_ours && certificate.is_signed_by(it));
+        let Some(authority) = authority else { return };
         for problem in problems {
             // A certificate can't last longer than its CA.
             let is_by_ca = problem.ends_with("renew it") && authority.ends <= certificate.ends;
@@ -201,7 +206,10 @@ impl<'a> Check<'a> {
             Credentials::load(&tls::Files { revoked: None, ..self.shared.clone() })
         {
             let end = credentials.validity().problem(SystemTime::now());
-            problems.extend(end.map(|end| format!("{end} (`raft-ctl tls renew {AUTHORITY}`)")));
+            problems.extend(end.map(|end| match self.files.settings.names.are_given() {
+                true => end,
+                false => format!("{end} (`raft-ctl tls renew {AUTHORITY}`)"),
+            }));
             // The key belongs in a safer place, so it may be missing.
             let key = directory.key_path(AUTHORITY);
             let loaded = key.exists().then(|| ServerCertificate::load(path.clone(), key));

@@ -65,9 +65,22 @@ struct Files {
 impl Files {
     /// The node or user in the cluster of raft.ini.
     fn member(&self, holder: Holder) -> Result<Subject, CliError> {
-        CertificateName::new(holder, &self.config.cluster.name)
-            .map(Subject::Member)
-            .map_err(|error| CliError::usage(error.to_string()).hint("nothing was written"))
+        let refused = |text: String| CliError::usage(text).hint("nothing was written");
+        let name = CertificateName::new(holder, &self.config.cluster.name)
+            .map_err(|error| refused(error.to_string()))?;
+        let (names, written) = (&self.settings.names, [format!("DNS:{name}")]);
+        let is_listed = match name.holder() {
+            Holder::Node(id) => names.of_node(*id).contains(&written[0]),
+            Holder::User(user) => names.user(&written).is_some_and(|(it, _)| it == *user),
+        };
+        if names.are_given() && !is_listed {
+            return Err(refused(format!(
+                "the certificate of {} would have the name DNS:{name}, which NodeNames and UserNames \
+                 in [Tls] don't list: get it from your company's CA, or list this name",
+                name.holder()
+            )));
+        }
+        Ok(Subject::Member(name))
     }
 
     /// Makes the key and the first certificate of each subject, in files of these names.

@@ -50,9 +50,10 @@ impl CertificateObject {
         let is_ca = name == AUTHORITY;
         let gate = Subject::gate_of(name).map(str::to_owned);
         let name = certificate.and_then(|certificate| certificate.name.as_ref());
-        let (node, user) = match name.map(CertificateName::holder) {
+        let (node, user) = match certificate.and_then(|it| it.holder(&directory.certificate_names))
+        {
             Some(Holder::Node(id)) => (Some(id.number()), None),
-            Some(Holder::User(name)) => (None, Some(name.clone())),
+            Some(Holder::User(name)) => (None, Some(name)),
             None => (None, None),
         };
         CertificateObject {
@@ -71,7 +72,7 @@ impl CertificateObject {
             (Some(id), ..) => format!("node {id}"),
             (_, Some(user), _) => format!("user {user}"),
             _ if self.is_ca => "CA".to_owned(),
-            (.., Some(host)) => format!("gate {host}"),
+            (.., Some(host)) if host.parse::<CertificateName>().is_err() => format!("gate {host}"),
             _ => "-".to_owned(),
         };
         let day = self.ends.as_deref().and_then(|ends| ends.split('T').next());

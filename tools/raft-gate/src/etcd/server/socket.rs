@@ -62,7 +62,8 @@ impl Socket {
             (Some(_), false) => return mismatch("a client doesn't use TLS"),
             (Some(certificate), true) => {
                 let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
-                let name = ServerCertificate::client_name(stream.get_ref().1);
+                let name = certificate.client_name(stream.get_ref().1);
+                let name = name.map_err(|reason| Unopened(Some(reason)))?;
                 (Box::new(stream), name.map_or(User::Own, |name| User::Named(name.into())))
             }
         };

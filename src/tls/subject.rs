@@ -1,5 +1,7 @@
-//! The Common Name of a certificate, by which etcd's clients name their user. webpki tells only the
-//! encoded subject.
+//! The names of a certificate's subject. webpki tells neither the Common Name nor all kinds of subject
+//! alternative names.
+
+use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
@@ -7,8 +9,65 @@ use webpki::EndEntityCert;
 /// The tag and the value of the attribute's identifier, 2.5.4.3.
 const COMMON_NAME: (u8, &[u8]) = (0x06, &[0x55, 0x04, 0x03]);
 
+/// The same for the extension with the subject alternative names, 2.5.29.17.
+const ALTERNATIVE_NAMES: (u8, &[u8]) = (0x06, &[0x55, 0x1d, 0x11]);
+
+/// The tag of a certificate's extensions.
+const EXTENSIONS: u8 = 0xa3;
+
+/// The most subject alternative names that are read from one certificate.
+const MAX_NAMES: usize = 256;
+
+/// How many names a message shows, and how many characters of each.
+const SHOWN_NAMES: usize = 4;
+const SHOWN_CHARACTERS: usize = 128;
+
 /// The tags of `UTF8String`, `PrintableString`, `TeletexString` and `IA5String`.
 const TEXT_TAGS: [u8; 4] = [0x0c, 0x13, 0x14, 0x16];
+
+/// All names, each with its kind, as `DNS:db.example.com` or `CN:Ann`.
+pub(super) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let alternative = alternative_names(certificate).unwrap_or_default();
+    let alternative = alternative.into_iter().take(MAX_NAMES).filter_map(written);
+    alternative.chain(common_name(certificate).map(|name| format!("CN:{name}"))).collect()
+}
+
+/// Writes names for a message.
+pub(super) fn shown(names: &[String]) -> String {
+    let show = |name: &String| name.escape_debug().take(SHOWN_CHARACTERS).collect::<String>();
+    let shown: Vec<String> = names.iter().take(SHOWN_NAMES).map(show).collect();
+    match names.len() {
+        0 => "no name".to_owned(),
+        1..=SHOWN_NAMES => shown.join(", "),
+        _ => shown.join(", ") + ", ...",
+    }
+}
+
+/// A certificate begins with its signed part, which ends with the extensions. The value of an extension
+/// is its last element.
+fn alternative_names(certificate: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+    let signed = elements(inside(certificate)?.first()?.1)?;
+    let (_, extensions) = signed.into_iter().find(|(tag, _)| *tag == EXTENSIONS)?;
+    inside(extensions)?.into_iter().find_map(|(_, extension)| match elements(extension)?[..] {
+        [ALTERNATIVE_NAMES, .., (_, value)] => inside(value),
+        _ => None,
+    })
+}
+
+fn written((tag, value): (u8, &[u8])) -> Option<String> {
+    let kind = match tag {
+        0x81 => "email",
+        0x82 => "DNS",
+        0x86 => "URI",
+        0x87 => {
+            let short = <[u8; 4]>::try_from(value).map(IpAddr::from);
+            let address = short.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from));
+            return Some(format!("IP:{}", address.ok()?));
+        }
+        _ => return None,
+    };
+    Some(format!("{kind}:{}", str::from_utf8(value).ok()?))
+}
 
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     in_subject(EndEntityCert::try_from(certificate).ok()?.subject()).map(str::to_owned)
@@ -25,6 +84,11 @@ fn in_subject(subject: &[u8]) -> Option<&str> {
         }
     }
     str::from_utf8(found.filter(|(tag, _)| TEXT_TAGS.contains(tag))?.1).ok()
+}
+
+/// The elements within the first one.
+fn inside(der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+    elements(elements(der)?.first()?.1)
 }
 
 /// The tags and values of DER elements that follow each other.

@@ -1,0 +1,292 @@
+//! `NodeNames`, `UserNames` and `ClientNames`: which name in a certificate is which node or user.
+
+use std::net::IpAddr;
+
+use super::diagnostics::printable;
+use super::tls::Tls;
+use super::values::parse_node_id;
+use crate::model::NodeId;
+
+/// The kinds of names, as OpenSSL writes them. All but the last are subject alternative names.
+const KINDS: [&str; 5] = ["DNS", "URI", "email", "IP", "CN"];
+
+const NODE: &str = "{node}";
+const HOST: &str = "{host}";
+const USER: &str = "{user}";
+
+/// The longest name of a user: with `user-` it is one label of a DNS name.
+pub(crate) const MAX_USER_BYTES: usize = 63 - "user-".len();
+
+/// Which name in a certificate is which node or user. The default has no rules: then the names that
+/// `raft-ctl tls` writes count.
+///
+/// A name is written with its kind, as `DNS:db-1.example.com`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Names {
+    nodes: Vec<Rule<NodeId>>,
+    users: Vec<Rule<String>>,
+    /// The nodes of raft.ini, for which `{node}` and `{host}` stand. Empty without that file.
+    pub(super) hosts: Vec<(NodeId, String)>,
+}
+
+/// A name with its holder, or a name with a placeholder.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Rule<T> {
+    holder: Option<T>,
+    name: String,
+}
+
+impl Names {
+    /// Replaces the rules for nodes with `text`, which is written as `NodeNames` in raft.ini. If no
+    /// raft.ini has listed the nodes, `{node}` stands for any number.
+    ///
+    /// # Errors
+    ///
+    /// Says what is allowed.
+    pub fn with_nodes(mut self, text: &str) -> Result<Names, String> {
+        self.set_nodes(text)?;
+        match self.hosts.is_empty() && text.contains(HOST) {
+            true => Err(format!("{HOST} needs the nodes of a raft.ini: write 1=DNS:HOST,2=...")),
+            false => Ok(self),
+        }
+    }
+
+    /// The names of a program's raft.ini, if it has one, and of its option `--node-names`.
+    ///
+    /// # Errors
+    ///
+    /// Says what is wrong with the option.
+    #[doc(hidden)]
+    pub fn of_program(settings: Option<&Tls>, option: Option<&str>) -> Result<Names, String> {
+        let names = settings.map(|it| it.names.clone()).unwrap_or_default();
+        let Some(text) = option else { return Ok(names) };
+        names.with_nodes(text).map_err(|why| format!("--node-names: {why}"))
+    }
+
+    pub(super) fn set_nodes(&mut self, text: &str) -> Result<(), String> {
+        let holder = |text: &str| parse_node_id(text).ok();
+        self.nodes = parse_rules(text, &[NODE, HOST], holder, "1")?;
+        Ok(())
+    }
+
+    pub(super) fn set_users(&mut self, text: &str) -> Result<(), String> {
+        let holder = |text: &str| is_user_name(text).then(|| text.to_owned());
+        self.users = parse_rules(text, &[USER], holder, "alice")?;
+        Ok(())
+    }
+
+    pub(super) fn show_nodes(&self) -> Option<String> {
+        show_rules(&self.nodes)
+    }
+
+    pub(super) fn show_users(&self) -> Option<String> {
+        show_rules(&self.users)
+    }
+
+    /// Whether there are rules. Then no other name counts.
+    #[must_use]
+    pub const fn are_given(&self) -> bool {
+        !self.nodes.is_empty() || !self.users.is_empty()
+    }
+
+    /// Whether a Common Name alone is the user's name.
+    pub(super) fn trusts_any_common_name(&self) -> bool {
+        self.users.iter().any(|rule| rule.name.strip_prefix("CN:") == Some(USER))
+    }
+
+    /// The names that make a certificate one of this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_node(&self, id: NodeId) -> Vec<String> {
+        let host = self.hosts.iter().find(|(listed, _)| *listed == id).map(|(_, host)| &host[..]);
+        let host = host.or(self.hosts.is_empty().then_some(""));
+        let name = |rule: &Rule<NodeId>| match rule.holder {
+            Some(holder) => (holder == id).then(|| rule.name.clone()),
+            None => Some(normal(&rule.name.replace(NODE, &id.to_string()).replace(HOST, host?))),
+        };
+        self.nodes.iter().filter_map(name).collect()
+    }
+
+    /// The nodes of a certificate with these names, each with the name that says so.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn nodes(&self, names: &[String]) -> Vec<(NodeId, String)> {
+        let names: Vec<String> = names.iter().map(|name| normal(name)).collect();
+        let mut ids: Vec<NodeId> = self.hosts.iter().map(|(id, _)| *id).collect();
+        for rule in &self.nodes {
+            let numbers = names.iter().filter_map(|name| rule.fill(NODE, name)?.parse().ok());
+            ids.extend(numbers.filter_map(NodeId::new).chain(rule.holder));
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        let named = |id| Some((id, self.of_node(id).into_iter().find(|it| names.contains(it))?));
+        ids.into_iter().filter_map(named).collect()
+    }
+
+    /// The user of a certificate with these names, and the name that says so. The first rule that fits
+    /// decides.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn user(&self, names: &[String]) -> Option<(String, String)> {
+        let names: Vec<String> = names.iter().map(|name| normal(name)).collect();
+        let user = |rule: &Rule<String>, name: &String| match &rule.holder {
+            Some(user) => (rule.name == *name).then(|| user.clone()),
+            None => rule.fill(USER, name).filter(|user| is_user_name(user)).map(str::to_owned),
+        };
+        let fits = |rule| names.iter().find_map(|name| Some((user(rule, name)?, name.clone())));
+        self.users.iter().find_map(fits)
+    }
+}
+
+impl<T> Rule<T> {
+    /// The text that `name` has in the place of `placeholder`.
+    fn fill<'a>(&self, placeholder: &str, name: &'a str) -> Option<&'a str> {
+        let (before, after) = self.name.split_once(placeholder)?;
+        name.strip_prefix(before)?.strip_suffix(after)
+    }
+}
+
+/// Whether a user can have this name. It has no `.`, `/` or `@`, so it is only one part of a name.
+pub(crate) fn is_user_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+    (1..=MAX_USER_BYTES).contains(&text.len())
+        && text.bytes().all(is_allowed)
+        && !text.starts_with('-')
+        && !text.ends_with('-')
+}
+
+/// Writes a name so that equal ones have the same text. Case doesn't matter in a domain.
+fn normal(name: &str) -> String {
+    let normal = match name.split_once(':') {
+        Some(("DNS", host)) => Some(format!("DNS:{}", host.to_ascii_lowercase())),
+        Some(("IP", address)) => address.parse::<IpAddr>().ok().map(|it| format!("IP:{it}")),
+        Some(("email", _)) => {
+            let parts = name.rsplit_once('@');
+            parts.map(|(local, domain)| format!("{local}@{}", domain.to_ascii_lowercase()))
+        }
+        _ => None,
+    };
+    normal.unwrap_or_else(|| name.to_owned())
+}
+
+/// Parses rules with commas between them. `example` is a holder for messages.
+fn parse_rules<T>(
+    text: &str,
+    placeholders: &[&str],
+    holder: impl Fn(&str) -> Option<T>,
+    example: &str,
+) -> Result<Vec<Rule<T>>, String> {
+    let form = || {
+        let (kinds, placeholders) = (KINDS.join(":, "), placeholders.join(" or "));
+        format!(
+            "must be a name with one {placeholders} in it, or a whole name after `{example}=`; a name \
+             begins with one of {kinds}:"
+        )
+    };
+    let rule = |text: &str| {
+        let (head, value) = text.split_once(':').ok_or_else(form)?;
+        let (holder, kind) = match head.split_once('=') {
+            Some((given, kind)) => (Some(holder(given.trim()).ok_or_else(form)?), kind),
+            None => (None, head),
+        };
+        let kind = KINDS.iter().find(|it| it.eq_ignore_ascii_case(kind.trim())).ok_or_else(form)?;
+        let value = value.trim();
+        let found: usize = placeholders.iter().map(|it| value.matches(it).count()).sum();
+        let braces = value.matches(['{', '}']).count();
+        if value.is_empty() || found != usize::from(holder.is_none()) || braces != 2 * found {
+            return Err(form());
+        }
+        if value.contains('*') {
+            return Err("has a wildcard, which doesn't say whose certificate it is".to_owned());
+        }
+        Ok(Rule { holder, name: normal(&format!("{kind}:{value}")) })
+    };
+    let told = |text: &str| rule(text).map_err(|why| format!("\"{}\" {why}", printable(text)));
+    text.split(',').map(str::trim).map(told).collect()
+}
+
+fn show_rules<T: ToString>(rules: &[Rule<T>]) -> Option<String> {
+    let show = |Rule { holder, name }: &Rule<T>| match holder {
+        Some(holder) => format!("{}={name}", holder.to_string()),
+        None => name.clone(),
+    };
+    (!rules.is_empty()).then(|| rules.iter().map(show).collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(text: &str) -> Vec<String> {
+        text.split('|').map(str::to_owned).collect()
+    }
+
+    fn nodes(names: &Names, text: &str) -> Vec<u16> {
+        names.nodes(&list(text)).iter().map(|(id, _)| id.number()).collect()
+    }
+
+    #[test]
+    fn a_pattern_stands_only_for_the_listed_nodes() {
+        let hosts = [(1, "a.example.com"), (2, "2001:db8::2")];
+        let hosts = hosts.map(|(id, host)| (NodeId::new(id).unwrap(), host.to_owned())).into();
+        let rules = "dns:DB{node}.example.com, DNS:{host}, IP:{host}, 9 = URI:spiffe://x/y?z=1";
+        let names = Names { hosts, ..Names::default() }.with_nodes(rules).unwrap();
+        for (text, expected) in [
+            ("DNS:db2.EXAMPLE.com", &[2][..]),
+            ("DNS:db2.example.com|DNS:a.example.com", &[1, 2]),
+            ("IP:2001:db8:0::2", &[2]),
+            ("URI:spiffe://x/y?z=1", &[9]),
+            ("DNS:db3.example.com|DNS:db9.example.com|DNS:db01.example.com", &[]),
+            ("DNS:*.example.com|DNS:db*.example.com|DNS:db{node}.example.com|DNS:", &[]),
+            ("CN:db1.example.com|CN:DNS:db1.example.com|DNS:db1.example.com.evil.org", &[]),
+        ] {
+            assert_eq!(nodes(&names, text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn without_a_list_of_nodes_a_pattern_stands_for_any_number() {
+        let names = Names::default().with_nodes("CN:db{node}").unwrap();
+        assert_eq!(nodes(&names, "CN:db77|CN:db0|CN:db+3|CN:db04|CN:db65536|CN:db"), [77]);
+        assert!(names.with_nodes("DNS:{host}").unwrap_err().contains("needs the nodes"));
+    }
+
+    #[test]
+    fn the_first_rule_that_fits_names_the_user() {
+        let mut names = Names::default();
+        names.set_users("root=CN:Ann Lee, email:{user}@Example.com, URI:x://y/{user}").unwrap();
+        for (text, expected) in [
+            ("email:ann@example.com|CN:Ann Lee", Some("root")),
+            ("URI:x://y/job|email:ann@EXAMPLE.com", Some("ann")),
+            ("URI:x://y/job", Some("job")),
+            ("CN:ann lee|CN:root|CN:ann@example.com|DNS:root", None),
+            ("email:Ann@example.com|email:a@evil.org@example.com|email:@example.com", None),
+            ("URI:x://y/other/job|URI:x://y/*|URI:x://y/job\0", None),
+        ] {
+            let user = names.user(&list(text)).map(|(user, _)| user);
+            assert_eq!(user.as_deref(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_rule_that_is_unclear_is_refused() {
+        for wrong in [
+            "",
+            "db{node}",
+            "DNS:db",
+            "DNS:{node},",
+            "DNS:{user}",
+            "DNS:{node}.{host}",
+            "DNS:{node}.{cluster}",
+            "SAN:{node}",
+            "1=DNS:{node}",
+            "0=DNS:db",
+            "A=DNS:db",
+            "1=DNS:",
+            "1=DNS:*.example.com",
+        ] {
+            assert!(Names::default().with_nodes(wrong).is_err(), "{wrong}");
+        }
+        assert!(Names::default().set_users("Ann=CN:Ann").is_err());
+    }
+}

@@ -1,0 +1,230 @@
+//! Certificates of a company's CA, made with the commands of docs/security.md.
+
+use raft_node::client::AccessFiles;
+use raft_node::config::Names;
+use redis::Commands;
+
+use super::*;
+use crate::bench::{assert_contains, program, run, tool};
+use crate::gate::Gate;
+
+const BILLING: Shape = Shape { name: "billing", ..SHAPE };
+
+/// The blocks of code in the section of the page.
+struct Page {
+    settings: String,
+    make_ca: String,
+    trust: String,
+    issue: String,
+    permissions: String,
+    both_names: String,
+}
+
+impl Page {
+    fn read() -> Page {
+        let page = include_str!("../../../docs/security.md");
+        let (_, section) = page.split_once("\n## Your company's CA").expect("it has this section");
+        let mut blocks = section.split("```").skip(1).step_by(2).map(|block| {
+            block.lines().skip(1).map(|line| format!("{}\n", line.trim())).collect::<String>()
+        });
+        let [settings, make_ca, trust, issue, permissions, both_names] =
+            std::array::from_fn(|_| blocks.next().expect("it has this block"));
+        Page { settings, make_ca, trust, issue, permissions, both_names }
+    }
+
+    /// Runs commands that may call the page's function `issue`.
+    #[track_caller]
+    fn run(&self, cluster: &Cluster, commands: &str) {
+        let (function, _) = self.issue.split_once("\nfor ").expect("a loop follows the function");
+        shell(cluster, &format!("{function}\n{commands}"));
+    }
+
+    /// A cluster with the page's settings and files. No node runs yet.
+    fn cluster(&self, shape: &Shape) -> Cluster {
+        let cluster = Cluster::new(shape);
+        cluster.configure(&self.settings);
+        let issue = match shape.nodes {
+            1 => self.issue.replace("1 2 3", "1"),
+            _ => self.issue.clone(),
+        };
+        let shown = shell(&cluster, &[&self.make_ca[..], &self.trust, &issue].concat());
+        assert_contains(&shown, &["node 1", "user admin", "user invoices"]);
+        cluster
+    }
+}
+
+#[track_caller]
+fn shell(cluster: &Cluster, commands: &str) -> String {
+    let mut shell = program("sh".as_ref());
+    shell.current_dir(cluster.directory()).env("RAFT_TIMEOUT", format!("{}s", PATIENCE.as_secs()));
+    shell.arg("-ec").arg(format!("PATH=${{0%/*}}:$PATH\n{commands}")).arg(tool("raft-ctl"));
+    run(&mut shell).expect(0)
+}
+
+#[track_caller]
+fn refused(cluster: &Cluster, arguments: &str, code: i32, texts: &[&str]) {
+    let (found, text) = try_ctl(cluster, arguments);
+    assert_eq!(found, code, "{arguments}: {text}");
+    assert_contains(&text, texts);
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn a_cluster_is_set_up_as_the_page_says() {
+    let page = Page::read();
+    let mut cluster = page.cluster(&BILLING);
+    cluster.start_all();
+    shell(&cluster, &page.permissions);
+    refused(&cluster, "--cert tls/invoices.pem put other 1", 6, &["invoices"]);
+    refused(&cluster, "tls issue user-bob", 2, &["company's CA", "nothing was written"]);
+    assert_eq!(Gate::start(&cluster).connect().incr("billing/next", 1), Ok(2));
+
+    let (rules, (host, port)) = ("DNS:raft-{node}.example.com", cluster.address(1));
+    let alone = format!("raft-ctl -e {host}:{port} --ca tls/ca.pem get billing/next");
+    assert_eq!(shell(&cluster, &format!("{alone} --node-names {rules}")), "2\n");
+    let unnamed = shell(&cluster, &format!("! {alone} 2>&1"));
+    assert_contains(&unnamed, &["DNS:raft-1.example.com", "NodeNames"]);
+
+    let files = AccessFiles { ca: Some(ca_only(&cluster).ca), ..AccessFiles::default() };
+    let names = Names::default().with_nodes(rules).expect("it is a rule");
+    let access = files.load_with(None, names).expect("the files are right");
+    let mut client = raft_node::client::Client::with(cluster.patient().with(&access));
+    client.put(b"key", b"value").expect("it is the admin");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn other_certificates_of_the_ca_are_nobody() {
+    let page = Page::read();
+    let mut cluster = page.cluster(&Shape { nodes: 1, ..BILLING });
+    cluster.start_all();
+    for name in [
+        "DNS:www.example.com",
+        "DNS:*.example.com",
+        "DNS:raft-2.example.com",
+        "DNS:node-1.billing.raft.internal",
+        "DNS:user-admin.billing.raft.internal",
+        "URI:spiffe://example.com/billing/other/admin",
+        "URI:ann@example.com",
+    ] {
+        page.run(&cluster, &format!("issue admin '{name}' serverAuth,clientAuth"));
+        let texts = ["neither a node nor a user", name, "CN:admin", "UserNames"];
+        refused(&cluster, "--cert tls/admin.pem get key", 6, &texts);
+        refused(&cluster, "tls check --json", 1, &texts);
+    }
+
+    // A reload takes a user away, also from a client that is connected.
+    let mut watch = cluster.start_ctl("--cert tls/invoices.pem watch key");
+    wait_until("the watch", || {
+        ctl(&cluster, "put key seen");
+        watch.output().contains("seen")
+    });
+    cluster.reconfigure("billing/{user}", "sales/{user}");
+    assert!(reload(&mut cluster, 1));
+    cluster.node(1).wait_for_output("is no longer one of user invoices");
+    watch.kill();
+    refused(&cluster, "--cert tls/invoices.pem get key", 6, &["neither a node nor a user"]);
+
+    cluster.reconfigure("DNS:raft-{node}", "DNS:db-{node}");
+    refused(&cluster, "get key", 6, &["this side called node 1", "DNS:raft-1.example.com"]);
+    assert!(!reload(&mut cluster, 1), "its own certificate would be nobody's");
+    cluster.node(1).wait_for_output("use its own certificate, with DNS:db-1.example.com");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn a_node_has_its_name_and_its_key_in_any_usual_form() {
+    let page = Page::read();
+    let mut cluster = page.cluster(&Shape { nodes: 1, ..BILLING });
+    let (host, config) = (cluster.address(1).0, cluster.config());
+    let sign = "openssl req -x509 -key tls/node-1.key -out tls/node-1.pem -CA company/issuing.pem \
+                -CAkey company/issuing.key -addext basicConstraints=CA:FALSE";
+    let chain = "cat company/issuing.pem >> tls/node-1.pem";
+    for (rule, commands) in [
+        ("IP:{host}", format!("issue node-1 DNS:x.example.com,IP:{host} serverAuth,clientAuth")),
+        // RSA in PKCS #1, no subject, and no extended key usage.
+        (
+            "URI:spiffe://example.com/raft/{node}",
+            format!(
+                "openssl genrsa -traditional -out tls/node-1.key 2048
+                 {sign} -subj / -addext subjectAltName=critical,URI:spiffe://example.com/raft/1; {chain}"
+            ),
+        ),
+        // RSA in PKCS #8, no alternative name, and the whole chain without line breaks at the ends.
+        (
+            "1=CN:Database One",
+            format!(
+                "openssl pkey -in tls/node-1.key -out key; cat key > tls/node-1.key
+                 {sign} -subj '/O=Example/CN=Database One'
+                 printf %s \"$(cat company/issuing.pem)\" \"$(cat company/root.pem)\" >> tls/node-1.pem"
+            ),
+        ),
+        // Only the intermediate CA is trusted.
+        (
+            "email:db{node}@example.com",
+            format!(
+                "{sign} -subj /CN=x -addext subjectAltName=email:db1@EXAMPLE.com
+                 cp company/issuing.pem tls/ca.pem"
+            ),
+        ),
+    ] {
+        cluster.write_config(&config.replace("DNS:raft-{node}.example.com", rule));
+        page.run(&cluster, &commands);
+        assert_contains(&ctl(&cluster, "tls show"), &["node 1"]);
+        cluster.start_node(1);
+        ctl(&cluster, "put key value");
+        cluster.node(1).kill();
+    }
+    for usage in ["serverAuth", "clientAuth"] {
+        page.run(&cluster, &format!("issue node-1 email:db1@example.com {usage}"));
+        refused(&cluster, "tls show --json", 1, &["isn't for this purpose"]);
+    }
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn a_running_cluster_changes_to_the_company_ca_without_a_failed_request() {
+    let page = Page::read();
+    let mut cluster = with_permissions(&BILLING);
+    let (before, mut gate) = (cluster.config(), Gate::start(&cluster));
+    let term = |cluster: &Cluster| {
+        field(&ctl(cluster, "status --json"), "term").expect("it has one").to_owned()
+    };
+    let (first_term, mut redis) = (term(&cluster), gate.connect());
+    let (stop, count) = (AtomicBool::new(false), AtomicU32::new(0));
+    let (stop, count) = (Arc::new(stop), Arc::new(count));
+    let (stopped, counted) = (stop.clone(), count.clone());
+    let writer = thread::spawn(move || {
+        while !stopped.load(Ordering::Relaxed) {
+            assert_eq!(redis.incr("n", 1), Ok(counted.fetch_add(1, Ordering::Relaxed) + 1));
+        }
+    });
+    let mut finish_step = |cluster: &mut Cluster| {
+        assert!(cluster.ids().all(|id| reload(cluster, id)));
+        let reloads = |gate: &Gate| gate.process.output().matches(" reloaded ").count();
+        let earlier = reloads(&gate);
+        gate.process.signal(Signal::HUP);
+        wait_until("the gate to reload", || reloads(&gate) > earlier);
+        let goal = count.load(Ordering::Relaxed) + 20;
+        wait_until("writes", || writer.is_finished() || count.load(Ordering::Relaxed) >= goal);
+    };
+
+    shell(&cluster, &format!("{}cp tls/client.* company", page.make_ca));
+    cluster.configure(&page.both_names);
+    finish_step(&mut cluster);
+    shell(&cluster, &page.trust);
+    finish_step(&mut cluster);
+    shell(&cluster, &page.issue);
+    finish_step(&mut cluster);
+    ctl(&cluster, "--cert company/client.pem user ls");
+    let (_, names) = page.settings.split_once("require\n").expect("the names follow the mode");
+    cluster.write_config(&format!("{before}{names}"));
+    shell(&cluster, "cp tls/ca.pem company/both.pem; cp company/root.pem tls/ca.pem");
+    finish_step(&mut cluster);
+
+    stop.store(true, Ordering::Relaxed);
+    writer.join().expect("each increment was applied once");
+    assert!(!gate.process.output().contains("not_reloaded"));
+    assert_eq!(term(&cluster), first_term, "nobody was elected");
+    refused(&cluster, "--ca company/both.pem --cert company/client.pem user ls", 6, &["CAs"]);
+}
