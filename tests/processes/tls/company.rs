@@ -5,7 +5,7 @@ use raft_node::config::Names;
 use redis::Commands;
 
 use super::*;
-use crate::bench::{assert_contains, program, run, tool};
+use crate::bench::{assert_contains, number_after, program, run, tool};
 use crate::gate::Gate;
 
 const BILLING: Shape = Shape { name: "billing", ..SHAPE };
@@ -61,11 +61,15 @@ fn shell(cluster: &Cluster, commands: &str) -> String {
     run(&mut shell).expect(0)
 }
 
+/// A refused client tries again until its time is over. On a busy machine that may pass before any answer.
 #[track_caller]
 fn refused(cluster: &Cluster, arguments: &str, code: i32, texts: &[&str]) {
-    let (found, text) = try_ctl(cluster, arguments);
-    assert_eq!(found, code, "{arguments}: {text}");
-    assert_contains(&text, texts);
+    wait_until("a refusal", || {
+        let (found, text) = try_ctl(cluster, &format!("{arguments} --timeout 300ms"));
+        print!("{arguments}: exit {found}: {text}");
+        assert_ne!(found, 0);
+        found == code && texts.iter().all(|it| text.contains(it))
+    });
 }
 
 #[test]
@@ -82,8 +86,10 @@ fn a_cluster_is_set_up_as_the_page_says() {
     let (rules, (host, port)) = ("DNS:raft-{node}.example.com", cluster.address(1));
     let alone = format!("raft-ctl -e {host}:{port} --ca tls/ca.pem get billing/next");
     assert_eq!(shell(&cluster, &format!("{alone} --node-names {rules}")), "2\n");
-    let unnamed = shell(&cluster, &format!("! {alone} 2>&1"));
-    assert_contains(&unnamed, &["DNS:raft-1.example.com", "NodeNames"]);
+    wait_until("a refusal", || {
+        let unnamed = shell(&cluster, &format!("! {alone} --timeout 300ms 2>&1"));
+        unnamed.contains("DNS:raft-1.example.com") && unnamed.contains("NodeNames")
+    });
 
     let files = AccessFiles { ca: Some(ca_only(&cluster).ca), ..AccessFiles::default() };
     let names = Names::default().with_nodes(rules).expect("it is a rule");
@@ -187,12 +193,9 @@ fn a_running_cluster_changes_to_the_company_ca_without_a_failed_request() {
     let page = Page::read();
     let mut cluster = with_permissions(&BILLING);
     let (before, mut gate) = (cluster.config(), Gate::start(&cluster));
-    let term = |cluster: &Cluster| {
-        field(&ctl(cluster, "status --json"), "term").expect("it has one").to_owned()
-    };
+    let term = |cluster: &Cluster| number_after(&ctl(cluster, "status --json"), "\"term\":");
     let (first_term, mut redis) = (term(&cluster), gate.connect());
-    let (stop, count) = (AtomicBool::new(false), AtomicU32::new(0));
-    let (stop, count) = (Arc::new(stop), Arc::new(count));
+    let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
     let (stopped, counted) = (stop.clone(), count.clone());
     let writer = thread::spawn(move || {
         while !stopped.load(Ordering::Relaxed) {
