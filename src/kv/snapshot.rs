@@ -101,11 +101,15 @@ fn read_key_and_value<'a>(reader: &mut ByteReader<'a>) -> Result<(&'a [u8], &'a 
 
 /// The parts of all keys. In the end, their hashes must add up to the sum that was updated with each
 /// change; otherwise memory was damaged.
-pub(super) fn chunks(store: Store) -> Chunks {
+pub(super) fn chunks(mut store: Store) -> Chunks {
     let (mut position, mut sum) = (Some(Position::default()), 0);
     Box::new(iter::from_fn(move || {
         let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
         position = put_keys(&store, position.take()?, &mut chunk, &mut sum);
+        // Otherwise a write to a key that is done would still copy its page, and the old one would stay.
+        if let Some(position) = &position {
+            store.map.release_before(&position.key);
+        }
         let is_damaged = position.is_none() && sum != store.sum();
         Some(if is_damaged { Err("the keys don't add up to their hash".into()) } else { Ok(chunk) })
     }))

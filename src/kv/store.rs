@@ -357,6 +357,22 @@ mod tests {
     }
 
     #[test]
+    fn an_image_shares_only_the_keys_that_it_has_yet_to_write() {
+        let mut store = Store::default();
+        for number in 0..2000_u16 {
+            store.put(&number.to_be_bytes(), &[0; 300], Index(2));
+        }
+        let mut image = Replicated { machine: store.clone(), ..Replicated::default() }.image();
+        image.next(&mut BytesMut::new(), 300_000);
+        let is_copied = [100_u16, 1900].map(u16::to_be_bytes).map(|key| {
+            let before = store.get(&key).unwrap().value.as_ptr();
+            store.put(&key, &[1; 300], Index(3));
+            store.get(&key).unwrap().value.as_ptr() != before
+        });
+        assert_eq!(is_copied, [false, true]);
+    }
+
+    #[test]
     fn an_image_tells_that_memory_has_changed_a_value() {
         let mut store = Store::default();
         for number in 1..100 {

@@ -130,6 +130,17 @@ impl Records {
         Some(record)
     }
 
+    /// Drops the pages between the first one and that of this key.
+    pub(super) fn release_before(&mut self, key: &[u8]) {
+        let kept = self.page(key).0.clone();
+        let first = Key::new(b"");
+        while let Some((low, _)) = self.pages.from(Bound::Excluded(&first)).next()
+            && *low < kept
+        {
+            self.pages.remove_present(&low.clone());
+        }
+    }
+
     /// The keys from this bound on, in order.
     pub(super) fn from<'a>(
         &'a self,
