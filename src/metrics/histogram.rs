@@ -50,6 +50,12 @@ impl Histogram {
         self.counts.iter().sum()
     }
 
+    /// All durations together.
+    #[must_use]
+    pub const fn sum(&self) -> Duration {
+        self.sum
+    }
+
     /// Appends the description and the type of a metric that is a histogram.
     pub fn describe(metric: Metric, page: &mut String) {
         let Metric { name, help } = metric;

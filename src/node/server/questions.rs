@@ -39,7 +39,12 @@ impl<O: Outside> Server<O> {
         let Phase::Serving(serving) = &mut self.phase else { return String::new() };
         let figures = serving.driver.figures();
         let (reads, writes) = (figures.reads.count(), figures.writes.count());
-        let mut lines = format!("reads={reads}\nwrites={writes}\n");
+        let [read, write] = [&figures.reads, &figures.writes].map(|it| it.sum().as_secs_f64());
+        let mut lines =
+            format!("reads={reads}\nwrites={writes}\nread_seconds={read}\nwrite_seconds={write}\n");
+        for (id, peer) in &figures.peers {
+            lines += &format!("heartbeats_{id}={}\n", peer.round_trips.count());
+        }
         let mut clients: Vec<(u64, ConnectionId, ClientId)> = Vec::new();
         for (id, connection) in &mut self.state.connections {
             if let Stage::Client(client) = connection.stage
