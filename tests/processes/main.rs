@@ -42,6 +42,7 @@ mod syncs;
 mod systemd;
 mod tls;
 mod trouble;
+mod ui;
 mod upgrade;
 mod versions;
 mod watching;

@@ -28,15 +28,15 @@ impl Age {
 
     /// Prints the age beside the answer.
     pub(crate) fn print(self) {
-        output::note(&match self.0 {
-            Some(Duration::ZERO) => {
-                "note: stale: the answer of a node that believes it leads".into()
-            }
-            Some(ago) => {
-                format!("note: stale: the node heard from a leader {} ago", output::duration(ago))
-            }
-            None => "note: stale: the node has heard from no leader since its start".into(),
-        });
+        output::note(&format!("note: stale: {}", self.text()));
+    }
+
+    pub(crate) fn text(self) -> String {
+        match self.0 {
+            Some(Duration::ZERO) => "the answer of a node that believes it leads".into(),
+            Some(ago) => format!("the node heard from a leader {} ago", output::duration(ago)),
+            None => "the node has heard from no leader since its start".into(),
+        }
     }
 }
 

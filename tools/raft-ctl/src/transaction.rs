@@ -329,7 +329,7 @@ fn is_space(letter: char) -> bool {
 
 /// The bytes between the quotation marks that `text` begins with, and the length including both
 /// marks. The escapes are those of [`output::quoted`].
-fn unquoted(text: &str) -> Option<(Vec<u8>, usize)> {
+pub(crate) fn unquoted(text: &str) -> Option<(Vec<u8>, usize)> {
     let mut bytes = Vec::new();
     let mut letters = text.char_indices().skip(1);
     loop {

@@ -7,7 +7,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Keys", "get put del scan du watch history incr cas txn ttl lock elect session outcome"),
     (
         "Cluster",
-        "status health events explain top members user role transfer-leader wait ping metrics \
+        "status health events explain top ui members user role transfer-leader wait ping metrics \
          log-level bench check tls",
     ),
     ("Backup", "snapshot export import"),

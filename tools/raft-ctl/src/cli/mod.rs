@@ -21,6 +21,7 @@ mod repair;
 mod session;
 mod snapshot;
 mod tls;
+mod ui;
 mod usage;
 mod watch;
 
@@ -51,6 +52,7 @@ pub(crate) use repair::RepairCommand;
 pub(crate) use session::SessionCommand;
 pub(crate) use snapshot::{SaveArgs, SnapshotCommand, SnapshotFileArgs};
 pub(crate) use tls::TlsCommand;
+pub(crate) use ui::UiArgs;
 pub(crate) use usage::DuArgs;
 pub(crate) use watch::WatchArgs;
 
@@ -207,6 +209,12 @@ pub(crate) enum Command {
     /// The screen is drawn again each second; q or Ctrl-C ends it. Without a terminal, or with
     /// --json, the same is printed each second until the command is interrupted.
     Top(TopArgs),
+    /// Show the cluster and its keys in a browser
+    ///
+    /// Serves a page on this machine until it is interrupted, and prints a link to it. The page
+    /// shows the nodes, their elections, their load and the keys, as far as you may see them. It
+    /// only reads. A link admits one browser; then the next link is printed.
+    Ui(UiArgs),
     /// Print the state of every node for Prometheus
     ///
     /// The output includes nodes that are down. Exit code 0 if any node answered, else 3.

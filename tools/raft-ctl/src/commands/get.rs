@@ -116,13 +116,11 @@ fn show(
 }
 
 /// Reads a key again, with its type.
-fn read_typed(
+pub(super) fn read_typed(
     key: &[u8],
     context: &Context,
 ) -> Result<(Option<Value>, Option<Collection>, Index), CliError> {
-    let after = [key, &[0]].concat();
-    // The prefix alone ends the range if no key is longer.
-    let to = if key.len() < MAX_KEY_BYTES as usize { &after[..] } else { &[] };
+    let to = &end_of(key);
     let mut found = (None, None, Index::ZERO);
     let scan = Scan { prefix: key, to, ..Scan::ALL };
     Reading::new(context, scan, Detail::First).each_page(|page, _| {
@@ -140,6 +138,12 @@ fn read_typed(
         Ok(())
     })?;
     Ok(found)
+}
+
+/// The end of a scan for this key alone, with the key as its prefix.
+pub(super) fn end_of(key: &[u8]) -> Vec<u8> {
+    // The prefix alone ends the range if no key is longer.
+    if key.len() < MAX_KEY_BYTES as usize { [key, &[0]].concat() } else { Vec::new() }
 }
 
 fn print_collection(

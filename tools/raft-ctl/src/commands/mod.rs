@@ -40,6 +40,7 @@ mod top;
 mod transfer;
 mod ttl;
 mod txn;
+mod ui;
 mod wait;
 mod watch;
 mod watchdog;
@@ -84,6 +85,7 @@ pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliEr
         Command::Status(args) => status::run(args, &context()?, out),
         Command::Health(args) => health::run(args, &context()?, out),
         Command::Top(args) => top::run(args, &context()?, out),
+        Command::Ui(args) => ui::run(args, context()?, out),
         Command::Metrics => metrics::run(&context()?, out),
         Command::Wait(args) => wait::run(args, &context()?, out),
         Command::Ping(args) => ping::run(args, &context()?, out),

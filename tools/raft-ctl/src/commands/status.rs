@@ -25,7 +25,7 @@ const RATE_TIME: Duration = Duration::from_millis(100);
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
-struct StatusObject {
+pub(super) struct StatusObject {
     v: u32,
     cluster: Option<String>,
     cluster_name: Option<String>,
@@ -199,7 +199,7 @@ pub(super) fn heading(
     }
 }
 
-fn object(nodes: &Nodes, healthy: bool) -> StatusObject {
+pub(super) fn object(nodes: &Nodes, healthy: bool) -> StatusObject {
     let best = nodes.best();
     let formed = best.filter(|status| status.cluster.is_some());
     StatusObject {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raft_node::client::KeyLife;
 use raft_node::kv::Lifetime;
+use raft_node::model::LogTime;
 use serde_json::json;
 
 use super::change;
@@ -30,17 +31,8 @@ pub(crate) fn run(args: &TtlArgs, context: &Context, out: &mut Output) -> Result
 /// Returns whether the key exists.
 fn show(key: &[u8], context: &Context, out: &mut Output) -> Result<bool, CliError> {
     let seen = context.request(|client| client.lifetime(key))?;
-    let (text, left, session) = match &seen.answer {
-        None | Some(KeyLife::Permanent) => ("stays".to_owned(), None, None),
-        Some(KeyLife::Until(end)) => {
-            // Zero if the key has expired and is about to be deleted.
-            let left = Duration::from_nanos(end.0.saturating_sub(seen.log_time.0));
-            (output::duration(left), Some(left.as_secs_f64()), None)
-        }
-        Some(KeyLife::WithSession(name)) => {
-            (format!("as long as the session {}", output::quoted(name)), None, Some(Blob(name)))
-        }
-    };
+    let life = seen.answer.as_ref().unwrap_or(&KeyLife::Permanent);
+    let (text, left, session) = describe(life, seen.log_time);
     let exists = seen.answer.is_some();
     if out.is_json() {
         out.json(&json!({
@@ -51,6 +43,21 @@ fn show(key: &[u8], context: &Context, out: &mut Output) -> Result<bool, CliErro
         out.line(text)?;
     }
     Ok(exists)
+}
+
+/// How long a key lives: in words, in seconds from `now`, and as the name of its session.
+pub(super) fn describe(life: &KeyLife, now: LogTime) -> (String, Option<f64>, Option<Blob<'_>>) {
+    match life {
+        KeyLife::Permanent => ("stays".to_owned(), None, None),
+        KeyLife::Until(end) => {
+            // Zero if the key has expired and is about to be deleted.
+            let left = Duration::from_nanos(end.0.saturating_sub(now.0));
+            (output::duration(left), Some(left.as_secs_f64()), None)
+        }
+        KeyLife::WithSession(name) => {
+            (format!("as long as the session {}", output::quoted(name)), None, Some(Blob(name)))
+        }
+    }
 }
 
 /// Returns whether the key exists.

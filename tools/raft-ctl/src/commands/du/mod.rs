@@ -1,6 +1,6 @@
 //! `du`: show which prefixes take the most space.
 
-mod usage;
+pub(super) mod usage;
 
 use raft_node::kv::Scan;
 use raft_node::redis::typed_scan::{Content, Detail};
@@ -53,12 +53,7 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
     let (mut progress, mut age) = (Progress::counting("keys read", true), None);
     reading.each_page(|page, keys_read| {
         for record in &page.answer.records {
-            let bytes = match &record.content {
-                Content::Length(length) => u64::from(*length),
-                Content::Value(value) => value.len() as u64,
-                Content::Collection(collection) => collection.bytes,
-            };
-            usage.add(&record.key, bytes);
+            usage.add(&record.key, value_bytes(&record.content));
         }
         progress.set(keys_read);
         age = Age::of(page, context).map(|age_of_page| age_of_page.or_older(age));
@@ -92,6 +87,15 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
     }
     reading.note_moments();
     Ok(Exit::Done)
+}
+
+/// The length of a string, or the memory that the elements of a collection take.
+pub(super) fn value_bytes(content: &Content) -> u64 {
+    match content {
+        Content::Length(length) => u64::from(*length),
+        Content::Value(value) => value.len() as u64,
+        Content::Collection(collection) => collection.bytes,
+    }
 }
 
 fn print(largest: &Largest, total: Sum, out: &mut Output) -> Result<(), CliError> {

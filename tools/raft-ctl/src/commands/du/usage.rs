@@ -6,9 +6,9 @@ use std::ops::AddAssign;
 
 /// Some keys and the bytes that they and their values have.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(super) struct Sum {
-    pub(super) bytes: u64,
-    pub(super) keys: u64,
+pub(crate) struct Sum {
+    pub(crate) bytes: u64,
+    pub(crate) keys: u64,
 }
 
 impl AddAssign for Sum {
@@ -20,17 +20,17 @@ impl AddAssign for Sum {
 
 /// The prefixes with the most bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Largest {
+pub(crate) struct Largest {
     /// The largest one first.
-    pub(super) prefixes: Vec<(Vec<u8>, Sum)>,
+    pub(crate) prefixes: Vec<(Vec<u8>, Sum)>,
     /// How many prefixes were left out, and their keys.
-    pub(super) left_out: u64,
-    pub(super) others: Sum,
+    pub(crate) left_out: u64,
+    pub(crate) others: Sum,
 }
 
 impl Largest {
     /// All keys.
-    pub(super) fn total(&self) -> Sum {
+    pub(crate) fn total(&self) -> Sum {
         let mut total = self.others;
         self.prefixes.iter().for_each(|(_, sum)| total += *sum);
         total
@@ -39,7 +39,7 @@ impl Largest {
 
 /// Takes keys in their order. Each counts for the longest prefix that ends with a delimiter and has
 /// at most `depth` parts after the common one.
-pub(super) struct Usage<'a> {
+pub(crate) struct Usage<'a> {
     /// The length of the prefix that all keys have.
     common: usize,
     depth: u32,
@@ -54,7 +54,7 @@ pub(super) struct Usage<'a> {
 }
 
 impl Usage<'_> {
-    pub(super) fn new(common: usize, depth: u32, delimiters: &[u8], limit: u32) -> Usage<'_> {
+    pub(crate) fn new(common: usize, depth: u32, delimiters: &[u8], limit: u32) -> Usage<'_> {
         Usage {
             common,
             depth,
@@ -68,7 +68,7 @@ impl Usage<'_> {
     }
 
     /// Adds a key, which must be above the one before, and the length of its value.
-    pub(super) fn add(&mut self, key: &[u8], value_bytes: u64) {
+    pub(crate) fn add(&mut self, key: &[u8], value_bytes: u64) {
         while let Some((prefix, sum)) = self.open.pop_if(|(prefix, _)| !key.starts_with(prefix)) {
             self.close(prefix, sum);
         }
@@ -106,7 +106,7 @@ impl Usage<'_> {
         }
     }
 
-    pub(super) fn finish(mut self) -> Largest {
+    pub(crate) fn finish(mut self) -> Largest {
         for (prefix, sum) in std::mem::take(&mut self.open) {
             self.close(prefix, sum);
         }

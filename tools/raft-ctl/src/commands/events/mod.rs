@@ -2,6 +2,7 @@
 
 mod directory;
 mod event;
+mod feed;
 mod picture;
 mod source;
 
@@ -16,6 +17,8 @@ use log::Level;
 pub(crate) use self::event::Event;
 #[cfg(test)]
 pub(crate) use self::event::example;
+pub(super) use self::feed::Feed;
+pub(super) use self::picture::{Step, steps};
 use self::source::Source;
 use super::nodes::{Nodes, in_parallel};
 use crate::cli::{EventsArgs, Global};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use raft_node::model::NodeId;
+use serde::Serialize;
 
 use super::Event;
 use crate::output::Svg;
@@ -35,6 +36,34 @@ struct Row<'a> {
     gone: Option<NodeId>,
 }
 
+/// A row of the picture, for a page that draws it itself.
+#[derive(Serialize)]
+pub(crate) struct Step {
+    time: String,
+    node: u16,
+    term: Option<u64>,
+    voted_for: Option<u16>,
+    sentence: String,
+}
+
+impl Row<'_> {
+    fn sentence(&self) -> String {
+        format!("Node {} {}.", self.event.node, self.what)
+    }
+}
+
+/// The last rows of the picture, the newest first.
+pub(crate) fn steps(events: &[Event], most: usize) -> Vec<Step> {
+    let step = |row: &Row<'_>| Step {
+        time: humantime::format_rfc3339_millis(row.event.time).to_string(),
+        node: row.event.node.number(),
+        term: row.event.term,
+        voted_for: row.to.map(NodeId::number),
+        sentence: row.sentence(),
+    };
+    rows(events).iter().rev().take(most).map(step).collect()
+}
+
 /// The picture of these events, as an SVG file. Events that have nothing to do with the leader are left
 /// out.
 pub(super) fn svg(events: &[Event]) -> String {
@@ -62,8 +91,7 @@ pub(super) fn svg(events: &[Event]) -> String {
         if let Some(to) = row.to.and_then(|to| places.get(&to)) {
             arrow(&mut svg, (x, y), *to);
         }
-        let what = format!("Node {} {}.", row.event.node, row.what);
-        svg.text((text, y + 4.0), "class=\"what\"", &what);
+        svg.text((text, y + 4.0), "class=\"what\"", &row.sentence());
     }
     svg.end()
 }

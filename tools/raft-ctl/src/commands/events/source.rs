@@ -66,12 +66,18 @@ impl Source {
     pub(super) fn of(node: Node, context: &Context) -> Source {
         // When a silent node answers, only what has happened meanwhile is news.
         let after = if node.answer.is_ok() { SystemTime::UNIX_EPOCH } else { SystemTime::now() };
+        let source = Source::after(after, &node, context);
+        Source { failure: node.answer.err(), ..source }
+    }
+
+    /// A source of the events after this time.
+    pub(super) fn after(after: SystemTime, node: &Node, context: &Context) -> Source {
         Source {
             node: node.number(),
             name: node.name(),
             client: node.client(context),
             place: Place { next: 0, last: after, after },
-            failure: node.answer.err(),
+            failure: None,
         }
     }
 
@@ -118,12 +124,15 @@ impl Source {
 }
 
 /// Why a node refuses to tell its events, if one does.
-pub(super) fn refusal(sources: &[Source], context: &Context) -> Option<CliError> {
+pub(super) fn refusal<'a>(
+    sources: impl IntoIterator<Item = &'a Source>,
+    context: &Context,
+) -> Option<CliError> {
     let refuses = |failure: &&Failure| match failure {
         Failure::Refused(refused) => matches!(refused.reason, Reason::Node { .. }),
         Failure::Unknown(_) => false,
     };
-    let mut failures = sources.iter().filter_map(|source| source.failure.as_ref());
+    let mut failures = sources.into_iter().filter_map(|source| source.failure.as_ref());
     failures.find(refuses).map(|failure| explain::failed(failure, context))
 }
 

@@ -27,7 +27,8 @@ use self::memory::refusals;
 use self::pause::{Pause, pauses};
 use self::stall::stalls;
 use self::timeline::Timeline;
-use super::events;
+use self::trouble::LASTS;
+use super::events::{self, Recorded};
 use crate::cli::{ExplainArgs, Global};
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -85,6 +86,29 @@ pub(super) fn run(args: &ExplainArgs, global: Global, out: &mut Output) -> Resul
         }
     }
     Ok(if incidents.is_empty() { Exit::Negative } else { Exit::Done })
+}
+
+/// An incident and its place on a time axis, in milliseconds since 1970.
+#[derive(Serialize)]
+pub(super) struct Outage {
+    from_ms: i64,
+    /// `None` if it lasts.
+    until_ms: Option<i64>,
+    #[serde(flatten)]
+    incident: Incident,
+}
+
+/// The last incidents that the events tell of, the newest first. Then the remarks.
+pub(super) fn outages(recorded: &Recorded, most: usize) -> (Vec<Outage>, Vec<String>) {
+    let (incidents, remarks) = explain(&Timeline::new(recorded), None, Some(UNIX_EPOCH));
+    let outage = |incident: Incident| {
+        let (from_ms, until_ms) = match &incident {
+            Incident::Election(account) => (account.lost_at, account.ready_at),
+            Incident::Pause(pause) => (pause.span.from, Some(pause.span.to)),
+        };
+        Outage { from_ms, until_ms: until_ms.filter(|until| *until < LASTS), incident }
+    };
+    (incidents.into_iter().rev().take(most).map(outage).collect(), remarks)
 }
 
 /// The incidents since this time, in their order. Without a time, the last change of the leader and

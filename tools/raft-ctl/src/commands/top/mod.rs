@@ -1,6 +1,6 @@
 //! `top`: show what the nodes and their largest clients do at the moment.
 
-mod sample;
+pub(super) mod sample;
 mod screen;
 mod terminal;
 

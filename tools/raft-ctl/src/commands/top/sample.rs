@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raft_node::client::Failure;
+use raft_node::model::NodeId;
 use raft_node::wire::NodeQuestion;
 use serde::Serialize;
 
@@ -16,12 +17,12 @@ use crate::output::{Seconds, VERSION};
 const USUAL_TIME: Duration = Duration::from_secs(1);
 
 /// What is known at one moment.
-pub(super) struct Sample {
+pub(crate) struct Sample {
     /// When the nodes were asked for their status.
     at: Instant,
     /// When they were asked for their load. That is later if a node doesn't answer.
     asked_load: Instant,
-    pub(super) nodes: Nodes,
+    pub(in crate::commands) nodes: Nodes,
     /// What each node tells, in the order of the nodes. `None` if it is down.
     told: Vec<Option<Result<Told, Failure>>>,
 }
@@ -48,29 +49,44 @@ impl Told {
 }
 
 impl Sample {
-    pub(super) fn take(context: &Context) -> Sample {
-        let at = Instant::now();
-        let nodes = Nodes::ask_within(context, context.timeout_or(USUAL_TIME));
-        let asked_load = Instant::now();
+    pub(crate) fn take(context: &Context) -> Sample {
+        let Sample { at, asked_load, nodes, .. } = Sample::without_load(context);
         let answers = nodes.ask_further(context, |client| client.ask_node(&NodeQuestion::Clients));
         let told = answers.into_iter().map(|answer| Some(answer?.map(|it| Told::read(&it))));
         Sample { at, asked_load, nodes, told: told.collect() }
+    }
+
+    /// Asks only for the status, which needs no permission.
+    pub(crate) fn without_load(context: &Context) -> Sample {
+        let at = Instant::now();
+        let nodes = Nodes::ask_within(context, context.timeout_or(USUAL_TIME));
+        let told = nodes.nodes.iter().map(|_| None).collect();
+        Sample { at, asked_load: Instant::now(), nodes, told }
+    }
+
+    /// Why nodes that are up don't tell their load.
+    pub(crate) fn failures(&self) -> impl Iterator<Item = &Failure> {
+        self.told.iter().flatten().filter_map(|told| told.as_ref().err())
     }
 
     fn each(&self) -> impl Iterator<Item = (&Node, Option<&Told>)> {
         let told = self.told.iter().map(|told| told.as_ref().and_then(|told| told.as_ref().ok()));
         self.nodes.nodes.iter().zip(told)
     }
+
+    fn told_by(&self, id: Option<NodeId>) -> Option<&Told> {
+        self.each().find(|(node, _)| node.id() == id)?.1
+    }
 }
 
 /// What `--json` prints, and the screen shows.
 #[derive(Serialize)]
-pub(super) struct Load<'a> {
+pub(crate) struct Load<'a> {
     v: u32,
     pub(super) leader: Option<u16>,
     /// Log entries, by all clients and the cluster itself.
-    pub(super) commits_per_second: Option<f64>,
-    pub(super) nodes: Vec<NodeLoad>,
+    pub(crate) commits_per_second: Option<f64>,
+    pub(crate) nodes: Vec<NodeLoad>,
     /// The clients with the most requests first.
     pub(super) clients: Vec<ClientLoad>,
     #[serde(skip)]
@@ -81,15 +97,20 @@ pub(super) struct Load<'a> {
 
 /// The load of a node. What isn't known is null.
 #[derive(Serialize)]
-pub(super) struct NodeLoad {
-    pub(super) id: Option<u16>,
+pub(crate) struct NodeLoad {
+    pub(crate) id: Option<u16>,
     pub(super) label: Option<String>,
     pub(super) up: bool,
     pub(super) role: Option<&'static str>,
     pub(super) behind: Option<u64>,
-    pub(super) sync_p99_seconds: Option<Seconds>,
-    pub(super) reads_per_second: Option<f64>,
-    pub(super) writes_per_second: Option<f64>,
+    pub(crate) sync_p99_seconds: Option<Seconds>,
+    pub(crate) reads_per_second: Option<f64>,
+    pub(crate) writes_per_second: Option<f64>,
+    /// How long the node took to answer them, on average.
+    pub(crate) read_seconds: Option<f64>,
+    pub(crate) write_seconds: Option<f64>,
+    /// The heartbeats that it has answered, as the leader counts them.
+    heartbeats_per_second: Option<f64>,
     pub(super) memory_bytes: Option<u64>,
     /// How much of one processor the node uses.
     pub(super) cpu_share: Option<f64>,
@@ -110,14 +131,19 @@ pub(super) struct ClientLoad {
 }
 
 impl Load<'_> {
-    pub(super) fn between<'a>(before: Option<&Sample>, now: &'a Sample) -> Load<'a> {
+    pub(crate) fn between<'a>(before: Option<&Sample>, now: &'a Sample) -> Load<'a> {
         let passed = before.map_or(0.0, |it| (now.asked_load - it.asked_load).as_secs_f64());
         let (mut nodes, mut clients) = (Vec::new(), Vec::new());
+        let leader = now.nodes.leader().map(|leader| leader.node.id);
+        let heartbeats = |node: &Node| {
+            let change = Change { before: Some(&before?.told_by(leader)?.own), passed };
+            change.rate(&now.told_by(leader)?.own, &format!("heartbeats_{}", node.id()?))
+        };
         for (node, told) in now.each() {
-            let same = |(other, _): &(&Node, _)| other.id() == node.id();
-            let earlier = before.and_then(|before| before.each().find(same)).and_then(|it| it.1);
+            let earlier = before.and_then(|before| before.told_by(node.id()));
             let change = Change { before: earlier.map(|told| &told.own), passed };
-            nodes.push(node_load(&now.nodes, node, told.map(|told| &told.own), change));
+            let load = node_load(&now.nodes, node, told.map(|told| &told.own), change);
+            nodes.push(NodeLoad { heartbeats_per_second: heartbeats(node), ..load });
             for facts in told.iter().flat_map(|told| &told.clients) {
                 let same = |other: &&Facts| other.get("address") == facts.get("address");
                 let before = earlier.and_then(|earlier| earlier.clients.iter().find(same));
@@ -134,11 +160,11 @@ impl Load<'_> {
         });
         Load {
             v: VERSION,
-            leader: now.nodes.leader().map(|leader| leader.node.id.number()),
+            leader: leader.map(NodeId::number),
             commits_per_second: commits,
             nodes,
             clients,
-            error: now.told.iter().flatten().find_map(|told| told.as_ref().err()).map(one_reason),
+            error: now.failures().next().map(one_reason),
             sample: now,
         }
     }
@@ -166,6 +192,7 @@ fn number<T: std::str::FromStr>(facts: &Facts, name: &str) -> Option<T> {
 fn node_load(nodes: &Nodes, node: &Node, own: Option<&Facts>, change: Change<'_>) -> NodeLoad {
     let status = node.status();
     let rate = |name| change.rate(own?, name);
+    let mean = |sum, count| Some(rate(sum)? / rate(count).filter(|count| *count > 0.0)?);
     NodeLoad {
         id: node.number(),
         label: node.label().map(str::to_owned),
@@ -175,6 +202,9 @@ fn node_load(nodes: &Nodes, node: &Node, own: Option<&Facts>, change: Change<'_>
         sync_p99_seconds: status.and_then(|status| status.sync_p99).map(Seconds),
         reads_per_second: rate("reads"),
         writes_per_second: rate("writes"),
+        read_seconds: mean("read_seconds", "reads"),
+        write_seconds: mean("write_seconds", "writes"),
+        heartbeats_per_second: None,
         memory_bytes: own.and_then(|own| number(own, "process_resident_memory_bytes")),
         cpu_share: rate("process_cpu_seconds_total"),
         clients: status.map(|status| status.clients),
@@ -231,7 +261,7 @@ mod tests {
                 certificate: None,
                 has_lost_data: false,
             };
-            let own = Facts::from([("reads".to_owned(), reads.to_owned())]);
+            let own = Told::read(format!("reads={reads}\nread_seconds={at}").as_bytes()).own;
             Sample {
                 at: begin + Duration::from_secs(at),
                 asked_load: begin + Duration::from_secs(asked_load),
@@ -243,5 +273,6 @@ mod tests {
         let (before, now) = (sample(0, 0, "10"), sample(1, 2, "40"));
         let load = Load::between(Some(&before), &now);
         assert_eq!(load.nodes[0].reads_per_second, Some(15.0));
+        assert_eq!(load.nodes[0].read_seconds, Some(1.0 / 30.0));
     }
 }

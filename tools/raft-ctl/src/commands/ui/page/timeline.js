@@ -1,0 +1,86 @@
+// Who led when, when writes stopped, and what `explain` says about it.
+
+/** @import { History, Outage, Report } from "./api.js" */
+import { byId, field, fill, html, svg } from "./dom.js";
+import { clock } from "./format.js";
+
+/** The margin for the names of the nodes, and the height of a node's lane. */
+const [LEFT, LANE] = [60, 22];
+const DAY_MS = 86_400_000;
+
+/** @param {Report} report @param {History} history @param {number} nowMs */
+export function showTimeline(report, { outages, remarks }, nowMs) {
+  const spanMs = Number(field("span").value) * 1000;
+  // A node's clock may be ahead of this one.
+  const end = Math.max(nowMs, ...outages.map((outage) => outage.until_ms ?? outage.from_ms));
+  const first = Math.min(end - 10_000, ...outages.map((outage) => outage.from_ms));
+  const begin = Number.isFinite(spanMs) ? end - spanMs : first - (end - first) / 50;
+  drawLanes(report, outages, begin, end);
+  const items = outages.filter((outage) => (outage.until_ms ?? end) >= begin).map(item);
+  const none = report.denial
+    ? "You may not read the events."
+    : "No event tells of one in this time.";
+  fill("outages", ...(items.length ? items : [html("li", { class: "dim" }, none)]));
+  fill("remarks", ...remarks.map((remark) => html("p", {}, remark)));
+}
+
+/** @param {Outage} outage */
+function item({ kind, leader, until_ms, sentences: [answer, ...details] }) {
+  const isElection = kind === "election" && leader !== null;
+  const [name, style] = isElection ? ["election", "good"] : ["outage", until_ms ? "warn" : "bad"];
+  const text = html("p", {}, html("strong", {}, answer), html("br"), details.join(" "));
+  return html("li", {}, html("span", { class: `pill ${style}` }, name), text);
+}
+
+/**
+ * The times between the elections.
+ * @param {Report} report @param {Outage[]} outages The newest first. @param {number} end
+ */
+function leaderships({ status }, outages, end) {
+  const elections = outages.filter((outage) => outage.kind === "election");
+  const all = elections.map(({ leader, term, until_ms }, at) => {
+    return { leader, term, from: until_ms ?? end, until: elections[at - 1]?.from_ms ?? end };
+  });
+  const oldest = elections.at(-1);
+  const before = oldest
+    ? { leader: oldest.previous_leader, term: oldest.previous_term, until: oldest.from_ms }
+    : { leader: status.leader, term: status.term, until: end };
+  return [...all, { ...before, from: -Infinity }];
+}
+
+/** @param {Report} report @param {Outage[]} outages @param {number} begin @param {number} end */
+function drawLanes(report, outages, begin, end) {
+  const { width } = byId("lanes").getBoundingClientRect();
+  const led = leaderships(report, outages, end).filter((it) => it.until > begin);
+  const ids = [...report.status.nodes.map((node) => node.id), ...led.map((it) => it.leader)];
+  const nodes = [...new Set(ids.flatMap((id) => id ?? []))].sort((a, b) => a - b);
+  const height = nodes.length * LANE;
+  /** @param {number} ms */
+  const x = (ms) => LEFT + Math.max(0, (ms - begin) / (end - begin)) * (width - LEFT - 3);
+  const lanes = nodes.flatMap((id, lane) => [
+    svg("text", { x: 0, y: lane * LANE + 15 }, `node ${id}`),
+    svg("path", { class: "grid", d: `M${LEFT} ${lane * LANE + 11}H${width}` }),
+  ]);
+  const bars = led.flatMap(({ leader, term, from, until }) => {
+    if (!leader) return [];
+    const [y, length] = [nodes.indexOf(leader) * LANE + 2, Math.max(1, x(until) - x(from))];
+    const label = `leads term ${term}`;
+    return [
+      svg("rect", { class: "led", x: x(from), y, width: length, height: LANE - 4, rx: 3 }),
+      length > 7 * label.length && svg("text", { class: "term", x: x(from) + 7, y: y + 13 }, label),
+    ];
+  });
+  const gaps = outages.map(({ from_ms, until_ms }) => {
+    const length = Math.max(3, x(until_ms ?? end) - x(from_ms));
+    const box = { class: "gap", x: x(from_ms), y: 0, width: length, height };
+    return (until_ms ?? end) >= begin && svg("rect", box);
+  });
+  const ticks = (width > 700 ? [0, 0.25, 0.5, 0.75, 1] : [0, 1]).map((share) => {
+    const ms = begin + share * (end - begin);
+    const anchor = share === 0 ? "start" : share === 1 ? "end" : "middle";
+    const place = { x: x(ms), y: height + 15, "text-anchor": anchor };
+    return svg("text", place, clock(ms, end - begin >= DAY_MS));
+  });
+  byId("lanes").setAttribute("height", `${height + 20}`);
+  fill("lanes", ...lanes, ...bars, ...gaps, ...ticks);
+}

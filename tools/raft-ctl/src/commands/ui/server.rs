@@ -1,0 +1,209 @@
+//! The HTTP server: the files of the page for everybody, the data only for the token.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, net, thread};
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::task::{self, JoinHandle};
+use tokio::time;
+
+use super::guard::{self, Guard};
+use super::keys::{self, Query};
+use super::live::Live;
+use crate::codes::Code;
+use crate::context::Context;
+use crate::error::CliError;
+
+/// Beyond this many connections, the oldest is closed. Each carries one request.
+const MAX_CONNECTIONS: usize = 128;
+
+/// The size of a request, which has room for two escaped keys, and the time to send it.
+const MAX_REQUEST_BYTES: usize = 128 << 10;
+const REQUEST_TIME: Duration = Duration::from_secs(5);
+
+/// How many requests may read keys at once.
+const MAX_READS: usize = 8;
+
+/// The pause after a failure to accept a connection.
+const PAUSE: Duration = Duration::from_millis(100);
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// The path, type and text of each file.
+const FILES: &[(&str, &str, &str)] = &[
+    ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
+    ("/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
+    ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
+    ("/api.js", SCRIPT, include_str!("page/api.js")),
+    ("/dom.js", SCRIPT, include_str!("page/dom.js")),
+    ("/format.js", SCRIPT, include_str!("page/format.js")),
+    ("/keys.js", SCRIPT, include_str!("page/keys.js")),
+    ("/main.js", SCRIPT, include_str!("page/main.js")),
+    ("/messages.js", SCRIPT, include_str!("page/messages.js")),
+    ("/nodes.js", SCRIPT, include_str!("page/nodes.js")),
+    ("/plots.js", SCRIPT, include_str!("page/plots.js")),
+    ("/timeline.js", SCRIPT, include_str!("page/timeline.js")),
+];
+
+/// The headers of every response. The browser then runs only these files, turns no text into markup,
+/// stores nothing, and lets no other site frame or embed the page.
+const HEADERS: &[(&str, &str)] = &[
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+         connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+         require-trusted-types-for 'script'; trusted-types 'none'",
+    ),
+    ("cache-control", "no-store"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "no-referrer"),
+    ("x-content-type-options", "nosniff"),
+];
+
+type Response = hyper::Response<Full<Bytes>>;
+
+pub(super) struct Server {
+    guard: Guard,
+    live: watch::Receiver<Live>,
+    context: Context,
+    reads: Arc<Semaphore>,
+}
+
+impl Server {
+    pub(super) fn new(guard: Guard, live: watch::Receiver<Live>, context: Context) -> Server {
+        Server { guard, live, context, reads: Arc::new(Semaphore::new(MAX_READS)) }
+    }
+
+    /// Serves in a thread of its own.
+    pub(super) fn start(self, listener: net::TcpListener) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        listener.set_nonblocking(true)?;
+        let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
+        let serve = move || runtime.block_on(Arc::new(self).accept(listener));
+        thread::Builder::new().spawn(serve).map(drop)
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener) {
+        let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                time::sleep(PAUSE).await;
+                continue;
+            };
+            open.retain(|connection| !connection.is_finished());
+            open.push_back(tokio::spawn(Arc::clone(&self).serve(stream)));
+            open.drain(..open.len().saturating_sub(MAX_CONNECTIONS)).for_each(|it| it.abort());
+        }
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream) {
+        let service = service_fn(|request: Request<_>| async {
+            Ok::<_, Infallible>(self.answer(request.into_parts().0).await)
+        });
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIME);
+        http.keep_alive(false).max_buf_size(MAX_REQUEST_BYTES);
+        // A client that leaves or sends no HTTP is no failure of this command.
+        let _ = http.serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn answer(&self, request: Parts) -> Response {
+        if !guard::is_local(&request.headers) {
+            let why = "the page is served only as localhost, and to no other site";
+            return refusal(StatusCode::FORBIDDEN, Code::PermissionDenied, why);
+        }
+        if request.method != Method::GET {
+            return refusal(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, "the page only reads");
+        }
+        let path = request.uri.path();
+        if let Some((_, kind, text)) = FILES.iter().find(|file| file.0 == path) {
+            return response(StatusCode::OK, kind, *text);
+        }
+        if path == "/api/enter"
+            && let Some(token) = self.guard.enter(&request.headers)
+        {
+            return data(Ok(json!({ "token": token })));
+        }
+        if !self.guard.admits(&request.headers) {
+            let why = "open the last link that `raft-ctl ui` has printed";
+            return refusal(StatusCode::UNAUTHORIZED, Code::PermissionDenied, why);
+        }
+        let query = request.uri.query().unwrap_or_default().as_bytes();
+        let query: Query = form_urlencoded::parse(query).into_owned().collect();
+        match path {
+            "/api/live" => self.next_report(&query).await,
+            "/api/prefixes" => self.read(keys::prefixes, query).await,
+            "/api/keys" => self.read(keys::list, query).await,
+            "/api/key" => self.read(keys::one, query).await,
+            _ => refusal(StatusCode::NOT_FOUND, Code::Usage, "there is no such page"),
+        }
+    }
+
+    /// Waits for a report that the page doesn't have yet.
+    async fn next_report(&self, query: &Query) -> Response {
+        let after = query.get("after").and_then(|it| it.parse().ok()).unwrap_or(0);
+        let mut live = self.live.clone();
+        let report = live.wait_for(|live| live.has_news(after)).await.map(|it| it.since(after));
+        data(report.map_err(|error| CliError::local("the nodes aren't watched", error)))
+    }
+
+    /// Reads keys in another thread, since the client blocks.
+    async fn read(&self, read: keys::Read, query: Query) -> Response {
+        let Ok(permit) = Arc::clone(&self.reads).try_acquire_owned() else {
+            let why = "too many requests read keys at once; try again";
+            return refusal(StatusCode::SERVICE_UNAVAILABLE, Code::Busy, why);
+        };
+        let (context, has_quorum) = (self.context.clone(), self.live.borrow().has_quorum);
+        let (sender, answer) = oneshot::channel();
+        task::spawn_blocking(move || {
+            let is_abandoned = || sender.is_closed();
+            let request = keys::Request { query, is_abandoned: &is_abandoned };
+            let result = keys::as_fresh_as_possible(read, &request, context, has_quorum);
+            drop(permit);
+            // The browser may have left.
+            let _ = sender.send(result);
+        });
+        data(answer.await.unwrap_or_else(|error| Err(CliError::local("the read failed", error))))
+    }
+}
+
+fn data(result: Result<Value, CliError>) -> Response {
+    let error = match result {
+        Ok(value) => return response(StatusCode::OK, "application/json", value.to_string()),
+        Err(error) => error,
+    };
+    let status = match error.code() {
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Usage | Code::TooLarge => StatusCode::BAD_REQUEST,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    response(status, "application/json", error.json())
+}
+
+fn refusal(status: StatusCode, code: Code, why: &str) -> Response {
+    response(status, "application/json", CliError::new(code, why).json())
+}
+
+fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(*name, HeaderValue::from_static(value));
+    }
+    response
+}
