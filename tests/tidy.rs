@@ -413,6 +413,7 @@ fn links_in_pages_lead_to_existing_pages_and_headings() {
     let pages = fs::read_dir(root.join("docs")).expect("docs is a folder");
     let pages = pages.map(|entry| entry.expect("docs is readable").path());
     let mut findings = Vec::new();
+    let pages = pages.filter(|page| page.extension().is_none_or(|ending| ending != "png"));
     for page in pages.chain([root.join("README.md")]) {
         let text = fs::read_to_string(&page).expect("a page is readable UTF-8");
         let links = prose(&text);
@@ -423,7 +424,7 @@ fn links_in_pages_lead_to_existing_pages_and_headings() {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let folder = page.parent().expect("a page is in a folder");
             let target = if file.is_empty() { page.clone() } else { folder.join(file) };
-            let there = fs::read_to_string(&target);
+            let there = fs::read(&target).map(|it| String::from_utf8_lossy(&it).into_owned());
             let leads =
                 |there: &String| anchor.is_empty() || anchors(there).iter().any(|a| a == anchor);
             if !there.as_ref().is_ok_and(leads) {

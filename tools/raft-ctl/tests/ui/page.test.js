@@ -153,6 +153,8 @@ async function showsKeysAsText() {
     assert.equal(await page.locator("#value").textContent(), value);
   }
   assert.equal(await page.locator("main img, main script").count(), 0);
+  // Even a mistake in the page could make no markup.
+  page.removeAllListeners("console");
   await assert.rejects(
     page
       .evaluate(() => document.body.insertAdjacentHTML("beforeend", "<p>"))
