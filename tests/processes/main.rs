@@ -26,6 +26,7 @@ mod limits;
 mod members;
 mod memory;
 mod monitoring;
+mod moving;
 mod original;
 mod own_machine;
 mod permissions;

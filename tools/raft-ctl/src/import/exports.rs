@@ -161,11 +161,12 @@ pub(super) fn is_export(from: impl BufRead) -> bool {
         Document { position: &position, each: &mut first }
             .deserialize(&mut serde_json::Deserializer::from_reader(text))
     });
-    // An export of no keys is an empty list, or a header alone.
-    verdict.unwrap_or(
-        parsed.is_ok_and(|is_list| is_list || has_header)
-            || has_header && position.is_in_list.get(),
-    )
+    verdict.unwrap_or(match parsed {
+        // An export of no keys is an empty list, or a header alone.
+        Ok(is_list) => is_list || has_header,
+        // Its first key is damaged. A list that spans lines is no line of JSON lines either.
+        Err(error) => position.is_in_list.get() && (has_header || error.line() > 1),
+    })
 }
 
 /// What the parser finds.

@@ -11,6 +11,7 @@ use super::lines::{Lines, MAX_LINE_BYTES};
 use super::remote::{Remote, Store};
 use super::source::{Item, Sink, Source};
 use crate::cli::ImportArgs;
+use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 
@@ -68,6 +69,10 @@ fn open_file(args: &ImportArgs) -> Result<Input, CliError> {
     if format == Format::Lines && args.is_plain() {
         let all = BufReader::with_capacity(READ_BYTES, Cursor::new(head).chain(file));
         return Ok(Input::Lines(Box::new(all), size));
+    }
+    if head.is_empty() {
+        let text = format!("{name} is empty, as after an export that has failed");
+        return Err(CliError::new(Code::BadInput, text).hint("nothing was written"));
     }
     if size.is_none() {
         file = spool(Cursor::new(head).chain(file)).map_err(no_spool)?;

@@ -66,7 +66,7 @@ impl Leases {
                 due.push((id, lease.granted.max(HOLD_TIME)));
             }
         }
-        set(&due, context)
+        set(&due, false, context)
     }
 
     pub(super) fn ids(&self) -> Vec<i64> {
@@ -90,7 +90,7 @@ impl Leases {
                 ended.extend(self.all.remove(&id).flatten().map(|_| (id, Duration::ZERO)));
             }
         }
-        set(&ended, context)?;
+        set(&ended, false, context)?;
         self.hold(ids, context)
     }
 
@@ -101,7 +101,7 @@ impl Leases {
             let lease = lease.filter(|it| it.held_at.is_some())?;
             Some((id, lease.end.left().filter(|_| !are_renewed).unwrap_or(lease.granted)))
         });
-        set(&held.collect::<Vec<_>>(), context)
+        set(&held.collect::<Vec<_>>(), true, context)
     }
 }
 
@@ -115,13 +115,19 @@ fn ask(id: i64, etcd: &mut grpc::Client) -> Result<Option<Lease>, Problem> {
 }
 
 /// Gives each lease its time in the cluster. No time ends it.
-fn set(leases: &[(i64, Duration)], context: &Context) -> Result<(), CliError> {
+fn set(leases: &[(i64, Duration)], shortens: bool, context: &Context) -> Result<(), CliError> {
     let set_some = |some: &[(i64, Duration)]| {
         let mut client = Client::with(context.options().with(&context.access));
         some.iter().try_for_each(|&(id, time)| {
-            let mut attempt = || match time {
-                Duration::ZERO => client.end_session(&session_name(id)),
-                _ => client.ensure_session(&session_name(id), Some(time.max(MIN_TIME))),
+            let name = session_name(id);
+            let mut attempt = || {
+                if time.is_zero() {
+                    return client.end_session(&name);
+                } else if shortens {
+                    // The cluster only shortens the time of a lease by taking it away.
+                    client.ensure_session(&name, None)?;
+                }
+                client.ensure_session(&name, Some(time.max(MIN_TIME)))
             };
             match attempt() {
                 Err(Failure::Unknown(_)) => attempt().map(drop),
