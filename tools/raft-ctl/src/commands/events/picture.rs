@@ -9,6 +9,9 @@ use serde::Serialize;
 use super::Event;
 use crate::output::Svg;
 
+/// The reason with which a pre-candidate withdraws.
+const GIVES_WAY: &str = "another node is the better candidate";
+
 const TOP: f64 = 84.0;
 const ROW: f64 = 26.0;
 /// The place of the first node's line, and the distance between two.
@@ -184,6 +187,9 @@ fn told(
         }
         ("role", Some("leader")) => {
             (format!("has the votes of a majority and leads term {term}"), "leader")
+        }
+        ("role", _) if event.detail("reason").is_some_and(|it| it == GIVES_WAY) => {
+            ("gives way to a better candidate".to_owned(), "follower")
         }
         // Others take part in a new term with their vote.
         ("role", _) if matches!(before, Some("leader" | "candidate")) => {

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::cause::Cause;
 use super::change::{Change, Leadership};
-use super::silence::Silence;
+use super::silence::{DELAY_MILLIS, Silence};
 use super::timeline::{LATE_VOTE, Moment, Timeline};
 use super::trouble::{LASTS, Span};
 use super::words::{clock, lasted, moment, nodes, sentence};
@@ -185,9 +185,7 @@ impl Change<'_> {
             } else if moment.is("vote_refused")
                 && moment.at >= lost_at
                 && moment.number("asked_term").is_some_and(|term| self.covers(term))
-                // Two nodes have stood at once, which says nothing about either of them.
-                && moment.text("reason") != "this node is in that term already"
-                && moment.text("reason") != "this node stands too, and has the lower number"
+                && !self.is_chance(moment)
             {
                 let reason = Some(moment.text("reason").to_owned());
                 Vote { node, candidate, granted: false, reason }
@@ -199,6 +197,20 @@ impl Change<'_> {
             }
         }
         votes
+    }
+
+    /// Whether a refusal says nothing about either node: both have stood at once, or the candidate
+    /// has missed the leader a moment earlier.
+    fn is_chance(&self, refusal: &Moment<'_>) -> bool {
+        match refusal.text("reason") {
+            "this node is in that term already" => true,
+            "this node stands too, and has the lower number" => true,
+            "this node hears a leader" => {
+                let gave_up = self.gave_up(refusal.event.node.number());
+                gave_up.is_some_and(|at| (refusal.at..refusal.at + DELAY_MILLIS).contains(&at))
+            }
+            _ => false,
+        }
     }
 
     fn how_they_voted(&self, votes: &[Vote]) -> Vec<String> {

@@ -31,6 +31,10 @@ impl Change<'_> {
             }
         }
         if known.is_empty() {
+            let has_sign = |node: &u16| self.silence_of(*node).is_some_and(|it| it.sign.is_some());
+            if unexplained.iter().any(has_sign) {
+                return Some(rejected(leader, span));
+            }
             return Some(self.network(leader, &unexplained, span));
         }
         if unexplained.is_empty() && known.iter().all(|(_, fate)| *fate == CERTIFICATE) {
@@ -94,13 +98,7 @@ impl Change<'_> {
             && own.last().is_some_and(|last| last.at > span.from + span.length() / 3);
         match self.certificate(leader, silence.node, span) {
             Some(cause) => cause,
-            None if is_recorded && silence.sign.is_some() => {
-                let message = format!(
-                    "node {leader}, the leader, kept running, but its port refused connections, as \
-                     when a firewall rejects them or a proxy has ended"
-                );
-                Cause::new("network", leader, message, None)
-            }
+            None if is_recorded && silence.sign.is_some() => rejected(leader, span),
             None if silence.sign.is_some() => {
                 Cause::of_parting(leader, parting.max(Some(Parting::Vanished)))
             }
@@ -169,4 +167,13 @@ impl Change<'_> {
                     && it.millis("seconds").is_some_and(|lasted| is_from_the_start(it.at, lasted))
             })
     }
+}
+
+/// The followers took a leader for ended that has recorded later events.
+fn rejected(leader: u16, span: Span) -> Cause {
+    let message = format!(
+        "node {leader}, the leader, kept running, but its port refused connections, as when a \
+         firewall rejects them or a proxy has ended"
+    );
+    Cause::new("network", leader, message, Some(span.from))
 }

@@ -40,12 +40,15 @@ impl<'a> Change<'a> {
         })?;
         let span = Span { from: moment.at - moment.millis("seconds")?.max(0), to: moment.at };
         let is_connected = moment.flag("connected").unwrap_or_default();
-        let dates_the_loss = !self.heard_late(node, span) && !self.kept_majority(node, span);
         let sign = match moment.text("reason") {
             "the leader's port is closed" => Some("had ended, and the port refused a new one"),
             "the leader was restarted" => Some("had been replaced by one from a new process"),
             _ => None,
         };
+        // Nodes of an earlier version go on following a leader that has ended.
+        let has_ended = sign.is_some() && self.as_leader().all(|it| it.at < span.to + DELAY_MILLIS);
+        let dates_the_loss =
+            !self.heard_late(node, span) && (has_ended || !self.kept_majority(node, span));
         Some(Silence { node, span, is_connected, sign, dates_the_loss })
     }
 
@@ -65,7 +68,7 @@ impl<'a> Change<'a> {
     }
 
     /// When a node stopped following the old leader.
-    fn gave_up(&self, node: u16) -> Option<i64> {
+    pub(super) fn gave_up(&self, node: u16) -> Option<i64> {
         self.old.filter(|old| old.leader != node)?;
         self.since_following(node).iter().find(|it| it.is("leader_lost")).map(|it| it.at)
     }
