@@ -25,7 +25,9 @@ function draw() {
   showNodes(report);
   showDiagram(report, history.steps);
   showPlots(report, points);
-  showTimeline(report, history, points[points.length - 1].time_ms);
+  // While no node answers, nothing is known of who leads, so the timeline stands still.
+  const answered = points.filter((point) => point.commits_per_second !== null);
+  showTimeline(report, history, (answered.at(-1) ?? points[0]).time_ms);
 }
 
 /** @param {unknown} error */

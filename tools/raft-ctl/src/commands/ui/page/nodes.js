@@ -25,14 +25,14 @@ export function showNodes(report) {
   const up = status.nodes.filter((node) => node.up);
   const best = up.find((node) => node.id === status.leader) ?? up[0];
   const led = report.contacts.find((contact) => contact.id === status.leader)?.role_seconds;
-  const since = led !== undefined && html("small", {}, ` for ${duration(Math.ceil(led))}`);
+  const since = led !== undefined && html("small", {}, `for ${duration(Math.ceil(led))}`);
   fill(
     "summary",
-    fact("Leader", status.leader ? `node ${status.leader}` : "none", since),
+    fact("Leader", status.leader ? `node ${status.leader}` : "none", " ", since),
     fact("Term", count(status.term)),
     fact("Voters up", `${report.voters_up} of ${report.voters}`),
     fact("Commit index", count(status.commit)),
-    fact("Keys", count(best?.keys), best && html("small", {}, ` ${bytes(best.state_bytes)}`)),
+    fact("Keys", count(best?.keys), " ", best && html("small", {}, bytes(best.state_bytes))),
     fact("Version", [...new Set(up.map((node) => node.version))].join(", ") || "-"),
   );
   const kind = status.leader ? "warn" : "bad";

@@ -36,16 +36,18 @@ function item({ kind, leader, until_ms, sentences: [answer, ...details] }) {
  * The times between the elections.
  * @param {Report} report @param {Outage[]} outages The newest first. @param {number} end
  */
-function leaderships({ status }, outages, end) {
+function leaderships({ status, contacts }, outages, end) {
   const elections = outages.filter((outage) => outage.kind === "election");
   const all = elections.map(({ leader, term, until_ms }, at) => {
     return { leader, term, from: until_ms ?? end, until: elections[at - 1]?.from_ms ?? end };
   });
   const oldest = elections.at(-1);
-  const before = oldest
-    ? { leader: oldest.previous_leader, term: oldest.previous_term, until: oldest.from_ms }
-    : { leader: status.leader, term: status.term, until: end };
-  return [...all, { ...before, from: -Infinity }];
+  if (oldest) {
+    const { previous_leader: leader, previous_term: term, from_ms: until } = oldest;
+    return [...all, { leader, term, from: -Infinity, until }];
+  }
+  const seconds = contacts.find((contact) => contact.id === status.leader)?.role_seconds ?? 0;
+  return [{ leader: status.leader, term: status.term, from: end - seconds * 1000, until: end }];
 }
 
 /** @param {Report} report @param {Outage[]} outages @param {number} begin @param {number} end */
