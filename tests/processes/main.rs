@@ -27,6 +27,7 @@ mod members;
 mod memory;
 mod monitoring;
 mod moving;
+mod moving_redis;
 mod original;
 mod own_machine;
 mod permissions;

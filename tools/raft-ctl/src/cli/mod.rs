@@ -40,7 +40,7 @@ pub(crate) use key_value::{
 };
 pub(crate) use lock::{ElectArgs, Holding, LockArgs};
 pub(crate) use members::{ChangeOptions, MembersCommand};
-pub(crate) use moving::{ExportArgs, ImportArgs};
+pub(crate) use moving::{ExportArgs, ExportFormat, ImportArgs};
 pub(crate) use offline::{
     DiffArgs, DirArgs, DumpArgs, LogCommand, MetaCommand, ShowArgs, TailArgs,
 };

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::{ArgGroup, Args};
+use clap::{ArgGroup, Args, ValueEnum};
 use raft_node::kv::Lifetime;
 
 use super::{KeysArgs, parse};
@@ -80,4 +80,13 @@ pub(crate) struct ExportArgs {
     /// Keep times to live: add expires_at_ms to the keys that expire
     #[arg(long)]
     pub(crate) ttl: bool,
+    /// json: lines for import; redis: commands for redis-cli --pipe, with times to live
+    #[arg(long, value_name = "FORMAT", default_value = "json", hide_possible_values = true)]
+    pub(crate) format: ExportFormat,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ExportFormat {
+    Json,
+    Redis,
 }

@@ -1,17 +1,17 @@
-//! `export`: print keys as the lines that `import` reads.
+//! `export`: print keys as the lines that `import` reads, or as commands for Redis.
 
 use bytes::Bytes;
 use raft_node::kv::MapKind;
-use raft_node::redis::typed_scan::{Detail, TypedRecord};
+use raft_node::redis::typed_scan::Detail;
 use serde_json::json;
 
 use super::reading::Reading;
 use super::scan::{RecordObject, scan_of};
-use crate::cli::ExportArgs;
+use crate::cli::{ExportArgs, ExportFormat};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::import;
+use crate::import::{self, redis::Pipe};
 use crate::output::{self, Blob, Output};
 use crate::progress::Progress;
 
@@ -27,17 +27,23 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
+    let mut pipe = (args.format == ExportFormat::Redis).then(Pipe::default);
+    if pipe.is_some() && out.is_terminal() {
+        return Err(CliError::usage("the commands for Redis aren't text for a terminal")
+            .hint("send them to a file, or to `redis-cli --pipe`"));
+    }
+    let has_ttl = args.ttl || pipe.is_some();
     let mut reading = Reading::new(context, scan_of(&args.keys)?, Detail::All);
     let mut progress = Progress::counting("exported", !out.is_terminal());
     let mut unfinished: Option<Unfinished> = None;
     let result = reading.each_page(|page, keys_read| {
         let keys: Vec<_> = page.answer.records.iter().map(|record| &record.key[..]).collect();
         let deadlines =
-            args.ttl.then(|| context.request(|it| import::deadlines(it, &keys))).transpose()?;
+            has_ttl.then(|| context.request(|it| import::deadlines(it, &keys))).transpose()?;
         for record in &page.answer.records {
             let collection = record.collection();
             let continued = unfinished.take_if(|_| collection.is_some_and(|it| it.offset > 0));
-            withdraw(unfinished.take(), out)?;
+            withdraw(unfinished.take(), pipe.as_mut(), out)?;
             let expires_at_ms = match (&deadlines, continued) {
                 (None, _) => None,
                 (_, Some(before)) => before.expires_at_ms,
@@ -49,7 +55,10 @@ pub(crate) fn run(
                 kind: it.kind,
                 expires_at_ms,
             });
-            print(record, expires_at_ms, out)?;
+            match &mut pipe {
+                Some(pipe) => out.raw(&pipe.record(record, expires_at_ms))?,
+                None => out.json(&RecordObject::new(record, true).expiring(expires_at_ms))?,
+            }
         }
         progress.set(keys_read);
         out.flush()
@@ -59,25 +68,24 @@ pub(crate) fn run(
         out.flush()?;
         return Err(stopped(&reading, error));
     }
-    withdraw(unfinished, out)?;
+    withdraw(unfinished, pipe.as_mut(), out)?;
     progress.finish(&format!("{} keys exported", output::count(reading.keys_read)));
     reading.note_moments();
     Ok(Exit::Done)
 }
 
-fn print(
-    record: &TypedRecord,
-    expires_at_ms: Option<i64>,
-    out: &mut Output,
-) -> Result<(), CliError> {
-    out.json(&RecordObject::new(record, true).expiring(expires_at_ms))
-}
-
 /// If a collection has changed while a node failed, its lines so far aren't all of it. An empty one makes
 /// `import` delete them again.
-fn withdraw(unfinished: Option<Unfinished>, out: &mut Output) -> Result<(), CliError> {
+fn withdraw(
+    unfinished: Option<Unfinished>,
+    pipe: Option<&mut Pipe>,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let Some(Unfinished { key, kind, .. }) = unfinished else { return Ok(()) };
-    out.json(&json!({ "key": Blob(&key), "type": kind.name(), "elements": [] }))
+    match pipe {
+        Some(pipe) => out.raw(&pipe.delete(&key)),
+        None => out.json(&json!({ "key": Blob(&key), "type": kind.name(), "elements": [] })),
+    }
 }
 
 /// Adds to the error how far the command got.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use raft_node::client::{Client, InspectedKey, KeyLife};
 use raft_node::etcd::session_name;
-use raft_node::kv::{MapKind, Scan};
+use raft_node::kv::{MAX_TIME_TO_LIVE, MapKind, Scan};
 use raft_node::model::{Index, LogTime};
 use raft_node::redis::elements::Element;
 use raft_node::redis::typed_scan::{Detail, Resume, TypedPage, TypedScan};
@@ -95,8 +95,11 @@ impl Content {
                 // The sum makes 0 of -0.
                 hash((member, score.map(|it| (it + 0.0).to_bits())))
             }
-            // The times of a consumer change whenever it reads.
-            (MapKind::Stream, [what, group, name, ..]) if what == "consumer" => hash((group, name)),
+            // Redis tells its replicas only some changes of consumers, times and counters.
+            (MapKind::Stream, [what, ..]) if what == "consumer" => 0,
+            (MapKind::Stream, [what, ..]) if what == "end" => hash(words.get(..2)),
+            (MapKind::Stream, [what, ..]) if what == "group" => hash(words.get(..3)),
+            (MapKind::Stream, [what, ..]) if what == "pending" => hash(words.get(..4)),
             _ => hash(words),
         });
         Content::Collection(kind, hashes.fold(before, u64::wrapping_add))
@@ -214,7 +217,8 @@ impl Comparison<'_> {
             (_, None) | (Life::Permanent, Some(KeyLife::Permanent)) => true,
             (Life::Lease(id), Some(KeyLife::WithSession(name))) => *name == session_name(id),
             (life, _) => life.left().zip(end_ms).is_some_and(|(left, end_ms)| {
-                (now_ms() + left.as_millis() as i64).abs_diff(end_ms) <= TOLERANCE_MS
+                let distance_ms = (now_ms() + left.as_millis() as i64).abs_diff(end_ms);
+                distance_ms <= TOLERANCE_MS || left == MAX_TIME_TO_LIVE
             }),
         };
         let is_expiring = expected.life.left().is_some_and(|left| left <= LAST_MOMENT);

@@ -14,6 +14,7 @@ mod moving;
 mod open;
 mod plain;
 mod probe;
+pub(crate) mod redis;
 mod remote;
 mod source;
 mod worker;

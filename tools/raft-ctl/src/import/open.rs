@@ -5,11 +5,11 @@ use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use super::etcd;
 use super::exports::{self, Export};
 use super::lines::{Lines, MAX_LINE_BYTES};
 use super::remote::{Remote, Store};
 use super::source::{Item, Sink, Source};
+use super::{etcd, redis};
 use crate::cli::ImportArgs;
 use crate::codes::Code;
 use crate::context::Context;
@@ -18,7 +18,8 @@ use crate::error::CliError;
 /// How many bytes of a file are read at once.
 pub(super) const READ_BYTES: usize = 256 << 10;
 
-const DUMP_MAGIC: &[u8] = b"REDIS";
+/// How many bytes tell a dump of Redis or Valkey.
+const MAGIC_BYTES: u64 = 7;
 
 pub(crate) enum Input {
     /// JSON lines that are imported as they arrive, and the size of their file.
@@ -39,7 +40,7 @@ pub(crate) fn open(args: &ImportArgs, context: &Context) -> Result<Input, CliErr
     refuse(args.prefix.is_some() && remote.store != Store::Etcd, NO_PREFIX)?;
     Ok(Input::Source(match remote.store {
         Store::Etcd => Box::new(etcd::Etcd::connect(remote, args, context)?),
-        Store::Redis => return Err(CliError::usage("Redis isn't supported")),
+        Store::Redis => redis::connect(remote, args.follow, context)?,
     }))
 }
 
@@ -81,7 +82,7 @@ fn open_file(args: &ImportArgs) -> Result<Input, CliError> {
     Ok(Input::Source(match format {
         Format::Lines => Box::new(LinesFile(Rereadable { file, name })),
         Format::Export => Box::new(Export::new(Rereadable { file, name }, args)),
-        Format::Dump => return Err(CliError::usage("dump.rdb isn't supported")),
+        Format::Dump => redis::open_file(file, name)?,
     }))
 }
 
@@ -96,8 +97,8 @@ fn recognize(from: &mut impl Read) -> io::Result<(Format, Vec<u8>)> {
         }
     }
     let mut magic = Vec::new();
-    from.take(DUMP_MAGIC.len() as u64).read_to_end(&mut magic)?;
-    if magic == DUMP_MAGIC {
+    from.take(MAGIC_BYTES).read_to_end(&mut magic)?;
+    if redis::is_dump(&magic) {
         return Ok((Format::Dump, magic));
     }
     let mut recorder = Recorder(from.take(MAX_LINE_BYTES as u64), magic.clone());

@@ -1,0 +1,228 @@
+//! Moving from a real Redis into a cluster, and back.
+
+mod data;
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use redis::{Connection, Value};
+use rustix::process::Signal;
+
+use self::data::{Writer, assert_same, content, write_large};
+use crate::bench::{Cluster, Process, Shape, assert_contains, run, tool, wait_until};
+use crate::gate::{Gate, ask};
+
+struct Redis {
+    _process: Process,
+    address: String,
+    client: Connection,
+}
+
+impl Redis {
+    /// It saves its dumps in the directory of the cluster.
+    fn start(cluster: &Cluster, options: &str) -> Redis {
+        let (host, port) = (cluster.address(1).0, cluster.another_port());
+        let mut command = Command::new("redis-server");
+        let usual = format!(
+            "--bind {host} --port {port} --protected-mode no --dbfilename {host}:{port}.rdb \
+             --repl-diskless-sync-delay 0 --stream-node-max-entries 4 {options}"
+        );
+        command.args(["--save", ""]).args(usual.split_whitespace());
+        let mut process = cluster.launch(command, "redis-server");
+        process.wait_for_output("Ready to accept");
+        let address = format!("{host}:{port}");
+        let client = redis::Client::open(format!("redis://{address}")).expect("it is a URL");
+        Redis { _process: process, address, client: client.get_connection().expect("it accepts") }
+    }
+
+    /// Sends commands that must succeed, and returns the last reply.
+    #[track_caller]
+    fn ask(&mut self, lines: &str) -> Value {
+        lines.split("; ").fold(Value::Nil, |_, line| ask(&mut self.client, line).expect(line))
+    }
+
+    fn fill(&mut self) {
+        Writer::new().write(&mut self.client, 300);
+        write_large(&mut self.client);
+    }
+
+    /// Starts to follow it, and waits until a write has arrived through the stream.
+    fn follow(&mut self, cluster: &Cluster, gate: &Gate, flags: &str) -> Process {
+        let mut import =
+            cluster.start_ctl(&format!("import --from redis://{} --follow{flags}", self.address));
+        import.wait_for_output("following:");
+        self.catch_up(gate, &mut import);
+        import
+    }
+
+    fn catch_up(&mut self, gate: &Gate, import: &mut Process) {
+        let (mark, mut gate) = (rand::random::<u64>(), gate.connect());
+        self.ask(&format!("SET mark {mark}"));
+        wait_until("the import to catch up", || {
+            assert!(import.runs());
+            ask(&mut gate, "GET mark") == Ok(Some(mark))
+        });
+    }
+}
+
+fn start(shape: &Shape) -> (Cluster, Gate) {
+    tool("raft-ctl");
+    let cluster = Cluster::elected(shape);
+    let gate = Gate::start(&cluster);
+    (cluster, gate)
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_dump_comes_in_and_goes_back_with_types_databases_and_times_to_live() {
+    let (cluster, gate) = start(&Shape::LONE);
+    let mut redis =
+        Redis::start(&cluster, "--enable-debug-command yes --maxmemory-policy allkeys-lfu");
+    redis.fill();
+    redis.ask("SAVE");
+    let expected = content(&mut redis.client);
+    cluster.ctl(&format!("import {}.rdb", redis.address));
+    assert_same(&expected, &content(&mut gate.connect()));
+
+    let commands = cluster.directory().join("commands");
+    let mut export = cluster.ctl_command("export --format redis");
+    run(export.stdout(File::create(&commands).unwrap())).expect(0);
+    let mut other = Redis::start(&cluster, "--enable-debug-command yes");
+    other.ask("SET large:list replaced");
+    let mut load = Command::new("redis-cli");
+    load.args(["-u", &format!("redis://{}", other.address), "--pipe"]);
+    assert_contains(&run(load.stdin(File::open(commands).unwrap())).expect(0), &["errors: 0,"]);
+    assert_same(&expected, &content(&mut other.client));
+    for line in ["DEBUG DIGEST", "XINFO GROUPS large:stream"] {
+        assert_eq!(redis.ask(line), other.ask(line));
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_redis_that_refuses_replicas_is_scanned_with_tls_and_a_login() {
+    let (cluster, gate) = start(&Shape::LONE);
+    let (host, port) = (cluster.address(1).0, cluster.another_port());
+    let made = rcgen::generate_simple_self_signed([host.to_string()]).unwrap();
+    fs::write(cluster.directory().join("redis.pem"), made.cert.pem()).unwrap();
+    fs::write(cluster.directory().join("redis.key"), made.signing_key.serialize_pem()).unwrap();
+    let tls = "--tls-cert-file redis.pem --tls-key-file redis.key --tls-auth-clients no";
+    let mut redis = Redis::start(&cluster, &format!("--tls-port {port} {tls}"));
+    redis.fill();
+    redis.ask("ACL SETUSER ann on >se@cret ~* +@read +info +select");
+    let import = |login: &str, rest: &str| {
+        cluster.try_ctl(&format!("import --from rediss://{login}@{host}:{port}{rest}"))
+    };
+    for (login, rest, why) in [
+        ("ann:se%40cret", "", "certificate"),
+        ("ann:secret", " --from-ca redis.pem", "WRONGPASS"),
+        ("ann:se%40cret", " --from-ca redis.pem --follow", "--follow needs the commands PSYNC"),
+    ] {
+        let ran = import(login, rest);
+        assert!(
+            ran.code != 0 && ran.errors.contains(why) && !ran.all().contains("cret"),
+            "{ran:?}"
+        );
+    }
+    let mut expected = content(&mut redis.client);
+    import("ann:se%40cret", "/15 --from-ca redis.pem").expect(0);
+    let all = expected.clone();
+    expected.retain(|(database, _), _| *database == 15);
+    assert_same(&expected, &content(&mut gate.connect()));
+    let ran = import("ann:se%40cret", " --from-ca redis.pem");
+    assert_contains(&ran.errors, &["its keys were read one by one"]);
+    ran.expect(0);
+    assert_same(&all, &content(&mut gate.connect()));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn what_the_cluster_cannot_take_is_named_before_anything_is_written() {
+    let (cluster, gate) = start(&Shape::LONE);
+    let mut redis = Redis::start(&cluster, "--databases 20 --repl-diskless-sync no");
+    let long_key = "k".repeat(5000);
+    redis.ask(&format!("SET good 1; SET {long_key} 1; SETRANGE long 2000000 x; PFADD visitors a"));
+    let library = "#!lua name=tools\nredis.register_function('f', function() end)";
+    redis::cmd("FUNCTION").arg("LOAD").arg(library).exec(&mut redis.client).unwrap();
+    let script = "for n = 1, 3000 do redis.call('rpush', 'late', n) end";
+    redis::cmd("EVAL").arg(script).arg(0).exec(&mut redis.client).unwrap();
+    redis::cmd("RPUSH").arg("late").arg(vec![7_u8; 17 << 20]).exec(&mut redis.client).unwrap();
+    redis.ask("SELECT 17; SET far 1");
+    let import = format!("import --from redis://{}", redis.address);
+    let ran = cluster.try_ctl(&import);
+    let named = ["\"kkkk", "\"long\"", "\"late\"", "name=tools", "no database 17", "PFADD"];
+    assert_contains(&ran.errors, &named);
+    ran.expect(6);
+    assert!(content(&mut gate.connect()).is_empty());
+    cluster.ctl(&format!("{import} --skip-unsupported"));
+    assert_eq!(ask(&mut gate.connect(), "KEYS *"), Ok(["good", "visitors"].map(String::from)));
+
+    let bus = cluster.another_port();
+    let shard = Redis::start(&cluster, &format!("--cluster-enabled yes --cluster-port {bus}"));
+    let ran = cluster.try_ctl(&format!("import --from redis://{}", shard.address));
+    assert_contains(&ran.errors, &["a node of a Redis Cluster"]);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn following_applies_each_write_once_through_killed_leaders_and_lost_links() {
+    let (mut cluster, gate) = start(&Shape::USUAL);
+    let mut redis = Redis::start(&cluster, "--repl-backlog-size 64mb");
+    redis.fill();
+    let mut import = cluster.start_ctl(&format!("import redis://{} --follow", redis.address));
+    let mut writer = Writer::new();
+    wait_until("the copy", || {
+        writer.write(&mut redis.client, 1);
+        !import.runs() || import.output().contains("following:")
+    });
+    redis.ask("SELECT 1; FLUSHDB; SELECT 0");
+    for _ in 0..2 {
+        redis.catch_up(&gate, &mut import);
+        let leader = cluster.wait_for_leader();
+        let mut counting = redis::pipe();
+        (0..5000).for_each(|_| _ = counting.incr("count", 1));
+        counting.exec(&mut redis.client).unwrap();
+        cluster.node(leader).kill();
+        writer.write(&mut redis.client, 100);
+        assert_eq!(redis.ask("CLIENT KILL TYPE replica"), Value::Int(1));
+        writer.write(&mut redis.client, 100);
+        cluster.start_node(leader);
+    }
+    // More than a call may change, and one that only Redis may let expire.
+    redis::cmd("SADD").arg("many").arg(Vec::from_iter(0..160_000)).exec(&mut redis.client).unwrap();
+    redis.ask("SINTERSTORE many many large:set; SET session 1 EX 3000; SET old 1 EX 2147483647");
+    redis.catch_up(&gate, &mut import);
+    assert!(ask::<u64>(&mut gate.connect(), "TTL session").unwrap() > 30_000_000);
+    writer.write(&mut redis.client, 100);
+    import.signal(Signal::INT);
+    import.ends_with(0, &["goes on without a gap"]);
+    assert_same(&content(&mut redis.client), &content(&mut gate.connect()));
+    assert_eq!(ask(&mut gate.connect(), "GET count"), Ok(10_000));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn following_ends_clearly_at_a_gap_or_an_unknown_command_and_can_be_repeated() {
+    let (cluster, gate) = start(&Shape::LONE);
+    let mut redis = Redis::start(&cluster, "--repl-backlog-size 16kb");
+    redis.ask("SET session 1 EX 3000; RPUSH queue old");
+    let mut import = redis.follow(&cluster, &gate, "");
+    redis.ask("SET last 1; PFADD visitors ann");
+    import.ends_with(1, &["\"PFADD\" \"visitors\" can't be applied"]);
+    assert_eq!(ask(&mut gate.connect(), "GET last"), Ok(1));
+    assert!(ask::<u64>(&mut gate.connect(), "TTL session").unwrap() < 3200);
+
+    redis.ask("DEL queue visitors");
+    let mut import = redis.follow(&cluster, &gate, " --replace --yes");
+    import.signal(Signal::STOP);
+    redis.ask("CLIENT KILL TYPE replica");
+    (0..100).for_each(|_| drop(redis.ask(&format!("SET filler {}", "x".repeat(10_000)))));
+    import.signal(Signal::CONT);
+    assert_ne!(import.wait(), 0);
+    assert_contains(&import.output(), &["repl-backlog-size", "--replace"]);
+
+    let mut import = redis.follow(&cluster, &gate, " --replace --yes");
+    redis.ask("RPUSH queue new");
+    import.shut_down();
+    assert_same(&content(&mut redis.client), &content(&mut gate.connect()));
+}

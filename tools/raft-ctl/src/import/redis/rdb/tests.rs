@@ -1,0 +1,120 @@
+use std::io::Cursor;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+
+/// What each version has saved after the commands of tests/dumps/commands.txt.
+const DUMPS: [&[u8]; 4] = [
+    include_bytes!("../../../../tests/dumps/redis-6.2.rdb"),
+    include_bytes!("../../../../tests/dumps/redis-7.4.rdb"),
+    include_bytes!("../../../../tests/dumps/redis-8.8.rdb"),
+    include_bytes!("../../../../tests/dumps/valkey-9.1.rdb"),
+];
+
+/// A line for each key, in order.
+fn lines(bytes: &[u8]) -> Result<Vec<String>> {
+    let (mut dump, mut lines) = (Dump::open(Cursor::new(bytes))?, Vec::new());
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(&"ab".repeat(40), "LONG");
+    loop {
+        let key = match dump.next()? {
+            Next::Key(key) => key,
+            Next::Other(what) => {
+                lines.push(what);
+                continue;
+            }
+            Next::End => break,
+        };
+        let mut elements = Vec::new();
+        let value = dump.value(&key, &mut |_, mut element| {
+            // The times of a consumer differ between the files.
+            element.truncate(if element[0] == "consumer" { 3 } else { usize::MAX });
+            elements.push(text(&element.join(&b' ')));
+            Ok(())
+        })?;
+        let value = match value {
+            Value::String(value) => text(&value),
+            Value::Collection => elements.join(", "),
+            Value::Unfit(why) => why,
+        };
+        let deadline = key.deadline_ms.map(|it| format!(" until {it}")).unwrap_or_default();
+        lines.push(format!("{}/{}{deadline}: {value}", key.database, text(&key.name)));
+    }
+    lines.sort();
+    Ok(lines)
+}
+
+fn without_checksum(body: &[u8]) -> Vec<u8> {
+    [body, &[0; 8]].concat()
+}
+
+#[test]
+fn the_dumps_of_all_versions_have_what_was_written() {
+    for (dump, is_old) in DUMPS.into_iter().zip([true, false, false, false]) {
+        let (read, end) = if is_old { (-1, "2 0-0") } else { (2, "3 2-0") };
+        let expiring = |plain| if is_old { plain } else { FIELDS_EXPIRE };
+        let numbers = "0, 12, 13, -1, 127, 128, -4096, 4096, -32769, 8388608, -2147483649";
+        let expected = [
+            "0/integers: -3, 70000",
+            "0/large: LONG value",
+            &format!("0/list: a, {numbers}, {}, z", "x".repeat(300)),
+            "0/members: LONG",
+            "0/number until 4102444800000: -70000",
+            "0/scores: a -inf, b 0.1, c 3",
+            "0/skiplist: LONG 1e+300",
+            "0/small: field 5",
+            &format!(
+                "0/stream: group group 2-0 {read}, pending group 2-0 ann 2000 1, consumer group ann, \
+                 pending group 1-5 ben 1000 7, consumer group ben, entry 1-5 a 1, \
+                 entry 3-0 b 3 c 4, end 3-0 {end}"
+            ),
+            "0/text: LONG",
+            &format!("3/expiring: {}", expiring("a 1")),
+            &format!("3/long-expiring: {}", expiring("LONG 1")),
+        ];
+        assert_eq!(lines(dump).unwrap(), expected);
+    }
+}
+
+#[test]
+fn modules_and_overlong_strings_are_named_and_skipped() {
+    let module = [&number(0x45e2_5238_df91_2c03)[..], b"\x02\x07\x05\x01x\x03abcd\0"].concat();
+    let long = [number(17 << 20), vec![0; 17 << 20]].concat();
+    let body = [b"REDIS0009\xf7", &module[..], b"\x07\x01j", &module, b"\0\x01k", &long, b"\xff"];
+    let expected = [
+        "0/j: its value belongs to the module ReJSON-RL",
+        "0/k: it holds a string of 17825792 bytes",
+        "data of the module ReJSON-RL",
+    ];
+    assert_eq!(lines(&without_checksum(&body.concat())).unwrap(), expected);
+}
+
+#[test]
+fn every_cut_and_every_changed_byte_is_noticed() {
+    let dump = DUMPS[1];
+    for at in 0..dump.len() {
+        let mut changed = dump.to_vec();
+        changed[at] ^= 4;
+        assert!(lines(&changed).is_err() && lines(&dump[..at]).is_err(), "{at}");
+    }
+}
+
+#[test]
+fn damage_behind_a_missing_checksum_gives_an_error_or_other_keys() {
+    let (mut random, mut errors) = (StdRng::seed_from_u64(1), 0);
+    for dump in DUMPS.iter().cycle().take(20_000) {
+        let mut body = dump[..dump.len() - 8].to_vec();
+        for _ in 0..random.random_range(1..4) {
+            let at = random.random_range(9..body.len());
+            match random.random_range(0..8) {
+                0 => drop(body.splice(at..=at, number(u64::MAX >> random.random_range(0..64)))),
+                1 => drop(body.remove(at)),
+                2 | 3 => body[at] ^= 1 << random.random_range(0..8),
+                _ => body[at] = random.random(),
+            }
+        }
+        errors += usize::from(lines(&without_checksum(&body)).is_err());
+    }
+    assert!((5000..19_000).contains(&errors), "{errors}");
+}
