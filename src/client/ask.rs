@@ -14,7 +14,8 @@ use crate::kv::{
 use crate::machine::own;
 use crate::model::{Configuration, Index, NodeId, SnapshotId};
 use crate::wire::{
-    Consistency, LogQuestion, NodeQuestion, ReplyBody, RequestBody, encode_read, encode_write,
+    Consistency, LogQuestion, MAX_CALLS_BYTES, NodeQuestion, ReplyBody, RequestBody, encode_read,
+    encode_write,
 };
 
 /// A request: a command, a query, or a question about the node itself.
@@ -90,7 +91,7 @@ impl Ask {
     /// A request that the leader executes an encoded batch of Redis commands.
     #[doc(hidden)]
     pub fn execute(session: Option<SessionPart<'_>>, batch: &[u8]) -> Result<Ask, Failure> {
-        let command = encode(|out| {
+        let command = encode_up_to(MAX_CALLS_BYTES, |out| {
             out.push(EXECUTE);
             SessionPart::encode(session.as_ref(), out);
             out.extend_from_slice(batch);
@@ -101,7 +102,7 @@ impl Ask {
     /// The same for a batch that changes nothing.
     #[doc(hidden)]
     pub fn execute_read(batch: &[u8], consistency: Consistency) -> Result<Ask, Failure> {
-        let query = encode(|out| {
+        let query = encode_up_to(MAX_CALLS_BYTES, |out| {
             out.push(EXECUTE);
             out.extend_from_slice(batch);
         })?;
@@ -445,11 +446,15 @@ fn check_machine(name: &str) -> Result<(), Failure> {
 
 /// Encodes a command or query, and refuses one that is longer than any node accepts.
 fn encode(encode: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<u8>, Failure> {
+    encode_up_to(MAX_COMMAND_BYTES, encode)
+}
+
+fn encode_up_to(max_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Result<Vec<u8>, Failure> {
     // Most requests fit, and need only this one allocation.
     let mut encoded = Vec::with_capacity(256);
     encode(&mut encoded);
     let bytes = encoded.len();
-    if bytes <= MAX_COMMAND_BYTES {
+    if bytes <= max_bytes {
         return Ok(encoded);
     }
     Err(Failure::refused(Reason::TooLarge { bytes }, Vec::new()))

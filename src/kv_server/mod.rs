@@ -38,7 +38,7 @@ use crate::node::driver::{
     Service, Usage, refusal_of,
 };
 use crate::redis::link::Update;
-use crate::wire::RequestBody;
+use crate::wire::{MAX_CALLS_BYTES, RequestBody};
 
 /// The key-value store, as the machine of a node.
 pub const STORE: MachineType = MachineType::new::<Store>();
@@ -128,8 +128,11 @@ impl Service for StoreService {
 
     fn check(&self, command: &[u8], limits: &Limits) -> Result<u32, Denied> {
         if executor::is_request(command) {
-            bounded("the command", command.len(), MAX_COMMAND_BYTES as u64).map_err(refusal_of)?;
-            let level = if executor::is_of_etcd(command) { etcd::LEVEL } else { MAPS_LEVEL };
+            let (level, max_bytes) = match executor::is_of_etcd(command) {
+                true => (etcd::LEVEL, MAX_COMMAND_BYTES),
+                false => (MAPS_LEVEL, MAX_CALLS_BYTES),
+            };
+            bounded("the command", command.len(), max_bytes as u64).map_err(refusal_of)?;
             return executor::session_of(command)
                 .map(|_| level)
                 .map_err(|it| refusal_of(it.into()));

@@ -92,7 +92,8 @@ kinds! {
         "The first entry of the cluster, to be stored."
     FoundingReply 0x11 "founding_reply" 1, 1 + bootstrap::MAX_BOOTSTRAP_BYTES,
         "The answer to founding."
-    Request 0x20 "request" 13, CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "A request of a client."
+    Request 0x20 "request" 13, CLIENT_FIELDS_BYTES + super::MAX_CALLS_BYTES,
+        "A request of a client."
     Reply 0x21 "reply" 9, CLIENT_FIELDS_BYTES + MAX_ENTRY_BYTES, "The answer to request."
     Goodbye 0x30 "goodbye" 2, 2 + super::MAX_TEXT_BYTES,
         "The last frame of a connection: why the sender closes it."

@@ -81,6 +81,15 @@ pub const PROTOCOL: VersionRange = VersionRange { lowest: 1, highest: 1 };
 /// heartbeat that is sent after it isn't delayed for long.
 pub const MAX_BULK_FRAME_BYTES: usize = 64 << 10;
 
+/// The longest request with a batch of Redis commands: the 16 MiB that a gate takes from a client, and a
+/// script. It may be longer than an entry, since the log gets only its effects.
+#[doc(hidden)]
+pub const MAX_CALLS_BYTES: usize = 17 << 20;
+
+/// The feature level from which on all nodes read such requests. Earlier ones close the connection.
+#[doc(hidden)]
+pub const LONG_CALLS_LEVEL: u32 = 9;
+
 /// The longest text in a refusal or goodbye, in bytes. Longer texts are cut before they are sent.
 pub const MAX_TEXT_BYTES: usize = 1024;
 

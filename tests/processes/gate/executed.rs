@@ -111,3 +111,25 @@ fn a_read_that_takes_longer_than_a_node_may_be_silent_runs_once() {
         read.is_ok() && runs() == before + 1
     });
 }
+
+#[test]
+fn the_arguments_of_a_script_may_be_longer_than_an_entry_but_not_what_it_writes() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let mut gate = Gate::start(&cluster);
+    gate.process.wait_for_output("cluster_serves");
+    let mut connection = gate.connect();
+    // Together just below the 16 MiB of a request.
+    let arguments = vec![vec![b'v'; (1 << 20) - 64]; 16];
+    let mut eval = |command: &str, script: &str| -> RedisResult<usize> {
+        redis::cmd(command).arg(script).arg(0).arg(&arguments).query(&mut connection)
+    };
+    // The gate learns the cluster's level within a second.
+    wait_until("a long read", || {
+        eval("EVAL_RO", "return #ARGV * #ARGV[16]") == Ok((16 << 20) - 1024)
+    });
+    assert_eq!(eval("EVAL", "return redis.call('APPEND', 'a', ARGV[16])"), Ok((1 << 20) - 64));
+    let refused = eval("EVAL", "for i = 1, 16 do redis.call('SET', 'k' .. i, ARGV[i]) end");
+    let refused = refused.unwrap_err().to_string();
+    assert!(refused.contains("nothing was done"), "{refused}");
+    assert_eq!(ask(&mut connection, "DBSIZE"), Ok(1));
+}

@@ -173,8 +173,8 @@ impl Server {
             self.read_clients(now);
             self.give_work(now);
             self.write_clients(now);
-            let io =
-                Io { registry: self.polls.main.registry(), dialer: &self.dialer, now: now.time };
+            let registry = self.polls.main.registry();
+            let io = Io { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
             self.links.write(&mut self.gate, &io);
         }
         farewell::hear_out(std::mem::take(&mut self.finished));
@@ -296,7 +296,8 @@ impl Server {
         now: Now,
         act: impl FnOnce(&mut Upstream, &Io<'_>) -> Option<Ended>,
     ) {
-        let io = Io { registry: self.polls.main.registry(), dialer: &self.dialer, now: now.time };
+        let registry = self.polls.main.registry();
+        let io = Io { registry, dialer: &self.dialer, cluster: &self.cluster, now: now.time };
         let upstream = self.upstreams.get_mut(number);
         upstream.revise(|batch| self.gate.withdraw_unwanted(batch));
         let ended = act(upstream, &io);

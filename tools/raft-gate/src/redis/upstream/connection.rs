@@ -9,11 +9,12 @@ use mio::{Interest, Registry, Token};
 use raft_node::client::rules::{Ask, Greeting, Numbering, Session};
 use raft_node::client::{Access, Dispatcher, Failure, Options, Reason, Refused, Seen};
 use raft_node::daemon;
-use raft_node::kv::Answer;
+use raft_node::kv::{Answer, MAX_COMMAND_BYTES};
 use raft_node::model::{Index, LogTime, Malformed, Time};
-use raft_node::wire::{Consistency, RefusalCode, ReplyBody};
+use raft_node::wire::{Consistency, LONG_CALLS_LEVEL, RefusalCode, ReplyBody};
 
 use super::dialer::{Dialed, Dialer};
+use crate::cluster::Cluster;
 use crate::redis::gate::{self, Batch, Work};
 
 /// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle
@@ -77,6 +78,7 @@ pub(super) enum Purpose {
 pub(crate) struct Io<'a> {
     pub(crate) registry: &'a Registry,
     pub(crate) dialer: &'a Dialer,
+    pub(crate) cluster: &'a Cluster,
     pub(crate) now: Time,
 }
 
@@ -160,7 +162,7 @@ impl Upstream {
             return;
         }
         if withdraw(batch) && self.is_submitted {
-            let ask = change(batch, &mut self.numbering).expect("it was longer before");
+            let ask = change(batch, &mut self.numbering, true).expect("it was longer before");
             self.dispatcher.replace(ask);
         }
     }
@@ -214,14 +216,15 @@ impl Upstream {
 
     /// Sends the work itself.
     fn begin_work(&mut self, io: &Io<'_>) -> Option<Ended> {
+        let may_be_long = io.cluster.has_level(LONG_CALLS_LEVEL);
         let ask = match self.work.as_ref().expect("it has work") {
             Work::Batch(batch) if self.kind == Kind::Reads => {
                 self.next_ping = Some(io.now + self.timeout / PINGS);
-                Ask::execute_read(&batch.calls.encode(), Consistency::Lease)
+                calls(batch, may_be_long).and_then(|it| Ask::execute_read(&it, Consistency::Lease))
             }
             Work::Batch(batch) => {
                 self.session_used = Some(io.now);
-                change(batch, &mut self.numbering)
+                change(batch, &mut self.numbering, may_be_long)
             }
             Work::Logins(logins) => Ok(Ask::known_users(&logins.query, Consistency::Lease)),
         };
@@ -335,11 +338,21 @@ impl Upstream {
 const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The request for a batch of changes, with the next number.
-fn change(batch: &Batch, numbering: &mut Numbering) -> Result<Ask, Failure> {
+fn change(batch: &Batch, numbering: &mut Numbering, may_be_long: bool) -> Result<Ask, Failure> {
     if batch.kind != gate::Kind::Direct {
-        return numbering.execute(&batch.calls.encode());
+        return numbering.execute(&calls(batch, may_be_long)?);
     }
     numbering.transact(&batch.transaction.transaction().map_err(|error| too_large(&error))?)
+}
+
+/// Encodes the calls of a batch. They may be longer than an entry only if all nodes read such requests.
+fn calls(batch: &Batch, may_be_long: bool) -> Result<Vec<u8>, Failure> {
+    let encoded = batch.calls.encode();
+    if may_be_long || encoded.len() <= MAX_COMMAND_BYTES {
+        return Ok(encoded);
+    }
+    let reason = Reason::TooLarge { bytes: encoded.len() };
+    Err(Failure::Refused(Box::new(Refused { reason, tried: Vec::new() })))
 }
 
 /// The failure of changes that no transaction can hold. Each step was checked when it was added, so they
