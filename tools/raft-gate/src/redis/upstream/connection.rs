@@ -266,7 +266,7 @@ impl Upstream {
                 self.begin_work(io)
             }
             (Purpose::AskNumber, Ok(ReplyBody::Answer { answer, log_time, .. })) => {
-                self.submit(self.number(&answer, log_time), Purpose::Work, io)
+                self.submit(self.number(&answer, log_time, io), Purpose::Work, io)
             }
             // Nothing of the work itself was sent.
             (Purpose::AskSession | Purpose::AskNumber | Purpose::OpenSession(_), Err(failure)) => {
@@ -297,7 +297,7 @@ impl Upstream {
 
     /// Gives a client's command the number that the client has chosen. `answer` says what the cluster
     /// remembers of the session.
-    fn number(&self, answer: &[u8], log_time: LogTime) -> Result<Ask, Failure> {
+    fn number(&self, answer: &[u8], log_time: LogTime, io: &Io<'_>) -> Result<Ask, Failure> {
         let Some(Work::Batch(batch @ Batch { once: Some((session, number)), .. })) = &self.work
         else {
             panic!("{:?} has no number", self.work)
@@ -310,7 +310,7 @@ impl Upstream {
         let seen = Seen { read_index, log_time, heard_ago, answer: state };
         let mut numbering = Numbering::default();
         numbering.number_next(session, *number, &seen)?;
-        change(batch, &mut numbering)
+        change(batch, &mut numbering, io.cluster.has_level(LONG_CALLS_LEVEL))
     }
 
     /// The failure of work that was never sent, because no session could be opened.
