@@ -37,7 +37,7 @@ const PREFIXES: &[&str] = &[
 ];
 
 /// Flags of programs that look like keys, such as `--client-id`.
-const NOT_KEYS: &[&str] = &["RAFT_CLIENT_ID"];
+const NOT_KEYS: &[&str] = &["RAFT_CLIENT_ID", "RAFT_NODE_NAMES"];
 
 /// A value that overrides the file.
 #[derive(Clone, Debug)]

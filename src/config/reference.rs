@@ -83,7 +83,7 @@ Flags override the environment, which overrides the file, which overrides the de
   `--data` (its `DataDirectory`). If a key is given several times, the last one counts.
 - Environment: `RAFT_`, then section and key in capitals, with `_` for each character that isn't a
   letter or digit: `RAFT_CLUSTER_ELECTIONTIMEOUT`, `RAFT_NODE_A_PORT`. A variable of this form that
-  names no key has no effect and causes a warning. `RAFT_CLIENT_ID` is no key: `raft-ctl` reads it.
+  names no key has no effect and causes a warning. `RAFT_CLIENT_ID` and `RAFT_NODE_NAMES` are no keys, but options.
 - Kubernetes and Docker links set variables for each service. For a service named `raft-node-a`, they
   look like keys of node A, such as `RAFT_NODE_A_PORT=tcp://10.96.0.7:3111`. Such variables are
   ignored, with one warning for each service.

@@ -116,7 +116,7 @@ pub(crate) struct Global {
     #[arg(
         long,
         value_name = "NAMES",
-        env = "RAFT_TLS_NODENAMES",
+        env = "RAFT_NODE_NAMES",
         long_help = "Say which name in a certificate is which node, as NodeNames in [Tls] does, for \
                      example DNS:raft-{node}.example.com."
     )]

@@ -38,7 +38,7 @@ pub(crate) struct Arguments {
 
     /// Say which name in a certificate is which node, for example DNS:raft-{node}.example.com
     /// [default: NodeNames in raft.ini]
-    #[arg(long, value_name = "NAMES", env = "RAFT_TLS_NODENAMES")]
+    #[arg(long, value_name = "NAMES", env = "RAFT_NODE_NAMES")]
     pub(crate) node_names: Option<String>,
 
     /// Prove with this certificate which user of the cluster the gate is [default: client.pem, if
