@@ -160,6 +160,11 @@ impl Ask {
         self.first_byte() == Some(&EXECUTE_ETCD)
     }
 
+    /// Whether a node that works on it may have nothing to say for long: it is large, or waits for changes.
+    pub(super) fn may_be_long(&self) -> bool {
+        self.is_of_etcd() || self.is_executed() && !self.has_effect()
+    }
+
     fn first_byte(&self) -> Option<&u8> {
         match (&self.0, self.body()) {
             (Kind::Change { command: bytes, .. } | Kind::Question { query: bytes, .. }, _) => {

@@ -1,5 +1,6 @@
 //! The blocking client: one request at a time, each with a deadline.
 
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use super::run::Run;
 use super::session::Numbering;
 use super::socket::Paced;
 use super::{AttemptResult, Done, Failure, Lost, Options, Reason, Seen, Setup};
+use crate::config::Address;
 use crate::kv::{Answer, Query};
 use crate::model::{Configuration, Index, Malformed, NodeId, SnapshotId, Term, Time};
 use crate::wire::{
@@ -24,6 +26,9 @@ use crate::wire::{
 /// A connection that was idle for longer is checked before something is sent on it.
 const FRESH: Duration = Duration::from_millis(100);
 
+/// How often a client that waits for a socket looks whether another node leads.
+const DIAL_GLANCE: Duration = Duration::from_millis(5);
+
 /// A blocking client of a cluster. It sends one request at a time.
 ///
 /// It finds the leader and follows it. Every call ends within [`Options::timeout`], in one of three
@@ -31,6 +36,9 @@ const FRESH: Duration = Duration::from_millis(100);
 /// whatever is safe to repeat: reads, changes in a session, and every request whose earlier
 /// attempts certainly had no effect. If there is no answer after a second, it logs which nodes it
 /// tries (crate `log`, level info).
+///
+/// While a call has had no answer for 100 ms, background threads ask the other endpoints who leads. So the
+/// client needn't wait for its timeout to leave a leader that has gone silent.
 ///
 /// ```
 /// # mod lone_node { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lone_node/mod.rs")); }
@@ -306,8 +314,25 @@ impl Client {
             self.receive(Duration::ZERO);
         }
         if let Some(dial) = self.dispatcher.advance(now) {
-            let deadline = self.clock.instant(dial.until.min(latest));
-            self.dispatcher.dialed(Paced::dial(&dial.address, deadline));
+            self.dial(dial.address, self.clock.instant(dial.until.min(latest)));
+        }
+    }
+
+    /// Opens a socket. A thread does that, so that a silent host doesn't keep the client from a new leader.
+    fn dial(&mut self, address: Address, deadline: Instant) {
+        let ((sender, dialed), to) = (mpsc::channel(), address.clone());
+        let dial = move || drop(sender.send(Paced::dial(&to, deadline)));
+        if self.options().fixed
+            || thread::Builder::new().name("connect".to_owned()).spawn(dial).is_err()
+        {
+            return self.dispatcher.dialed(Paced::dial(&address, deadline));
+        }
+        while self.dispatcher.is_connecting() {
+            match dialed.recv_timeout(DIAL_GLANCE) {
+                Ok(socket) => return self.dispatcher.dialed(socket),
+                Err(RecvTimeoutError::Timeout) => self.dispatcher.break_silence(self.clock.now()),
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
         }
     }
 

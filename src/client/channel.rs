@@ -58,6 +58,11 @@ impl Greeting {
         &self.access
     }
 
+    /// Whether nodes treat both clients alike.
+    pub(super) fn is_like(&self, other: &Greeting) -> bool {
+        self.cluster == other.cluster && self.access == other.access
+    }
+
     fn hello(&self, node: Option<NodeId>, authentication: Authentication) -> Hello {
         Hello {
             party: Party {

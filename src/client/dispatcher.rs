@@ -1,5 +1,7 @@
 //! The client's core: any number of requests over one connection that follows the leader. It opens no
-//! socket, never waits, and has neither clock nor randomness.
+//! socket, never waits, and has neither clock nor randomness. The threads of its lookout are apart from it.
+
+mod silence;
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -7,6 +9,7 @@ use std::mem::take;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use self::silence::{PING, Silence};
 use super::call::Next;
 use super::connection::{Broken, Connection, Lost, ReplyReader, Unopened};
 use super::run::{Judged, Retry, Run};
@@ -50,6 +53,7 @@ pub struct Dispatcher<S, T> {
     heard: Option<Time>,
     /// No request times out before this. It may be too early, which saves a search after each reply.
     timer: Option<Time>,
+    silence: Silence,
     pub(super) ended: VecDeque<(T, Result<ReplyBody, Failure>)>,
 }
 
@@ -118,6 +122,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         Dispatcher {
             finder: Finder::new(options.endpoints.clone(), options.fixed, seed),
             endpoint: options.endpoints[0].clone(),
+            silence: Silence::new(&options, &greeting),
             options,
             greeting,
             connection: None,
@@ -143,6 +148,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     pub fn set_access(&mut self, access: &Access) {
         self.disconnect();
         self.greeting = self.greeting.clone().with(access);
+        self.silence = Silence::new(&self.options, &self.greeting);
     }
 
     /// The node that it has asked last.
@@ -194,10 +200,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
-    /// Whether a request awaits its reply.
-    #[doc(hidden)]
-    pub const fn awaits_reply(&self) -> bool {
-        self.in_flight > 0
+    pub(super) const fn is_connecting(&self) -> bool {
+        matches!(self.stage, Stage::Connecting { .. })
     }
 
     /// Whether a request that hasn't ended may have taken effect.
@@ -227,12 +231,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// When to call [`Dispatcher::time_passed`].
     pub fn timer(&self) -> Option<Time> {
-        match self.stage {
-            Stage::Pausing { until } | Stage::Connecting { until } => {
-                Some(self.timer.map_or(until, |timer| timer.min(until)))
-            }
-            Stage::Searching | Stage::Sending => self.timer,
-        }
+        let stage = match self.stage {
+            Stage::Pausing { until } | Stage::Connecting { until } => Some(until),
+            Stage::Searching | Stage::Sending => None,
+        };
+        [stage, self.timer, self.silence.timer()].into_iter().flatten().min()
     }
 
     /// Whether only the socket or the timer can bring progress.
@@ -254,6 +257,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Like [`Dispatcher::send`], but leaves the requests in the output of the connection.
     pub(super) fn advance(&mut self, now: Time) -> Option<Dial> {
         self.heard.get_or_insert(now);
+        if !self.requests.is_empty() {
+            self.silence.begin(now);
+        }
         while self.in_flight < self.requests.len() {
             match self.stage {
                 Stage::Sending if self.is_usable() => self.gather(now),
@@ -267,9 +273,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Takes the socket of the last [`Dial`], and the address that it is connected to.
     pub fn dialed(&mut self, socket: io::Result<(S, IpAddr)>) {
-        if !matches!(self.stage, Stage::Connecting { .. }) {
+        if !self.is_connecting() {
             return;
         }
+        self.silence.is_pinged = false;
         let begun = socket.map_err(Unopened::Unreachable).and_then(|(socket, address)| {
             Ok(Connection::begin(&self.greeting, self.endpoint.node, socket, address)?)
         });
@@ -292,10 +299,18 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 Ok(None) => return,
                 Err(broken) => return self.close(broken),
             };
+            if id == PING {
+                (self.heard, self.silence.is_pinged) = (None, false);
+                self.silence.end();
+                continue;
+            }
             // Without an attempt that awaits it, the reply has come too late.
             let found = self.requests.binary_search_by_key(&id, |request| request.id).ok();
             let Some(at) = found.filter(|at| self.requests[*at].sent.is_some()) else { continue };
             self.heard = None;
+            if !matches!(body, ReplyBody::Refused { .. } | ReplyBody::Unknown { .. }) {
+                self.silence.end();
+            }
             let Some(body) = self.requests[at].complete(body) else { continue };
             let has_more_pages = matches!(body, ReplyBody::Part { .. });
             let judged = self.requests[at].run.replied(&mut self.finder, &self.endpoint, body);
@@ -317,6 +332,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             Stage::Pausing { until } if until <= now => self.stage = Stage::Searching,
             _ => {}
         }
+        self.break_silence(now);
         if self.timer.take_if(|timer| *timer <= now).is_none() {
             return;
         }
@@ -330,10 +346,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 self.wake_by(due);
                 at += 1;
             } else if sent.is_some() {
-                let judged = run.timed_out(&self.endpoint);
-                self.is_stalled = true;
-                self.finder.lost();
-                self.end_attempt(at, judged);
+                self.time_out(at);
             } else {
                 self.give_up(at);
             }
@@ -387,6 +400,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Goes to the next node, or pauses.
     fn search(&mut self, now: Time) -> Option<Dial> {
+        self.follow_others();
         // The request with the most time left sets the pace. After a long outage the oldest one is
         // always about to time out, and would allow no handshake to finish.
         let latest = self.requests.iter().max_by_key(|request| request.run.deadline)?;
@@ -433,6 +447,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         }
     }
 
+    fn time_out(&mut self, at: usize) {
+        let judged = self.requests[at].run.timed_out(&self.endpoint);
+        self.is_stalled = true;
+        self.finder.lost();
+        self.end_attempt(at, judged);
+    }
+
     fn end_attempt(&mut self, at: usize, judged: Judged) {
         (self.requests[at].sent, self.requests[at].parts) = (None, Vec::new());
         self.in_flight -= 1;
@@ -459,6 +480,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.ended.push_back((request.tag, result));
         if self.requests.is_empty() {
             (self.stage, self.retry, self.timer) = (Stage::Searching, None, None);
+            self.silence.end();
         }
     }
 

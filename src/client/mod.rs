@@ -55,6 +55,7 @@ mod history;
 mod inspection;
 mod keys;
 mod lock;
+mod lookout;
 mod options;
 mod outcome;
 mod pages;

@@ -143,13 +143,12 @@ impl Run {
     pub(super) fn connected(&mut self, now: Time) -> Option<Duration> {
         self.met = true;
         let left = Some(self.deadline.since(now)).filter(|left| !left.is_zero())?;
-        // A request that another node could answer doesn't wait for this one until the deadline.
-        let may_go_elsewhere = self.ask.is_repeatable() && !self.ask.takes_its_time();
-        Some(if may_go_elsewhere && !self.is_only {
-            left.min(patience(self.timeout))
-        } else {
-            left
-        })
+        Some(if self.may_go_elsewhere() { left.min(patience(self.timeout)) } else { left })
+    }
+
+    /// Whether another node could answer, so that an attempt needn't wait until the deadline.
+    pub(super) fn may_go_elsewhere(&self) -> bool {
+        self.ask.is_repeatable() && !self.ask.takes_its_time() && !self.is_only
     }
 
     /// When an attempt ends although its node isn't silent. A node refuses in time what has to wait, so

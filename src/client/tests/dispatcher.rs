@@ -36,7 +36,7 @@ fn a_request_that_is_about_to_time_out_does_not_cut_the_handshake_short() {
     dispatcher.time_passed(at(9000));
     assert!(matches!(dispatcher.take_ended(), Some(("status", Err(_)))));
     assert!(dispatcher.send(at(9000)).is_none() && dispatcher.take_ended().is_none());
-    assert_eq!(dispatcher.timer(), Some(at(9999)));
+    assert!(dispatcher.is_connecting());
 }
 
 #[test]

@@ -25,4 +25,5 @@ mod pipeline;
 #[cfg(feature = "serde")]
 mod proposals;
 mod sessions;
+mod silence;
 mod watching;

@@ -6,7 +6,7 @@ mod handshake;
 mod messages;
 mod page;
 mod round_trip;
-mod samples;
+pub(crate) mod samples;
 mod stream;
 
 use std::time::Duration;

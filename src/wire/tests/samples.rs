@@ -246,7 +246,7 @@ fn replies() -> Vec<(&'static str, ReplyBody)> {
     ]
 }
 
-pub(super) fn status() -> StatusReply {
+pub(crate) fn status() -> StatusReply {
     let offer = bootstrap_entry();
     let peer = PeerReport {
         member: member(2),

@@ -12,7 +12,7 @@ use super::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Headed, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use super::upstream::{Upstream, patiently};
+use super::upstream::Upstream;
 
 impl Call {
     /// Has a node execute a request, as a read if it is one, and else exactly once. The header of the
@@ -26,15 +26,15 @@ impl Call {
         let is_long = lists || request.txn.as_ref().is_some_and(has_ranges);
         let is_read = request.is_read();
         let client = if is_read && is_long { &upstream.bulk } else { &upstream.client };
-        let send = async || match is_read {
-            true => client.ask(Ask::etcd_read(request, Consistency::Linearizable)?).await,
+        let read = async || client.ask(Ask::etcd_read(request, Consistency::Linearizable)?).await;
+        let reply = match is_read {
+            true => read().await,
             false => {
                 upstream
                     .write(&|session: Option<SessionPart<'_>>| Ask::etcd_write(session, request))
                     .await
             }
         };
-        let reply = if is_long { Box::pin(patiently(client, send())).await } else { send().await };
         let answer = match reply.map_err(|failure| self.problem(failure))? {
             ReplyBody::Answer { answer, .. } => Answer::read(answer).ok_or_else(unreadable)?,
             // The change was made, which another error would deny.

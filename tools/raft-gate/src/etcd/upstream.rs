@@ -1,6 +1,5 @@
 //! The gate's clients of the cluster. All calls of a user share two connections and one session.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,7 +9,7 @@ use raft_node::client::{Access, Ask, AsyncClient, Failure, Options, Reason, Refu
 use raft_node::etcd::problem::{BUSY, Problem};
 use raft_node::kv::{GATE_SESSION_PREFIX, SessionPart};
 use raft_node::wire::ReplyBody;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::api::User;
 
@@ -27,9 +26,6 @@ const MAX_CALLS: usize = 16_384;
 /// A session that wasn't used for so long is opened again: the cluster evicts it when it was idle
 /// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
-
-/// How often a node that works on a long request is asked for a sign of life.
-const PING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Makes the request for a change, with its number in the session.
 pub(super) trait Numbered: Fn(Option<SessionPart<'_>>) -> Result<Ask, Failure> {}
@@ -213,23 +209,6 @@ impl Session {
         let _opening = self.opening.lock().await;
         if self.openings() == opening {
             self.fresh_until_s.store(0, Ordering::Release);
-        }
-    }
-}
-
-/// Waits for a request of this client that may take long for its size. The client gives up on a node that
-/// is silent, and waits for one that answers pings.
-pub(super) async fn patiently<T>(client: &AsyncClient, request: impl Future<Output = T>) -> T {
-    let mut request = pin!(request);
-    loop {
-        let ping = async {
-            sleep(PING_INTERVAL).await;
-            Box::pin(client.ask(Ask::ping())).await
-        };
-        tokio::select! {
-            biased;
-            result = &mut request => return result,
-            _ = ping => {}
         }
     }
 }

@@ -19,7 +19,6 @@ use super::{SharedFeed, lock};
 use crate::etcd::api::Call;
 use crate::etcd::failure::{RETRY_PAUSE, is_transient, unreadable};
 use crate::etcd::messages::{RangeRequest, RequestOp, ResponseHeader, TxnRequest};
-use crate::etcd::upstream::patiently;
 
 /// `QUIET_TICKS` of these are a minute.
 const TICK: Duration = Duration::from_secs(10);
@@ -103,7 +102,7 @@ async fn poll(
     request: &etcd::Poll,
 ) -> Result<Changes, Problem> {
     let client = client.get_or_try_init(|| call.own_client()).await?;
-    let reply = patiently(client, client.ask(Ask::poll(request))).await;
+    let reply = client.ask(Ask::poll(request)).await;
     let changes = match reply.map_err(|failure| call.problem(failure))? {
         ReplyBody::Answer { answer, .. } => Changes::decode(answer).ok(),
         _ => None,

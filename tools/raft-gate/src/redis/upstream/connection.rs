@@ -21,9 +21,6 @@ use crate::redis::gate::{self, Batch, Work};
 /// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
 
-/// A read that takes all of the timeout has so many pings. Three intervals are what a node may be silent for.
-const PINGS: u32 = 9;
-
 /// What an upstream connection carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
@@ -49,8 +46,6 @@ pub(crate) struct Upstream {
     work: Option<Work>,
     /// Whether the dispatcher has the work itself, not only what prepares it.
     is_submitted: bool,
-    /// When the node is next asked whether it still works on a read.
-    next_ping: Option<Time>,
     numbering: Numbering,
     /// What the names of the connection's sessions begin with.
     name: String,
@@ -70,8 +65,6 @@ pub(super) enum Purpose {
     /// It asks for what the cluster remembers of a session that a client uses.
     AskNumber,
     Work,
-    /// Its answer shows that the node isn't silent.
-    Ping,
 }
 
 /// What an upstream connection needs from the event loop.
@@ -116,7 +109,6 @@ impl Upstream {
             attempt: 0,
             work: None,
             is_submitted: false,
-            next_ping: None,
             numbering: Numbering::default(),
             name: format!("gate-{seed:016x}"),
             sessions: 0,
@@ -152,7 +144,7 @@ impl Upstream {
 
     /// When [`Upstream::time_passed`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.dispatcher.timer().into_iter().chain(self.next_ping).min()
+        self.dispatcher.timer()
     }
 
     /// Lets `withdraw` take calls out of the batch, unless that may have taken effect. It returns whether it has.
@@ -203,14 +195,6 @@ impl Upstream {
     /// The [deadline](Upstream::deadline) has come.
     pub(crate) fn time_passed(&mut self, io: &Io<'_>) -> Option<Ended> {
         self.dispatcher.time_passed(io.now);
-        // Otherwise a long read would count as lost, and begin anew until its time is over.
-        if self.next_ping.is_some_and(|time| time <= io.now) {
-            let interval = self.timeout / PINGS;
-            self.next_ping = Some(io.now + interval);
-            if self.dispatcher.awaits_reply() {
-                self.dispatcher.submit(Ask::ping(), Purpose::Ping, io.now, 2 * interval);
-            }
-        }
         self.advance(io)
     }
 
@@ -219,7 +203,6 @@ impl Upstream {
         let may_be_long = io.cluster.has_level(LONG_CALLS_LEVEL);
         let ask = match self.work.as_ref().expect("it has work") {
             Work::Batch(batch) if self.kind == Kind::Reads => {
-                self.next_ping = Some(io.now + self.timeout / PINGS);
                 calls(batch, may_be_long).and_then(|it| Ask::execute_read(&it, Consistency::Lease))
             }
             Work::Batch(batch) => {
@@ -254,8 +237,7 @@ impl Upstream {
             self.attempt += 1;
             io.dialer.dial(self.number, self.attempt, dial.address, dial.until.since(io.now));
         }
-        let mut ended = std::iter::from_fn(|| self.dispatcher.take_ended());
-        match ended.find(|(purpose, _)| !matches!(purpose, Purpose::Ping))? {
+        match self.dispatcher.take_ended()? {
             (Purpose::AskSession, Ok(ReplyBody::Answer { log_time, .. })) => {
                 let session = Session::new(&self.session_name(), log_time);
                 self.submit(session.open(), Purpose::OpenSession(session), io)
@@ -278,7 +260,6 @@ impl Upstream {
 
     fn end(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_>) -> Option<Ended> {
         let work = self.work.take()?;
-        self.next_ping = None;
         let is_own = !matches!(work, Work::Batch(Batch { once: Some(_), .. }));
         if let Err(failure) = &result
             && is_own

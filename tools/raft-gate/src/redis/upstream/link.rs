@@ -75,6 +75,9 @@ struct Open {
     /// How long the leader may be silent, and when it was heard last.
     patience: Duration,
     heard: Time,
+    /// After this silence the other nodes are asked who leads, and when that is done next.
+    quiet: Duration,
+    look_at: Time,
     /// When the update was sent that isn't answered yet.
     asked: Option<Time>,
 }
@@ -109,7 +112,7 @@ impl Links {
             _ if link.is_ready => Some(Time::ZERO),
             State::Closed => gate.needs_link(link.user).then_some(link.search_at),
             State::Searching => link.dispatcher.timer(),
-            State::Open(open) => Some(open.heard + open.patience),
+            State::Open(open) => Some(open.look_at.min(open.heard + open.patience)),
         };
         self.all.iter().filter_map(|(_, link)| deadline(link)).min()
     }
@@ -193,8 +196,15 @@ impl Link {
         let read =
             if is_ready || is_silent(open) { open.read(self.user, gate, now) } else { Some(false) };
         let is_stuck = open.asked.is_some_and(|asked| now.since(asked) >= UPDATE_TIMEOUT);
+        let is_superseded = open.look_at <= now && {
+            let pause = self.dispatcher.look_beyond(&open.connection, now.since(open.heard));
+            open.look_at = now + pause.unwrap_or_default();
+            pause.is_none()
+        };
         match read {
-            Some(has_more) if !is_silent(open) && !is_stuck => self.is_ready = has_more,
+            Some(has_more) if !is_silent(open) && !is_stuck && !is_superseded => {
+                self.is_ready = has_more
+            }
             _ => self.lose(gate),
         }
     }
@@ -205,9 +215,12 @@ impl Link {
         match (result, self.dispatcher.take_connection()) {
             (Ok(ReplyBody::Answer { answer, .. }), Some(connection)) => {
                 let milliseconds = answer.first_chunk().map_or(0, |it| u32::from_le_bytes(*it));
-                let patience = Duration::from_millis(milliseconds.into()).max(LEAST_PATIENCE);
-                self.state =
-                    State::Open(Box::new(Open { connection, patience, heard: now, asked: None }));
+                let allowed = Duration::from_millis(milliseconds.into());
+                // That is two election timeouts, in which the leader reports eight times.
+                let (patience, quiet) = (allowed.max(LEAST_PATIENCE), allowed / 4);
+                let (heard, look_at) = (now, now + quiet);
+                let open = Open { connection, patience, heard, quiet, look_at, asked: None };
+                self.state = State::Open(Box::new(open));
                 gate.link_opened(self.user);
             }
             (Ok(_), _) => {}
@@ -226,7 +239,7 @@ impl Open {
     fn read(&mut self, user: UserId, gate: &mut Gate, now: Time) -> Option<bool> {
         let (mut reader, began) = (ReplyReader::new(false), Instant::now());
         while let Some(reply) = reader.read(&mut self.connection).ok()? {
-            self.heard = now;
+            (self.heard, self.look_at) = (now, now + self.quiet);
             match reply.body {
                 ReplyBody::Events { through, events } => {
                     gate.notified(user, through, Notice::decode_all(&events).ok()?);

@@ -40,7 +40,7 @@ pub(crate) struct Pool {
     /// The user who had the last turn.
     last: UserId,
     /// The node that has answered the last change. If each connection looked for the leader by
-    /// itself, each would wait a second for a former one that is silent.
+    /// itself, each would wait for a former one that is silent.
     leader: Option<Endpoint>,
 }
 
