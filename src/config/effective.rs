@@ -23,7 +23,7 @@ pub(super) fn write(loaded: &Loaded) -> String {
         writer.line(&format!("Node{}", node.id), &node.label);
     }
     for node in &config.nodes {
-        let draft = NodeDraft::of(node, loaded.http(node.id));
+        let draft = NodeDraft::of(node, loaded.http(node.id), loaded.priority(node.id));
         writer.section(&format!("Node.{}", node.label), table::NODE, &draft);
     }
     writer.text

@@ -51,6 +51,7 @@ pub struct Loaded {
     pub(super) gate: Gate,
     /// The HTTP addresses of the nodes that have one.
     http: BTreeMap<NodeId, Address>,
+    priorities: BTreeMap<NodeId, u16>,
     /// The name of the file that was read.
     pub(super) file: String,
     pub(super) origins: Origins,
@@ -79,6 +80,12 @@ impl Loaded {
     #[must_use]
     pub fn http(&self, node: NodeId) -> Option<&Address> {
         self.http.get(&node)
+    }
+
+    /// The priority of a node as a leader.
+    #[must_use]
+    pub fn priority(&self, node: NodeId) -> u16 {
+        self.priorities.get(&node).copied().unwrap_or(0)
     }
 
     /// Whether the file, the environment or a flag gives this key, so that its value is no default.
@@ -157,6 +164,7 @@ pub fn parse<K: AsRef<OsStr>, V: AsRef<OsStr>>(
         origins: Origins::new(),
         literals: Vec::new(),
         http: BTreeMap::new(),
+        priorities: BTreeMap::new(),
         named: 0,
     };
     loader.run(overrides)
@@ -172,6 +180,7 @@ struct Loader<'a> {
     origins: Origins,
     literals: Vec<Literal>,
     http: BTreeMap<NodeId, Address>,
+    priorities: BTreeMap<NodeId, u16>,
     /// The number of nodes that `[Nodes]` lists, including those with mistakes.
     named: usize,
 }
@@ -221,8 +230,19 @@ impl Loader<'_> {
         check::check(&config, &tls.names, self.named, &self.origins, &mut self.report);
         let file = self.report.file().to_owned();
         let warnings = self.report.finish()?;
-        let Loader { literals, origins, http, .. } = self;
-        Ok(Loaded { config, warnings, literals, max_memory, tls, gate, http, file, origins })
+        let Loader { literals, origins, http, priorities, .. } = self;
+        Ok(Loaded {
+            config,
+            warnings,
+            literals,
+            max_memory,
+            tls,
+            gate,
+            http,
+            priorities,
+            file,
+            origins,
+        })
     }
 
     /// Stores the values that the file, the environment and the flags have for the keys of a
@@ -409,6 +429,7 @@ impl Loader<'_> {
             }
         }
         let http = draft.http.take();
+        self.priorities.insert(*id, u16::try_from(draft.priority).expect("its range is checked"));
         let node = Node {
             id: *id,
             label: label.clone(),

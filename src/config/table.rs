@@ -308,6 +308,7 @@ pub(super) struct NodeDraft {
     pub(super) data_directory: Option<PathBuf>,
     pub(super) listen: Option<Listen>,
     pub(super) http: Option<Address>,
+    pub(super) priority: u64,
 }
 
 impl NodeDraft {
@@ -321,10 +322,11 @@ impl NodeDraft {
             data_directory: None,
             listen: None,
             http: None,
+            priority: 0,
         }
     }
 
-    pub(super) fn of(node: &Node, http: Option<&Address>) -> NodeDraft {
+    pub(super) fn of(node: &Node, http: Option<&Address>, priority: u16) -> NodeDraft {
         NodeDraft {
             label: node.label.clone(),
             id: Some(node.id),
@@ -334,6 +336,7 @@ impl NodeDraft {
             data_directory: node.data_directory.clone(),
             listen: node.listen.clone(),
             http: http.cloned(),
+            priority: priority.into(),
         }
     }
 }
@@ -397,6 +400,14 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
         },
         doc: "A `learner` receives the log and doesn't vote. This counts only when the cluster \
               forms; afterwards the configuration in the log decides.",
+    },
+    Key {
+        name: "Priority",
+        default: Given("0"),
+        kind: Kind::Count(|node| &mut node.priority, 0..=1000),
+        doc: "Leadership moves to the voter with the highest priority, once that has kept up for 10 \
+              election timeouts: see [a preferred leader](running.md#a-preferred-leader). Any voter \
+              may still be elected. Each node uses only the value in its own section.",
     },
     Key {
         name: "DataDirectory",

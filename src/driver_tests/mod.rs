@@ -17,6 +17,7 @@ mod memory;
 mod own_machine;
 mod owners;
 mod permissions;
+mod preference;
 mod reads;
 mod room;
 mod scans;

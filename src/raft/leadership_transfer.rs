@@ -144,6 +144,10 @@ impl Raft {
         let interval = self.config.heartbeat_interval;
         let due = transfer.timeout_now_sent.is_none_or(|at| self.now >= at + interval);
         let progress = leading.peers.iter().find(|progress| progress.member == target);
+        // The writes in flight would have an unknown outcome. Without a chosen target, the leader must go.
+        if transfer.is_chosen && !transfer.step_down && self.commit < last {
+            return;
+        }
         // With a shorter log the target would lose the election.
         if due && progress.is_some_and(|progress| progress.matched == last) {
             transfer.timeout_now_sent = Some(self.now);

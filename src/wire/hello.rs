@@ -34,6 +34,9 @@ const MAX_MEMORY: u16 = 2;
 /// The tag of the field with the name of the sender's state machine.
 const MACHINE: u16 = 3;
 
+/// The tag of the field with the sender's priority as a leader.
+const PRIORITY: u16 = 4;
+
 /// The tagged fields that [`Party`] lacks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tags {
@@ -41,6 +44,8 @@ pub(crate) struct Tags {
     pub(crate) max_memory: Option<u64>,
     /// The sender's state machine; `None` for the key-value store.
     pub(crate) machine: Option<String>,
+    /// The sender's priority as a leader.
+    pub(crate) priority: u16,
 }
 
 const PEER: u8 = 1;
@@ -261,7 +266,7 @@ impl Hello {
     ///
     /// If the proof is longer than 4,096 bytes.
     pub fn encode_with(&self, max_memory: Option<u64>, out: &mut BytesMut) {
-        self.encode_tagged(&Tags { max_memory, machine: None }, out);
+        self.encode_tagged(&Tags { max_memory, ..Tags::default() }, out);
     }
 
     pub(crate) fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
@@ -299,7 +304,7 @@ impl HelloAnswer {
 
     /// Appends the answer of a node that may take so many bytes of memory.
     pub fn encode_with(&self, max_memory: Option<u64>, out: &mut BytesMut) {
-        self.encode_tagged(&Tags { max_memory, machine: None }, out);
+        self.encode_tagged(&Tags { max_memory, ..Tags::default() }, out);
     }
 
     pub(crate) fn encode_tagged(&self, tags: &Tags, out: &mut BytesMut) {
@@ -397,6 +402,11 @@ fn put_tagged(party: &Party, tags: &Tags, out: &mut BytesMut) {
         out.put_u16_le(1 + name.len() as u16);
         fields::put_short_text(name, out);
     }
+    if tags.priority > 0 {
+        out.put_u16_le(PRIORITY);
+        out.put_u16_le(2);
+        out.put_u16_le(tags.priority);
+    }
 }
 
 /// Reads the tagged fields.
@@ -408,6 +418,7 @@ fn take_tagged(party: &mut Party, reader: &mut ByteReader<'_>) -> Result<Tags, M
             RESTORES => party.restores = Some(SnapshotId::decode(&mut value)?),
             MAX_MEMORY => tags.max_memory = Some(value.u64("memory")?),
             MACHINE => tags.machine = Some(fields::short_text(&mut value, "state machine")?),
+            PRIORITY => tags.priority = value.u16("priority")?,
             _ => return Ok(()),
         }
         value.finish()

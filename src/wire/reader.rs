@@ -192,6 +192,12 @@ impl FrameReader {
         self.tags.max_memory
     }
 
+    /// The other side's priority as a leader; 0 if it has told none.
+    #[cfg(feature = "server")]
+    pub(crate) const fn priority(&self) -> u16 {
+        self.tags.priority
+    }
+
     /// The name of the other side's state machine, if it is a node that doesn't run the key-value store.
     #[must_use]
     pub fn machine(&self) -> Option<&str> {

@@ -132,6 +132,7 @@ Port = 1
 DataDirectory = /srv/two
 Listen = [::]:4000
 Http = [::]:8111
+Priority = 1000
 [Node.n-7_0.0]
 Host = 10.0.0.7
 Port = 3111
@@ -188,6 +189,7 @@ fn every_key_reaches_its_field() {
     assert_eq!(users, ["bob", "ann"]);
     assert_eq!(loaded.http(two), Some(&"[::]:8111".parse().unwrap()));
     assert_eq!(loaded.http(NodeId::new(10).unwrap()), None, "off unless it is given");
+    assert_eq!([two, NodeId::new(10).unwrap()].map(|id| loaded.priority(id)), [1000, 0]);
 }
 
 #[test]

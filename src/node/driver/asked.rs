@@ -8,6 +8,9 @@ use crate::raft::Token;
 /// The number of every transfer and membership change that the node itself asks for.
 pub(super) const OWN: u64 = 0;
 
+/// The number of a transfer to the preferred leader. Those of clients never get so high.
+pub(super) const PREFERRED: u64 = u64::MAX >> 2;
+
 /// What a token of the core stands for. The two lowest bits are the kind, the others the number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Asked {

@@ -1,7 +1,7 @@
 //! Leadership: what follows when this node loses it or finds another leader, and its transfer to
 //! another node.
 
-use super::asked::{OWN, Waiters};
+use super::asked::{OWN, PREFERRED, Waiters};
 use super::proposals::Waiter;
 use super::{Asked, Driver};
 use crate::model::{Index, Member, NodeId, Round, Term, Time};
@@ -102,6 +102,9 @@ impl Driver {
     pub(super) fn transfer_refused(&mut self, number: u64, reason: Refusal) {
         if number == OWN {
             return self.own_transfer_ended(Some(reason));
+        }
+        if number == PREFERRED {
+            return self.preferred_transfer_failed();
         }
         if let Some(waiter) = self.leadership.transfers.answered(number) {
             self.refuse(waiter.client, waiter.request, reason);

@@ -36,7 +36,7 @@ const MAX_DOUBLINGS: u32 = 7;
 pub(super) struct Memory {
     others: BTreeMap<Member, OtherMemory>,
     /// Whether a notice says that this node has no memory for more data.
-    reported_full: bool,
+    pub(super) reported_full: bool,
     /// The last key whose value was given another place, while that goes on.
     relocated: Option<Vec<u8>>,
     /// When it goes on again at the earliest.

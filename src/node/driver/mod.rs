@@ -33,6 +33,7 @@ mod notice;
 mod outputs;
 mod own_service;
 mod peers;
+mod preference;
 mod proposals;
 mod questions;
 mod reads;
@@ -66,6 +67,7 @@ use self::leadership::Leadership;
 use self::log::Log;
 use self::memory::Memory;
 use self::peers::Peers;
+use self::preference::Preference;
 use self::recent::Recent;
 use self::replica::{Applying, Replica};
 use self::requests::Requests;
@@ -125,6 +127,8 @@ pub enum DriverInput {
     PeerDisconnected(Member),
     /// The address at which a node was last reached has refused a connection.
     PortClosed(NodeId),
+    /// The priority of this node, or the one in another node's latest hello.
+    Priority { node: NodeId, priority: u16 },
     /// A client has connected.
     ClientConnected(ClientId),
     /// A client that has connected can read the answers up to this feature level. Without this
@@ -207,6 +211,7 @@ pub struct Driver {
     pause: Option<Pause>,
     raft: Raft,
     leadership: Leadership,
+    preference: Preference,
     peers: Peers,
     /// The end of the log.
     recent: Recent,
@@ -268,6 +273,7 @@ impl Driver {
             pause: None,
             raft: parts.raft,
             leadership: Leadership::default(),
+            preference: Preference::default(),
             peers: Peers::default(),
             recent: Recent::default(),
             log: Log::new(parts.max_batch_bytes),
@@ -306,6 +312,7 @@ impl Driver {
             }
             DriverInput::PeerDisconnected(peer) => {
                 self.forget_excess(peer);
+                self.note_unsteady(peer);
                 self.peers.disconnect(peer);
                 self.files.reads.drop_for_peer(peer);
                 self.peers.check_arrivals();
@@ -315,6 +322,7 @@ impl Driver {
                 self.core(Input::Disconnected(peer));
             }
             DriverInput::PortClosed(node) => self.core(Input::PortClosed(node)),
+            DriverInput::Priority { node, priority } => self.note_priority(node, priority),
             DriverInput::ClientConnected(client) => self.clients.connect(client),
             DriverInput::ClientSupports { client, level } => self.clients.supports(client, level),
             DriverInput::ClientIs { client, identity } => self.clients.identify(client, identity),

@@ -50,6 +50,7 @@ impl Driver {
         self.relocate_some();
         self.handle_arrivals();
         self.continue_stopping();
+        self.check_preference();
         if self.may_propose() {
             let (machine, raft) = (&*self.replica.machine, &self.raft);
             let snapshot = self.snapshots.schedule.is_due(raft.log_time());

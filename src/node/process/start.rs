@@ -39,6 +39,8 @@ pub struct Start {
     pub http: Option<Address>,
     /// The most memory that it may take, in bytes, if the configuration gives it.
     pub max_memory: Option<u64>,
+    /// Its priority as a leader.
+    pub priority: u16,
     /// How many nodes, with this one, share the memory of the machine if no limit is given.
     pub nodes_here: u64,
     /// The file of the configuration. It is read again after SIGHUP.
@@ -77,6 +79,7 @@ impl Start {
             tls: loaded.tls().clone(),
             http: loaded.http(me).cloned(),
             max_memory: loaded.max_memory(),
+            priority: loaded.priority(me),
             config: loaded.config,
             me,
             nodes_here: 1,
@@ -245,6 +248,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     addresses.into_iter().for_each(|address| server.journal.listening(address));
     server.note_descriptors(few_descriptors.as_deref());
     server.set_max_memory(memory::limit(start.max_memory, start.nodes_here));
+    server.set_priority(start.priority);
     if start.ignore_permissions {
         server.ignore_permissions();
     }

@@ -93,7 +93,8 @@ impl<O: Outside> Server<O> {
     /// What this node says in a hello or an answer beside its [`Party`].
     fn tags(&self, is_for_node: bool) -> Tags {
         let max_memory = self.memory.told().filter(|_| is_for_node);
-        Tags { max_memory, machine: self.machine.name.map(str::to_owned) }
+        let priority = if is_for_node { self.priority.told } else { 0 };
+        Tags { max_memory, machine: self.machine.name.map(str::to_owned), priority }
     }
 
     /// Refuses a node that runs another state machine.
@@ -305,7 +306,7 @@ impl<O: Outside> Server<O> {
         let (epoch, last) = (party.epoch, party.last);
         connection.stage = Stage::Node { member, is_called, relation, epoch, last };
         connection.supports = party.features.highest;
-        let max_memory = connection.reader.max_memory();
+        let (max_memory, priority) = (connection.reader.max_memory(), connection.reader.priority());
         self.journal.connected(member, connection.remote, is_called);
         self.encrypt_later(id);
         if relation == Relation::Bootstrapping {
@@ -319,6 +320,7 @@ impl<O: Outside> Server<O> {
             self.close_at(Level::Debug, old, REPLACED);
         }
         self.tell_driver(connected(member, link));
+        self.tell_driver(DriverInput::Priority { node: member.id, priority });
         self.campaign_if_founder();
     }
 

@@ -102,6 +102,7 @@ impl<O: Outside> Server<O> {
         }
         self.tell_certificate_warnings();
         self.tell_descriptors();
+        self.tell_own_priority();
         self.state.called_as_of = None;
         self.call_members();
         self.campaign_if_founder();

@@ -21,6 +21,7 @@ mod monitoring;
 mod not_formed;
 mod over_limit;
 mod phase;
+mod priority;
 mod questions;
 mod refusals;
 mod reload;
@@ -37,6 +38,7 @@ use bytes::BytesMut;
 
 use self::clocks::Clocks;
 use self::phase::{FormingNode, Phase};
+use self::priority::Priority;
 use self::refusals::Refusals;
 use self::tls::Tls;
 use super::bootstrap::{Begin, Forming, InitialMember, Plan};
@@ -112,6 +114,7 @@ pub struct Server<O: Outside> {
     /// Whether the limit of open files allows fewer clients than `MaxConnections`.
     has_few_descriptors: bool,
     memory: MemoryLimit,
+    priority: Priority,
     pub(super) state: LoopState<O::Stream>,
 }
 
@@ -226,6 +229,7 @@ impl<O: Outside> Server<O> {
             ignores_permissions: false,
             has_few_descriptors: false,
             memory: MemoryLimit::default(),
+            priority: Priority::default(),
             state: LoopState::new(),
             config,
             outside,
@@ -394,6 +398,7 @@ impl<O: Outside> Server<O> {
                 Due::Shutdown => return Err(Exit::Clean),
             }
         }
+        self.check_priority();
         while !self.phase.is_changing()
             && let Some(callee) = self.calls.due(self.now)
         {

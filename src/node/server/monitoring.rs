@@ -64,16 +64,24 @@ impl<O: Outside> Server<O> {
         }
     }
 
-    /// Tells the driver how much memory the node may take. The other nodes hear it with new calls, which
-    /// replace the connections to them.
+    /// Tells the driver and the other nodes how much memory the node may take.
     fn tell_memory(&mut self) {
+        self.repeat_hellos("the limit of the memory has changed");
+        let limits = self.limits();
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.driver.set_limits(limits);
+        }
+    }
+
+    /// Tells the other nodes of a change in the hello with new calls, which replace the connections to them.
+    pub(super) fn repeat_hellos(&mut self, reason: &str) {
         let mut outdated = Vec::new();
         for (id, connection) in &self.state.connections {
             match connection.stage {
                 Stage::Node { member, is_called: true, .. } => {
                     self.calls.again(Callee::Node(member.id), self.now);
                 }
-                // Its hello has the old limit.
+                // Its hello has the old value.
                 Stage::Calling(_) => outdated.push(*id),
                 // This node can't call that one, which calls again and gets a new answer.
                 Stage::Node { member, .. } if self.state.links.all_to(member).count() == 1 => {
@@ -83,11 +91,7 @@ impl<O: Outside> Server<O> {
             }
         }
         for id in outdated {
-            self.close_at(Level::Debug, id, "the limit of the memory has changed");
-        }
-        let limits = self.limits();
-        if let Phase::Serving(serving) = &mut self.phase {
-            serving.driver.set_limits(limits);
+            self.close_at(Level::Debug, id, reason);
         }
     }
 

@@ -140,3 +140,8 @@ fn batches_are_refused_until_all_nodes_are_upgraded() {
 fn a_leader_that_nobody_hears_has_its_latest_entries_replaced() {
     reaches(&[Fault::Interruptions], &[], &["replaces the end of its log"]);
 }
+
+#[test]
+fn leadership_moves_to_a_preferred_node() {
+    reaches(&[Fault::Priorities], &[Fault::Crashes], &["hands leadership to a preferred node"]);
+}

@@ -32,6 +32,8 @@ pub(crate) enum Heard {
     Changes,
     /// The node transfers leadership.
     TransfersLeadership,
+    /// It does so because of the other node's priority.
+    Prefers,
     /// The node sends or receives the leader's match indexes of the members.
     Matches { term: Term, commit: Index, matches: Vec<PeerMatch> },
 }

@@ -12,7 +12,7 @@ use super::{Fault, Phase, Scenario, World, journal};
 const ABSENCES: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
 /// The faults that last for a whole world, or have times of their own.
-const OTHERWISE_TIMED: [Fault; 12] = [
+const OTHERWISE_TIMED: [Fault; 13] = [
     Fault::Delays,
     Fault::DiskErrors,
     Fault::FullDisks,
@@ -25,6 +25,7 @@ const OTHERWISE_TIMED: [Fault; 12] = [
     Fault::Executions,
     Fault::Etcd,
     Fault::Drills,
+    Fault::Priorities,
 ];
 
 #[derive(Debug)]

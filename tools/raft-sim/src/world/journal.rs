@@ -94,6 +94,9 @@ impl Log for Writer {
             match (event, pairs.reason.as_deref()) {
                 ("connected", _) => page.heard.push(Heard::Admitted),
                 ("founding", _) => page.heard.push(Heard::Bootstraps),
+                ("transfer", Some(reason)) if reason.contains("higher priority") => {
+                    page.heard.extend([Heard::Prefers, Heard::TransfersLeadership]);
+                }
                 ("transfer", _) => page.heard.push(Heard::TransfersLeadership),
                 ("configuration", _) => page.heard.push(Heard::Changes),
                 ("snapshot_receiving", Some("begins")) => page.heard.push(Heard::Receives),

@@ -1,4 +1,4 @@
-//! Faults during a leadership transfer. A leader chooses a successor that has just kept up, so
+//! Faults and checks during a leadership transfer. A leader chooses a successor that has just kept up, so
 //! random faults hardly ever meet one that can't take over.
 
 use raft_node::storage::LogWork;
@@ -17,6 +17,23 @@ impl World {
             let until = self.now + self.faults.random.spread(election, 4 * election);
             self.cut(machine, usize::from(successor.id.number()) - 1, until);
         }
+    }
+
+    /// A leader transfers leadership to a node that it prefers. That must lead upwards, or it would never
+    /// end, and takes ten election timeouts of watching that node.
+    pub(super) fn check_preferred_transfer(&mut self, machine: usize) {
+        let host = &self.hosts[machine];
+        let Some(driver) = host.driver() else { return };
+        let Some(to) = driver.raft().status().transferring else { return };
+        let (from, to) = (host.number(), usize::from(to.id.number()) - 1);
+        let what = if self.scenario.priority_of(to) <= self.scenario.priority_of(from) {
+            "whose priority isn't higher"
+        } else if driver.status().role_for < 10 * host.config.cluster.election_timeout {
+            "which it hasn't seen steady"
+        } else {
+            return;
+        };
+        self.found(format!("node {} prefers node {}, {what}", from + 1, to + 1));
     }
 
     /// A node begins to write to its log. If there was nothing to write for a while, it has kept up

@@ -72,7 +72,9 @@ impl World {
             files: None,
             job: None,
         };
-        let server = Server::new(surroundings, host.config.clone(), host.id, &store, &host.begin);
+        let mut server =
+            Server::new(surroundings, host.config.clone(), host.id, &store, &host.begin);
+        server.set_priority(self.scenario.priority_of(host.number()));
         host.server = Some(Box::new(server));
         host.process.store = Some(store);
         host.disk_until = at;
@@ -368,6 +370,9 @@ impl World {
         }
         if heard.contains(&Heard::Changes) && self.seen[machine].leads.is_some() {
             self.trouble(machine);
+        }
+        if heard.contains(&Heard::Prefers) {
+            self.check_preferred_transfer(machine);
         }
         if heard.contains(&Heard::TransfersLeadership) {
             self.transfers_leadership(machine);

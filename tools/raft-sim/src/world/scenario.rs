@@ -81,6 +81,8 @@ pub enum Fault {
     /// The leader of a healthy cluster fails, or only seems to, and the time until the next one
     /// commits is checked. Such a world has no other faults.
     Drills,
+    /// Nodes have priorities, so leadership moves to the preferred ones.
+    Priorities,
 }
 
 impl Fault {
@@ -107,7 +109,7 @@ impl Fault {
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
             Fault::Drills => 40,
-            Fault::Etcd => 300,
+            Fault::Etcd | Fault::Priorities => 300,
             Fault::Interruptions | Fault::Executions => 400,
             _ => 500,
         }
@@ -329,6 +331,12 @@ impl Scenario {
         self.lease_reads && (random.permille(850) || self.has(Fault::Drills))
     }
 
+    /// The priority of a node, counted from 0. Some are equal.
+    pub(crate) fn priority_of(&self, number: usize) -> u16 {
+        let drawn = Random::stream(self.seed, &format!("priority {number}")).between(0, 3);
+        if self.has(Fault::Priorities) { drawn as u16 } else { 0 }
+    }
+
     /// The highest feature level that a machine's program supports at first.
     pub(crate) fn feature_level_of(&self, machine: usize) -> u32 {
         let newest = u64::from(FEATURE_LEVEL);
@@ -377,7 +385,13 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
     let is_short =
         lags.permille(300) || has_interruptions && Random::stream(seed, "short").permille(300);
     if is_short {
-        let staying = [Fault::Upgrades, Fault::Interruptions, Fault::Executions, Fault::Etcd];
+        let staying = [
+            Fault::Upgrades,
+            Fault::Interruptions,
+            Fault::Executions,
+            Fault::Etcd,
+            Fault::Priorities,
+        ];
         faults.retain(|fault| staying.contains(fault) || lags.permille(500));
     }
     faults.retain(allowed);

@@ -178,6 +178,13 @@ impl Change<'_> {
                      transfer-leader` does"
                 ),
             ),
+            "the other node has a higher priority" => (
+                "preferred",
+                format!(
+                    "node {leader} transferred leadership to node {to}, which has a higher Priority \
+                     in raft.ini"
+                ),
+            ),
             STOPS => ("stopped", format!("{who} was told to stop")),
             REMOVED => ("removed", format!("{who} was removed from the cluster's voters")),
             STALLED => match self.timeline.disk_trouble(leader, Span { from: begun, to: begun }) {

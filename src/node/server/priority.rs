@@ -1,0 +1,46 @@
+//! The priority that this node tells the others in its handshakes.
+
+use std::time::Duration;
+
+use super::Server;
+use crate::model::Time;
+use crate::node::driver::{Driver, DriverInput};
+use crate::node::outside::Outside;
+
+/// The least time between two changes, each of which replaces the connections.
+const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Priority {
+    configured: u16,
+    /// What the others are told: 0 while this node is unfit to lead.
+    pub(super) told: u16,
+    next_change: Time,
+}
+
+impl<O: Outside> Server<O> {
+    /// Sets the `Priority` of this node's section in raft.ini.
+    pub fn set_priority(&mut self, priority: u16) {
+        self.priority.configured = priority;
+        if self.state.connections.is_empty() {
+            self.priority.told = priority;
+        }
+        self.tell_own_priority();
+    }
+
+    pub(super) fn tell_own_priority(&mut self) {
+        let (node, priority) = (self.me, self.priority.configured);
+        self.tell_driver(DriverInput::Priority { node, priority });
+    }
+
+    /// Tells the other nodes if the priority has changed, or whether this node is fit to lead.
+    pub(super) fn check_priority(&mut self) {
+        let Priority { configured, told, next_change } = self.priority;
+        let is_fit = self.driver().is_none_or(Driver::is_fit_to_lead);
+        let due = if is_fit { configured } else { 0 };
+        if due != told && next_change <= self.now {
+            (self.priority.told, self.priority.next_change) = (due, self.now + CHANGE_INTERVAL);
+            self.repeat_hellos("the priority has changed");
+        }
+    }
+}
