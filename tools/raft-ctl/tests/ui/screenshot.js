@@ -8,7 +8,7 @@ const cluster = new Cluster(programs, "127.0.0.1");
 const browser = await startBrowser();
 try {
   const leader = await cluster.leader();
-  const page = await browser.newPage({ viewport: { width: 1200, height: 868 } });
+  const page = await browser.newPage({ viewport: { width: 1200, height: 1000 } });
   cluster.launch(
     "raft-ctl",
     "bench mixed --clients 8 --keys 1000 --rate 2000 --seconds 60".split(" "),
@@ -22,7 +22,9 @@ try {
   await sleep(9000);
   await page.goto(link.href);
   await sleep(2500);
-  await page.screenshot({ path });
+  const last = await page.locator("#outages li").first().boundingBox();
+  const clip = { x: 0, y: 0, width: 1200, height: last ? last.y + last.height : 1000 };
+  await page.screenshot({ path, clip });
 } finally {
   await browser.close();
   await cluster.close();
