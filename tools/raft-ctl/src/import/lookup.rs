@@ -12,12 +12,15 @@ use super::source::now_ms;
 /// The most keys of a lookup. The request fits even if all have the greatest length.
 pub(super) const MAX_KEYS: usize = 256;
 
+/// Each key that was asked for, if it exists.
+type Found = Seen<Vec<Option<InspectedKey>>>;
+
 /// Also returns the timeout of a session that has none of its own.
 pub(super) fn keys<'a>(
     client: &mut Client,
     keys: impl Iterator<Item = &'a [u8]>,
     keys_only: bool,
-) -> Result<(Seen<Vec<Option<InspectedKey>>>, Duration), Failure> {
+) -> Result<(Found, Duration), Failure> {
     let keys: Vec<_> = keys.map(KeyRange::key).collect();
     let ranges = keys.iter().map(|it| RangeQuery { keys_only, ..query(it) }).collect();
     let Seen { read_index, log_time, heard_ago, answer } =

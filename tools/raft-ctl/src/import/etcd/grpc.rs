@@ -70,9 +70,10 @@ impl Client {
                 why,
                 "check the address, and whether etcd needs etcds://, --from-ca or --from-cert",
             ),
-            Problem::Refused(why) if why.contains("compacted") => {
-                (why, "turn off etcd's compaction during the move, and run the import again")
-            }
+            Problem::Refused(why) if why.contains("compacted") => (
+                why,
+                "turn off etcd's compaction during the move, and run the import again with --replace",
+            ),
             Problem::Refused(why) => {
                 (why, "USER@ in the URL and RAFT_FROM_PASSWORD log in; --prefix reads fewer keys")
             }

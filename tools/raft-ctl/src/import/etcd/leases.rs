@@ -2,6 +2,7 @@
 //! decides when they end: in the cluster they are *held*, with a time that won't pass.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -49,8 +50,8 @@ impl Leases {
         if id == 0 {
             return Ok(Life::Permanent);
         }
-        if !self.all.contains_key(&id) {
-            self.all.insert(id, ask(id, etcd)?);
+        if let Entry::Vacant(entry) = self.all.entry(id) {
+            entry.insert(ask(id, etcd)?);
         }
         Ok(if self.all[&id].is_some() { Life::Lease(id) } else { Life::Until(0) })
     }
