@@ -126,7 +126,12 @@ impl Cluster {
         let (index, members) = raft.configuration();
         // A follower that lags may not know yet what is committed.
         let committed = self.committed();
-        if index > seen.configuration && seen.configuration > committed {
+        // The last configuration may have been cut off in the same turn.
+        let is_kept = || {
+            let before = raft.configuration_as_of(index.previous());
+            before.is_none_or(|(at, _)| at >= seen.configuration)
+        };
+        if index > seen.configuration && seen.configuration > committed && is_kept() {
             return Err(format!(
                 "two configurations that aren't committed: {} and {index}, commit {committed}",
                 seen.configuration
