@@ -73,7 +73,7 @@ fn start(shape: &Shape) -> (Cluster, Gate) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis-server and redis-cli"]
 fn a_dump_comes_in_and_goes_back_with_types_databases_and_times_to_live() {
     let (cluster, gate) = start(&Shape::LONE);
     let mut redis =
@@ -194,7 +194,7 @@ fn following_applies_each_write_once_through_killed_leaders_and_lost_links() {
     redis.catch_up(&gate, &mut import);
     assert!(ask::<u64>(&mut gate.connect(), "TTL session").unwrap() > 30_000_000);
     writer.write(&mut redis.client, 100);
-    import.signal(Signal::INT);
+    import.signal(Signal::TERM);
     import.ends_with(0, &["goes on without a gap"]);
     assert_same(&content(&mut redis.client), &content(&mut gate.connect()));
     assert_eq!(ask(&mut gate.connect(), "GET count"), Ok(10_000));
