@@ -75,6 +75,15 @@ fn reads_are_answered_long_before_the_keys_are_deleted() {
 }
 
 #[test]
+fn a_leap_over_hidden_keys_stays_in_its_database() {
+    let (mut cluster, node) = expired(Shape::lone(), 20_000);
+    call(&mut cluster, node, write("SET y v, MOVE y 1"));
+    let keys = call(&mut cluster, node, execution::read("KEYS *"));
+    assert_eq!(keys, Reply::Array(vec![Reply::bulk("z")]));
+    assert!(stored(&cluster, node) > 10_000, "they were hidden all the time");
+}
+
+#[test]
 fn a_scan_that_passes_many_hidden_keys_leaves_the_event_loop_free() {
     let (mut cluster, node) = expired(Shape::lone(), KEYS);
     // With so many keys that expire later, a scan can't leap.

@@ -277,7 +277,7 @@ impl Hub {
             self.links.entry(id.0).and_modify(|link| link.is_silent = true);
             return self.waiters.forget(id);
         }
-        let (woken, steps) = self.waiters.wake_next(&context.state.0.machine, context.now);
+        let (woken, steps) = self.waiters.wake_next(context.state, context.now);
         if let Some((client, ticket)) = woken {
             let link = self.links.get(&client);
             link.inspect(|link| link.notify(client, &Notice::Wake(ticket), context.clients));

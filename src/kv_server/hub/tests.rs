@@ -167,6 +167,20 @@ fn message(channel: &'static str, message: impl Into<Bytes>) -> Notice {
 }
 
 #[test]
+fn a_list_that_has_expired_wakes_nobody_while_it_waits_for_its_deletion() {
+    let mut leader = Leader::with_links();
+    leader.set("list", MapKind::List, &["a"]);
+    let (keys, end) =
+        ((0..5000).map(|number| number.to_string()), Effect::SetEnd(Some(LogTime(1))));
+    let keys = Vec::from_iter(keys);
+    let effects = keys.iter().flat_map(|key| [(&key[..], Effect::Put(b"")), (key, end)]);
+    leader.execute(&Vec::from_iter(effects.chain([("list", end)])));
+    assert!(leader.machine.get(b"list").is_some());
+    leader.change(A, [pop(1)]);
+    assert_eq!(leader.notices(A), []);
+}
+
+#[test]
 fn the_earliest_tickets_of_all_links_are_woken_one_for_each_element() {
     let mut leader = Leader::with_links();
     leader.change(A, [pop(3), pop(2)]);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::kv::{MapKind, Store, Typed};
+use crate::kv::{MapKind, State, Typed};
 use crate::model::{Index, Time};
 use crate::node::driver::ClientId;
 use crate::redis::Counts;
@@ -132,9 +132,11 @@ impl Waiters {
     }
 
     /// Looks at the next key that has changed. Returns a waiter to wake, if it has one, and the work done.
-    pub(super) fn wake_next(&mut self, store: &Store, now: Time) -> (Option<WaiterId>, usize) {
+    pub(super) fn wake_next(&mut self, state: &State, now: Time) -> (Option<WaiterId>, usize) {
         let Some(key) = self.changed.pop_front() else { return (None, 1) };
-        let found = self.queues.get(&key).and_then(|queue| queue.next(store.typed(&key)));
+        let living = state.living();
+        let value = || living.store.typed(&key).filter(|_| !living.hides(&key));
+        let found = self.queues.get(&key).and_then(|queue| queue.next(value()));
         let Some((awaited, _, ticket, link)) = found else {
             self.edit(&key, |queue| queue.is_changed = false);
             return (None, 1);

@@ -93,7 +93,10 @@ impl Area {
         let ranks = self.ranks(keys, name)?;
         keys.spend(keys.living().most_hidden(&self.keys))?;
         let all = keys.living().from(keys.store().nth(ranks.start).unwrap_or_default());
-        Ok(all.take(ranks.len()).filter_map(|(key, item)| item.and(Some(key))))
+        // The walk may leap over hidden keys, so counting them wouldn't find the end.
+        let range = self.keys.clone();
+        let all = all.take(ranks.len()).take_while(move |(key, _)| range.contains(key));
+        Ok(all.filter_map(|(key, item)| item.and(Some(key))))
     }
 
     /// How many of its keys aren't hidden.
