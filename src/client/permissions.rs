@@ -6,7 +6,7 @@ use super::{Client, Done, Failure, Reason, Seen};
 use crate::kv::{
     KnownUsers, PermissionChange, PermissionRefusal, Permissions, TokenHash, UserQuery,
 };
-use crate::wire::{NOT_A_USER, PERMISSION_DENIED, RefusalCode};
+use crate::wire::{Intent, NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RefusalCode};
 
 impl Client {
     /// Reads the users and roles. This needs a user with `admin`, if permissions are in force.
@@ -38,6 +38,25 @@ impl Client {
             let known = KnownUsers::decode_answer(answer)?;
             if known.owners.len() == tokens.len() { Ok(known) } else { Err(UNEXPECTED) }
         })
+    }
+
+    /// Fails as a request with this intent would for lack of a permission, but does nothing and causes no
+    /// event. While permissions are on, that needs a node of version 0.8.
+    #[doc(hidden)]
+    pub fn check_permission(&mut self, intent: Intent) -> Result<(), Failure> {
+        // After this read, the node has applied all changes of users and roles.
+        if !self.known_users(&[])?.answer.is_enabled {
+            return Ok(());
+        }
+        let refusal = self.ask_node(&NodeQuestion::Permits(intent))?;
+        if refusal.is_empty() {
+            return Ok(());
+        }
+        let (code, text) = (
+            RefusalCode::Unsupported,
+            String::from_utf8_lossy(&refusal).replace(char::is_control, "?"),
+        );
+        Err(Failure::refused(Reason::Node { code, text }, Vec::new()))
     }
 
     /// Changes the users and roles. The answer says whether the cluster has refused that. After an

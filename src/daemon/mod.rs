@@ -2,6 +2,7 @@
 //! the log, the exit codes, the service manager, the limit of open files, and the protection of
 //! keys.
 
+mod audit;
 mod descriptors;
 pub mod exit;
 mod filter;
@@ -22,6 +23,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
+pub(crate) use audit::log_action;
+pub use audit::{Throttle, log_incident};
 pub use descriptors::{bound_clients, raise_file_limit};
 pub use filter::Filter;
 pub use levels::log_levels;

@@ -4,7 +4,7 @@ use super::cluster::{CLIENT, Cluster, Shape, member};
 use super::permissions::{changed, encoded, put, read, token, users, watch, write};
 use super::snapshots::{installs, often};
 use crate::kv::{
-    KeyRange, KnownUsers, Operation, PERMISSIONS_LEVEL, PermissionChange, Query, Scan, TokenHash,
+    FEATURE_LEVEL, KeyRange, KnownUsers, Operation, PermissionChange, Query, Scan, TokenHash,
     UserQuery,
 };
 use crate::model::{Index, LogId};
@@ -27,7 +27,7 @@ pub(super) fn cluster(shape: Shape) -> (Cluster, u16) {
 /// A cluster with the same users, in which permissions aren't in force.
 fn with_users(shape: Shape) -> (Cluster, u16) {
     let (mut cluster, leader) = Cluster::elected(shape);
-    cluster.until("users are supported", |it| it.feature_level(leader) >= PERMISSIONS_LEVEL);
+    cluster.until("users are supported", |it| it.feature_level(leader) == FEATURE_LEVEL);
     for change in users() {
         assert_eq!(ask(&mut cluster, CLIENT, leader, changed(&change)), "done");
     }
@@ -104,7 +104,7 @@ fn a_client_may_ask_which_user_it_is_whatever_it_may_do() {
 }
 
 #[test]
-fn only_an_admin_may_ask_a_node_about_itself() {
+fn not_every_user_may_ask_a_node_about_itself() {
     let (mut cluster, leader) = cluster(Shape::default());
     let query = encoded(|out| NodeQuestion::Clients.encode(out));
     let asked = || RequestBody::Read { consistency: Consistency::Stale, query: query.clone() };

@@ -4,14 +4,14 @@ use bytes::{Bytes, BytesMut};
 
 use crate::kv::{
     Action, Command, Condition, Inspection, KeyRange, Lifetime, Lookup, Machine, Operation,
-    PermissionChange, Permissions, Query, RangeQuery, Right, Role, Scan, SessionId, SessionPart,
-    TokenHash, TransactionBuilder, UserQuery,
+    PermissionChange, Permissions, Privilege, Query, RangeQuery, Right, Role, Scan, SessionId,
+    SessionPart, TokenHash, TransactionBuilder, UserQuery,
 };
 use crate::model::{
     Configuration, EntryHeader, EntryKind, EntryRef, Index, LogId, LogTime, SnapshotId, Term,
 };
 use crate::node::driver::{Denial, Identity, Requester, Served};
-use crate::wire::{Consistency, LogQuestion, NodeQuestion, RequestBody};
+use crate::wire::{Consistency, Intent, LogQuestion, NodeQuestion, RequestBody};
 
 const PAGE: &str = include_str!("../../docs/permissions.md");
 
@@ -81,6 +81,8 @@ pub(super) fn users() -> Vec<PermissionChange<'static>> {
     let (all_read, all_write) = ((&b""[..], Right::Read), (&b""[..], Right::Write));
     let roles = [
         ("root", Role::admin()),
+        ("watcher", Role::default().grant(Privilege::Monitor).clone()),
+        ("saver", Role::default().grant(Privilege::Backup).clone()),
         ("alice", role(&[(b"a/", Right::Read), (b"a/b/", Right::Write)])),
         ("nobody", Role::default()),
         ("reader", role(&[all_read])),
@@ -153,6 +155,8 @@ fn needs(request: &RequestBody, machine: &Machine) -> &'static str {
         ("reader", "read"),
         ("writer", "write"),
         ("both", "read and write"),
+        ("watcher", "`monitor`"),
+        ("saver", "`backup`"),
         ("root", "`admin`"),
     ];
     let found = rows.into_iter().find(|(user, _)| check(user, request, machine).is_ok());
@@ -202,7 +206,10 @@ fn name(request: &RequestBody) -> &'static str {
         RequestBody::Read { query, .. } if NodeQuestion::is_kind_of(query) => {
             match NodeQuestion::decode(query).unwrap() {
                 NodeQuestion::Events { .. } => "events",
-                NodeQuestion::LogLevels { .. } => "log-level",
+                NodeQuestion::LogLevels { set: None } => "log-level",
+                NodeQuestion::LogLevels { .. } => "log-level SPEC",
+                NodeQuestion::Permits(_) => "--dry-run",
+                NodeQuestion::Report(_) => "a gate's report of refusals",
                 NodeQuestion::Clients => "top",
             }
         }
@@ -220,9 +227,9 @@ fn name(request: &RequestBody) -> &'static str {
         RequestBody::Watch { .. } => "watch",
         RequestBody::Log(_) => "repair",
         RequestBody::Transfer(_) => "transfer-leader",
-        RequestBody::TakeSnapshot | RequestBody::Snapshots | RequestBody::SnapshotPiece { .. } => {
-            "snapshot"
-        }
+        RequestBody::TakeSnapshot => "snapshot trigger",
+        RequestBody::Snapshots => "snapshot ls",
+        RequestBody::SnapshotPiece { .. } => "snapshot save",
         RequestBody::ChangeMembers { .. } => "members",
     }
 }
@@ -287,7 +294,14 @@ fn examples() -> Vec<RequestBody> {
         RequestBody::ChangeMembers { expected: Index(1), members: Configuration::default() },
     ];
     let levels = NodeQuestion::LogLevels { set: None };
-    let about_node = [NodeQuestion::Events { from: 0 }, levels, NodeQuestion::Clients];
+    let about_node = [
+        NodeQuestion::Events { from: 0 },
+        levels,
+        NodeQuestion::Clients,
+        NodeQuestion::LogLevels { set: Some(String::new()) },
+        NodeQuestion::Permits(Intent::Transfer),
+        NodeQuestion::Report(Vec::new()),
+    ];
     all.extend(about_node.map(|question| RequestBody::Read {
         consistency,
         query: encoded(|out| question.encode(out)),
@@ -318,6 +332,19 @@ fn each_request_needs_what_the_page_says() {
 }
 
 #[test]
+fn monitor_and_backup_permit_only_their_own_requests() {
+    let machine = machine();
+    for (user, expected) in [
+        ("watcher", &["snapshot ls", "events", "log-level", "top"][..]),
+        ("saver", &["snapshot trigger", "snapshot ls", "snapshot save"]),
+    ] {
+        let may = |user, request: &RequestBody| check(user, request, &machine).is_ok();
+        let gained = examples().into_iter().filter(|it| may(user, it) && !may("nobody", it));
+        assert_eq!(gained.map(|it| name(&it)).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn a_permission_covers_the_keys_with_its_prefix_and_a_refusal_names_the_key() {
     let machine = machine();
     let put = |key| Operation::Put { key, value: b"v" };
@@ -339,7 +366,7 @@ fn a_permission_covers_the_keys_with_its_prefix_and_a_refusal_names_the_key() {
         (scan(b"", b"b", b""), Some("read the keys from \"b\" on")),
         (watch(&KeyRange::prefix(b"a/")), None),
         (watch(&KeyRange::prefix(b"a")), Some("read the keys from \"a\" to \"b\"")),
-        (RequestBody::TakeSnapshot, Some("take snapshots, which needs `admin`")),
+        (RequestBody::TakeSnapshot, Some("take snapshots, which needs `backup`")),
     ] {
         let found = check("alice", &request, &machine);
         let text = |what| format!("permission denied: user alice may not {what}; nothing was done");

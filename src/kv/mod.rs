@@ -101,7 +101,8 @@ pub use crate::machine::snapshot::{Image, LAYOUT as IMAGE_LAYOUT, LoadError};
 pub use crate::machine::users::{
     KeyRange, KnownUsers, MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES,
     MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
-    PermissionRefusal, Permissions, Right, Role, TokenHash, User, UserCommand, UserQuery, is_name,
+    PermissionRefusal, Permissions, Privilege, Right, Role, TokenHash, User, UserCommand,
+    UserQuery, is_name,
 };
 
 #[cfg(test)]

@@ -12,10 +12,13 @@ use crate::kv::{Machine, SessionPart, State, UserCommand};
 use crate::machine::fields::reader_after;
 use crate::model::{EntryKind, Index, LogId, LogTime, Malformed};
 use crate::node::driver::{
-    Denial, Denied, Executed, Executor, Job, Read, Requester, Submitted, Unread, Writes, refusal_of,
+    Answered, Denial, Denied, Executed, Executor, Job, Read, Requester, Submitted, Unread, Writes,
+    refusal_of,
 };
 use crate::redis::{self, Batch, Environment, Scripts, Spare, Unanswered};
-use crate::wire::{RefusalCode, encode_answer, encode_done, encode_refused, open_part};
+use crate::wire::{
+    PERMISSION_DENIED, RefusalCode, encode_answer, encode_done, encode_refused, open_part,
+};
 
 /// A longer query isn't even decoded on the event loop.
 const QUICK_QUERY_BYTES: usize = 512 << 10;
@@ -67,7 +70,7 @@ impl Executor for StoreService {
         self.machine.might_pass_many_hidden(query)
     }
 
-    fn read(&self, read: &Read) -> Result<BytesMut, Unread> {
+    fn read(&self, read: &Read) -> Result<Answered, Unread> {
         if read.request.bytes.len() > QUICK_QUERY_BYTES || !is_request(&read.request.bytes) {
             return Err(Unread::Slow);
         }
@@ -117,10 +120,11 @@ fn answer(
     read: &Read,
     environment: Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
-) -> Result<BytesMut, Unanswered> {
+) -> Result<Answered, Unanswered> {
     let Read { request, log_time, heard_ago } = read;
     let (index, mut frames) = (state.applied().index, BytesMut::new());
     let (requester, query) = (requester(request, state), request.bytes.slice(1..));
+    let mut denial = None;
     let answer = if !is_request(&request.bytes) {
         let mut page = BytesMut::new();
         state.query(&request.bytes, &mut page).expect("it was decoded as a scan");
@@ -145,7 +149,11 @@ fn answer(
         let environment =
             Environment { roles: requester.map(Requester::into_roles), ..environment };
         match Batch::decode(&query) {
-            Ok(batch) => Ok(redis::read(state, *log_time, &batch, &environment, scripts)?),
+            Ok(batch) => {
+                let answer = redis::read(state, *log_time, &batch, &environment, scripts)?;
+                denial = take_denial(&environment);
+                Ok(answer)
+            }
             Err(error) => {
                 Err((RefusalCode::BadRequest, format!("the query is malformed: {error}")))
             }
@@ -156,9 +164,17 @@ fn answer(
             let last = put_parts(request.id, (index, *log_time), &answer, &mut frames);
             encode_answer(request.id, index, *log_time, *heard_ago, last, &mut frames);
         }
-        Err((code, text)) => encode_refused(request.id, code, None, &text, &mut frames),
+        Err((code, text)) => {
+            encode_refused(request.id, code, None, &text, &mut frames);
+            denial = text.starts_with(PERMISSION_DENIED).then_some(text);
+        }
     }
-    Ok(frames)
+    Ok(Answered { frames, denial })
+}
+
+/// Says so if a call of the last batch was denied.
+fn take_denial(environment: &Environment) -> Option<String> {
+    environment.has_denied.take().then(|| redis::DENIAL_REASON.to_owned())
 }
 
 /// Reads a call of etcd, and checks the rights for all that it may do.
@@ -262,5 +278,6 @@ fn execute(
         }
         None => (EntryKind::COMMAND, done.command),
     };
-    Ok((Executed::Entry { kind, payload: Bytes::from(payload), reply }, done.is_enough))
+    let denial = take_denial(environment);
+    Ok((Executed::Entry { kind, payload: Bytes::from(payload), reply, denial }, done.is_enough))
 }

@@ -17,6 +17,7 @@ mod deprecated;
 mod entry;
 mod hash;
 mod ids;
+mod incident;
 mod message;
 mod permission_entries;
 mod restored;
@@ -45,6 +46,7 @@ pub use self::{
     entry::{ENTRY_FORMAT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, EntryRef},
     hash::Hash128,
     ids::{Round, WriteSeq},
+    incident::{Actor, Incident, IncidentKind},
     message::{
         Append, AppendReply, Body, Chunk, ChunkReply, Message, PeerMatch, ReadQuestion, Receipt,
     },

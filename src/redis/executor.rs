@@ -38,6 +38,8 @@ pub struct Environment {
     pub subscriptions: Subscriptions,
     /// How many clients wait for an element of each key, or were woken for one.
     pub waiting: Counts,
+    /// Set when a call is denied.
+    pub has_denied: Cell<bool>,
 }
 
 /// How large the store may become, as `Store::size` counts it. A call that doesn't grow it always runs.
@@ -51,8 +53,15 @@ pub struct Spare {
 impl Default for Environment {
     fn default() -> Environment {
         let spare = Spare { max_bytes: u64::MAX, max_bytes_for_locks: u64::MAX };
-        let (subscriptions, waiting) = Default::default();
-        Environment { roles: None, max_value_bytes: 1 << 20, spare, subscriptions, waiting }
+        let (subscriptions, waiting, has_denied) = Default::default();
+        Environment {
+            roles: None,
+            max_value_bytes: 1 << 20,
+            spare,
+            subscriptions,
+            waiting,
+            has_denied,
+        }
     }
 }
 
@@ -178,7 +187,10 @@ impl<'a> Keyspace<'a> {
                 Err(Halt::Exhausted(why)) => Outcome::Reply(Reply::error(format_args!(
                     "the command {why}; nothing was done"
                 ))),
-                Err(Halt::Denied) => Outcome::Reply(Reply::Error(NOT_PERMITTED.into())),
+                Err(Halt::Denied) => {
+                    self.environment.has_denied.set(true);
+                    Outcome::Reply(Reply::Error(NOT_PERMITTED.into()))
+                }
                 Err(Halt::Limit(error)) => Outcome::Reply(error),
             };
             let earlier = answer.len();

@@ -33,5 +33,5 @@ pub use executor::{Environment, Request, Spare, Unanswered, execute, read};
 pub use local::Local;
 pub use number::digits;
 pub use reply::{Reply, Version};
-pub use stop::{Halt, MEMORY_FULL, NOT_PERMITTED, WRONG_TYPE};
+pub use stop::{DENIAL_REASON, Halt, MEMORY_FULL, NOT_PERMITTED, WRONG_TYPE};
 pub use words::{DATABASES, Database, Mistake, QUOTED_BYTES, Words, integer, quoted};

@@ -11,6 +11,10 @@ pub const MEMORY_FULL: &str = "OOM command not allowed when used memory > 'maxme
 pub const NOT_PERMITTED: &str =
     "NOPERM this user has no permissions to access one of the keys used as arguments";
 
+/// The same for the operator.
+pub const DENIAL_REASON: &str =
+    "a Redis command or script uses a key or channel without permission";
+
 pub(super) type Result<T = Reply> = std::result::Result<T, Stop>;
 
 #[derive(Debug)]

@@ -45,7 +45,7 @@ pub use hello::HelloVerdict as Verdict;
 pub(crate) use hello::Tags;
 pub use hello::{Addressed, Hello, HelloAnswer, HelloVerdict, Party, Purpose, VersionRange};
 pub use log_part::{LogPart, LogQuestion, MAX_PLACES};
-pub use node_question::NodeQuestion;
+pub use node_question::{Intent, MAX_REPORTED, NodeQuestion};
 pub use reader::FillEnd;
 pub use reply::{KeptSnapshot, LeaderHint, Reply, ReplyBody};
 pub use request::{Consistency, Request, RequestBody};

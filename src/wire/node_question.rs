@@ -1,11 +1,19 @@
 //! Questions about a node itself. They are sent as reads, since every version of the protocol has those.
 
-use crate::model::{ByteReader, Malformed, PutBytes};
+use bytes::Bytes;
+
+use crate::model::{ByteReader, Incident, Malformed, PutBytes};
 
 /// The first bytes of the questions. The queries of the state machine have lower ones.
 const EVENTS: u8 = 64;
 const LOG_LEVELS: u8 = 65;
 const CLIENTS: u8 = 66;
+const PERMITS: u8 = 67;
+const REPORT: u8 = 68;
+
+/// The most incidents of a report.
+#[doc(hidden)]
+pub const MAX_REPORTED: usize = 255;
 
 /// The longest text of a log filter.
 const MAX_FILTER_BYTES: u8 = 255;
@@ -26,6 +34,53 @@ pub enum NodeQuestion {
     },
     /// The clients that ask most.
     Clients,
+    /// Whether the client may do this. The answer is empty, or the text of the refusal.
+    #[doc(hidden)]
+    Permits(Intent),
+    /// What a gate has refused its clients, at most [`MAX_REPORTED`].
+    #[doc(hidden)]
+    Report(Vec<Incident>),
+}
+
+/// What a client would like to do.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Intent {
+    /// Send this command.
+    Write(Bytes),
+    Transfer,
+    TakeSnapshot,
+    ChangeMembers,
+    ReadLog,
+    SetLogLevels,
+}
+
+impl Intent {
+    /// In the order of their numbers, from 1 on. A write has 0.
+    const OTHERS: [Intent; 5] = [
+        Intent::Transfer,
+        Intent::TakeSnapshot,
+        Intent::ChangeMembers,
+        Intent::ReadLog,
+        Intent::SetLogLevels,
+    ];
+
+    fn encode(&self, out: &mut impl PutBytes) {
+        out.put_u8(Intent::OTHERS.iter().position(|it| it == self).map_or(0, |at| at as u8 + 1));
+        if let Intent::Write(command) = self {
+            out.put_slice(command);
+        }
+    }
+
+    fn decode(reader: &mut ByteReader<'_>) -> Result<Intent, Malformed> {
+        match reader.u8("intent")? {
+            0 => Ok(Intent::Write(Bytes::copy_from_slice(reader.rest()))),
+            number => {
+                let intent = Intent::OTHERS.get(usize::from(number) - 1).cloned();
+                intent.ok_or_else(|| reader.invalid("intent", 1, u64::from(number)))
+            }
+        }
+    }
 }
 
 impl NodeQuestion {
@@ -42,6 +97,15 @@ impl NodeQuestion {
                 out.put_short_bytes(set.as_deref().unwrap_or_default().as_bytes());
             }
             NodeQuestion::Clients => out.put_u8(CLIENTS),
+            NodeQuestion::Permits(intent) => {
+                out.put_u8(PERMITS);
+                intent.encode(out);
+            }
+            NodeQuestion::Report(incidents) => {
+                out.put_u8(REPORT);
+                out.put_u8(incidents.len().min(MAX_REPORTED) as u8);
+                incidents.iter().take(MAX_REPORTED).for_each(|incident| incident.encode(out));
+            }
         }
     }
 
@@ -56,6 +120,11 @@ impl NodeQuestion {
                 NodeQuestion::LogLevels { set: is_set.then(|| text.to_owned()) }
             }
             CLIENTS => NodeQuestion::Clients,
+            PERMITS => NodeQuestion::Permits(Intent::decode(&mut reader)?),
+            REPORT => {
+                let incidents = (0..reader.u8("incidents")?).map(|_| Incident::decode(&mut reader));
+                NodeQuestion::Report(incidents.collect::<Result<_, _>>()?)
+            }
             other => return Err(reader.invalid("question", 1, u64::from(other))),
         };
         reader.finish()?;
@@ -72,12 +141,19 @@ impl NodeQuestion {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::{Actor, IncidentKind};
 
     #[test]
     fn a_question_is_read_as_it_was_written_and_a_cut_one_is_refused() {
         let levels = |set: Option<&str>| NodeQuestion::LogLevels { set: set.map(str::to_owned) };
         let events = NodeQuestion::Events { from: 7 };
-        for question in [events, levels(None), levels(Some("info,wire=debug")), levels(Some(""))] {
+        let actor =
+            Actor { user: "ann".to_owned(), address: "[::1]:7".to_owned(), via: String::new() };
+        let incident =
+            Incident { kind: IncidentKind::Login, actor, reason: "no".to_owned(), count: 3 };
+        let others = Intent::OTHERS.map(NodeQuestion::Permits).into_iter();
+        let others = others.chain([NodeQuestion::Report(vec![incident; 2]), events]);
+        for question in others.chain([None, Some("info,wire=debug"), Some("")].map(levels)) {
             let mut bytes = Vec::new();
             question.encode(&mut bytes);
             assert!(NodeQuestion::is_kind_of(&bytes));

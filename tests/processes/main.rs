@@ -35,6 +35,7 @@ mod reads;
 mod recovery;
 mod reload;
 mod restore;
+mod rights;
 mod room;
 mod scripts;
 mod secured;

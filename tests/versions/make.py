@@ -99,6 +99,9 @@ def write_everything():
     # Versions before 0.3 have no users.
     ctl("role", "set", "reader", "--read", "greeting", may_fail=True)
     ctl("user", "add", "ann", "--role", "reader", may_fail=True)
+    # Versions before 0.8 don't have these rights.
+    ctl("role", "set", "operator", "--monitor", "--backup", may_fail=True)
+    ctl("user", "add", "cron", "--role", "operator", may_fail=True)
     # From version 0.5 on, this session has an owner.
     ctl("role", "set", "root", "--admin", may_fail=True)
     ctl("user", "add", "root", "--role", "root", may_fail=True)

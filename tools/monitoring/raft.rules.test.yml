@@ -190,3 +190,40 @@ tests:
             exp_annotations:
               summary: 'No node of any cluster leads, so writes fail.'
               description: 'Run "raft-ctl health", which says why.'
+
+  - name: many refusals and any change cause an alert, which ends, and a few refusals cause none
+    interval: 1m
+    input_series:
+      - {series: 'raft_failed_logins_total{job="raft", node="1", at="gate"}', values: '0x10 6x10 40x40'}
+      - {series: 'raft_denied_requests_total{job="raft", node="1", at="gate"}', values: '0x10 6x10 12x40'}
+      - {series: 'raft_denied_requests_total{job="raft", node="2", at="gate"}', values: '0x21 6x40'}
+      - {series: 'raft_denied_requests_total{job="raft", node="1", at="node"}', values: '0x10 6x50'}
+      - {series: 'raft_admin_changes_total{job="raft", node="1", kind="members"}', values: '3x21 4x40'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: RaftLoginsFail}
+      - {eval_time: 15m, alertname: RaftRequestsDenied}
+      - {eval_time: 15m, alertname: RaftAdminChange}
+      - eval_time: 25m
+        alertname: RaftLoginsFail
+        exp_alerts:
+          - exp_labels: {job: raft, severity: warning}
+            exp_annotations:
+              summary: 'Clients of raft have wrong tokens, passwords or certificates.'
+              description: '"raft-ctl events --since 10m" shows their addresses as login_failed.'
+      - eval_time: 25m
+        alertname: RaftRequestsDenied
+        exp_alerts:
+          - exp_labels: {job: raft, severity: warning}
+            exp_annotations:
+              summary: 'Clients of raft lack permissions.'
+              description: '"raft-ctl events --since 10m" shows their users and addresses as request_denied.'
+      - eval_time: 25m
+        alertname: RaftAdminChange
+        exp_alerts:
+          - exp_labels: {job: raft, kind: members, severity: info}
+            exp_annotations:
+              summary: 'The members of raft were changed.'
+              description: '"raft-ctl events --since 10m" shows by whom, as members_changed.'
+      - {eval_time: 40m, alertname: RaftLoginsFail}
+      - {eval_time: 40m, alertname: RaftRequestsDenied}
+      - {eval_time: 40m, alertname: RaftAdminChange}

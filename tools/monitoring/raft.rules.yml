@@ -70,6 +70,25 @@ groups:
         annotations:
           summary: 'Node {{ $labels.node }} of {{ $labels.job }} has little memory left for data.'
           description: 'It needs {{ $value | humanizePercentage }} of what it may take. Beyond that, the leader refuses more data: delete keys, or give the nodes more memory.'
+      - alert: RaftLoginsFail
+        # A request through a gate can count at both, so the higher sum decides.
+        expr: max by (job) (sum by (job, at) (increase(raft_failed_logins_total[10m]))) > 10
+        labels: {severity: warning}
+        annotations:
+          summary: 'Clients of {{ $labels.job }} have wrong tokens, passwords or certificates.'
+          description: '"raft-ctl events --since 10m" shows their addresses as login_failed.'
+      - alert: RaftRequestsDenied
+        expr: max by (job) (sum by (job, at) (increase(raft_denied_requests_total[10m]))) > 10
+        labels: {severity: warning}
+        annotations:
+          summary: 'Clients of {{ $labels.job }} lack permissions.'
+          description: '"raft-ctl events --since 10m" shows their users and addresses as request_denied.'
+      - alert: RaftAdminChange
+        expr: sum by (job, kind) (increase(raft_admin_changes_total[10m])) > 0
+        labels: {severity: info}
+        annotations:
+          summary: 'The {{ $labels.kind }} of {{ $labels.job }} were changed.'
+          description: '"raft-ctl events --since 10m" shows by whom, as {{ $labels.kind }}_changed.'
       - alert: RaftCertificateEnds
         # The node knows the lifetime: a short-lived certificate always ends within two weeks.
         expr: >

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::client::{Access, Client, Endpoint, Failure, Options, Setup};
+use crate::client::{Access, Client, Endpoint, Options, Setup};
 use crate::config::{Config, Node};
 use crate::model::NodeId;
 use crate::wire::StatusReply;
@@ -105,10 +105,9 @@ fn ask(
     }
 }
 
-/// Whether the leader answers a read, or refuses it because this client isn't a user.
+/// Whether the leader confirms a read. This one needs no permission.
 fn answers_reads(all: Setup) -> bool {
-    let read = Client::with(all).get(&[b"greeting"]);
-    read.as_ref().err().is_none_or(Failure::is_permission_denied)
+    Client::with(all).known_users(&[]).is_ok()
 }
 
 fn statuses(clients: &mut [Client]) -> Vec<Option<Box<StatusReply>>> {

@@ -6,8 +6,13 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use super::refusals::thin;
+
 /// The most bytes of a file.
 const FILE_BYTES: u64 = 512 << 10;
+
+/// A full file with twice as many bytes of refusals keeps only so many, and goes on.
+const KEPT_REFUSAL_BYTES: usize = 64 << 10;
 
 pub(super) struct EventFiles {
     older: PathBuf,
@@ -33,6 +38,12 @@ impl EventFiles {
     /// Writes whole lines. If that fails, none of them counts.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         if self.length > 0 && self.length + lines.len() as u64 > FILE_BYTES {
+            let all = [&read(&self.newer)?, lines].concat();
+            let thinned = thin(&all, KEPT_REFUSAL_BYTES);
+            let is_flood = thinned.len() + KEPT_REFUSAL_BYTES <= all.len();
+            if is_flood && thinned.len() as u64 <= FILE_BYTES {
+                return self.replace_newer(&thinned);
+            }
             self.begin_anew()?;
         }
         if let Err(error) = self.file.write_all(lines) {
@@ -51,6 +62,17 @@ impl EventFiles {
             File::open(directory)?.sync_all()?;
             self.is_renamed = false;
         }
+        Ok(())
+    }
+
+    fn replace_newer(&mut self, lines: &[u8]) -> io::Result<()> {
+        let temporary = self.newer.with_extension("new");
+        let mut file = append_to(&temporary)?;
+        file.set_len(0)?;
+        file.write_all(lines)?;
+        file.sync_data()?;
+        fs::rename(&temporary, &self.newer)?;
+        (self.file, self.length, self.is_renamed) = (file, lines.len() as u64, true);
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //! crash.
 
 mod files;
+mod refusals;
 mod series;
 
 use std::collections::VecDeque;
@@ -16,12 +17,16 @@ use env_logger::{Builder, Logger, Target, WriteStyle};
 use log::{Level, LevelFilter, Record};
 
 use self::files::EventFiles;
+use self::refusals::is_refusal;
 use self::series::Ongoing;
 use super::TO_TERMINAL;
 use super::line::{self, Speaker};
 
 /// The most bytes of events that are kept in memory.
 const KEPT_BYTES: usize = 1 << 20;
+
+/// The most of them that are about refusals.
+const REFUSAL_BYTES: usize = KEPT_BYTES / 4;
 
 /// The most bytes of a page, and so of a single event.
 const PAGE_BYTES: usize = 256 << 10;
@@ -64,16 +69,24 @@ struct Shared {
 /// The events in memory. They are numbered. The first number of a process is the time of its start,
 /// in nanoseconds, so that it is higher than all numbers of the process before.
 struct State {
-    lines: VecDeque<Box<[u8]>>,
-    /// The length of all `lines`.
+    /// In the order of their numbers. Refusals that were evicted leave gaps.
+    lines: VecDeque<Line>,
+    /// The length of all `lines`, and of those that are refusals.
     bytes: usize,
-    /// The number of the first of `lines`.
+    refusal_bytes: usize,
+    /// The lowest number at which a page can begin.
     first: u64,
     /// The number of the first event that isn't in the files yet. `None` without files.
     unstored: Option<u64>,
     /// Whether the node has stopped, so that its thread for the files may end.
     is_finished: bool,
     thread: Option<JoinHandle<()>>,
+}
+
+struct Line {
+    number: u64,
+    text: Box<[u8]>,
+    is_refusal: bool,
 }
 
 impl Default for State {
@@ -83,6 +96,7 @@ impl Default for State {
         State {
             lines: VecDeque::new(),
             bytes: 0,
+            refusal_bytes: 0,
             first,
             unstored: None,
             is_finished: false,
@@ -242,13 +256,31 @@ impl State {
         if line.is_empty() || line.len() > PAGE_BYTES {
             return;
         }
-        self.bytes += line.len();
-        self.lines.push_back(line.into());
-        while self.bytes > KEPT_BYTES {
-            let oldest = self.lines.pop_front().expect("there are bytes, so there is a line");
-            self.bytes -= oldest.len();
-            self.first += 1;
+        let line = self.count(self.next(), line);
+        self.lines.push_back(line);
+        while self.refusal_bytes > REFUSAL_BYTES {
+            let oldest = self.lines.iter().position(|line| line.is_refusal);
+            self.evict(oldest.expect("there are bytes, so there is a line"));
         }
+        while self.bytes > KEPT_BYTES {
+            self.first = self.evict(0) + 1;
+        }
+    }
+
+    /// Counts the bytes of a line that is to be kept.
+    fn count(&mut self, number: u64, text: &[u8]) -> Line {
+        let is_refusal = is_refusal(text);
+        self.bytes += text.len();
+        self.refusal_bytes += if is_refusal { text.len() } else { 0 };
+        Line { number, text: text.into(), is_refusal }
+    }
+
+    /// Removes the line at this position, and returns its number.
+    fn evict(&mut self, at: usize) -> u64 {
+        let line = self.lines.remove(at).expect("there are bytes, so there is a line");
+        self.bytes -= line.text.len();
+        self.refusal_bytes -= if line.is_refusal { line.text.len() } else { 0 };
+        line.number
     }
 
     /// Puts the lines that the files have before those of this process, as far as there is room.
@@ -260,9 +292,9 @@ impl State {
             if self.bytes + line.len() > KEPT_BYTES {
                 return;
             }
-            self.bytes += line.len();
-            self.lines.push_front(line.into());
             self.first -= 1;
+            let line = self.count(self.first, line);
+            self.lines.push_front(line);
         }
     }
 
@@ -276,20 +308,20 @@ impl State {
 
     /// The number of the next event.
     fn next(&self) -> u64 {
-        self.first + self.lines.len() as u64
+        self.lines.back().map_or(self.first, |line| line.number + 1)
     }
 
     /// See [`Recorder::page`].
     fn page(&self, from: u64) -> (Range<u64>, Vec<u8>) {
         let first = if (self.first..=self.next()).contains(&from) { from } else { self.first };
-        let skipped = usize::try_from(first - self.first).expect("it is in memory");
+        let skipped = self.lines.partition_point(|line| line.number < first);
         let (mut next, mut lines) = (first, Vec::new());
         for line in self.lines.range(skipped..) {
-            if lines.len() + line.len() > PAGE_BYTES {
+            if lines.len() + line.text.len() > PAGE_BYTES {
                 break;
             }
-            lines.extend_from_slice(line);
-            next += 1;
+            lines.extend_from_slice(&line.text);
+            next = line.number + 1;
         }
         (first..next, lines)
     }
@@ -379,6 +411,28 @@ mod tests {
         assert_eq!(kept, numbered(first..100_000).collect::<String>());
         write(&recorder, ["x".repeat(PAGE_BYTES + 1)]);
         assert_eq!(all(&recorder), kept);
+    }
+
+    #[test]
+    fn a_flood_of_refusals_pushes_out_only_earlier_refusals_also_of_the_files() {
+        crate::deadline::start();
+        let directory = TempDir::new().unwrap();
+        let recorder = started(&directory);
+        let refusal =
+            |number| format!("{{\"v\":1,\"event\":\"login_failed\",\"n\":{number:999}}}\n");
+        for round in 0..40 {
+            write(&recorder, numbered(round..round + 1));
+            write(&recorder, (0..100).map(|number| refusal(100 * round + number)));
+            let state = recorder.0.lock();
+            drop(recorder.0.stored.wait_while(state, |state| !state.is_stored()));
+        }
+        recorder.finish();
+        recorder.join();
+        for kept in [all(&recorder), all(&started(&directory))] {
+            let others = kept.split_inclusive('\n').filter(|line| !line.contains("login_failed"));
+            assert_eq!(others.collect::<String>(), numbered(0..40).collect::<String>());
+            assert!(kept.ends_with(&refusal(3999)) && !kept.contains(&refusal(0)));
+        }
     }
 
     #[test]

@@ -87,7 +87,8 @@ impl Cluster {
     /// Tells the node how the client has proved who it is.
     pub(crate) fn identify(&mut self, client: ClientId, number: u16, is: &Identity) {
         self.ask_as(client, number, 0, RequestBody::Ping);
-        self.handle(number, DriverInput::ClientIs { client, identity: is.clone() });
+        let address = format!("10.0.0.{}:7", client.0);
+        self.handle(number, DriverInput::ClientIs { client, identity: is.clone(), address });
     }
 
     pub(crate) fn put(&mut self, number: u16, key: &str, value: &str) -> u64 {

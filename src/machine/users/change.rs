@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::PRIVILEGES_LEVEL;
 use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::{read_up_to, reader_after};
@@ -167,6 +168,18 @@ impl<'a> PermissionChange<'a> {
     #[must_use]
     pub fn is_kind_of(command: &[u8]) -> bool {
         command.first() == Some(&COMMAND)
+    }
+
+    /// The feature level that a cluster needs for the change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        match self {
+            PermissionChange::SetRole { role, .. } if *role != role.unprivileged() => {
+                PRIVILEGES_LEVEL
+            }
+            _ => PERMISSIONS_LEVEL,
+        }
     }
 
     /// The change's name in listings of the log.

@@ -19,5 +19,6 @@ pub(super) use permissions::element;
 pub use permissions::{Permissions, User};
 pub use query::{KnownUsers, UserQuery};
 pub use range::KeyRange;
-pub use role::{MAX_PREFIX_BYTES, MAX_PREFIXES, Right, Role};
+pub(crate) use role::PRIVILEGES_LEVEL;
+pub use role::{MAX_PREFIX_BYTES, MAX_PREFIXES, Privilege, Right, Role};
 pub use token::TokenHash;

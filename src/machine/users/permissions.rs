@@ -89,10 +89,8 @@ impl Permissions {
     }
 
     /// The users and roles after a change.
-    pub(crate) fn changed(
-        &self,
-        change: &PermissionChange<'_>,
-    ) -> Result<Permissions, PermissionRefusal> {
+    #[doc(hidden)]
+    pub fn changed(&self, change: &PermissionChange<'_>) -> Result<Permissions, PermissionRefusal> {
         let mut changed = self.clone();
         changed.carry_out(change)?;
         let (before, after) = (self.admins(), changed.admins());
@@ -100,6 +98,14 @@ impl Permissions {
             return Err(PermissionRefusal::LastAdmin);
         }
         Ok(changed)
+    }
+
+    /// The same without privileges, which clients before version 0.8 can't read.
+    #[cfg(feature = "server")]
+    pub(crate) fn unprivileged(&self) -> Permissions {
+        let mut plain = self.clone();
+        plain.roles.values_mut().for_each(|role| *role = Arc::new(role.unprivileged()));
+        plain
     }
 
     /// How many users, roles and tokens there are. Each change copies them.

@@ -21,7 +21,37 @@ pub enum Right {
     Write = 2,
 }
 
-/// What a role permits: reading or writing the keys with some prefixes, or everything.
+/// The feature level that a cluster needs for a role with a [`Privilege`].
+pub(crate) const PRIVILEGES_LEVEL: u32 = 9;
+
+/// The bit of `admin` in the first byte of a role. The others are those of [`Privilege`].
+const ADMIN: u8 = 1;
+
+/// What can be permitted beside keys, short of everything.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[non_exhaustive]
+pub enum Privilege {
+    /// See the events, clients and load of the nodes, but no keys.
+    Monitor = 2,
+    /// Take snapshots and read them. They contain all keys.
+    Backup = 4,
+}
+
+impl Privilege {
+    /// All privileges.
+    pub const ALL: &[Privilege] = &[Privilege::Monitor, Privilege::Backup];
+
+    /// The name in flags and JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Privilege::Monitor => "monitor",
+            Privilege::Backup => "backup",
+        }
+    }
+}
+
+/// What a role permits: reading or writing the keys with some prefixes, monitoring, backups, or everything.
 ///
 /// ```
 /// use raft_node::kv::{Right, Role};
@@ -34,6 +64,8 @@ pub enum Right {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Role {
     is_admin: bool,
+    /// Each is a bit.
+    privileges: u8,
     /// The permitted rights, each a bit, by the prefix of the keys.
     prefixes: BTreeMap<Vec<u8>, u8>,
 }
@@ -43,13 +75,48 @@ impl Role {
     /// cluster.
     #[must_use]
     pub const fn admin() -> Role {
-        Role { is_admin: true, prefixes: BTreeMap::new() }
+        Role { is_admin: true, privileges: 0, prefixes: BTreeMap::new() }
     }
 
     /// Also permits this for all keys with this prefix. The empty prefix stands for all keys.
     pub fn permit(&mut self, prefix: &[u8], right: Right) -> &mut Role {
         *self.prefixes.entry(prefix.to_vec()).or_default() |= right as u8;
         self
+    }
+
+    /// Also permits this. A cluster refuses such a role until all members run version 0.8.
+    pub const fn grant(&mut self, privilege: Privilege) -> &mut Role {
+        self.privileges |= privilege as u8;
+        self
+    }
+
+    /// Whether this was granted to the role. An admin needs no grant.
+    #[must_use]
+    pub const fn has(&self, privilege: Privilege) -> bool {
+        self.privileges & privilege as u8 != 0
+    }
+
+    /// The role without its privileges.
+    pub(super) fn unprivileged(&self) -> Role {
+        Role { privileges: 0, ..self.clone() }
+    }
+
+    /// What the role permits, in words that name no keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let granted = Privilege::ALL.iter().filter(|it| self.has(**it)).map(|it| it.name());
+        let named = self.is_admin.then_some("admin").into_iter().chain(granted);
+        let mut parts: Vec<String> = named.map(str::to_owned).collect();
+        for (verb, right) in [("read", Right::Read), ("write", Right::Write)] {
+            parts.push(match self.prefixes(right).count() {
+                0 => continue,
+                _ if self.prefixes(right).any(<[u8]>::is_empty) => format!("{verb} all keys"),
+                1 => format!("{verb} 1 prefix"),
+                count => format!("{verb} {count} prefixes"),
+            });
+        }
+        if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") }
     }
 
     /// Whether the role permits everything.
@@ -91,7 +158,7 @@ impl Role {
     ///
     /// If there are more than 255 prefixes, or one has more than 255 bytes: that has no encoding.
     pub(crate) fn encode(&self, out: &mut impl PutBytes) {
-        out.put_bool(self.is_admin);
+        out.put_u8(u8::from(self.is_admin) | self.privileges);
         out.put_u8(u8::try_from(self.prefixes.len()).expect("a role has at most 255 prefixes"));
         for (prefix, rights) in &self.prefixes {
             out.put_short_bytes(prefix);
@@ -100,7 +167,12 @@ impl Role {
     }
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<Role, Malformed> {
-        let mut role = Role { is_admin: reader.bool("admin")?, prefixes: BTreeMap::new() };
+        let flags = reader.u8("admin")?;
+        let (is_admin, privileges) = (flags & ADMIN != 0, flags & !ADMIN);
+        if privileges & !(Privilege::Monitor as u8 | Privilege::Backup as u8) != 0 {
+            return Err(reader.invalid("admin", 1, u64::from(flags)));
+        }
+        let mut role = Role { is_admin, privileges, prefixes: BTreeMap::new() };
         let count = read_up_to(MAX_PREFIXES, "prefixes", reader)?;
         for _ in 0..count {
             let prefix = reader.short_bytes("prefix", MAX_PREFIX_BYTES)?;
@@ -135,6 +207,21 @@ mod tests {
         assert!(!permits(Right::Read, KeyRange::between(b"a/", b"")));
         assert!(!permits(Right::Read, KeyRange::all()));
         assert!(Role::admin().permits_range(Right::Write, &KeyRange::all()));
+    }
+
+    #[test]
+    fn privileges_share_the_byte_of_admin() {
+        let (monitor, backup) = (Privilege::Monitor, Privilege::Backup);
+        let granted = |privilege| Role::default().grant(privilege).clone();
+        for (role, flags) in
+            [(Role::default(), 0), (Role::admin(), 1), (granted(monitor), 2), (granted(backup), 4)]
+        {
+            let mut bytes = Vec::new();
+            role.encode(&mut bytes);
+            assert_eq!(bytes, [flags, 0]);
+            assert_eq!(Role::decode(&mut ByteReader::new(&bytes)), Ok(role));
+        }
+        assert!(Role::decode(&mut ByteReader::new(&[8, 0])).is_err());
     }
 
     #[test]

@@ -11,10 +11,13 @@ use crate::machine::command::Envelope;
 use crate::machine::sessions::{GATE_SESSION_PREFIX, SessionQuery};
 use crate::machine::state::Common;
 use crate::machine::users::{
-    KeyRange, PermissionChange, Permissions, Right, Role, TokenHash, UserCommand, UserQuery,
+    KeyRange, PermissionChange, Permissions, Privilege, Right, Role, TokenHash, UserCommand,
+    UserQuery,
 };
 use crate::model::Malformed;
-use crate::wire::{FOREIGN_SESSION, NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RequestBody};
+use crate::wire::{
+    FOREIGN_SESSION, Intent, NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RequestBody,
+};
 
 /// The longest part of a key in a refusal, in bytes.
 const SHOWN_BYTES: usize = 64;
@@ -142,6 +145,17 @@ impl Requester {
         }
     }
 
+    fn has(&self, privilege: Privilege) -> bool {
+        self.roles.iter().any(|role| role.is_admin() || role.has(privilege))
+    }
+
+    fn privileged(&self, privilege: Privilege, what: &str) -> Result<(), Denial> {
+        match self.has(privilege) {
+            true => Ok(()),
+            false => Err(self.denied(format_args!("{what}, which needs `{}`", privilege.name()))),
+        }
+    }
+
     pub(crate) fn any_user(&self, what: &str) -> Result<(), Denial> {
         match self.user {
             Some(_) => Ok(()),
@@ -213,31 +227,72 @@ pub(crate) fn authorize(
         RequestBody::Read { query, .. }
             if Common::answers(query) || NodeQuestion::is_kind_of(query) =>
         {
-            authorize_query(requester, query, machine.common())
+            authorize_query(requester, query, machine)
         }
         RequestBody::Write(_)
         | RequestBody::Read { .. }
         | RequestBody::Scan { .. }
         | RequestBody::Watch { .. } => machine.authorize(requester, request),
-        RequestBody::Log(_) | RequestBody::Snapshots | RequestBody::SnapshotPiece { .. } => {
-            match requester.is_node {
-                true => Ok(()),
-                false => requester.admin("read logs and snapshots"),
+        RequestBody::Snapshots if requester.is_node || requester.has(Privilege::Monitor) => Ok(()),
+        RequestBody::SnapshotPiece { .. } if requester.is_node => Ok(()),
+        RequestBody::Snapshots | RequestBody::SnapshotPiece { .. } => {
+            requester.privileged(Privilege::Backup, "read snapshots")
+        }
+        RequestBody::Log(_) => authorize_intent(requester, &Intent::ReadLog, machine),
+        RequestBody::Transfer(_) => authorize_intent(requester, &Intent::Transfer, machine),
+        RequestBody::TakeSnapshot => authorize_intent(requester, &Intent::TakeSnapshot, machine),
+        RequestBody::ChangeMembers { .. } => {
+            authorize_intent(requester, &Intent::ChangeMembers, machine)
+        }
+    }
+}
+
+/// Decides whether a client may do this, as [`authorize`] does for a request.
+pub(super) fn authorize_intent(
+    requester: &Requester,
+    intent: &Intent,
+    machine: &dyn Service,
+) -> Result<(), Denial> {
+    match intent {
+        Intent::Write(command) => {
+            authorize(requester, &RequestBody::Write(command.clone()), machine)?;
+            // The state machine decides this about a real write.
+            let session =
+                requester.sign(command).and_then(|_| Envelope::of(command).ok()?.session_name());
+            match session.and_then(|name| machine.common().session_owner(name)) {
+                Some(owner) if requester.user() != Some(owner) => {
+                    Err(Denial::Denied(FOREIGN_SESSION.to_owned()))
+                }
+                _ => Ok(()),
             }
         }
-        RequestBody::Transfer(_) => requester.admin("transfer leadership"),
-        RequestBody::TakeSnapshot => requester.admin("take snapshots"),
-        RequestBody::ChangeMembers { .. } => requester.admin("change the members"),
+        Intent::Transfer => requester.admin("transfer leadership"),
+        Intent::TakeSnapshot => requester.privileged(Privilege::Backup, "take snapshots"),
+        Intent::ChangeMembers => requester.admin("change the members"),
+        Intent::ReadLog if requester.is_node => Ok(()),
+        Intent::ReadLog => requester.admin("read logs"),
+        Intent::SetLogLevels => requester.admin("change what nodes log"),
     }
 }
 
 /// Decides about a query that the node answers without the machine.
-fn authorize_query(requester: &Requester, query: &[u8], state: &Common) -> Result<(), Denial> {
+fn authorize_query(
+    requester: &Requester,
+    query: &[u8],
+    machine: &dyn Service,
+) -> Result<(), Denial> {
+    let state = machine.common();
     if NodeQuestion::is_kind_of(query) {
+        let monitor = |what| requester.privileged(Privilege::Monitor, what);
         return match NodeQuestion::decode(query)? {
-            NodeQuestion::Events { .. } => requester.admin("read the events of nodes"),
-            NodeQuestion::LogLevels { .. } => requester.admin("change what nodes log"),
-            NodeQuestion::Clients => requester.admin("list the clients of nodes"),
+            NodeQuestion::Events { .. } => monitor("read the events of nodes"),
+            NodeQuestion::Clients => monitor("list the clients of nodes"),
+            NodeQuestion::LogLevels { set: None } => monitor("see what nodes log"),
+            NodeQuestion::LogLevels { .. } => {
+                authorize_intent(requester, &Intent::SetLogLevels, machine)
+            }
+            // A gate whose clients must log in needn't be a user. The events name the reporter.
+            NodeQuestion::Permits(_) | NodeQuestion::Report(_) => Ok(()),
         };
     }
     if Permissions::is_query(query) {
@@ -272,6 +327,14 @@ const fn verb(right: Right) -> &'static str {
     match right {
         Right::Read => "read",
         Right::Write => "write",
+    }
+}
+
+/// The text of a denial without its keys, which [`Shown`] puts between quotation marks.
+pub(super) fn without_keys(text: &str) -> String {
+    match (text.split_once('"'), text.rsplit_once('"')) {
+        (Some((before, _)), Some((_, after))) => format!("{before}(hidden){after}"),
+        _ => text.to_owned(),
     }
 }
 

@@ -10,7 +10,7 @@ use super::authorize::{Identity, Requester};
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::users::Permissions;
 use crate::model::{LogTime, Time};
-use crate::wire::{Consistency, RefusalCode, encode_refused};
+use crate::wire::{Consistency, PERMISSION_DENIED, RefusalCode, encode_refused};
 
 /// The number of a client's connection. Numbers are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -47,6 +47,14 @@ pub(crate) struct ClientRead {
     pub(crate) log_time: Option<LogTime>,
 }
 
+/// Where a client's requests come from.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Origin {
+    /// How the client has proved who it is.
+    pub(super) identity: Identity,
+    pub(super) address: String,
+}
+
 /// The connected clients.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
@@ -59,6 +67,8 @@ pub(crate) struct Clients {
     dirty_by_streams: Vec<ClientId>,
     /// The length of all parked queries.
     parked_bytes: usize,
+    /// The requests that were denied in this turn, with the text of each refusal.
+    pub(super) denials: Vec<(Origin, String)>,
 }
 
 #[derive(Debug, Default)]
@@ -75,8 +85,7 @@ struct Client {
     parked: VecDeque<ClientRead>,
     /// The highest feature level whose answers the client can read; `None` if it can read all.
     supports: Option<u32>,
-    /// How the client has proved who it is.
-    identity: Identity,
+    origin: Origin,
     /// What follows from that, once a request has needed it.
     requester: Option<Arc<Requester>>,
 }
@@ -100,15 +109,24 @@ impl Clients {
     }
 
     /// The client has proved who it is.
-    pub(crate) fn identify(&mut self, client: ClientId, identity: Identity) {
+    pub(super) fn identify(&mut self, client: ClientId, origin: Origin) {
         if let Some(state) = self.by_id.get_mut(&client) {
-            state.identity = identity;
+            state.origin = origin;
             state.requester = None;
         }
     }
 
     pub(crate) fn identity(&self, client: ClientId) -> Identity {
-        self.by_id.get(&client).map(|state| state.identity.clone()).unwrap_or_default()
+        self.by_id.get(&client).map(|state| state.origin.identity.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn origin(&self, client: ClientId) -> Origin {
+        self.by_id.get(&client).map(|state| state.origin.clone()).unwrap_or_default()
+    }
+
+    /// Notes that a request of this client, or a part of it, was denied.
+    pub(super) fn note_denial(&mut self, client: ClientId, text: &str) {
+        self.denials.extend(self.by_id.get(&client).map(|it| (it.origin.clone(), text.to_owned())));
     }
 
     /// The client as a user with roles. `permissions` are the same as in all calls since the last
@@ -121,7 +139,7 @@ impl Clients {
         let Some(state) = self.by_id.get_mut(&client) else {
             return Arc::new(Requester::new(&Identity::Unknown, permissions));
         };
-        let made = || Arc::new(Requester::new(&state.identity, permissions));
+        let made = || Arc::new(Requester::new(&state.origin.identity, permissions));
         Arc::clone(state.requester.get_or_insert_with(made))
     }
 
@@ -164,6 +182,9 @@ impl Clients {
     }
 
     pub(crate) fn refuse(&mut self, client: ClientId, request: u64, code: RefusalCode, text: &str) {
+        if text.starts_with(PERMISSION_DENIED) {
+            self.note_denial(client, text);
+        }
         self.reply(client, |out| encode_refused(request, code, None, text, out));
     }
 

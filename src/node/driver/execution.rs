@@ -47,7 +47,7 @@ pub(crate) trait Executor {
     fn is_slow(&self, query: &[u8]) -> bool;
 
     /// Answers a read at once, if that is little work.
-    fn read(&self, read: &Read) -> Result<BytesMut, Unread>;
+    fn read(&self, read: &Read) -> Result<Answered, Unread>;
 
     /// The job that answers a long read from the present state, in which no key has expired.
     fn read_job(&self, read: Read) -> Job;
@@ -60,6 +60,14 @@ pub(crate) struct Read {
     pub(crate) request: Submitted,
     pub(crate) log_time: LogTime,
     pub(crate) heard_ago: Option<Duration>,
+}
+
+/// The reply to a read.
+#[derive(Debug)]
+pub(crate) struct Answered {
+    pub(crate) frames: BytesMut,
+    /// Why the read or a part of it was denied, if it was.
+    pub(crate) denial: Option<String>,
 }
 
 /// Why a read has no answer yet.
@@ -103,9 +111,10 @@ pub(crate) enum Executed {
         kind: EntryKind,
         payload: Bytes,
         reply: Option<BytesMut>,
+        /// Why a part of the request was denied, if one was.
+        denial: Option<String>,
     },
-    /// The frames that answer a read.
-    Answered(BytesMut),
+    Answered(Answered),
     Refused(Denied),
 }
 
@@ -243,9 +252,9 @@ impl Driver {
         /// What the most work counts for that a read may be on the event loop.
         const QUICK_BYTES: usize = 256 << 10;
         match self.executor().read(&self.read_of(&read)) {
-            Ok(frames) => {
-                let bytes = frames.len();
-                self.answer_read(&read, frames);
+            Ok(answered) => {
+                let bytes = answered.frames.len();
+                self.answer_read(&read, answered);
                 return bytes + QUICK_BYTES / 4;
             }
             Err(Unread::Expired) => self.hold_read(read),
@@ -257,7 +266,8 @@ impl Driver {
         QUICK_BYTES
     }
 
-    fn answer_read(&mut self, read: &ClientRead, frames: BytesMut) {
+    fn answer_read(&mut self, read: &ClientRead, Answered { frames, denial }: Answered) {
+        denial.inspect(|text| self.clients.note_denial(read.client, text));
         self.figures.reads.record(self.now.since(read.since));
         self.clients.reply_with(read.client, frames);
     }
@@ -378,7 +388,7 @@ impl Driver {
                 }
             }
             Running::Read(read) => match results.into_iter().next() {
-                Some(Executed::Answered(frames)) => self.answer_read(&read, frames),
+                Some(Executed::Answered(answered)) => self.answer_read(&read, answered),
                 other => unreachable!("{other:?} doesn't answer a read"),
             },
         }
@@ -400,7 +410,8 @@ impl Driver {
             }
             let (waiter, _) = requests.pop_front().expect("each result has its request");
             match result {
-                Executed::Entry { kind, payload, reply } => {
+                Executed::Entry { kind, payload, reply, denial } => {
+                    denial.inspect(|text| self.clients.note_denial(waiter.client, text));
                     last.index = last.index.next();
                     self.propose(
                         kind,

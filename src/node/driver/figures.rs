@@ -36,6 +36,11 @@ pub struct Figures {
     pub failed_writes: u64,
     /// How often the node has found another leader, or the same in another term.
     pub leader_changes: u64,
+    /// Refused requests and failed logins, by `IncidentKind`: those of the node, and those that gates
+    /// have reported.
+    pub refusals: [[u64; 2]; 2],
+    /// The changes that it has written for clients: of users and roles, and of members.
+    pub changes: [u64; 2],
     /// What was sent to each other member.
     pub peers: BTreeMap<NodeId, PeerFigures>,
     last_leader: Option<(Term, Member)>,

@@ -22,6 +22,7 @@ impl Driver {
             return self.refuse_stopping(waiter.client, waiter.request);
         }
         let token = Asked::Change(self.requests.member_changes.ask(waiter)).token();
+        self.expect_members(token, waiter.client, &members);
         self.core(Input::ChangeMembers { token, expected, members });
     }
 

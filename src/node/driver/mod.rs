@@ -13,6 +13,7 @@
 mod access;
 mod age;
 mod asked;
+mod audit;
 mod authorize;
 mod checkpoints;
 mod clients;
@@ -58,7 +59,9 @@ use bytes::Bytes;
 use self::access::Access;
 use self::age::Pause;
 use self::asked::Asked;
+use self::audit::Audit;
 use self::checkpoints::Checkpoints;
+use self::clients::Origin;
 use self::disk::DiskMonitor;
 use self::execution::Execution;
 use self::expired_keys::due_at;
@@ -78,19 +81,22 @@ use self::turn::Budget;
 use crate::machine::checkpoint::CheckpointReport;
 use crate::machine::settings::Settings;
 use crate::machine::state::Common;
-use crate::model::{Boot, BootstrapEntry, Index, Member, Message, NodeId, PeerMatch, Term, Time};
+use crate::model::{
+    Boot, BootstrapEntry, Incident, Index, Member, Message, NodeId, PeerMatch, Term, Time,
+};
 use crate::raft::{Input, Raft};
 use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
 
 pub(crate) use self::access::Denied;
+pub use self::audit::Change;
 pub use self::authorize::Identity;
 #[cfg(test)]
 pub(crate) use self::authorize::authorize;
 pub(crate) use self::authorize::{Denial, Requester};
 pub use self::clients::ClientId;
 pub(crate) use self::clients::{ClientRead, Clients};
-pub(crate) use self::execution::{Executed, Executor, Read, Submitted, Unread, Writes};
+pub(crate) use self::execution::{Answered, Executed, Executor, Read, Submitted, Unread, Writes};
 pub use self::execution::{Job, JobReport};
 pub use self::figures::{Figures, PeerFigures};
 pub use self::notice::Notice;
@@ -134,8 +140,10 @@ pub enum DriverInput {
     /// A client that has connected can read the answers up to this feature level. Without this
     /// input, it can read all.
     ClientSupports { client: ClientId, level: u32 },
-    /// A client that has connected has proved who it is.
-    ClientIs { client: ClientId, identity: Identity },
+    /// A client that has connected from this address has proved who it is.
+    ClientIs { client: ClientId, identity: Identity, address: String },
+    /// A caller wasn't admitted, because of its certificate or token.
+    LoginFailed(Incident),
     /// Whether clients have taken all the places that there are for them.
     ClientsFull(bool),
     /// How many clients may connect, if the limit of open files allows fewer than `MaxConnections`.
@@ -225,6 +233,7 @@ pub struct Driver {
     requests: Requests,
     execution: Execution,
     access: Access,
+    audit: Audit,
     stopping: Stopping,
     facts: Facts,
     figures: Figures,
@@ -286,6 +295,7 @@ impl Driver {
             requests: Requests::new(parts.limits),
             execution: Execution::default(),
             access: Access::default(),
+            audit: Audit::default(),
             stopping: Stopping::No,
             facts: Facts::new(&parts.about, now),
             figures: Figures::default(),
@@ -325,7 +335,10 @@ impl Driver {
             DriverInput::Priority { node, priority } => self.note_priority(node, priority),
             DriverInput::ClientConnected(client) => self.clients.connect(client),
             DriverInput::ClientSupports { client, level } => self.clients.supports(client, level),
-            DriverInput::ClientIs { client, identity } => self.clients.identify(client, identity),
+            DriverInput::ClientIs { client, identity, address } => {
+                self.clients.identify(client, Origin { identity, address })
+            }
+            DriverInput::LoginFailed(incident) => self.note_incident(incident, false),
             DriverInput::ClientsFull(is_full) => self.clients.is_full = is_full,
             DriverInput::FewDescriptors(most) => self.facts.descriptors_for = most,
             DriverInput::CertificateEnds(text) => self.facts.certificate_ends = text,
@@ -400,6 +413,7 @@ impl Driver {
             self.replica.machine.deadline(&self.clients, self.now),
             self.stopping.deadline(),
             self.execution.deadline(),
+            self.audit.deadline(),
             leader_only.flatten(),
         ]
         .into_iter()

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use super::Change;
 use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Index, LogId, SnapshotId};
+use crate::model::{Incident, Index, LogId, SnapshotId};
 use crate::raft::Event;
 
 /// Something that an operator may want to know.
@@ -30,6 +31,10 @@ pub enum Notice {
     BadRead(String),
     /// The disk has no space for a spare segment.
     NoSpare(String),
+    /// A client was refused, by this node or by a gate.
+    Refused(Incident),
+    /// The leader has written a client's change of users, roles or members as this entry.
+    Changed(Index, Change),
     /// The replicated settings have changed.
     Settings,
     /// The cluster's feature level was raised.

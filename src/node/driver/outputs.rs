@@ -13,6 +13,7 @@ impl Driver {
         if !matches!(output, Output::Proposed { .. }) {
             self.recent.seal();
         }
+        self.note_change(&output);
         match output {
             Output::Proposed { token, header, configuration } => {
                 self.encode(token, header, configuration.as_deref());

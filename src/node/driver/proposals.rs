@@ -64,6 +64,11 @@ impl Proposals {
         self.next - 1
     }
 
+    /// The number that the next proposal gets.
+    pub(crate) const fn next_number(&self) -> u64 {
+        self.next
+    }
+
     /// The core has answered the proposal with this number.
     pub(crate) fn answered(&mut self, number: u64) -> Proposal {
         let first = self.next - self.asked.len() as u64;

@@ -2,9 +2,10 @@
 
 use bytes::{BufMut, Bytes};
 
+use super::authorize::{Denial, authorize_intent};
 use super::{ClientId, Driver, DriverOutput};
 use crate::wire::{
-    Consistency, NodeQuestion, RefusalCode, RequestBody, encode_refused, open_answer,
+    Consistency, Intent, NodeQuestion, RefusalCode, RequestBody, encode_refused, open_answer,
 };
 
 /// The most questions that are answered in one turn. A page of events is much longer than the request
@@ -30,6 +31,14 @@ impl Driver {
             return self.clients.refuse(client, request, RefusalCode::Busy, text);
         }
         match question {
+            Ok(NodeQuestion::Permits(intent)) => {
+                let answer = self.refusal_for(client, &intent);
+                self.answer_about_node(client, request, answer);
+            }
+            Ok(NodeQuestion::Report(incidents)) => {
+                self.note_report(client, incidents);
+                self.answer_about_node(client, request, Ok(Vec::new()));
+            }
             Ok(question) => {
                 self.outputs.push_back(DriverOutput::Question { client, request, question });
             }
@@ -37,6 +46,20 @@ impl Driver {
                 let text = format!("the question is malformed: {error}");
                 self.clients.refuse(client, request, RefusalCode::BadRequest, &text);
             }
+        }
+    }
+
+    /// The text with which the client would be refused this; empty if it may do it.
+    fn refusal_for(&mut self, client: ClientId, intent: &Intent) -> Result<Vec<u8>, String> {
+        let machine = &*self.replica.machine;
+        let permissions = machine.common().permissions();
+        if self.access.is_ignored || !permissions.is_enabled() {
+            return Ok(Vec::new());
+        }
+        match authorize_intent(&self.clients.requester(client, permissions), intent, machine) {
+            Ok(()) => Ok(Vec::new()),
+            Err(Denial::Denied(text)) => Ok(text.into_bytes()),
+            Err(Denial::Malformed(error)) => Err(format!("the command is malformed: {error}")),
         }
     }
 

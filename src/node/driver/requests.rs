@@ -17,7 +17,7 @@ use crate::machine::fields::MAX_COMMAND_BYTES;
 use crate::machine::own::{describe, split_name};
 use crate::machine::state::Common;
 use crate::machine::users::{
-    FOREIGN_SESSION_ANSWER, PERMISSIONS_LEVEL, PermissionChange, UserQuery,
+    FOREIGN_SESSION_ANSWER, PRIVILEGES_LEVEL, PermissionChange, Permissions, UserQuery,
 };
 use crate::model::{BatchBuilder, EntryKind, LogId, Malformed, Time};
 use crate::raft::{ChangeRefusal, Input, Refusal};
@@ -185,6 +185,8 @@ impl Driver {
                 return self.clients.refuse(client, request, code, &text);
             }
             self.access.propose();
+            let token = Asked::Proposal(self.requests.proposals.next_number()).token();
+            self.expect_permissions(token, client, &command);
         }
         let entry = match kind {
             EntryKind::COMMAND => self.entry_for(client, command),
@@ -201,8 +203,9 @@ impl Driver {
     /// The kind of entry for a client's command, and the feature level that the cluster needs for it.
     fn kind_and_level(&self, command: &[u8]) -> Result<(EntryKind, u32), Denied> {
         if PermissionChange::is_kind_of(command) {
-            PermissionChange::decode(command).map_err(|error| refusal_of(error.into()))?;
-            return Ok((EntryKind::PERMISSIONS, PERMISSIONS_LEVEL));
+            let change =
+                PermissionChange::decode(command).map_err(|error| refusal_of(error.into()))?;
+            return Ok((EntryKind::PERMISSIONS, change.feature_level()));
         }
         Ok((EntryKind::COMMAND, self.replica.machine.check(command, &self.requests.limits)?))
     }
@@ -310,7 +313,14 @@ impl Driver {
             let start = out.len();
             let frame = open_answer(read.request, read_index, log_time, heard_ago, out);
             let begin = out.len();
-            match machine.query(user, &read.query, out) {
+            let is_older = supports.is_some_and(|level| level < PRIVILEGES_LEVEL);
+            let answered = if is_older && Permissions::is_query(&read.query) {
+                permissions.unprivileged().encode_answer(out);
+                Ok(())
+            } else {
+                machine.query(user, &read.query, out)
+            };
+            match answered {
                 Ok(())
                     if supports.is_some_and(|it| it < machine.level_of_answer(&out[begin..])) =>
                 {

@@ -48,6 +48,7 @@ impl Driver {
         self.check_file_thread();
         self.check_memory();
         self.relocate_some();
+        self.sum_up_incidents();
         self.handle_arrivals();
         self.continue_stopping();
         self.check_preference();
@@ -93,6 +94,9 @@ impl Driver {
         }
         let (machine, mut host) = self.streams();
         if machine.work(&mut host) {
+            return true;
+        }
+        if self.note_denials() {
             return true;
         }
         if let Some((client, replies)) = self.clients.take_replies() {

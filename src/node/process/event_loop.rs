@@ -356,6 +356,9 @@ impl Outside for System {
             }
             NodeQuestion::LogLevels { set } => log_levels(set.as_deref()).map(String::into_bytes),
             NodeQuestion::Clients => Ok(process_lines().into_bytes()),
+            NodeQuestion::Permits(_) | NodeQuestion::Report(_) => {
+                unreachable!("the driver answers")
+            }
         }
     }
 

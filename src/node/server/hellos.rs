@@ -1,11 +1,15 @@
 //! Handshakes in both directions, and what follows from their result.
 
+use std::net::SocketAddr;
+
 use log::Level;
 
 use super::phase::Phase;
 use super::{Due, STALLED, Server};
 use crate::machine::own::describe;
-use crate::model::{Epoch, Index, LogId, MAX_MEMBERS, Member, NodeId};
+use crate::model::{
+    Actor, Epoch, Incident, IncidentKind, Index, LogId, MAX_MEMBERS, Member, NodeId,
+};
 use crate::node::connections::connection::{Callee, ConnectionId, Stage};
 use crate::node::connections::handshake::{Rejection, Relation, reject};
 use crate::node::connections::links::Link;
@@ -132,10 +136,17 @@ impl<O: Outside> Server<O> {
     pub(super) fn introduce_client(&mut self, id: ConnectionId) {
         let Some(connection) = self.state.connections.get(&id) else { return };
         let (client, level) = (client_id(id), connection.supports);
-        let identity = connection.identity.clone();
+        let (identity, address) = (connection.identity.clone(), connection.remote.to_string());
         self.tell_driver(DriverInput::ClientConnected(client));
         self.tell_driver(DriverInput::ClientSupports { client, level });
-        self.tell_driver(DriverInput::ClientIs { client, identity });
+        self.tell_driver(DriverInput::ClientIs { client, identity, address });
+    }
+
+    /// Tells the driver that a caller's certificate or token was refused.
+    pub(super) fn login_failed(&mut self, remote: SocketAddr, reason: &str) {
+        let actor = Actor { address: remote.to_string(), ..Actor::default() };
+        let (kind, reason) = (IncidentKind::Login, reason.to_owned());
+        self.tell_driver(DriverInput::LoginFailed(Incident { kind, actor, reason, count: 1 }));
     }
 
     fn reject_hello(&mut self, id: ConnectionId, hello: &Hello, refused: &Rejection) {
@@ -145,6 +156,9 @@ impl<O: Outside> Server<O> {
         let reason = format!("refused, {name}: {}", refused.text);
         let level = refusal_level(refused.code);
         self.journal.rejected(level, self.now, remote, node, &reason);
+        if let Some(remote) = remote.filter(|_| refused.code == HelloRefusal::AUTHENTICATION) {
+            self.login_failed(remote, &refused.text);
+        }
         if let Some(node) = node
             && refused.code != HelloRefusal::AUTHENTICATION
         {

@@ -272,6 +272,9 @@ impl<O: Outside> Server<O> {
         }
         if connection.stage == Stage::Accepted {
             self.journal.rejected(Level::Warn, self.now, Some(remote), None, &reason);
+            if matches!(failure, Failure::Refused(_)) {
+                self.login_failed(remote, &reason);
+            }
             return self.close_after_sending(id);
         }
         // If the socket doesn't take the last bytes now, the other side only sees the end.

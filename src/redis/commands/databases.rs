@@ -40,6 +40,7 @@ pub(super) const SERVER_COMMANDS: &[Entry] = &[
 /// Only gates send these.
 #[rustfmt::skip]
 pub(super) const INTERNAL_COMMANDS: &[Entry] = &[
+    read("raft.admin", 1, NO, is_admin, ("", "Tells whether the user may do everything.")),
     write("raft.flush", 3, NO, flush_page, ("ALL|DB cursor", "Deletes a page of keys, and tells the next cursor.")),
     read("raft.keyspace", 1, NO, keyspace,
         ("", "Tells the size of the store, and counts the keys that expire and those of each database.")),
@@ -203,6 +204,11 @@ fn watch(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
         numbers.extend([written.0, expires_at.0].map(|it| Reply::Integer(it.cast_signed())));
     }
     Ok(Reply::Array(numbers))
+}
+
+fn is_admin(keys: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
+    let roles = keys.environment.roles.as_ref();
+    Ok(Reply::Integer(roles.is_none_or(|roles| roles.iter().any(|role| role.is_admin())).into()))
 }
 
 fn keyspace(keys: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {

@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Entry] = &[
 
 /// What scripts can't use: the commands of a connection or a gate, and those that only a gate may send.
 const FORBIDDEN: &str = "acl auth client command config discard eval eval_ro evalsha evalsha_ro exec \
-    flushall flushdb hello info multi psubscribe punsubscribe quit raft.compile raft.flush raft.keyspace \
+    flushall flushdb hello info multi psubscribe punsubscribe quit raft.admin raft.compile raft.flush raft.keyspace \
     raft.metrics raft.once raft.watch reset script ssubscribe subscribe sunsubscribe unsubscribe unwatch watch";
 
 /// The flags that Redis knows. All but `no-writes` are about states that a cluster doesn't have.

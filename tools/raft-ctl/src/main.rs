@@ -6,6 +6,7 @@ mod cli;
 mod codes;
 mod commands;
 mod context;
+mod dry_run;
 mod error;
 mod exit;
 mod explain;

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use raft_node::client::{Access, Client, Failure, Options, Reason};
-use raft_node::wire::{PERMISSION_DENIED, RefusalCode, StatusReply};
+use raft_node::wire::{Intent, NodeQuestion, PERMISSION_DENIED, RefusalCode, StatusReply};
 
+use crate::audit;
 use crate::exit::Exit;
 
 /// The feature levels from which on nodes understand everything that the gate sends for clients of
@@ -81,11 +82,13 @@ impl Cluster {
         let (mut told, mut answered) = (Told::Nothing, Instant::now());
         let mut anonymous = (!requires_login).then(Anonymous::default);
         loop {
+            audit::sum_up(false);
             match check_leader(&mut client).and_then(|()| client.status()) {
                 Ok(status) => {
                     answered = Instant::now();
                     told = self.answered(&status, expected.as_deref(), told);
                     anonymous.iter_mut().for_each(|anonymous| anonymous.check(&mut client));
+                    audit::report(&mut client);
                 }
                 // Commands wait for as long, so until then no client has seen a failure.
                 Err(failure) if told != Told::Waits && answered.elapsed() >= timeout => {
@@ -186,6 +189,11 @@ impl Anonymous {
 fn own_admin(client: &mut Client) -> Result<Option<String>, Failure> {
     let known = client.known_users(&[])?.answer;
     let Some(user) = known.client.filter(|_| known.is_enabled) else { return Ok(None) };
+    // This question causes no event about a refusal. Nodes before version 0.8 don't know it.
+    if client.ask_node(&NodeQuestion::Permits(Intent::ChangeMembers)).is_ok_and(|no| !no.is_empty())
+    {
+        return Ok(None);
+    }
     let roles = match client.permissions() {
         Err(failure) if failure.is_permission_denied() => return Ok(None),
         // A node with --ignore-permissions answers everybody.
@@ -203,11 +211,15 @@ const MUST_BE_UPGRADED: &str = concat!(
 /// Succeeds if the cluster has a leader that a majority follows.
 fn check_leader(client: &mut Client) -> Result<(), Failure> {
     // Nodes may still name a leader that has just died. Only one that a majority follows answers a
-    // linearizable read.
-    match client.get(&[b"raft-gate"]) {
-        // The gate's own user needs no permission if all clients log in.
-        Err(failure) if !failure.is_permission_denied() => Err(failure),
-        _ => Ok(()),
+    // linearizable read. This one needs no permission.
+    match client.known_users(&[]) {
+        // Nodes before version 0.3 know no users.
+        Err(Failure::Refused(refused))
+            if matches!(refused.reason, Reason::Node { code: RefusalCode::Unsupported, .. }) =>
+        {
+            Ok(())
+        }
+        known => known.map(drop),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `raft-gate`: serves clients of Redis and of etcd from a cluster.
 
+mod audit;
 mod cli;
 mod cluster;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::metrics::{
     CERTIFICATE_END, Histogram, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample, UP, VERSION,
     Value, problems,
 };
+use crate::model::IncidentKind;
 use crate::node::driver::{Figures, PeerFigures};
 use crate::wire::StatusReply;
 
@@ -28,6 +29,18 @@ const MAX_MEMORY: Metric = Metric::new(
 pub(super) const FAILED_WRITES: Metric = Metric::new(
     "raft_failed_writes_total",
     "Writes that timed out, or whose leader was lost before they were committed.",
+);
+const DENIED_REQUESTS: Metric = Metric::new(
+    "raft_denied_requests_total",
+    "Requests that were refused for lack of a permission.",
+);
+const FAILED_LOGINS: Metric = Metric::new(
+    "raft_failed_logins_total",
+    "Tokens, passwords and certificates that were refused.",
+);
+const ADMIN_CHANGES: Metric = Metric::new(
+    "raft_admin_changes_total",
+    "Changes of users and roles, or of members, that the node has written for clients.",
 );
 pub(super) const UNSENT: Metric = Metric::new(
     "raft_unsent_messages_total",
@@ -127,6 +140,14 @@ fn put_figures(page: &mut String, figures: &Figures, node: &Labels) {
         [(LEADER_CHANGES, figures.leader_changes), (FAILED_WRITES, figures.failed_writes)]
     {
         put(page, metric, [metric.sample(node.clone(), Value::Whole(count))]);
+    }
+    for (metric, label, values, counts) in [
+        (DENIED_REQUESTS, "at", ["node", "gate"], figures.refusals[IncidentKind::Request as usize]),
+        (FAILED_LOGINS, "at", ["node", "gate"], figures.refusals[IncidentKind::Login as usize]),
+        (ADMIN_CHANGES, "kind", ["permissions", "members"], figures.changes),
+    ] {
+        let sample = |(value, count)| metric.sample(node.and(label, value), Value::Whole(count));
+        put(page, metric, values.into_iter().zip(counts).map(sample));
     }
     let unsent = |(to, peer): (&_, &PeerFigures)| {
         UNSENT.sample(node.and("to", to), Value::Whole(peer.unsent))

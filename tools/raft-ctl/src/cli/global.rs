@@ -173,7 +173,7 @@ pub(crate) struct Global {
     #[arg(short, long, env = "RAFT_YES", value_parser = BoolishValueParser::new())]
     pub(crate) yes: bool,
 
-    /// Check everything and change nothing
+    /// Check everything, also the permissions, and change nothing
     #[arg(long, env = "RAFT_DRY_RUN", value_parser = BoolishValueParser::new())]
     pub(crate) dry_run: bool,
 }

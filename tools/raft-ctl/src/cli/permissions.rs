@@ -79,6 +79,12 @@ pub(crate) struct RoleSetArgs {
     /// Permit writing the keys with this prefix, '' for all keys; repeat it for more
     #[arg(long = "write", value_name = "PREFIX")]
     pub(crate) writes: Vec<OsString>,
+    /// Permit events, explain, top and snapshot ls, which show no keys
+    #[arg(long)]
+    pub(crate) monitor: bool,
+    /// Permit taking and saving snapshots, which contain all keys
+    #[arg(long)]
+    pub(crate) backup: bool,
     /// Permit everything: all keys, members, snapshots, logs, users and roles
     #[arg(long)]
     pub(crate) admin: bool,

@@ -3,13 +3,14 @@
 use std::ffi::OsString;
 
 use raft_node::client::{Client, Done, Failure, Swap, Value};
-use raft_node::kv::{Expected, Lifetime};
+use raft_node::kv::{Expected, Lifetime, Operation};
 use raft_node::model::Index;
 use serde::Serialize;
 
 use super::answers;
 use crate::cli::{CasArgs, DeleteArgs, IncrementArgs, PutArgs};
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::input;
@@ -54,7 +55,8 @@ pub(crate) fn put(args: &PutArgs, context: &Context, out: &mut Output) -> Result
     let key = input::key(&args.key)?;
     let value = input::value(args.value.as_ref(), args.literal)?;
     if context.global.dry_run {
-        return dry_run("put", key, &format!("{} bytes", output::count(value.len() as u64)), out);
+        let size = format!("{} bytes", output::count(value.len() as u64));
+        return rehearse("put", &[Operation::Put { key, value: b"" }], &size, context, out);
     }
     let done = request(context, |client| match args.ttl {
         Some(time) => client.put_for(key, &value, Lifetime::TimeToLive(time)),
@@ -75,10 +77,8 @@ pub(crate) fn delete(
         return Err(CliError::usage("--seq numbers a single request: give only one key"));
     }
     if context.global.dry_run {
-        for key in &keys {
-            dry_run("del", key, "", out)?;
-        }
-        return Ok(Exit::Done);
+        let deletions: Vec<_> = keys.iter().map(|key| Operation::Delete { key }).collect();
+        return rehearse("del", &deletions, "", context, out);
     }
     for (count, key) in keys.iter().enumerate() {
         let name = output::quoted(key);
@@ -114,7 +114,9 @@ pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result
         (None, None) => (Expected::Absent, first.clone()),
     };
     if context.global.dry_run {
-        return dry_run("cas", key, &format!("{} bytes", output::count(new.len() as u64)), out);
+        let swap = Operation::CompareAndSwap { key, expected: Expected::Absent, value: b"" };
+        let size = format!("{} bytes", output::count(new.len() as u64));
+        return rehearse("cas", &[swap], &size, context, out);
     }
     let done = request(context, |client| client.compare_and_swap(key, expected, &new))?;
     let (answer, text) = swap_answer(&done.answer, &new);
@@ -153,7 +155,9 @@ pub(crate) fn increment(
 ) -> Result<Exit, CliError> {
     let key = input::key(&args.key)?;
     if context.global.dry_run {
-        return dry_run("incr", key, &format!("by {}", args.by), out);
+        let (increment, by) =
+            (Operation::Increment { key, by: args.by }, format!("by {}", args.by));
+        return rehearse("incr", &[increment], &by, context, out);
     }
     let done = request(context, |client| client.increment(key, args.by))?;
     let sum = done.answer;
@@ -194,18 +198,25 @@ fn print<T>(
     out.line(format!("{text}  {}", answers::entry(done.id)))
 }
 
-pub(super) fn dry_run(
+/// The dry run of these changes. Values don't matter for it.
+pub(super) fn rehearse(
     op: &'static str,
-    key: &[u8],
+    operations: &[Operation<'_>],
     more: &str,
+    context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    if out.is_json() {
-        let key = Blob(key);
-        out.json(&DryRunObject { v: VERSION, outcome: "ok", dry_run: true, op, key })?;
-    } else {
-        let line = format!("{} {op} {} {more}", styled(GOOD, "would send"), output::quoted(key));
-        out.line(line.trim_end())?;
+    let commands: Vec<_> = operations.iter().copied().map(dry_run::change).collect();
+    dry_run::permit_commands(&commands, context)?;
+    for key in operations.iter().map(Operation::key) {
+        if out.is_json() {
+            let key = Blob(key);
+            out.json(&DryRunObject { v: VERSION, outcome: "ok", dry_run: true, op, key })?;
+        } else {
+            let line =
+                format!("{} {op} {} {more}", styled(GOOD, "would send"), output::quoted(key));
+            out.line(line.trim_end())?;
+        }
     }
     Ok(Exit::Done)
 }

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_node::client::{Failure, Lock, holder};
+use raft_node::kv::Operation;
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
@@ -16,6 +17,7 @@ use super::watchdog::{Guarded, NOTICE};
 use crate::cli::{ElectArgs, Holding, LockArgs};
 use crate::codes::Code;
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
@@ -75,6 +77,12 @@ fn hold(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     let name = input::key(name)?;
+    if context.global.dry_run {
+        context.request(|client| holder(client, name))?;
+        let key = &[name, b"/lock-"].concat();
+        dry_run::permit(dry_run::write(&dry_run::change(Operation::Delete { key })), context)?;
+        return dry_run::print("lock", &output::quoted(name), out);
+    }
     let failed = |failure: Failure| match failure.is_by_end_of_session() {
         true => lost_in_queue(),
         false => explain::failed(&failure, context),

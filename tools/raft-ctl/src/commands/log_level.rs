@@ -1,11 +1,12 @@
 //! `log-level`: show or set what running nodes log.
 
-use raft_node::wire::NodeQuestion;
+use raft_node::wire::{Intent, NodeQuestion};
 use serde::Serialize;
 
 use super::nodes::Nodes;
 use crate::cli::LogLevelArgs;
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain::{self, one_reason};
@@ -33,7 +34,12 @@ pub(crate) fn run(
 ) -> Result<Exit, CliError> {
     let nodes = Nodes::answering(context)?;
     let new = args.spec.as_ref().map(ToString::to_string);
-    let question = NodeQuestion::LogLevels { set: new.or(args.reset.then(String::new)) };
+    let set = new.or(args.reset.then(String::new));
+    if let Some(levels) = set.as_ref().filter(|_| context.global.dry_run) {
+        dry_run::permit(Intent::SetLogLevels, context)?;
+        return dry_run::print("log_level", levels, out);
+    }
+    let question = NodeQuestion::LogLevels { set };
     let answers = nodes.ask_further(context, |client| client.ask_node(&question));
     // If none of them does it, the reason is most likely the same for all.
     if let Some(Err(failure)) = answers.iter().flatten().next()

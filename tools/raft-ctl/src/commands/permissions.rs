@@ -9,15 +9,16 @@ use std::time::{Duration, Instant};
 use raft_node::client::Failure;
 use raft_node::kv::{
     MAX_NAME_BYTES, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES_OF_USER, PermissionChange,
-    Permissions, Right, Role, TokenHash, User, is_name,
+    PermissionRefusal, Permissions, Privilege, Right, Role, TokenHash, User, is_name,
 };
-use raft_node::wire::StatusReply;
+use raft_node::wire::{Intent, StatusReply};
 use serde_json::{Value, json};
 
 use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Node, Nodes};
 use crate::cli::{RoleCommand, RoleSetArgs, UserCommand};
 use crate::codes::Code;
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
@@ -106,6 +107,13 @@ fn add_user(
 fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let name = checked(&args.role)?;
     let mut role = if args.admin { Role::admin() } else { Role::default() };
+    for (privilege, is_granted) in
+        [(Privilege::Monitor, args.monitor), (Privilege::Backup, args.backup)]
+    {
+        if is_granted {
+            role.grant(privilege);
+        }
+    }
     let prefixes: BTreeSet<&OsString> = args.reads.iter().chain(&args.writes).collect();
     if prefixes.len() > usize::from(MAX_PREFIXES) {
         return Err(CliError::usage(format!(
@@ -126,7 +134,11 @@ fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, Cl
     let random: [u8; TOKEN_BYTES] = rand::random();
     let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     let token = TokenHash::of(text.as_bytes());
-    let index = carry_out(&PermissionChange::AddToken { user, token }, context)?;
+    let change = PermissionChange::AddToken { user, token };
+    if context.global.dry_run {
+        return rehearse(&change, context, out);
+    }
+    let index = carry_out(&change, context)?;
     wait_for_nodes(index, context);
     match out.is_json() {
         true => out.json(&json!({
@@ -164,6 +176,9 @@ fn change(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
+    if context.global.dry_run {
+        return rehearse(change, context, out);
+    }
     let index = carry_out(change, context)?;
     match out.is_json() {
         true => out.json(&json!({ "v": VERSION, "outcome": "ok", "index": index }))?,
@@ -182,8 +197,30 @@ fn carry_out(change: &PermissionChange<'_>, context: &Context) -> Result<u64, Cl
             Failure::Refused(_) => error,
         }
     })?;
-    let refused = |text| CliError::new(Code::BadPermissions, text).hint(SHOWN_BY);
-    done.answer.map(|()| done.id.index.0).map_err(|refusal| refused(refusal.to_string()))
+    done.answer.map(|()| done.id.index.0).map_err(refused)
+}
+
+fn refused(refusal: PermissionRefusal) -> CliError {
+    CliError::new(Code::BadPermissions, refusal.to_string()).hint(SHOWN_BY)
+}
+
+/// The dry run of a change.
+fn rehearse(
+    change: &PermissionChange<'_>,
+    context: &Context,
+    out: &mut Output,
+) -> Result<Exit, CliError> {
+    let mut command = Vec::new();
+    change.encode(&mut command);
+    dry_run::permit(Intent::Write(command.into()), context)?;
+    if let PermissionChange::Enable { by } = change
+        && context.request(|client| client.known_users(&[]))?.answer.client.as_deref() != Some(by)
+    {
+        let text = format!("you haven't shown that you are user {by}; nothing was changed");
+        return Err(CliError::new(Code::PermissionDenied, text).hint("see --token-file and --cert"));
+    }
+    permissions(context)?.changed(change).map_err(refused)?;
+    dry_run::print(change.name(), change.subject().unwrap_or_default(), out)
 }
 
 fn permissions(context: &Context) -> Result<Permissions, CliError> {
@@ -271,7 +308,10 @@ fn list_roles(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
             let prefixes = |right| role.prefixes(right).map(|it| json!(Blob(it))).collect();
             let (read, write): (Vec<Value>, Vec<Value>) =
                 (prefixes(Right::Read), prefixes(Right::Write));
-            json!({ "role": name, "admin": role.is_admin(), "read": read, "write": write })
+            json!({
+                "role": name, "admin": role.is_admin(), "monitor": role.has(Privilege::Monitor),
+                "backup": role.has(Privilege::Backup), "read": read, "write": write,
+            })
         });
         out.json(&json!({ "v": VERSION, "roles": roles.collect::<Vec<_>>() }))?;
         return Ok(Exit::Done);
@@ -287,6 +327,8 @@ fn list_roles(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
 /// `admin, read "config/", write all keys`. `None` if the role permits nothing.
 fn permitted(role: &Role) -> Option<String> {
     let mut parts: Vec<String> = role.is_admin().then(|| "admin".to_owned()).into_iter().collect();
+    let granted = Privilege::ALL.iter().filter(|privilege| role.has(**privilege));
+    parts.extend(granted.map(|privilege| privilege.name().to_owned()));
     for (verb, right) in [("read", Right::Read), ("write", Right::Write)] {
         parts.extend(role.prefixes(right).map(|prefix| match prefix {
             b"" => format!("{verb} all keys"),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_node::client::{Done, NumberOutcome, Outcome};
-use raft_node::kv::{MAX_KEYS, SessionState, Settings};
+use raft_node::kv::{Command, MAX_KEYS, SessionState, Settings};
 use raft_node::model::LogTime;
 use serde_json::json;
 
@@ -11,6 +11,7 @@ use super::{answers, replies};
 use crate::cli::SessionCommand;
 use crate::codes::Code;
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::input;
@@ -23,6 +24,16 @@ pub(crate) fn run(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     match command {
+        SessionCommand::Open { name, .. } if context.global.dry_run => {
+            let name = input::session(name)?;
+            dry_run::permit(dry_run::write(&dry_run::opening(name)), context)?;
+            dry_run::print("session_open", &output::quoted(name), out)?;
+        }
+        SessionCommand::Close { name } if context.global.dry_run => {
+            let id = dry_run::session(input::session(name)?);
+            dry_run::permit(dry_run::write(&Command::CloseSession(id)), context)?;
+            dry_run::print("session_close", &output::quoted(id.name), out)?;
+        }
         SessionCommand::Open { name, session_timeout } => {
             open(input::session(name)?, *session_timeout, context, out)?;
         }

@@ -5,13 +5,14 @@ use std::time::Instant;
 
 use raft_node::client::Failure;
 use raft_node::model::{MemberRole, NodeId, Term};
-use raft_node::wire::StatusReply;
+use raft_node::wire::{Intent, StatusReply};
 use serde::Serialize;
 
 use super::nodes::{INTERVAL, MAX_ANSWER_TIME, Nodes};
 use crate::cli::TransferArgs;
 use crate::codes::Code;
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
@@ -124,6 +125,7 @@ fn check(to: Option<NodeId>, context: &Context) -> Result<(NodeId, Term), CliErr
     let nodes = Nodes::ask(context);
     nodes.require_any()?;
     let leader = nodes.leader().ok_or_else(|| explain::no_leader(context))?;
+    dry_run::permit(Intent::Transfer, context)?;
     if let Some(error) = to.and_then(|to| not_a_member(to, &nodes)) {
         return Err(error);
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_node::client::KeyLife;
-use raft_node::kv::Lifetime;
+use raft_node::kv::{Lifetime, Operation};
 use raft_node::model::LogTime;
 use serde_json::json;
 
@@ -19,7 +19,15 @@ pub(crate) fn run(args: &TtlArgs, context: &Context, out: &mut Output) -> Result
     let key = input::key(&args.key)?;
     let exists = match args.time {
         None => show(key, context, out)?,
-        Some(_) if context.global.dry_run => return change::dry_run("ttl", key, "", out),
+        Some(lifetime) if context.global.dry_run => {
+            return change::rehearse(
+                "ttl",
+                &[Operation::SetLifetime { key, lifetime }],
+                "",
+                context,
+                out,
+            );
+        }
         Some(lifetime) => set(key, lifetime, context, out)?,
     };
     if !exists && !out.is_json() {

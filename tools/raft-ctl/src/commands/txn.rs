@@ -1,13 +1,14 @@
 //! `txn`: make several changes at one entry, if conditions hold.
 
 use raft_node::client::{Done, Transacted};
-use raft_node::kv::{Action, Transaction, TransactionBuilder};
+use raft_node::kv::{Action, Command, Transaction, TransactionBuilder};
 use serde_json::{Value, json};
 
 use super::{answers, change};
 use crate::cli::TxnArgs;
 use crate::codes::Code;
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::input;
@@ -28,6 +29,10 @@ pub(crate) fn run(args: &TxnArgs, context: &Context, out: &mut Output) -> Result
         output::note("the transaction is empty: it reads and changes nothing");
     }
     if context.global.dry_run {
+        dry_run::permit_commands(
+            &[Command::Transact { session: None, transaction: asked }],
+            context,
+        )?;
         let shown = transaction::show(&asked);
         match out.is_json() {
             true => out.json(&json!({

@@ -184,7 +184,9 @@ fn serve(
         warn!(detail; "few_descriptors");
     }
     Cluster::watch(cluster, options, access, gate.require_login)?;
-    server.run()
+    let result = server.run();
+    crate::audit::sum_up(true);
+    result
 }
 
 /// The certificate that clients are shown, if they must use TLS.

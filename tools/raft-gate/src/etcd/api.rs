@@ -1,5 +1,6 @@
 //! What the calls of both protocols share.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
@@ -55,6 +56,7 @@ pub(super) struct Api {
 pub(super) struct Call {
     pub(super) api: Arc<Api>,
     pub(super) user: User,
+    pub(super) address: SocketAddr,
     pub(super) reached: Reached,
     /// Whether it has sent `hasleader`.
     pub(super) requires_leader: bool,

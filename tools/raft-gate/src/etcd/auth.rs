@@ -1,18 +1,41 @@
 //! Who a client is, and the clients of the cluster that act for it.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use raft_node::client::{Ask, AsyncClient};
 use raft_node::daemon;
 use raft_node::etcd::problem::{AUTH_FAILED, AUTH_OFF, BAD_TOKEN, DENIED, Problem, USER_EMPTY};
 use raft_node::kv::{KnownUsers, TokenHash, UserQuery};
-use raft_node::model::Index;
+use raft_node::model::{IncidentKind, Index};
 use raft_node::wire::{Consistency, ReplyBody};
 
-use super::api::{Call, User};
+use super::api::{Api, Call, User};
 use super::failure::{problem_of, unreadable};
 use super::messages::{AuthenticateRequest, AuthenticateResponse};
 use super::upstream::Upstream;
+use crate::audit;
+
+impl Api {
+    /// Notes it if a client gets this error for lack of a permission.
+    pub(super) fn note_refusal(&self, user: &User, address: SocketAddr, problem: &Problem) {
+        let (kind, reason) = match problem {
+            it if *it == DENIED => {
+                (IncidentKind::Request, "a call of etcd uses a key or lease without permission")
+            }
+            it if *it == USER_EMPTY || *it == BAD_TOKEN && *user == User::Own => {
+                (IncidentKind::Request, "an etcd client hasn't logged in")
+            }
+            it if *it == BAD_TOKEN => (IncidentKind::Login, audit::UNKNOWN_TOKEN),
+            _ => return,
+        };
+        let name = match user {
+            User::Named(name) => name.to_string(),
+            _ => self.upstreams.name_of(user),
+        };
+        audit::refused(kind, &name, &address.to_string(), reason);
+    }
+}
 
 impl Call {
     /// A new client of the cluster for this user, with a connection of its own and no session.
@@ -35,18 +58,20 @@ impl Call {
     /// with such tokens would take the places of others.
     async fn admit(&self) -> Result<Arc<Upstream>, Problem> {
         let own = &self.api.upstreams.own;
-        let access = match &self.user {
+        let (name, access) = match &self.user {
             User::Own => return Ok(Arc::clone(own)),
             User::Token(token) => {
                 let access = own.access.clone().token(token.as_bytes()).map_err(|_| BAD_TOKEN)?;
-                self.owner(token).await?.0.ok_or(BAD_TOKEN)?;
+                let name = self.owner(token).await?.0.ok_or(BAD_TOKEN)?;
                 daemon::keep_secrets();
-                access
+                (name, access)
             }
             // The nodes decide for each request whether the gate may act as this user.
-            User::Named(name) => own.access.clone().on_behalf_of(name).map_err(|_| DENIED)?,
+            User::Named(name) => {
+                (name.to_string(), own.access.clone().on_behalf_of(name).map_err(|_| DENIED)?)
+            }
         };
-        self.api.upstreams.add(&self.user, access)
+        self.api.upstreams.add(&self.user, name, access)
     }
 
     /// The user to whom a token belongs, and whether permissions are on.
@@ -76,7 +101,8 @@ impl Call {
         if !has_permissions && !self.api.requires_login {
             return Err(AUTH_OFF);
         }
-        if owner != Some(name) {
+        if owner.as_ref() != Some(&name) {
+            audit::wrong_password(name.as_bytes(), &self.address.to_string(), owner.as_deref());
             return Err(AUTH_FAILED);
         }
         let call = Call { user: User::Token(token.as_str().into()), ..self.clone() };

@@ -41,6 +41,8 @@ pub(super) struct Upstreams {
 
 /// The way of one user to the cluster. Each call holds it while it waits.
 pub(super) struct Upstream {
+    /// The name of its user. Empty for the gate's own.
+    name: String,
     pub(super) access: Access,
     /// For changes, in the session, and for short reads.
     pub(super) client: AsyncClient,
@@ -63,7 +65,7 @@ struct Session {
 impl Upstreams {
     pub(super) fn new(options: &Options, access: &Access) -> Upstreams {
         let options = Options { timeout: options.timeout.min(MAX_TIME), ..options.clone() };
-        let own = Upstream::new(&options, access.clone(), Session::new());
+        let own = Upstream::new(&options, String::new(), access.clone(), Session::new());
         Upstreams { options, own, others: Mutex::new(LruCache::unbounded()) }
     }
 
@@ -79,8 +81,18 @@ impl Upstreams {
         }
     }
 
+    /// The name of a user that has an upstream, or else nothing.
+    pub(super) fn name_of(&self, user: &User) -> String {
+        self.others().peek(user).map(|upstream| upstream.name.clone()).unwrap_or_default()
+    }
+
     /// Gives a user an upstream, if need be in place of the one that was idle for the longest time.
-    pub(super) fn add(&self, user: &User, access: Access) -> Result<Arc<Upstream>, Problem> {
+    pub(super) fn add(
+        &self,
+        user: &User,
+        name: String,
+        access: Access,
+    ) -> Result<Arc<Upstream>, Problem> {
         let mut others = self.others();
         if let Some(upstream) = others.get(user) {
             return Ok(Arc::clone(upstream));
@@ -94,7 +106,7 @@ impl Upstreams {
             let idle = idle.clone();
             others.pop(&idle);
         }
-        let upstream = Upstream::new(&self.options, access, session);
+        let upstream = Upstream::new(&self.options, name, access, session);
         others.put(user.clone(), Arc::clone(&upstream));
         Ok(upstream)
     }
@@ -124,9 +136,9 @@ fn calls(upstream: &Arc<Upstream>) -> usize {
 
 impl Upstream {
     /// Its clients connect when they are first used.
-    fn new(options: &Options, access: Access, session: Session) -> Arc<Upstream> {
+    fn new(options: &Options, name: String, access: Access, session: Session) -> Arc<Upstream> {
         let [client, bulk] = [(); 2].map(|()| AsyncClient::with(options.clone().with(&access)));
-        Arc::new(Upstream { access, client, bulk, session })
+        Arc::new(Upstream { name, access, client, bulk, session })
     }
 
     /// Makes a change that takes effect once, even if its answer is lost and it is sent again.

@@ -8,11 +8,13 @@ mod ls;
 mod show;
 
 use raft_node::model::{Configuration, MemberRole};
+use raft_node::wire::Intent;
 
 use self::goal::Goal;
 use self::show::Outcome;
 use crate::cli::{ChangeOptions, MembersCommand};
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
@@ -47,7 +49,7 @@ fn carry_out(
     context: &Context,
 ) -> Result<Outcome, CliError> {
     if context.global.dry_run {
-        return Ok(Outcome::Planned);
+        return dry_run::permit(Intent::ChangeMembers, context).map(|()| Outcome::Planned);
     }
     if goal.is_reached() {
         return Ok(Outcome::NothingToDo);

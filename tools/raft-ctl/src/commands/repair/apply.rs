@@ -3,12 +3,14 @@
 use std::path::Path;
 
 use raft_node::storage::{Attempt, COME_IN_ANEW, RealDisk, Repair, Repaired};
+use raft_node::wire::Intent;
 use serde::Serialize;
 
 use super::plan::{self, Plan};
 use super::{explain, sources};
 use crate::codes::Code;
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, GOOD, Output, VERSION, styled};
@@ -48,6 +50,7 @@ pub(super) fn run(
     }
     let dry_run = context.global.dry_run;
     if dry_run && repair.is_some() {
+        dry_run::permit(Intent::ReadLog, context)?;
         print(plan.node, &[], dry_run, out)?;
         return Ok(Exit::Done);
     }

@@ -28,7 +28,7 @@ pub(super) struct Source {
 }
 
 impl Kept {
-    /// Asks the nodes. Fails if none answers, or if they only refuse because the user isn't an admin.
+    /// Asks the nodes. Fails if none answers, or if they only refuse for lack of a permission.
     pub(super) fn ask(context: &Context) -> Result<Kept, CliError> {
         let nodes = Nodes::answering(context)?;
         let asked = nodes.ask_further(context, |client| client.snapshots());

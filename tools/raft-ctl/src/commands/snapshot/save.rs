@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 use raft_node::model::Index;
-use raft_node::wire::KeptSnapshot;
+use raft_node::wire::{Intent, KeptSnapshot};
 use serde::Serialize;
 
 use super::file::{Target, Unfinished};
@@ -15,6 +15,7 @@ use crate::cli::SaveArgs;
 use crate::codes::Code;
 use crate::commands::nodes::{Node, Nodes};
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::{self, Blob, GOOD, Output, Seconds, VERSION, styled};
@@ -146,6 +147,8 @@ fn dry_run(args: &SaveArgs, context: &Context, out: &mut Output) -> Result<(), C
         let what = format!("{} from {}  {size}", name(kept.id), sources[0].name);
         (what, SaveObject::new(args, Some(kept), &sources[..1], None))
     };
+    // Reading a snapshot needs the same.
+    dry_run::permit(Intent::TakeSnapshot, context)?;
     match out.is_json() {
         true => out.json(&object),
         false => out.words(&format!("{} {what}", styled(GOOD, "would save")), 2),

@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use raft_node::client::{Client, Options};
-use raft_node::wire::KeptSnapshot;
+use raft_node::wire::{Intent, KeptSnapshot};
 use serde::Serialize;
 
 use super::object::{SnapshotObject, hash, name};
 use crate::codes::Code;
 use crate::commands::nodes::Nodes;
 use crate::context::Context;
+use crate::dry_run;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
@@ -82,6 +83,7 @@ pub(super) fn take(context: &Context) -> Result<KeptSnapshot, CliError> {
 
 fn dry_run(context: &Context, out: &mut Output) -> Result<(), CliError> {
     let leader = Nodes::led(context)?.node.id.number();
+    dry_run::permit(Intent::TakeSnapshot, context)?;
     if out.is_json() {
         return out.json(&DryObject { v: VERSION, outcome: "ok", dry_run: true, leader });
     }

@@ -16,7 +16,7 @@ use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
 
 use super::connection::Peer;
 use super::{Protocol, grpc, json};
-use crate::etcd::api::Messages;
+use crate::etcd::api::{Messages, User};
 use crate::etcd::fields::Json;
 use crate::etcd::places::Place;
 
@@ -32,6 +32,7 @@ pub(super) type Response = hyper::Response<Body>;
 
 pub(super) struct Answers {
     pub(super) peer: Arc<Peer>,
+    pub(super) user: User,
     pub(super) protocol: Protocol,
     /// The place of the call, unless there are too many.
     pub(super) place: Option<Place>,
@@ -79,7 +80,7 @@ impl Answers {
 
     /// An error that has this form in JSON.
     pub(super) fn error_as(self, problem: &Problem, form: fn(&Problem) -> Vec<u8>) -> Response {
-        self.count_error();
+        self.count_error(problem);
         if self.protocol == Protocol::Grpc {
             let mut response = response(grpc::CONTENT_TYPE, Body::default());
             response.headers_mut().extend(grpc::status(Some(problem)));
@@ -118,7 +119,7 @@ impl Answers {
     }
 
     fn last_frame(self, problem: Option<Problem>) -> Option<Frame<Bytes>> {
-        problem.iter().for_each(|_| self.count_error());
+        problem.iter().for_each(|it| self.count_error(it));
         match self.protocol {
             Protocol::Grpc => Some(Frame::trailers(grpc::status(problem.as_ref()))),
             // Clients of the JSON API reconnect when a stream just ends.
@@ -135,7 +136,8 @@ impl Answers {
         Ok(Bytes::from_owner(Unsent { bytes, _memory: memory, _deadline: deadline(&self.peer) }))
     }
 
-    fn count_error(&self) {
+    fn count_error(&self, problem: &Problem) {
+        self.peer.shared.api.note_refusal(&self.user, self.peer.address, problem);
         self.peer.shared.metrics.errors.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -16,11 +16,14 @@ use hyper::{Method, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use log::warn;
+use raft_node::model::IncidentKind;
+use raft_node::tls::Failure;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::socket::{Socket, Unopened};
 use super::{Shared, routes};
+use crate::audit;
 use crate::etcd::api::User;
 use crate::etcd::places::{Place, Places};
 
@@ -47,6 +50,7 @@ pub(super) struct Peer {
     pub(super) shared: Arc<Shared>,
     /// The user of calls without a token.
     pub(super) user: User,
+    pub(super) address: SocketAddr,
     /// The gate's address on this connection.
     pub(super) local: Arc<str>,
     /// Whether the connection is beyond the limit.
@@ -100,16 +104,28 @@ pub(super) async fn serve(
         opened = open => opened,
         () = shared.stopping() => return,
     };
+    if let Ok(Err(Unopened(Some(Failure::Refused(reason))))) = &opened {
+        audit::refused(IncidentKind::Login, "", &client.to_string(), reason);
+    }
     let (socket, user) = match opened {
         Ok(Ok(opened)) => opened,
         Ok(Err(Unopened(Some(reason)))) if shared.handshake_failed.is_due() => {
-            return warn!(client:%, reason; "handshake_failed");
+            return warn!(client:%, reason:%; "handshake_failed");
         }
         _ => return,
     };
     let [unfinished, unread] = [(); 2].map(|()| [(); 2].map(|()| Places::new(usize::MAX)));
     let period = AtomicUsize::new(0);
-    let peer = Arc::new(Peer { shared, user, local, is_refused, unfinished, unread, period });
+    let peer = Arc::new(Peer {
+        shared,
+        user,
+        address: client,
+        local,
+        is_refused,
+        unfinished,
+        unread,
+        period,
+    });
     tokio::select! {
         biased;
         served = serve_requests(&peer, socket) => {

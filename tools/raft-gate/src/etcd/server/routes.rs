@@ -17,6 +17,7 @@ use super::answers::{Answers, Response, STOPPED};
 use super::connection::Peer;
 use super::requests::Requests;
 use super::{CALL_BYTES, Protocol, grpc, json};
+use crate::audit;
 use crate::etcd::api::{Call, Messages, User, VERSION};
 use crate::etcd::fields::Json;
 use crate::etcd::members::Reached;
@@ -121,10 +122,11 @@ pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<
     let header_bytes: usize = head.headers.values().map(HeaderValue::len).sum();
     let bytes = CALL_BYTES + header_bytes + head.uri.host().map_or(0, str::len);
     let place = peer.shared.call_bytes.take_many(bytes).filter(|_| !peer.is_refused);
-    let answers = Answers { peer: Arc::clone(peer), protocol, place };
+    let call = call(peer, &head, protocol);
+    let answers = Answers { peer: Arc::clone(peer), user: call.user.clone(), protocol, place };
     let handler = if answers.place.is_some() { handler(&head, protocol) } else { Err(BUSY) };
     match handler {
-        Ok(handler) => handler(Exchange { call: call(peer, &head, protocol), requests, answers }),
+        Ok(handler) => handler(Exchange { call, requests, answers }),
         Err(problem) => refuse(requests, answers, problem).boxed(),
     }
 }
@@ -182,6 +184,7 @@ fn call(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
     Call {
         api: Arc::clone(&peer.shared.api),
         user: first(&TOKEN).map_or_else(|| peer.user.clone(), |token| User::Token(token.into())),
+        address: peer.address,
         reached: Reached::new(protocol, &peer.local, host),
         requires_leader: first(&HAS_LEADER).is_some_and(|value| value == "true"),
     }
@@ -217,8 +220,12 @@ fn page(path: &str) -> Option<Handler> {
             })
         },
         "/metrics" => |Exchange { answers, .. }| {
-            let metrics =
-                [&answers.peer.shared.metrics.list()[..], &certificate_metrics()].concat();
+            let metrics = [
+                &answers.peer.shared.metrics.list()[..],
+                &audit::metrics(),
+                &certificate_metrics(),
+            ]
+            .concat();
             let page = prometheus(&metrics).into();
             Box::pin(async { answers.page("text/plain; version=0.0.4", Ok(page)) })
         },

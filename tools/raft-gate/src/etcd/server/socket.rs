@@ -34,12 +34,12 @@ pub(super) struct Socket {
 }
 
 /// Why a connection doesn't begin. A client that has just left, as health checks do, has no reason.
-pub(super) struct Unopened(pub(super) Option<String>);
+pub(super) struct Unopened(pub(super) Option<Failure>);
 
 impl From<io::Error> for Unopened {
     fn from(error: io::Error) -> Unopened {
         let error = error.get_ref().and_then(|error| error.downcast_ref());
-        Unopened(error.map(|error| Failure::from_tls(error).to_string()))
+        Unopened(error.map(Failure::from_tls))
     }
 }
 
@@ -55,7 +55,7 @@ impl Socket {
         if stream.peek(&mut first).await? == 0 {
             return Err(Unopened(None));
         }
-        let mismatch = |reason: &str| Err(Unopened(Some(reason.to_owned())));
+        let mismatch = |reason: &str| Err(Unopened(Some(Failure::Broken(reason.to_owned()))));
         let (stream, user): (Box<dyn Stream>, _) = match (certificate, first == [FIRST_BYTE]) {
             (None, false) => (Box::new(stream), User::Own),
             (None, true) => return mismatch("a client uses TLS, and the gate has no certificate"),

@@ -102,7 +102,10 @@ impl Requests {
         match revision {
             Err(problem) if has_status => return Err(problem),
             Ok(_) if has_status && place.is_none() => return Err(BUSY),
-            Err(problem) => feed.tell(self.stream, NO_WATCH, Body::Refused(reason_of(problem))),
+            Err(problem) => {
+                self.call.api.note_refusal(&self.call.user, self.call.address, &problem);
+                feed.tell(self.stream, NO_WATCH, Body::Refused(reason_of(problem)));
+            }
             Ok(revision) => match end_at_once(request, revision).filter(|_| has_status) {
                 Some(end) => {
                     feed.tell(self.stream, request.watch_id, Body::Created);

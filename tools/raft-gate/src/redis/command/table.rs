@@ -4,7 +4,8 @@ use bytes::Bytes;
 use raft_node::redis::table::{self, ALL, Entry, Keys, Mode, NO};
 
 /// Commands of the nodes that only the gate sends.
-const INTERNAL: [&str; 4] = ["raft.compile", "raft.flush", "raft.keyspace", "raft.watch"];
+const INTERNAL: [&str; 5] =
+    ["raft.admin", "raft.compile", "raft.flush", "raft.keyspace", "raft.watch"];
 
 const fn own(name: &'static str, arity: i8, usage: &'static str, summary: &'static str) -> Entry {
     Entry::of_gate(name, arity, NO, (usage, summary))

@@ -36,6 +36,8 @@ pub(super) enum After {
     Watch(Vec<Bytes>),
     /// It counts the keys for `INFO` with these sections.
     Info(Vec<Bytes>),
+    /// It says whether the user of this command is an admin.
+    Admin(Vec<Bytes>),
     /// It is that of a transaction with `SELECT`, or with these commands of the gate.
     Exec(Vec<Own>),
 }
@@ -160,6 +162,7 @@ impl Gate {
             After::Flush => return self.flushed(id, job, reply, now),
             After::Watch(keys) => reply = self.clients[id.place].watch(keys, reply),
             After::Info(sections) => reply = self.info(&sections, Some(&reply), now),
+            After::Admin(words) => reply = self.continue_as(id.place, &words, reply, now),
             After::Exec(own) => self.complete_exec(id.place, &job.call, own, &mut reply, now),
         }
         self.finish(id, &reply);

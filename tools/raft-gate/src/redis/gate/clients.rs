@@ -33,6 +33,8 @@ pub(crate) struct Client {
     pub(crate) local_address: String,
     /// The user as which it acts.
     pub(super) user: UserId,
+    /// Whether that user was an admin at the last command that depends on it.
+    pub(super) is_admin: bool,
     /// Whether it must log in first.
     pub(super) needs_login: bool,
     pub(crate) input: Reader,

@@ -13,7 +13,6 @@ use super::info::about;
 use super::login::{HELLO_NEEDS_LOGIN, Hello};
 use super::pubsub::subscription_command;
 use super::requests::{Handled, Outcome};
-use super::users::UserId;
 use super::{Gate, Now};
 use crate::redis::command::{about_commands, help, subcommand};
 use crate::redis::resp::Reader;
@@ -131,7 +130,7 @@ impl Gate {
             "client|id" => return Ok(Reply::Integer(client.id.number.cast_signed())),
             "client|info" => return Ok(Reply::text(about(client, &self.users[client.user].name))),
             "client|kill" => return self.kill_clients(place, words),
-            "client|list" => return self.list_clients(words),
+            "client|list" => return self.list_clients(place, words),
             "client|unblock" => return self.unblock_client(place, words),
             "client|help" => return Ok(help("client")),
             "client|setname" => client.name = plain_name(words, "Client names")?,
@@ -143,12 +142,10 @@ impl Gate {
         Ok(Reply::OK)
     }
 
-    /// Ends connections that act as the same user as this one.
     fn kill_clients(&mut self, place: usize, words: &mut Words<'_>) -> Answered {
-        let name = |user: UserId| (user != UserId::GATE).then(|| &self.users[user].name);
-        let (own, user) = (self.clients[place].id, self.clients[place].user);
-        let (mut id, mut address, mut local_address) = (None, None, None);
-        let (is_old_form, mut is_of_kind, mut is_of_user) = (words.len() == 1, ANY_KIND, true);
+        let (mut id, mut address, mut local_address, mut user) = (None, None, None, None);
+        let (own, is_old_form, mut is_of_kind) =
+            (self.clients[place].id, words.len() == 1, ANY_KIND);
         let mut skips_own = !is_old_form;
         if is_old_form {
             address = Some(words.next()?);
@@ -162,14 +159,15 @@ impl Gate {
                 b"addr" => address = Some(words.next()?),
                 b"laddr" => local_address = Some(words.next()?),
                 b"type" => is_of_kind = kind_of_clients(&words.next()?)?,
-                b"user" => is_of_user = words.next()? == self.users[user].name,
+                b"user" => user = Some(words.next()?),
                 b"skipme" if words.takes("YES") => skips_own = true,
                 b"skipme" if words.takes("NO") => skips_own = false,
                 _ => return Err(Mistake::Syntax),
             }
         }
         let is_meant = |client: &&Client| {
-            (is_of_kind(client) && is_of_user && name(client.user) == name(user))
+            (is_of_kind(client) && self.may_manage(place, client))
+                && user.as_ref().is_none_or(|it| *it == self.users[client.user].name)
                 && !(client.is_killed || skips_own && client.id == own)
                 && id.is_none_or(|id| id.cast_unsigned() == client.id.number)
                 && address.as_ref().is_none_or(|it| *it == client.address)
@@ -191,7 +189,7 @@ impl Gate {
         }
     }
 
-    fn list_clients(&self, words: &mut Words<'_>) -> Answered {
+    fn list_clients(&self, place: usize, words: &mut Words<'_>) -> Answered {
         let (mut is_of_kind, mut ids) = (ANY_KIND, None);
         if words.takes("TYPE") {
             is_of_kind = kind_of_clients(&words.next()?)?;
@@ -207,7 +205,9 @@ impl Gate {
             return Err(Mistake::Syntax);
         }
         let is_wanted = |client: &&Client| {
-            is_of_kind(client) && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.number))
+            is_of_kind(client)
+                && self.may_manage(place, client)
+                && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.number))
         };
         let clients = self.clients.iter().map(|(_, client)| client).filter(is_wanted);
         let lines = clients.map(|client| about(client, &self.users[client.user].name));

@@ -11,6 +11,7 @@ use super::calls::{After, Job};
 use super::clients::Client;
 use super::requests::Outcome;
 use super::{Gate, Now};
+use crate::audit;
 use crate::files::certificate_metrics;
 use crate::metrics::prometheus;
 
@@ -116,7 +117,7 @@ impl Gate {
             ("output_bytes_total", "Bytes that clients were sent.", counted.output_bytes),
         ];
         metrics.extend(self.settings.etcd.iter().flat_map(|etcd| etcd.list()));
-        prometheus(&[metrics, certificate_metrics()].concat())
+        prometheus(&[metrics, audit::metrics(), certificate_metrics()].concat())
     }
 }
 

@@ -10,6 +10,7 @@ use super::clients::{ClientId, Stage};
 use super::requests::{Handled, Outcome};
 use super::users::UserId;
 use super::{Gate, Now, Work};
+use crate::audit;
 
 /// The name that clients send if they have only a password.
 const NO_NAME: &[u8] = b"default";
@@ -115,8 +116,10 @@ impl Gate {
             }
             // As in a Redis without a password, this user may give any.
             _ if !needs_token && name.is_some() => UserId::GATE,
-            _ => {
+            (owner, _) => {
                 self.counters.refused_logins += 1;
+                let name = name.filter(|_| is_named).unwrap_or_default();
+                audit::wrong_password(&name, &self.clients[id.place].address, owner.as_deref());
                 return self.finish(id, &refused(needs_token));
             }
         };

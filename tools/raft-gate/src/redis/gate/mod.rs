@@ -20,6 +20,7 @@ mod pipeline;
 mod pubsub;
 mod registry;
 mod requests;
+mod rights;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -264,7 +265,7 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
     if let Failure::Refused(refused) = failure
         && matches!(&refused.reason, Reason::Node { text, .. } if text == FOREIGN_SESSION)
     {
-        return Reply::Error("NOPERM the session belongs to another user; nothing was done".into());
+        return Reply::Error(NOT_OWN_SESSION.into());
     }
     if failure.is_permission_denied() {
         return Reply::Error(NOT_PERMITTED.into());
@@ -288,3 +289,5 @@ fn failed(failure: &Failure, user: UserId) -> Reply {
 
 /// The reply to a client that must log in first, in the words of Redis.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
+
+const NOT_OWN_SESSION: &str = "NOPERM the session belongs to another user; nothing was done";

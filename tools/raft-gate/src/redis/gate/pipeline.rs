@@ -122,6 +122,7 @@ impl Client {
 impl Gate {
     /// Gives a client the reply to a command that went to the cluster.
     pub(super) fn deliver(&mut self, place: usize, reply: &Reply) {
+        self.note_refusal(place, reply);
         if let Some(("LOADING", _)) = reply.code() {
             let is_safe = self.has_whole_pipeline(place);
             let screen = |reply| if is_safe { Cow::Borrowed(reply) } else { without_retry(reply) };

@@ -6,6 +6,7 @@ use raft_node::redis::{Mistake, QUOTED_BYTES, Reply, Words, quoted};
 
 use super::batch::{Batch, Kind, Part, Then};
 use super::calls::is_call;
+use super::rights::depends_on_admin;
 use super::{Gate, NOT_LOGGED_IN, Now};
 use crate::redis::command::{Command, find};
 use crate::redis::resp::{MAX_REQUEST_BYTES, MAX_WORDS, Request};
@@ -69,6 +70,7 @@ impl Gate {
         }
         self.counters.errors += u64::from(matches!(reply, Reply::Error(_)));
         client.reply(&reply);
+        self.note_refusal(place, &reply);
         Ok(())
     }
 
@@ -90,7 +92,7 @@ impl Gate {
     }
 
     /// A transaction that is being gathered won't be carried out, since one of its commands was refused.
-    fn give_up_transaction(&mut self, place: usize) {
+    pub(super) fn give_up_transaction(&mut self, place: usize) {
         if let Some(queue) = &mut self.clients[place].queue {
             queue.is_broken = true;
         }
@@ -111,6 +113,9 @@ impl Gate {
         client.last_command = entry.name;
         if let Some(reply) = client.reply_as_subscriber(entry.name, &words[1..]) {
             return Ok(reply.into());
+        }
+        if depends_on_admin(entry.name, words) {
+            return Ok(self.ask_about_admin(place, words, now));
         }
         let is_exec = entry.name == "exec"
             || entry.name == "raft.once" && words[3].eq_ignore_ascii_case(b"exec");

@@ -13,7 +13,6 @@ use super::Gate;
 use super::batch::{Batch, Part};
 use super::calls::Job;
 use super::clients::{Client, ClientId, Stage};
-use super::users::UserId;
 use crate::redis::resp::Reader;
 
 /// The pause before the next attempt, if the cluster has refused one.
@@ -243,10 +242,9 @@ impl Gate {
             [_] => return Err(Mistake::Other("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
             _ => return Err(Mistake::Syntax),
         };
-        let name = |user: UserId| (user != UserId::GATE).then(|| &self.users[user].name);
-        let own = name(self.clients[place].user);
-        let is_meant =
-            |it: &Client| it.id.number == number && it.blocked.is_some() && name(it.user) == own;
+        let is_meant = |it: &Client| {
+            it.id.number == number && it.blocked.is_some() && self.may_manage(place, it)
+        };
         let found =
             self.clients.iter().find(|(_, client)| is_meant(client)).map(|(place, _)| place);
         found.inspect(|place| self.unblock(*place, reply));

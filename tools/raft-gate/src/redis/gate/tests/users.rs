@@ -428,3 +428,34 @@ fn a_client_ends_only_connections_of_its_own_user() {
     check(&mut store, bot, &[("CLIENT KILL TYPE normal SKIPME no", ":1")]);
     assert!(store.gate.clients[bot.place].is_ending);
 }
+
+#[test]
+fn only_an_admin_flushes_scripts_and_sees_and_ends_the_connections_of_others() {
+    const NO_FLUSH: &str = "-NOPERM this user has no permissions to run the 'script|flush' command";
+    let mut store = Store::with_users();
+    let [ann, bot, cat] = ["ann", "bot", "cat"].map(|name| store.logged_in(name));
+    let listed =
+        |reply: String| ["ann", "bot", "cat"].map(|it| reply.contains(&format!("user={it}")));
+    assert_eq!(listed(store.call(ann, &["CLIENT", "LIST"])), [true; 3]);
+    assert_eq!(listed(store.call(bot, &["CLIENT", "LIST"])), [false, true, false]);
+    assert_eq!(
+        listed(store.call(bot, &["CLIENT", "LIST", "ID", &ann.number.to_string()])),
+        [false; 3]
+    );
+    check(&mut store, bot, &[("MULTI", "+OK"), ("CLIENT LIST", "+QUEUED")]);
+    assert_eq!(listed(store.call(bot, &["EXEC"])), [false, true, false]);
+
+    let loaded = store.call(bot, &["SCRIPT", "LOAD", "return 7"]);
+    let run = format!("EVALSHA {} 0", loaded.lines().nth(1).unwrap());
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.";
+    let flush = ("SCRIPT FLUSH", NO_FLUSH);
+    check(&mut store, bot, &[flush, ("MULTI", "+OK"), flush, ("EXEC", aborted), (&run, ":7")]);
+    check(&mut store, ann, &[("SCRIPT FLUSH", "+OK"), ("CLIENT KILL USER cat", ":1")]);
+    assert!(store.call(bot, &Vec::from_iter(run.split(' '))).starts_with("-NOSCRIPT"));
+    assert!(store.gate.clients[cat.place].is_killed);
+
+    store.change(&PermissionChange::SetUser { name: "bot", roles: ["ann"].into() });
+    store.change(&PermissionChange::SetUser { name: "ann", roles: ["bot"].into() });
+    check(&mut store, ann, &[flush, ("CLIENT KILL USER bot", ":0")]);
+    check(&mut store, bot, &[("SCRIPT FLUSH", "+OK")]);
+}

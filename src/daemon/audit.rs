@@ -1,0 +1,148 @@
+//! The events that say who has done what, and the limit of the rate of those about refusals.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use log::kv::Value;
+use log::{Level, Record};
+
+use crate::model::{Actor, Incident, IncidentKind, Time};
+
+/// Refusals that repeat within this time are summed up at its end.
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// The most different refusals of a period that are told apart: of one host, and in all.
+const MAX_OF_HOST: usize = 8;
+const MAX_IN_ALL: usize = 64;
+
+/// The reason of the others.
+const FURTHER: &str = "further refusals, too many to list";
+
+/// The names of the events about refusals, by [`IncidentKind`].
+pub(super) const REFUSAL_EVENTS: [&str; 2] = ["request_denied", "login_failed"];
+
+/// The host; then the user, the gate and the reason.
+type Key = (String, IncidentKind, [String; 3]);
+
+/// Lets the first of similar refusals pass, and sums up the others.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// When the present period ends.
+    end: Option<Time>,
+    /// The refusals of this period. `count` is how many were held back.
+    held: BTreeMap<Key, Incident>,
+}
+
+impl Throttle {
+    /// Returns the incident if it is to be logged now. Otherwise [`Throttle::take_sums`] counts it.
+    pub fn admit(&mut self, now: Time, mut incident: Incident) -> Option<Incident> {
+        self.end.get_or_insert(now + PERIOD);
+        let mut key = key_of(&incident);
+        let is_new = !self.held.contains_key(&key);
+        if is_new && self.held.keys().filter(|other| other.0 == key.0).count() >= MAX_OF_HOST {
+            (incident.actor.user, incident.reason) = (String::new(), FURTHER.to_owned());
+            key = (key.0, key.1, Default::default());
+        }
+        if self.held.len() >= MAX_IN_ALL && !self.held.contains_key(&key) {
+            incident.actor = Actor { via: incident.actor.via, ..Actor::default() };
+            incident.reason = FURTHER.to_owned();
+            key = (String::new(), key.1, Default::default());
+        }
+        if let Some(held) = self.held.get_mut(&key) {
+            held.count = held.count.saturating_add(incident.count);
+            return None;
+        }
+        self.held.insert(key, Incident { count: 0, ..incident.clone() });
+        Some(incident)
+    }
+
+    /// When [`Throttle::take_sums`] is due.
+    #[must_use]
+    pub const fn deadline(&self) -> Option<Time> {
+        self.end
+    }
+
+    /// Ends the period, and returns what was held back.
+    pub fn take_sums(&mut self) -> Vec<Incident> {
+        std::mem::take(self).held.into_values().filter(|held| held.count > 0).collect()
+    }
+}
+
+fn key_of(Incident { kind, actor, reason, .. }: &Incident) -> Key {
+    // The port differs with each connection.
+    let host =
+        |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
+    (host(&actor.address), *kind, [actor.user.clone(), host(&actor.via), reason.clone()])
+}
+
+/// Logs refusals, with the details of `context` first.
+pub fn log_incident(target: &str, context: &[(&str, Value<'_>)], incident: &Incident) {
+    let event = REFUSAL_EVENTS[incident.kind as usize];
+    let details = [("reason", incident.reason.as_str().into()), ("count", incident.count.into())];
+    log_action((target, Level::Warn, event), &incident.actor, &[context, &details].concat());
+}
+
+/// Logs an event that a client has caused.
+pub(crate) fn log_action(
+    (target, level, event): (&str, Level, &str),
+    Actor { user, address, via }: &Actor,
+    details: &[(&str, Value<'_>)],
+) {
+    if level > log::max_level() {
+        return;
+    }
+    let mut pairs = vec![("user", or_unknown(user)), ("address", or_unknown(address))];
+    pairs.extend((!via.is_empty()).then(|| ("via", via.as_str().into())));
+    pairs.extend_from_slice(details);
+    let mut record = Record::builder();
+    record.target(target).level(level).key_values(&pairs);
+    log::logger().log(&record.args(format_args!("{event}")).build());
+}
+
+fn or_unknown(text: &str) -> Value<'_> {
+    if text.is_empty() { "-" } else { text }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn login(user: usize, host: usize, port: usize) -> Incident {
+        let (user, address) = (format!("user-{user}"), format!("10.0.0.{host}:{port}"));
+        let actor = Actor { user, address, via: String::new() };
+        Incident { kind: IncidentKind::Login, actor, reason: "wrong".to_owned(), count: 1 }
+    }
+
+    /// The events of one period with these incidents.
+    fn events(incidents: impl Iterator<Item = Incident>) -> Vec<Incident> {
+        let mut throttle = Throttle::default();
+        let mut events: Vec<_> =
+            incidents.filter_map(|it| throttle.admit(Time::ZERO, it)).collect();
+        assert_eq!(throttle.deadline(), Some(Time::ZERO + PERIOD));
+        events.extend(throttle.take_sums());
+        assert_eq!(throttle.deadline(), None);
+        events
+    }
+
+    #[test]
+    fn the_first_refusal_passes_and_those_from_other_ports_are_summed_up() {
+        let expected = [login(1, 1, 0), Incident { count: 99, ..login(1, 1, 0) }];
+        assert_eq!(events((0..100).map(|port| login(1, 1, port))), expected);
+        assert_eq!(events([login(1, 1, 0)].into_iter()), expected[..1]);
+    }
+
+    #[test]
+    fn a_host_that_guesses_names_hides_no_other_host() {
+        let events = events((0..1000).map(|user| login(user, 1, 0)).chain([login(7, 2, 0)]));
+        assert_eq!(events.len(), MAX_OF_HOST + 3);
+        assert!(events.contains(&login(7, 2, 0)));
+        assert_eq!(events.iter().map(|it| it.count).sum::<u32>(), 1001);
+    }
+
+    #[test]
+    fn any_flood_has_few_events_that_count_all_of_it() {
+        let events = events((0..10_000).map(|number| login(number % 11, number % 250, 0)));
+        assert!(events.len() <= 2 * (MAX_IN_ALL + 1), "{}", events.len());
+        assert_eq!(events.iter().map(|it| it.count).sum::<u32>(), 10_000);
+    }
+}

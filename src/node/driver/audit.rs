@@ -1,0 +1,172 @@
+//! Who has done what: refused requests, failed logins, and changes of users, roles and members.
+//!
+//! Users with `monitor` read these events, so none of them has a key.
+
+use super::authorize::{Identity, Requester, without_keys};
+use super::clients::{ClientId, Origin};
+use super::{Driver, Notice};
+use crate::daemon::Throttle;
+use crate::machine::users::PermissionChange;
+use crate::model::{Actor, Incident, IncidentKind, Index, MemberInfo, Time};
+use crate::raft::{Output, Token};
+use crate::wire::PERMISSION_DENIED;
+
+/// A change of users, roles or members that a client has asked for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    pub is_of_members: bool,
+    pub actor: Actor,
+    /// What changes, in words.
+    pub text: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Audit {
+    /// For the node's own refusals, and for reported ones, which must not hide them.
+    throttles: [Throttle; 2],
+    /// The changes that the core was asked for, until it makes them entries or refuses them.
+    asked: Vec<(Token, Change)>,
+}
+
+impl Audit {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.throttles.iter().filter_map(Throttle::deadline).min()
+    }
+}
+
+impl Driver {
+    /// Counts and logs a refusal of this node, or one that `is_reported` by a gate.
+    pub(super) fn note_incident(&mut self, incident: Incident, is_reported: bool) {
+        let total = &mut self.figures.refusals[incident.kind as usize][usize::from(is_reported)];
+        *total = total.saturating_add(incident.count.into());
+        if let Some(incident) =
+            self.audit.throttles[usize::from(is_reported)].admit(self.now, incident)
+        {
+            self.notice(Notice::Refused(incident));
+        }
+    }
+
+    /// Notes the requests that were refused for lack of a permission. Returns whether there were any.
+    pub(super) fn note_denials(&mut self) -> bool {
+        let denials = std::mem::take(&mut self.clients.denials);
+        for (origin, text) in &denials {
+            let is_user = self.user_named_by(origin.identity.proved()).1;
+            let has_failed =
+                !is_user && !matches!(origin.identity, Identity::Unknown | Identity::Node);
+            let kind = if has_failed { IncidentKind::Login } else { IncidentKind::Request };
+            let reason = without_keys(text.strip_prefix(PERMISSION_DENIED).unwrap_or(text));
+            let reason = reason.replace("; nothing was done", "");
+            self.note_incident(
+                Incident { kind, actor: self.actor(origin), reason, count: 1 },
+                false,
+            );
+        }
+        !denials.is_empty()
+    }
+
+    /// Notes what a gate says that it has refused its clients.
+    pub(super) fn note_report(&mut self, gate: ClientId, incidents: Vec<Incident>) {
+        let Origin { identity, address } = self.clients.origin(gate);
+        let via = via(&self.user_named_by(identity.proved()).0, &address);
+        for mut incident in incidents {
+            incident.actor.via.clone_from(&via);
+            self.note_incident(incident, true);
+        }
+    }
+
+    /// Logs the refusals that were held back, if that is due.
+    pub(super) fn sum_up_incidents(&mut self) {
+        let is_due = |at| at <= self.now || self.stopping.is_stopping();
+        let due = self.audit.throttles.iter_mut().filter(|it| it.deadline().is_some_and(is_due));
+        for incident in due.flat_map(Throttle::take_sums).collect::<Vec<_>>() {
+            self.notice(Notice::Refused(incident));
+        }
+    }
+
+    /// A client's change of users and roles goes to the core with this token.
+    pub(super) fn expect_permissions(&mut self, token: Token, client: ClientId, command: &[u8]) {
+        let Ok(change) = PermissionChange::decode(command) else { return };
+        // The leader has applied all earlier changes, unless it ignores permissions.
+        if self.access.is_ignored || self.state().permissions().changed(&change).is_ok() {
+            let actor = self.actor(&self.clients.origin(client));
+            let change = Change { is_of_members: false, actor, text: describe(&change) };
+            self.audit.asked.push((token, change));
+        }
+    }
+
+    /// A client's wish for these members goes to the core with this token.
+    pub(super) fn expect_members(&mut self, token: Token, client: ClientId, wanted: &[MemberInfo]) {
+        let text = difference(&self.raft.configuration().1.goal(), wanted);
+        let actor = self.actor(&self.clients.origin(client));
+        self.audit.asked.push((token, Change { is_of_members: true, actor, text }));
+    }
+
+    /// Logs a change as soon as it is an entry. At its commit, this node may be gone, and no other one
+    /// knows the client.
+    pub(super) fn note_change(&mut self, output: &Output) {
+        let (token, index): (_, Option<Index>) = match output {
+            Output::Proposed { token: Some(token), header, .. } => (token, Some(header.id.index)),
+            Output::Refused { token, .. } | Output::Unchanged { token, .. } => (token, None),
+            _ => return,
+        };
+        let Some(at) = self.audit.asked.iter().position(|(asked, _)| asked == token) else {
+            return;
+        };
+        if let ((_, change), Some(index)) = (self.audit.asked.remove(at), index) {
+            self.figures.changes[usize::from(change.is_of_members)] += 1;
+            self.notice(Notice::Changed(index, change));
+        }
+    }
+
+    fn actor(&self, Origin { identity, address }: &Origin) -> Actor {
+        let (own, address) = (self.user_named_by(identity.proved()).0, address.clone());
+        match identity {
+            Identity::OnBehalf { user, .. } => {
+                Actor { user: user.clone(), via: via(&own, &address), address }
+            }
+            _ => Actor { user: own, address, via: String::new() },
+        }
+    }
+
+    /// The name that a token or certificate stands for, and whether the cluster has that user.
+    fn user_named_by(&self, identity: &Identity) -> (String, bool) {
+        match (Requester::new(identity, self.state().permissions()).user(), identity) {
+            (Some(user), _) => (user.to_owned(), true),
+            (None, Identity::User(name)) => (name.clone(), false),
+            (None, _) => (String::new(), false),
+        }
+    }
+}
+
+fn via(user: &str, address: &str) -> String {
+    format!("{}@{address}", if user.is_empty() { "-" } else { user })
+}
+
+/// `user_add ann: root, billing`.
+fn describe(change: &PermissionChange<'_>) -> String {
+    let detail = match change {
+        PermissionChange::SetRole { role, .. } => Some(role.summary()),
+        PermissionChange::SetUser { roles, .. } if roles.is_empty() => Some("no roles".to_owned()),
+        PermissionChange::SetUser { roles, .. } => {
+            Some(Vec::from_iter(roles.iter().copied()).join(", "))
+        }
+        PermissionChange::AddToken { token, .. } | PermissionChange::RemoveToken { token, .. } => {
+            Some(format!("id {}", token.id()))
+        }
+        _ => None,
+    };
+    let subject = change.subject().map(|name| format!(" {name}")).unwrap_or_default();
+    format!("{}{subject}{}", change.name(), detail.map(|it| format!(": {it}")).unwrap_or_default())
+}
+
+/// `remove 2; add 4 voter host:port`.
+fn difference(before: &[MemberInfo], after: &[MemberInfo]) -> String {
+    let is_same = |a: &MemberInfo, b: &MemberInfo| (a.id, a.incarnation) == (b.id, b.incarnation);
+    let removed = before.iter().filter(|old| !after.iter().any(|new| is_same(old, new)));
+    let changed = after.iter().filter(|new| !before.contains(new)).map(|new| {
+        let verb = if before.iter().any(|old| is_same(old, new)) { "set" } else { "add" };
+        let role = format!("{:?}", new.standing).to_lowercase();
+        format!("{verb} {} {role} {}", new.id, new.address)
+    });
+    removed.map(|old| format!("remove {}", old.id)).chain(changed).collect::<Vec<_>>().join("; ")
+}

@@ -1,0 +1,223 @@
+//! The rights `monitor` and `backup`, dry runs, and the events that say who did what.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+
+use raft_node::kv::{Permissions, Privilege};
+use raft_node::wire::{Consistency, ReplyBody, RequestBody};
+
+use crate::bench::{Cluster, Shape, assert_contains, field, raw, tool, wait_for};
+use crate::gate::Gate;
+
+/// A cluster with TLS and permissions. The tokens of its users bot, dashboard and backup are in files.
+fn start() -> Cluster {
+    let mut cluster = Cluster::secured(&Shape::LONE, "require");
+    cluster.start_all();
+    cluster.ctl("role set root --admin");
+    cluster.ctl("user add admin --role root");
+    let users =
+        [("bot", "--read bot/ --write bot/"), ("dashboard", "--monitor"), ("backup", "--backup")];
+    for (name, rights) in users {
+        cluster.ctl(&format!("role set {name} {rights}"));
+        cluster.ctl(&format!("user add {name} --role {name}"));
+        let token = cluster.ctl(&format!("user token {name}"));
+        fs::write(cluster.directory().join(format!("{name}.token")), token).expect("it is written");
+    }
+    cluster.ctl("user enable admin");
+    cluster
+}
+
+fn token(cluster: &Cluster, user: &str) -> String {
+    let token = fs::read_to_string(cluster.directory().join(format!("{user}.token")));
+    token.expect("it was written").trim_end().to_owned()
+}
+
+fn code(cluster: &Cluster, user: &str, line: &str) -> i32 {
+    cluster.try_ctl(&format!("--token-file {user}.token {line}")).code
+}
+
+/// The events as a user with `monitor` sees them.
+fn events(cluster: &Cluster) -> String {
+    cluster.ctl("--token-file dashboard.token events --json --level debug")
+}
+
+/// Waits for an event that has all these parts.
+#[track_caller]
+fn event(cluster: &Cluster, parts: &[&str]) -> String {
+    let is_meant = |line: &&str| parts.iter().all(|part| line.contains(part));
+    wait_for(&parts.join(" "), || events(cluster).lines().find(is_meant).map(str::to_owned))
+}
+
+#[test]
+fn the_dashboard_and_the_nightly_backup_need_no_admin() {
+    let cluster = start();
+    cluster.ctl("put secret v");
+    for line in ["events", "explain", "health", "metrics", "log-level", "snapshot ls"] {
+        assert_eq!(code(&cluster, "dashboard", line), 0, "{line}");
+    }
+    for line in ["get secret", "scan", "session ls", "snapshot save --trigger x", "log-level debug"]
+    {
+        assert_eq!(code(&cluster, "dashboard", line), 6, "{line}");
+    }
+    for line in ["put secret w", "events", "user ls", "transfer-leader"] {
+        assert_eq!(code(&cluster, "backup", line), 6, "{line}");
+    }
+    assert_contains(&cluster.ctl("role ls --json"), &[r#""monitor":true"#, r#""backup":true"#]);
+
+    let directory = cluster.directory();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/debian/raft-ctl/raft-backup");
+    let script = fs::read_to_string(script).expect("it is there");
+    let script = script.replace("/etc/raft", &directory.display().to_string());
+    let programs = tool("raft-ctl").with_file_name("");
+    fs::remove_file(directory.join("tls/client.key")).expect("it is the admin's key");
+    let mut backup = Command::new("sh");
+    backup.args(["-c", &script, "raft-backup"]).arg(directory);
+    let ran = backup.env("PATH", format!("{}:/usr/bin:/bin", programs.display())).output();
+    assert!(ran.as_ref().is_ok_and(|it| it.status.success()), "{ran:?}");
+    let names = fs::read_dir(directory).expect("it is there").flatten().map(|it| it.path());
+    assert_eq!(names.filter(|it| it.extension().is_some_and(|it| it == "snap")).count(), 1);
+}
+
+#[test]
+fn an_earlier_client_lists_roles_without_the_new_rights() {
+    let cluster = Cluster::start(&Shape::LONE);
+    cluster.ctl("role set dashboard --monitor");
+    for (level, sees) in [(8, false), (9, true)] {
+        let hello = raw::changed_hello(|hello| hello.party.features.highest = level);
+        let mut client = raw::Client::connect(&cluster, 1, &hello);
+        let query = Permissions::query().into();
+        client.send(RequestBody::Read { consistency: Consistency::Linearizable, query });
+        let ReplyBody::Answer { answer, .. } = client.reply().body else { panic!("it is refused") };
+        let permissions = Permissions::decode_answer(&answer).unwrap();
+        assert_eq!(permissions.roles().next().unwrap().1.has(Privilege::Monitor), sees);
+    }
+}
+
+#[test]
+fn a_dry_run_checks_permissions_and_changes_nothing() {
+    let cluster = start();
+    cluster.ctl("session open job");
+    fs::write(cluster.directory().join("txn"), "del k").unwrap();
+    let state =
+        || ["user ls", "role ls", "scan", "log-level", "snapshot ls"].map(|it| cluster.ctl(it));
+    let before = state();
+    for line in [
+        "put k v",
+        "del bot/1 k",
+        "cas k --absent v",
+        "incr k",
+        "ttl k 1h",
+        "txn @txn",
+        "lock k",
+        "--client-id job --seq 2 put bot/1 v",
+        "session open job",
+        "session close job",
+        "role set new --admin",
+        "user add new",
+        "user token bot",
+        "user rm bot",
+        "user disable",
+        "log-level debug",
+        "transfer-leader",
+        "members promote 1",
+        "snapshot trigger",
+        "snapshot save --trigger x",
+    ] {
+        let line = format!("--dry-run {line}");
+        assert_eq!(code(&cluster, "bot", &line), 6, "{line}");
+        assert_eq!(cluster.try_ctl(&line).code, 0, "{line}");
+    }
+    assert_eq!(code(&cluster, "bot", "--dry-run put bot/1 v"), 0);
+    assert_contains(
+        &cluster.try_ctl("--dry-run user add new --role none").all(),
+        &["no such role"],
+    );
+    assert_eq!(state(), before);
+    assert_contains(&cluster.ctl("session close job"), &["closed"]);
+}
+
+#[test]
+fn changes_and_refusals_are_events_with_user_and_address_and_without_keys_or_tokens() {
+    let cluster = start();
+    assert_eq!(code(&cluster, "bot", "put secret v"), 6);
+    let denied = event(&cluster, &[r#""event":"request_denied","user":"bot","address":"127."#]);
+    assert_contains(&denied, &[r#""reason":"user bot may not write (hidden)","count":1"#]);
+    fs::write(cluster.directory().join("wrong.token"), "guessed").unwrap();
+    // It tries again until its timeout, since the token might be new.
+    let _guessing = cluster.start_ctl("--token-file wrong.token get secret");
+    event(&cluster, &[r#""event":"login_failed","user":"-","address":"127."#]);
+
+    cluster.ctl("role set bot --read secret/");
+    cluster.try_ctl("user add nobody --role missing");
+    let by_admin = r#""event":"permissions_changed","user":"admin","address":"127."#;
+    event(&cluster, &[by_admin, r#""change":"role_set bot: read 1 prefix""#]);
+    let all = events(&cluster);
+    assert_eq!(all.matches("permissions_changed").count(), 13, "{all}");
+    for hidden in ["secret", "guessed", &token(&cluster, "bot")] {
+        assert!(!all.contains(hidden), "{hidden}: {all}");
+    }
+}
+
+#[test]
+fn a_change_of_members_is_an_event() {
+    let cluster = Cluster::elected(&Shape::USUAL);
+    cluster.ctl("members demote 3 --yes");
+    let all = cluster.ctl("events --json");
+    let changes: Vec<_> = all.lines().filter(|line| line.contains("members_changed")).collect();
+    assert_eq!(changes.len(), 1, "{all}");
+    assert_contains(changes[0], &[r#""address":"127."#, r#""change":"set 3 learner 127."#]);
+}
+
+/// Sends these lines to a port of the gate. Returns the client's address and so many lines of the answer.
+fn exchange(gate: &Gate, port: u16, request: &str, lines: usize) -> (String, String) {
+    let mut stream = TcpStream::connect((gate.host, port)).expect("the gate accepts it");
+    stream.write_all(request.as_bytes()).expect("the gate reads it");
+    let address = format!(r#""address":"{}""#, stream.local_addr().expect("it is connected"));
+    (address, BufReader::new(stream).lines().take(lines).map_while(Result::ok).collect())
+}
+
+#[test]
+fn the_nodes_learn_what_a_gate_refuses_with_the_address_of_its_client() {
+    let cluster = start();
+    let flags = ["--require-login", "--token-file", "dashboard.token", "--timeout", "50s"];
+    let mut gate = Gate::start_with(&cluster, &flags);
+    let bot = token(&cluster, "bot");
+    let post = |path: &str, token: &str, body: &str| {
+        let head = format!("Authorization: {token}\r\nContent-Length: {}", body.len());
+        (gate.etcd_port, format!("POST /v3/{path} HTTP/1.1\r\n{head}\r\n\r\n{body}"), 1)
+    };
+    let script = format!("AUTH {bot}\r\nEVAL \"redis.pcall('get','secret')\" 0\r\n");
+    for ((port, request, lines), answer, name, user) in [
+        ((gate.port, format!("AUTH {bot} swapped\r\n"), 1), "WRONGPASS", "login_failed", "-"),
+        ((gate.port, "GET secret\r\n".to_owned(), 1), "NOAUTH", "request_denied", "-"),
+        ((gate.port, script, 2), "NOPERM", "request_denied", "bot"),
+        (
+            post("auth/authenticate", "", r#"{"name":"ann","password":"x"}"#),
+            "400",
+            "login_failed",
+            "ann",
+        ),
+        (post("kv/range", &bot, r#"{"key":"c2VjcmV0"}"#), "403", "request_denied", "bot"),
+    ] {
+        let (address, answered) = exchange(&gate, port, &request, lines);
+        assert_contains(&answered, &[answer]);
+        let begin = format!(r#""event":"{name}","user":"{user}",{address},"via":"dashboard@127."#);
+        event(&cluster, &[&begin]);
+    }
+
+    exchange(&gate, gate.port, &"AUTH eve wrong\r\n".repeat(50), 50);
+    gate.process.shut_down();
+    let log = gate.process.output();
+    let counts = log.lines().filter(|line| line.contains("login_failed user=eve"));
+    let counts: Vec<u32> =
+        counts.filter_map(|it| it.rsplit_once("count=")?.1.parse().ok()).collect();
+    assert!(counts.len() < 50 && counts.iter().sum::<u32>() == 50, "{log}");
+    let all = events(&cluster);
+    assert!(!(log + &all).contains(&bot) && !all.contains("secret"), "{all}");
+    let is_refusal = |line: &&str| line.contains("request_denied") && !line.contains(r#""via""#);
+    let users: Vec<_> = all.lines().filter(is_refusal).map(|line| field(line, "user")).collect();
+    assert_eq!(users, [Some("bot"); 2], "the gate itself is refused nothing: {all}");
+}

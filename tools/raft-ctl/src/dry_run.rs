@@ -1,0 +1,69 @@
+//! `--dry-run`: asks a node whether the user may do what the command would do.
+
+use raft_node::client::{Failure, Reason};
+use raft_node::kv::{Command, Operation, SessionId};
+use raft_node::model::LogTime;
+use raft_node::wire::{HelloRefusal, Intent};
+
+use crate::context::Context;
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::explain::{self, one_reason};
+use crate::output::{GOOD, Output, VERSION, styled};
+
+/// Fails as the command would if the user lacks a permission.
+pub(crate) fn permit(intent: Intent, context: &Context) -> Result<(), CliError> {
+    permit_all(vec![intent], context)
+}
+
+/// The same for commands, each in the session of `--client-id` if there is one.
+pub(crate) fn permit_commands(commands: &[Command<'_>], context: &Context) -> Result<(), CliError> {
+    let session = context.global.client_id.as_ref().map(|name| opening(name.as_bytes()));
+    permit_all(commands.iter().chain(&session).map(write).collect(), context)
+}
+
+/// If no node tells, that is only a warning: the other checks of a dry run need no cluster.
+fn permit_all(intents: Vec<Intent>, context: &Context) -> Result<(), CliError> {
+    let mut client = context.client();
+    match intents.into_iter().try_for_each(|intent| client.check_permission(intent)) {
+        Err(failure) if is_denial(&failure) => return Err(explain::failed(&failure, context)),
+        Err(failure) => log::warn!("the permissions weren't checked: {}", one_reason(&failure)),
+        Ok(()) => {}
+    }
+    Ok(())
+}
+
+fn is_denial(failure: &Failure) -> bool {
+    let Failure::Refused(refused) = failure else { return false };
+    failure.is_permission_denied()
+        || matches!(refused.reason, Reason::Door { code: HelloRefusal::AUTHENTICATION, .. })
+}
+
+pub(crate) fn write(command: &Command<'_>) -> Intent {
+    let mut encoded = Vec::new();
+    command.encode(&mut encoded);
+    Intent::Write(encoded.into())
+}
+
+pub(crate) const fn change(operation: Operation<'_>) -> Command<'_> {
+    Command::Change { session: None, operation }
+}
+
+pub(crate) const fn session(name: &[u8]) -> SessionId<'_> {
+    SessionId { name, opened_at: LogTime(0) }
+}
+
+pub(crate) const fn opening(name: &[u8]) -> Command<'_> {
+    Command::OpenSession { id: session(name), timeout: None }
+}
+
+/// Prints what would be sent, for a command that has nothing else to show.
+pub(crate) fn print(op: &str, subject: &str, out: &mut Output) -> Result<Exit, CliError> {
+    match out.is_json() {
+        true => out.json(
+            &serde_json::json!({ "v": VERSION, "outcome": "ok", "dry_run": true, "op": op }),
+        )?,
+        false => out.line(format!("{} {op} {subject}", styled(GOOD, "would send")).trim_end())?,
+    }
+    Ok(Exit::Done)
+}

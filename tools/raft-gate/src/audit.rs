@@ -1,0 +1,94 @@
+//! What the gate refuses its clients. It logs that, and reports it to a node, since the nodes see only the
+//! gate's address, and no failed login at all.
+
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use raft_node::client::Client;
+use raft_node::daemon::{Throttle, log_incident};
+use raft_node::kv::is_name;
+use raft_node::model::{Actor, Incident, IncidentKind, Time};
+use raft_node::wire::{MAX_REPORTED, NodeQuestion};
+
+use crate::metrics::Metric;
+
+/// Why a login fails.
+pub(crate) const UNKNOWN_TOKEN: &str = "no user has this token";
+const OTHER_USER: &str = "the token belongs to another user";
+
+/// All threads that serve clients share it, as they share the log.
+static AUDIT: LazyLock<Mutex<Audit>> = LazyLock::new(Mutex::default);
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+#[derive(Default)]
+struct Audit {
+    throttle: Throttle,
+    /// What was logged, and no node knows yet.
+    unreported: Vec<Incident>,
+    /// By [`IncidentKind`].
+    totals: [u64; 2],
+}
+
+impl Audit {
+    fn log(&mut self, incident: Incident) {
+        log_incident(module_path!(), &[], &incident);
+        self.unreported.push(incident);
+        self.unreported.truncate(MAX_REPORTED);
+    }
+
+    fn sum_up(&mut self) {
+        self.throttle.take_sums().into_iter().for_each(|incident| self.log(incident));
+    }
+}
+
+fn audit() -> MutexGuard<'static, Audit> {
+    AUDIT.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn now() -> Time {
+    Time::ZERO + START.elapsed()
+}
+
+/// Notes a refusal. `user` is empty if the client is none, and `reason` must quote nothing that it has sent.
+pub(crate) fn refused(kind: IncidentKind, user: &str, address: &str, reason: &str) {
+    let actor = Actor { user: user.to_owned(), address: address.to_owned(), via: String::new() };
+    let mut audit = audit();
+    audit.totals[kind as usize] += 1;
+    let incident = Incident { kind, actor, reason: reason.to_owned(), count: 1 };
+    if let Some(incident) = audit.throttle.admit(now(), incident) {
+        audit.log(incident);
+    }
+}
+
+/// Notes a login with a wrong password, which may be the token of some `owner`.
+pub(crate) fn wrong_password(name: &[u8], address: &str, owner: Option<&str>) {
+    // A token that was sent in place of the name is too long for one.
+    let name = str::from_utf8(name).ok().filter(|name| is_name(name)).unwrap_or_default();
+    let reason = if owner.is_some() { OTHER_USER } else { UNKNOWN_TOKEN };
+    refused(IncidentKind::Login, name, address, reason);
+}
+
+/// Logs the refusals that were held back: when that is due, or because the gate `is_stopping`.
+pub(crate) fn sum_up(is_stopping: bool) {
+    let mut audit = audit();
+    if is_stopping || audit.throttle.deadline().is_some_and(|at| at <= now()) {
+        audit.sum_up();
+    }
+}
+
+/// Tells a node what was logged since the last time. If that fails, only the gate's log has it: a second
+/// attempt might count it twice.
+pub(crate) fn report(client: &mut Client) {
+    let incidents = std::mem::take(&mut audit().unreported);
+    if !incidents.is_empty() {
+        drop(client.ask_node(&NodeQuestion::Report(incidents)));
+    }
+}
+
+pub(crate) fn metrics() -> Vec<Metric> {
+    let [requests, logins] = audit().totals;
+    vec![
+        ("denied_requests_total", "Requests that were refused for lack of a permission.", requests),
+        ("failed_logins_total", "Tokens, passwords and certificates that were refused.", logins),
+    ]
+}
