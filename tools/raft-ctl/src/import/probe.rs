@@ -2,13 +2,15 @@
 //! branches of a transaction, and one without conditions never takes the second.
 
 use raft_node::client::Failure;
-use raft_node::kv::{Action, KeyRange, MAX_COMMAND_BYTES, Operation, Scan, TransactionBuilder};
+use raft_node::kv::{
+    Action, Command, KeyRange, MAX_COMMAND_BYTES, Operation, Scan, TransactionBuilder,
+};
 
 use super::source::{Record, Value};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{explain, input, output};
+use crate::{dry_run, explain, input, output};
 
 /// No cluster has a lower `MaxValueSize`.
 const SAFE_VALUE_BYTES: usize = 1 << 10;
@@ -72,7 +74,16 @@ impl Probe<'_> {
 
     /// Succeeds if the user may write all these keys, and with `reads` read them.
     pub(super) fn ask_for(&self, keys: &KeyRange, reads: bool) -> Result<(), Failure> {
-        self.pretend(&deletion(keys, 1))?;
+        let (deletion, mut builder) = (deletion(keys, 1), TransactionBuilder::default());
+        let transaction =
+            builder.then_do(&deletion).transaction().expect("it is within the limits");
+        // Unlike a refused request, this causes no event. Nodes before version 0.8 don't know it.
+        let intent = dry_run::write(&Command::Transact { session: None, transaction });
+        let checked = self.context.client().check_permission(intent);
+        if checked.as_ref().is_err_and(Failure::is_permission_denied) {
+            return checked;
+        }
+        self.pretend(&deletion)?;
         if reads {
             let (from, to) = (keys.from(), keys.to().unwrap_or_default());
             self.context.client().scan(&Scan {
