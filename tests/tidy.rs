@@ -98,7 +98,7 @@ const LAYERS: &[(&str, &str, &str)] = &[
     (
         "tools/raft-gate/src/",
         "crate::",
-        "exit keepalive metrics files cluster etcd redis server cli main",
+        "exit keepalive metrics files audit cluster etcd redis server cli main",
     ),
 ];
 

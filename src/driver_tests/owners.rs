@@ -83,7 +83,10 @@ fn a_leader_that_has_just_started_lets_nobody_into_the_session_of_another_user()
     cluster.run(20);
     introduce(&mut cluster);
     for change in users().into_iter().chain([PermissionChange::Enable { by: "root" }]) {
-        assert_eq!(ask(&mut cluster, ROOT, leader, changed(&change)), "done");
+        let is_newer =
+            matches!(change, PermissionChange::SetRole { name: "watcher" | "saver", .. });
+        let expected = if is_newer { "unsupported" } else { "done" };
+        assert_eq!(ask(&mut cluster, ROOT, leader, changed(&change)), expected);
     }
     for _ in 0..2000 {
         cluster.ask_as(ALICE, leader, 0, put(b"earlier", 1, b"v"));

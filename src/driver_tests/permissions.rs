@@ -476,5 +476,7 @@ fn a_node_may_only_fetch_what_it_has_lost() {
     let permitted = examples().into_iter().filter(|one| authorize(&node, one, &machine).is_ok());
     let mut names: Vec<&str> = permitted.map(|request| name(&request)).collect();
     names.dedup();
-    assert_eq!(names, ["ping", "status", "user whoami", "repair", "snapshot"]);
+    let (fetches, of_all) =
+        (["repair", "snapshot ls", "snapshot save"], ["--dry-run", "a gate's report of refusals"]);
+    assert_eq!(names, [&["ping", "status", "user whoami"][..], &fetches, &of_all].concat());
 }
