@@ -63,7 +63,7 @@ impl Socket {
             (Some(certificate), true) => {
                 let stream = TlsAcceptor::from(certificate.http_config()).accept(stream).await?;
                 let name = certificate.client_name(stream.get_ref().1);
-                let name = name.map_err(|reason| Unopened(Some(reason)))?;
+                let name = name.map_err(|reason| Unopened(Some(Failure::Refused(reason))))?;
                 (Box::new(stream), name.map_or(User::Own, |name| User::Named(name.into())))
             }
         };
