@@ -216,6 +216,44 @@ fn nothing_is_written_until_all_that_is_unsupported_was_named_and_accepted() {
 }
 
 #[test]
+fn damaged_input_is_neither_written_in_part_nor_called_equal() {
+    let cluster = collections::start();
+    cluster.ctl("put cut old");
+    let first = r#"{"key":"cut","type":"set","elements":["a"],"more":true}"#;
+    let whole = r#"{"key":"whole","value":"1"}"#;
+    for lines in [[whole, first, ""], [whole, first, "{\"key\":\"cu"], [first, whole, ""]] {
+        save(&cluster, "cut", &lines.join("\n"));
+        cluster.ctl("import cut --skip-unsupported");
+        assert_eq!(cluster.ctl("scan"), "\"cut\" = \"old\"\n\"whole\" = \"1\"\n");
+    }
+    save(&cluster, "garbage", "no export\n");
+    save(&cluster, "blank", "\n");
+    save(&cluster, "consul", r#"[{"key":"a","flags":0,"value":"YQ=="}]"#);
+    for (options, code) in [
+        ("cut --compare", 6),
+        ("cut --compare --skip-unsupported", 0),
+        ("garbage --compare", 6),
+        ("garbage --replace --skip-unsupported", 6),
+        ("blank --replace", 2),
+        ("--from -", 2),
+        ("cut --skip-unsupported --lease-ttl 1h", 2),
+        ("consul --lease-ttl 1h", 2),
+    ] {
+        assert_eq!(cluster.try_ctl(&format!("import {options}")).code, code, "{options}");
+    }
+}
+
+#[test]
+fn an_import_goes_on_when_nobody_reads_its_output() {
+    let cluster = collections::start();
+    save(&cluster, "keys", r#"{"key":"a","value":"1"}"#);
+    let (_, closed) = std::io::pipe().unwrap();
+    let ran = run(cluster.ctl_command("import keys --replace").stdout(closed));
+    assert!(ran.code == 0 && ran.errors.contains("no difference"), "{ran:?}");
+    assert_eq!(cluster.ctl("get a"), "1\n");
+}
+
+#[test]
 fn times_to_live_outlast_export_and_import() {
     let cluster = collections::start();
     let more = r#"{"key":"gone","value":"","expires_at_ms":1}

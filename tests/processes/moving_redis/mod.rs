@@ -79,7 +79,10 @@ fn a_dump_comes_in_and_goes_back_with_types_databases_and_times_to_live() {
     let mut redis =
         Redis::start(&cluster, "--enable-debug-command yes --maxmemory-policy allkeys-lfu");
     redis.fill();
-    redis.ask("SAVE");
+    // As an interrupted import leaves it.
+    cluster.ctl("put expired fragment");
+    redis.ask("DEBUG SET-ACTIVE-EXPIRE 0; SET expired 1 PX 1; SAVE");
+    wait_until("the key to expire", || redis.ask("EXISTS expired") == Value::Int(0));
     let expected = content(&mut redis.client);
     cluster.ctl(&format!("import {}.rdb", redis.address));
     assert_same(&expected, &content(&mut gate.connect()));
@@ -198,6 +201,36 @@ fn following_applies_each_write_once_through_killed_leaders_and_lost_links() {
     import.ends_with(0, &["goes on without a gap"]);
     assert_same(&content(&mut redis.client), &content(&mut gate.connect()));
     assert_eq!(ask(&mut gate.connect(), "GET count"), Ok(10_000));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_replica_without_its_primary_is_neither_switched_from_nor_imported() {
+    let (cluster, gate) = start(&Shape::LONE);
+    let mut primary = Redis::start(&cluster, "");
+    let of = format!("--replicaof {}", primary.address.replace(':', " "));
+    let mut replica = Redis::start(&cluster, &of);
+    wait_until("the replica's link", || {
+        ask::<String>(&mut replica.client, "INFO").unwrap().contains("master_link_status:up")
+    });
+    let from = format!("import --from redis://{}", replica.address);
+    let mut import = cluster.start_ctl(&format!("{from} --follow"));
+    import.wait_for_output("following:");
+    // The only times to live come through the stream, and fill more than a page.
+    let mut sessions = redis::pipe();
+    (0..10_100).for_each(|key| _ = sessions.set_ex(key, 1, 3000));
+    sessions.exec(&mut primary.client).unwrap();
+    primary.catch_up(&gate, &mut import);
+    drop(primary);
+    import.wait_for_output("without a link to its primary");
+    import.signal(Signal::TERM);
+    import.ends_with(3, &["may have had later writes"]);
+    let mut asking = redis::pipe();
+    (0..10_100).for_each(|key| _ = asking.ttl(key));
+    let left: Vec<i64> = asking.query(&mut gate.connect()).unwrap();
+    assert!(left.iter().all(|seconds| (1..3200).contains(seconds)));
+    let ran = cluster.try_ctl(&from);
+    assert!(ran.code == 3 && ran.errors.contains("without a link"), "{ran:?}");
 }
 
 #[test]

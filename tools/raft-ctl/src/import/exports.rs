@@ -14,7 +14,7 @@ use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqA
 use serde_json::Value as Json;
 
 use super::lines::MAX_LINE_BYTES;
-use super::open::Rereadable;
+use super::open::{NO_LEASE_TTL, Rereadable};
 use super::source::{Item, Life, Record, Sink, Source, Value};
 use crate::cli::ImportArgs;
 use crate::codes::Code;
@@ -131,6 +131,8 @@ impl Source for Export {
         })?;
         if etcd_keys > 0 && !has_values {
             sink(Item::Unsupported(NO_VALUES.to_owned()))
+        } else if etcd_keys == 0 && has_values && self.leased.is_some() {
+            Err(CliError::usage(NO_LEASE_TTL))
         } else {
             Ok(())
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::source::{Follower, Lag};
 use crate::error::CliError;
@@ -19,6 +19,9 @@ const QUIET_TIME: Duration = Duration::from_secs(3);
 /// How often the lag is printed where there is no line of progress.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
+const UNFINISHED: &str = "the switch is unfinished: the cluster may lack the last changes, and times \
+    to live are still too long; keep the clients at the source, and import again with --follow --replace";
+
 pub(super) struct Operator<'a> {
     out: &'a mut Output,
     progress: Progress,
@@ -31,11 +34,17 @@ pub(super) struct Operator<'a> {
 
 impl Operator<'_> {
     /// From now on the first signal ends the following, and the second one the process.
-    pub(super) fn new(out: &mut Output) -> Result<Operator<'_>, CliError> {
+    pub(super) fn new(
+        out: &mut Output,
+        is_switched: Arc<AtomicBool>,
+    ) -> Result<Operator<'_>, CliError> {
         let is_stopped = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&is_stopped);
         signals::before_end(move |signal| {
             if flag.swap(true, Ordering::Relaxed) {
+                if !is_switched.load(Ordering::Relaxed) {
+                    output::note(UNFINISHED);
+                }
                 process::exit(128 + signal);
             }
         })?;
@@ -58,7 +67,7 @@ impl Follower for Operator<'_> {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
-    fn report(&mut self, Lag { behind, unit, changes }: Lag) -> Result<(), CliError> {
+    fn report(&mut self, Lag { behind, unit, changes }: Lag) {
         if behind > 0 || changes != self.changes {
             (self.changes, self.changed_at) = (changes, Instant::now());
         }
@@ -71,25 +80,33 @@ impl Follower for Operator<'_> {
             was_safe != is_safe || repeats && at.elapsed() >= PRINT_INTERVAL
         };
         if !self.printed.is_none_or(is_due) {
-            return Ok(());
+            return;
         }
         let was_safe = self.printed.replace((Instant::now(), is_safe)).is_some_and(|it| it.1);
-        let out = &mut *self.out;
-        self.progress.suspend(|| {
-            if out.is_json() {
-                out.json(&json!({
-                    "v": VERSION, "state": "following", "behind": behind, "unit": unit,
-                    "changes": changes, "safe_to_switch": is_safe,
-                }))?;
-            } else if is_safe {
-                let (safe, quiet) = (styled(GOOD, "safe to switch"), output::duration(QUIET_TIME));
-                out.line(format!(
-                    "{safe}: the cluster has all changes, and there was none for {quiet}; press Ctrl-C"
-                ))?;
-            } else {
-                out.line(format!("{}{lag}", if was_safe { "the source has changed again: " } else { "" }))?;
-            }
-            out.flush()
-        })
+        let text = if is_safe {
+            let (safe, quiet) = (styled(GOOD, "safe to switch"), output::duration(QUIET_TIME));
+            format!(
+                "{safe}: the cluster has all changes, and there was none for {quiet}; press Ctrl-C"
+            )
+        } else {
+            format!("{}{lag}", if was_safe { "don't switch yet: " } else { "" })
+        };
+        let object = json!({
+            "v": VERSION, "state": "following", "behind": behind, "unit": unit,
+            "changes": changes, "safe_to_switch": is_safe,
+        });
+        self.progress.suspend(|| tell(self.out, &text, Some(object)));
+    }
+}
+
+/// Prints a line of an import that is under way, or with `--json` its object. If that fails, as when
+/// Ctrl-C has ended `tee`, the import must go on, so the line goes to standard error.
+pub(super) fn tell(out: &mut Output, text: &str, object: Option<Value>) {
+    let printed = match out.is_json() {
+        true => object.map_or(Ok(()), |object| out.json(&object)),
+        false => out.line(text),
+    };
+    if printed.and_then(|()| out.flush()).is_err() {
+        output::note(text);
     }
 }

@@ -1,5 +1,7 @@
 //! Moves a source into the cluster: checks it, writes it, compares it, and perhaps follows it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use raft_node::client::Client;
@@ -11,7 +13,7 @@ use serde_json::json;
 use super::check::Checked;
 use super::compare::Comparison;
 use super::crew::Writer;
-use super::following::Operator;
+use super::following::{Operator, tell};
 use super::lookup;
 use super::probe::{Probe, deletion};
 use super::source::Source;
@@ -65,7 +67,7 @@ pub(crate) fn run(
     if args.compare {
         it.compare(&checked, None)?;
     } else if dry_run {
-        it.say("would import", &it.amount(&checked))?;
+        it.say("would import", &it.amount(&checked));
     } else {
         it.import(&checked, begun)?;
     }
@@ -93,7 +95,8 @@ impl Move<'_> {
                     .hint("nothing was written; --replace deletes them first"))
             }
             _ if self.context.global.dry_run => {
-                self.say("would delete", &format!("{keys} of the cluster"))
+                self.say("would delete", &format!("{keys} of the cluster"));
+                Ok(())
             }
             _ => input::confirm(&format!("--replace deletes {keys} of the cluster"), self.context),
         }
@@ -105,24 +108,31 @@ impl Move<'_> {
         let Checked { keys, value_bytes, expired, unsupported, .. } = checked;
         self.summary =
             Summary { keys, value_bytes, expired, unsupported, seconds: None, ..self.summary };
-        if unsupported == 0 || self.args.skip_unsupported || self.args.compare {
+        // Of a file that is no export at all, there is no rest.
+        let has_rest = keys + expired > 0 || self.args.follow;
+        if unsupported == 0 || self.args.skip_unsupported && has_rest {
             return Ok(checked);
         }
+        let (done, does) =
+            if self.args.compare { ("compared", "compares") } else { ("imported", "imports") };
         let things = output::counted(unsupported, "item", "items");
-        let text = format!("{things} of {} can't be imported", self.source.name());
-        Err(CliError::new(Code::NotImportable, text)
-            .hint("nothing was written; --skip-unsupported imports the rest"))
+        let text = format!("{things} of {} can't be {done}", self.source.name());
+        Err(CliError::new(Code::NotImportable, text).hint(match has_rest {
+            true => format!("nothing was written; --skip-unsupported {does} the rest"),
+            false => "nothing was written; the source has no other keys".to_owned(),
+        }))
     }
 
     fn import(&mut self, checked: &Checked, begun: Instant) -> Result<(), CliError> {
         if self.args.replace {
             self.clear()?;
         }
+        let is_switched = Arc::<AtomicBool>::default();
         let done = self.source.prepare(self.context).and_then(|()| {
             self.write(checked, begun)?;
             self.compare(checked, None)?;
             if self.args.follow {
-                let mut operator = Operator::new(self.out)?;
+                let mut operator = Operator::new(self.out, Arc::clone(&is_switched))?;
                 self.source.follow(self.context, &mut operator)?;
                 self.summary.changes = operator.changes;
             }
@@ -134,13 +144,10 @@ impl Move<'_> {
         }
         let last =
             self.context.request(|client| client.inspect(&Inspection::default()))?.read_index;
-        if self.out.is_json() {
-            self.out.json(&json!({ "v": VERSION, "state": "switched", "index": last.0 }))?;
-        }
-        self.say(
-            "start the clients now:",
-            "the source is no longer followed, only compared once more",
-        )?;
+        is_switched.store(true, Ordering::Relaxed);
+        let step = styled(GOOD, "start the clients now:");
+        let text = format!("{step} the source is no longer followed, only compared once more");
+        tell(self.out, &text, Some(json!({ "v": VERSION, "state": "switched", "index": last.0 })));
         self.source.refresh()?;
         let checked = checked.again(self.source)?;
         self.compare(&checked, Some(last))
@@ -157,7 +164,8 @@ impl Move<'_> {
         });
         progress.clear();
         cleared.map_err(|failure| explain::failed(&failure, self.context))?;
-        self.say("deleted", &output::counted(self.summary.deleted, "key", "keys"))
+        self.say("deleted", &output::counted(self.summary.deleted, "key", "keys"));
+        Ok(())
     }
 
     fn write(&mut self, checked: &Checked, begun: Instant) -> Result<(), CliError> {
@@ -170,7 +178,8 @@ impl Move<'_> {
         self.say(
             "imported",
             &format!("{}, in {} ({rate}/s)", self.amount(checked), output::duration(took)),
-        )
+        );
+        Ok(())
     }
 
     fn compare(&mut self, checked: &Checked, handed_over: Option<Index>) -> Result<(), CliError> {
@@ -185,7 +194,8 @@ impl Move<'_> {
             format!("; the cluster also has {}", output::counted(others, "other key", "other keys"))
         });
         let keys = output::counted(checked.keys, "key", "keys");
-        self.say("compared", &format!("{keys}: no difference{}", others.unwrap_or_default()))
+        self.say("compared", &format!("{keys}: no difference{}", others.unwrap_or_default()));
+        Ok(())
     }
 
     fn amount(&self, checked: &Checked) -> String {
@@ -201,11 +211,8 @@ impl Move<'_> {
     }
 
     /// Prints a step that is done, for people.
-    fn say(&mut self, step: &str, text: &str) -> Result<(), CliError> {
-        if !self.out.is_json() {
-            self.out.line(format!("{} {text}", styled(GOOD, step)))?;
-        }
-        self.out.flush()
+    fn say(&mut self, step: &str, text: &str) {
+        tell(self.out, &format!("{} {text}", styled(GOOD, step)), None);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Opens the input of an import, and recognizes what it is.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
 use std::os::fd::AsFd;
@@ -36,7 +37,7 @@ enum Format {
 
 pub(crate) fn open(args: &ImportArgs, context: &Context) -> Result<Input, CliError> {
     let Some(remote) = Remote::of(args)? else { return open_file(args) };
-    refuse(args.lease_ttl.is_some(), "--lease-ttl is for a file of etcdctl")?;
+    refuse(args.lease_ttl.is_some(), NO_LEASE_TTL)?;
     refuse(args.prefix.is_some() && remote.store != Store::Etcd, NO_PREFIX)?;
     Ok(Input::Source(match remote.store {
         Store::Etcd => Box::new(etcd::Etcd::connect(remote, args, context)?),
@@ -45,6 +46,7 @@ pub(crate) fn open(args: &ImportArgs, context: &Context) -> Result<Input, CliErr
 }
 
 const NO_PREFIX: &str = "--prefix is for etcd and Consul";
+pub(super) const NO_LEASE_TTL: &str = "--lease-ttl is for a file of etcdctl";
 
 fn refuse(is_wrong: bool, why: &str) -> Result<(), CliError> {
     if is_wrong { Err(CliError::usage(why)) } else { Ok(()) }
@@ -67,11 +69,12 @@ fn open_file(args: &ImportArgs) -> Result<Input, CliError> {
     let size = (metadata.is_file() && !is_stdin).then_some(metadata.len());
     let (format, head) = recognize(&mut file).map_err(unreadable)?;
     refuse(args.prefix.is_some() && format != Format::Export, NO_PREFIX)?;
+    refuse(args.lease_ttl.is_some() && format != Format::Export, NO_LEASE_TTL)?;
     if format == Format::Lines && args.is_plain() {
         let all = BufReader::with_capacity(READ_BYTES, Cursor::new(head).chain(file));
         return Ok(Input::Lines(Box::new(all), size));
     }
-    if head.is_empty() {
+    if head.trim_ascii().is_empty() {
         let text = format!("{name} is empty, as after an export that has failed");
         return Err(CliError::new(Code::BadInput, text).hint("nothing was written"));
     }
@@ -80,7 +83,9 @@ fn open_file(args: &ImportArgs) -> Result<Input, CliError> {
     }
     file.rewind().map_err(unreadable)?;
     Ok(Input::Source(match format {
-        Format::Lines => Box::new(LinesFile(Rereadable { file, name })),
+        Format::Lines => {
+            Box::new(LinesFile { file: Rereadable { file, name }, unfinished: HashSet::new() })
+        }
         Format::Export => Box::new(Export::new(Rereadable { file, name }, args)),
         Format::Dump => redis::open_file(file, name)?,
     }))
@@ -141,18 +146,26 @@ impl Rereadable {
 }
 
 /// JSON lines that are checked before they are written.
-struct LinesFile(Rereadable);
+struct LinesFile {
+    file: Rereadable,
+    /// The first lines of the collections whose last line never came. The next reading omits them.
+    unfinished: HashSet<u64>,
+}
 
 impl Source for LinesFile {
     fn name(&self) -> String {
-        self.0.name.clone()
+        self.file.name.clone()
     }
 
     fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
-        let (reader, total) = self.0.reader()?;
-        let mut lines = Lines::new(reader);
-        while let Some(line) = lines.next().map_err(|error| self.0.unreadable(&error))? {
+        let (reader, total) = self.file.reader()?;
+        let (mut lines, mut open) = (Lines::new(reader), None);
+        while let Some(line) = lines.next().map_err(|error| self.file.unreadable(&error))? {
+            let good = line.as_ref().ok();
+            self.unfinished.extend(open.filter(|start| good.is_none_or(|it| it.start != *start)));
+            open = good.filter(|it| !it.record.is_last()).map(|it| it.start);
             sink(match line {
+                Ok(line) if self.unfinished.contains(&line.start) => continue,
                 Ok(line) => Item::Record(line.record),
                 Err(wrong) => Item::Unsupported(format!("line {}: {}", wrong.number, wrong.reason)),
             })?;

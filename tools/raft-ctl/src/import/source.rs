@@ -105,8 +105,8 @@ pub(crate) trait Follower {
     /// Whether the operator has asked for the end.
     fn is_stopped(&self) -> bool;
 
-    /// Takes the present lag, about once a second or more often. Only while the server answers.
-    fn report(&mut self, lag: Lag) -> Result<(), CliError>;
+    /// Takes the present lag, about once a second or more often.
+    fn report(&mut self, lag: Lag);
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

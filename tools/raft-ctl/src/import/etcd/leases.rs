@@ -31,8 +31,8 @@ const CONNECTIONS: usize = 32;
 
 struct Lease {
     granted: Duration,
-    /// When it ends unless a client renews it.
-    end: Life,
+    /// The time that it had left when etcd was asked.
+    left: Duration,
     held_at: Option<Instant>,
 }
 
@@ -100,7 +100,7 @@ impl Leases {
     pub(super) fn release(&mut self, are_renewed: bool, context: &Context) -> Result<(), CliError> {
         let held = std::mem::take(&mut self.all).into_iter().filter_map(|(id, lease)| {
             let lease = lease.filter(|it| it.held_at.is_some())?;
-            Some((id, lease.end.left().filter(|_| !are_renewed).unwrap_or(lease.granted)))
+            Some((id, if are_renewed { lease.granted } else { lease.left }))
         });
         set(&held.collect::<Vec<_>>(), true, context)
     }
@@ -112,7 +112,7 @@ fn ask(id: i64, etcd: &mut grpc::Client) -> Result<Option<Lease>, Problem> {
     let granted = Duration::from_secs(granted_ttl.max(1).cast_unsigned());
     // etcd rounds down. While it is late in revoking a lease, the time is negative.
     let left = Duration::from_secs(ttl.max(0).cast_unsigned() + 1).min(granted);
-    Ok((granted_ttl > 0).then(|| Lease { granted, end: Life::after(left), held_at: None }))
+    Ok((granted_ttl > 0).then_some(Lease { granted, left, held_at: None }))
 }
 
 /// Gives each lease its time in the cluster. No time ends it.

@@ -73,7 +73,7 @@ impl Watch<'_> {
                 behind: behind.cast_unsigned(),
                 unit: "revisions",
                 changes: self.changes,
-            })?;
+            });
             self.etcd.leases.sweep(&mut self.etcd.client, self.context)?;
         }
         Ok(())

@@ -13,7 +13,7 @@ use super::hold::held;
 use super::rdb::{self, Dump, Key, Next};
 use crate::error::CliError;
 use crate::import::source::{Item, Life, Part, Record, Sink, Value};
-use crate::output;
+use crate::{input, output};
 
 /// A part ends after so many elements or bytes.
 const PART_ELEMENTS: usize = 1000;
@@ -29,6 +29,8 @@ pub(super) struct DumpFile {
     /// The one database that is imported, if not all are.
     only: Option<Database>,
     holds_deadlines: bool,
+    /// Whether keys of the cluster may have held deadlines.
+    pub(super) has_held: bool,
     /// Where the collections begin that proved unfit after their first part. The next reading omits them.
     unfit: HashSet<u64>,
 }
@@ -50,7 +52,7 @@ impl DumpFile {
         holds_deadlines: bool,
     ) -> Result<DumpFile, CliError> {
         let dump = Dump::open(BufReader::with_capacity(64 << 10, file))?;
-        Ok(DumpFile { dump, only, holds_deadlines, unfit: HashSet::new() })
+        Ok(DumpFile { dump, only, holds_deadlines, has_held: false, unfit: HashSet::new() })
     }
 
     pub(super) fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
@@ -82,11 +84,20 @@ impl DumpFile {
         let database = Database::new(number).map_err(|_| super::no_database(number));
         let hold = |deadline| if self.holds_deadlines { held(deadline) } else { deadline };
         let life = key.deadline_ms.map(hold).map_or(Life::Permanent, Life::Until);
-        if life.is_over() || self.only.is_some_and(|only| database != Ok(only)) {
+        if self.only.is_some_and(|only| database != Ok(only)) {
             return self.dump.value(key, &mut |_, _| Ok(())).map(drop);
         }
+        self.has_held |= self.holds_deadlines && key.deadline_ms.is_some();
         let place =
             database.and_then(|it| Ok((it, it.key(&key.name).map_err(|it| it.to_string())?)));
+        if life.is_over() {
+            self.dump.value(key, &mut |_, _| Ok(()))?;
+            // An interrupted import may have left its first parts, which have no deadline yet.
+            let Some((_, key)) = place.ok().filter(|it| input::check_key(&it.1).is_ok()) else {
+                return Ok(());
+            };
+            return sink(Item::Record(Record { key: key.to_vec(), value: Value::Absent, life }));
+        }
         let why = match place {
             Ok((database, name)) => self.read_value(key, (database, &name, life), sink)?,
             Err(why) => self.dump.value(key, &mut |_, _| Ok(())).map(|_| Some(why))?,

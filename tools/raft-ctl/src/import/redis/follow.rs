@@ -22,7 +22,7 @@ pub(super) struct Replica<'a> {
     /// A second connection, since that of the stream answers nothing.
     control: Option<Link>,
     stream: BufReader<Feed>,
-    translator: Translator,
+    translator: &'a mut Translator,
     runner: Runner<'a>,
 }
 
@@ -30,7 +30,7 @@ impl<'a> Replica<'a> {
     pub(super) fn new(
         server: &'a Server,
         feed: Feed,
-        translator: Translator,
+        translator: &'a mut Translator,
         context: &'a Context,
     ) -> Replica<'a> {
         let stream = BufReader::with_capacity(READ_BYTES, feed);
@@ -39,13 +39,14 @@ impl<'a> Replica<'a> {
 
     /// Returns when the cluster has all that Redis had when `follower` was stopped.
     pub(super) fn run(mut self, follower: &mut dyn Follower) -> Result<(), CliError> {
-        let mut end = None;
+        let (mut end, mut has_warned) = (None, false);
         while end.is_none_or(|end| self.offset() < end) {
             let is_last = end.is_none() && follower.is_stopped();
             match self.offset_of_redis() {
                 Ok(offset) => {
+                    has_warned = false;
                     end = end.or(Some(offset).filter(|_| is_last));
-                    self.report(end.unwrap_or(offset), follower)?;
+                    self.report(end.unwrap_or(offset), follower);
                 }
                 Err(error) if is_last => {
                     let received = self.stream.get_ref().received().offset;
@@ -56,17 +57,23 @@ impl<'a> Replica<'a> {
                         "all that has arrived from it is applied, but it may have had later writes",
                     ));
                 }
-                Err(error) => log::warn!("{}", self.server.failed(&error).message()),
+                Err(error) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        log::warn!("{}", self.server.failed(&error).message());
+                    }
+                    // An unknown lag counts as a byte, so that the switch isn't called safe.
+                    self.report(self.stream.get_ref().received().offset + 1, follower);
+                }
             }
             self.apply(end.unwrap_or(u64::MAX))?;
         }
-        self.report(0, follower)?;
+        self.report(0, follower);
         self.runner.close()
     }
 
-    fn report(&self, goal: u64, follower: &mut dyn Follower) -> Result<(), CliError> {
+    fn report(&self, goal: u64, follower: &mut dyn Follower) {
         let behind = goal.saturating_sub(self.offset());
-        follower.report(Lag { behind, unit: "bytes", changes: self.translator.writes })
+        follower.report(Lag { behind, unit: "bytes", changes: self.translator.writes });
     }
 
     /// The offset of the next command.
@@ -78,6 +85,7 @@ impl<'a> Replica<'a> {
         let mut link = self.control.take().map_or_else(|| self.server.connect(), Ok)?;
         let info = link.info("replication")?;
         self.control = Some(link);
+        info.check_primary()?;
         if info.get("master_replid") != Some(&self.stream.get_ref().received().id) {
             return Err(io::Error::other("it has been restarted or replaced"));
         }

@@ -100,6 +100,14 @@ impl Link {
 }
 
 impl Info {
+    /// Fails for a replica that no longer gets the writes of its primary.
+    pub(super) fn check_primary(&self) -> io::Result<()> {
+        match self.get("master_link_status") {
+            None | Some("up") => Ok(()),
+            Some(_) => Err(io::Error::other("it is a replica without a link to its primary")),
+        }
+    }
+
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.lines().filter_map(|line| Some(line.split_once(':')?.0))
     }

@@ -48,14 +48,12 @@ struct Redis {
     server: Option<Server>,
     /// The changes since the snapshot, until `follow` takes them.
     feed: Option<Feed>,
-    /// Whether keys of the cluster may have [held](hold) deadlines.
-    is_holding: bool,
 }
 
 pub(crate) fn open_file(file: File, name: String) -> Result<Box<dyn Source>, CliError> {
     let (file, warnings) = (DumpFile::open(file, None, false)?, Vec::new());
     let (only, server, feed) = (None, None, None);
-    Ok(Box::new(Redis { name, file, only, warnings, server, feed, is_holding: false }))
+    Ok(Box::new(Redis { name, file, only, warnings, server, feed }))
 }
 
 pub(crate) fn connect(
@@ -77,6 +75,9 @@ impl Redis {
         let mut link = server.connect().map_err(failed)?;
         let info = link.info("default").map_err(failed)?;
         check_mode(&info, &server)?;
+        info.check_primary().map_err(|error| {
+            failed(error).hint("it may lack writes: name the primary, or promote this replica")
+        })?;
         let mut warnings = Vec::from_iter(missing_commands(&mut link).map_err(failed)?);
         let (file, feed) = match snapshot::replicate(&mut link, follows) {
             Ok((file, start)) => (file, follows.then(|| Feed::start(server.clone(), link, start))),
@@ -97,7 +98,7 @@ impl Redis {
             }
         };
         let (name, file) = (server.remote.to_string(), DumpFile::open(file, only, follows)?);
-        Ok(Redis { name, file, only, warnings, server: Some(server), feed, is_holding: follows })
+        Ok(Redis { name, file, only, warnings, server: Some(server), feed })
     }
 }
 
@@ -146,15 +147,17 @@ impl Source for Redis {
         let (Some(server), Some(feed)) = (&self.server, self.feed.take()) else {
             return Err(CliError::usage("only a server can be followed"));
         };
-        let translator = Translator::new(self.only, self.file.dump.stream_database);
-        Replica::new(server, feed, translator, context).run(follower).map_err(|error| {
+        let mut translator = Translator::new(self.only, self.file.dump.stream_database);
+        let followed = Replica::new(server, feed, &mut translator, context).run(follower);
+        self.file.has_held |= translator.has_held;
+        followed.map_err(|error| {
             error.hint("the cluster lacks later writes: keep the clients at Redis, and import again with --follow --replace")
         })
     }
 
     fn finish(&mut self, context: &Context) -> Result<(), CliError> {
         self.feed = None;
-        if !std::mem::take(&mut self.is_holding) {
+        if !std::mem::take(&mut self.file.has_held) {
             return Ok(());
         }
         hold::release(&databases(self.only), context).map_err(|error| {

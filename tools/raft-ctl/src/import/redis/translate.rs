@@ -36,6 +36,8 @@ pub(super) struct Translator {
     pub(super) steps: Vec<Step>,
     /// How many commands came from clients for certain. Redis itself deletes keys that expire.
     pub(super) writes: u64,
+    /// Whether a command may have given a key a held deadline.
+    pub(super) has_held: bool,
 }
 
 /// The commands since `MULTI`.
@@ -78,7 +80,9 @@ impl Translator {
                     return Err(unfit(&words, "one of its databases isn't imported"));
                 } else if let Some(database) = database {
                     self.writes += u64::from(!matches!(&name[..], b"del" | b"unlink"));
-                    split(rewrite(&name, words)?).into_iter().for_each(|it| self.run(database, it));
+                    let words = rewrite(&name, words)?;
+                    self.has_held |= words.iter().any(|it| it == "PEXPIREAT" || it == "PXAT");
+                    split(words).into_iter().for_each(|it| self.run(database, it));
                 } else if !self.is_partial {
                     return Err(unfit(&words, super::no_database(self.selected)));
                 }
@@ -268,6 +272,20 @@ mod tests {
             ("HSETEX h KEEPTTL FIELDS 1 f 1.5", "HSET h f 1.5".into()),
         ] {
             assert_eq!(steps(None, sent), Ok(format!("0:{applied}")));
+        }
+    }
+
+    #[test]
+    fn each_held_deadline_is_noticed() {
+        for (command, holds) in [
+            ("set k v", false),
+            ("set k v ex 7", true),
+            ("setex k 7 v", true),
+            ("expire k 7", true),
+        ] {
+            let mut translator = Translator::new(None, 0);
+            translator.take(command.split(' ').map(Bytes::from).collect()).unwrap();
+            assert_eq!(translator.has_held, holds, "{command}");
         }
     }
 
