@@ -40,14 +40,18 @@ impl Client {
         })
     }
 
-    /// Fails as a request with this intent would for lack of a permission, but does nothing and causes no
-    /// event. While permissions are on, that needs a node of version 0.8.
+    /// Fails as the first request with these intents would for lack of a permission, but does nothing and
+    /// causes no event. While permissions are on, that needs a node of version 0.8.
     #[doc(hidden)]
-    pub fn check_permission(&mut self, intent: Intent) -> Result<(), Failure> {
+    pub fn check_permissions(&mut self, intents: Vec<Intent>) -> Result<(), Failure> {
         // After this read, the node has applied all changes of users and roles.
         if !self.known_users(&[])?.answer.is_enabled {
             return Ok(());
         }
+        intents.into_iter().try_for_each(|intent| self.check_intent(intent))
+    }
+
+    fn check_intent(&mut self, intent: Intent) -> Result<(), Failure> {
         let refusal = self.ask_node(&NodeQuestion::Permits(intent))?;
         if refusal.is_empty() {
             return Ok(());

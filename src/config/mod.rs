@@ -33,7 +33,6 @@ pub(crate) use ini::without_byte_order_mark;
 pub use load::{Loaded, load, parse, usual_file};
 pub use names::Names;
 #[cfg(feature = "tls")]
-pub(crate) use names::{MAX_USER_BYTES, is_user_name};
 pub use overrides::Overrides;
 pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,

@@ -6,6 +6,7 @@ use super::diagnostics::printable;
 use super::tls::Tls;
 use super::values::parse_node_id;
 use crate::model::NodeId;
+use crate::model::names::is_name;
 
 /// The kinds of names, as OpenSSL writes them. All but the last are subject alternative names.
 const KINDS: [&str; 5] = ["DNS", "URI", "email", "IP", "CN"];
@@ -13,9 +14,6 @@ const KINDS: [&str; 5] = ["DNS", "URI", "email", "IP", "CN"];
 const NODE: &str = "{node}";
 const HOST: &str = "{host}";
 const USER: &str = "{user}";
-
-/// The longest name of a user: with `user-` it is one label of a DNS name.
-pub(crate) const MAX_USER_BYTES: usize = 63 - "user-".len();
 
 /// Which name in a certificate is which node or user. The default has no rules: then the names that
 /// `raft-ctl tls` writes count.
@@ -70,7 +68,7 @@ impl Names {
     }
 
     pub(super) fn set_users(&mut self, text: &str) -> Result<(), String> {
-        let holder = |text: &str| is_user_name(text).then(|| text.to_owned());
+        let holder = |text: &str| is_name(text).then(|| text.to_owned());
         self.users = parse_rules(text, &[USER], holder, "alice")?;
         Ok(())
     }
@@ -131,7 +129,7 @@ impl Names {
         let names: Vec<String> = names.iter().map(|name| normal(name)).collect();
         let user = |rule: &Rule<String>, name: &String| match &rule.holder {
             Some(user) => (rule.name == *name).then(|| user.clone()),
-            None => rule.fill(USER, name).filter(|user| is_user_name(user)).map(str::to_owned),
+            None => rule.fill(USER, name).filter(|user| is_name(user)).map(str::to_owned),
         };
         let fits = |rule| names.iter().find_map(|name| Some((user(rule, name)?, name.clone())));
         self.users.iter().find_map(fits)
@@ -144,15 +142,6 @@ impl<T> Rule<T> {
         let (before, after) = self.name.split_once(placeholder)?;
         name.strip_prefix(before)?.strip_suffix(after)
     }
-}
-
-/// Whether a user can have this name. It has no `.`, `/` or `@`, so it is only one part of a name.
-pub(crate) fn is_user_name(text: &str) -> bool {
-    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
-    (1..=MAX_USER_BYTES).contains(&text.len())
-        && text.bytes().all(is_allowed)
-        && !text.starts_with('-')
-        && !text.ends_with('-')
 }
 
 /// Writes a name so that equal ones have the same text. Case doesn't matter in a domain.

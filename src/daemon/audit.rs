@@ -11,8 +11,9 @@ use crate::model::{Actor, Incident, IncidentKind, Time};
 /// Refusals that repeat within this time are summed up at its end.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The most different refusals of a period that are told apart: of one host, and in all.
+/// The most different refusals of a period that are told apart: of one host, of one reporter, and in all.
 const MAX_OF_HOST: usize = 8;
+const MAX_OF_REPORTER: usize = 16;
 const MAX_IN_ALL: usize = 64;
 
 /// The reason of the others.
@@ -21,8 +22,15 @@ const FURTHER: &str = "further refusals, too many to list";
 /// The names of the events about refusals, by [`IncidentKind`].
 pub(super) const REFUSAL_EVENTS: [&str; 2] = ["request_denied", "login_failed"];
 
-/// The host; then the user, the gate and the reason.
-type Key = (String, IncidentKind, [String; 3]);
+/// What similar refusals have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Key {
+    via: String,
+    host: String,
+    kind: IncidentKind,
+    user: String,
+    reason: String,
+}
 
 /// Lets the first of similar refusals pass, and sums up the others.
 #[derive(Debug, Default)]
@@ -38,15 +46,20 @@ impl Throttle {
     pub fn admit(&mut self, now: Time, mut incident: Incident) -> Option<Incident> {
         self.end.get_or_insert(now + PERIOD);
         let mut key = key_of(&incident);
-        let is_new = !self.held.contains_key(&key);
-        if is_new && self.held.keys().filter(|other| other.0 == key.0).count() >= MAX_OF_HOST {
+        if self.is_full(&key, MAX_OF_HOST, |it| (&it.via, &it.host) == (&key.via, &key.host)) {
             (incident.actor.user, incident.reason) = (String::new(), FURTHER.to_owned());
-            key = (key.0, key.1, Default::default());
+            key = key_of(&incident);
         }
-        if self.held.len() >= MAX_IN_ALL && !self.held.contains_key(&key) {
+        // A reporter can claim any host.
+        if !key.via.is_empty() && self.is_full(&key, MAX_OF_REPORTER, |it| it.via == key.via)
+            || self.is_full(&key, MAX_IN_ALL, |_| true)
+        {
             incident.actor = Actor { via: incident.actor.via, ..Actor::default() };
             incident.reason = FURTHER.to_owned();
-            key = (String::new(), key.1, Default::default());
+            key = key_of(&incident);
+        }
+        if self.is_full(&key, MAX_IN_ALL, |_| true) {
+            key.via.clear();
         }
         if let Some(held) = self.held.get_mut(&key) {
             held.count = held.count.saturating_add(incident.count);
@@ -54,6 +67,12 @@ impl Throttle {
         }
         self.held.insert(key, Incident { count: 0, ..incident.clone() });
         Some(incident)
+    }
+
+    /// Whether `key` is new, and its group has no room for it.
+    fn is_full(&self, key: &Key, most: usize, is_of_group: impl Fn(&Key) -> bool) -> bool {
+        !self.held.contains_key(key)
+            && self.held.keys().filter(|it| is_of_group(it)).count() >= most
     }
 
     /// When [`Throttle::take_sums`] is due.
@@ -72,7 +91,8 @@ fn key_of(Incident { kind, actor, reason, .. }: &Incident) -> Key {
     // The port differs with each connection.
     let host =
         |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
-    (host(&actor.address), *kind, [actor.user.clone(), host(&actor.via), reason.clone()])
+    let (user, reason) = (actor.user.clone(), reason.clone());
+    Key { via: host(&actor.via), host: host(&actor.address), kind: *kind, user, reason }
 }
 
 /// Logs refusals, with the details of `context` first.
@@ -136,6 +156,19 @@ mod tests {
         let events = events((0..1000).map(|user| login(user, 1, 0)).chain([login(7, 2, 0)]));
         assert_eq!(events.len(), MAX_OF_HOST + 3);
         assert!(events.contains(&login(7, 2, 0)));
+        assert_eq!(events.iter().map(|it| it.count).sum::<u32>(), 1001);
+    }
+
+    #[test]
+    fn a_reporter_that_invents_hosts_hides_no_other_reporter() {
+        let reported = |via: String, mut incident: Incident| {
+            incident.actor.via = via;
+            incident
+        };
+        let flood = (0..1000).map(|n| reported(format!("-@10.1.0.1:{n}"), login(n, n / 10, 0)));
+        let real = reported("gate@10.1.0.2:1".to_owned(), login(7, 0, 0));
+        let events = events(flood.chain([real.clone()]));
+        assert!(events.contains(&real) && events.len() <= 2 * (MAX_OF_REPORTER + 1) + 1);
         assert_eq!(events.iter().map(|it| it.count).sum::<u32>(), 1001);
     }
 

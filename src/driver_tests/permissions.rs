@@ -345,6 +345,32 @@ fn monitor_and_backup_permit_only_their_own_requests() {
 }
 
 #[test]
+fn backup_alone_reaches_no_session_without_an_owner() {
+    let mut machine = machine();
+    let roles = ["saver", "alice"].into();
+    apply(&mut machine, &changed(&PermissionChange::SetUser { name: "alice", roles }));
+    let id = |name: &'static str| SessionId { name: name.as_bytes(), opened_at: LogTime(5) };
+    apply(&mut machine, &command(Command::OpenSession { id: id("old"), timeout: None }));
+    let empty = TransactionBuilder::default();
+    for (name, may_saver) in [("old", false), ("gate-0123456789abcdef-1", false), ("new", true)] {
+        let session = Some(SessionPart { id: id(name), number: 1, lowest: 1 });
+        for request in [
+            Command::OpenSession { id: id(name), timeout: None },
+            Command::Transact { session, transaction: empty.transaction().unwrap() },
+            Command::CloseSession(id(name)),
+        ]
+        .map(command)
+        {
+            let may = |user| check(user, &request, &machine).is_ok();
+            assert_eq!(
+                ["saver", "reader", "alice", "root"].map(may),
+                [may_saver, true, true, true]
+            );
+        }
+    }
+}
+
+#[test]
 fn a_permission_covers_the_keys_with_its_prefix_and_a_refusal_names_the_key() {
     let machine = machine();
     let put = |key| Operation::Put { key, value: b"v" };

@@ -19,6 +19,7 @@ mod hash;
 mod ids;
 mod incident;
 mod message;
+pub(crate) mod names;
 mod permission_entries;
 mod restored;
 mod snapshot;

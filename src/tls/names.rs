@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::config::{MAX_USER_BYTES, is_user_name};
 use crate::model::NodeId;
+use crate::model::names::{MAX_NAME_BYTES, is_name};
 
 /// What all names end with. No public name does (`internal` is reserved for private use).
 const SUFFIX: &str = ".raft.internal";
@@ -64,11 +64,11 @@ impl CertificateName {
     pub fn new(holder: Holder, cluster: &str) -> Result<CertificateName, NameError> {
         let cluster = cluster_label(cluster)?;
         if let Holder::User(user) = &holder
-            && !is_user_name(user)
+            && !is_name(user)
         {
             return Err(NameError(format!(
                 "the user name \"{}\" can't be used in a certificate: choose one of at most \
-                 {MAX_USER_BYTES} lower-case letters, digits, \"-\" and \"_\"",
+                 {MAX_NAME_BYTES} lower-case letters, digits, \"-\" and \"_\"",
                 user.escape_debug()
             )));
         }

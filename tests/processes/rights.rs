@@ -221,3 +221,26 @@ fn the_nodes_learn_what_a_gate_refuses_with_the_address_of_its_client() {
     let users: Vec<_> = all.lines().filter(is_refusal).map(|line| field(line, "user")).collect();
     assert_eq!(users, [Some("bot"); 2], "the gate itself is refused nothing: {all}");
 }
+
+#[test]
+fn a_removed_user_is_a_failed_login_and_the_reply_of_a_script_is_none() {
+    let cluster = start();
+    let mut gate = Gate::start_with(&cluster, &["--token-file", "dashboard.token"]);
+    let login = format!("AUTH {}\r\n", token(&cluster, "bot"));
+    let script = "EVAL \"return redis.error_reply('NOAUTH x')\" 0\r\n";
+    assert_contains(&exchange(&gate, gate.port, &(login.clone() + script), 2).1, &["NOAUTH x"]);
+
+    let stream = TcpStream::connect((gate.host, gate.port)).unwrap();
+    let mut replies = BufReader::new(&stream).lines();
+    let mut call = |request: &str| {
+        (&stream).write_all(request.as_bytes()).unwrap();
+        replies.next().unwrap().unwrap()
+    };
+    assert_eq!([call(&login), call("GET bot/1\r\n")], ["+OK", "$-1"]);
+    cluster.ctl("user rm bot");
+    assert_contains(&call("GET bot/1\r\n"), &["NOAUTH"]);
+    gate.process.shut_down();
+    let log = gate.process.output();
+    assert_eq!(log.matches("login_failed").count(), 1, "{log}");
+    assert_contains(&log, &[&format!("user=bot address={} ", stream.local_addr().unwrap())]);
+}

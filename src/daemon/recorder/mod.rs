@@ -17,7 +17,7 @@ use env_logger::{Builder, Logger, Target, WriteStyle};
 use log::{Level, LevelFilter, Record};
 
 use self::files::EventFiles;
-use self::refusals::is_refusal;
+use self::refusals::Share;
 use self::series::Ongoing;
 use super::TO_TERMINAL;
 use super::line::{self, Speaker};
@@ -25,8 +25,8 @@ use super::line::{self, Speaker};
 /// The most bytes of events that are kept in memory.
 const KEPT_BYTES: usize = 1 << 20;
 
-/// The most of them that are about refusals.
-const REFUSAL_BYTES: usize = KEPT_BYTES / 4;
+/// The most of them that are about refusals, for each [`Share`].
+const SHARE_BYTES: usize = KEPT_BYTES / 8;
 
 /// The most bytes of a page, and so of a single event.
 const PAGE_BYTES: usize = 256 << 10;
@@ -71,9 +71,9 @@ struct Shared {
 struct State {
     /// In the order of their numbers. Refusals that were evicted leave gaps.
     lines: VecDeque<Line>,
-    /// The length of all `lines`, and of those that are refusals.
+    /// The length of all `lines`, and of those of each [`Share`].
     bytes: usize,
-    refusal_bytes: usize,
+    share_bytes: [usize; Share::ALL.len()],
     /// The lowest number at which a page can begin.
     first: u64,
     /// The number of the first event that isn't in the files yet. `None` without files.
@@ -86,7 +86,7 @@ struct State {
 struct Line {
     number: u64,
     text: Box<[u8]>,
-    is_refusal: bool,
+    share: Option<Share>,
 }
 
 impl Default for State {
@@ -96,7 +96,7 @@ impl Default for State {
         State {
             lines: VecDeque::new(),
             bytes: 0,
-            refusal_bytes: 0,
+            share_bytes: Default::default(),
             first,
             unstored: None,
             is_finished: false,
@@ -258,9 +258,11 @@ impl State {
         }
         let line = self.count(self.next(), line);
         self.lines.push_back(line);
-        while self.refusal_bytes > REFUSAL_BYTES {
-            let oldest = self.lines.iter().position(|line| line.is_refusal);
-            self.evict(oldest.expect("there are bytes, so there is a line"));
+        for share in Share::ALL {
+            while self.share_bytes[share as usize] > SHARE_BYTES {
+                let oldest = self.lines.iter().position(|line| line.share == Some(share));
+                self.evict(oldest.expect("there are bytes, so there is a line"));
+            }
         }
         while self.bytes > KEPT_BYTES {
             self.first = self.evict(0) + 1;
@@ -269,17 +271,21 @@ impl State {
 
     /// Counts the bytes of a line that is to be kept.
     fn count(&mut self, number: u64, text: &[u8]) -> Line {
-        let is_refusal = is_refusal(text);
+        let share = Share::of(text);
         self.bytes += text.len();
-        self.refusal_bytes += if is_refusal { text.len() } else { 0 };
-        Line { number, text: text.into(), is_refusal }
+        if let Some(share) = share {
+            self.share_bytes[share as usize] += text.len();
+        }
+        Line { number, text: text.into(), share }
     }
 
     /// Removes the line at this position, and returns its number.
     fn evict(&mut self, at: usize) -> u64 {
         let line = self.lines.remove(at).expect("there are bytes, so there is a line");
         self.bytes -= line.text.len();
-        self.refusal_bytes -= if line.is_refusal { line.text.len() } else { 0 };
+        if let Some(share) = line.share {
+            self.share_bytes[share as usize] -= line.text.len();
+        }
         line.number
     }
 
@@ -418,8 +424,10 @@ mod tests {
         crate::deadline::start();
         let directory = TempDir::new().unwrap();
         let recorder = started(&directory);
-        let refusal =
-            |number| format!("{{\"v\":1,\"event\":\"login_failed\",\"n\":{number:999}}}\n");
+        let line = |rest: &str| format!("{{\"v\":1,\"event\":\"login_failed\",{rest}}}\n");
+        let refusal = |number| line(&format!("\"via\":\"-@a:1\",\"n\":{number:999}"));
+        let own = line("\"user\":\"eve\"");
+        write(&recorder, std::iter::once(own.clone()));
         for round in 0..40 {
             write(&recorder, numbered(round..round + 1));
             write(&recorder, (0..100).map(|number| refusal(100 * round + number)));
@@ -432,6 +440,7 @@ mod tests {
             let others = kept.split_inclusive('\n').filter(|line| !line.contains("login_failed"));
             assert_eq!(others.collect::<String>(), numbered(0..40).collect::<String>());
             assert!(kept.ends_with(&refusal(3999)) && !kept.contains(&refusal(0)));
+            assert!(kept.starts_with(&own), "reports push out no refusal of the node itself");
         }
     }
 

@@ -6,10 +6,8 @@ use super::PRIVILEGES_LEVEL;
 use super::role::Role;
 use super::token::TokenHash;
 use crate::machine::fields::{read_up_to, reader_after};
+use crate::model::names::{MAX_NAME_BYTES, is_name};
 use crate::model::{ByteReader, Malformed, PermissionEntries, PutBytes};
-
-/// The longest name of a user or role, in bytes. It must fit into a DNS label of a certificate.
-pub const MAX_NAME_BYTES: u8 = 58;
 
 /// The most users of a cluster.
 pub const MAX_USERS: u16 = 1024;
@@ -296,18 +294,6 @@ impl<'a> PermissionChange<'a> {
         });
         out.put_u8(number as u8);
     }
-}
-
-/// Whether a user or role may have this name: lower-case letters, digits, `-` and `_`, but no `-` at
-/// either end.
-#[must_use]
-pub fn is_name(text: &str) -> bool {
-    let is_allowed =
-        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
-    (1..=usize::from(MAX_NAME_BYTES)).contains(&text.len())
-        && text.bytes().all(is_allowed)
-        && !text.starts_with('-')
-        && !text.ends_with('-')
 }
 
 pub(crate) fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, Malformed> {

@@ -8,10 +8,11 @@ mod range;
 mod role;
 mod token;
 
+pub use crate::model::names::{MAX_NAME_BYTES, is_name};
 pub(super) use change::read_name;
 pub use change::{
-    MAX_NAME_BYTES, MAX_ROLES, MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL,
-    PermissionChange, PermissionRefusal, is_name,
+    MAX_ROLES, MAX_ROLES_OF_USER, MAX_TOKENS, MAX_USERS, PERMISSIONS_LEVEL, PermissionChange,
+    PermissionRefusal,
 };
 pub use command::UserCommand;
 pub(crate) use command::{FOREIGN_SESSION_ANSWER, OWNERS_LEVEL, command_of};

@@ -1,9 +1,10 @@
 //! The query for who is who: the user that a client is, and the users to whom tokens belong.
 
-use super::change::{MAX_NAME_BYTES, is_name, read_token};
+use super::change::read_token;
 use super::permissions::Permissions;
 use super::token::TokenHash;
 use crate::machine::fields::{MAX_KEYS, reader_after};
+use crate::model::names::{MAX_NAME_BYTES, is_name};
 use crate::model::{ByteReader, Malformed, PutBytes};
 
 /// The first byte of the query, and that of its answer.

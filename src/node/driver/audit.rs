@@ -20,28 +20,43 @@ pub struct Change {
     pub text: String,
 }
 
+/// How many requests and logins were refused.
+#[derive(Debug, Default)]
+pub struct RefusalCounts {
+    pub requests: u64,
+    pub logins: u64,
+}
+
+impl RefusalCounts {
+    fn add(&mut self, incident: &Incident) {
+        let total = match incident.kind {
+            IncidentKind::Request => &mut self.requests,
+            IncidentKind::Login => &mut self.logins,
+        };
+        *total = total.saturating_add(incident.count.into());
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Audit {
-    /// For the node's own refusals, and for reported ones, which must not hide them.
-    throttles: [Throttle; 2],
+    own: Throttle,
+    /// Reported refusals must not hide the node's own.
+    reported: Throttle,
     /// The changes that the core was asked for, until it makes them entries or refuses them.
     asked: Vec<(Token, Change)>,
 }
 
 impl Audit {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.throttles.iter().filter_map(Throttle::deadline).min()
+        [&self.own, &self.reported].into_iter().filter_map(Throttle::deadline).min()
     }
 }
 
 impl Driver {
-    /// Counts and logs a refusal of this node, or one that `is_reported` by a gate.
-    pub(super) fn note_incident(&mut self, incident: Incident, is_reported: bool) {
-        let total = &mut self.figures.refusals[incident.kind as usize][usize::from(is_reported)];
-        *total = total.saturating_add(incident.count.into());
-        if let Some(incident) =
-            self.audit.throttles[usize::from(is_reported)].admit(self.now, incident)
-        {
+    /// Counts and logs a refusal of this node.
+    pub(super) fn note_incident(&mut self, incident: Incident) {
+        self.figures.own_refusals.add(&incident);
+        if let Some(incident) = self.audit.own.admit(self.now, incident) {
             self.notice(Notice::Refused(incident));
         }
     }
@@ -56,10 +71,7 @@ impl Driver {
             let kind = if has_failed { IncidentKind::Login } else { IncidentKind::Request };
             let reason = without_keys(text.strip_prefix(PERMISSION_DENIED).unwrap_or(text));
             let reason = reason.replace("; nothing was done", "");
-            self.note_incident(
-                Incident { kind, actor: self.actor(origin), reason, count: 1 },
-                false,
-            );
+            self.note_incident(Incident { kind, actor: self.actor(origin), reason, count: 1 });
         }
         !denials.is_empty()
     }
@@ -70,14 +82,18 @@ impl Driver {
         let via = via(&self.user_named_by(identity.proved()).0, &address);
         for mut incident in incidents {
             incident.actor.via.clone_from(&via);
-            self.note_incident(incident, true);
+            self.figures.reported_refusals.add(&incident);
+            if let Some(incident) = self.audit.reported.admit(self.now, incident) {
+                self.notice(Notice::Refused(incident));
+            }
         }
     }
 
     /// Logs the refusals that were held back, if that is due.
     pub(super) fn sum_up_incidents(&mut self) {
         let is_due = |at| at <= self.now || self.stopping.is_stopping();
-        let due = self.audit.throttles.iter_mut().filter(|it| it.deadline().is_some_and(is_due));
+        let throttles = [&mut self.audit.own, &mut self.audit.reported];
+        let due = throttles.into_iter().filter(|it| it.deadline().is_some_and(is_due));
         for incident in due.flat_map(Throttle::take_sums).collect::<Vec<_>>() {
             self.notice(Notice::Refused(incident));
         }
@@ -113,7 +129,10 @@ impl Driver {
             return;
         };
         if let ((_, change), Some(index)) = (self.audit.asked.remove(at), index) {
-            self.figures.changes[usize::from(change.is_of_members)] += 1;
+            match change.is_of_members {
+                true => self.figures.member_changes += 1,
+                false => self.figures.permission_changes += 1,
+            }
             self.notice(Notice::Changed(index, change));
         }
     }

@@ -193,6 +193,25 @@ impl Requester {
         }
     }
 
+    /// Only its name protects a session without an owner, and snapshots have that name. So `backup` alone
+    /// must not reach it. Other users who write no key need it for their scripts at a gate.
+    fn unowned_session(&self, command: &[u8], state: &Common) -> Result<(), Denial> {
+        let writes =
+            |role: &Arc<Role>| role.is_admin() || role.prefixes(Right::Write).next().is_some();
+        if !self.has(Privilege::Backup) || self.roles.iter().any(writes) {
+            return Ok(());
+        }
+        let is_unowned = |name: &[u8]| {
+            is_of_gate(name) || state.session(name).is_some() && state.session_owner(name).is_none()
+        };
+        match Envelope::of(command)?.session_name().is_some_and(is_unowned) {
+            true => Err(self.denied(format_args!(
+                "use a session without an owner, having `backup` and no right to write"
+            ))),
+            false => Ok(()),
+        }
+    }
+
     /// Decides about a key of a session. Returns a range around it that is permitted, too.
     pub(crate) fn session_key(&self, right: Right, key: &[u8]) -> Result<KeyRange, Denial> {
         self.roles.iter().find_map(|role| role.permitted_around(right, key)).ok_or_else(|| {
@@ -229,10 +248,13 @@ pub(crate) fn authorize(
         {
             authorize_query(requester, query, machine)
         }
-        RequestBody::Write(_)
-        | RequestBody::Read { .. }
-        | RequestBody::Scan { .. }
-        | RequestBody::Watch { .. } => machine.authorize(requester, request),
+        RequestBody::Write(command) => {
+            machine.authorize(requester, request)?;
+            requester.unowned_session(command, machine.common())
+        }
+        RequestBody::Read { .. } | RequestBody::Scan { .. } | RequestBody::Watch { .. } => {
+            machine.authorize(requester, request)
+        }
         RequestBody::Snapshots if requester.is_node || requester.has(Privilege::Monitor) => Ok(()),
         RequestBody::SnapshotPiece { .. } if requester.is_node => Ok(()),
         RequestBody::Snapshots | RequestBody::SnapshotPiece { .. } => {
@@ -309,7 +331,8 @@ fn authorize_query(
 }
 
 /// Whether this is a session in which `raft-gate` numbers its own requests. It sends those of one user
-/// after another in it, so it can't have an owner. Its name has 64 random bits that only admins learn.
+/// after another in it, so it can't have an owner. Its name has 64 random bits that only admins and
+/// the readers of snapshots learn.
 fn is_of_gate(name: &[u8]) -> bool {
     let rest =
         name.strip_prefix(GATE_SESSION_PREFIX.as_bytes()).or_else(|| name.strip_prefix(b"gate-"));

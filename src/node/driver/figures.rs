@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::audit::RefusalCounts;
 use super::{Driver, Notice};
 use crate::metrics::Histogram;
 use crate::model::{Append, Body, Index, Member, Message, NodeId, Span, Term};
@@ -36,11 +37,14 @@ pub struct Figures {
     pub failed_writes: u64,
     /// How often the node has found another leader, or the same in another term.
     pub leader_changes: u64,
-    /// Refused requests and failed logins, by `IncidentKind`: those of the node, and those that gates
-    /// have reported.
-    pub refusals: [[u64; 2]; 2],
-    /// The changes that it has written for clients: of users and roles, and of members.
-    pub changes: [u64; 2],
+    /// What the node has refused.
+    pub own_refusals: RefusalCounts,
+    /// What gates have reported to it as refused.
+    pub reported_refusals: RefusalCounts,
+    /// The changes that it has written for clients, of users and roles.
+    pub permission_changes: u64,
+    /// The same of members.
+    pub member_changes: u64,
     /// What was sent to each other member.
     pub peers: BTreeMap<NodeId, PeerFigures>,
     last_leader: Option<(Term, Member)>,

@@ -338,7 +338,7 @@ impl Driver {
             DriverInput::ClientIs { client, identity, address } => {
                 self.clients.identify(client, Origin { identity, address })
             }
-            DriverInput::LoginFailed(incident) => self.note_incident(incident, false),
+            DriverInput::LoginFailed(incident) => self.note_incident(incident),
             DriverInput::ClientsFull(is_full) => self.clients.is_full = is_full,
             DriverInput::FewDescriptors(most) => self.facts.descriptors_for = most,
             DriverInput::CertificateEnds(text) => self.facts.certificate_ends = text,

@@ -24,8 +24,7 @@ pub(crate) fn permit_commands(commands: &[Command<'_>], context: &Context) -> Re
 
 /// If no node tells, that is only a warning: the other checks of a dry run need no cluster.
 fn permit_all(intents: Vec<Intent>, context: &Context) -> Result<(), CliError> {
-    let mut client = context.client();
-    match intents.into_iter().try_for_each(|intent| client.check_permission(intent)) {
+    match context.client().check_permissions(intents) {
         Err(failure) if is_denial(&failure) => return Err(explain::failed(&failure, context)),
         Err(failure) => log::warn!("the permissions weren't checked: {}", one_reason(&failure)),
         Ok(()) => {}

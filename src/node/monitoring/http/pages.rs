@@ -9,7 +9,6 @@ use crate::metrics::{
     CERTIFICATE_END, Histogram, Labels, Metric, OF_A_NODE, Observed, PROBLEM, Sample, UP, VERSION,
     Value, problems,
 };
-use crate::model::IncidentKind;
 use crate::node::driver::{Figures, PeerFigures};
 use crate::wire::StatusReply;
 
@@ -141,10 +140,12 @@ fn put_figures(page: &mut String, figures: &Figures, node: &Labels) {
     {
         put(page, metric, [metric.sample(node.clone(), Value::Whole(count))]);
     }
+    let (own, reported) = (&figures.own_refusals, &figures.reported_refusals);
+    let changes = [figures.permission_changes, figures.member_changes];
     for (metric, label, values, counts) in [
-        (DENIED_REQUESTS, "at", ["node", "gate"], figures.refusals[IncidentKind::Request as usize]),
-        (FAILED_LOGINS, "at", ["node", "gate"], figures.refusals[IncidentKind::Login as usize]),
-        (ADMIN_CHANGES, "kind", ["permissions", "members"], figures.changes),
+        (DENIED_REQUESTS, "at", ["node", "gate"], [own.requests, reported.requests]),
+        (FAILED_LOGINS, "at", ["node", "gate"], [own.logins, reported.logins]),
+        (ADMIN_CHANGES, "kind", ["permissions", "members"], changes),
     ] {
         let sample = |(value, count)| metric.sample(node.and(label, value), Value::Whole(count));
         put(page, metric, values.into_iter().zip(counts).map(sample));

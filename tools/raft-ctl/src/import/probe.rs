@@ -79,7 +79,7 @@ impl Probe<'_> {
             builder.then_do(&deletion).transaction().expect("it is within the limits");
         // Unlike a refused request, this causes no event. Nodes before version 0.8 don't know it.
         let intent = dry_run::write(&Command::Transact { session: None, transaction });
-        let checked = self.context.client().check_permission(intent);
+        let checked = self.context.client().check_permissions(vec![intent]);
         if checked.as_ref().is_err_and(Failure::is_permission_denied) {
             return checked;
         }

@@ -1,8 +1,9 @@
 //! Keeps other web pages and other users of this machine from reading through the page.
 //!
 //! The printed link has a *ticket*, which a browser exchanges once for the *token*. A terminal that
-//! opens a link puts it on the browser's command line, where all users can read it; the token is never
-//! there. Nor is it in a cookie, which a browser would also send to the other ports of this host.
+//! opens a link puts it on the browser's command line, where all users can read it, so it counts only
+//! from a socket of the own user. The token is never there. Nor is it in a cookie,
+//! which a browser would also send to the other ports of this host.
 
 use std::net::IpAddr;
 use std::sync::mpsc::Sender;
@@ -11,29 +12,43 @@ use std::sync::{Mutex, PoisonError};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
 use hyper::http::uri::Authority;
+use rustix::process::geteuid;
 use subtle::ConstantTimeEq;
+
+use super::peer::Peer;
+
+const OTHER_USER: &str = "/proc/net/tcp doesn't show that this connection is of the user who runs \
+                          `raft-ctl ui`; run the browser, or log in with ssh, as that user";
 
 pub(super) struct Guard {
     token: String,
     ticket: Mutex<String>,
     /// Gets each ticket when it becomes valid.
     new_ticket: Sender<String>,
+    /// The users who may exchange a ticket.
+    uids: Vec<u32>,
 }
 
 impl Guard {
     pub(super) fn new(new_ticket: Sender<String>) -> Guard {
         let ticket = Mutex::new(issue(&new_ticket));
-        Guard { token: secret(), ticket, new_ticket }
+        let before_sudo = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+        // Root can read the token anyway, and forwards the ports of containers.
+        let uids = [geteuid().as_raw(), 0].into_iter().chain(before_sudo).collect();
+        Guard { token: secret(), ticket, new_ticket, uids }
     }
 
-    /// The token, if the request has the ticket.
-    pub(super) fn enter(&self, headers: &HeaderMap) -> Option<&str> {
+    /// The token, if the request has the ticket. Another user is told why not, and leaves the ticket valid.
+    pub(super) fn enter(&self, headers: &HeaderMap, peer: Peer) -> Option<Result<&str, &str>> {
         let mut ticket = self.ticket.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_ticket = bears(headers, &ticket);
-        if has_ticket {
-            *ticket = issue(&self.new_ticket);
+        if !bears(headers, &ticket) {
+            return None;
         }
-        has_ticket.then_some(&self.token)
+        if !peer.uid().is_some_and(|uid| self.uids.contains(&uid)) {
+            return Some(Err(OTHER_USER));
+        }
+        *ticket = issue(&self.new_ticket);
+        Some(Ok(&self.token))
     }
 
     pub(super) fn admits(&self, headers: &HeaderMap) -> bool {
@@ -71,7 +86,33 @@ pub(super) fn is_local(headers: &HeaderMap) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{TcpListener, TcpStream};
+    use std::sync::mpsc::channel;
+
     use super::*;
+
+    #[test]
+    fn only_an_open_socket_of_the_own_user_gets_the_token() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let socket = TcpStream::connect(server).unwrap();
+        let (_accepted, client) = listener.accept().unwrap();
+        let peer = Peer { client, server };
+        let (sender, tickets) = channel();
+        let mut guard = Guard::new(sender);
+        let next = || {
+            let bearer = format!("Bearer {}", tickets.try_recv().unwrap());
+            HeaderMap::from_iter([(AUTHORIZATION, bearer.parse().unwrap())])
+        };
+        let (headers, own) = (next(), guard.uids.clone());
+        guard.uids = vec![geteuid().as_raw() + 1];
+        assert_eq!(guard.enter(&headers, peer), Some(Err(OTHER_USER)));
+        guard.uids = own;
+        assert_eq!(guard.enter(&headers, peer), Some(Ok(&*guard.token)));
+        assert_eq!(guard.enter(&headers, peer), None);
+        drop(socket);
+        assert_eq!(guard.enter(&next(), peer), Some(Err(OTHER_USER)));
+    }
 
     #[test]
     fn only_names_of_this_machine_and_the_page_itself_are_local() {

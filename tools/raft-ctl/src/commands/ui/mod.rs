@@ -1,11 +1,12 @@
 //! `ui`: show the cluster and its keys in a browser.
 //!
 //! `live` watches the nodes, `keys` reads keys on request, `server` serves both and the files of `page/`,
-//! and `guard` decides who gets them.
+//! and `guard` decides who gets them, with the help of `peer`.
 
 mod guard;
 mod keys;
 mod live;
+mod peer;
 mod server;
 
 use std::net::TcpListener;

@@ -23,6 +23,7 @@ use tokio::time;
 use super::guard::{self, Guard};
 use super::keys::{self, Query};
 use super::live::Live;
+use super::peer::Peer;
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
@@ -111,8 +112,10 @@ impl Server {
     }
 
     async fn serve(self: Arc<Self>, stream: TcpStream) {
+        let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return };
+        let peer = Peer { client, server };
         let service = service_fn(|request: Request<_>| async {
-            Ok::<_, Infallible>(self.answer(request.into_parts().0).await)
+            Ok::<_, Infallible>(self.answer(request.into_parts().0, peer).await)
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIME);
@@ -121,7 +124,7 @@ impl Server {
         let _ = http.serve_connection(TokioIo::new(stream), service).await;
     }
 
-    async fn answer(&self, request: Parts) -> Response {
+    async fn answer(&self, request: Parts, peer: Peer) -> Response {
         if !guard::is_local(&request.headers) {
             let why = "the page is served only as localhost, and to no other site";
             return refusal(StatusCode::FORBIDDEN, Code::PermissionDenied, why);
@@ -134,9 +137,12 @@ impl Server {
             return response(StatusCode::OK, kind, *text);
         }
         if path == "/api/enter"
-            && let Some(token) = self.guard.enter(&request.headers)
+            && let Some(entered) = self.guard.enter(&request.headers, peer)
         {
-            return data(Ok(json!({ "token": token })));
+            return match entered {
+                Ok(token) => data(Ok(json!({ "token": token }))),
+                Err(why) => refusal(StatusCode::FORBIDDEN, Code::PermissionDenied, why),
+            };
         }
         if !self.guard.admits(&request.headers) {
             let why = "open the last link that `raft-ctl ui` has printed";

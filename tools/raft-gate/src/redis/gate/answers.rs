@@ -50,7 +50,10 @@ impl Gate {
                 let user = work.user();
                 let error = result.map_or_else(|it| failed(&it, user), |_| Reply::UNREADABLE);
                 match work {
-                    Work::Batch(batch) => self.fail(batch, &error, now),
+                    Work::Batch(batch) => {
+                        batch.slots.iter().for_each(|it| self.note_unknown_user(it.client, &error));
+                        self.fail(batch, &error, now);
+                    }
                     Work::Logins(logins) => self.fail_logins(&logins, &error),
                 }
             }

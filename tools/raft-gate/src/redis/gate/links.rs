@@ -54,7 +54,10 @@ impl Gate {
             return;
         }
         let waiting: Vec<ClientId> = self.users[user].registry.waiting().collect();
-        waiting.into_iter().for_each(|id| self.unblock(id.place, error.clone()));
+        for id in waiting {
+            self.note_unknown_user(id, &error);
+            self.unblock(id.place, error.clone());
+        }
         self.topics_of(user).iter().for_each(|topic| self.refuse_topic(user, topic, &error));
     }
 
@@ -104,6 +107,7 @@ impl Gate {
         self.expel_listeners(user, topic, "the leader refuses one of its subscriptions");
         let members = self.users[user].registry.topics(topic.kind).get(&topic.name);
         for id in members.map(|it| it.joining.clone()).unwrap_or_default() {
+            self.note_unknown_user(id, error);
             self.give_up_subscribing(id, error);
         }
     }

@@ -6,7 +6,7 @@ use raft_node::redis::{DENIAL_REASON, NOT_PERMITTED, Reply, Words};
 
 use super::batch::Kind;
 use super::calls::{After, Job};
-use super::clients::Client;
+use super::clients::{Client, ClientId};
 use super::requests::Outcome;
 use super::users::UserId;
 use super::{Gate, NOT_OWN_SESSION, Now};
@@ -15,6 +15,8 @@ use crate::redis::command::find;
 
 /// The reply to `SCRIPT FLUSH` of a user who isn't an admin, in the words of Redis.
 const NO_FLUSH: &str = "NOPERM this user has no permissions to run the 'script|flush' command";
+
+const NO_LOGIN: &str = "a Redis client hasn't logged in";
 
 /// Whether a command does more for an admin.
 pub(super) fn depends_on_admin(name: &str, words: &[Bytes]) -> bool {
@@ -86,14 +88,29 @@ impl Gate {
         let Reply::Error(text) = reply else { return };
         let client = &self.clients[place];
         let user = self.login_of(client);
-        let (kind, reason) = match (&**text, user) {
-            (NOT_PERMITTED, _) => (IncidentKind::Request, DENIAL_REASON),
-            (NO_FLUSH, _) => (IncidentKind::Request, "SCRIPT FLUSH needs `admin`"),
-            (NOT_OWN_SESSION, _) => (IncidentKind::Request, "the session belongs to another user"),
-            _ if !text.starts_with("NOAUTH ") => return,
-            (_, Some(_)) => (IncidentKind::Login, audit::UNKNOWN_TOKEN),
-            (_, None) => (IncidentKind::Request, "a Redis client hasn't logged in"),
+        let reason = match &**text {
+            NOT_PERMITTED => DENIAL_REASON,
+            NO_FLUSH => "SCRIPT FLUSH needs `admin`",
+            NOT_OWN_SESSION => "the session belongs to another user",
+            // Such a client runs no scripts.
+            _ if client.needs_login && text.starts_with("NOAUTH ") => NO_LOGIN,
+            _ => return,
         };
-        audit::refused(kind, user.unwrap_or_default(), &client.address, reason);
+        audit::refused(IncidentKind::Request, user.unwrap_or_default(), &client.address, reason);
+    }
+
+    /// Notes it if the nodes don't know the client's user. `error` must be the gate's own reply to a
+    /// failure, since a script can return the same.
+    pub(super) fn note_unknown_user(&mut self, id: ClientId, error: &Reply) {
+        if !matches!(error.code(), Some(("NOAUTH", _))) || self.client(id).is_none() {
+            return;
+        }
+        let client = &self.clients[id.place];
+        match self.login_of(client) {
+            Some(user) => {
+                audit::refused(IncidentKind::Login, user, &client.address, audit::UNKNOWN_TOKEN)
+            }
+            None => audit::refused(IncidentKind::Request, "", &client.address, NO_LOGIN),
+        }
     }
 }

@@ -106,12 +106,16 @@ export async function ask(name, query, signal, secret = localStorage.getItem("to
   throw new Refusal(response.status, error);
 }
 
-/** Exchanges the ticket of a printed link for the token, which only this host and port can read. */
+/**
+ * Exchanges the ticket of a printed link for the token, which only this host and port can read.
+ * @returns {Promise<string | undefined>} Why a valid ticket was refused.
+ */
 export async function enter() {
   const ticket = location.hash.match(/^#([0-9a-f]{32})$/)?.[1];
   if (!ticket) return;
   history.replaceState(null, "", "#cluster");
   // If this browser has used the link before, it still has the token.
-  const answer = await ask("enter", {}, undefined, ticket).catch(() => null);
-  if (answer) localStorage.setItem("token", answer.token);
+  const answer = await ask("enter", {}, undefined, ticket).catch((error) => error);
+  if (answer instanceof Refusal && answer.status === 403) return answer.message;
+  if (answer.token) localStorage.setItem("token", answer.token);
 }

@@ -16,6 +16,7 @@ const RETRY_MS = 1000;
 /** @type {{report: Report, points: Point[], history: History} | undefined} */
 let shown;
 let isPaused = false;
+let whyLocked = "Open the last link that raft-ctl ui has printed.";
 
 function draw() {
   if (!shown) return;
@@ -34,7 +35,7 @@ function draw() {
 function showTrouble(error) {
   const isLocked = error instanceof Refusal && error.status === 401;
   const [title, text] = isLocked
-    ? ["This browser isn't admitted.", "Open the last link that raft-ctl ui has printed."]
+    ? ["This browser isn't admitted.", whyLocked]
     : ["raft-ctl ui doesn't answer.", "What you see is out of date. Is the command still running?"];
   fill("trouble", notice("bad", title, text));
   fill("health");
@@ -71,7 +72,7 @@ async function follow() {
 }
 
 async function route() {
-  await enter();
+  whyLocked = (await enter()) ?? whyLocked;
   const [view, query] = location.hash.split("?");
   const isKeys = view === "#keys";
   byId("keys").hidden = !isKeys;
