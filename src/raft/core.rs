@@ -64,7 +64,7 @@ pub struct Raft {
     pub(super) led_until: Option<Time>,
     /// Whether a candidate with an older log has asked for this node's vote since a leader was heard.
     pub(super) has_newer_log: bool,
-    /// The leader that this node has heard since its last election timeout. Only kept with PreVote.
+    /// The leader that this node has heard since it last timed out or stood. Only kept with PreVote.
     pub(super) followed: Option<Member>,
     /// The sign that the process of the last leader has ended, if there was one since it was heard.
     pub(super) leader_gone: Option<&'static str>,

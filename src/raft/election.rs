@@ -134,6 +134,8 @@ impl Raft {
         let leader_before = self.leader();
         self.gates.enter(term_before.next());
         self.gates.vote_for(self.config.me);
+        // After a transfer, the next election timeout is no loss of the earlier leader.
+        self.followed = None;
         self.role = Role::Candidate(Votes { transfer, ..Votes::default() });
         self.report_role(kind_before, term_before, leader_before, reason);
         self.ask_for_votes();
@@ -197,7 +199,7 @@ impl Raft {
         if self.config.check_quorum {
             self.timers.set(Timer::Quorum, self.now + self.config.election_timeout);
         }
-        self.leader_heard = None;
+        (self.leader_heard, self.leader_gone) = (None, None);
         self.clock.leader_active(self.now);
         let next = self.log.last_index().next();
         let leading = Leading::new(&self.others(), next, self.now);
