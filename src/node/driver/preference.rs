@@ -50,8 +50,13 @@ struct Successor {
 }
 
 impl Successor {
+    /// The setbacks that aren't forgiven.
+    fn setbacks(&self, now: Time, election_timeout: Duration) -> u32 {
+        if now.since(self.setback_at) < election_timeout * FORGIVEN { self.setbacks } else { 0 }
+    }
+
     fn is_steady(&self, now: Time, election_timeout: Duration) -> bool {
-        let doublings = self.setbacks.saturating_sub(1).min(MAX_DOUBLINGS);
+        let doublings = self.setbacks(now, election_timeout).saturating_sub(1).min(MAX_DOUBLINGS);
         let needed = election_timeout * (STEADY << doublings);
         self.steady_since.is_some_and(|since| now.since(since) >= needed)
     }
@@ -97,10 +102,7 @@ impl Driver {
         let Some(other) = node.and_then(|node| self.preference.others.get_mut(&node)) else {
             return;
         };
-        if self.now.since(other.setback_at) >= self.about.election_timeout * FORGIVEN {
-            other.setbacks = 0;
-        }
-        other.setbacks = other.setbacks.saturating_add(1);
+        other.setbacks = other.setbacks(self.now, self.about.election_timeout).saturating_add(1);
         (other.setback_at, other.steady_since) = (self.now, None);
     }
 
@@ -145,5 +147,21 @@ impl Driver {
         let steady = others.iter().filter(|(_, it)| it.is_steady(now, self.about.election_timeout));
         let (id, best) = steady.max_by_key(|(_, other)| other.priority)?;
         (best.priority > *own).then_some(*id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setbacks_are_forgiven_without_a_further_one() {
+        let timeout = Duration::from_secs(1);
+        let is_steady_at = |timeouts: u32| {
+            let steady_since = Some(Time::ZERO + timeout * (timeouts - STEADY));
+            let node = Successor { steady_since, setbacks: 5, ..Successor::default() };
+            node.is_steady(Time::ZERO + timeout * timeouts, timeout)
+        };
+        assert_eq!([2399, 2400].map(is_steady_at), [false, true]);
     }
 }
