@@ -142,6 +142,12 @@ impl Access {
         self.with_token(Token::InFile(token))
     }
 
+    /// The same TLS credentials, without a claim to be another user than they name.
+    pub(super) fn without_claim(mut self) -> Access {
+        (self.token, self.on_behalf_of) = (None, None);
+        self
+    }
+
     fn with_token(mut self, token: Token) -> Access {
         self.token = Some(token);
         self

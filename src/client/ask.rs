@@ -336,6 +336,18 @@ impl Ask {
         }
     }
 
+    /// Whether it is about the node that answers, so that another node would answer something else.
+    pub(super) fn is_local(&self) -> bool {
+        use RequestBody::{Log, Ping, SnapshotPiece, Snapshots, Status};
+        match &self.0 {
+            Kind::Question { query, .. } => NodeQuestion::decode(query).is_ok(),
+            _ => matches!(
+                self.body(),
+                Some(Status | Ping | Snapshots | SnapshotPiece { .. } | Log(_))
+            ),
+        }
+    }
+
     /// Whether the request may be sent again after an attempt with unknown outcome.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {

@@ -322,7 +322,7 @@ impl Client {
     fn dial(&mut self, address: Address, deadline: Instant) {
         let ((sender, dialed), to) = (mpsc::channel(), address.clone());
         let dial = move || drop(sender.send(Paced::dial(&to, deadline)));
-        if self.options().fixed
+        if !self.dispatcher.may_look()
             || thread::Builder::new().name("connect".to_owned()).spawn(dial).is_err()
         {
             return self.dispatcher.dialed(Paced::dial(&address, deadline));

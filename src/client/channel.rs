@@ -58,6 +58,11 @@ impl Greeting {
         &self.access
     }
 
+    /// The part that decides which nodes the client trusts.
+    pub(super) fn without_claim(&self) -> Greeting {
+        Greeting { access: self.access.clone().without_claim(), ..self.clone() }
+    }
+
     /// Whether nodes treat both clients alike.
     pub(super) fn is_like(&self, other: &Greeting) -> bool {
         self.cluster == other.cluster && self.access == other.access

@@ -300,8 +300,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 Err(broken) => return self.close(broken),
             };
             if id == PING {
-                (self.heard, self.silence.is_pinged) = (None, false);
-                self.silence.end();
+                self.heard = None;
+                self.silence.ponged();
                 continue;
             }
             // Without an attempt that awaits it, the reply has come too late.

@@ -22,11 +22,13 @@ const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 static LOOKOUTS: Mutex<Vec<Weak<Lookout>>> = Mutex::new(Vec::new());
 
-/// Finds the leader for all clients with the same endpoints and the same access.
+/// Finds the leader for all clients with the same endpoints, cluster name and TLS credentials, whatever
+/// their tokens. They trust the same nodes, so no token goes where its owner wouldn't send it.
 #[derive(Debug)]
 pub(super) struct Lookout {
     endpoints: Vec<Endpoint>,
-    greeting: Greeting,
+    /// What the greetings of these clients have in common.
+    common: Greeting,
     /// The term of `State::leader`, which clients read for each request.
     term: AtomicU64,
     state: Mutex<State>,
@@ -36,8 +38,10 @@ pub(super) struct Lookout {
 struct State {
     /// The latest leader, and when a node last vouched for it.
     leader: Option<(Leader, Instant)>,
-    /// For each endpoint that has a thread: when a client last needed it.
-    needed: Vec<Option<Instant>>,
+    /// For each endpoint that has a thread: when a client last needed it, and that client's greeting.
+    needed: Vec<Option<(Instant, Greeting)>>,
+    /// The node at each endpoint. Clients may be unable to reach the address that other nodes know it by.
+    nodes: Vec<Option<NodeId>>,
 }
 
 #[derive(Clone, Debug)]
@@ -59,19 +63,21 @@ impl Lookout {
         if options.fixed {
             return None;
         }
+        let common = greeting.without_claim();
         let mut all = lock(&LOOKOUTS);
         all.retain(|lookout| lookout.strong_count() > 0);
         let fits =
-            |it: &Arc<Lookout>| it.endpoints == options.endpoints && it.greeting.is_like(greeting);
+            |it: &Arc<Lookout>| it.endpoints == options.endpoints && it.common.is_like(&common);
         let found = all.iter().filter_map(Weak::upgrade).find(fits);
         found.or_else(|| {
             let lookout = Arc::new(Lookout {
                 endpoints: options.endpoints.clone(),
-                greeting: greeting.clone(),
+                common,
                 term: AtomicU64::new(0),
                 state: Mutex::new(State {
                     leader: None,
                     needed: vec![None; options.endpoints.len()],
+                    nodes: options.endpoints.iter().map(|it| it.node).collect(),
                 }),
             });
             all.push(Arc::downgrade(&lookout));
@@ -88,13 +94,13 @@ impl Lookout {
     }
 
     /// Has all nodes but the `silent` one asked for a while. Returns the present leader, if it is known.
-    pub(super) fn look(self: &Arc<Self>, silent: &Endpoint) -> Option<Leader> {
+    pub(super) fn look(self: &Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader> {
         let mut state = lock(&self.state);
         for (at, needed) in state.needed.iter_mut().enumerate() {
             // The silent node may only be overloaded, or have no place for another client.
             if self.endpoints[at].address != silent.address && (needed.is_some() || self.spawn(at))
             {
-                *needed = Some(Instant::now());
+                *needed = Some((Instant::now(), greeting.clone()));
             }
         }
         state.present().cloned()
@@ -111,19 +117,37 @@ impl Lookout {
         let alone = Options::new(vec![self.endpoints[at].clone()]);
         let mut client =
             Client::new(Options { fixed: true, patient: false, timeout: LINGER, ..alone });
-        client.dispatcher.greeting = self.greeting.clone();
-        while lock(&self.state).needed[at].take_if(|last| last.elapsed() >= LINGER).is_none() {
-            thread::sleep(client.status().map_or(MAX_PAUSE, |status| self.note(at, &status)));
+        let mut failed_at: Option<Instant> = None;
+        while let Some(greeting) = self.greeting_for(at) {
+            // A node that has refused one user may accept another.
+            let is_same = greeting.is_like(&client.dispatcher.greeting);
+            if is_same && failed_at.is_some_and(|at| at.elapsed() < MAX_PAUSE) {
+                thread::sleep(RECENT);
+                continue;
+            }
+            // An open connection stays.
+            client.dispatcher.greeting = greeting;
+            let pause = client.status().ok().map(|status| self.note(at, &status));
+            failed_at = pause.is_none().then(Instant::now);
+            thread::sleep(pause.unwrap_or(RECENT));
         }
+    }
+
+    /// The greeting of the client that has last needed this node. `None`: its thread must end.
+    fn greeting_for(&self, at: usize) -> Option<Greeting> {
+        let needed = &mut lock(&self.state).needed[at];
+        needed.take_if(|(last, _)| last.elapsed() >= LINGER);
+        needed.as_ref().map(|(_, greeting)| greeting.clone())
     }
 
     /// Takes in the status of a node, and returns the pause before it is asked again.
     fn note(&self, at: usize, status: &StatusReply) -> Duration {
         let missing = status.heard_ago.unwrap_or(status.uptime);
-        let Some(leader) = self.leader_in(at, status).filter(|_| missing < RECENT) else {
+        let mut state = lock(&self.state);
+        state.nodes[at] = Some(status.node.id);
+        let Some(leader) = self.leader_in(at, status, &state).filter(|_| missing < RECENT) else {
             return pause_after(missing);
         };
-        let mut state = lock(&self.state);
         // A leader that is cut off still names itself.
         if state.present().is_none_or(|present| present.term <= leader.term) {
             self.term.store(leader.term.0, Ordering::Relaxed);
@@ -132,12 +156,12 @@ impl Lookout {
         RECENT
     }
 
-    fn leader_in(&self, at: usize, status: &StatusReply) -> Option<Leader> {
+    fn leader_in(&self, at: usize, status: &StatusReply, state: &State) -> Option<Leader> {
         let id = status.leader?;
         let endpoint = if id == status.node.id {
             self.endpoints[at].clone()
-        } else if let Some(known) = self.endpoints.iter().find(|it| it.node == Some(id)) {
-            known.clone()
+        } else if let Some(known) = state.nodes.iter().position(|node| *node == Some(id)) {
+            self.endpoints[known].clone()
         } else {
             let member = status.configuration.members().iter().find(|it| it.id == id)?;
             Endpoint { node: Some(id), ..Endpoint::parse(&member.address).ok()? }
@@ -156,4 +180,28 @@ impl State {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::StartNumber;
+    use crate::wire::tests::samples;
+
+    #[test]
+    fn a_leader_keeps_the_address_at_which_it_has_answered() {
+        let endpoints = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| Endpoint::parse(it).unwrap());
+        let greeting = Greeting::new(None, StartNumber(1));
+        let lookout = Lookout::of(&Options::new(endpoints.to_vec()), &greeting).unwrap();
+        let mut status = samples::status();
+        let leader = status.configuration.members()[0].id;
+        (status.leader, status.heard_ago) = (Some(leader), Some(Duration::ZERO));
+        let follower = NodeId::new(99).unwrap();
+        for (at, node, term) in [(0, leader, 2), (1, follower, 2), (1, follower, 3)] {
+            (status.node.id, status.term) = (node, Term(term));
+            lookout.note(at, &status);
+            let seen = lookout.last_seen(Term::ZERO).unwrap();
+            assert_eq!((seen.term, &seen.endpoint), (Term(term), &endpoints[0]));
+        }
+    }
 }

@@ -2,6 +2,7 @@
 //! it leaves a node early only when the [`Lookout`] has seen a later leader.
 
 use std::io::{Read, Write};
+use std::mem::{replace, take};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,10 @@ const PING_AFTER: Duration = Duration::from_millis(50);
 /// After this time without an answer, the other nodes are asked who leads.
 const LOOK_AFTER: Duration = Duration::from_millis(100);
 
+/// After a pong, the next silence begins this much later. An idle watch then costs few pings, and the
+/// other nodes are still asked before the usual election timeout is over.
+const RESPITE: Duration = Duration::from_millis(200);
+
 /// The id of pings. Those of requests begin with 1.
 pub(super) const PING: u64 = 0;
 
@@ -28,6 +33,8 @@ pub(super) struct Silence {
     times: Option<(Time, Time)>,
     /// Whether the connection owes a pong.
     pub(super) is_pinged: bool,
+    /// By how much the next silence is put off.
+    respite: Duration,
     /// The term of the leader that was followed in this silence. Each is followed once, since this client
     /// may be unable to reach it.
     followed: Option<Term>,
@@ -38,16 +45,32 @@ pub(super) struct Silence {
 impl Silence {
     pub(super) fn new(options: &Options, greeting: &Greeting) -> Silence {
         let lookout = Lookout::of(options, greeting);
-        Silence { lookout, times: None, is_pinged: false, followed: None, considered: Term::ZERO }
+        Silence {
+            lookout,
+            times: None,
+            is_pinged: false,
+            respite: Duration::ZERO,
+            followed: None,
+            considered: Term::ZERO,
+        }
     }
 
     /// Requests wait. Nothing changes if they did so before.
     pub(super) fn begin(&mut self, now: Time) {
-        self.times.get_or_insert_with(|| (now, now + PING_AFTER));
+        let since = now + take(&mut self.respite);
+        self.times.get_or_insert_with(|| (since, since + PING_AFTER));
     }
 
     pub(super) const fn end(&mut self) {
-        (self.times, self.followed) = (None, None);
+        (self.times, self.followed, self.respite) = (None, None, Duration::ZERO);
+    }
+
+    pub(super) const fn ponged(&mut self) {
+        self.is_pinged = false;
+        if self.times.is_some() {
+            self.end();
+            self.respite = RESPITE;
+        }
     }
 
     pub(super) fn timer(&self) -> Option<Time> {
@@ -72,7 +95,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             return;
         }
         self.silence.times = Some((since, now + pause_after(waited) / 2));
-        if let Some(leader) = self.look().filter(|leader| self.should_leave_for(leader))
+        if self.may_look()
+            && let Some(leader) = self.look().filter(|leader| self.should_leave_for(leader))
             && self.silence.followed.replace(leader.term) != Some(leader.term)
         {
             self.leave();
@@ -83,6 +107,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Before a request is sent: goes to a leader that another client of this process has found. Otherwise
     /// each idle connection to a silent leader would have to find that out by itself.
     pub(super) fn follow_others(&mut self) {
+        // The node may be a follower that is well.
+        if self.requests.iter().all(|it| it.run.ask.is_for_any()) {
+            return;
+        }
         let Silence { lookout, considered, .. } = &mut self.silence;
         let Some(leader) = lookout.as_ref().and_then(|it| it.last_seen(*considered)) else {
             return;
@@ -103,8 +131,15 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         None
     }
 
+    /// Whether there is another node to ask, and a request that a new leader could answer as well.
+    pub(in crate::client) fn may_look(&self) -> bool {
+        self.silence.lookout.is_some()
+            && self.options.endpoints.iter().any(|it| it.address != self.endpoint.address)
+            && !self.requests.iter().all(|it| it.run.ask.is_local())
+    }
+
     fn look(&self) -> Option<Leader> {
-        self.silence.lookout.as_ref()?.look(&self.endpoint)
+        self.silence.lookout.as_ref()?.look(&self.endpoint, &self.greeting)
     }
 
     fn go_to(&mut self, leader: &Leader) {
@@ -118,7 +153,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         let is_long = self.requests.iter().any(|it| it.sent.is_some() && it.run.ask.may_be_long());
         if let Some(connection) = &mut self.connection
             && is_long
-            && !std::mem::replace(&mut self.silence.is_pinged, true)
+            && !replace(&mut self.silence.is_pinged, true)
         {
             connection.channel.request(PING, self.options.timeout, RequestBody::Ping);
         }
@@ -148,5 +183,27 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             self.time_out(at);
         }
         self.stage = Stage::Searching;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Endpoint;
+    use crate::model::StartNumber;
+
+    #[test]
+    fn a_pong_puts_off_the_next_ping_unless_the_request_has_ended() {
+        let options = Options::new(vec![Endpoint::parse("127.0.0.1:1").unwrap()]);
+        let mut silence = Silence::new(&options, &Greeting::new(None, StartNumber(1)));
+        let mut ping_ms_after = |events: &[fn(&mut Silence)]| {
+            events.iter().for_each(|event| event(&mut silence));
+            silence.begin(Time::ZERO);
+            silence.timer().unwrap().since(Time::ZERO).as_millis()
+        };
+        assert_eq!(ping_ms_after(&[]), 50);
+        assert_eq!(ping_ms_after(&[Silence::ponged]), 250);
+        assert_eq!(ping_ms_after(&[Silence::ponged, Silence::end]), 50);
+        assert_eq!(ping_ms_after(&[Silence::end, Silence::ponged]), 50);
     }
 }

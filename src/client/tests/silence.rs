@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::fake::{FakeNode, Reaction};
 use super::parts::{PUT, done, endpoint, seen};
-use crate::client::{Ask, Client, Endpoint, Finder, Options};
+use crate::client::{Access, Ask, Client, Endpoint, Finder, Options};
 use crate::kv::Answer;
-use crate::model::{Index, NodeId, Term};
+use crate::model::{Index, NodeId, Term, Time};
 use crate::wire::tests::samples;
 use crate::wire::{Consistency, ReplyBody, RequestBody};
 
@@ -55,9 +55,13 @@ impl Witness {
 
     /// A client of node 1, which only the lookout can lead to the witness.
     fn client(&self, first: Endpoint) -> Client {
+        self.client_with(first, &Access::new())
+    }
+
+    fn client_with(&self, first: Endpoint, access: &Access) -> Client {
         let first = Endpoint { node: NodeId::new(1), ..first };
         let options = Options::new(vec![first.clone(), self.node.endpoint()]);
-        let mut client = Client::new(Options { timeout: FOREVER, ..options });
+        let mut client = Client::with(Options { timeout: FOREVER, ..options }.with(access));
         client.dispatcher.finder = Finder::new(vec![first], false, 0);
         client
     }
@@ -92,14 +96,64 @@ fn a_write_without_a_session_waits_for_the_old_leader() {
 }
 
 #[test]
-fn clients_stay_with_a_leader_that_is_only_slow_and_share_their_connection_to_the_witness() {
+fn users_stay_with_a_leader_that_is_only_slow_and_share_their_connection_to_the_witness() {
     let witness = Witness::start(0);
     let leader = witness.slow_node(1, absent());
-    let clients = [(); 8].map(|()| witness.client(leader.endpoint()));
+    let users = b"abcdefgh".map(|token| Access::new().token(&[token]).unwrap());
+    let clients = users.map(|access| witness.client_with(leader.endpoint(), &access));
     let reads = clients.map(|mut client| thread::spawn(move || client.get(&[b"k"]).unwrap()));
     reads.into_iter().for_each(|read| drop(read.join().unwrap()));
     assert_eq!(leader.count(), 8);
     assert!(witness.node.hellos().len() < 4);
+}
+
+#[test]
+fn a_reader_stays_with_its_node_after_an_election_until_it_needs_the_leader() {
+    let witness = Witness::start(2);
+    let follower = FakeNode::start(|request| match request.body {
+        RequestBody::Read { consistency: Consistency::Stale, .. } => absent(),
+        _ => Reaction::Silence,
+    });
+    let read = |consistency| Ask::execute_read(b"", consistency).unwrap();
+    let mut reader = witness.client(follower.endpoint());
+    // It never looks by itself, however slow the machine is.
+    reader.dispatcher.options.endpoints.truncate(1);
+    reader.run(read(Consistency::Stale)).unwrap();
+    // Another client of the process finds the new leader.
+    witness.client(follower.endpoint()).run(read(Consistency::Lease)).unwrap();
+    reader.run(read(Consistency::Stale)).unwrap();
+    assert_eq!(reader.dispatcher.endpoint().address, follower.endpoint().address);
+    reader.run(read(Consistency::Lease)).unwrap();
+    assert_eq!(reader.dispatcher.endpoint().address, witness.node.endpoint().address);
+}
+
+#[test]
+fn other_nodes_are_not_asked_for_a_request_about_the_node_or_if_there_are_none() {
+    let (witness, first) = (Witness::start(2), endpoint(1));
+    let may_look = |mut client: Client, asks: Vec<Ask>| {
+        asks.into_iter().for_each(|ask| client.dispatcher.submit(ask, 0, Time::ZERO, FOREVER));
+        client.dispatcher.may_look()
+    };
+    let (read, client) = (Ask::permissions(Consistency::Stale), || witness.client(first.clone()));
+    assert!(!may_look(client(), vec![Ask::status(), Ask::snapshots(), Ask::ping()]));
+    assert!(may_look(client(), vec![Ask::status(), read.clone()]));
+    assert!(!may_look(witness.node.client(FOREVER), vec![read]));
+}
+
+#[test]
+fn a_question_about_a_slow_node_stays_there_after_an_election() {
+    let witness = Witness::start(2);
+    let slow = FakeNode::start(|_| Reaction::Silence);
+    let mut client = witness.client(slow.endpoint());
+    let mut reader = witness.client(slow.endpoint());
+    client.dispatcher.submit(Ask::snapshots(), 0, Time::ZERO, FOREVER);
+    while slow.count() == 0 {
+        client.send(Time::ZERO + FOREVER);
+        client.wait(Time::ZERO);
+    }
+    reader.get(&[b"k"]).unwrap();
+    client.dispatcher.break_silence(Time::ZERO + FOREVER / 100);
+    assert_eq!(client.dispatcher.in_flight, 1);
 }
 
 #[test]
