@@ -12,10 +12,10 @@ use crate::model::{EntryKind, EntryRef};
 const KEYS: usize = 256;
 
 impl Store {
-    /// Prepares for some of these entries, and returns for how many.
+    /// Prepares for some of these entries, and returns for how many; `usize::MAX` if none needs it.
     pub(crate) fn prefetch(&self, entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
         if !self.map.exceed_cache() {
-            return KEYS;
+            return usize::MAX;
         }
         let (mut keys, mut count) = (ArrayVec::<&[u8], KEYS>::new(), 0);
         while count < KEYS

@@ -147,7 +147,7 @@ impl Batch {
     }
 
     /// The entries, in order.
-    pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> + Clone {
+    pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
         self.range.clone().map(|at| {
             let bytes = &self.buffer[self.offset(at)..self.marks[at].end as usize];
             EntryRef::read_unchecked(bytes).expect("the batch was verified when it was made")

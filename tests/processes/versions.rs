@@ -60,7 +60,8 @@ fn printed(cluster: &Cluster, command: &str) -> String {
 
 /// JSON without the fields that depend on when it was asked for, or that a later version has added.
 fn steady(json: &str) -> String {
-    let mut text = json.replace("\"ignored_by\":[],", "");
+    let added = ["\"ignored_by\":[],", "\"backup\":false,", "\"monitor\":false,"];
+    let mut text = added.iter().fold(json.to_owned(), |text, field| text.replace(field, ""));
     for name in ["\"read_index\":", "\"idle_seconds\":", "\"ttl_seconds\":"] {
         let mut parts = text.split(name).map(str::to_owned);
         let first = parts.next().expect("a text has a beginning");

@@ -184,12 +184,11 @@ impl Driver {
     /// Applies the first of these entries, and as many more as this turn allows. Returns whether
     /// the node can go on.
     fn apply(&mut self, entries: &Batch) -> bool {
-        let (mut rest, mut prefetched) = (entries.iter(), 0);
-        loop {
+        let (mut ahead, mut prefetched) = (entries.iter(), 0);
+        for entry in entries.iter() {
             if prefetched == 0 {
-                prefetched = self.replica.machine.prefetch(&mut rest.clone());
+                prefetched = self.replica.machine.prefetch(&mut ahead);
             }
-            let Some(entry) = rest.next() else { break };
             prefetched -= 1;
             match self.apply_entry(entry) {
                 Ok(steps) => {

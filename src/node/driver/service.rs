@@ -68,7 +68,8 @@ pub(crate) trait Service: Streams + Any + Send {
         0
     }
 
-    /// Prepares to apply some of these entries, and returns how many.
+    /// Prepares to apply some of these entries, at least one. Returns how many it took, or `usize::MAX` if
+    /// none needs that.
     fn prefetch(&self, _entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
         usize::MAX
     }
