@@ -96,6 +96,10 @@ fn a_dump_comes_in_and_goes_back_with_types_databases_and_times_to_live() {
     load.args(["-u", &format!("redis://{}", other.address), "--pipe"]);
     assert_contains(&run(load.stdin(File::open(commands).unwrap())).expect(0), &["errors: 0,"]);
     assert_same(&expected, &content(&mut other.client));
+    // The digest includes keys that have expired, until a scan makes Redis delete them.
+    for database in [15, 1, 0] {
+        redis.ask(&format!("SELECT {database}; SCAN 0 COUNT 1000000"));
+    }
     for line in ["DEBUG DIGEST", "XINFO GROUPS large:stream"] {
         assert_eq!(redis.ask(line), other.ask(line));
     }
