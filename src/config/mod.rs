@@ -32,7 +32,6 @@ pub use diagnostics::{Diagnostic, Diagnostics, Place, Severity};
 pub(crate) use ini::without_byte_order_mark;
 pub use load::{Loaded, load, parse, usual_file};
 pub use names::Names;
-#[cfg(feature = "tls")]
 pub use overrides::Overrides;
 pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,
