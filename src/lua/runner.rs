@@ -159,9 +159,11 @@ impl Peer {
         };
         let (link, texts) = (Link::new(timed), HashMap::new());
         let mut peer = Peer { child, link, texts, text_bytes: 0, ahead: None };
+        if let Some(child) = &peer.child {
+            peer.link.stream().watch(child)?;
+        }
         peer.link.receive(0)?;
-        peer.link.stream().child = peer.child.as_ref().map(Child::id);
-        peer.link.stream().most = if is_process { MAX_WAIT } else { Duration::MAX };
+        peer.link.stream().most = MAX_WAIT;
         Ok(peer)
     }
 

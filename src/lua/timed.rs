@@ -1,15 +1,20 @@
 //! The node's ends of the pipes, which fail once they have been waited for too long in all.
+//!
+//! A timeout would cost a system call and two readings of the clock for each message. So reads and writes
+//! block, and a watchdog thread samples them. It ends a wait by killing the interpreter.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::time::{Duration, Instant};
+use std::process::Child;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::{Errno, ioctl_fionbio};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::limits::{Limit, MAX_TIME};
 use super::link::Pipes;
 
-/// No single wait counts for more, since the node itself may have been paused.
+/// The time between two samples. None counts for more, since the node itself may have been paused.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -17,48 +22,73 @@ pub(super) struct Timed {
     pipes: Pipes,
     pub(super) waited: Duration,
     pub(super) most: Duration,
-    /// The process at the other ends.
-    pub(super) child: Option<u32>,
+    wait: Arc<Mutex<Option<Wait>>>,
+}
+
+/// A read or a write that hasn't returned.
+#[derive(Debug, Default)]
+struct Wait {
+    waited: Duration,
+    most: Duration,
+    /// The interpreter's processor time at the first sample.
+    first: Option<Duration>,
+    /// Why the interpreter was killed, if it was.
+    passed: Option<Limit>,
 }
 
 impl Timed {
     /// Also returns the other ends.
     pub(super) fn new(most: Duration) -> io::Result<(Timed, Pipes)> {
         let ((input, other_output), (other_input, output)) = (io::pipe()?, io::pipe()?);
-        ioctl_fionbio(&output, true)?;
-        let timed =
-            Timed { pipes: Pipes(input, output), waited: Duration::ZERO, most, child: None };
+        let pipes = Pipes(input, output);
+        let timed = Timed { pipes, waited: Duration::ZERO, most, wait: Arc::default() };
         Ok((timed, Pipes(other_input, other_output)))
     }
 
-    /// Waits until the input can be read, or until the output can be written.
-    fn wait(&mut self, event: PollFlags) -> io::Result<()> {
-        let (Pipes(input, output), mut first) = (&self.pipes, None);
-        let mut pipe = [if event == PollFlags::IN {
-            PollFd::new(input, event)
-        } else {
-            PollFd::new(output, event)
-        }];
-        while self.waited < self.most {
-            let began = Instant::now();
-            let ready = poll(&mut pipe, Timespec::try_from(TICK).ok().as_ref());
-            self.waited += began.elapsed().min(TICK);
-            if !matches!(ready, Ok(0) | Err(Errno::INTR)) {
-                return Ok(ready.map(drop)?);
+    /// Starts the watchdog for the process at the other ends. It ends after this value.
+    pub(super) fn watch(&self, child: &Child) -> io::Result<()> {
+        let (wait, child) = (Arc::downgrade(&self.wait), Pid::from_child(child));
+        let watchdog = move || {
+            while let Some(wait) = wait.upgrade() {
+                thread::sleep(TICK);
+                lock(&wait).iter_mut().for_each(|wait| wait.sample(child));
             }
-            // Lua can't check its time within a function of C.
-            if let Some(time) = self.child.and_then(processor_time)
-                && time > *first.get_or_insert(time) + MAX_TIME
-            {
-                return Err(io::Error::new(ErrorKind::TimedOut, Limit::Time));
-            }
-        }
-        Err(ErrorKind::TimedOut.into())
+        };
+        thread::Builder::new().name("raft-watchdog".into()).spawn(watchdog).map(drop)
+    }
+
+    fn wait<T>(&mut self, call: impl FnOnce(&mut Pipes) -> io::Result<T>) -> io::Result<T> {
+        *lock(&self.wait) = Some(Wait { waited: self.waited, most: self.most, ..Wait::default() });
+        let result = call(&mut self.pipes);
+        let Wait { waited, passed, .. } = lock(&self.wait).take().unwrap_or_default();
+        self.waited = waited;
+        passed.map_or(result, |limit| Err(io::Error::new(ErrorKind::TimedOut, limit)))
     }
 }
 
+impl Wait {
+    /// Takes a sample, and kills the interpreter if it has passed a limit.
+    fn sample(&mut self, child: Pid) {
+        self.waited += TICK;
+        // Lua can't check its time within a function of C.
+        let is_late = |time| time > *self.first.get_or_insert(time) + MAX_TIME;
+        let limit = match processor_time(child).is_some_and(is_late) {
+            true => Limit::Time,
+            false if self.waited > self.most => Limit::Wait,
+            false => return,
+        };
+        self.passed.get_or_insert(limit);
+        // Nothing reaps the child during a wait, so the number is still its own.
+        let _ = kill_process(child, Signal::KILL);
+    }
+}
+
+fn lock(wait: &Mutex<Option<Wait>>) -> MutexGuard<'_, Option<Wait>> {
+    wait.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// The processor time of all threads of a process. Linux counts it in hundredths of a second.
-fn processor_time(process: u32) -> Option<Duration> {
+fn processor_time(process: Pid) -> Option<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
     times.map(|time| Some(Duration::from_millis(10 * time.parse::<u64>().ok()?))).sum()
@@ -66,23 +96,13 @@ fn processor_time(process: u32) -> Option<Duration> {
 
 impl Read for Timed {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.wait(PollFlags::IN)?;
-        self.pipes.read(bytes)
+        self.wait(|pipes| pipes.read(bytes))
     }
 }
 
 impl Write for Timed {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        loop {
-            // The interpreter may get the processor before the write returns.
-            let began = Instant::now();
-            let written = self.pipes.write(bytes);
-            self.waited += began.elapsed().min(TICK);
-            match written {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.wait(PollFlags::OUT)?,
-                written => return written,
-            }
-        }
+        self.wait(|pipes| pipes.write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
