@@ -1,56 +1,63 @@
 //! `redis.call` and `redis.pcall`, which the node carries out.
 
-use mlua::{Error, Lua, Result, Value, Variadic};
+use mlua::{Error, Lua, MultiValue, Result, Value};
 
 use super::errors::Coded;
 use super::limits::Limit;
-use super::link::{CALL, REPLY, RUN, put_words, read_reply};
+use super::link::{CALL, REPLY, RUN, put_count, read_reply};
+use super::memory::convert;
 use super::state::State;
 use super::values::{Room, number, to_lua};
+use crate::model::PutBytes;
 use crate::redis::{Reply, digits};
 
 /// `redis.call`.
-pub(super) fn call(lua: &Lua, state: &State, values: Variadic<Value>) -> Result<Value> {
+pub(super) fn call(lua: &Lua, state: &State, values: MultiValue) -> Result<Value> {
     state.untimed(|| match ask(lua, state, &values)? {
-        Reply::Error(text) => Err(Error::external(Coded(text.into_owned()))),
-        reply => to_lua(lua, &reply, state.version.get()),
+        (Reply::Error(text), _) => Err(Error::external(Coded(text.into_owned()))),
+        (reply, bytes) => convert(lua, bytes, || to_lua(lua, &reply, state.version.get())),
     })
 }
 
 /// `redis.pcall`.
-pub(super) fn try_call(lua: &Lua, state: &State, values: Variadic<Value>) -> Result<Value> {
-    state.untimed(|| to_lua(lua, &ask(lua, state, &values)?, state.version.get()))
+pub(super) fn try_call(lua: &Lua, state: &State, values: MultiValue) -> Result<Value> {
+    state.untimed(|| {
+        let (reply, bytes) = ask(lua, state, &values)?;
+        convert(lua, bytes, || to_lua(lua, &reply, state.version.get()))
+    })
 }
 
-fn ask(lua: &Lua, state: &State, values: &[Value]) -> Result<Reply> {
+/// The reply to a command, and the length of its message.
+fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<(Reply, usize)> {
     if let Some(limit) = state.end.get() {
         return Err(state.end(lua, limit));
     }
+    let refusal = |text| Ok((Reply::error(text), 0));
     if values.is_empty() {
-        return Ok(Reply::error("Please specify at least one argument for this redis lib call"));
+        return refusal("Please specify at least one argument for this redis lib call");
     }
-    let (mut words, mut room) = (Vec::with_capacity(values.len()), Room::new());
-    for value in values {
-        let word = match (value, number(value)) {
-            (Value::String(string), _) => string.as_bytes().to_vec(),
-            (_, Some(number)) => digits(number).into_bytes(),
-            _ => {
-                return Ok(Reply::error(
-                    "Lua redis lib command arguments must be strings or integers",
-                ));
-            }
-        };
-        room.take(word.len())?;
-        words.push(word.into());
+    if !values.iter().all(|value| value.is_string() || number(value).is_some()) {
+        return refusal("Lua redis lib command arguments must be strings or integers");
     }
     let mut link = state.link.borrow_mut();
-    link.send(CALL, |out| put_words(&words, out));
+    link.try_send(CALL, |out| put_command(values, out))?;
     let mut answer = link.receive(usize::MAX);
     if let Ok((RUN, job)) = answer {
         state.next_job.replace(Some(job));
         answer = link.receive(usize::MAX);
     }
-    let reply =
-        answer.ok().filter(|(kind, _)| *kind == REPLY).and_then(|(_, it)| read_reply(&it).ok());
+    let message = answer.ok().filter(|(kind, _)| *kind == REPLY);
+    let reply = message.and_then(|(_, it)| Some((read_reply(&it).ok()?, it.len())));
     reply.ok_or_else(|| state.end(lua, Limit::Command))
+}
+
+/// Writes strings and numbers as words.
+fn put_command(values: &MultiValue, out: &mut Vec<u8>) -> std::result::Result<(), Limit> {
+    let mut room = Room::new();
+    put_count(values.len(), out);
+    let mut put = |word: &[u8]| room.take(word.len()).map(|()| out.put_long_bytes(word));
+    values.iter().try_for_each(|value| match value {
+        Value::String(string) => put(&string.as_bytes()),
+        other => put(digits(number(other).unwrap_or_default()).as_bytes()),
+    })
 }

@@ -11,6 +11,7 @@ use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
 pub(super) use self::settings::Settings;
 use self::settings::Switch;
 use super::limits::{Limit, MAX_JSON_NESTING, MAX_TEXT_BYTES};
+use super::memory::convert;
 
 /// The field of a metatable that makes an empty table an array.
 const ARRAY_MARK: &str = "__is_cjson_array";
@@ -47,7 +48,7 @@ fn copy(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result
             _ => None,
         };
         let mut reader = Reader { lua, settings, array_mark, text: &text, at: 0 };
-        let value = reader.value(0)?;
+        let value = convert(lua, text.len(), || reader.value(0))?;
         match reader.next() {
             None => Ok(value),
             Some(_) => Err(reader.expected("the end")),

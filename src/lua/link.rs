@@ -4,6 +4,7 @@
 //! A switch between the processes costs more than most commands. So each end collects its messages until it
 //! has to wait for the other, and the node may send the next job while a script still runs.
 
+use std::convert::Infallible;
 use std::io::{self, BufReader, PipeReader, PipeWriter, Read, Write};
 
 use bytes::Bytes;
@@ -86,12 +87,25 @@ impl<S: Read + Write> Link<S> {
 
     /// Adds a message to those that are sent together.
     pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) {
+        let Ok(()) = self.try_send(kind, |out| {
+            put(out);
+            Ok::<_, Infallible>(())
+        });
+    }
+
+    /// The same, unless `put` fails.
+    pub(super) fn try_send<E>(
+        &mut self,
+        kind: u8,
+        put: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let out = &mut self.0.get_mut().unsent;
         let start = out.len();
         out.extend([0, 0, 0, 0, kind]);
-        put(out);
+        put(out).inspect_err(|_| out.truncate(start))?;
         let length = (out.len() - start - 5) as u32;
         out[start..][..4].copy_from_slice(&length.to_le_bytes());
+        Ok(())
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
@@ -117,8 +131,13 @@ pub(super) fn read_reply(message: &Bytes) -> io::Result<Reply> {
     Reply::read(&mut ByteReader::new(message), message).map_err(io::Error::other)
 }
 
-pub(super) fn put_words(words: &[Bytes], out: &mut Vec<u8>) {
-    out.extend((words.len() as u32).to_le_bytes());
+/// What comes before words.
+pub(super) fn put_count(count: usize, out: &mut Vec<u8>) {
+    out.extend((count as u32).to_le_bytes());
+}
+
+fn put_words(words: &[Bytes], out: &mut Vec<u8>) {
+    put_count(words.len(), out);
     words.iter().for_each(|word| out.put_long_bytes(word));
 }
 
@@ -127,7 +146,11 @@ pub(super) fn read_words(
     message: &Bytes,
 ) -> Result<Vec<Bytes>, Malformed> {
     let count = reader.count("words", u32::MAX, 4)?;
-    (0..count).map(|_| Ok(message.slice_ref(reader.long_bytes("word", u32::MAX)?))).collect()
+    let mut words = Vec::with_capacity(count);
+    for _ in 0..count {
+        words.push(message.slice_ref(reader.long_bytes("word", u32::MAX)?));
+    }
+    Ok(words)
 }
 
 /// A script that is to be compiled, and perhaps run.

@@ -7,8 +7,9 @@ use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value};
 
 use super::errors::{PRELUDE, limit, limit_of_error, reason};
 use super::library;
-use super::limits::{Limit, MAX_MEMORY, MAX_MEMORY_KEPT};
+use super::limits::{Limit, MAX_MEMORY_KEPT};
 use super::link::Job;
+use super::memory::{convert, limit_memory};
 use super::state::State;
 use super::values::to_reply;
 use crate::redis::{Reply, quoted};
@@ -33,7 +34,7 @@ impl Machine {
         let prelude = lua.load(include_str!("prelude.lua")).set_name(format!("={PRELUDE}"));
         let (compile, start) = prelude.call(native)?;
         let compiled = lua.create_table()?;
-        lua.set_memory_limit(MAX_MEMORY)?;
+        limit_memory(&lua)?;
         state.watch(&lua)?;
         Ok(Machine { lua, compile, start, compiled, state: Rc::clone(state) })
     }
@@ -58,7 +59,7 @@ impl Machine {
     }
 
     fn try_run(&self, job: &Job<'_>) -> Result<Option<Reply>> {
-        let digest = self.lua.create_string(job.digest)?;
+        let digest = convert(&self.lua, job.digest.len(), || self.lua.create_string(job.digest))?;
         if let Some(text) = job.text {
             // Whatever happens, the digest no longer stands for another text.
             self.compiled.raw_set(&digest, Value::Nil)?;
@@ -84,7 +85,7 @@ impl Machine {
         let (keys, arguments) = (self.strings(job.keys)?, self.strings(job.arguments)?);
         let (is_done, value): (bool, Value) = self.start.call((function, keys, arguments))?;
         if is_done {
-            return to_reply(&value, self.state.version.get());
+            return convert(&self.lua, 0, || to_reply(&value, self.state.version.get()));
         }
         match self.state.failure.take().filter(|_| value.is_nil()) {
             Some((text, Some(place))) => {
@@ -101,7 +102,8 @@ impl Machine {
     }
 
     fn strings(&self, texts: &[Bytes]) -> Result<Table> {
+        let bytes = texts.iter().map(|text| 4 + text.len()).sum();
         let texts = texts.iter().map(|text| mlua::LuaString::wrap(&text[..]));
-        self.lua.create_sequence_from(texts)
+        convert(&self.lua, bytes, || self.lua.create_sequence_from(texts))
     }
 }

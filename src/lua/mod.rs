@@ -12,6 +12,7 @@ mod library;
 mod limits;
 mod link;
 mod machine;
+mod memory;
 mod msgpack;
 mod pinning;
 mod runner;

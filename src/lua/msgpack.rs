@@ -3,6 +3,7 @@
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::limits::{Limit, MAX_JSON_NESTING, MAX_MESSAGE_BYTES};
+use super::memory::convert;
 
 /// A table that lies deeper is packed as nil, so that one which contains itself has an end.
 const MAX_PACKED_NESTING: usize = 16;
@@ -112,7 +113,7 @@ fn unpack(lua: &Lua, (text, limit, offset): (LuaString, i64, Option<i64>)) -> Re
         if values.len() > 8000 {
             return Err(Limit::Arguments.into());
         }
-        values.push_back(reader.value(0)?);
+        values.push_back(convert(lua, reader.rest.len(), || reader.value(0))?);
     }
     if !takes_all {
         let next =

@@ -98,22 +98,30 @@ local function refuse()
   error('Attempt to modify a readonly table', 2)
 end
 
--- The libraries of Redis. A script gets an empty table with one of these metatables, which is cheap.
-local guards = {}
+-- For each library, a function that makes a script's own table of it.
+local libraries = {}
+
+-- Those of Redis are empty tables with a metatable.
 for _, name in ipairs({ 'bit', 'cjson', 'cmsgpack', 'redis', 'struct' }) do
-  guards[name] = { __index = native[name], __newindex = refuse, __metatable = false }
+  local guard = { __index = native[name], __newindex = refuse, __metatable = false }
+  libraries[name] = function()
+    return setmetatable({}, guard)
+  end
 end
 
--- Those of Lua. A script gets copies.
-local libraries = {
-  coroutine = coroutine,
-  math = math,
-  os = { clock = native.clock },
-  string = string,
-  table = table,
-}
+-- Those of Lua are copies. A constructor makes one at its full size, several times as fast as a loop.
+os = { clock = native.clock }
+for _, name in ipairs({ 'coroutine', 'math', 'os', 'string', 'table' }) do
+  local fields = {}
+  for field in pairs(_G[name]) do
+    fields[#fields + 1] = field .. ' = it.' .. field
+  end
+  local constructor = 'local it = ... return function() return {' .. concat(fields, ', ') .. '} end'
+  libraries[name] = loadstring(constructor, '=' .. native.prelude)(_G[name])
+end
 
-local functions = {
+-- What scripts find through their environment. They can't reach this table itself.
+local globals = {
   _VERSION = _VERSION,
   assert = assert,
   error = error,
@@ -132,7 +140,7 @@ local functions = {
 }
 
 -- Lua's own crashes if the number of results overflows (CVE-2025-46817).
-function functions.unpack(list, first, last)
+function globals.unpack(list, first, last)
   if first == nil and last == nil or type(list) ~= 'table' then
     return unpack(list)
   end
@@ -153,7 +161,7 @@ local function collect(called, ...)
   return pack(called(...))
 end
 
-function functions.pcall(...)
+function globals.pcall(...)
   local is_done, result = pcall(collect, ...)
   if is_done then
     return true, unpack(result, 1, result.count)
@@ -166,7 +174,7 @@ function functions.pcall(...)
   return false, result
 end
 
-function functions.xpcall(called, handle)
+function globals.xpcall(called, handle)
   local is_done, result = xpcall(function()
     return collect(called)
   end, function(problem)
@@ -203,7 +211,7 @@ local function compile(text, name)
   return nil, native.caught(problem or chunk)
 end
 
-function functions.loadstring(text, name)
+function globals.loadstring(text, name)
   text = tostring(text)
   if #text > native.max_script then
     native.refuse_script()
@@ -212,7 +220,7 @@ function functions.loadstring(text, name)
   return chunk and setfenv(chunk, environment), problem
 end
 
-function functions.load(read, name)
+function globals.load(read, name)
   local parts = {}
   repeat
     local part = read()
@@ -221,44 +229,47 @@ function functions.load(read, name)
     end
     parts[#parts + 1] = part
   until not part or part == ''
-  return functions.loadstring(concat(parts), name or '=(load)')
+  return globals.loadstring(concat(parts), name or '=(load)')
 end
 
 -- The other options would last beyond the script.
-function functions.collectgarbage(option)
+function globals.collectgarbage(option)
   return (option == nil or option == 'collect' or option == 'count') and collectgarbage(option) or 0
 end
 
-local function copy(library)
-  local copied = {}
-  for name, value in next, library do
-    copied[name] = value
-  end
-  return copied
-end
+-- The libraries that the last script has used.
+local used = {}
 
--- Finds a global when a script first uses it.
-local finder = {}
-function finder.__index(globals, name)
-  local found = functions[name]
-    or guards[name] and setmetatable({}, guards[name])
-    or libraries[name] and copy(libraries[name])
-  if not found then
+-- Makes a library when a script first uses it.
+local function find_library(_, name)
+  if not libraries[name] then
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end
-  globals[name] = found
-  return found
+  local library = libraries[name]()
+  used[#used + 1] = name
+  globals[name] = library
+  return library
+end
+
+setmetatable(globals, { __index = find_library })
+local guard = { __index = globals, __newindex = refuse, __metatable = false }
+
+local script
+local function start()
+  return (script())
 end
 
 -- Runs a script. Returns whether it has succeeded, and its result.
-local function run(script, keys, arguments)
-  local globals = { KEYS = keys, ARGV = arguments, redis = setmetatable({}, guards.redis), _G = false }
-  environment = setmetatable({}, { __index = globals, __newindex = refuse, __metatable = false })
-  setmetatable(globals, finder)._G = environment
-  setfenv(script, environment)
-  return xpcall(function()
-    return (script())
-  end, native.fatal)
+local function run(compiled, keys, arguments)
+  for at = #used, 1, -1 do
+    globals[used[at]] = nil
+    used[at] = nil
+  end
+  environment = setmetatable({}, guard)
+  globals.KEYS, globals.ARGV, globals._G = keys, arguments, environment
+  globals.redis = libraries.redis()
+  script = setfenv(compiled, environment)
+  return xpcall(start, native.fatal)
 end
 
 return compile, run

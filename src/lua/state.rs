@@ -18,8 +18,9 @@ pub(super) struct State {
     pub(super) link: RefCell<Link<Pipes>>,
     /// The next job, if it has arrived while a script waited for a reply.
     pub(super) next_job: RefCell<Option<Bytes>>,
-    /// The processor time of this thread when the call began. The scripts of a call share their time.
-    worked: Cell<Duration>,
+    /// The processor time of this thread when the call began, and when that was read. The scripts of a call
+    /// share their time.
+    worked: Cell<(Duration, Instant)>,
     /// How long they had run at the last pause, and when they went on.
     ran: Cell<Duration>,
     resumed: Cell<Instant>,
@@ -40,7 +41,7 @@ impl State {
         State {
             link: RefCell::new(Link::new(pipes)),
             next_job: RefCell::new(None),
-            worked: Cell::new(processor_time()),
+            worked: Cell::new((processor_time(), Instant::now())),
             ran: Cell::default(),
             resumed: Cell::new(Instant::now()),
             end: Cell::new(None),
@@ -73,11 +74,16 @@ impl State {
 
     /// Begins a script.
     pub(super) fn begin(self: &Rc<State>, lua: &Lua, begins_call: bool) -> Result<()> {
+        /// Short calls share a reading of the processor time, which is a system call.
+        const PRECISION: Duration = Duration::from_micros(200);
+        let now = Instant::now();
         if begins_call {
-            self.worked.set(processor_time());
+            if now > self.worked.get().1 + PRECISION {
+                self.worked.set((processor_time(), now));
+            }
             self.ran.take();
         }
-        self.resumed.set(Instant::now());
+        self.resumed.set(now);
         self.version.take();
         self.json.take();
         self.failure.take();
@@ -111,7 +117,7 @@ impl State {
 
     /// The processor time since the call began.
     pub(super) fn clock(&self) -> Duration {
-        processor_time().saturating_sub(self.worked.get())
+        processor_time().saturating_sub(self.worked.get().0)
     }
 
     pub(super) fn seed(&self, seed: u32) {
