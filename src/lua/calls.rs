@@ -4,7 +4,7 @@ use mlua::{Error, Lua, MultiValue, Result, Value};
 
 use super::errors::Coded;
 use super::limits::Limit;
-use super::link::{CALL, REPLY, RUN, put_count, read_reply};
+use super::link::{CALL, REPLY, RUN, STATEMENT, read_reply};
 use super::memory::convert;
 use super::state::State;
 use super::values::{Room, number, to_lua};
@@ -13,7 +13,7 @@ use crate::redis::{Reply, digits};
 
 /// `redis.call`.
 pub(super) fn call(lua: &Lua, state: &State, values: MultiValue) -> Result<Value> {
-    state.untimed(|| match ask(lua, state, &values)? {
+    state.untimed(|| match ask(lua, state, &values, statement_line(lua, state))? {
         (Reply::Error(text), _) => Err(Error::external(Coded(text.into_owned()))),
         (reply, bytes) => convert(lua, bytes, || to_lua(lua, &reply, state.version.get())),
     })
@@ -22,13 +22,19 @@ pub(super) fn call(lua: &Lua, state: &State, values: MultiValue) -> Result<Value
 /// `redis.pcall`.
 pub(super) fn try_call(lua: &Lua, state: &State, values: MultiValue) -> Result<Value> {
     state.untimed(|| {
-        let (reply, bytes) = ask(lua, state, &values)?;
+        let (reply, bytes) = ask(lua, state, &values, None)?;
         convert(lua, bytes, || to_lua(lua, &reply, state.version.get()))
     })
 }
 
-/// The reply to a command, and the length of its message.
-fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<(Reply, usize)> {
+/// The caller's line, if it needs no reply.
+fn statement_line(lua: &Lua, state: &State) -> Option<u32> {
+    let line = lua.inspect_stack(1, |frame| frame.current_line())?? as u32;
+    state.statement_lines.borrow().binary_search(&line).is_ok().then_some(line)
+}
+
+/// The reply to a command, and the length of its message. With the line of a statement, it may be null instead.
+fn ask(lua: &Lua, state: &State, values: &MultiValue, line: Option<u32>) -> Result<(Reply, usize)> {
     if let Some(limit) = state.end.get() {
         return Err(state.end(lua, limit));
     }
@@ -40,6 +46,13 @@ fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<(Reply, usize)> 
         return refusal("Lua redis lib command arguments must be strings or integers");
     }
     let mut link = state.link.borrow_mut();
+    if let Some(line) = line.filter(|_| link.has_room()) {
+        link.try_send(STATEMENT, |out| {
+            out.extend(line.to_le_bytes());
+            put_command(values, out)
+        })?;
+        return Ok((Reply::Null, 0));
+    }
     link.try_send(CALL, |out| put_command(values, out))?;
     let mut answer = link.receive(usize::MAX);
     if let Ok((RUN, job)) = answer {
@@ -54,7 +67,7 @@ fn ask(lua: &Lua, state: &State, values: &MultiValue) -> Result<(Reply, usize)> 
 /// Writes strings and numbers as words.
 fn put_command(values: &MultiValue, out: &mut Vec<u8>) -> std::result::Result<(), Limit> {
     let mut room = Room::new();
-    put_count(values.len(), out);
+    out.extend((values.len() as u32).to_le_bytes());
     let mut put = |word: &[u8]| room.take(word.len()).map(|()| out.put_long_bytes(word));
     values.iter().try_for_each(|value| match value {
         Value::String(string) => put(&string.as_bytes()),

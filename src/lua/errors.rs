@@ -3,9 +3,13 @@
 use mlua::{Error, Lua, Result, Value};
 
 use super::limits::{Limit, MAX_MEMORY};
+use crate::redis::{Reply, quoted};
 
 /// The name of `prelude.lua` in errors. They belong to the line of the script that has called it.
 pub(super) const PRELUDE: &str = "prelude";
+
+/// The name of every script in errors.
+pub(super) const SCRIPT: &str = "@user_script";
 
 /// The longest part of an error's text that a client gets.
 const MAX_ERROR_BYTES: usize = 4096;
@@ -124,6 +128,11 @@ pub(super) fn fatal(lua: &Lua, problem: &Value) -> (String, Option<String>) {
         other => format!("ERR {}", other.to_string().unwrap_or_default()),
     };
     (text, place)
+}
+
+/// The reply of a script that an error has ended at this place.
+pub(super) fn failed_at(text: &str, digest: &[u8], place: &str) -> Reply {
+    Reply::Error(format!("{text} script: {}, on {place}.", quoted(digest)).into())
 }
 
 fn beginning(text: &[u8]) -> String {

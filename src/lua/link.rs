@@ -22,6 +22,9 @@ pub(super) const HALT: u8 = b'!';
 pub(super) const READY: u8 = b'+';
 /// To the node: the words of a command.
 pub(super) const CALL: u8 = b'C';
+/// To the node: a line of the script, and the words of a command. It has no answer: an error ends the script
+/// at that line.
+pub(super) const STATEMENT: u8 = b'S';
 /// To the node: the level and the text of `redis.log`. It has no answer.
 pub(super) const LOG: u8 = b'L';
 /// To the node: the job needs the script's text.
@@ -108,6 +111,11 @@ impl<S: Read + Write> Link<S> {
         Ok(())
     }
 
+    /// Whether more messages may be collected before an answer is awaited.
+    pub(super) fn has_room(&self) -> bool {
+        self.0.get_ref().unsent.len() < BUFFER_BYTES / 2
+    }
+
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.0.get_mut().flush()
     }
@@ -131,13 +139,8 @@ pub(super) fn read_reply(message: &Bytes) -> io::Result<Reply> {
     Reply::read(&mut ByteReader::new(message), message).map_err(io::Error::other)
 }
 
-/// What comes before words.
-pub(super) fn put_count(count: usize, out: &mut Vec<u8>) {
-    out.extend((count as u32).to_le_bytes());
-}
-
 fn put_words(words: &[Bytes], out: &mut Vec<u8>) {
-    put_count(words.len(), out);
+    out.extend((words.len() as u32).to_le_bytes());
     words.iter().for_each(|word| out.put_long_bytes(word));
 }
 

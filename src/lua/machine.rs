@@ -1,18 +1,20 @@
 //! The Lua that runs all scripts, one after the other.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value};
 
-use super::errors::{PRELUDE, limit, limit_of_error, reason};
+use super::errors::{PRELUDE, SCRIPT, failed_at, limit, limit_of_error, reason};
 use super::library;
 use super::limits::{Limit, MAX_MEMORY_KEPT};
 use super::link::Job;
 use super::memory::{convert, limit_memory};
 use super::state::State;
+use super::statements::statement_lines;
 use super::values::to_reply;
-use crate::redis::{Reply, quoted};
+use crate::redis::Reply;
 
 #[derive(Debug)]
 pub(super) struct Machine {
@@ -23,6 +25,8 @@ pub(super) struct Machine {
     start: Function,
     /// The scripts that were compiled, by their digests.
     compiled: Table,
+    /// Their lines that need no replies.
+    lines: BTreeMap<Box<[u8]>, Rc<[u32]>>,
     state: Rc<State>,
 }
 
@@ -36,7 +40,14 @@ impl Machine {
         let compiled = lua.create_table()?;
         limit_memory(&lua)?;
         state.watch(&lua)?;
-        Ok(Machine { lua, compile, start, compiled, state: Rc::clone(state) })
+        Ok(Machine {
+            lua,
+            compile,
+            start,
+            compiled,
+            lines: BTreeMap::new(),
+            state: Rc::clone(state),
+        })
     }
 
     /// Whether enough memory is left for the next script.
@@ -46,7 +57,7 @@ impl Machine {
 
     /// The reply of the script, which may be its own error; `None` if its text is needed. The error is that
     /// of a limit.
-    pub(super) fn run(&self, job: &Job<'_>) -> std::result::Result<Option<Reply>, Reply> {
+    pub(super) fn run(&mut self, job: &Job<'_>) -> std::result::Result<Option<Reply>, Reply> {
         let ran = self.state.begin(&self.lua, job.begins_call).and_then(|()| self.try_run(job));
         self.state.pause();
         match self.state.end.get() {
@@ -58,18 +69,20 @@ impl Machine {
         }
     }
 
-    fn try_run(&self, job: &Job<'_>) -> Result<Option<Reply>> {
+    fn try_run(&mut self, job: &Job<'_>) -> Result<Option<Reply>> {
         let digest = convert(&self.lua, job.digest.len(), || self.lua.create_string(job.digest))?;
         if let Some(text) = job.text {
             // Whatever happens, the digest no longer stands for another text.
             self.compiled.raw_set(&digest, Value::Nil)?;
-            let (function, problem): (Value, Value) =
-                self.compile.call((self.lua.create_string(text)?, "@user_script"))?;
-            if function.is_nil() {
+            self.lines.remove(job.digest);
+            let (function, problem): (Option<Function>, Value) =
+                self.compile.call((self.lua.create_string(text)?, SCRIPT))?;
+            let Some(function) = function else {
                 let text =
                     format!("Error compiling script (new function): {}", problem.to_string()?);
                 return Ok(Some(Reply::error(text)));
-            }
+            };
+            self.lines.insert(job.digest.into(), statement_lines(&function).into());
             self.compiled.raw_set(&digest, function)?;
         }
         match self.compiled.raw_get(digest)? {
@@ -82,16 +95,14 @@ impl Machine {
 
     fn call(&self, function: Function, job: &Job<'_>) -> Result<Reply> {
         self.state.seed(job.seed);
+        self.state.statement_lines.replace(self.lines.get(job.digest).cloned().unwrap_or_default());
         let (keys, arguments) = (self.strings(job.keys)?, self.strings(job.arguments)?);
         let (is_done, value): (bool, Value) = self.start.call((function, keys, arguments))?;
         if is_done {
             return convert(&self.lua, 0, || to_reply(&value, self.state.version.get()));
         }
         match self.state.failure.take().filter(|_| value.is_nil()) {
-            Some((text, Some(place))) => {
-                let digest = quoted(job.digest);
-                Ok(Reply::Error(format!("{text} script: {digest}, on {place}.").into()))
-            }
+            Some((text, Some(place))) => Ok(failed_at(&text, job.digest, &place)),
             Some((text, None)) => Ok(Reply::Error(text.into())),
             // Lua had no memory, or no stack, to ask what has happened.
             None => match limit(&self.lua, &value) {

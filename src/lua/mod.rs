@@ -17,6 +17,7 @@ mod msgpack;
 mod pinning;
 mod runner;
 mod state;
+mod statements;
 mod structs;
 mod timed;
 mod values;

@@ -10,11 +10,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::child::{ARGUMENT, CAN_BE_CHILD, NAME, serve};
+use super::errors::{SCRIPT, failed_at};
 use super::limits::{
     Limit, MAX_LINE_BYTES, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, MAX_WAIT,
     STACK_BYTES,
 };
-use super::link::{CALL, HALT, Job, LOG, Link, Pipes, REPLY, RUN, UNKNOWN, read_reply, read_words};
+use super::link::{
+    CALL, HALT, Job, LOG, Link, Pipes, REPLY, RUN, STATEMENT, UNKNOWN, read_reply, read_words,
+};
 use super::pinning::Pinned;
 use super::timed::Timed;
 use crate::model::ByteReader;
@@ -203,10 +206,15 @@ impl Peer {
             return Ok(());
         }
         self.link.stream().waited = Duration::ZERO;
+        self.halt()
+    }
+
+    /// Ignores the rest of a script, and ends it when it waits for a reply.
+    fn halt(&mut self) -> io::Result<()> {
         loop {
             match self.link.receive(MAX_MESSAGE_BYTES)?.0 {
                 CALL => self.link.send(HALT, |_| {}),
-                LOG => {}
+                LOG | STATEMENT => {}
                 _ => return Ok(()),
             }
         }
@@ -233,21 +241,31 @@ impl Peer {
         call: Commands<'_>,
         log: &mut Vec<Bytes>,
     ) -> io::Result<Result<Reply, Halt>> {
-        let mut halt = None;
         loop {
             let (kind, message) = self.link.receive(MAX_MESSAGE_BYTES)?;
-            let words = || read_words(&mut ByteReader::new(&message), &message);
+            let reader = &mut ByteReader::new(&message);
             match kind {
-                CALL if halt.is_none() => match call(&words().map_err(io::Error::other)?) {
+                CALL => match call(&read_words(reader, &message).map_err(io::Error::other)?) {
                     Ok(reply) => self.link.send(REPLY, |out| reply.write(out)),
-                    Err(reason) => {
-                        halt = Some(reason);
+                    Err(halt) => {
                         self.link.send(HALT, |_| {});
+                        return self.halt().map(|()| Err(halt));
                     }
                 },
-                REPLY if halt.is_none() => return read_reply(&message).map(Ok),
-                HALT => return Ok(Err(halt.unwrap_or(Halt::Limit(read_reply(&message)?)))),
-                UNKNOWN if halt.is_none() => {
+                STATEMENT => {
+                    let line = reader.u32("line").map_err(io::Error::other)?;
+                    let end = match call(&read_words(reader, &message).map_err(io::Error::other)?) {
+                        Ok(Reply::Error(text)) => {
+                            Ok(failed_at(&text, invocation.digest, &format!("{SCRIPT}:{line}")))
+                        }
+                        Ok(_) => continue,
+                        Err(halt) => Err(halt),
+                    };
+                    return self.halt().map(|()| end);
+                }
+                REPLY => return read_reply(&message).map(Ok),
+                HALT => return Ok(Err(Halt::Limit(read_reply(&message)?))),
+                UNKNOWN => {
                     let waited = self.link.stream().waited;
                     // The cancelled script has begun a call, whose time isn't that of this one.
                     let begins_call = self.ahead.is_some();

@@ -18,6 +18,8 @@ pub(super) struct State {
     pub(super) link: RefCell<Link<Pipes>>,
     /// The next job, if it has arrived while a script waited for a reply.
     pub(super) next_job: RefCell<Option<Bytes>>,
+    /// Where the script needs no reply to a command.
+    pub(super) statement_lines: RefCell<Rc<[u32]>>,
     /// The processor time of this thread when the call began, and when that was read. The scripts of a call
     /// share their time.
     worked: Cell<(Duration, Instant)>,
@@ -41,6 +43,7 @@ impl State {
         State {
             link: RefCell::new(Link::new(pipes)),
             next_job: RefCell::new(None),
+            statement_lines: RefCell::default(),
             worked: Cell::new((processor_time(), Instant::now())),
             ran: Cell::default(),
             resumed: Cell::new(Instant::now()),

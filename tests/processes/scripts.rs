@@ -168,6 +168,21 @@ fn a_script_that_begins_early_and_crashes_does_not_fail_the_one_before_it() {
 }
 
 #[test]
+fn a_script_does_not_wait_for_replies_that_it_drops() {
+    let mut cluster = Cluster::start(&Shape::LONE);
+    let mut scripts = Scripts::of(&mut cluster);
+    let child = scripts.check();
+    let switches = || -> u64 {
+        let count = |line: &str| line.split_once("ctxt_switches:")?.1.trim().parse::<u64>().ok();
+        about(child, "status").lines().filter_map(count).sum()
+    };
+    let before = switches();
+    scripts.send("for i = 1, 2000 do redis.call('incr', 'n') end\n return redis.call('get', 'n')");
+    assert_eq!(scripts.reply(), Reply::bulk("2000"));
+    assert!((1..1000).contains(&(switches() - before)), "from {before} to {}", switches());
+}
+
+#[test]
 fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
     let mut cluster = Cluster::start(&Shape::LONE);
     let mut scripts = Scripts::of(&mut cluster);

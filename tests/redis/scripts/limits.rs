@@ -64,6 +64,7 @@ fn a_script_without_memory_does_nothing_whatever_catches_the_error() {
         "coroutine.resume(coroutine.create(greedy))",
         "pcall(coroutine.wrap(greedy))",
         "pcall(load, greedy)",
+        "cjson.decode('1') cmsgpack.unpack('1') local a = redis.call('get', 'a') greedy()",
         "pcall(string.gsub, 'a', 'a', greedy)",
     ];
     assert_ended(NO_MEMORY, &uses.map(|code| format!("{greedy} {code}")));
@@ -80,6 +81,10 @@ fn a_script_does_nothing_if_its_memory_ends_in_a_library() {
         "pcall(string.match, m, '.*', i)",
         "pcall(cmsgpack.pack, i, m)",
         "pcall(struct.pack, 'ic0', i, m)",
+        // Short inputs.
+        "pcall(redis.call, 'getrange', 'long', 0, 5e4 + i)",
+        "pcall(cjson.decode, '[' .. ('[],'):rep(1e3) .. '1]')",
+        "pcall(cmsgpack.unpack, ('\\144'):rep(1e3))",
     ];
     assert_ended(
         NO_MEMORY,
