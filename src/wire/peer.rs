@@ -241,9 +241,9 @@ fn read_peer_matches(reader: &mut ByteReader<'_>) -> Result<Vec<PeerMatch>, Malf
     Ok(matches)
 }
 
-/// Entries with fewer bytes than this are copied. Entries are kept for long, and without the copy a
-/// few of them could keep a whole receive buffer in memory, which can have 256 KiB.
-const LEAST_SHARED_BYTES: usize = 32 << 10;
+/// Entries with fewer bytes than this are copied. Entries are kept for long, and without the copy they
+/// would keep a receive buffer of up to 256 KiB in memory, of which they fill less than half.
+const LEAST_SHARED_BYTES: usize = 128 << 10;
 
 fn read_append(
     frame: &Frame,

@@ -63,7 +63,7 @@ fn an_entry_that_was_changed_on_the_way_is_caught_by_its_own_checksum() {
 
 #[test]
 fn a_few_entries_do_not_keep_their_receive_buffer_in_memory() {
-    for (count, is_shared) in [(1, false), (2000, true)] {
+    for (count, is_shared) in [(1, false), (2000, false), (8000, true)] {
         let ids: Vec<(u64, u64)> = (0..count).map(|number| (6, 811 + number)).collect();
         let bytes = message_bytes(Term(7), &append(log_id(6, 810), &ids));
         let mut reader = filled(FrameReader::after_handshake(Traffic::Peers), &bytes);
