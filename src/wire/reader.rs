@@ -288,8 +288,11 @@ impl FrameReader {
             // The space for a frame that is longer than one read doubles with the bytes that have
             // arrived.
             let wanted = self.read_bytes.max(missing.min(self.filled));
+            // A long reply is moved only once. Its spare capacity isn't touched until it is needed.
+            let is_long_reply =
+                self.traffic == Traffic::Replies && self.filled >= CLIENT_READ_BYTES;
             self.buffer.truncate(self.filled);
-            self.buffer.reserve(wanted);
+            self.buffer.reserve(if is_long_reply { missing + self.read_bytes } else { wanted });
             self.buffer.resize(self.filled + wanted, 0);
         }
         true
