@@ -31,6 +31,11 @@ impl Store {
         self.expired_before = self.expired.len();
     }
 
+    /// Whether keys have expired with the present entry so far.
+    pub(crate) fn has_expired_any(&self) -> bool {
+        !self.expired.is_empty()
+    }
+
     /// Deletes a key of the backlog for each step of a command. So clients can't add keys to it faster
     /// than they are deleted.
     pub(super) fn expire_after(&mut self, steps: impl FnOnce() -> usize, context: &Context<'_>) {
