@@ -318,6 +318,26 @@ fn a_poll_waits_for_its_entry_and_tells_the_end_of_a_lease_with_the_previous_val
 }
 
 #[test]
+fn a_range_in_the_entry_that_ends_a_lease_has_the_revision_of_that_entry() {
+    let mut etcd = Etcd::start(Shape::lone());
+    etcd.grant(7, 60);
+    etcd.write(vec![put_with("a", "1", 7)]);
+    let (most, request) = (u64::MAX, txn(vec![range("a", 0, 0), put("b", "2")]));
+    let environment =
+        Environment { max_value_bytes: most, max_bytes: most, max_bytes_for_locks: most };
+    for (seconds, count, revisions_before) in [(1, 1, 1), (61, 0, 0)] {
+        let mut state = etcd.cluster.node(1).store().view();
+        let id = LogId::new(state.applied().term, state.applied().index.next());
+        let at = (id, state.log_time() + Duration::from_secs(seconds));
+        let done = etcd::execute(&mut state, at, (None, None), &request, &environment);
+        let answer = Answer::read(done.answer.unwrap().into()).unwrap();
+        let found = answer.txn.unwrap().responses.remove(0).response_range.unwrap();
+        let revision = id.index.0.cast_signed() - revisions_before;
+        assert_eq!((found.count, found.header.unwrap().revision), (count, revision));
+    }
+}
+
+#[test]
 fn long_answers_to_polls_end_with_a_whole_entry() {
     let mut etcd = Etcd::start(Shape { recent_bytes: 64 << 20, ..Shape::default() });
     let long = "v".repeat(50_000);

@@ -90,9 +90,11 @@ impl Run<'_> {
         self.carry_out(&plan)
     }
 
-    /// The revision of what the transaction sees at this moment.
+    /// The revision of what the transaction sees at this moment. Keys that expire with its entry, also
+    /// those of a lease, are gone before it begins.
     pub(super) fn revision(&self) -> i64 {
-        let is_unwritten = matches!(&self.target, Target::Write(_, log, _) if log.len() == 0);
+        let is_unwritten = matches!(&self.target, Target::Write(store, log, _)
+            if log.len() == 0 && !store.has_expired_any());
         self.common.applied().index.0.cast_signed() - i64::from(is_unwritten)
     }
 
