@@ -100,6 +100,9 @@ pub use watch_rules::WatchEnd;
 #[doc(hidden)]
 pub use rules::*;
 // For the gate and raft-ctl. Any version may change them.
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use asynchronous::Number;
 #[doc(hidden)]
 pub use {
     connection::{Broken, ReplyReader},

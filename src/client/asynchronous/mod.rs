@@ -3,13 +3,17 @@
 mod task;
 mod window;
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::{RwLock, mpsc, oneshot};
 
 use self::task::{Job, MAX_REQUESTS, Waiter};
-use self::window::{Number, Window};
+pub use self::window::Number;
+use self::window::Window;
 use super::clock::Clock;
 use super::dispatcher::Dispatcher;
 #[cfg(feature = "history")]
@@ -19,7 +23,6 @@ use super::outcome::answer;
 use super::proposals::reply_bytes;
 #[cfg(feature = "serde")]
 use super::proposals::{from_cbor, to_cbor};
-use super::run::Run;
 use super::sessions::{closed, opened, session_state};
 use super::{
     Ask, Done, Doubt, Failure, Options, Page, Reason, Seen, Session, Setup, Sum, Swap, Transacted,
@@ -307,13 +310,27 @@ impl AsyncClient {
         ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
     ) -> Result<ReplyBody, Failure> {
         let deadline = self.deadline();
-        let numbered = async {
-            let window = self.0.session.read().await.clone()?;
-            Some(window.take().await)
-        };
-        let number = self.before(deadline, numbered).await?;
+        let number = self.before(deadline, self.next_number()).await?;
         let ask = ask(number.as_ref().map(Number::part))?;
         self.submit(ask, number, deadline).await
+    }
+
+    /// The same, but the caller keeps the number. Until it drops that, another change with this number
+    /// gets the answer of this one, or else makes sure that this one never takes effect.
+    #[doc(hidden)]
+    pub async fn write_keeping(
+        &self,
+        ask: impl FnOnce(Option<SessionPart<'_>>) -> Result<Ask, Failure>,
+        number: &mut Option<Number>,
+    ) -> Result<ReplyBody, Failure> {
+        let deadline = self.deadline();
+        *number = self.before(deadline, self.next_number()).await?;
+        self.submit(ask(number.as_ref().map(Number::part))?, None, deadline).await
+    }
+
+    async fn next_number(&self) -> Option<Number> {
+        let window = self.0.session.read().await.clone()?;
+        Some(window.take().await)
     }
 
     /// Carries out any request that has no number.
@@ -334,9 +351,8 @@ impl AsyncClient {
         deadline: Time,
     ) -> Result<ReplyBody, Failure> {
         let has_effect = ask.has_effect();
-        let run = Run::begin(ask, self.options(), deadline, self.options().timeout);
         let (outcome, receiver) = oneshot::channel();
-        let job = self.0.jobs.send((run, Waiter { outcome, _number: number }));
+        let job = self.0.jobs.send((ask, deadline, Waiter { outcome, _number: number }));
         let is_queued = self.before(deadline, job).await?.is_ok();
         receiver.await.unwrap_or_else(|_| {
             let text = "the client's runtime has shut down; the change may have taken effect";
@@ -357,7 +373,14 @@ impl AsyncClient {
         deadline: Time,
         future: impl Future<Output = T>,
     ) -> Result<T, Failure> {
-        let result = tokio::time::timeout(deadline.since(self.0.clock.now()), future).await;
+        // Nearly always it is there. A timer would take longer, and make every call's future larger.
+        let mut future = pin!(future);
+        if let Poll::Ready(it) = poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await
+        {
+            return Ok(it);
+        }
+        let left = deadline.since(self.0.clock.now());
+        let result = Box::pin(tokio::time::timeout(left, future)).await;
         result.map_err(|_| Failure::refused(Reason::TimedOut(self.options().timeout), Vec::new()))
     }
 }

@@ -13,13 +13,15 @@ use tokio::time::sleep;
 use super::window::Number;
 use crate::client::clock::Clock;
 use crate::client::run::Run;
-use crate::client::{Connection, Dispatcher, Failure, dial};
+use crate::client::{Ask, Connection, Dispatcher, Failure, dial};
+use crate::model::Time;
 use crate::wire::ReplyBody;
 
 /// The most requests in the dispatcher. As many can wait in the queue, and further callers wait for that.
 pub(super) const MAX_REQUESTS: usize = 1024;
 
-pub(super) type Job = (Run, Waiter);
+/// A request with its deadline.
+pub(super) type Job = (Ask, Time, Waiter);
 
 /// The caller's side of a request.
 #[derive(Debug)]
@@ -54,8 +56,9 @@ pub(super) async fn serve(
         tokio::select! {
             count = queue.recv_many(&mut jobs, room), if has_clients && room > 0 => {
                 has_clients = count > 0;
-                for (run, waiter) in jobs.drain(..) {
-                    dispatcher.start(run, waiter);
+                for (ask, deadline, waiter) in jobs.drain(..) {
+                    let options = &dispatcher.options;
+                    dispatcher.start(Run::begin(ask, options, deadline, options.timeout), waiter);
                 }
             }
             dialed = or_never(dialing.as_mut()) => {

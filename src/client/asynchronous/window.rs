@@ -32,7 +32,7 @@ impl Numbers {
 
 /// A number whose change may still be sent. The cluster keeps its answer until it is dropped.
 #[derive(Debug)]
-pub(super) struct Number {
+pub struct Number {
     window: Arc<Window>,
     number: u64,
     lowest: u64,
@@ -60,7 +60,9 @@ impl Window {
 }
 
 impl Number {
-    pub(super) fn part(&self) -> SessionPart<'_> {
+    /// What a change with this number carries.
+    #[must_use]
+    pub fn part(&self) -> SessionPart<'_> {
         self.window.session.part(self.number, self.lowest)
     }
 }
