@@ -143,6 +143,23 @@ impl Answer {
             .then(|| Answer::decode(answer.slice(1..)).ok())?
     }
 
+    /// The same for a lone range. Its response comes apart, still encoded and without its header, so
+    /// that the gate can pass a long one on as it is.
+    #[must_use]
+    pub fn read_range(answer: Bytes) -> Option<(Answer, Bytes)> {
+        let field = |message, tag| fields(message).find(|it| it.0 == tag).map(|it| it.1);
+        let all = answer.strip_prefix(&[EXECUTED_ANSWER])?;
+        // `txn`, `responses`, `response_range`. A problem has none.
+        let Some(range) = [4, 3, 1].into_iter().try_fold(all, field) else {
+            return Answer::read(answer).filter(|it| it.code != 0).map(|it| (it, Bytes::new()));
+        };
+        // The header is the first field, after one byte for its number.
+        let mut rest = range.get(1..)?;
+        ResponseHeader::decode_length_delimited(&mut rest).ok()?;
+        let header = ResponseHeader::decode(field(all, 1)?).ok();
+        Some((Answer { header, ..Answer::default() }, answer.slice_ref(rest)))
+    }
+
     /// The answer, unless it tells a problem.
     pub fn checked(self) -> Result<Answer, Problem> {
         if self.code == 0 { Ok(self) } else { Err(Problem::numbered(self.code, self.text)) }

@@ -2,11 +2,13 @@
 //! name: each candidate puts `NAME/LEASE` with its lease, and the key that was created first wins.
 
 use std::future::ready;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use raft_node::etcd::Request;
+use raft_node::client::Number;
 use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
+use raft_node::etcd::{Answer, Request};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -19,6 +21,7 @@ use super::messages::{
     RequestOp, ResponseHeader, SortOrder, SortTarget, TxnRequest, UnlockRequest,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use super::upstream::Upstream;
 
 /// The lease of a candidate that names none, as in etcd.
 const DEFAULT_LEASE_SECONDS: i64 = 60;
@@ -42,6 +45,23 @@ struct Outcome {
     found: Vec<Option<KeyValue>>,
 }
 
+impl From<Answer> for Outcome {
+    fn from(Answer { header, txn, .. }: Answer) -> Outcome {
+        let txn = txn.unwrap_or_default();
+        let found = txn.responses.into_iter().map(|it| it.response_range?.kvs.pop()).collect();
+        Outcome { header, succeeded: txn.succeeded, found }
+    }
+}
+
+/// The put of a candidate's key.
+struct Attempt {
+    candidate: LeaderKey,
+    value: Bytes,
+    upstream: Arc<Upstream>,
+    /// Its number in the session, once it may have been sent.
+    number: Option<Number>,
+}
+
 /// A candidate whose key a call has put.
 struct Enqueued {
     candidate: LeaderKey,
@@ -49,6 +69,16 @@ struct Enqueued {
     /// The revision of that put. It is the candidate's own if the put has created the key.
     put_at: i64,
     is_first: bool,
+}
+
+impl Enqueued {
+    fn new(mut candidate: LeaderKey, answer: Answer) -> Enqueued {
+        let Outcome { header, mut found, .. } = answer.into();
+        let [first, own] = [(); 2].map(|()| found.pop().flatten().unwrap_or_default());
+        candidate.rev = own.create_revision;
+        let is_first = first.create_revision == candidate.rev;
+        Enqueued { candidate, header, put_at: own.mod_revision, is_first }
+    }
 }
 
 impl Call {
@@ -114,11 +144,24 @@ impl Call {
         let place = self.api.candidates.take();
         tokio::spawn(async move {
             let _place = place;
-            let Enqueued { candidate, header, put_at, is_first } = match call.enqueue(request).await
-            {
-                Ok(enqueued) => enqueued,
+            let mut attempt = match call.prepare(request).await {
+                Ok(attempt) => attempt,
                 Err(problem) => return drop(client.send(Err(problem))),
             };
+            let Enqueued { candidate, header, put_at, is_first } =
+                match call.enqueue(&mut attempt).await {
+                    Ok(enqueued) => enqueued,
+                    Err(problem) => {
+                        let is_doubtful = problem == TIMED_OUT;
+                        drop(client.send(Err(problem)));
+                        if is_doubtful {
+                            call.take_back(attempt).await;
+                        }
+                        return;
+                    }
+                };
+            // Its number would hold up the user's later changes.
+            drop(attempt);
             let won = tokio::select! {
                 biased;
                 () = ready(()), if is_first => Ok(header),
@@ -135,8 +178,7 @@ impl Call {
         answer.await.unwrap_or(Err(TIMED_OUT))
     }
 
-    /// Puts a candidate's key. One that exists keeps its place.
-    async fn enqueue(&self, request: CampaignRequest) -> Result<Enqueued, Problem> {
+    async fn prepare(&self, request: CampaignRequest) -> Result<Attempt, Problem> {
         let CampaignRequest { name, mut lease, value } = request;
         if lease == 0 {
             lease =
@@ -144,15 +186,32 @@ impl Call {
         }
         let sign = if lease < 0 { "-" } else { "" };
         let key = [&name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
-        let mut candidate = LeaderKey { name, key, rev: 0, lease };
-        let first = get(by_creation(&candidate.name, SortOrder::Ascend));
-        let success = vec![put(&candidate, value), get(only(&candidate.key)), first];
-        let Outcome { header, mut found, .. } =
-            self.transact(TxnRequest { success, ..TxnRequest::default() }).await?;
-        let [first, own] = [(); 2].map(|()| found.pop().flatten().unwrap_or_default());
-        candidate.rev = own.create_revision;
-        let is_first = first.create_revision == candidate.rev;
-        Ok(Enqueued { candidate, header, put_at: own.mod_revision, is_first })
+        let candidate = LeaderKey { name, key, rev: 0, lease };
+        Ok(Attempt { candidate, value, upstream: self.upstream().await?, number: None })
+    }
+
+    /// Puts a candidate's key. One that exists keeps its place.
+    async fn enqueue(&self, attempt: &mut Attempt) -> Result<Enqueued, Problem> {
+        let Attempt { candidate, value, upstream, number } = attempt;
+        // The cluster always remembers an answer without the values.
+        let reads = [only(&candidate.key), by_creation(&candidate.name, SortOrder::Ascend)];
+        let [own, first] = reads.map(|it| get(RangeRequest { keys_only: true, ..it }));
+        let success = vec![put(candidate, std::mem::take(value)), own, first];
+        let txn = Some(TxnRequest { success, ..TxnRequest::default() });
+        let request = Request { txn, ..Request::default() };
+        Ok(Enqueued::new(candidate.clone(), self.execute_at(upstream, &request, number).await?))
+    }
+
+    /// Deletes the key of a put that has timed out, if that has taken effect. Only the put's answer tells
+    /// it from one with which the client has meanwhile got the lock at another gate.
+    async fn take_back(&self, Attempt { candidate, upstream, number, .. }: Attempt) {
+        let Some(number) = number else { return };
+        let answer = persistently(|| self.settle(&upstream, &number)).await;
+        drop(number);
+        if let Some(answer) = answer.filter(|it| it.txn.is_some()) {
+            let Enqueued { candidate, put_at, .. } = Enqueued::new(candidate, answer);
+            self.withdraw(&candidate, put_at).await;
+        }
     }
 
     /// Waits until no earlier candidate is left. Each watches only the one before it.
@@ -207,12 +266,7 @@ impl Call {
             success: vec![deletion],
             failure: Vec::new(),
         };
-        for _ in 0..MAX_WITHDRAWALS {
-            match self.transact(txn.clone()).await {
-                Err(problem) if is_transient(&problem) => sleep(RETRY_PAUSE).await,
-                _ => return,
-            }
-        }
+        persistently(|| self.transact(txn.clone())).await;
     }
 
     /// The candidate that leads, if there is one.
@@ -263,10 +317,7 @@ impl Call {
     }
 
     async fn transact(&self, txn: TxnRequest) -> Result<Outcome, Problem> {
-        let answer = self.execute(Request { txn: Some(txn), ..Request::default() }).await?;
-        let txn = answer.txn.unwrap_or_default();
-        let found = txn.responses.into_iter().map(|it| it.response_range?.kvs.pop()).collect();
-        Ok(Outcome { header: answer.header, succeeded: txn.succeeded, found })
+        Ok(self.execute(Request { txn: Some(txn), ..Request::default() }).await?.into())
     }
 
     async fn next_change(
@@ -302,6 +353,20 @@ impl Call {
         let responses = self.clone().watch(stream::iter([Ok(request)]).boxed());
         responses.try_take_while(goes_on).map_ok(events).try_flatten().boxed()
     }
+}
+
+/// Repeats a step of a withdrawal while the cluster is unavailable. `None` if it doesn't succeed.
+async fn persistently<T, F>(attempt: impl Fn() -> F) -> Option<T>
+where
+    F: Future<Output = Result<T, Problem>>,
+{
+    for _ in 0..MAX_WITHDRAWALS {
+        match attempt().await {
+            Err(problem) if is_transient(&problem) => sleep(RETRY_PAUSE).await,
+            ended => return ended.ok(),
+        }
+    }
+    None
 }
 
 fn problem(text: &'static str) -> Problem {

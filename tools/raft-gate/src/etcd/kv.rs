@@ -1,6 +1,7 @@
 //! The service KV, whose calls the nodes execute.
 
-use raft_node::client::Ask;
+use bytes::Bytes;
+use raft_node::client::{Ask, Failure, Number};
 use raft_node::etcd::problem::{Problem, TIMED_OUT};
 use raft_node::etcd::{self, Answer, Request};
 use raft_node::kv::{Command, MAX_KEY_BYTES, Operation, SessionPart};
@@ -10,7 +11,7 @@ use super::api::Call;
 use super::failure::unreadable;
 use super::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Headed, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+    RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::upstream::Upstream;
 
@@ -18,29 +19,58 @@ impl Call {
     /// Has a node execute a request, as a read if it is one, and else exactly once. The header of the
     /// answer is complete.
     pub(super) async fn execute(&self, request: Request) -> Result<Answer, Problem> {
-        self.execute_at(&*self.upstream().await?, &request).await
+        self.execute_at(&*self.upstream().await?, &request, &mut None).await
     }
 
-    async fn execute_at(&self, upstream: &Upstream, request: &Request) -> Result<Answer, Problem> {
+    /// The same at this upstream. A change leaves its `number`, for [`Call::settle`].
+    pub(super) async fn execute_at(
+        &self,
+        upstream: &Upstream,
+        request: &Request,
+        number: &mut Option<Number>,
+    ) -> Result<Answer, Problem> {
+        if request.is_read() {
+            let answer = Answer::read(self.read(upstream, request).await?);
+            return self.completed(answer.ok_or_else(unreadable)?).await;
+        }
+        let ask = |session: Option<SessionPart<'_>>| Ask::etcd_write(session, request);
+        self.answer_of_change(upstream.write(&ask, number).await).await
+    }
+
+    /// Ends the doubt about a change that has timed out, by an empty one with the same number. The answer
+    /// is that of the first change if that has taken effect. Otherwise it is empty, and the first never will.
+    pub(super) async fn settle(
+        &self,
+        upstream: &Upstream,
+        number: &Number,
+    ) -> Result<Answer, Problem> {
+        let empty = Ask::etcd_write(Some(number.part()), &Request::default());
+        let empty = empty.map_err(|failure| self.problem(failure))?;
+        self.answer_of_change(upstream.client.ask(empty).await).await
+    }
+
+    /// The encoded answer to a request that changes nothing.
+    async fn read(&self, upstream: &Upstream, request: &Request) -> Result<Bytes, Problem> {
         let lists = request.lists_leases || request.lease.as_ref().is_some_and(|it| it.keys);
         let is_long = lists || request.txn.as_ref().is_some_and(has_ranges);
-        let is_read = request.is_read();
-        let client = if is_read && is_long { &upstream.bulk } else { &upstream.client };
+        let client = if is_long { &upstream.bulk } else { &upstream.client };
         let read = async || client.ask(Ask::etcd_read(request, Consistency::Linearizable)?).await;
-        let reply = match is_read {
-            true => read().await,
-            false => {
-                upstream
-                    .write(&|session: Option<SessionPart<'_>>| Ask::etcd_write(session, request))
-                    .await
-            }
+        match read().await.map_err(|failure| self.problem(failure))? {
+            ReplyBody::Answer { answer, .. } => Ok(answer),
+            _ => Err(unreadable()),
+        }
+    }
+
+    async fn answer_of_change(&self, reply: Result<ReplyBody, Failure>) -> Result<Answer, Problem> {
+        let ReplyBody::Done { answer, .. } = reply.map_err(|failure| self.problem(failure))? else {
+            return Err(unreadable());
         };
-        let answer = match reply.map_err(|failure| self.problem(failure))? {
-            ReplyBody::Answer { answer, .. } => Answer::read(answer).ok_or_else(unreadable)?,
-            // The change was made, which another error would deny.
-            ReplyBody::Done { answer, .. } => Answer::read(answer).ok_or(TIMED_OUT)?,
-            _ => return Err(unreadable()),
-        };
+        // The change was made, which another error would deny.
+        self.completed(Answer::read(answer).ok_or(TIMED_OUT)?).await
+    }
+
+    /// The answer with a complete header, unless it tells a problem.
+    async fn completed(&self, answer: Answer) -> Result<Answer, Problem> {
         let mut answer = answer.checked()?;
         let ResponseHeader { revision, raft_term, .. } = answer.header.ok_or_else(unreadable)?;
         answer.header = self.header_of_answer(revision, raft_term).await;
@@ -60,10 +90,12 @@ impl Call {
         Ok(self.txn(TxnRequest::default()).await?.header)
     }
 
-    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Problem> {
+    /// The header of the response, and its other fields as the node has encoded them.
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<(Headed, Bytes), Problem> {
         let range = RequestOp { request_range: Some(request), ..RequestOp::default() };
-        let mut answer = self.execute(Request::of(range)).await?;
-        Ok(RangeResponse { header: answer.header.take(), ..lone(answer, |it| it.response_range)? })
+        let answer = self.read(&*self.upstream().await?, &Request::of(range)).await?;
+        let (answer, rest) = Answer::read_range(answer).ok_or_else(unreadable)?;
+        Ok((Headed { header: self.completed(answer).await?.header }, rest))
     }
 
     pub(super) async fn put(&self, request: PutRequest) -> Result<PutResponse, Problem> {
@@ -84,7 +116,7 @@ impl Call {
         let ask = |session: Option<SessionPart<'_>>| {
             Ask::command(&Command::Change { session, operation })
         };
-        let reply = self.upstream().await?.write(&ask).await;
+        let reply = self.upstream().await?.write(&ask, &mut None).await;
         let ReplyBody::Done { at, .. } = reply.map_err(|failure| self.problem(failure))? else {
             return Err(unreadable());
         };
@@ -104,7 +136,8 @@ impl Call {
         loop {
             // After a deletion, another error would say that nothing was done.
             let failed = |problem| if all.deleted > 0 { TIMED_OUT } else { problem };
-            let mut answer = self.execute_at(&upstream, &request).await.map_err(failed)?;
+            let mut answer =
+                self.execute_at(&upstream, &request, &mut None).await.map_err(failed)?;
             all.header = answer.header.take();
             let is_partial = answer.is_partial;
             let part = lone(answer, |it| it.response_delete_range)?;

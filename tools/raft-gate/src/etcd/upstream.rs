@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lru::LruCache;
-use raft_node::client::{Access, Ask, AsyncClient, Failure, Options, Reason, Refused};
+use raft_node::client::{Access, Ask, AsyncClient, Failure, Number, Options, Reason, Refused};
 use raft_node::etcd::problem::{BUSY, Problem};
 use raft_node::kv::{GATE_SESSION_PREFIX, SessionPart};
 use raft_node::wire::ReplyBody;
@@ -141,25 +141,34 @@ impl Upstream {
         Arc::new(Upstream { name, access, client, bulk, session })
     }
 
-    /// Makes a change that takes effect once, even if its answer is lost and it is sent again.
-    pub(super) async fn write(&self, ask: &impl Numbered) -> Result<ReplyBody, Failure> {
-        let result = self.write_once(ask).await;
+    /// Makes a change that takes effect once, even if its answer is lost and it is sent again. The
+    /// cluster keeps that answer until the caller drops the change's `number`.
+    pub(super) async fn write(
+        &self,
+        ask: &impl Numbered,
+        number: &mut Option<Number>,
+    ) -> Result<ReplyBody, Failure> {
+        let result = self.write_once(ask, number).await;
         // The cluster has evicted the session, or was restored from an earlier backup. If that was the
         // answer to the first attempt, nothing was done.
         let is_refused = |it: &Failure| it.is_by_end_of_session() && it.tried().is_empty();
         match result.as_ref().is_err_and(is_refused) {
-            true => Box::pin(self.write_once(ask)).await,
+            true => Box::pin(self.write_once(ask, number)).await,
             false => result,
         }
     }
 
-    async fn write_once(&self, ask: &impl Numbered) -> Result<ReplyBody, Failure> {
+    async fn write_once(
+        &self,
+        ask: &impl Numbered,
+        number: &mut Option<Number>,
+    ) -> Result<ReplyBody, Failure> {
         let session = &self.session;
         if !session.is_fresh() {
             Box::pin(self.open_session()).await?;
         }
         let opening = session.openings();
-        let result = self.client.write(ask).await;
+        let result = self.client.write_keeping(ask, number).await;
         match &result {
             Err(failure) if failure.is_by_end_of_session() => session.has_ended(opening).await,
             Err(_) => {}

@@ -107,6 +107,40 @@ async fn a_connection_outlives_refusals() {
     assert!(answer.kvs[0].value == vec![7; 1_000_000]);
 }
 
+/// The gate passes the keys on as the node has encoded them, with a header of its own.
+#[tokio::test]
+async fn a_range_of_any_length_is_one_message_with_one_header() {
+    let mut gate = Gate::start_for_etcd(&cluster().0).serving();
+    let mut client = Client::connect(&mut gate).await;
+    let keys = ["a", "b", "c", "d", "e", "f", "g"];
+    for (key, length) in keys.into_iter().zip([1].into_iter().chain([1_000_000; 6])) {
+        assert_eq!(client.call(PUT, put(key, length)).await.1, "0");
+    }
+    for (key, limit, count, shown) in
+        [("x", 0, 0, 0), ("a", 1, 7, 1), ("a", 6, 7, 6), ("a", 0, 7, 7)]
+    {
+        let range =
+            RangeRequest { key: key.into(), range_end: "z".into(), limit, ..Default::default() };
+        let (messages, status) = client.call(RANGE, framed(&range)).await;
+        assert_eq!((messages.len(), &*status), (1, "0"));
+        let answer = RangeResponse::decode(messages[0].clone()).unwrap();
+        assert!(answer.encode_to_vec() == messages[0], "no field is there twice");
+        assert_eq!((answer.count, answer.more), (count, limit > 0));
+        assert_eq!(
+            answer.kvs.iter().map(|it| &it.key).collect::<Vec<_>>(),
+            keys[..shown].iter().collect::<Vec<_>>()
+        );
+        let header = answer.header.unwrap();
+        assert!(
+            header.cluster_id != 0 && header.raft_term > 0 && header.revision > 7,
+            "{header:?}"
+        );
+    }
+    let future = RangeRequest { key: "a".into(), revision: i64::MAX, ..Default::default() };
+    let (_, status) = client.call(RANGE, framed(&future)).await;
+    assert_eq!(status, "11 etcdserver: mvcc: required revision is a future revision");
+}
+
 /// A Go client renews all its leases at once, each in a frame of its own.
 #[tokio::test]
 async fn a_burst_of_tiny_frames_is_answered() {

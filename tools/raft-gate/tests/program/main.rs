@@ -11,6 +11,8 @@ mod http;
 #[cfg(test)]
 mod load;
 #[cfg(test)]
+mod locks;
+#[cfg(test)]
 mod running;
 #[cfg(test)]
 mod sessions;

@@ -15,9 +15,11 @@ use prost::Message;
 use raft_node::etcd::problem::{Code, Problem, TIMED_OUT};
 
 use super::connection::Peer;
-use super::{Protocol, grpc, json};
+use super::{Protocol, SHORT_MESSAGE_BYTES, grpc, json};
 use crate::etcd::api::{Messages, User};
+use crate::etcd::failure::unreadable;
 use crate::etcd::fields::Json;
+use crate::etcd::messages::{Headed, RangeResponse};
 use crate::etcd::places::Place;
 
 /// How a call that waits ends when the gate stops. Clients then try another gate.
@@ -39,15 +41,15 @@ pub(super) struct Answers {
 }
 
 /// Bytes that hyper drops when it has sent them.
-struct Unsent {
-    bytes: Vec<u8>,
+struct Unsent<B> {
+    bytes: B,
     _memory: Place,
     _deadline: Option<Place>,
 }
 
-impl AsRef<[u8]> for Unsent {
+impl<B: AsRef<[u8]>> AsRef<[u8]> for Unsent<B> {
     fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        self.bytes.as_ref()
     }
 }
 
@@ -57,9 +59,36 @@ impl Answers {
         if self.protocol == Protocol::Json {
             return self.page(json::CONTENT_TYPE, answer.map(|it| json::encode(&it)));
         }
-        match answer.and_then(|it| self.unsent(grpc::encode(&it), Peer::deadline)) {
-            Ok(bytes) => {
-                let frames = [Frame::data(bytes), Frame::trailers(grpc::status(None))];
+        let message = answer.and_then(|it| self.unsent(grpc::encode(&it), Peer::deadline));
+        self.message(message.map(|bytes| [bytes]))
+    }
+
+    /// The same for a range, whose fields after the header are encoded. gRPC passes them on as they are.
+    pub(super) fn range(self, answer: Result<(Headed, Bytes), Problem>) -> Response {
+        let (headed, rest) = match answer {
+            Ok(answer) => answer,
+            Err(problem) => return self.error(&problem),
+        };
+        if self.protocol == Protocol::Json {
+            let rest = RangeResponse::decode(rest).map_err(|_| unreadable());
+            return self.only(rest.map(|rest| RangeResponse { header: headed.header, ..rest }));
+        }
+        let start = grpc::encode_start(&headed, rest.len());
+        // A short answer would keep the buffer that it shares with others.
+        if rest.len() <= SHORT_MESSAGE_BYTES {
+            let message = self.unsent([&start[..], &rest].concat(), Peer::deadline);
+            return self.message(message.map(|bytes| [bytes]));
+        }
+        let rest = self.unsent(rest, Peer::deadline);
+        self.message(rest.map(|rest| [start.into(), rest]))
+    }
+
+    /// An answer of gRPC with one message, which has these pieces.
+    fn message<const N: usize>(self, pieces: Result<[Bytes; N], Problem>) -> Response {
+        match pieces {
+            Ok(pieces) => {
+                let end = std::iter::once_with(|| Frame::trailers(grpc::status(None)));
+                let frames = pieces.into_iter().map(Frame::data).chain(end);
                 streamed(grpc::CONTENT_TYPE, stream::iter(frames))
             }
             Err(problem) => self.error(&problem),
@@ -130,9 +159,13 @@ impl Answers {
     }
 
     /// Counts the bytes as memory, and gives the client a deadline to read them.
-    fn unsent(&self, bytes: Vec<u8>, deadline: Deadline) -> Result<Bytes, Problem> {
+    fn unsent(
+        &self,
+        bytes: impl AsRef<[u8]> + Send + 'static,
+        deadline: Deadline,
+    ) -> Result<Bytes, Problem> {
         // Unlike `BUSY`, this error says that the call may have taken effect.
-        let memory = self.peer.shared.reserve(bytes.len()).ok_or(TIMED_OUT)?;
+        let memory = self.peer.shared.reserve(bytes.as_ref().len()).ok_or(TIMED_OUT)?;
         Ok(Bytes::from_owner(Unsent { bytes, _memory: memory, _deadline: deadline(&self.peer) }))
     }
 

@@ -3,7 +3,7 @@
 use std::any::TypeId;
 use std::fmt::Write;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use prost::Message;
@@ -34,20 +34,25 @@ pub(super) fn first_length(bytes: &[u8]) -> Result<Option<usize>, Problem> {
 
 /// Reads a message of [`first_length`].
 pub(super) fn decode<Q: Message + Default + 'static>(mut bytes: Bytes) -> Result<Q, Problem> {
-    let message = bytes.split_off(PREFIX_BYTES);
+    bytes.advance(PREFIX_BYTES);
     // An empty operation takes two bytes on the wire, and hundreds in memory.
-    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !is_bounded(&message) {
+    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !is_bounded(&bytes) {
         return Err(TOO_MANY_OPS);
     }
-    Q::decode(message).map_err(malformed)
+    Q::decode(bytes).map_err(malformed)
 }
 
 pub(super) fn encode(message: &impl Message) -> Vec<u8> {
+    encode_start(message, 0)
+}
+
+/// The beginning of a message, whose further fields have `rest_bytes`.
+pub(super) fn encode_start(message: &impl Message, rest_bytes: usize) -> Vec<u8> {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.push(0);
     // The memory for answers refuses a longer one.
-    bytes.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    bytes.extend(u32::try_from(length + rest_bytes).unwrap_or(u32::MAX).to_be_bytes());
     message.encode_raw(&mut bytes);
     bytes
 }

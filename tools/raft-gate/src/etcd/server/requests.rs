@@ -84,7 +84,11 @@ impl Requests {
         let mut deadline = None;
         loop {
             if let Some(length) = self.first_length()? {
-                let bytes = self.buffer.split_to(length).freeze();
+                // A split allocates, and most messages arrive alone.
+                let bytes = match length == self.buffer.len() {
+                    true => std::mem::take(&mut self.buffer).freeze(),
+                    false => self.buffer.split_to(length).freeze(),
+                };
                 return match self.protocol {
                     Protocol::Grpc => grpc::decode(bytes).map(Some),
                     Protocol::Json => json::decode(&bytes),

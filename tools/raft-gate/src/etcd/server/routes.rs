@@ -61,7 +61,7 @@ macro_rules! unary {
 fn method(name: &str) -> Option<Handler> {
     Some(match name {
         "/etcdserverpb.KV/Put" | "kv/put" => unary!(put),
-        "/etcdserverpb.KV/Range" | "kv/range" => unary!(range),
+        "/etcdserverpb.KV/Range" | "kv/range" => |it| range(it).boxed(),
         "/etcdserverpb.KV/Txn" | "kv/txn" => unary!(txn),
         "/etcdserverpb.KV/DeleteRange" | "kv/deleterange" => unary!(delete_range),
         "/etcdserverpb.KV/Compact" | "kv/compaction" => unary!(compact),
@@ -242,6 +242,13 @@ async fn answer_all<A: Message + Json + 'static>(answers: Answers, all: Messages
     match all.next().await {
         Some(Err(problem)) => answers.error(&problem),
         first => answers.all(stream::iter(first).chain(all).boxed()),
+    }
+}
+
+async fn range(Exchange { call, mut requests, answers }: Exchange) -> Response {
+    match requests.only().await {
+        Ok(request) => answers.range(call.range(request).await),
+        Err(problem) => refuse(requests, answers, problem).await,
     }
 }
 
