@@ -12,7 +12,9 @@ CLIENTS = 16
 VALUE_BYTES = 1024
 # That of kubectl.
 PAGE_OBJECTS = 500
-LISTS = 5
+# Garbage collections in kube-apiserver and here make one list take up to three times as long as
+# another.
+LISTS = 25
 
 
 def run(store: Store, *options: str, objects: int) -> str:
