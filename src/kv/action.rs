@@ -82,6 +82,17 @@ impl<'a> Action<'a> {
         }
     }
 
+    /// The key that it names, unless it has a range or other actions.
+    pub(super) const fn only_key(&self) -> Option<&'a [u8]> {
+        match self {
+            Action::Change(operation) | Action::Attempt(operation) => Some(operation.key()),
+            Action::Get { key }
+            | Action::Replace { key, .. }
+            | Action::PutWithSession { key, .. } => Some(key),
+            Action::DeleteRange { .. } | Action::Nested(_) => None,
+        }
+    }
+
     /// The new value of a key, if the action contains it.
     pub(super) const fn value(&self) -> Option<&'a [u8]> {
         match self {

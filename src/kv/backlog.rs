@@ -109,14 +109,11 @@ impl<'a> Named<'a> {
         }
         for action in transaction.actions(true).chain(transaction.actions(false)) {
             match action {
-                Action::Get { key }
-                | Action::Replace { key, .. }
-                | Action::PutWithSession { key, .. } => self.keys.push(key),
-                Action::Change(it) | Action::Attempt(it) => self.keys.push(it.key()),
                 Action::DeleteRange { from, to, .. } => {
                     self.ranges.push(KeyRange::between(from, to))
                 }
                 Action::Nested(nested) => self.add(&nested),
+                single => self.keys.extend(single.only_key()),
             }
         }
     }

@@ -4,7 +4,7 @@
 use arrayvec::ArrayVec;
 
 use super::machine::Decoded;
-use super::{Action, Command, Store, UserCommand};
+use super::{Command, Store, UserCommand};
 use crate::machine::StateMachine;
 use crate::model::{EntryKind, EntryRef};
 
@@ -27,7 +27,7 @@ impl Store {
             match command_of(entry) {
                 Some(Decoded::Plain(Command::Change { operation, .. }, _)) => add(operation.key()),
                 Some(Decoded::Plain(Command::Transact { transaction, .. }, _)) => {
-                    transaction.actions(true).filter_map(key_of).all(add)
+                    transaction.actions(true).filter_map(|it| it.only_key()).all(add)
                 }
                 Some(Decoded::Executed(executed)) => executed.effects().all(|(key, _)| add(key)),
                 _ => true,
@@ -48,14 +48,4 @@ fn command_of(entry: EntryRef<'_>) -> Option<Decoded<'_>> {
         _ => return None,
     };
     Store::decode(command).ok()
-}
-
-const fn key_of(action: Action<'_>) -> Option<&[u8]> {
-    match action {
-        Action::Change(operation) | Action::Attempt(operation) => Some(operation.key()),
-        Action::Get { key } | Action::Replace { key, .. } | Action::PutWithSession { key, .. } => {
-            Some(key)
-        }
-        Action::DeleteRange { .. } | Action::Nested(_) => None,
-    }
 }

@@ -24,8 +24,9 @@ const FORGIVEN: u32 = 2400;
 /// How often a leader checks in each election timeout.
 const CHECKS: u32 = 4;
 
-/// With more committed entries to apply, a new leader would keep its clients waiting.
-const MAX_UNAPPLIED: u64 = 50_000;
+/// With more committed entries to apply, a new leader would keep its clients waiting. An election
+/// allows twice as many, so a node that is ready here still takes over a moment later.
+const READY_UNAPPLIED: u64 = 50_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Preference {
@@ -71,7 +72,7 @@ impl Driver {
             && !self.disk.has_damage
             && !self.memory.reported_full
             && !self.clients.is_full
-            && self.raft.commit() <= self.state().applied().index + MAX_UNAPPLIED
+            && self.raft.commit() <= self.state().applied().index + READY_UNAPPLIED
     }
 
     pub(super) fn note_priority(&mut self, node: NodeId, priority: u16) {
