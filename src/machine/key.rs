@@ -75,6 +75,25 @@ impl Seek<Key> for Sought<'_> {
     }
 }
 
+/// Compares as `cmp` does. Most keys are short or differ early, so the call of `memcmp` would cost more.
+#[inline(always)]
+pub(crate) fn order(one: &[u8], other: &[u8]) -> Ordering {
+    let common = one.len().min(other.len());
+    if !(8..=64).contains(&common) {
+        return one.cmp(other);
+    }
+    let word = |key: &[u8], at: usize| {
+        u64::from_be_bytes(*key[at..].first_chunk().expect("both have these bytes"))
+    };
+    let mut at = 0;
+    while at + 8 < common && word(one, at) == word(other, at) {
+        at += 8;
+    }
+    // The last word may overlap the one before it.
+    let at = at.min(common - 8);
+    word(one, at).cmp(&word(other, at)).then(one.len().cmp(&other.len()))
+}
+
 /// Two numbers that are ordered as the bytes are. They share two bytes, which changes nothing: the
 /// second one only counts if the first ones are equal.
 fn numbers(bytes: &[u8; INLINE_BYTES]) -> (u128, u64) {
@@ -121,7 +140,7 @@ mod tests {
     #[test]
     fn a_sought_key_is_ordered_as_its_bytes_are() {
         let mut keys = Vec::new();
-        for length in [0, 1, 2, 15, 16, 17, 21, 22, 23, 24, 40] {
+        for length in [0, 1, 2, 7, 8, 9, 15, 16, 17, 21, 22, 23, 24, 40, 64, 65] {
             for (byte, last) in [(0, 0), (0, 1), (7, 0), (7, 9), (255, 255), (255, 0)] {
                 let mut key = vec![byte; length];
                 key.pop();
@@ -133,6 +152,7 @@ mod tests {
             for other in &keys {
                 let order = Sought::new(other).order(&Key::new(one));
                 assert_eq!(order, one.cmp(other), "{one:?} and {other:?}");
+                assert_eq!(super::order(one, other), order, "{one:?} and {other:?}");
             }
         }
     }

@@ -5,14 +5,17 @@
 //! the value. This layout is only in memory.
 
 use std::cmp::Ordering;
+use std::hint::black_box;
 use std::ops::Range;
 
 use arrayvec::ArrayVec;
-use triomphe::ThinArc;
+use triomphe::{Arc, ThinArc};
 
 use super::field_hash;
+use crate::kv::records::touch;
+use crate::machine::key::order;
 
-/// The most bytes and items of a leaf. A single item may be longer. Each change copies the leaf.
+/// The most bytes and items of a leaf. A single item may be longer. A change of length copies the leaf.
 pub(super) const MAX_BYTES: usize = 1000;
 const MAX_ITEMS: usize = 100;
 
@@ -73,6 +76,8 @@ impl<'a> Leaf<'a> {
 
     /// The position of a field, or the one where it would be inserted.
     pub(super) fn find(self, field: &[u8]) -> Result<usize, usize> {
+        // As in a branch, all that the search may need is fetched together.
+        black_box(touch(&self.0[..self.0.len().min(MAX_BYTES)]));
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
@@ -99,14 +104,15 @@ impl<'a> Leaf<'a> {
             .wrapping_sub(sum(positions.end..self.len()))
     }
 
-    /// The leaves that replace this one when a field is set. `whole` is this leaf, if it isn't empty.
+    /// The leaves that replace this one when a field is set at its `place`. `whole` is this leaf, if it isn't empty.
     pub(super) fn with(
         self,
         whole: Option<&Packed>,
+        place: Result<usize, usize>,
         field: &'a [u8],
         value: &'a [u8],
     ) -> ArrayVec<Packed, 3> {
-        let (at, after) = self.find(field).map_or_else(|at| (at, at), |at| (at, at + 1));
+        let (at, after) = place.map_or_else(|at| (at, at), |at| (at, at + 1));
         let parts = [
             Part::Items(self, 0..at),
             Part::New(field, value),
@@ -167,12 +173,22 @@ impl Part<'_> {
     }
 }
 
-/// Most fields differ in their first eight bytes, which one instruction compares.
-fn order(one: &[u8], other: &[u8]) -> Ordering {
-    match (one.first_chunk(), other.first_chunk()) {
-        (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b)),
-        _ => one.cmp(other),
+/// Replaces the value at a position in place, if it keeps its length and no clone shares the leaf.
+pub(super) fn overwrite(packed: &mut Packed, at: usize, value: &[u8]) -> bool {
+    let leaf = Leaf(&packed.slice);
+    let (field, old) = leaf.item(at);
+    if old.len() != value.len() || Packed::strong_count(packed) > 1 {
+        return false;
     }
+    let sum =
+        leaf.sum().wrapping_sub(field_hash(field, old)).wrapping_add(field_hash(field, value));
+    let end = leaf.0.len() - leaf.items().len() + leaf.start(at + 1);
+    packed.with_arc_mut(|packed| {
+        let bytes = Arc::get_mut(packed).expect("nobody else can clone it").slice_mut();
+        bytes[..8].copy_from_slice(&sum.to_le_bytes());
+        bytes[end - value.len()..end].copy_from_slice(value);
+    });
+    true
 }
 
 fn size(parts: &[Part<'_>]) -> (usize, usize) {

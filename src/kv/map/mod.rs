@@ -129,6 +129,14 @@ impl<'a> Map<'a> {
         self.find(field).map_or_else(|rank| rank, |rank| rank + 1)
     }
 
+    /// The ranks of the fields from `first` to `last`, both included.
+    pub(super) fn ranks(self, first: &[u8], last: &[u8]) -> Range<usize> {
+        match self.find(first) {
+            Ok(rank) if first == last => rank..rank + 1,
+            Ok(rank) | Err(rank) => rank..self.rank_after(last),
+        }
+    }
+
     /// The ranks of the fields that begin with these bytes.
     #[must_use]
     pub fn with_prefix(self, prefix: &[u8]) -> Range<usize> {

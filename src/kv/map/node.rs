@@ -1,12 +1,12 @@
 //! The tree of a map's leaves. Each branch knows the number, bytes and hashes of the fields below it, so
 //! ranks, and the removal of any range, take logarithmic time. Clones share what hasn't changed.
 
+use std::hint::black_box;
 use std::ops::Range;
 
-use arrayvec::ArrayVec;
 use triomphe::Arc;
 
-use super::leaf::{Leaf, MAX_BYTES, Packed};
+use super::leaf::{Leaf, MAX_BYTES, Packed, overwrite};
 use crate::machine::key::{Key, Sought};
 use crate::machine::tree::Seek;
 
@@ -85,13 +85,7 @@ impl<'a> NodeRef<'a> {
 
     /// The leaf with the field of this rank, which exists.
     pub(super) fn leaf_at(self, rank: usize) -> (Leaf<'a>, usize) {
-        self.descend(|branch, mut end| {
-            let has_it = |child: &Child| {
-                end += child.summary.len;
-                rank < end
-            };
-            branch.children.iter().position(has_it).expect("the rank is below the length")
-        })
+        self.descend(|branch, first| branch.child_at(rank - first).0)
     }
 }
 
@@ -105,7 +99,7 @@ impl Node {
 
     /// A root with one field.
     pub(crate) fn new(field: &[u8], value: &[u8]) -> Node {
-        Node::Leaf(Leaf::EMPTY.with(None, field, value).remove(0))
+        Node::Leaf(Leaf::EMPTY.with(None, Err(0), field, value).remove(0))
     }
 
     /// Sets a field below this root.
@@ -138,11 +132,15 @@ impl Node {
     }
 
     /// Returns the node's new right neighbours, if it had no room.
-    fn set_below(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> ArrayVec<Child, 2> {
+    fn set_below(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
         let branch = match self {
-            Node::Branch(branch) => Arc::make_mut(branch),
+            Node::Branch(branch) => make_mut(branch),
             Node::Leaf(packed) => {
-                let mut leaves = Leaf(&packed.slice).with(Some(packed), field, value);
+                let place = Leaf(&packed.slice).find(field);
+                if place.is_ok_and(|at| overwrite(packed, at, value)) {
+                    return Vec::new();
+                }
+                let mut leaves = Leaf(&packed.slice).with(Some(packed), place, field, value);
                 let neighbour = |pair: &[Packed]| {
                     Child::new(separator(&pair[0], &pair[1]), Node::Leaf(pair[1].clone()))
                 };
@@ -172,9 +170,19 @@ impl Node {
     /// Removes some of the node's fields, but not all.
     fn remove_below(&mut self, ranks: Range<usize>) {
         let branch = match self {
-            Node::Branch(branch) => Arc::make_mut(branch),
+            Node::Branch(branch) => make_mut(branch),
             Node::Leaf(packed) => return *packed = Leaf(&packed.slice).without(ranks),
         };
+        let (at, first) = branch.child_at(ranks.start);
+        let (within, len) =
+            (ranks.start - first..ranks.end - first, branch.children[at].summary.len);
+        if within.end <= len && within.len() < len {
+            branch.change(at, |node| node.remove_below(within));
+            if branch.merge_around(at..at + 1) {
+                branch.sum_up();
+            }
+            return;
+        }
         let (mut first, mut before) = (0, 0);
         branch.children.retain_mut(|child| {
             let len = child.summary.len;
@@ -194,7 +202,18 @@ impl Node {
 
 impl Branch {
     fn child_of(&self, field: &Sought<'_>) -> usize {
+        // Each step of the search would wait for memory. These reads wait at the same time.
+        black_box(self.children.iter().map(|child| child.summary.len).fold(0, usize::wrapping_add));
         self.children[1..].partition_point(|child| field.order(&child.low).is_le())
+    }
+
+    /// The child with the field of this rank, which exists, and the rank of the child's first field.
+    fn child_at(&self, rank: usize) -> (usize, usize) {
+        let (mut at, mut first) = (0, 0);
+        while first + self.children[at].summary.len <= rank {
+            (at, first) = (at + 1, first + self.children[at].summary.len);
+        }
+        (at, first)
     }
 
     /// Changes a child, and updates the summary without reading the others.
@@ -217,14 +236,16 @@ impl Branch {
         });
     }
 
-    /// Merges these children with their neighbours where two fit into one.
-    fn merge_around(&mut self, changed: Range<usize>) {
+    /// Merges these children with their neighbours where two fit into one. Returns whether any did.
+    fn merge_around(&mut self, changed: Range<usize>) -> bool {
+        let before = self.children.len();
         for right in (changed.start.max(1)..=changed.end.min(self.children.len() - 1)).rev() {
             if let Some(merged) = self.children[right - 1].merged(&self.children[right]) {
                 self.children.remove(right);
                 self.children[right - 1].change(|node| *node = merged);
             }
         }
+        self.children.len() < before
     }
 }
 
@@ -264,6 +285,18 @@ impl Child {
             _ => unreachable!("all leaves are equally deep"),
         }
     }
+}
+
+/// Copies a branch that a clone shares. As in the store's tree, the reference counts are read first, together.
+fn make_mut(branch: &mut Arc<Branch>) -> &mut Branch {
+    if !branch.is_unique() {
+        let count = |child: &Child| match &child.node {
+            Node::Leaf(packed) => Packed::strong_count(packed),
+            Node::Branch(branch) => Arc::strong_count(branch),
+        };
+        black_box(branch.children.iter().map(count).sum::<usize>());
+    }
+    Arc::make_mut(branch)
 }
 
 /// The shortest beginning of the right leaf's first field that is above all fields of the left one.

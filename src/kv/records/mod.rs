@@ -10,6 +10,7 @@ use std::ops::Bound;
 
 use arrayvec::ArrayVec;
 
+pub(super) use self::page::touch;
 use self::page::{Draft, Page};
 use super::value::{Value, ValueRef};
 use crate::machine::key::{Key, Sought};

@@ -14,6 +14,7 @@ use triomphe::{Arc, ThinArc};
 use super::Record;
 use crate::kv::map::MapKind;
 use crate::kv::value::{Value, ValueRef};
+use crate::machine::key::order;
 use crate::machine::tree;
 use crate::model::Index;
 
@@ -115,7 +116,7 @@ impl Page {
         let (cells, mut low, mut high) = (self.cells(), 0, self.len);
         while low < high {
             let middle = low.midpoint(high);
-            match cells.cell(middle).cmp(key) {
+            match order(cells.cell(middle), key) {
                 std::cmp::Ordering::Less => low = middle + 1,
                 std::cmp::Ordering::Equal => return Ok(middle),
                 std::cmp::Ordering::Greater => high = middle,
@@ -235,7 +236,9 @@ impl Page {
 
     /// Reads from the memory that a search needs.
     pub(super) fn touch_keys(&self) -> usize {
-        touch(&self.cells().0[..self.cells().0.len().min(3 * CACHE_LINE_BYTES)])
+        /// Where the keys really end is in that memory.
+        const USUAL_KEY_BYTES: usize = 24;
+        touch(&self.cells().0[..self.cells().0.len().min(self.len * (4 + USUAL_KEY_BYTES))])
     }
 
     /// Reads from the memory of a record.
@@ -293,7 +296,8 @@ const fn fits(keys: usize, bytes: usize, has_outside: bool) -> bool {
     keys <= 1 || keys <= max_keys && bytes <= MAX_BYTES
 }
 
-fn touch(bytes: &[u8]) -> usize {
+/// Reads from each cache line of these bytes.
+pub(in crate::kv) fn touch(bytes: &[u8]) -> usize {
     let lines = bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last());
     lines.map(|byte| usize::from(*byte)).sum()
 }
