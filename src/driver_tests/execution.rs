@@ -154,6 +154,22 @@ fn a_job_of_an_earlier_leadership_has_no_effect() {
 }
 
 #[test]
+fn a_former_leader_adopts_nothing_that_it_has_prepared_for_replaced_entries() {
+    let (mut cluster, leader) = ready(Shape::default());
+    cluster.isolate(leader);
+    for _ in 0..5 {
+        cluster.ask(leader, 0, write("RPUSH jobs lost"));
+    }
+    cluster.until("another leader", |it| it.leader().is_some_and(|next| next != leader));
+    let next = cluster.elect();
+    assert_eq!(call(&mut cluster, next, write("RPUSH jobs kept")), Reply::Integer(1));
+    cluster.heal();
+    cluster.converge();
+    let jobs = call(&mut cluster, leader, read("LRANGE jobs 0 -1"));
+    assert_eq!(jobs, Reply::Array(vec![Reply::bulk("kept")]));
+}
+
+#[test]
 fn a_repeated_request_gets_its_first_reply_also_a_long_one_from_a_leader_that_got_a_snapshot() {
     let (mut cluster, leader) = ready(often());
     let (away, long) = (leader % 3 + 1, "x".repeat(50_000));

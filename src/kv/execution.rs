@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 
 use super::effect::{EffectLog, Executed, MAX_EFFECT_BYTES, put_answer};
-use super::{SessionPart, State, Store, UserCommand};
+use super::{Prepared, SessionPart, State, Store, UserCommand};
 use crate::machine::Context;
 use crate::machine::command::Envelope;
 use crate::machine::fields::MAX_REMEMBERED_BYTES;
@@ -20,6 +20,7 @@ pub struct Execution {
     pub answer: Option<Vec<u8>>,
     /// Whether it was so much work that other entries should have their turn.
     pub is_enough: bool,
+    pub(crate) prepared: Option<Prepared>,
 }
 
 /// Whether an answer fits into the `room` of its session, and beside the effects into the entry.
@@ -41,7 +42,7 @@ impl State {
         (session, sent): (Option<SessionPart<'_>>, Option<UserCommand<'_>>),
         run: impl FnOnce(&mut Store, &Context<'_>, &mut EffectLog, usize) -> (Vec<u8>, bool),
     ) -> Execution {
-        let mut log = EffectLog::default();
+        let (mut log, mut prepared) = (EffectLog::default(), None);
         let (mut answer, mut is_remembered, mut is_enough) = (None, false, false);
         self.0.machine.forget_effects();
         self.0.begin(id, time);
@@ -51,9 +52,11 @@ impl State {
             let half = context.common.settings().max_answer_bytes / 2;
             let room = half.saturating_sub(context.common.answer_bytes()).max(MAX_REMEMBERED_BYTES);
             let room = if session.is_some() { room as usize } else { usize::MAX };
-            let made;
-            (made, is_enough) = run(store, context, &mut log, room);
-            store.expire_after(|| 1 + log.count(), context);
+            let mut made = Vec::new();
+            prepared = store.prepare(|store| {
+                (made, is_enough) = run(store, context, &mut log, room);
+                store.expire_after(|| 1 + log.count(), context);
+            });
             is_remembered = session.is_some() && can_remember(made.len(), log.len(), room);
             put_answer(session.as_ref(), if is_remembered { &made } else { &[] }, out);
             answer = Some(made);
@@ -63,6 +66,7 @@ impl State {
             command: Executed::encode(session.as_ref(), remembered, &log),
             answer,
             is_enough,
+            prepared,
         }
     }
 }

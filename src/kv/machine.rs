@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use super::action::Action;
 use super::answer::Answer;
 use super::command::Command;
-use super::effect::{EXECUTED_ANSWER, Effect, Executed, put_answer};
+use super::effect::{EXECUTED_ANSWER, Executed, put_answer};
 use super::item::CREATION_LEVEL;
 use super::operation::Operation;
 use super::requirements::Requirements;
@@ -63,14 +63,12 @@ impl StateMachine for Store {
                 self.transact(transaction, context, out);
             }
             Decoded::Executed(executed) => {
-                for (key, effect) in executed.effects() {
-                    self.apply_effect(key, effect, context.index());
-                    // It is short, but the whole value is copied and hashed.
-                    if let Effect::Patch { .. } = effect {
-                        context.count_steps(self.get(key).map_or(0, |it| it.value.len() / 512));
-                    }
-                }
                 put_answer(executed.session.as_ref(), executed.answer, out);
+                // What follows is part of a prepared store, too.
+                if self.adopt() {
+                    return;
+                }
+                self.apply_effects(executed, context);
             }
             other => unreachable!("{other:?} isn't for the machine"),
         }

@@ -65,11 +65,11 @@ pub use snapshot::Loader;
 pub use state::{Machine, State};
 #[cfg(any(feature = "etcd", feature = "redis"))]
 pub(crate) use store::KEY_BYTES;
-pub(crate) use store::Store;
 #[cfg(feature = "etcd")]
 pub(crate) use store::journal::KeyVersion;
 #[cfg(feature = "server")]
 pub(crate) use store::journal::{Change, Journal};
+pub(crate) use store::{Prepared, Store};
 pub use transaction::{Transaction, TransactionBuilder};
 #[cfg(feature = "server")]
 pub(crate) use value::Value;

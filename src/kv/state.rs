@@ -271,6 +271,7 @@ impl Machine {
     ///
     /// Values that a view shares are copied, so there should be none.
     pub fn relocate_values(&mut self, after: &[u8], most: usize) -> Option<Vec<u8>> {
+        self.state.0.machine.relocations += 1;
         self.state.0.machine.map.relocate_some(after, most).map(|key| key.bytes().to_vec())
     }
 

@@ -2,6 +2,7 @@
 
 mod effects;
 pub(super) mod journal;
+mod prepared;
 
 use std::convert::Infallible;
 use std::ops::Bound;
@@ -11,6 +12,7 @@ use byteorder::{ByteOrder, LittleEndian};
 
 pub use self::effects::Typed;
 use self::journal::Journal;
+pub(crate) use self::prepared::Prepared;
 use super::expirations::Expirations;
 use super::item::{Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
@@ -55,6 +57,10 @@ pub struct Store {
     pub(crate) garbage: Vec<Value>,
     /// The keys so far, while a snapshot is read.
     pub(super) restoring: Option<Box<Restoring>>,
+    /// The store after the next entry, if this node has executed that.
+    pub(crate) prepared: Option<Prepared>,
+    /// How often values were moved in memory.
+    pub(super) relocations: u64,
     bytes: u64,
     sum: u128,
 }

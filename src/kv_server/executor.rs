@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{StoreService, authorize};
+use super::{PreparedStores, StoreService, authorize};
 use crate::etcd;
 use crate::kv::effect::{EXECUTE, EXECUTE_ETCD};
 use crate::kv::{Machine, SessionPart, State, UserCommand};
@@ -100,9 +100,10 @@ impl Executor for StoreService {
         let environment = Environment { spare, max_value_bytes, ..self.environment() };
         let (machine, scripts) =
             (Machine { state: self.machine.view() }, Arc::clone(&self.scripts));
+        let prepared = self.prepared.clone();
         Job(Box::new(move || {
             let mut scripts = scripts.lock().expect("a panic ends the process");
-            let results = execute_all(machine, &writes, environment, &mut *scripts);
+            let results = execute_all((machine, prepared), &writes, environment, &mut *scripts);
             scripts.end_turn();
             results
         }))
@@ -213,7 +214,7 @@ pub(super) fn put_parts<'a>(
 }
 
 fn execute_all(
-    mut machine: Machine,
+    (mut machine, mut prepared): (Machine, PreparedStores),
     writes: &Writes,
     mut environment: Environment,
     scripts: &mut (dyn Scripts + 'static),
@@ -221,6 +222,7 @@ fn execute_all(
     let mut answer = BytesMut::new();
     for entry in writes.uncommitted.iter().flat_map(crate::model::Batch::iter) {
         answer.clear();
+        prepared.offer(entry.id(), &mut machine);
         machine.apply(entry, &mut answer).expect("this leader has made the entry");
     }
     let (mut state, mut results) = (machine.state, Vec::new());
@@ -279,5 +281,9 @@ fn execute(
         None => (EntryKind::COMMAND, done.command),
     };
     let denial = take_denial(environment);
-    Ok((Executed::Entry { kind, payload: Bytes::from(payload), reply, denial }, done.is_enough))
+    let prepared = done.prepared.map(|it| Box::new(it) as _);
+    Ok((
+        Executed::Entry { kind, payload: Bytes::from(payload), reply, denial, prepared },
+        done.is_enough,
+    ))
 }

@@ -9,6 +9,7 @@ mod history;
 mod hub;
 mod interests;
 mod polls;
+mod prepared;
 mod scans;
 mod streams;
 mod watches;
@@ -21,6 +22,7 @@ use bytes::BytesMut;
 use self::history::History;
 use self::hub::Hub;
 use self::polls::Polls;
+use self::prepared::PreparedStores;
 use self::scans::Scans;
 use self::streams::Budget;
 use self::watches::Watches;
@@ -32,7 +34,7 @@ use crate::kv::{
 use crate::machine::Error;
 use crate::machine::command::bounded;
 use crate::machine::state::{Common, Replicated};
-use crate::model::{EntryRef, Index, LogTime, Time};
+use crate::model::{EntryRef, Index, LogId, LogTime, Time};
 use crate::node::driver::{
     Denial, Denied, Driver, Executor, Growth, Halt, Limits, MachineType, Requester, Served,
     Service, Usage, refusal_of,
@@ -70,6 +72,7 @@ struct StoreService {
     scripts: executor::SharedScripts,
     /// The large maps that the entries of this turn have dropped.
     garbage: Vec<Value>,
+    prepared: PreparedStores,
 }
 
 impl Served for Store {
@@ -87,6 +90,7 @@ impl Served for Store {
             budget: Budget::default(),
             scripts: executor::scripts(),
             garbage: Vec::new(),
+            prepared: Default::default(),
         })
     }
 }
@@ -151,6 +155,7 @@ impl Service for StoreService {
     }
 
     fn apply(&mut self, entry: EntryRef<'_>) -> Result<(Applied, usize), Halt> {
+        self.prepared.offer(entry.id(), &mut self.machine);
         match self.history.apply(&mut self.machine, entry) {
             Ok(applied) => {
                 self.garbage.append(&mut self.machine.state.0.machine.garbage);
@@ -172,6 +177,7 @@ impl Service for StoreService {
         let loaded: &mut StoreService = loaded.downcast_mut().expect("it is of the same type");
         self.watches.fall_behind(self.history.last());
         mem::swap(&mut self.machine, &mut loaded.machine);
+        mem::swap(&mut self.prepared, &mut loaded.prepared);
         mem::swap(&mut self.history, &mut loaded.history);
         self.machine.state.0.machine.journal.max_bytes = loaded.machine.machine.journal.max_bytes;
         self.polls.rights = self.history.last();
@@ -179,6 +185,10 @@ impl Service for StoreService {
 
     fn executor(&self) -> Option<&dyn Executor> {
         Some(self)
+    }
+
+    fn prepare(&mut self, id: LogId, prepared: Box<dyn Any + Send>) {
+        self.prepared.push(id, *prepared.downcast().expect("its own job has made it"));
     }
 
     fn next_expiry(&self) -> Option<LogTime> {
@@ -199,7 +209,7 @@ impl Service for StoreService {
     }
 
     fn prefetch(&self, entries: &mut dyn Iterator<Item = EntryRef<'_>>) -> usize {
-        self.machine.machine.prefetch(entries)
+        if self.prepared.is_empty() { self.machine.machine.prefetch(entries) } else { usize::MAX }
     }
 
     fn relocate(&mut self, after: &[u8], bytes: usize) -> Option<Vec<u8>> {

@@ -4,11 +4,12 @@ use std::mem;
 use std::ops::Bound;
 
 use super::{Store, creation_element};
-use crate::kv::effect::Effect;
+use crate::kv::effect::{Effect, Executed};
 use crate::kv::map::Map;
 use crate::kv::records::{Record, RecordRef};
 use crate::kv::value::Value;
 use crate::kv::{DetailedEvent, Event, EventKind, KeyEnd, Written};
+use crate::machine::Context;
 use crate::machine::key::Key;
 use crate::model::Index;
 
@@ -67,6 +68,29 @@ impl Store {
         self.map.nth(rank)
     }
 
+    /// Applies the effects of the present entry.
+    pub(in crate::kv) fn apply_effects(&mut self, executed: &Executed<'_>, context: &Context<'_>) {
+        let mut effects = executed.effects().peekable();
+        while let Some((key, effect)) = effects.next() {
+            if let Effect::SetField { kind, field, value } = effect {
+                // Changes of one map mostly come together. Its key is found, hashed and written once.
+                self.rewrite(key, context.index(), |old| {
+                    let mut map = mem::take(old).with_field(kind, field, value);
+                    while effects.next_if(|it| it.0 == key && change_map(&mut map, it.1)).is_some()
+                    {
+                    }
+                    map
+                });
+                continue;
+            }
+            self.apply_effect(key, effect, context.index());
+            // It is short, but the whole value is copied and hashed.
+            if let Effect::Patch { .. } = effect {
+                context.count_steps(self.get(key).map_or(0, |it| it.value.len() / 512));
+            }
+        }
+    }
+
     /// Applies an effect of the entry at `index`.
     pub(crate) fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>, index: Index) {
         match effect {
@@ -88,10 +112,7 @@ impl Store {
             }
             Effect::RemoveFields { first, last } => {
                 let Some((Typed::Map(map), _)) = self.typed(key) else { return };
-                let ranks = match map.find(first) {
-                    Ok(rank) if first == last => rank..rank + 1,
-                    Ok(rank) | Err(rank) => rank..map.rank_after(last),
-                };
+                let ranks = map.ranks(first, last);
                 if ranks.len() == map.len() {
                     self.delete(key, index);
                 } else if !ranks.is_empty() {
@@ -185,4 +206,20 @@ impl Store {
                 written,
             })
     }
+}
+
+/// Applies an effect to a map, if that stays one of its kind. Returns whether it has.
+fn change_map(map: &mut Value, effect: Effect<'_>) -> bool {
+    let fields = map.as_ref().map().expect("a field was just set");
+    *map = match effect {
+        Effect::SetField { kind, field, value } if kind == fields.kind() => {
+            mem::take(map).with_field(kind, field, value)
+        }
+        Effect::RemoveFields { first, last } => match fields.ranks(first, last) {
+            ranks if ranks.is_empty() || ranks.len() == fields.len() => return false,
+            ranks => mem::take(map).without_fields(ranks),
+        },
+        _ => return false,
+    };
+    true
 }

@@ -22,7 +22,7 @@ pub(crate) struct Journal {
     /// By their entries, then in the order in which they were made.
     changes: Tree<(Index, u64), Arc<Change>>,
     /// How many were ever recorded.
-    count: u64,
+    pub(super) count: u64,
     bytes: usize,
     pub(crate) max_bytes: usize,
     /// No change of this entry or a later one was dropped.
@@ -33,7 +33,7 @@ pub(crate) struct Journal {
     pub(in crate::kv) index: Index,
     /// For each first byte of keys, the last entry with a change that wasn't recorded. Noting that is all
     /// that the journal costs other clients.
-    gaps: [Index; 256],
+    pub(super) gaps: [Index; 256],
 }
 
 #[derive(Debug)]

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use super::Fed;
 use crate::kv::effect::EffectLog;
-use crate::kv::{Effect, Executed, Loader, MAPS_LEVEL, Machine, MapKind, Typed};
-use crate::model::{EntryKind, LogTime};
+use crate::kv::{Effect, Executed, Loader, MAPS_LEVEL, Machine, MapKind, State, Typed};
+use crate::model::{EntryKind, LogId, LogTime, Term};
 
 fn with_maps() -> Fed {
     let mut fed = Fed::default();
@@ -61,11 +61,33 @@ fn the_hash_tells_fields_values_and_kinds_apart() {
     assert_eq!(std::collections::BTreeSet::from(hashes).len(), effects.len());
 }
 
+#[test]
+fn a_prepared_store_is_adopted_unless_values_have_moved_since() {
+    for has_moved in [false, true] {
+        let mut fed = with_maps();
+        let (mut state, effect) = (fed.machine.view(), set(b"field", b"value"));
+        let id = LogId::new(Term(3), state.applied().index.next());
+        let done = state.execute((id, LogTime(0)), (None, None), |store, _, log, _| {
+            log.push(b"k", effect);
+            store.apply_effect(b"k", effect, id.index);
+            (Vec::new(), false)
+        });
+        if has_moved {
+            fed.machine.relocate_values(b"", 1);
+        }
+        fed.machine.state.0.machine.prepared = done.prepared;
+        fed.entry(EntryKind::COMMAND, &done.command).unwrap();
+        let place = |state: &State| state.machine.nth(0).unwrap().as_ptr();
+        assert_eq!(fed.machine.state_hash(), state.state_hash());
+        assert_eq!(place(&fed.machine) == place(&state), !has_moved);
+    }
+}
+
 proptest! {
     /// A node applies whatever is committed, also effects that no command would make in this order.
     #[test]
     fn any_effects_leave_a_state_that_its_snapshot_gives_back(
-        entries in prop::collection::vec(prop::collection::vec((0..10, 0..3_usize, 0..3_usize), 1..8), 1..8),
+        entries in prop::collection::vec(prop::collection::vec((0..10, 0..3_usize, 0..3_usize), 1..24), 1..8),
     ) {
         let (mut fed, names) = (with_maps(), [&b"a"[..], b"b", &[b'c'; 1200]]);
         for entry in entries {
@@ -83,7 +105,11 @@ proptest! {
                     _ => set(other, key),
                 })
             });
-            apply(&mut fed, &effects.collect::<Vec<_>>());
+            let (effects, mut single) = (effects.collect::<Vec<_>>(), fed.machine.machine.clone());
+            apply(&mut fed, &effects);
+            // An executor applies them one by one.
+            effects.iter().for_each(|it| single.apply_effect(it.0, it.1, fed.machine.applied().index));
+            prop_assert_eq!(single.sum(), fed.machine.machine.sum());
             prop_assert_eq!(reloaded(&fed.machine).state_hash(), fed.machine.state_hash());
         }
         apply(&mut fed, &names.map(|key| (key, Effect::Delete)));

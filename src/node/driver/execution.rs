@@ -1,10 +1,11 @@
 //! Requests that the leader executes before they become entries, and reads that are too long for a turn.
 //!
 //! A job runs on the executor thread, on a clone of the applied state with the uncommitted entries on top.
-//! Nothing of it is kept but the entries that it proposes, so no uncommitted state outlives a leadership.
+//! What it has made of that clone counts only once its own entries are committed, whoever leads then.
 //! These entries must directly follow those that the job has seen: other writes wait meanwhile, and if the
 //! log has changed all the same, the requests are executed again.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::fmt;
 use std::mem::take;
@@ -33,7 +34,7 @@ const REQUEST_BYTES: usize = 256;
 /// The most requests of one job.
 const JOB_REQUESTS: usize = 64;
 
-/// Each job applies the uncommitted entries again. While the entries of so many jobs are uncommitted, the
+/// Each job may have to apply the uncommitted entries again. While the entries of so many jobs are uncommitted, the
 /// next one begins only if that is little work.
 const UNCOMMITTED_JOBS: usize = 2;
 const FEW_BYTES: usize = 16 << 10;
@@ -113,6 +114,8 @@ pub(crate) enum Executed {
         reply: Option<BytesMut>,
         /// Why a part of the request was denied, if one was.
         denial: Option<String>,
+        /// What spares the machine the work of applying it.
+        prepared: Option<Box<dyn Any + Send>>,
     },
     Answered(Answered),
     Refused(Denied),
@@ -410,17 +413,17 @@ impl Driver {
             }
             let (waiter, _) = requests.pop_front().expect("each result has its request");
             match result {
-                Executed::Entry { kind, payload, reply, denial } => {
+                Executed::Entry { kind, payload, reply, denial, prepared } => {
                     denial.inspect(|text| self.clients.note_denial(waiter.client, text));
                     last.index = last.index.next();
                     self.propose(
                         kind,
                         Proposal { waiter: Some(waiter), payload, time: Some(time) },
                     );
-                    let is_appended = self.raft.last() == last;
-                    self.execution
-                        .replies
-                        .extend(reply.filter(|_| is_appended).map(|it| (last, it)));
+                    if self.raft.last() == last {
+                        self.execution.replies.extend(reply.map(|it| (last, it)));
+                        prepared.into_iter().for_each(|it| self.replica.machine.prepare(last, it));
+                    }
                 }
                 Executed::Refused((code, text)) => {
                     self.clients.refuse(waiter.client, waiter.request, code, &text);

@@ -17,7 +17,7 @@ use crate::machine::apply::Applied;
 use crate::machine::snapshot::{Image, Loader};
 use crate::machine::state::{Common, Replicated};
 use crate::machine::{Error, Native};
-use crate::model::{Batch, EntryRef, Index, LogTime, Time};
+use crate::model::{Batch, EntryRef, Index, LogId, LogTime, Time};
 use crate::wire::RequestBody;
 
 /// A state machine with its sessions and users.
@@ -52,6 +52,9 @@ pub(crate) trait Service: Streams + Any + Send {
     fn executor(&self) -> Option<&dyn Executor> {
         None
     }
+
+    /// Takes what a job has prepared for its entry, which is now the last one of the log.
+    fn prepare(&mut self, _: LogId, _prepared: Box<dyn Any + Send>) {}
 
     /// The earliest log time from which reads may have to wait for an entry.
     fn next_expiry(&self) -> Option<LogTime> {

@@ -13,6 +13,7 @@ const NEEDS: &[(&str, &str)] = &[
     ("C55-batch-with-a-long-answer-runs-again", "executes a batch"),
     ("C56-execution-follows-entries-it-has-not-seen", "executes a batch"),
     ("C56-execution-outlives-its-leadership", "ends a job when it leads again"),
+    ("C56-store-of-a-replaced-entry-is-adopted", "executes a batch"),
     ("C57-pop-is-missing-in-its-entry", "executes a batch"),
     ("C58-execution-ignores-uncommitted-entries", "executes a batch"),
     ("C59-push-wakes-nobody", "executes a batch"),
