@@ -219,7 +219,7 @@ fn execute_all(
     mut environment: Environment,
     scripts: &mut (dyn Scripts + 'static),
 ) -> Vec<Executed> {
-    let mut answer = BytesMut::new();
+    let (mut answer, room) = (BytesMut::new(), prepared.room());
     for entry in writes.uncommitted.iter().flat_map(crate::model::Batch::iter) {
         answer.clear();
         prepared.offer(entry.id(), &mut machine);
@@ -228,8 +228,11 @@ fn execute_all(
     let (mut state, mut results) = (machine.state, Vec::new());
     for asked in &writes.requests {
         let at = (LogId::new(writes.first.term, state.applied().index.next()), writes.time);
-        let (result, is_enough) = execute(&mut state, at, asked, &mut environment, scripts)
+        let (mut result, is_enough) = execute(&mut state, at, asked, &mut environment, scripts)
             .unwrap_or_else(|denied| (Executed::Refused(denied), false));
+        if let Executed::Entry { prepared, .. } = &mut result {
+            prepared.take_if(|_| results.len() >= room);
+        }
         results.push(result);
         if is_enough {
             break;

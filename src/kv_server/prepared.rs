@@ -5,8 +5,11 @@ use std::collections::VecDeque;
 use crate::kv::{Machine, Prepared};
 use crate::model::LogId;
 
+/// Each store keeps its own copy of what its entry has changed. The effects of further entries are applied again.
+const MAX_STORES: usize = 8;
+
 /// In the order of the log. Index and term identify an entry and all before it, so a store stays right for its
-/// entry when the leader changes.
+/// entry when the leader changes. An entry of a later term ends them all.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PreparedStores(VecDeque<(LogId, Prepared)>);
 
@@ -15,17 +18,25 @@ impl PreparedStores {
         self.0.is_empty()
     }
 
+    /// How many more may be added.
+    pub(super) fn room(&self) -> usize {
+        MAX_STORES.saturating_sub(self.0.len())
+    }
+
     /// Adds the store for the last entry of the log.
     pub(super) fn push(&mut self, id: LogId, prepared: Prepared) {
-        // Another leader has replaced the later ones.
-        self.0.retain(|(own, _)| own.index < id.index);
         self.0.push_back((id, prepared));
     }
 
     /// Lets the machine adopt the store for the entry that it applies next, if there is one.
     #[inline]
     pub(super) fn offer(&mut self, id: LogId, machine: &mut Machine) {
-        let first = self.0.pop_front_if(|(own, _)| own.index == id.index);
-        machine.state.0.machine.prepared = first.filter(|(own, _)| *own == id).map(|(_, it)| it);
+        // They are all of one term: a leader executes only once it has applied an entry of its own.
+        if self.0.front().is_some_and(|(own, _)| own.term < id.term) {
+            self.0.clear();
+        }
+        let is_next = self.0.front().is_some_and(|(own, _)| own.index == id.index);
+        machine.state.0.machine.prepared =
+            is_next.then(|| self.0.pop_front()).flatten().map(|it| it.1);
     }
 }

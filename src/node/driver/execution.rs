@@ -405,10 +405,12 @@ impl Driver {
         requests: Vec<(Waiter, Bytes)>,
         results: Vec<Executed>,
     ) {
-        let mut requests = VecDeque::from(requests);
-        for result in results {
+        let (mut requests, mut results) = (VecDeque::from(requests), results.into_iter());
+        while let Some(result) = results.next() {
             let is_next = self.raft.last() == last && self.raft.leads() == Some(last.term);
             if !is_next || self.stopping.is_stopping() {
+                // They may be all that is left of an earlier state.
+                self.files.free(Box::new((result, results)));
                 break;
             }
             let (waiter, _) = requests.pop_front().expect("each result has its request");
