@@ -35,7 +35,7 @@ impl PreparedStores {
         if self.0.front().is_some_and(|(own, _)| own.term < id.term) {
             self.0.clear();
         }
-        let is_next = self.0.front().is_some_and(|(own, _)| own.index == id.index);
+        let is_next = self.0.front().is_some_and(|(own, _)| *own == id);
         machine.state.0.machine.prepared =
             is_next.then(|| self.0.pop_front()).flatten().map(|it| it.1);
     }
