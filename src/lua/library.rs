@@ -8,7 +8,6 @@ use sha1_smol::Sha1;
 use super::errors::{PRELUDE, caught, coded, fatal, limit};
 use super::limits::{Limit, MAX_LINE_BYTES, MAX_SCRIPT_BYTES, MAX_TEXT_BYTES};
 use super::link::LOG;
-use super::memory::limit_memory;
 use super::state::State;
 use super::{bits, calls, json, msgpack, structs};
 use crate::redis::Version;
@@ -36,14 +35,11 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
 
 /// Every error passes `caught` or `fatal` before the script can go on. They end it if a limit is the cause.
 fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
-    let caught = |lua: &Lua, state: &State, problem: Value| {
-        // A finalizer that overflows the stack of C jumps out of `convert`.
-        limit_memory(lua)?;
-        match state.end.get().or(limit(lua, &problem)) {
+    let caught =
+        |lua: &Lua, state: &State, problem: Value| match state.end.get().or(limit(lua, &problem)) {
             Some(limit) => Err(state.end(lua, limit)),
             None => caught(lua, problem),
-        }
-    };
+        };
     native.set("caught", state.function(lua, caught)?)?;
     let fatal = |lua: &Lua, state: &State, problem: Value| {
         state.end.set(state.end.get().or(limit(lua, &problem)));
