@@ -193,7 +193,7 @@ impl Call {
     /// Puts a candidate's key. One that exists keeps its place.
     async fn enqueue(&self, attempt: &mut Attempt) -> Result<Enqueued, Problem> {
         let Attempt { candidate, value, upstream, number } = attempt;
-        // The cluster always remembers an answer without the values.
+        // Without the values, the answer is short enough for the session to remember it.
         let reads = [only(&candidate.key), by_creation(&candidate.name, SortOrder::Ascend)];
         let [own, first] = reads.map(|it| get(RangeRequest { keys_only: true, ..it }));
         let success = vec![put(candidate, std::mem::take(value)), own, first];
@@ -202,15 +202,17 @@ impl Call {
         Ok(Enqueued::new(candidate.clone(), self.execute_at(upstream, &request, number).await?))
     }
 
-    /// Deletes the key of a put that has timed out, if that has taken effect. Only the put's answer tells
-    /// it from one with which the client has meanwhile got the lock at another gate.
+    /// Deletes the key of a put that has timed out, if that has created it. Only the put's answer tells
+    /// it from one with which the client meanwhile waits for the lock at another gate, or holds it.
     async fn take_back(&self, Attempt { candidate, upstream, number, .. }: Attempt) {
         let Some(number) = number else { return };
         let answer = persistently(|| self.settle(&upstream, &number)).await;
         drop(number);
         if let Some(answer) = answer.filter(|it| it.txn.is_some()) {
             let Enqueued { candidate, put_at, .. } = Enqueued::new(candidate, answer);
-            self.withdraw(&candidate, put_at).await;
+            if put_at == candidate.rev {
+                self.withdraw(&candidate, put_at).await;
+            }
         }
     }
 

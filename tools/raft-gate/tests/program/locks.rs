@@ -59,7 +59,10 @@ fn a_gate_takes_back_a_put_that_has_timed_out_but_not_the_one_that_replaces_it()
     let [requests, replies] = [(); 2].map(|()| Cut::default());
     let relayed = file(relay(node, [&requests, &replies].map(Arc::clone)), "", "");
     let [mut gate, mut other] = [relayed, direct].map(|it| Gate::start_for_etcd(&it).serving());
-    assert_eq!(ask(&mut other, "lease/grant", r#"{"ID":1,"TTL":3600}"#).0, 200);
+    wait_for("the lease", || {
+        let (status, answer) = ask(&mut other, "lease/grant", r#"{"ID":1,"TTL":3600}"#);
+        (status == 200 || answer.contains("already exists")).then_some(())
+    });
     let mut time_out = |cut: &Cut| {
         wait_for("a connection", || (ask(&mut gate, "kv/put", PUT).0 == 200).then_some(()));
         cut.store(true, Ordering::Relaxed);
@@ -67,13 +70,17 @@ fn a_gate_takes_back_a_put_that_has_timed_out_but_not_the_one_that_replaces_it()
         assert!(answer.contains("request timed out"), "{answer}");
     };
 
-    time_out(&replies);
-    wait_for("the put", || has_key().then_some(()));
+    // A node that is held up drops the put.
+    wait_for("the put", || {
+        replies.store(false, Ordering::Relaxed);
+        time_out(&replies);
+        has_key().then_some(())
+    });
     replies.store(false, Ordering::Relaxed);
     wait_for("its withdrawal", || (!has_key()).then_some(()));
 
     time_out(&requests);
-    assert_eq!(ask(&mut other, "lock/lock", LOCK).0, 200);
+    wait_for("the lock", || (ask(&mut other, "lock/lock", LOCK).0 == 200).then_some(()));
     requests.store(false, Ordering::Relaxed);
     // It stops when it has nothing more to take back.
     gate.shut_down();
