@@ -8,6 +8,7 @@ use sha1_smol::Sha1;
 use super::errors::{PRELUDE, caught, coded, fatal, limit};
 use super::limits::{Limit, MAX_LINE_BYTES, MAX_SCRIPT_BYTES, MAX_TEXT_BYTES};
 use super::link::LOG;
+use super::memory::UsesCoroutines;
 use super::state::State;
 use super::{bits, calls, json, msgpack, structs};
 use crate::redis::Version;
@@ -23,6 +24,11 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     native.set("redis", redis(lua, state)?)?;
     add_errors(&native, lua, state)?;
     add_limits(&native, lua)?;
+    let note = |lua: &Lua, ()| {
+        lua.set_app_data(UsesCoroutines);
+        Ok(())
+    };
+    native.set("note_coroutines", lua.create_function(note)?)?;
     native.set("random", state.function(lua, random)?)?;
     let seed = |_: &Lua, state: &State, seed: f64| {
         state.seed(seed as i64 as u32);

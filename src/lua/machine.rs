@@ -10,7 +10,7 @@ use super::errors::{PRELUDE, SCRIPT, failed_at, limit, limit_of_error, reason};
 use super::library;
 use super::limits::{Limit, MAX_MEMORY_KEPT};
 use super::link::Job;
-use super::memory::{convert, limit_memory};
+use super::memory::{UsesCoroutines, convert, limit_memory};
 use super::state::State;
 use super::statements::statement_lines;
 use super::values::to_reply;
@@ -95,6 +95,7 @@ impl Machine {
 
     fn call(&self, function: Function, job: &Job<'_>) -> Result<Reply> {
         self.state.seed(job.seed);
+        self.lua.remove_app_data::<UsesCoroutines>();
         self.state.statement_lines.replace(self.lines.get(job.digest).cloned().unwrap_or_default());
         let (keys, arguments) = (self.strings(job.keys)?, self.strings(job.arguments)?);
         let (is_done, value): (bool, Value) = self.start.call((function, keys, arguments))?;

@@ -11,16 +11,10 @@ const MAX_SHORT_BYTES: usize = 64 << 10;
 /// Far fewer than the 200 nested calls of C that Lua allows.
 const MAX_SHALLOW_LEVELS: usize = 64;
 
-/// The address of the thread that isn't a coroutine.
-struct MainThread(usize);
+/// Lua's app data has this while a script runs that uses coroutines.
+pub(super) struct UsesCoroutines;
 
-fn thread(lua: &Lua) -> usize {
-    lua.current_thread().to_pointer().addr()
-}
-
-/// Sets the limit for a new Lua.
 pub(super) fn limit_memory(lua: &Lua) -> Result<()> {
-    lua.set_app_data(MainThread(thread(lua)));
     lua.set_memory_limit(MAX_MEMORY).map(drop)
 }
 
@@ -38,8 +32,8 @@ pub(super) fn convert<T>(lua: &Lua, bytes: usize, make: impl FnOnce() -> Result<
 /// Whether the call of a finalizer might be one too many. Without a protected call, that error would jump over
 /// the frames of Rust. A coroutine doesn't show the levels of those that have resumed it.
 fn may_be_deep(lua: &Lua) -> bool {
-    let is_main = lua.app_data_ref::<MainThread>().is_some_and(|main| main.0 == thread(lua));
-    !is_main || lua.inspect_stack(MAX_SHALLOW_LEVELS, |_| ()).is_some()
+    lua.app_data_ref::<UsesCoroutines>().is_some()
+        || lua.inspect_stack(MAX_SHALLOW_LEVELS, |_| ()).is_some()
 }
 
 #[cfg(test)]
@@ -47,13 +41,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_stays_in_deep_calls_and_in_coroutines() {
+    fn the_limit_stays_in_deep_calls_and_with_coroutines() {
         let lua = Lua::new();
         limit_memory(&lua).unwrap();
         let limit = |lua: &Lua, ()| convert(lua, 0, || lua.set_memory_limit(MAX_MEMORY));
         lua.globals().set("limit", lua.create_function(limit).unwrap()).unwrap();
         let code = "local function deep(n) return 0 + (n == 0 and limit() or deep(n - 1)) end
-            return {deep(3), deep(100), coroutine.wrap(deep)(3)}";
-        assert_eq!(lua.load(code).eval::<Vec<usize>>().unwrap(), [0, MAX_MEMORY, MAX_MEMORY]);
+            return {deep(3), deep(100)}";
+        assert_eq!(lua.load(code).eval::<Vec<usize>>().unwrap(), [0, MAX_MEMORY]);
+        lua.set_app_data(UsesCoroutines);
+        assert_eq!(lua.load(code).eval::<Vec<usize>>().unwrap(), [MAX_MEMORY; 2]);
     }
 }

@@ -244,6 +244,8 @@ local used = {}
 local function find_library(_, name)
   if not libraries[name] then
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  elseif name == 'coroutine' then
+    native.note_coroutines()
   end
   local library = libraries[name]()
   used[#used + 1] = name

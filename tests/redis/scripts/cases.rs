@@ -270,7 +270,7 @@ pub(super) const SCRIPTS: &[&str] = &[
     "redis.call('xadd', 'x', '1-1', 'a', 1) return redis.call('xread', 'streams', 'x', 0)",
     "redis.setresp(3) redis.call('xadd', 'x', '1-1', 'a', 1) return redis.call('xread', 'streams', 'x', 0).map.x",
     "return {redis.call('lpop', 'l', 2), 1}",
-    "local all = {} for i = 1, 7990 do all[i] = i end return redis.call('rpush', 'l', unpack(all))",
+    "local all = {} for i = 1, 7999 do all[i] = i end return redis.call('rpush', 'l', unpack(all))",
     "local all = {} for i = 1, 7900 do all[i] = 'x' .. i end return redis.call('rpush', 'l', unpack(all))",
     "return {redis.call('keys', '*'), redis.call('scan', 0), redis.call('dbsize')}",
     "redis.call('select', 1) redis.call('set', 'k', 1) return redis.call('get', 'text')",
