@@ -13,7 +13,9 @@ from collections import defaultdict
 from pathlib import Path
 
 # src/lib.rs promises these modules. A client with TLS also needs these types of `tls`.
-PROMISED = re.compile(r"src/(client|config|kv|machine|model|wire)/|src/tls/(certificate|credentials|files)\.rs")
+PROMISED = re.compile(
+    r"src/(cli|client|config|embedded|kv|machine|model|wire)/|src/tls/(certificate|credentials|files)\.rs"
+)
 
 # Items of each release that may have changed all the same, each with the reason why no program breaks.
 ALLOWED: dict[str, dict[str, str]] = {
@@ -21,6 +23,7 @@ ALLOWED: dict[str, dict[str, str]] = {
         'Pages: {"path": "Drop", "args": null}': "a field is dropped in its place, which no program can tell",
     },
     "0.4.0": {},
+    "0.8.0": {},
 }
 
 

@@ -15,15 +15,18 @@ pub(crate) enum Release {
     V0_1,
     /// The first one with a gate, users and TLS.
     V0_4,
+    /// The first one with collections, etcd's gRPC, and a library for own state machines.
+    V0_8,
 }
 
 impl Release {
-    const ALL: [Release; 2] = [Release::V0_1, Release::V0_4];
+    const ALL: [Release; 3] = [Release::V0_1, Release::V0_4, Release::V0_8];
 
     const fn commit(self) -> &'static str {
         match self {
             Release::V0_1 => "f7046d5d12263bd6c9f055720d5de40f7875a688",
             Release::V0_4 => "3cd7f9986fc99274f79c1402ffe719fea3ffdcdb",
+            Release::V0_8 => "0e3cd9fd72015823e36284ca184ecfa7352c01dc",
         }
     }
 
@@ -31,6 +34,7 @@ impl Release {
         match self {
             Release::V0_1 => 1,
             Release::V0_4 => 5,
+            Release::V0_8 => 9,
         }
     }
 }
@@ -107,7 +111,11 @@ impl Earlier {
     pub(crate) fn compare_library(&self) {
         let (root, shared) =
             (Path::new(env!("CARGO_MANIFEST_DIR")), target().join("releases/library"));
-        let features = if self.release == Release::V0_1 { "" } else { "tls" };
+        let features = match self.release {
+            Release::V0_1 => "",
+            Release::V0_4 => "tls",
+            Release::V0_8 => "serde,server,tokio",
+        };
         let described =
             [("before.json", self.folder.join("sources")), ("now.json", root.to_owned())];
         let described = described.map(|(name, sources)| {

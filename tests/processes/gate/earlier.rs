@@ -192,6 +192,47 @@ fn sessions_and_leases_of_users_go_on_through_an_upgrade() {
     assert_same_state(&cluster);
 }
 
+/// Writes through both sides of a gate, and checks that nothing is missing after this many `rounds`.
+#[track_caller]
+fn use_gate(gate: &Gate, rounds: &mut u64) {
+    *rounds += 1;
+    let mut redis = gate.connect();
+    let mut push = redis::cmd("EVAL");
+    push.arg("return redis.call('RPUSH', KEYS[1], 'job')").arg(1).arg("jobs");
+    assert_eq!(push.query(&mut redis), Ok(*rounds));
+    assert_eq!(ask(&mut redis, &format!("HSET fields {rounds} value")), Ok(1));
+    let fields = redis::Commands::hscan::<_, (u64, String)>(&mut redis, "fields");
+    assert_eq!(fields.expect("it is a hash").count() as u64, *rounds);
+    let mut etcd = Client::connect(gate);
+    etcd.ask("kv/put", &format!(r#"{{"key":"{KEY}"}}"#));
+    let found = etcd.ask("kv/range", &format!(r#"{{"key":"{KEY}"}}"#));
+    assert_eq!(field(&found, "version"), Some(&*rounds.to_string()), "{found}");
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() {
+    for programs in Earlier::find_since(Release::V0_8) {
+        programs.build();
+        let mut cluster = Cluster::new(&Shape { election_timeout: "2s", ..Shape::default() });
+        for id in cluster.ids() {
+            cluster.start_node_of(id, &programs.raft());
+        }
+        wait_for_level(&cluster, programs.release.feature_level());
+        let paths = [programs.raft_gate(), tool("raft-gate")];
+        let gates = paths.map(|path| Gate::start_of(&cluster, &path, &PATIENT));
+        let mut rounds = 0;
+        for id in cluster.ids() {
+            gates.iter().for_each(|gate| use_gate(gate, &mut rounds));
+            restart(&mut cluster, id);
+            lead(&cluster, id);
+        }
+        wait_for_level(&cluster, FEATURE_LEVEL);
+        gates.iter().for_each(|gate| use_gate(gate, &mut rounds));
+        assert_same_state(&cluster);
+    }
+}
+
 #[test]
 #[ignore = "needs the git history"]
 fn an_old_gate_reads_a_collection_as_an_empty_value() {
@@ -230,6 +271,20 @@ const ROUTES: &[(&str, &str)] = &[
     ("POST /v3/kv/lease/revoke", r#"{"ID":"8"}"#),
 ];
 
+/// The routes that version 0.8 has added, in the same way.
+const ROUTES_OF_0_8: &[(&str, &str)] = &[
+    ("POST /v3/maintenance/alarm", "{}"),
+    ("POST /v3/kv/compaction", r#"{"revision":"3"}"#),
+    ("POST /v3/lease/grant", r#"{"ID":"9","TTL":"600"}"#),
+    ("POST /v3/lease/leases", "{}"),
+    ("POST /v3/kv/lease/leases", "{}"),
+    ("POST /v3/lock/lock", r#"{"name":"YQ==","lease":"9"}"#),
+    ("POST /v3/lock/unlock", r#"{"key":"YS85"}"#),
+    ("POST /v3/election/campaign", r#"{"name":"Yg==","lease":"9","value":"YQ=="}"#),
+    ("POST /v3/election/leader", r#"{"name":"Yg=="}"#),
+    ("POST /v3/election/resign", r#"{"leader":{"name":"Yg==","key":"Yi85","lease":"9"}}"#),
+];
+
 /// The names at the beginning of lines of metrics or of `INFO`.
 fn names(text: &str) -> BTreeSet<&str> {
     let lines = text.lines().filter(|line| line.starts_with(char::is_lowercase));
@@ -263,7 +318,8 @@ fn the_gate_keeps_its_commands_routes_and_metrics() {
                 client.answer()
             })
         };
-        for (route, body) in ROUTES {
+        let later_routes = if programs.release >= Release::V0_8 { ROUTES_OF_0_8 } else { &[] };
+        for (route, body) in ROUTES.iter().chain(later_routes) {
             let [before, now] = answers(route, body);
             assert!(!before.contains("\"error\""), "{route}: {before}");
             assert_kept(&format!("{route}: {now}"), &fields(&before), &fields(&now));

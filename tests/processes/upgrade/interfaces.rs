@@ -170,6 +170,9 @@ const QUESTIONS: &[&str] = &[
 const LATER_QUESTIONS: &[&str] =
     &["du", "events --level info", "explain", "log-level", "user ls", "user whoami", "role ls"];
 
+/// Those that version 0.8 has added.
+const QUESTIONS_OF_0_8: &[&str] = &["history greeting", "get greeting --at 1"];
+
 /// The questions whose answers may change with a slow sync between two runs.
 const TELL_OF_SLOW_SYNCS: [&str; 5] = ["status", "health", "metrics", "events", "explain"];
 
@@ -190,6 +193,10 @@ fn raft_ctl_keeps_its_exit_codes_and_json_keys() {
         if programs.release > Release::V0_1 {
             changes.extend(["role set all --admin", "user add ann --role all", "user token ann"]);
             questions.extend(LATER_QUESTIONS);
+        }
+        if programs.release >= Release::V0_8 {
+            changes.push("role set operator --monitor --backup");
+            questions.extend(QUESTIONS_OF_0_8);
         }
         let old = |line: &str| run(programs.raft_ctl(&cluster).args(line.split(' ')).args(PATIENT));
         for change in changes {

@@ -165,7 +165,8 @@ fn upgrade(programs: &Earlier) {
                 cluster.wait_for_status(leader).feature_level,
                 programs.release.feature_level()
             );
-            assert_eq!(import(&cluster, A_LIST).code, 2, "no release has collections");
+            let has_collections = programs.release >= Release::V0_8;
+            assert_eq!(import(&cluster, A_LIST).code, if has_collections { 0 } else { 2 });
             if programs.release == Release::V0_1 {
                 assert_refused(&cluster);
             }
@@ -254,7 +255,7 @@ fn an_old_client_gets_no_answer_that_it_cannot_read() {
 #[test]
 #[ignore = "needs the git history"]
 fn an_old_client_reads_a_collection_as_an_empty_value() {
-    for programs in Earlier::find_since(Release::V0_1) {
+    for programs in [Release::V0_1, Release::V0_4].map(Earlier::find) {
         programs.build();
         let cluster = collections::start();
         import(&cluster, ALL_TYPES).expect(0);
