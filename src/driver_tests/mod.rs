@@ -11,6 +11,7 @@ mod etcd;
 mod execution;
 mod expired_keys;
 mod figures;
+mod log_time;
 mod mass_expiry;
 mod members;
 mod memory;

@@ -15,11 +15,12 @@ use super::reads::FollowerReads;
 use super::replication::Leading;
 use super::snapshot_receiver::SnapshotReceiving;
 use super::snapshots::SnapshotRetention;
-use super::stamp::LogClock;
+use super::stamp::{LogClock, Stamp};
 use super::timers::{Timer, Timers};
 use super::view::LogView;
 use crate::model::{
-    Boot, Configuration, EntryHeader, EntryKind, Index, LogId, Member, Restored, Span, Term, Time,
+    Boot, Configuration, EntryHeader, EntryKind, Index, LogId, LogTime, Member, Restored, Span,
+    Term, Time,
 };
 
 /// The consensus core of one node.
@@ -121,12 +122,13 @@ impl Raft {
         assert!(commit <= restored.last, "more was applied than the log holds");
         let receiving =
             restored.receiving.map(|(snapshot, has)| SnapshotReceiving::left(snapshot, has));
+        let last_stamp = Stamp { term: log.last().term, time: restored.last_time };
         let mut raft = Raft {
             boot: restored.boot,
             now,
             random: Random::new(seed),
             timers: Timers::default(),
-            clock: LogClock::new(restored.last_time, now, config.election_timeout),
+            clock: LogClock::new(last_stamp, now, config.election_timeout),
             configurations: Configurations::new(restored.configurations),
             gates: Gates::new(restored.hard_state, log.last()),
             commit,
@@ -159,6 +161,7 @@ impl Raft {
     pub fn handle(&mut self, now: Time, input: Input) {
         let before = self.marks();
         self.now = self.now.max(now);
+        self.clock.advance_to(now);
         self.unsettled = true;
         match input {
             Input::Tick => self.tick(),
@@ -195,6 +198,17 @@ impl Raft {
             Input::Compacted { base } => self.compacted(base),
         }
         self.verify(&before);
+    }
+
+    /// The following inputs may have been sent as late as `now`, although they come with the time of
+    /// their turn. A pause within a turn would otherwise count toward lifetimes that begin after it.
+    pub fn note_arrival(&mut self, now: Time) {
+        self.clock.advance_to(now);
+    }
+
+    /// The leader of `term` has reached this log time, as an entry or a message of it shows.
+    pub(super) fn observe_log_time(&mut self, term: Term, time: LogTime) {
+        self.clock.observe(Stamp { term, time }, self.log.last().term);
     }
 
     /// The next output to carry out, or `None` if there is none.
@@ -268,7 +282,9 @@ impl Raft {
         }
     }
 
-    fn proposal_refusal(&self, bytes: u64) -> Option<Refusal> {
+    /// Why an entry of this size would be refused now.
+    #[must_use]
+    pub fn proposal_refusal(&self, bytes: u64) -> Option<Refusal> {
         let Role::Leader(leading) = &self.role else {
             return Some(Refusal::NotLeader(self.leader()));
         };
@@ -295,7 +311,7 @@ impl Raft {
     ) -> Index {
         let term = self.gates.term();
         let index = self.log.push(term, bytes);
-        let time = self.clock.read(self.now);
+        let time = self.clock.read();
         let header = EntryHeader { kind, id: LogId::new(term, index), time };
         match (token, configuration) {
             (Some(token), None) => self.outputs.push_proposed(token, header),

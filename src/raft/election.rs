@@ -200,7 +200,7 @@ impl Raft {
             self.timers.set(Timer::Quorum, self.now + self.config.election_timeout);
         }
         (self.leader_heard, self.leader_gone) = (None, None);
-        self.clock.leader_active(self.now);
+        self.clock.leader_active(self.gates.term(), self.now);
         let next = self.log.last_index().next();
         let leading = Leading::new(&self.others(), next, self.now);
         self.change_role(Role::Leader(Box::new(leading)), "won the vote");

@@ -101,7 +101,7 @@ impl Raft {
         if !self.follow(from) {
             return self.dropped(from, "a second leader in one term");
         }
-        self.clock.observe(log_time, self.now);
+        self.observe_log_time(self.gates.term(), log_time);
         self.owe(|owed| owed.round = owed.round.max(Some(round)));
         // A heartbeat proves no match, so it commits only what has matched before.
         self.matched_to(Index::ZERO, commit);
@@ -196,7 +196,7 @@ impl Raft {
             self.enter_configuration(index, configuration);
         }
         if let Some(entry) = batch.entry(batch.last().index) {
-            self.clock.observe(entry.time(), self.now);
+            self.observe_log_time(entry.id().term, entry.time());
         }
         self.outputs.push_back(Output::Extend { keep, batch });
     }

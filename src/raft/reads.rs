@@ -176,7 +176,7 @@ impl Raft {
                 self.outputs.push_back(Output::Refused { token, reason });
             }
             (Reader::Member(member, question), answer) => {
-                let confirmed = answer.ok().map(|index| (index, self.clock.read(self.now)));
+                let confirmed = answer.ok().map(|index| (index, self.clock.read()));
                 self.send(member, Body::ReadIndexReply { question, confirmed });
             }
         }
@@ -217,7 +217,7 @@ impl Raft {
             return;
         }
         if let Some((_, log_time)) = confirmed {
-            self.clock.observe(log_time, self.now);
+            self.observe_log_time(self.gates.term(), log_time);
         }
         let answer = confirmed.map(|(index, _)| index);
         self.outputs.extend(self.follower_reads.take(number, self.now).map(|token| match answer {

@@ -72,8 +72,11 @@ impl Leading {
 impl Raft {
     pub(super) fn heartbeat_due(&mut self) {
         self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat_interval);
-        if let Role::Leader(leading) = &self.role {
-            self.clock.leader_active(self.quorum_heard(leading));
+        // While a new leader still applies earlier entries, no client can renew anything.
+        if let Role::Leader(leading) = &self.role
+            && self.applied >= leading.term_start
+        {
+            self.clock.leader_active(self.gates.term(), self.quorum_heard(leading));
         }
         if let Role::Leader(leading) = &mut self.role {
             leading.beat = true;
@@ -116,7 +119,7 @@ impl Raft {
         leading.rounds.push_back((leading.round, self.now));
         let beat = std::mem::take(&mut leading.beat);
         let (round, commit) = (leading.round, self.commit);
-        let log_time = self.clock.read(self.now);
+        let log_time = self.clock.read();
         // A round between two heartbeats only serves reads, so it carries no match indexes.
         let matches = if beat { self.peer_matches() } else { Vec::new() };
         self.gates.assert_open();

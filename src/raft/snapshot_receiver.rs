@@ -238,7 +238,7 @@ impl Raft {
             self.gates.restart_after(kept, last);
             self.restart_configurations(configuration);
         }
-        self.clock.observe(log_time, self.now);
+        self.observe_log_time(last.term, log_time);
         self.commit = self.commit.max(last.index);
         self.apply_issued = last.index;
         self.applied_to(last.index);

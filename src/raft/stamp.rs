@@ -2,52 +2,78 @@
 
 use std::time::Duration;
 
-use crate::model::{LogTime, Time};
+use crate::model::{LogTime, Term, Time};
+
+/// A log time, and the term of the leader whose clock has shown it.
+///
+/// Times of different terms can't be compared. A leader continues from what it knows, which may be far
+/// less than its predecessor had told others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Stamp {
+    pub(super) term: Term,
+    pub(super) time: LogTime,
+}
 
 /// The log time as this node knows it.
 ///
 /// It advances with the leader's clock, and only while there is an active leader: while there is
 /// none, no client can keep alive what expires by this time. The first election timeout without a
 /// leader still counts, because until then nobody can tell the absence from a slow network.
+///
+/// Nothing expires early, because no more log time than real time passes between two entries of a log.
+/// Two rules ensure that. The clock follows only the leader that made the last entry of this node's
+/// log, and it never makes up for time in which it stood still.
 #[derive(Clone, Debug)]
 pub(super) struct LogClock {
-    /// The latest log time that is known to be reached, and when this node learned of it.
-    reached: LogTime,
+    /// What the clock showed at `at`. The term is that of the last entry of the log.
+    reached: Stamp,
     at: Time,
     /// Until when this node's clock advances the log time.
     until: Time,
+    now: Time,
     /// How long the log time advances after the leader was last active: an election timeout.
     patience: Duration,
+    /// The latest time of the latest leader, even if the log has none of its entries yet.
+    announced: Stamp,
 }
 
 impl LogClock {
-    /// A clock that stands still until there is an active leader.
-    pub(super) const fn new(reached: LogTime, now: Time, patience: Duration) -> LogClock {
-        LogClock { reached, at: now, until: now, patience }
+    /// A clock that stands still at the last entry of the log until there is an active leader.
+    pub(super) const fn new(last: Stamp, now: Time, patience: Duration) -> LogClock {
+        LogClock { reached: last, at: now, until: now, now, patience, announced: last }
+    }
+
+    pub(super) fn advance_to(&mut self, now: Time) {
+        self.now = self.now.max(now);
     }
 
     /// The log time of an entry that this node makes now.
-    pub(super) fn read(&self, now: Time) -> LogTime {
-        self.reached + now.min(self.until).since(self.at)
+    pub(super) fn read(&self) -> LogTime {
+        self.reached.time + self.now.min(self.until).since(self.at)
     }
 
-    /// The latest log time that a leader has announced. No leader's own log time is earlier.
+    /// The latest log time that the latest leader has announced. Its own log time isn't earlier.
     pub(super) const fn announced(&self) -> LogTime {
-        self.reached
+        self.announced.time
     }
 
-    /// Another leader has reached this log time, as an entry or a message of it shows.
-    pub(super) fn observe(&mut self, told: LogTime, now: Time) {
-        if told > self.reached {
-            (self.reached, self.at, self.until) = (told, now, now + self.patience);
+    /// A leader has reached this log time, as an entry or a message of it shows. `last_term` is that of
+    /// the last entry of the log, which may be this entry.
+    pub(super) fn observe(&mut self, told: Stamp, last_term: Term) {
+        self.announced = self.announced.max(told);
+        let is_overtaken = told.term == self.reached.term && told.time < self.reached.time;
+        if told.term == last_term && !is_overtaken {
+            self.reached = told;
+            self.at = self.now;
+            self.until = self.now + self.patience;
         }
     }
 
-    /// This node leads, and a quorum heard it at `heard`.
-    pub(super) fn leader_active(&mut self, heard: Time) {
-        if heard > self.until {
-            (self.reached, self.at) = (self.read(heard), heard);
-        }
+    /// This node leads `term`, and a quorum heard it at `heard`.
+    pub(super) fn leader_active(&mut self, term: Term, heard: Time) {
+        self.reached = Stamp { term, time: self.read() };
+        self.announced = self.reached;
+        self.at = self.now;
         self.until = self.until.max(heard + self.patience);
     }
 }
@@ -60,42 +86,89 @@ mod tests {
         Time::from_nanos(nanoseconds)
     }
 
+    const fn stamp(term: u64, time: u64) -> Stamp {
+        Stamp { term: Term(term), time: LogTime(time) }
+    }
+
+    /// The last entry is of term 1 and has the time 1000. The election timeout is 10.
     fn clock() -> LogClock {
-        LogClock::new(LogTime(1000), at(50), Duration::from_nanos(10))
+        LogClock::new(stamp(1, 1000), at(50), Duration::from_nanos(10))
+    }
+
+    impl LogClock {
+        fn read_at(&mut self, now: u64) -> u64 {
+            self.advance_to(at(now));
+            self.read().0
+        }
+
+        fn lead_at(&mut self, now: u64) {
+            self.advance_to(at(now));
+            self.leader_active(Term(9), at(now));
+        }
+
+        fn observe_at(&mut self, now: u64, told: Stamp, last_term: u64) {
+            self.advance_to(at(now));
+            self.observe(told, Term(last_term));
+        }
     }
 
     #[test]
     fn it_advances_while_a_quorum_hears_the_leader() {
         let mut clock = clock();
-        assert_eq!(clock.read(at(70)), LogTime(1000), "nobody has led yet");
+        assert_eq!(clock.read_at(70), 1000, "nobody has led yet");
         for now in 70..100 {
-            clock.leader_active(at(now));
-            assert_eq!(clock.read(at(now)), LogTime(1000 + now - 70));
+            clock.lead_at(now);
+            assert_eq!(clock.read_at(now), 1000 + now - 70);
         }
     }
 
     #[test]
     fn only_the_first_election_timeout_without_a_leader_counts() {
         let mut clock = clock();
-        clock.leader_active(at(60));
-        assert_eq!(clock.read(at(65)), LogTime(1005));
-        assert_eq!(clock.read(at(500)), LogTime(1010));
-        clock.leader_active(at(500));
-        assert_eq!(clock.read(at(500)), LogTime(1010));
-        assert_eq!(clock.read(at(507)), LogTime(1017));
+        clock.lead_at(60);
+        assert_eq!(clock.read_at(65), 1005);
+        assert_eq!(clock.read_at(500), 1010);
+        clock.lead_at(500);
+        assert_eq!(clock.read_at(500), 1010);
+        assert_eq!(clock.read_at(507), 1017);
+    }
+
+    #[test]
+    fn it_does_not_make_up_for_time_in_which_it_stood_still() {
+        let mut clock = clock();
+        clock.lead_at(60);
+        assert_eq!(clock.read_at(76), 1010);
+        clock.leader_active(Term(9), at(69));
+        assert_eq!(clock.read_at(76), 1010, "an entry may just have got this time");
+        assert_eq!(clock.read_at(78), 1012);
     }
 
     #[test]
     fn a_successor_continues_from_the_last_announced_time() {
         let mut clock = clock();
-        clock.observe(LogTime(2000), at(80));
-        clock.observe(LogTime(1500), at(81));
+        clock.observe_at(80, stamp(1, 2000), 1);
+        clock.observe_at(81, stamp(1, 1500), 1);
         assert_eq!(clock.announced(), LogTime(2000), "what was overtaken says nothing");
-        clock.leader_active(at(84));
-        assert_eq!(clock.read(at(84)), LogTime(2004));
-        clock.observe(LogTime(2003), at(85));
-        assert_eq!(clock.announced(), LogTime(2003));
-        clock.leader_active(at(200));
-        assert_eq!(clock.read(at(200)), LogTime(2013), "there was no leader for a while");
+        clock.lead_at(84);
+        assert_eq!(clock.read_at(84), 2004);
+    }
+
+    #[test]
+    fn an_entry_of_a_leader_that_knew_less_sets_the_clock_back() {
+        let mut clock = clock();
+        clock.observe_at(80, stamp(1, 9000), 1);
+        clock.observe_at(90, stamp(2, 1001), 2);
+        assert_eq!(clock.announced(), LogTime(1001));
+        clock.lead_at(92);
+        assert_eq!(clock.read_at(92), 1003);
+    }
+
+    #[test]
+    fn a_leader_whose_entries_are_missing_does_not_move_the_clock() {
+        let mut clock = clock();
+        clock.observe_at(80, stamp(2, 9000), 1);
+        assert_eq!(clock.announced(), LogTime(9000));
+        clock.lead_at(82);
+        assert_eq!(clock.read_at(82), 1000, "the last entry may be a lock that was just taken");
     }
 }

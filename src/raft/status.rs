@@ -222,11 +222,11 @@ impl Raft {
     }
 
     /// The present log time. On a leader, this is the time that a new entry would carry. Elsewhere
-    /// it is the latest time that a leader has announced, and no leader's log time is earlier.
+    /// it is the latest time that the latest leader has announced, whose own log time isn't earlier.
     #[must_use]
     pub fn log_time(&self) -> LogTime {
         match self.role {
-            Role::Leader(_) => self.clock.read(self.now),
+            Role::Leader(_) => self.clock.read(),
             _ => self.clock.announced(),
         }
     }

@@ -26,6 +26,11 @@ impl Driver {
         self.now = self.now.max(now);
     }
 
+    /// See [`Raft::note_arrival`](crate::raft::Raft::note_arrival).
+    pub(crate) fn note_arrival(&mut self, now: Time) {
+        self.raft.note_arrival(now);
+    }
+
     /// How long ago this node heard a leader, not counting messages that waited during a pause. Zero on
     /// a leader, unless it has just been paused: then another one may lead.
     pub(super) fn heard_ago(&self) -> Option<Duration> {

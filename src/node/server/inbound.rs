@@ -153,6 +153,9 @@ impl<O: Outside> Server<O> {
                 }
             };
             left -= filled.bytes;
+            if let Phase::Serving(serving) = &mut self.phase {
+                serving.driver.note_arrival(self.outside.now());
+            }
             match filled.end {
                 FillEnd::Budget => {}
                 FillEnd::Blocked => connection.is_readable = false,

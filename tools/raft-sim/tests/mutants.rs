@@ -22,7 +22,7 @@ fn root() -> PathBuf {
 }
 
 fn catalogue() -> BTreeSet<String> {
-    let consensus = (1..=71).map(|number| format!("C{number}"));
+    let consensus = (1..=72).map(|number| format!("C{number}"));
     consensus.chain((1..=33).map(|number| format!("S{number}"))).collect()
 }
 

@@ -7,6 +7,7 @@ use raft_node::model::{Index, LogId, LogTime};
 
 use super::batches::Batches;
 use super::changes::{changes, reads};
+use super::lifetimes::Lifetimes;
 use super::values::{Content, Key, Names, Sight};
 use super::{Check, CheckReport, Leaders, Payments, indexes, real_time, sums};
 
@@ -42,6 +43,8 @@ pub struct History {
     pub leaders: Leaders,
     /// And so are batches of Redis commands.
     pub(crate) batches: Batches,
+    /// And the times of entries.
+    pub(crate) lifetimes: Lifetimes,
 }
 
 /// One call of a history.

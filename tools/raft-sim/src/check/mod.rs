@@ -15,6 +15,7 @@
 //!   none comes before its call or after its return. The indexes only say which order to try first.
 //! - *Payments*: transactions form one sequence, are atomic, and took effect once.
 //! - *Leaders*: of the clients that want to hold one key with their leases, one at a time does.
+//! - *Lifetimes*: log time never gains on the world's clock, so nothing expires early.
 //! - *Batches*: Redis commands have the replies that a model gives in the order of the log.
 //! - *Revisions*: so have etcd's calls, also at earlier revisions, and polls have exactly the log's changes.
 //!
@@ -31,6 +32,7 @@ mod history;
 mod indexes;
 mod keyspace;
 mod leaders;
+mod lifetimes;
 mod model;
 mod payments;
 mod plain;

@@ -92,6 +92,8 @@ pub(crate) struct Client {
     /// How many of a thousand reads go to any node instead of the leader.
     wanders: u64,
     call: Option<(Call, Purpose, Waits)>,
+    /// When it began that call, unless an earlier call may have made the entry.
+    called_at: Option<u64>,
     line: Option<Line>,
     request: u64,
     greeting: Greeting,
@@ -154,6 +156,7 @@ impl Client {
             expiring: Expiring::new(scenario, index),
             leading: Leading::new(scenario, index, outcomes.is_older),
             call: None,
+            called_at: None,
             line: None,
             request: 0,
             greeting: outcomes.greeting(StartNumber(random.next())).with(&access(scenario)),
@@ -210,6 +213,8 @@ impl Client {
                 let (endpoints, seed) = (self.options.endpoints.clone(), self.random.next());
                 self.finder = Finder::new(endpoints, false, seed);
             }
+            let is_new = !ask.is_repeatable() || matches!(purpose, Purpose::Leading);
+            self.called_at = is_new.then_some(now);
             let (call, next) =
                 Call::begin(ask, &self.options, &mut self.finder, Time::from_nanos(now));
             self.call = Some((call, purpose, Waits::Pausing));
@@ -309,6 +314,9 @@ impl Client {
         self.alarm.set(now + pause);
         if result.as_ref().is_err_and(Failure::is_unreadable) {
             self.line = None;
+        }
+        if let (Ok(ReplyBody::Done { at, .. }), Some(called_at)) = (&result, self.called_at) {
+            history.lifetimes.acknowledged(*at, called_at);
         }
         // A client that seldom calls may hear nothing else.
         if result.as_ref().is_err_and(Failure::is_by_end_of_session) && self.workload.is_none() {

@@ -239,6 +239,7 @@ impl World {
         self.ledgers[machine].give(&work);
         if let LogWork::Write { batches, .. } = &work {
             self.visits.written(batches);
+            batches.iter().for_each(|batch| self.history.lifetimes.written(batch, begins));
             let is_replayed = self.invariant.is_some() || self.scenario.workers() > 0;
             self.written.extend(batches.iter().filter(|_| is_replayed).cloned());
         }
@@ -511,8 +512,7 @@ impl World {
         }
         let host = &self.hosts[machine];
         let mut clock = host.clock.get();
-        let most = if self.scenario.lease_reads { 50_000 } else { 20_000 };
-        let drift = self.random.spread(1, most) as i64;
+        let drift = self.random.spread(1, self.scenario.max_drift_ppm()) as i64;
         clock.drift = if self.random.permille(500) { drift } else { -drift };
         let offset = self.random.spread(1_000_000, 3_600_000_000_000) as i64;
         clock.wall_offset = if self.random.permille(500) { offset } else { -offset };

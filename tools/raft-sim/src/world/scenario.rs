@@ -367,6 +367,15 @@ impl Scenario {
     pub fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
     }
+
+    /// By how many millionths a node's clock may run fast or slow.
+    pub(crate) fn max_drift_ppm(&self) -> u64 {
+        match (self.has(Fault::Clocks), self.lease_reads) {
+            (false, _) => 0,
+            (true, false) => 20_000,
+            (true, true) => 50_000,
+        }
+    }
 }
 
 /// Chooses the faults, and whether logs are short. Then nodes that were away need a snapshot again and
