@@ -1,5 +1,6 @@
 //! The calls of etcd: earlier revisions, polls, limits and rights.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
@@ -180,6 +181,37 @@ impl Etcd {
         let request = self.ask(command(Command::OpenSession { id, timeout }));
         assert_eq!(self.cluster.wait_for(request), "done");
     }
+}
+
+#[test]
+fn a_restart_of_all_nodes_renews_every_lease_and_an_election_does_not() {
+    // The leader renews them in several rounds.
+    const LEASES: i64 = 1500;
+    let mut etcd = Etcd::start(Shape::default());
+    let opened_at = etcd.cluster.node(etcd.node).driver.state().log_time();
+    for lease in 1..=LEASES {
+        let id = SessionId { name: &session_name(lease), opened_at };
+        etcd.ask(command(Command::OpenSession { id, timeout: Some(Duration::from_secs(3)) }));
+        etcd.cluster.run(u32::from(lease % 100 == 0));
+    }
+    etcd.cluster.run(2000);
+    etcd.write(vec![put("a", "1")]);
+    let idle_seconds = |cluster: &mut Cluster| {
+        let leader = cluster.elect();
+        cluster.run(50);
+        let state = cluster.node(leader).driver.state();
+        let leases = (1..=LEASES).map(|lease| state.session(&session_name(lease)).unwrap());
+        let idle = leases.map(|lease| (state.log_time().0 - lease.active_at.0) / 1_000_000_000);
+        BTreeSet::from_iter(idle)
+    };
+    etcd.cluster.kill(etcd.node);
+    assert_eq!(idle_seconds(&mut etcd.cluster), [2].into());
+
+    for node in (1..=3).filter(|node| *node != etcd.node) {
+        etcd.cluster.kill(node);
+    }
+    (1..=3).for_each(|node| etcd.cluster.start(node));
+    assert_eq!(idle_seconds(&mut etcd.cluster), [0].into());
 }
 
 #[test]

@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
+use bytes::BytesMut;
+
 use super::MAX_SESSION_KEYS;
 use super::refusal::CommandRefusal;
 use super::state::SessionState;
 use super::table::{CLOSED, Lookup, Moment, Opening};
-use crate::machine::command::Envelope;
+use crate::machine::command::{Envelope, SessionId};
 use crate::machine::settings::MAX_SESSION_TIMEOUT;
 use crate::machine::state::Common;
 
@@ -83,6 +85,14 @@ impl Common {
     pub(crate) fn renewed_timeout(&self, name: &[u8], asked: Option<Duration>) -> Option<Duration> {
         let is_kept = |it: &SessionState| self.is_lease_with_limits(name) && !it.is_closed();
         asked.and(asked.max(self.session(name).filter(is_kept).and_then(|it| it.timeout)))
+    }
+
+    /// The command that renews the session of this name, if that is a lease.
+    pub(crate) fn lease_renewal(&self, name: &[u8]) -> Option<BytesMut> {
+        let lease = self.session(name).filter(|session| is_lease(name, session.lowest))?;
+        let mut command = BytesMut::new();
+        SessionId { name, opened_at: lease.opened_at }.encode_opening(lease.timeout, &mut command);
+        Some(command)
     }
 
     /// What all leases take in memory, without their keys.

@@ -31,14 +31,16 @@ const _: () =
 /// Why a session that is in one map is in the others, too.
 const SAME: &str = "all maps hold the same sessions";
 
+/// When a session expires, and the entry of its last activity.
+pub(crate) type Due = (LogTime, Index);
+
 /// All sessions that are remembered. Cloning it takes no time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sessions {
     table: Tree<Key, Session>,
     pub(crate) activity: Activity,
-    /// The sessions with their own timeout, by the time at which they expire, then by the entry of
-    /// their last activity.
-    by_due: Tree<(LogTime, Index), Key>,
+    /// The sessions with their own timeout.
+    by_due: Tree<Due, Key>,
     /// The latest opening time of an evicted session. No session opens with this time or an earlier
     /// one.
     forgotten: LogTime,
@@ -295,6 +297,11 @@ impl Sessions {
         sessions.map(|(name, session)| (name.bytes(), session.state()))
     }
 
+    /// The names of the sessions with their own timeout that expire after `due`, the earliest first.
+    pub(crate) fn due_after(&self, due: Due) -> impl Iterator<Item = (Due, &[u8])> {
+        self.by_due.from(Bound::Excluded(&due)).map(|(due, name)| (*due, name.bytes()))
+    }
+
     /// What became of the command with this number.
     pub(crate) fn outcome(&self, name: &[u8], number: u64) -> NumberOutcome<'_> {
         let Some(session) = self.table.get(name) else { return NumberOutcome::Forgotten };
@@ -546,7 +553,7 @@ impl Session {
     }
 
     /// The session's key in `by_due`, if it has its own timeout.
-    fn due(&self) -> Option<(LogTime, Index)> {
+    fn due(&self) -> Option<Due> {
         self.timeout.map(|timeout| (self.active_at + timeout, self.active_index))
     }
 

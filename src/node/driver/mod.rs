@@ -26,6 +26,7 @@ mod figures;
 mod files;
 mod group_commit;
 mod leadership;
+mod lease_renewal;
 mod levels;
 mod log;
 mod members;
@@ -67,6 +68,7 @@ use self::execution::Execution;
 use self::expired_keys::due_at;
 use self::files::Files;
 use self::leadership::Leadership;
+use self::lease_renewal::LeaseRenewal;
 use self::log::Log;
 use self::memory::Memory;
 use self::peers::Peers;
@@ -219,6 +221,7 @@ pub struct Driver {
     pause: Option<Pause>,
     raft: Raft,
     leadership: Leadership,
+    lease_renewal: LeaseRenewal,
     preference: Preference,
     peers: Peers,
     /// The end of the log.
@@ -282,6 +285,7 @@ impl Driver {
             pause: None,
             raft: parts.raft,
             leadership: Leadership::default(),
+            lease_renewal: LeaseRenewal::default(),
             preference: Preference::default(),
             peers: Peers::default(),
             recent: Recent::default(),

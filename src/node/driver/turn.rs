@@ -84,7 +84,7 @@ impl Driver {
             self.outputs.push_back(DriverOutput::Log(work));
             return true;
         }
-        if self.apply_some() || self.answer_some() || self.begin_job() {
+        if self.apply_some() || self.renew_leases() || self.answer_some() || self.begin_job() {
             return true;
         }
         self.write_pending_snapshot();

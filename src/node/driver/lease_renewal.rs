@@ -1,0 +1,87 @@
+//! Renews every lease of etcd's clients after a restart of the cluster, as etcd does. Log time stood still
+//! meanwhile, but clients back off during an outage, and may need more time to return than was left.
+
+use bytes::BytesMut;
+
+use super::Driver;
+use crate::machine::sessions::Due;
+use crate::model::{BatchBuilder, EntryKind, Index};
+
+/// How many sessions are looked at before the leader waits until their renewals are applied.
+const SESSIONS_PER_ROUND: usize = 1024;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum LeaseRenewal {
+    /// This node has known no leader since its start.
+    #[default]
+    Wanted,
+    Running(Progress),
+    /// The leases are renewed, or the cluster has run without this node.
+    Done,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Progress {
+    /// A lease that was active after this entry needs no renewal.
+    began_after: Index,
+    /// The last session that was looked at. Those that expire first come first.
+    last_seen: Due,
+    /// The last entry of the previous round.
+    awaited: Index,
+}
+
+impl Driver {
+    /// Proposes the next renewals, if any are due. Returns whether it has made progress.
+    pub(super) fn renew_leases(&mut self) -> bool {
+        let applied = self.state().applied();
+        let progress = match self.lease_renewal {
+            LeaseRenewal::Done => return false,
+            _ if self.leadership.follows.is_some() => {
+                self.lease_renewal = LeaseRenewal::Done;
+                return false;
+            }
+            // Only the leader's own entry shows that it has applied all leases.
+            _ if self.leadership.leads != Some(applied.term) || !self.may_propose() => {
+                return false;
+            }
+            LeaseRenewal::Running(progress) if applied.index < progress.awaited => return false,
+            LeaseRenewal::Running(progress) => progress,
+            LeaseRenewal::Wanted => Progress {
+                began_after: applied.index,
+                last_seen: Due::default(),
+                awaited: applied.index,
+            },
+        };
+        self.renew_next_leases(progress)
+    }
+
+    fn renew_next_leases(&mut self, mut progress: Progress) -> bool {
+        let state = self.state().clone();
+        let mut sessions = state.sessions.due_after(progress.last_seen).peekable();
+        if sessions.peek().is_none() {
+            self.lease_renewal = LeaseRenewal::Done;
+            return false;
+        }
+        let mut has_progressed = false;
+        for (due, name) in sessions.take(SESSIONS_PER_ROUND) {
+            let renewal = state.lease_renewal(name).filter(|_| due.1 <= progress.began_after);
+            if let Some(command) = renewal {
+                let Some(index) = self.propose_renewal(command) else { break };
+                progress.awaited = index;
+            }
+            progress.last_seen = due;
+            has_progressed = true;
+        }
+        self.lease_renewal = LeaseRenewal::Running(progress);
+        has_progressed
+    }
+
+    /// Returns the entry, or `None` if the core takes none at the moment.
+    fn propose_renewal(&mut self, command: BytesMut) -> Option<Index> {
+        if self.raft.proposal_refusal(BatchBuilder::entry_bytes(&command) as u64).is_some() {
+            return None;
+        }
+        self.propose_own(EntryKind::COMMAND, command);
+        Some(self.raft.last().index)
+    }
+}
