@@ -12,13 +12,14 @@ use crate::model::{ByteReader, Index, Malformed, PutBytes};
 /// to [any session](crate::kv::Action::PutWithSession), and the creation indexes of keys, level 6
 /// sessions that belong to the [user](crate::kv::UserCommand) who has opened them, level 7 values that
 /// are maps, and commands that the leader executes, level 8 the changes of etcd's clients, and their long
-/// and large leases, level 9 roles that permit monitoring and backups. An entry that raises the cluster's
-/// level above this stops the node.
-pub const FEATURE_LEVEL: u32 = 9;
+/// and large leases, level 9 roles that permit monitoring and backups, level 10 restored clusters that
+/// continue at a later index than their backup. An entry that raises the cluster's level above this stops
+/// the node.
+pub const FEATURE_LEVEL: u32 = 10;
 
 /// The first version of this program that supports [`FEATURE_LEVEL`]. A node that doesn't support the
 /// level names this version when it stops.
-pub const FEATURE_LEVEL_SINCE: &str = "0.8.0";
+pub const FEATURE_LEVEL_SINCE: &str = "0.9.0";
 
 /// The first version that supports this level, which is from 1 to [`FEATURE_LEVEL`].
 #[cfg(feature = "server")]
@@ -32,6 +33,7 @@ pub(crate) const fn version_of_level(level: u32) -> &'static str {
         "0.5.0",
         "0.6.0",
         "0.7.0",
+        "0.8.0",
         FEATURE_LEVEL_SINCE,
     ];
     VERSIONS[level as usize - 1]
