@@ -52,5 +52,6 @@ fn connect() -> Result<Client, Box<dyn Error>> {
     let loaded = config::load(&path, &Overrides::default(), env::vars_os());
     let loaded = loaded.map_err(|mistakes| mistakes.to_string())?;
     let access = AccessFiles::default().load(Some(loaded.tls()))?;
+    let access = access.cluster_id(loaded.config.cluster.cluster_id);
     Ok(Client::with(Options::from_config(&loaded.config).with(&access)))
 }

@@ -135,6 +135,7 @@ fn run_all(arguments: &Arguments, lines: &Lines) -> Result<u8, u8> {
         Access::new()
     });
     let config = loaded.config;
+    let access = access.cluster_id(config.cluster.cluster_id);
     let log = Log::start(lines, arguments.log_options(&config, Speaker::Process));
     Ok(supervisor::run(arguments, &config, access, &log, events))
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 #[cfg(feature = "tls")]
 use std::sync::{Mutex, PoisonError};
 
+use super::home::Home;
 use super::{Greeting, Options};
 #[cfg(feature = "tls")]
 use crate::config::Names;
 #[cfg(feature = "tls")]
 use crate::model::NodeId;
-use crate::model::StartNumber;
+use crate::model::{ClusterId, StartNumber};
 #[cfg(feature = "tls")]
 use crate::tls::{Credentials, Expected, Files, Followed, Holder, LoadError, Session, Validity};
 use crate::wire::{Authentication, Claim};
@@ -44,6 +45,8 @@ pub struct Access {
     names: Arc<Mutex<Names>>,
     token: Option<Token>,
     on_behalf_of: Option<Arc<str>>,
+    /// `None`: each client finds its own, so that a program can use one access for several clusters.
+    pub(super) home: Option<Home>,
 }
 
 #[derive(Clone)]
@@ -69,6 +72,23 @@ impl Access {
     #[must_use]
     pub fn new() -> Access {
         Access::default()
+    }
+
+    /// Connects only to nodes of the cluster with this id, which is `ClusterId` in raft.ini. With `None`,
+    /// all clients that use this access or its clones stay with the first cluster that serves one of them.
+    ///
+    /// Without this call, each client stays with the first cluster that serves it.
+    #[must_use]
+    pub fn cluster_id(mut self, id: Option<ClusterId>) -> Access {
+        self.home = Some(id.map(Home::at).unwrap_or_default());
+        self
+    }
+
+    /// The id of the cluster that its clients stay with, once that is known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_cluster(&self) -> Option<ClusterId> {
+        self.home.as_ref()?.id()
     }
 
     /// Connects with TLS only, and only to nodes of the cluster. Their certificates must name it:
@@ -283,7 +303,7 @@ impl From<LoadError> for AccessError {
     }
 }
 
-/// The same credentials, not equal ones, are the same access.
+/// The same credentials, not equal ones, are the same access. The cluster's id isn't compared.
 impl PartialEq for Access {
     fn eq(&self, other: &Access) -> bool {
         #[cfg(feature = "tls")]

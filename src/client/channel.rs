@@ -29,7 +29,8 @@ impl Greeting {
     #[must_use]
     pub fn new(cluster: Option<&str>, start: StartNumber) -> Greeting {
         let cluster = cluster.unwrap_or_default().to_owned();
-        Greeting { cluster, start, feature_level: FEATURE_LEVEL, access: Access::default() }
+        let access = Access::new().cluster_id(None);
+        Greeting { cluster, start, feature_level: FEATURE_LEVEL, access }
     }
 
     /// The same for a client of an earlier version, which can't read what needs a higher feature
@@ -45,7 +46,9 @@ impl Greeting {
     /// [`Connection`](super::Connection), and not for a channel alone.
     #[must_use]
     pub fn with(self, access: &Access) -> Greeting {
-        Greeting { access: access.clone(), ..self }
+        let mut access = access.clone();
+        access.home = access.home.or(self.access.home);
+        Greeting { access, ..self }
     }
 
     /// The name of the cluster, unless it may be any.
@@ -73,7 +76,7 @@ impl Greeting {
             party: Party {
                 protocol: PROTOCOL,
                 features: VersionRange { lowest: 0, highest: self.feature_level },
-                cluster: None,
+                cluster: self.access.known_cluster(),
                 epoch: Epoch::ZERO,
                 member: None,
                 boot: Boot::ZERO,

@@ -31,6 +31,7 @@ pub struct Connection<S> {
     revision: u64,
     /// What the node said of itself when it accepted the handshake.
     pub(super) node: Option<Party>,
+    has_replied: bool,
 }
 
 #[derive(Debug)]
@@ -63,13 +64,22 @@ impl<S: Read + Write> Connection<S> {
         let is_private = !stream.is_plain() || address.to_canonical().is_loopback();
         let authentication = access.authentication(is_private)?;
         let channel = Channel::authenticated(greeting, node, authentication);
-        Ok(Connection { channel, stream, access, revision, node: None })
+        Ok(Connection { channel, stream, access, revision, node: None, has_replied: false })
     }
 
-    /// Whether the files of its certificate or token have changed since it began. The node goes by what
-    /// the connection has shown, so the next request belongs on a new one.
+    /// Whether the next request belongs on a new connection, because the handshake no longer holds: the
+    /// files of the certificate or token have changed, or the node may be of another cluster.
     pub fn is_outdated(&self) -> bool {
-        self.access.revision() != self.revision
+        self.access.revision() != self.revision || self.may_lead_elsewhere()
+    }
+
+    fn may_lead_elsewhere(&self) -> bool {
+        match self.node.as_ref().and_then(|node| node.cluster) {
+            // Another connection may have met a cluster since this one began.
+            Some(cluster) => self.access.known_cluster().is_some_and(|known| known != cluster),
+            // The node was in no cluster, and only a handshake tells which one it has joined since.
+            None => self.has_replied,
+        }
     }
 
     /// Sends as much output as the socket takes. Returns whether that was all.
@@ -137,10 +147,21 @@ impl<S: Read + Write> Connection<S> {
                         return Err(Broken::Refused { code, text });
                     }
                 },
-                Some(ChannelEvent::Reply(reply)) => return Ok(Some(reply)),
+                Some(ChannelEvent::Reply(reply)) => {
+                    self.note_reply(&reply);
+                    return Ok(Some(reply));
+                }
                 Some(ChannelEvent::Goodbye(text)) => return Err(Broken::Lost(Lost::Goodbye(text))),
                 None => return Ok(None),
             }
+        }
+    }
+
+    fn note_reply(&mut self, reply: &Reply) {
+        self.has_replied = true;
+        let cluster = self.node.as_ref().and_then(|node| node.cluster);
+        if let (Some(home), Some(cluster)) = (&self.access.home, cluster) {
+            home.learn(cluster, &reply.body);
         }
     }
 

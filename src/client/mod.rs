@@ -28,6 +28,8 @@
 //!   a key.
 //! - [`Lock`] is a lock with a fencing token for the resource that it protects.
 //! - [`Access`] encrypts the connections, and proves to the nodes who the client is.
+//! - A client stays with the first cluster that serves it, or with that of [`Access::cluster_id`]. A
+//!   cluster that was restored from a backup is another one, and needs a new client.
 //! - [`Pipeline`] keeps many changes in flight, each of them applied exactly once.
 //! - `AsyncClient`, with the feature `tokio`, serves many tasks over one connection.
 //!
@@ -52,6 +54,7 @@ mod endpoint;
 mod finder;
 #[cfg(feature = "history")]
 mod history;
+mod home;
 mod inspection;
 mod keys;
 mod lock;

@@ -42,7 +42,8 @@ impl Options {
         }
     }
 
-    /// Options for the nodes of a raft.ini.
+    /// Options for the nodes of a raft.ini. They have no place for its `ClusterId`: give that to
+    /// [`Access::cluster_id`](super::Access::cluster_id).
     #[must_use]
     pub fn from_config(config: &Config) -> Options {
         let endpoints = config

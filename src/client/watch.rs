@@ -147,8 +147,8 @@ impl Watch {
     /// one.
     ///
     /// Either the node lags, which does no harm, or the entry isn't there yet. That happens if its
-    /// index was noted before the cluster was restored from a backup, and then the watch misses
-    /// changes. The [`read_index`](super::Seen::read_index) of a linearizable read tells which.
+    /// index is from another cluster, or from before a restore by a version before 0.9, and then the watch
+    /// misses changes. The [`read_index`](super::Seen::read_index) of a linearizable read tells which.
     #[must_use]
     pub const fn ahead_of(&self) -> Option<Index> {
         self.ahead_of

@@ -62,7 +62,8 @@ pub(super) const CLUSTER: &[Key<Cluster>] = &[
             show: |cluster| cluster.cluster_id.map(|id| id.to_string()),
         },
         doc: "The id that the cluster must have. A node whose directory belongs to another \
-              cluster doesn't start. With this key, a cluster forms only when all nodes are up.",
+              cluster doesn't start, and `raft-gate` and `raft-ctl` use no other cluster. With this \
+              key, a cluster forms only when all nodes are up.",
     },
     Key {
         name: "ElectionTimeout",

@@ -85,6 +85,7 @@ impl<M: StateMachine> Node<M> {
         let me = node::find_node(&loaded.config, &node).map_err(wrong)?.clone();
         let access = access.map_or_else(|| AccessFiles::default().load(Some(loaded.tls())), Ok);
         let access = access.map_err(|error| wrong(error.to_string()))?;
+        let access = access.cluster_id(loaded.config.cluster.cluster_id);
         let setup = client::Options::from_config(&loaded.config).with(&access);
 
         let refused = |error| Exit::System { what: "to start a node", error };

@@ -8,7 +8,9 @@ use std::thread;
 
 use bytes::BytesMut;
 
-use super::model::{Boot, Epoch, Incarnation, Index, LogId, Member, NodeId, StartNumber, Term};
+use super::model::{
+    Boot, ClusterId, Epoch, Incarnation, Index, LogId, Member, NodeId, StartNumber, Term,
+};
 use super::wire::{
     FrameReader, Hello, HelloAnswer, HelloRefusal, Incoming, PROTOCOL, Party, Reply, ReplyBody,
     Request, Verdict, encode_goodbye,
@@ -202,8 +204,8 @@ fn answer(hello: &Hello, refusal: Option<HelloRefusal>) -> HelloAnswer {
         party: Party {
             protocol: PROTOCOL,
             features: hello.party.features,
-            cluster: None,
-            epoch: Epoch(0),
+            cluster: Some(ClusterId(5)),
+            epoch: Epoch(1),
             member: Some(member),
             boot: Boot(1),
             start: StartNumber(1),

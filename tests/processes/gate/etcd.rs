@@ -15,25 +15,25 @@ const COUNTER: &str = "Y291bnRlcg==";
 const LEADER: &str = "bGVhZGVy";
 
 /// A connection that stays open between requests.
-pub(super) struct Client(BufReader<TcpStream>);
+pub(crate) struct Client(BufReader<TcpStream>);
 
 impl Client {
-    pub(super) fn connect(gate: &Gate) -> Client {
+    pub(crate) fn connect(gate: &Gate) -> Client {
         let stream = TcpStream::connect((gate.host, gate.etcd_port)).expect("the gate accepts it");
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("the time isn't zero");
         Client(BufReader::new(stream))
     }
 
-    pub(super) fn send(&mut self, path: &str, body: &str) {
+    pub(crate) fn send(&mut self, path: &str, body: &str) {
         self.send_with("", path, body);
     }
 
-    pub(super) fn send_with(&mut self, headers: &str, path: &str, body: &str) {
+    pub(crate) fn send_with(&mut self, headers: &str, path: &str, body: &str) {
         self.request(&format!("POST /v3/{path}"), headers, body);
     }
 
     /// Sends a request to a route such as `GET /health`.
-    pub(super) fn request(&mut self, route: &str, headers: &str, body: &str) {
+    pub(crate) fn request(&mut self, route: &str, headers: &str, body: &str) {
         let (length, host) = (body.len(), self.0.get_ref().peer_addr().expect("it is connected"));
         let head = format!(
             "{route} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n"
@@ -49,17 +49,17 @@ impl Client {
     }
 
     /// The answer to a request.
-    pub(super) fn ask(&mut self, path: &str, body: &str) -> String {
+    pub(crate) fn ask(&mut self, path: &str, body: &str) -> String {
         self.send(path, body);
         self.answer()
     }
 
     /// The first answer that has this field. Until then the cluster may lack a leader.
-    pub(super) fn ask_for(&mut self, name: &str, path: &str, body: &str) -> String {
+    pub(crate) fn ask_for(&mut self, name: &str, path: &str, body: &str) -> String {
         wait_for(name, || Some(self.ask(path, body)).filter(|it| field(it, name).is_some()))
     }
 
-    pub(super) fn answer(&mut self) -> String {
+    pub(crate) fn answer(&mut self) -> String {
         let mut length = 0;
         loop {
             let line = self.line();
@@ -76,7 +76,7 @@ impl Client {
     }
 
     /// The next message of a watch that contains this text.
-    pub(super) fn wait_for(&mut self, text: &str) -> String {
+    pub(crate) fn wait_for(&mut self, text: &str) -> String {
         loop {
             let line = self.line();
             if line.contains(text) {

@@ -2,7 +2,7 @@
 
 mod certificates;
 mod earlier;
-mod etcd;
+pub(crate) mod etcd;
 mod etcd_calls;
 mod etcd_programs;
 mod executed;

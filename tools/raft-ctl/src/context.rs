@@ -54,6 +54,8 @@ impl Context {
             log::warn!("{warning}");
         }
         let config = loaded.map(|loaded| loaded.config);
+        let access =
+            access.cluster_id(config.as_ref().and_then(|config| config.cluster.cluster_id));
         let known = config.as_ref().map_or(Vec::new(), |it| Options::from_config(it).endpoints);
         // The configuration has the numbers and labels of the given endpoints.
         let named = |given: Endpoint| {

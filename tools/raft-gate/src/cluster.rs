@@ -11,6 +11,7 @@ use raft_node::client::{Access, Client, Failure, Options, Reason};
 use raft_node::wire::{Intent, NodeQuestion, PERMISSION_DENIED, RefusalCode, StatusReply};
 
 use crate::audit;
+use crate::continuity::Continuity;
 use crate::exit::Exit;
 
 /// The feature levels from which on nodes understand everything that the gate sends for clients of
@@ -81,9 +82,10 @@ impl Cluster {
         let mut client = Client::with(Options { patient: false, ..options }.with(access));
         let (mut told, mut answered) = (Told::Nothing, Instant::now());
         let mut anonymous = (!requires_login).then(Anonymous::default);
+        let mut continuity = Continuity::default();
         loop {
             audit::sum_up(false);
-            match check_leader(&mut client).and_then(|()| client.status()) {
+            match check_leader(&mut client, &mut continuity).and_then(|()| client.status()) {
                 Ok(status) => {
                     answered = Instant::now();
                     told = self.answered(&status, expected.as_deref(), told);
@@ -209,7 +211,7 @@ const MUST_BE_UPGRADED: &str = concat!(
 );
 
 /// Succeeds if the cluster has a leader that a majority follows.
-fn check_leader(client: &mut Client) -> Result<(), Failure> {
+fn check_leader(client: &mut Client, continuity: &mut Continuity) -> Result<(), Failure> {
     // Nodes may still name a leader that has just died. Only one that a majority follows answers a
     // linearizable read. This one needs no permission.
     match client.known_users(&[]) {
@@ -219,7 +221,9 @@ fn check_leader(client: &mut Client) -> Result<(), Failure> {
         {
             Ok(())
         }
-        known => known.map(drop),
+        known => known
+            .map(|seen| continuity.answered(seen.read_index))
+            .inspect_err(|failure| continuity.failed(failure)),
     }
 }
 

@@ -3,6 +3,7 @@
 mod audit;
 mod cli;
 mod cluster;
+mod continuity;
 #[cfg(test)]
 #[path = "../../../tests/deadline/mod.rs"]
 mod deadline;

@@ -145,6 +145,7 @@ fn serve(
     let names = config::Names::of_program(tls, arguments.node_names.as_deref());
     let access = arguments.access_files().load_with(tls, names.map_err(Exit::Configuration)?);
     let access = access.map_err(|error| Exit::Configuration(error.to_string()))?;
+    let access = access.cluster_id(loaded.and_then(|loaded| loaded.config.cluster.cluster_id));
     if access != Access::new() || certificate.is_some() {
         daemon::keep_secrets();
     }

@@ -14,7 +14,6 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::feed::{Job, Outcome, Question};
-use super::outbox::End;
 use super::{SharedFeed, lock};
 use crate::etcd::api::Call;
 use crate::etcd::failure::{RETRY_PAUSE, is_transient, unreadable};
@@ -26,21 +25,17 @@ const TICK: Duration = Duration::from_secs(10);
 /// The most checks of a job that are under way at a time.
 const MAX_CHECKS: usize = 64;
 
-const RESTORED: &str =
-    "the cluster was restored from a backup, or is another one: read the keys again";
-
 /// Does the jobs of the user's feed until that has no streams.
 pub(super) async fn work(call: Call, feed: SharedFeed) {
     let client = OnceCell::new();
     let mut jobs = FuturesUnordered::new();
     let mut ticks = interval_at(Instant::now() + TICK, TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let cluster_id = || call.api.cluster.id();
-    let (mut cluster, mut is_tick_due) = (cluster_id(), false);
+    let mut is_tick_due = false;
     poll_fn(|context| {
         loop {
             while let Some(job) = lock(&feed).next_job(context.waker()) {
-                jobs.push(run(&call, &client, job, cluster));
+                jobs.push(run(&call, &client, job));
             }
             let has_ticked = ticks.poll_tick(context).is_ready();
             is_tick_due |= has_ticked;
@@ -48,18 +43,12 @@ pub(super) async fn work(call: Call, feed: SharedFeed) {
             if (has_ticked || !client.initialized()) && call.api.watches.retire(&call.user) {
                 return Poll::Ready(());
             }
-            let (job, mut outcome, asked) = match jobs.poll_next_unpin(context) {
+            let (job, outcome) = match jobs.poll_next_unpin(context) {
                 Poll::Ready(Some(done)) => done,
                 _ if has_ticked => continue,
                 _ => return Poll::Pending,
             };
-            let (before, mut feed) = (std::mem::replace(&mut cluster, cluster_id()), lock(&feed));
-            if before != 0 && before != cluster {
-                feed.reset(&End { compact_revision: 1, reason: RESTORED.into() });
-            }
-            if asked != 0 && asked != cluster {
-                outcome = Outcome::Checked(Vec::new());
-            }
+            let mut feed = lock(&feed);
             // Only a leader's answer vouches for the term in a notification.
             let has_leader = matches!(outcome, Outcome::Polled(Ok(_)));
             feed.finish(job, outcome);
@@ -71,13 +60,8 @@ pub(super) async fn work(call: Call, feed: SharedFeed) {
     .await;
 }
 
-/// Does a job for the cluster with this id, and returns both with the outcome.
-async fn run(
-    call: &Call,
-    client: &OnceCell<AsyncClient>,
-    job: Job,
-    cluster: u64,
-) -> (Job, Outcome, u64) {
+/// Does a job, and returns it with its outcome.
+async fn run(call: &Call, client: &OnceCell<AsyncClient>, job: Job) -> (Job, Outcome) {
     let outcome = match &job.question {
         Question::Poll(request) => Outcome::Polled(poll(call, client, request).await),
         Question::Check(spans) => {
@@ -93,7 +77,7 @@ async fn run(
     if must_pause {
         sleep(RETRY_PAUSE).await;
     }
-    (job, outcome, cluster)
+    (job, outcome)
 }
 
 async fn poll(

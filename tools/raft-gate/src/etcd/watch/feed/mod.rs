@@ -251,14 +251,6 @@ impl Feed {
         }
     }
 
-    /// Ends all watches, because the revisions are now those of another cluster.
-    pub(super) fn reset(&mut self, end: &End) {
-        (self.next, self.revision, self.term, self.rights_since) = (0, 0, 0, 0);
-        self.streams.values_mut().for_each(|stream| stream.progress = None);
-        self.asking.clear();
-        self.serials(|_| true).into_iter().for_each(|watch| self.end(watch, end.clone()));
-    }
-
     /// Ends the streams that don't want to wait for a leader.
     fn lose_leader(&mut self) {
         for stream in self.streams.values_mut() {

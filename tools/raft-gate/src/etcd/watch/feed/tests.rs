@@ -186,18 +186,6 @@ fn an_outage_ends_only_streams_that_require_a_leader_and_a_revoked_token_ends_al
 }
 
 #[test]
-fn after_a_restore_the_watches_end_and_new_ones_begin_at_lower_revisions() {
-    let mut bench = Bench::new(1, &[of_key("a")]);
-    bench.feed.reset(&End { compact_revision: 1, reason: "restored".into() });
-    bench.feed.create(bench.stream, &of_key("a"), 3, bench.places.take());
-    let job = bench.job();
-    bench.answer(job, &[put("a", 4, 1)]);
-    let brief = |it: WatchResponse| (it.watch_id, it.compact_revision, it.events.len());
-    let told = Vec::from_iter(bench.read().into_iter().map(brief));
-    assert_eq!(told, [(0, 0, 0), (0, 1, 0), (1, 0, 0), (1, 0, 1)]);
-}
-
-#[test]
 fn a_watch_does_not_rely_on_a_poll_from_before_its_user_got_the_right() {
     let mut bench = Bench::new(2, &[of_key("a")]);
     let early = bench.job();

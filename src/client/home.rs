@@ -1,0 +1,35 @@
+//! The cluster that a client stays with. Addresses move, and names in DNS can be stale, so an endpoint may
+//! lead to a node of another cluster.
+
+use std::sync::{Arc, OnceLock};
+
+use crate::model::{BootstrapEntry, ClusterId};
+use crate::wire::ReplyBody;
+
+/// The id of a client's cluster: the configured one, or that of the first cluster that has served it.
+/// Clones share it. Nodes of other clusters refuse a hello that names it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Home(Arc<OnceLock<ClusterId>>);
+
+impl Home {
+    pub(super) fn at(cluster: ClusterId) -> Home {
+        Home(Arc::new(cluster.into()))
+    }
+
+    pub(super) fn id(&self) -> Option<ClusterId> {
+        self.0.get().copied()
+    }
+
+    /// Takes a reply from a node of this cluster.
+    pub(super) fn learn(&self, cluster: ClusterId, reply: &ReplyBody) {
+        // Until a cluster has committed something, its nodes may give it up for a competing one.
+        let has_committed = match reply {
+            ReplyBody::Done { .. } => true,
+            ReplyBody::Answer { read_index, .. } => *read_index > BootstrapEntry::ID.index,
+            _ => false,
+        };
+        if has_committed {
+            self.0.get_or_init(|| cluster);
+        }
+    }
+}

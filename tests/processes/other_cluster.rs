@@ -1,0 +1,99 @@
+//! An address that has led to one cluster leads to another, as after a move with a stale name in DNS.
+
+use std::time::Duration;
+
+use raft_node::client::{Client, Failure, Reason};
+use raft_node::wire::HelloRefusal;
+
+use crate::bench::{Cluster, Shape, assert_contains, wait_for, wait_until};
+use crate::gate::etcd::Client as EtcdClient;
+use crate::gate::{Gate, ask};
+
+const IMPATIENT: [&str; 2] = ["--timeout", "1s"];
+
+const ID: &str = "00112233445566778899aabbccddeeff";
+
+/// Starts the only node again on this data directory, at the same address.
+fn serve_from(cluster: &mut Cluster, directory: &str) {
+    cluster.node(1).kill();
+    cluster.start_node_with(1, &["--data", directory]);
+    cluster.wait_for_leader();
+}
+
+fn start_payments() -> Cluster {
+    let mut cluster = Cluster::new(&Shape::LONE);
+    cluster.start_node_with(1, &["--data", "payments"]);
+    cluster
+}
+
+#[test]
+fn a_gate_stays_with_its_cluster_and_a_new_one_takes_the_other() {
+    let mut cluster = start_payments();
+    let mut gate = Gate::start_with(&cluster, &IMPATIENT);
+    let mut redis = gate.connect();
+    wait_until("a write", || ask::<()>(&mut redis, "SET owner payments").is_ok());
+
+    serve_from(&mut cluster, "staging");
+    assert!(ask::<()>(&mut redis, "SET stray 1").is_err());
+    let refused = ask::<()>(&mut gate.connect(), "HSET stray field 1").unwrap_err().to_string();
+    assert_contains(&refused, &["this is cluster"]);
+    // This side of the gate has no connection yet.
+    let refused = EtcdClient::connect(&gate).ask("kv/put", r#"{"key":"c3RyYXk="}"#);
+    assert_contains(&refused, &["this is cluster"]);
+    gate.process.wait_for_output("cluster_replaced");
+    assert_eq!(cluster.ctl("export"), "");
+    assert_eq!(ask(&mut Gate::start(&cluster).connect(), "SET owner staging"), Ok(()));
+
+    serve_from(&mut cluster, "payments");
+    let owner: String = wait_for("its own cluster", || ask(&mut redis, "GET owner").ok());
+    assert_eq!(owner, "payments");
+}
+
+#[test]
+fn a_client_stays_with_a_cluster_that_has_formed_while_it_was_connected() {
+    let mut cluster = Cluster::new(&Shape::default());
+    cluster.start_node(1);
+    let mut client = Client::new(cluster.patient());
+    assert_eq!(client.status().unwrap().cluster, None);
+    cluster.start_node(2);
+    cluster.start_node(3);
+    client.put(b"owner", b"payments").unwrap();
+
+    for id in cluster.ids() {
+        cluster.node(id).kill();
+    }
+    for id in cluster.ids() {
+        cluster.start_node_with(id, &["--data", &format!("staging-{id}")]);
+    }
+    cluster.wait_until_all_have_caught_up();
+    let read = client.within(Duration::from_secs(2), |client| client.get(&[b"owner"]));
+    let Err(Failure::Refused(refused)) = read else { panic!("it has moved: {read:?}") };
+    assert!(matches!(refused.reason, Reason::Door { code: HelloRefusal::WRONG_CLUSTER, .. }));
+}
+
+#[test]
+fn a_configured_id_keeps_programs_from_another_cluster() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let own = cluster.config();
+    cluster.reconfigure("[Cluster]", &format!("[Cluster]\nClusterId = {ID}"));
+    let refused = cluster.try_ctl("put stray 1 --json --timeout 1s");
+    assert_contains(&refused.out, &[r#""code":"wrong_cluster""#, ID]);
+    let gate = Gate::start_with(&cluster, &IMPATIENT);
+    let refused = ask::<()>(&mut gate.connect(), "SET stray 1").unwrap_err().to_string();
+    assert_contains(&refused, &[ID]);
+    cluster.write_config(&own);
+    assert_eq!(cluster.ctl("export"), "");
+}
+
+#[test]
+fn a_gate_says_so_when_the_nodes_come_back_empty_under_a_configured_id() {
+    let mut cluster = Cluster::new(&Shape::LONE);
+    cluster.reconfigure("[Cluster]", &format!("[Cluster]\nClusterId = {ID}"));
+    cluster.start_node(1);
+    let mut client = cluster.client();
+    (0..20).for_each(|_| client.put_until_done("owner", "payments"));
+    let mut gate = Gate::start(&cluster);
+    gate.process.wait_for_output("cluster_serves");
+    serve_from(&mut cluster, "unmounted");
+    gate.process.wait_for_output("cluster_emptied");
+}

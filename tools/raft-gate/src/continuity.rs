@@ -1,0 +1,44 @@
+//! Tells the operator if the nodes no longer have the data that the gate has served.
+
+use log::error;
+use raft_node::client::{Failure, Reason};
+use raft_node::model::Index;
+use raft_node::wire::HelloRefusal;
+
+const REPLACED: &str = "no node of this gate's cluster answers, and nodes of another cluster do; \
+                        the gate refuses all requests. Check the addresses, and that the nodes \
+                        haven't come back with empty directories. If the cluster was restored or \
+                        begun anew on purpose, restart the gate";
+
+const EMPTIED: &str = "the cluster has the configured id but a shorter log than before: all nodes \
+                       have come back with empty or older directories, and clients now use that \
+                       state. Check that their volumes are mounted, or restore a backup";
+
+/// What the gate's regular linearizable reads have shown.
+#[derive(Default)]
+pub(crate) struct Continuity {
+    read_index: Index,
+    /// Whether the log has said that the cluster is replaced, since it last answered.
+    is_replaced: bool,
+}
+
+impl Continuity {
+    pub(crate) fn answered(&mut self, read_index: Index) {
+        if read_index < self.read_index {
+            let before = self.read_index.0;
+            error!(index = read_index.0, before, detail = EMPTIED; "cluster_emptied");
+        }
+        *self = Continuity { read_index, is_replaced: false };
+    }
+
+    pub(crate) fn failed(&mut self, failure: &Failure) {
+        // That is the reason only if no node has accepted the gate.
+        if let Failure::Refused(refused) = failure
+            && let Reason::Door { code: HelloRefusal::WRONG_CLUSTER, text } = &refused.reason
+            && !self.is_replaced
+        {
+            error!(reason = text, detail = REPLACED; "cluster_replaced");
+            self.is_replaced = true;
+        }
+    }
+}
