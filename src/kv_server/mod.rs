@@ -183,6 +183,12 @@ impl Service for StoreService {
         self.polls.rights = self.history.last();
     }
 
+    fn continue_at(self: Box<Self>, index: Index) -> Box<dyn Service> {
+        let State(mut state) = self.machine.state;
+        state.common.applied.index = index;
+        Store::serve(state)
+    }
+
     fn executor(&self) -> Option<&dyn Executor> {
         Some(self)
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use super::connections::sockets::LOOK_UP_FOR;
+use super::driver::Halt;
 use crate::daemon::exit;
 use crate::model::LogId;
 
@@ -118,6 +119,20 @@ fn bind_advice(error: &io::Error) -> &'static str {
              capability CAP_NET_BIND_SERVICE"
         }
         _ => "give the node another Host, Port or Listen in raft.ini",
+    }
+}
+
+impl From<Halt> for Exit {
+    fn from(halt: Halt) -> Exit {
+        match halt {
+            Halt::Newer(text) => Exit::Newer(text),
+            Halt::Panic(text) => Exit::Panic(text),
+            Halt::Corrupt(text) => Exit::Corrupt(text),
+            Halt::Disk(text) => Exit::Disk(text),
+            Halt::Differs(text) => Exit::Differs(text),
+            Halt::DiskStill(age) => Exit::DiskStill(age),
+            Halt::NoMemory(snapshot) => Exit::NoMemory(snapshot),
+        }
     }
 }
 

@@ -26,7 +26,7 @@ fn bytes_of(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// Kills nodes and removes their directories. A copy of each directory remains.
-fn lose(cluster: &mut Cluster, ids: &[u16]) {
+pub(crate) fn lose(cluster: &mut Cluster, ids: &[u16]) {
     for id in ids {
         cluster.node(*id).kill();
     }

@@ -23,7 +23,7 @@ fn saved() -> (Cluster, String) {
     (cluster, file)
 }
 
-fn save(cluster: &Cluster, name: &str) -> String {
+pub(crate) fn save(cluster: &Cluster, name: &str) -> String {
     cluster.ctl(&format!("snapshot save --trigger {name}"));
     cluster.directory().join(name).display().to_string()
 }

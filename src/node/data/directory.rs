@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::geteuid;
 
-use super::restore::{Backup, Restores};
+use super::restore::{Backup, Restores, beginning};
 use crate::config::{Config, Node, StorageClass, SyncPolicy};
 use crate::machine::own::{describe as describe_machine, split_name};
 use crate::model::{
@@ -22,8 +22,8 @@ use crate::node::exit::Exit;
 use crate::node::outside::Workers;
 use crate::raft::Restored;
 use crate::storage::{
-    Beginning, Directory, Disk, ErrorClass, LoadedSnapshot, MemoryDisk, OpenOptions, Opened,
-    RealDisk, Recovered, RecoveryReport, SnapshotSink, StorageError, SyncMode, Unformed,
+    Directory, Disk, ErrorClass, LoadedSnapshot, MemoryDisk, OpenOptions, Opened, RealDisk,
+    Recovered, RecoveryReport, SnapshotSink, StorageError, SyncMode, Unformed,
 };
 use crate::wire::KeptSnapshot;
 
@@ -178,14 +178,14 @@ fn open_into<D: Disk>(
         Opened::Unformed(unformed) => {
             let mut report = unformed.report().clone();
             let loaded = backup.map(|backup| backup.load(config.cluster.cluster_id, machine));
-            let (restores, beginning) = match loaded.transpose()? {
-                Some((restores, beginning, about)) => {
+            let (restores, state) = match loaded.transpose()? {
+                Some((restores, state, about)) => {
                     report.notes.push(about);
-                    (Some(restores), Some(beginning))
+                    (Some(restores), Some(state))
                 }
                 None => (None, None),
             };
-            (Store::Unformed(blank(unformed, machine, restores, beginning)), report)
+            (Store::Unformed(blank(unformed, machine, restores, state)), report)
         }
         Opened::Formed(recovered) => {
             check_machine(directory, &recovered.bootstrap, machine)?;
@@ -255,7 +255,7 @@ fn blank<D: Disk>(
     unformed: Box<Unformed<D>>,
     machine: MachineType,
     restores: Option<Restores>,
-    beginning: Option<Beginning>,
+    restored_state: Option<Machine>,
 ) -> BlankStore {
     let identity = unformed.identity();
     BlankStore {
@@ -264,8 +264,8 @@ fn blank<D: Disk>(
         restores,
         machine,
         store_bootstrap: Box::new(move |bootstrap, epoch| {
-            let recovered = match beginning {
-                Some(beginning) => unformed.restore(beginning, bootstrap),
+            let recovered = match restored_state {
+                Some(state) => unformed.restore(beginning(state, bootstrap), bootstrap),
                 None => unformed.bootstrap_in(bootstrap, epoch),
             };
             recovered.map(|recovered| formed(recovered, machine))

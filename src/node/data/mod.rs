@@ -1,5 +1,8 @@
-//! The data directory before the node serves: opening it, restoring a backup, repairing damage.
+//! The data directory before the node serves: opening it, restoring a backup, beginning an epoch,
+//! repairing damage.
 
+mod continuation;
 pub(crate) mod directory;
+pub(super) mod new_epoch;
 pub(super) mod repair;
 pub(super) mod restore;

@@ -2,14 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
+use super::continuation::continued_index;
+use crate::machine::settings::Settings;
 use crate::model::{BootstrapEntry, ClusterId, SnapshotId};
 use crate::node::advice::{is_wrong_name, with_advice};
-use crate::node::driver::MachineType;
 use crate::node::driver::content::{Loading, check_end};
+use crate::node::driver::{Machine, MachineType};
 use crate::node::exit::Exit;
 use crate::storage::{
     Beginning, Disk, Refusal, SnapshotFault, SnapshotFile, SnapshotSink, StorageError,
 };
+
+/// From this feature level on, a restored cluster skips the indexes that the lost one may have used. A
+/// node of an earlier version would continue right after the backup, so then all must.
+const SKIPPING_LEVEL: u32 = 10;
 
 /// A snapshot file outside of a data directory. Its header and footer are valid.
 pub(crate) struct Backup<D: Disk> {
@@ -39,7 +45,7 @@ impl<D: Disk> Backup<D> {
         self,
         wanted: Option<ClusterId>,
         machine: MachineType,
-    ) -> Result<(Restores, Beginning, String), Exit> {
+    ) -> Result<(Restores, Machine, String), Exit> {
         let Backup { path, file } = self;
         let (id, head) = (file.id(), file.head().clone());
         if wanted == Some(head.cluster) {
@@ -70,9 +76,7 @@ impl<D: Disk> Backup<D> {
             id.last,
         );
         let restores = Restores { id, settings: machine.0.common().settings().encode() };
-        let source = Box::new(machine.0.image(machine.0.state_hash()));
-        let sink: Box<dyn SnapshotSink> = Box::new(Loading::Loaded(machine));
-        Ok((restores, Beginning { last: head.last, time: head.time, source, sink }, about))
+        Ok((restores, machine, about))
     }
 
     /// Checks that a cluster that already exists was restored from this file. `bootstrap` is its
@@ -95,6 +99,21 @@ impl<D: Disk> Backup<D> {
             self.path.display()
         )))
     }
+}
+
+/// What the cluster of this bootstrap entry begins with, given the state of its backup. All nodes come
+/// to the same result, since the entry has the founder's wall time.
+pub(super) fn beginning(mut machine: Machine, bootstrap: &BootstrapEntry) -> Beginning {
+    let first = Settings::decode_first(&bootstrap.bootstrap().settings);
+    if first.is_ok_and(|(_, level)| level >= Some(SKIPPING_LEVEL)) {
+        let index = continued_index(machine.0.common().applied().index, bootstrap.time());
+        machine = machine.continue_at(index);
+    }
+    let last = machine.0.common().applied();
+    let time = machine.0.common().log_time();
+    let source = Box::new(machine.0.image(machine.0.state_hash()));
+    let sink: Box<dyn SnapshotSink> = Box::new(Loading::Loaded(machine));
+    Beginning { last, time, source, sink }
 }
 
 fn unreadable(path: &Path, error: StorageError) -> Exit {

@@ -18,7 +18,7 @@ use crate::machine::snapshot::Image;
 use crate::machine::state::{Common, Replicated};
 use crate::machine::users::{Right, is_name};
 use crate::machine::{Error, Native, StateMachine};
-use crate::model::{EntryRef, LogTime};
+use crate::model::{EntryRef, Index, LogTime};
 use crate::wire::{RefusalCode, RequestBody};
 
 impl MachineType {
@@ -129,5 +129,10 @@ impl<M: StateMachine> Service for OwnService<M> {
 
     fn install(&mut self, loaded: &mut dyn Any) {
         std::mem::swap(self, loaded.downcast_mut().expect("it is of the same type"));
+    }
+
+    fn continue_at(mut self: Box<Self>, index: Index) -> Box<dyn Service> {
+        self.state.common.applied.index = index;
+        self
     }
 }

@@ -47,6 +47,13 @@ pub(crate) trait Service: Streams + Any + Send {
     fn query(&self, user: Option<&str>, query: &[u8], out: &mut BytesMut) -> Result<(), Error>;
     /// Takes the state of `loaded`, which is of the same type and gets the old one.
     fn install(&mut self, loaded: &mut dyn Any);
+    /// The state alone, as [`Served::serve`] takes it, but as of this later index.
+    fn continue_at(self: Box<Self>, index: Index) -> Box<dyn Service>;
+
+    /// Applies entries before the node serves.
+    fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {
+        entries.iter().try_for_each(|entry| self.apply(entry).map(drop))
+    }
 
     /// What executes requests before they become entries, if the machine has such requests.
     fn executor(&self) -> Option<&dyn Executor> {
@@ -247,6 +254,14 @@ impl MachineType {
 
 /// A state machine of any type, with its state.
 pub struct Machine(pub(crate) Box<dyn Service>);
+
+impl Machine {
+    /// The same state as of a later index. It has no history before that.
+    pub(crate) fn continue_at(self, index: Index) -> Machine {
+        assert!(index > self.0.common().applied().index, "the state never goes back");
+        Machine(self.0.continue_at(index))
+    }
+}
 
 impl fmt::Debug for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

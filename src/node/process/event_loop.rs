@@ -317,6 +317,11 @@ fn since_boot() -> Duration {
     Duration::try_from(time).unwrap_or_default()
 }
 
+pub(super) fn wall_time() -> LogTime {
+    let passed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    LogTime(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX))
+}
+
 impl Outside for System {
     type Stream = TcpStream;
 
@@ -326,8 +331,7 @@ impl Outside for System {
     }
 
     fn wall_time(&self) -> LogTime {
-        let passed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        LogTime(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX))
+        wall_time()
     }
 
     fn thread_time(&mut self) -> Option<ThreadTime> {

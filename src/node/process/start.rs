@@ -19,6 +19,7 @@ use crate::model::{NodeId, Time};
 use crate::node::bootstrap::Begin;
 use crate::node::connections::sockets::{self, LOOK_UP_FOR, Unbound};
 use crate::node::data::directory::{Opening, Store, open, options, whole_directory};
+use crate::node::data::new_epoch;
 use crate::node::data::repair::Repairing;
 use crate::node::driver::MachineType;
 use crate::node::exit::Exit;
@@ -362,9 +363,15 @@ fn open_directory(start: &Start, node: &Node) -> Result<Opening, Exit> {
     let random = (rand::random(), rand::random());
     let opening = open(&start.config, node, start.machine, random, start.restore.as_deref())?;
     let is_fixed = start.config.cluster.cluster_id.is_some();
-    match &opening.store {
+    match opening.store {
         Store::Unformed(_) if start.begin == Begin::Quorum && is_fixed => {
             Err(Exit::Configuration(FORM_AND_ID.to_owned()))
+        }
+        Store::Formed(formed) if new_epoch::has_just_begun(&formed.restored) => {
+            let skipped = new_epoch::skip_lost_indexes(*formed, event_loop::wall_time())?;
+            let mut reopened = open_directory(start, node)?;
+            reopened.recovery = [opening.recovery, vec![skipped], reopened.recovery].concat();
+            Ok(reopened)
         }
         _ => Ok(opening),
     }

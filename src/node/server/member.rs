@@ -11,7 +11,7 @@ use crate::node::connections::connection::{ConnectionId, Stage};
 use crate::node::connections::outbound::Outbound;
 use crate::node::data::directory::{Formed, exit_of};
 use crate::node::driver::{
-    About, Driver, DriverInput, DriverOutput, Halt, Limits, Machine, Parts, SnapshotRules,
+    About, Driver, DriverInput, DriverOutput, Limits, Machine, Parts, SnapshotRules,
 };
 use crate::node::exit::Exit;
 use crate::node::outside::Outside;
@@ -234,7 +234,7 @@ impl<O: Outside> Server<O> {
                 }
                 DriverOutput::Notice(notice) => self.journal.notice(self.now, &notice),
                 DriverOutput::Stopped => end = Err(Exit::Clean),
-                DriverOutput::Halt(halt) => end = end.and(Err(exit_for(halt))),
+                DriverOutput::Halt(halt) => end = end.and(Err(halt.into())),
             }
         }
         if end.is_err() {
@@ -300,18 +300,6 @@ impl<O: Outside> Server<O> {
         serving.removals_checked = index;
         let removed = settled.removed().iter();
         removed.flat_map(|member| self.state.links.all_to(*member)).collect()
-    }
-}
-
-fn exit_for(halt: Halt) -> Exit {
-    match halt {
-        Halt::Newer(text) => Exit::Newer(text),
-        Halt::Panic(text) => Exit::Panic(text),
-        Halt::Corrupt(text) => Exit::Corrupt(text),
-        Halt::Disk(text) => Exit::Disk(text),
-        Halt::Differs(text) => Exit::Differs(text),
-        Halt::DiskStill(age) => Exit::DiskStill(age),
-        Halt::NoMemory(snapshot) => Exit::NoMemory(snapshot),
     }
 }
 

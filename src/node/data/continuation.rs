@@ -1,0 +1,49 @@
+//! Where the log continues after a part of it may have been lost.
+//!
+//! Indexes are revisions and fencing tokens, so none may be used twice. Nobody knows how far the lost
+//! cluster has got. But it has begun at index 1, or at an earlier wall time by this same rule, and
+//! has made less than a million entries a second on average. So the log continues at the wall time in
+//! microseconds. That stays exact in a double, as in JSON and Lua, until the year 2255.
+
+use crate::model::{Index, LogTime};
+
+const NANOS_PER_INDEX: u64 = 1000;
+
+/// How many indexes are skipped if the wall clock is plainly wrong. At 10,000 entries a second, they last
+/// for three years.
+const SKIPPED_WITHOUT_CLOCK: u64 = 1 << 40;
+
+/// The index that the state as of entry `last` gets at this wall time.
+pub(super) fn continued_index(last: Index, wall: LogTime) -> Index {
+    let by_clock = wall.0 / NANOS_PER_INDEX;
+    // A host without a clock begins in 1970.
+    let is_plausible = by_clock > last.0.max(SKIPPED_WITHOUT_CLOCK);
+    if is_plausible { Index(by_clock) } else { last + SKIPPED_WITHOUT_CLOCK }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const TODAY: LogTime = LogTime(1_800_000_000_000_000_000);
+
+    #[test]
+    fn each_restore_continues_above_the_last_one_whichever_backup_it_takes() {
+        let first = continued_index(Index(211), TODAY);
+        assert_eq!(first, Index(1_800_000_000_000_000));
+        for backup in [Index(211), first + 500] {
+            let second = continued_index(backup, TODAY + Duration::from_secs(10));
+            assert_eq!(second, first + 10_000_000);
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_still_leaves_room_for_the_lost_entries() {
+        let since_boot = LogTime(0) + Duration::from_secs(60);
+        assert_eq!(continued_index(Index(211), since_boot), Index(211 + (1 << 40)));
+        let restored_tomorrow = Index(1_800_086_400_000_000);
+        assert_eq!(continued_index(restored_tomorrow, TODAY), restored_tomorrow + (1 << 40));
+    }
+}

@@ -1,0 +1,91 @@
+//! After a restore or a recovery, no revision or fencing token of the lost cluster is used again.
+
+use crate::bench::{
+    Cluster, Earlier, Release, Shape, assert_contains, field, number_after, program,
+};
+use crate::gate::Gate;
+use crate::gate::etcd::Client;
+use crate::recovery::lose;
+use crate::restore::save;
+use crate::upgrade::assert_same_state;
+
+/// "kept" in base64.
+const KEPT: &str = "a2VwdA==";
+
+/// Writes so often, and returns the last index.
+fn write(cluster: &Cluster, key: &str, count: usize) -> u64 {
+    let mut client = cluster.client();
+    (0..count).for_each(|_| client.put_until_done(key, "value"));
+    number_after(&cluster.ctl(&format!("get {key} --json")), "\"mod_index\":")
+}
+
+/// Checks that the cluster has the key `kept` as the entry `kept_at` wrote it, and treats the revisions up to
+/// `lost_at` as compacted. Returns a new revision.
+#[track_caller]
+fn assert_continues_above(cluster: &Cluster, kept_at: u64, lost_at: u64) -> u64 {
+    let revision = write(cluster, "new", 1);
+    assert!(revision > lost_at, "{revision} after {lost_at}");
+    assert!(revision < 1 << f64::MANTISSA_DIGITS);
+    let gate = Gate::start(cluster);
+    let mut etcd = Client::connect(&gate);
+    let kept = etcd.ask("kv/range", &format!(r#"{{"key":"{KEPT}"}}"#));
+    assert_eq!(field(&kept, "mod_revision"), Some(&*kept_at.to_string()), "{kept}");
+    for old in [kept_at, lost_at] {
+        let range = etcd.ask("kv/range", &format!(r#"{{"key":"{KEPT}","revision":{old}}}"#));
+        assert_contains(&range, &["has been compacted"]);
+        let mut watch = Client::connect(&gate);
+        let request = format!(r#"{{"create_request":{{"key":"{KEPT}","start_revision":{old}}}}}"#);
+        watch.send("watch", &request);
+        watch.wait_for("compact_revision");
+    }
+    revision
+}
+
+#[test]
+fn each_restore_of_a_backup_continues_above_all_clusters_before_it() {
+    let old = Cluster::start(&Shape::LONE);
+    let kept_at = write(&old, "kept", 1);
+    let file = save(&old, "raft.snap");
+    let mut lost_at = write(&old, "lost", 50);
+    for _ in 0..2 {
+        let mut new = Cluster::new(&Shape::LONE);
+        new.start_node_with(1, &["--restore", &file]);
+        assert_continues_above(&new, kept_at, lost_at);
+        lost_at = write(&new, "lost", 50);
+    }
+}
+
+#[test]
+fn a_recovered_cluster_continues_above_what_the_lost_majority_has_acknowledged() {
+    let mut cluster = Cluster::start(&Shape::default());
+    let kept_at = write(&cluster, "kept", 1);
+    cluster.wait_until_all_have_caught_up();
+    cluster.node(1).kill();
+    let lost_at = write(&cluster, "lost", 50);
+    lose(&mut cluster, &[2, 3]);
+    let plan = cluster.ctl("recover plan --json data/1");
+    let hash = field(&plan, "hash").expect("a plan has one");
+    cluster.ctl(&format!("recover apply --plan {hash} data/1"));
+    cluster.start_node(1);
+    let revision = assert_continues_above(&cluster, kept_at, lost_at);
+
+    cluster.node(1).kill();
+    cluster.start_node(1);
+    assert!(write(&cluster, "new", 1) < revision + 100, "only the first start skips indexes");
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn with_a_node_of_a_release_all_continue_right_after_the_backup() {
+    let programs = Earlier::find(Release::V0_8);
+    programs.build();
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/versions/0.8-released/backup.snap");
+    let mut cluster = Cluster::new(&Shape::default());
+    cluster.start_node_with(1, &["--restore", file]);
+    cluster.start_node_with(2, &["--restore", file]);
+    let mut old = program(&programs.raft());
+    old.args(["-c", "raft.ini", "-n", "3", "--restore", file]);
+    let _old = cluster.launch(old, "the old node");
+    assert!(write(&cluster, "new", 1) < 100_000);
+    assert_same_state(&cluster);
+}
