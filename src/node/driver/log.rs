@@ -23,6 +23,9 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 /// The quantile of write times covers this many of the latest writes.
 const KEPT_SYNCS: usize = 256;
 
+/// It covers none that is older than this. On a quiet cluster, newer writes would take minutes to replace it.
+const SYNC_WINDOW: Duration = Duration::from_secs(20);
+
 const GIVEN: &str = "the log thread reports only on work that it was given";
 
 /// The log thread does one piece of work at a time. Meanwhile the next write is gathered.
@@ -45,8 +48,8 @@ pub(crate) struct Log {
     /// Since when the disk has had no space.
     full_since: Option<Time>,
     stop: Stop,
-    /// The durations of the latest writes, in microseconds.
-    syncs: VecDeque<u32>,
+    /// When each of the latest writes ended, and how long it took.
+    syncs: VecDeque<(Time, Duration)>,
 }
 
 /// How far the shutdown of the log is.
@@ -114,7 +117,7 @@ impl Log {
         self.full_since = None;
         match report.done {
             LogDone::Written { seq, .. } => {
-                self.note_sync(took);
+                self.note_sync(now, took);
                 self.mark_at = Some(now + IDLE);
                 if is_reset { Finished::Reset(seq) } else { Finished::Written(seq) }
             }
@@ -189,12 +192,14 @@ impl Log {
         self.full.as_ref().map(|(_, retry_at)| *retry_at).or(self.mark_at)
     }
 
-    /// The 99th percentile of the latest write times.
-    pub(crate) fn sync_p99(&self) -> Option<Duration> {
-        let mut sorted = Vec::from(self.syncs.clone());
+    /// The 99th percentile of the latest write times. Its rank is rounded down, so that a single slow write
+    /// among others never decides it.
+    pub(crate) fn sync_p99(&self, now: Time) -> Option<Duration> {
+        let recent = self.syncs.iter().filter(|(ended, _)| now.since(*ended) < SYNC_WINDOW);
+        let mut sorted: Vec<Duration> = recent.map(|(_, took)| *took).collect();
         sorted.sort_unstable();
-        let place = (sorted.len() * 99).div_ceil(100).checked_sub(1)?;
-        Some(Duration::from_micros(u64::from(sorted[place])))
+        let last = sorted.len().checked_sub(1)?;
+        Some(sorted[last * 99 / 100])
     }
 
     /// Drops the entries that wait for space if the log is to restart after a snapshot, which
@@ -255,11 +260,11 @@ impl Log {
         self.mark_at.is_some_and(|at| at <= now).then_some(LogWork::Mark)
     }
 
-    fn note_sync(&mut self, took: Duration) {
+    fn note_sync(&mut self, now: Time, took: Duration) {
         if self.syncs.len() == KEPT_SYNCS {
             self.syncs.pop_front();
         }
-        self.syncs.push_back(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
+        self.syncs.push_back((now, took));
     }
 }
 
@@ -307,6 +312,24 @@ mod tests {
         assert_eq!(log.finished(now, report, Duration::ZERO), Finished::Written(seq));
         assert!(log.next_work(now).is_some(), "the entries are next");
         assert_eq!(log.found_full(now), Some(WriteSeq(2)), "the vote is durable");
+    }
+
+    #[test]
+    fn one_slow_sync_does_not_decide_the_percentile_and_old_ones_do_not_count() {
+        const FAST: Duration = Duration::from_millis(1);
+        const SLOW: Duration = Duration::from_millis(400);
+        let mut log = Log::new(1 << 20);
+        let start = Time::ZERO;
+        log.note_sync(start, FAST);
+        log.note_sync(start, SLOW);
+        assert_eq!(log.sync_p99(start), Some(FAST));
+        log.note_sync(start, SLOW);
+        assert_eq!(log.sync_p99(start), Some(SLOW));
+
+        let later = start + SYNC_WINDOW;
+        assert_eq!(log.sync_p99(later), None);
+        log.note_sync(later, FAST);
+        assert_eq!(log.sync_p99(later), Some(FAST));
     }
 
     fn reset(seq: u64, base: (u64, u64)) -> LogWrite {

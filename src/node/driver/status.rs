@@ -173,7 +173,7 @@ impl Driver {
             writes: self.facts.writes,
             storage: self.about.storage,
             disk_ok: self.disk_is_ok(),
-            sync_p99: self.log.sync_p99(),
+            sync_p99: self.log.sync_p99(self.now),
             feature_level: self.state().feature_level(),
             state_hash,
             state_hash_index,
