@@ -32,6 +32,22 @@ fn requests_commits_syncs_and_round_trips_are_timed() {
 }
 
 #[test]
+fn a_leader_is_not_ready_while_its_followers_store_nothing() {
+    let (mut cluster, leader) = Cluster::settled(Shape::default());
+    cluster.run(3000);
+    assert_eq!(unready(&mut cluster, leader), "", "a cluster without writes isn't stalled");
+    let followers = cluster.others(leader);
+    cluster.full.extend(&followers);
+    cluster.put(leader, "k", "v");
+    cluster.until("the stall", |cluster| {
+        unready(cluster, leader).starts_with("no majority has stored a write")
+    });
+    assert_eq!(unready(&mut cluster, followers[0]), "the disk is full, so the log can't grow");
+    cluster.full.clear();
+    cluster.until("the next commit", |cluster| unready(cluster, leader).is_empty());
+}
+
+#[test]
 fn a_node_is_ready_while_it_has_a_leader_and_keeps_up() {
     let mut cluster = Cluster::new(Shape::default());
     assert_eq!(unready(&mut cluster, 1), "the node knows no leader");

@@ -73,6 +73,9 @@ impl Driver {
                 self.notice(Notice::DiskHasRoom);
             }
             self.core(Input::Persisted(seq));
+            if self.raft.durable() > self.raft.commit() {
+                self.facts.uncommitted_since.get_or_insert(self.now);
+            }
         }
         self.disk.reported_log = false;
         self.disk.check_at = None;

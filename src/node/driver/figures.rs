@@ -11,7 +11,8 @@ use crate::metrics::Histogram;
 use crate::model::{Append, Body, Index, Member, Message, NodeId, Span, Term};
 
 /// The health problems with which a node should get no new clients.
-const UNREADY: &[&str] = &["votes_missing", "no_leader", "disk_still", "clients_full"];
+const UNREADY: &[&str] =
+    &["votes_missing", "no_leader", "disk_full", "disk_still", "commit_stalled", "clients_full"];
 
 /// A node that is behind the leader by more than both of these should get no new clients: reads at
 /// this node would wait for long.
@@ -115,6 +116,7 @@ impl Driver {
 
     /// Notes that entries are committed, some of which may be clients' writes.
     pub(super) fn note_commit(&mut self, span: Span) {
+        self.facts.uncommitted_since = (self.raft.durable() > span.last).then_some(self.now);
         let mut longest = Duration::ZERO;
         for since in self.requests.proposals.waiting_in(span) {
             let waited = self.now.since(since);

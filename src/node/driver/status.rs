@@ -12,6 +12,9 @@ use crate::wire::{HealthReason, PeerReport, StatusReply, StatusRole, StorageKind
 /// A node has few file descriptors left if less than one in so many is free for clients.
 const FREE_PART: u64 = 10;
 
+/// A leader's commits are stalled after this time without one, or after an election timeout if that is longer.
+const STALLED_COMMIT: Duration = Duration::from_secs(2);
+
 /// What doesn't change about a node while it runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct About {
@@ -62,6 +65,8 @@ pub(super) struct Facts {
     pub(super) log_bytes: u64,
     segments: u32,
     writes: u64,
+    /// Since when durable entries have waited without any commit.
+    pub(super) uncommitted_since: Option<Time>,
     /// What to say about the end of the node's certificate, if it is near.
     pub(super) certificate_ends: Option<String>,
     /// Why the changed files of `[Tls]` can't be loaded, if they can't.
@@ -79,6 +84,7 @@ impl Facts {
             log_bytes: about.log_bytes,
             segments: about.segments,
             writes: 0,
+            uncommitted_since: None,
             certificate_ends: None,
             certificates_not_loaded: None,
             descriptors_for: None,
@@ -193,6 +199,16 @@ impl Driver {
         !self.log.is_full() && waits < self.about.election_timeout.max(Duration::from_secs(1))
     }
 
+    /// How long this leader has committed none of its durable entries, if that is too long. Followers with full
+    /// or stuck disks still answer heartbeats, so it keeps leading.
+    fn commit_stall(&self) -> Option<Duration> {
+        self.raft.leads()?;
+        let since = self.facts.uncommitted_since?.max(self.facts.role_since);
+        let age = self.now.since(since);
+        let is_waiting = self.raft.durable() > self.raft.commit();
+        (is_waiting && age >= STALLED_COMMIT.max(self.about.election_timeout)).then_some(age)
+    }
+
     pub(super) fn reasons(&self) -> Vec<HealthReason> {
         let mut reasons = Vec::new();
         let mut tell = |code: &str, message: String| {
@@ -208,6 +224,9 @@ impl Driver {
         } else if !self.disk_is_ok() {
             let age = self.log.busy_for(self.now).unwrap_or_default();
             tell("disk_still", format!("the disk has been busy with one write for {age:.1?}"));
+        }
+        if let Some(age) = self.commit_stall() {
+            tell("commit_stalled", format!("no majority has stored a write for {age:.1?}"));
         }
         if let Some((code, text)) = self.memory_reason() {
             tell(code, text);

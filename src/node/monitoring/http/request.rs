@@ -83,11 +83,14 @@ fn page(target: &str) -> Result<Page, Response> {
     };
     match (path, query.split('&').find_map(|pair| pair.strip_prefix("names="))) {
         ("/livez", _) => Ok(Page::Live),
-        ("/readyz", _) => Ok(Page::Ready),
+        ("/readyz" | "/health", _) => Ok(Page::Ready),
         ("/metrics", None | Some("raft")) => Ok(Page::Metrics),
         ("/metrics", Some("etcd")) => Ok(Page::EtcdMetrics),
         ("/metrics", _) => Err(Response::line("400 Bad Request", "names must be raft or etcd")),
-        _ => Err(Response::line("404 Not Found", "the pages are /metrics, /livez and /readyz")),
+        _ => Err(Response::line(
+            "404 Not Found",
+            "the pages are /metrics, /livez, /readyz and /health",
+        )),
     }
 }
 
@@ -112,6 +115,7 @@ mod tests {
             ("HTTPS://10.0.0.1:3112/livez", Page::Live),
             ("/livez", Page::Live),
             ("/readyz?verbose", Page::Ready),
+            ("/health", Page::Ready),
         ] {
             let head = format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n");
             assert_eq!(parse(head.as_bytes()), Some(Ok(page)), "{target}");
