@@ -3,6 +3,7 @@
 pub(super) mod banner;
 pub(super) mod certificates;
 pub(super) mod descriptors;
+pub(super) mod directory_watch;
 pub(super) mod event_loop;
 pub(super) mod misplaced;
 pub(super) mod signals;

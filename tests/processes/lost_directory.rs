@@ -1,0 +1,50 @@
+//! The files of a running node are deleted or replaced.
+
+use std::fs;
+use std::path::Path;
+
+use crate::bench::{Cluster, Shape, copy, files};
+
+/// Changes the data directory of a node that runs. The node must then stop, and name this file.
+#[track_caller]
+fn assert_stops(file: &str, change: impl FnOnce(&Cluster, &Path)) {
+    let mut cluster = Cluster::start(&Shape::LONE);
+    cluster.client().put_until_done("greeting", "hello");
+    // The node learns of its first segment at its start, or else within a second.
+    cluster.node(1).shut_down();
+    cluster.start_node(1);
+    cluster.client().put_until_done("greeting", "hello again");
+    let directory = cluster.data_directory(1);
+    change(&cluster, &directory);
+    let reason = format!("{} was deleted, moved or replaced", directory.join(file).display());
+    cluster.node(1).ends_with(6, &[&reason]);
+}
+
+#[test]
+fn a_node_stops_when_its_directory_is_deleted() {
+    assert_stops("LOCK", |cluster, directory| {
+        // In one step, so that the node can't see a part of the deletion.
+        let trash = cluster.directory().join("trash");
+        fs::rename(directory, &trash).expect("it can be moved");
+        fs::remove_dir_all(trash).expect("it can be removed");
+    });
+}
+
+#[test]
+fn a_node_stops_when_its_directory_is_replaced_by_a_copy() {
+    assert_stops("LOCK", |cluster, directory| {
+        let backup = cluster.directory().join("backup");
+        copy(directory, &backup);
+        fs::rename(directory, cluster.directory().join("old")).expect("it can be moved");
+        fs::rename(backup, directory).expect("it can be moved");
+    });
+}
+
+#[test]
+fn a_node_stops_when_its_log_is_deleted() {
+    assert_stops("log", |cluster, _| {
+        for segment in files(cluster, 1, "log", "seg") {
+            fs::remove_file(segment).expect("it is there");
+        }
+    });
+}
