@@ -1,4 +1,6 @@
-//! The cluster as a whole: whether it answers, and whether its version can do what the gate asks.
+//! The cluster as a whole: whether it takes writes, and whether its version can do what the gate asks.
+
+mod health;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -8,8 +10,11 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use raft_node::client::{Access, Client, Failure, Options, Reason};
-use raft_node::wire::{Intent, NodeQuestion, PERMISSION_DENIED, RefusalCode, StatusReply};
+use raft_node::wire::{
+    Consistency, Intent, NodeQuestion, PERMISSION_DENIED, RefusalCode, StatusReply,
+};
 
+pub(crate) use self::health::{Health, Obstacle};
 use crate::audit;
 use crate::exit::Exit;
 
@@ -21,11 +26,15 @@ pub(crate) const ETCD_LEVEL: u32 = raft_node::etcd::LEVEL;
 /// The pause between two looks at the cluster.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// The same after a look has failed, so that the gate soon notices a new leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
 /// How often the gate asks whether its own user is an admin. Roles change while it runs.
 const ADMIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
+    pub(crate) health: Arc<Health>,
     needed_level: u32,
     /// The highest feature level that a node has told.
     level: AtomicU32,
@@ -78,27 +87,45 @@ impl Cluster {
 
     fn watch_for_ever(&self, options: Options, access: &Access, requires_login: bool) {
         let (timeout, expected) = (options.timeout, options.cluster.clone());
-        let mut client = Client::with(Options { patient: false, ..options }.with(access));
-        let (mut told, mut answered) = (Told::Nothing, Instant::now());
+        // Like a write, a read with this consistency needs the leader itself.
+        let options = Options { patient: false, consistency: Consistency::Lease, ..options };
+        let mut client = Client::with(options.with(access));
+        let mut told = Told::Nothing;
         let mut anonymous = (!requires_login).then(Anonymous::default);
         loop {
             audit::sum_up(false);
-            match check_leader(&mut client).and_then(|()| client.status()) {
+            let deadline = Instant::now() + timeout;
+            match self.probe(&mut client) {
                 Ok(status) => {
-                    answered = Instant::now();
+                    self.health.note_success();
                     told = self.answered(&status, expected.as_deref(), told);
                     anonymous.iter_mut().for_each(|anonymous| anonymous.check(&mut client));
                     audit::report(&mut client);
+                    thread::sleep(PAUSE);
                 }
-                // Commands wait for as long, so until then no client has seen a failure.
-                Err(failure) if told != Told::Waits && answered.elapsed() >= timeout => {
-                    warn!(reason:% = failure; "cluster_waits");
-                    told = Told::Waits;
+                Err(obstacle) => {
+                    self.health.note_failure(obstacle, deadline);
+                    if let Err(obstacle) = self.health.check()
+                        && told != Told::Waits
+                    {
+                        warn!(reason:% = obstacle; "cluster_waits");
+                        told = Told::Waits;
+                    }
+                    thread::sleep(RETRY_PAUSE);
                 }
-                Err(_) => {}
             }
-            thread::sleep(PAUSE);
         }
+    }
+
+    /// The status of the leader, if it can commit writes.
+    fn probe(&self, client: &mut Client) -> Result<Box<StatusReply>, Obstacle> {
+        let status = check_leader(client).and_then(|()| client.status());
+        let status = status.map_err(|failure| Obstacle::of_failure(&failure, client))?;
+        let Some(obstacle) = Obstacle::of_leader(&status) else { return Ok(status) };
+        // Reads still work. They need the cluster's id, and may be refused.
+        self.level_of(id_in(&status), status.feature_level);
+        audit::report(client);
+        Err(obstacle)
     }
 
     fn answered(&self, status: &StatusReply, expected: Option<&str>, told: Told) -> Told {
@@ -208,7 +235,7 @@ const MUST_BE_UPGRADED: &str = concat!(
     " or later on every node, and have all of them up; `raft-ctl status` shows them"
 );
 
-/// Succeeds if the cluster has a leader that a majority follows.
+/// Succeeds if the client reaches a leader that a majority follows.
 fn check_leader(client: &mut Client) -> Result<(), Failure> {
     // Nodes may still name a leader that has just died. Only one that a majority follows answers a
     // linearizable read. This one needs no permission.

@@ -1,18 +1,24 @@
 //! The gates, which etcd's clients take for the members of the cluster, and the cluster's state.
 
+mod own_node;
+
 use std::sync::Arc;
 
 use raft_node::client::Ask;
 use raft_node::etcd::problem::{Code, NO_LEADER, Problem};
-use raft_node::wire::{ReplyBody, StatusReply};
+use raft_node::kv::UserQuery;
+use raft_node::model::{MemberInfo, NodeId};
+use raft_node::wire::{Consistency, ReplyBody, StatusReply};
 
+use self::own_node::{NodeClient, node_of};
 use super::api::{Call, Protocol, VERSION};
-use super::failure::unreadable;
+use super::failure::{problem_of, unreadable};
 use super::messages::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, Member,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Empty, Headed, Member,
     MemberListResponse, StatusResponse,
 };
 use super::upstream::Upstream;
+use crate::cluster::Obstacle;
 
 /// The health problems of a node with which the cluster refuses more data.
 const NO_SPACE_REASONS: [&str; 2] = ["disk_full", "memory_full"];
@@ -23,6 +29,7 @@ pub(super) struct Members {
     own: Gate,
     /// All gates; empty if they aren't configured.
     listed: Vec<Gate>,
+    node_client: NodeClient,
 }
 
 /// The addresses at which a client has reached this gate.
@@ -67,7 +74,8 @@ impl Gate {
 
 impl Members {
     pub(super) fn new(own_url: String, urls: &[String]) -> Members {
-        Members { own: Gate::new(&own_url), listed: urls.iter().map(|it| Gate::new(it)).collect() }
+        let listed = urls.iter().map(|url| Gate::new(url)).collect();
+        Members { own: Gate::new(&own_url), listed, node_client: NodeClient::default() }
     }
 
     fn list(&self, reached: &Reached) -> Vec<Member> {
@@ -90,11 +98,13 @@ impl Members {
         }
     }
 
-    /// The id of the gate that stands for the leader at this address: the first one on its host, or
-    /// else the first of all. So all gates of a list name the same one.
-    fn leader_id(&self, reached: &Reached, leader: &str) -> u64 {
-        let near = self.listed.iter().find(|it| host(&it.authority) == host(leader));
-        near.or(self.listed.first()).map_or_else(|| self.own_id(reached), |gate| gate.id)
+    /// The id of the gate that stands for the leader, or else of the first one. So all gates of a list name
+    /// the same one.
+    fn leader_id(&self, reached: &Reached, leader: NodeId, nodes: &[MemberInfo]) -> u64 {
+        let stands_for_leader =
+            |gate: &&Gate| node_of(gate, &self.listed, nodes).is_some_and(|node| node.id == leader);
+        let gate = self.listed.iter().find(stands_for_leader).or(self.listed.first());
+        gate.map_or_else(|| self.own_id(reached), |gate| gate.id)
     }
 }
 
@@ -125,11 +135,8 @@ impl Call {
     pub(super) async fn status(&self, _: Empty) -> Result<StatusResponse, Problem> {
         let header = self.now().await?;
         let status = self.node_status(&*self.upstream().await?).await?;
-        let leader = status.leader.map(|node| {
-            let member = status.configuration.members().iter().find(|member| member.id == node);
-            let address = member.map_or("", |member| member.address.as_str());
-            self.api.members.leader_id(&self.reached, address)
-        });
+        let nodes = status.configuration.members();
+        let leader = status.leader.map(|id| self.api.members.leader_id(&self.reached, id, nodes));
         let bytes = i64::try_from(status.state_bytes).unwrap_or(i64::MAX);
         Ok(StatusResponse {
             raft_term: header.as_ref().map_or(0, |header| header.raft_term),
@@ -150,17 +157,65 @@ impl Call {
             return Err(Problem::new(Code::Unimplemented, text));
         }
         let header = self.now().await?;
-        let status = self.node_status(&*self.upstream().await?).await?;
-        let is_full = status.reasons.iter().any(|it| NO_SPACE_REASONS.contains(&it.code.as_str()));
+        let is_full = lacks_space(&self.leader_status().await?);
         let member_id = self.api.members.own_id(&self.reached);
         let alarm = is_full.then_some(AlarmMember { member_id, alarm: AlarmType::Nospace as i32 });
         Ok(AlarmResponse { header, alarms: alarm.into_iter().collect() })
     }
 
-    /// Succeeds if the cluster has a leader that a majority follows, and knows etcd's calls.
-    pub(super) async fn health(&self) -> Result<(), Problem> {
-        self.known_users(Vec::new()).await?;
-        self.api.cluster.advice().map_or(Ok(()), |text| Err(Problem::new(Code::Unavailable, text)))
+    /// There is nothing to defragment. It succeeds, since maintenance jobs stop at an error.
+    pub(super) async fn defragment(&self, _: Empty) -> Result<Headed, Problem> {
+        Ok(Headed { header: self.now().await? })
+    }
+
+    /// Succeeds if etcd's clients can write through this gate, whatever its own node does. It doesn't wait.
+    pub(super) fn check_ready(&self) -> Result<(), Problem> {
+        let health = &self.api.cluster.health;
+        health.check().map_err(unavailable)?;
+        if !health.has_succeeded() {
+            return Err(unavailable("the gate hasn't reached the leader yet"));
+        }
+        self.check_level()
+    }
+
+    /// The check of `/health`: that of [`Call::check_endpoint`], and there is no alarm.
+    pub(super) async fn check_health(&self) -> Result<(), Problem> {
+        match lacks_space(&self.check_member().await?) {
+            true => Err(unavailable("ALARM NOSPACE")),
+            false => Ok(()),
+        }
+    }
+
+    /// The check of `etcdctl endpoint health`, which asks for the alarms by itself.
+    pub(super) async fn check_endpoint(&self) -> Result<(), Problem> {
+        self.api.cluster.health.check().map_err(unavailable)?;
+        self.check_member().await.map(drop)
+    }
+
+    /// Succeeds if clients can write here as soon as there is space, and the node that this gate stands
+    /// for works. Returns the leader's status.
+    pub(super) async fn check_member(&self) -> Result<StatusReply, Problem> {
+        match self.api.cluster.health.check() {
+            Ok(()) | Err(Obstacle::DiskFull) => {}
+            Err(obstacle) => return Err(unavailable(obstacle)),
+        }
+        let leader = self.leader_status().await?;
+        self.check_level()?;
+        self.check_own_node(&leader).await?;
+        Ok(leader)
+    }
+
+    /// Succeeds if the cluster knows etcd's calls.
+    fn check_level(&self) -> Result<(), Problem> {
+        self.api.cluster.advice().map_or(Ok(()), |advice| Err(unavailable(advice)))
+    }
+
+    async fn leader_status(&self) -> Result<StatusReply, Problem> {
+        let own = &self.api.upstreams.own;
+        // Only the leader answers this read, and the client then stays with it.
+        let read = Ask::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Lease);
+        own.client.ask(read).await.map_err(problem_of)?;
+        self.node_status(own).await
     }
 
     /// The status of the node that this upstream is connected to.
@@ -173,6 +228,14 @@ impl Call {
             _ => Err(unreadable()),
         }
     }
+}
+
+fn lacks_space(status: &StatusReply) -> bool {
+    status.reasons.iter().any(|reason| NO_SPACE_REASONS.contains(&reason.code.as_str()))
+}
+
+fn unavailable(reason: impl ToString) -> Problem {
+    Problem::new(Code::Unavailable, reason.to_string())
 }
 
 #[cfg(test)]

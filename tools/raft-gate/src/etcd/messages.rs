@@ -181,6 +181,15 @@ declare! {
         1 header: Option<ResponseHeader> [message, optional],
         2 kv: Option<KeyValue> [message, optional],
     }
+
+    /// Of `grpc.health.v1`, as its response.
+    HealthCheckRequest {
+        1 service: String [string],
+    }
+
+    HealthCheckResponse {
+        1 status: u64 [uint64],
+    }
 }
 
 raft_node::enumerations! {

@@ -62,9 +62,9 @@ fn lengths_beyond_all_bounds_are_refused_in_words() {
     let mut client = gate.connect();
     client.send("*2\r\n$4\r\nECHO\r\n$20000000\r\n");
     client.send(&"x".repeat(20_000_000));
-    client.send("\r\nPING\r\n");
+    client.send("\r\nSELECT 0\r\n");
     assert_eq!(client.line(), "-ERR a request can have at most 16777216 bytes and 131072 words");
-    assert_eq!(client.line(), "+PONG");
+    assert_eq!(client.line(), "+OK");
     client.send("*2\r\n$536870913\r\n");
     assert_eq!([client.line(), client.line()], ["-ERR Protocol error: invalid bulk length", ""]);
     let mut browser = gate.connect();
@@ -105,7 +105,7 @@ fn a_client_that_never_reads_is_disconnected() {
     gate.wait_for_output("client_expelled");
     let output = gate.output();
     assert!(output.contains("reason=\"it doesn't read its replies\""), "{output}");
-    assert_eq!(gate.connect().ask("PING"), "+PONG");
+    assert_eq!(gate.connect().ask("SELECT 0"), "+OK");
 }
 
 /// The resident memory of a process, in bytes.
@@ -153,7 +153,7 @@ fn five_thousand_connections_work_and_idle_ones_take_little_memory() {
 fn the_system_checks_whether_silent_clients_are_still_there() {
     let (mut gate, _socket) = Gate::without_cluster("true", &[]);
     let mut client = gate.connect();
-    assert_eq!(client.ask("PING"), "+PONG");
+    assert_eq!(client.ask("SELECT 0"), "+OK");
     let ends = format!("{:04X} 0100007F:{:04X} 01 ", gate.address().port(), client.port());
     wait_for("the timer of the gate's end", || {
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
@@ -178,7 +178,7 @@ fn clients_that_fill_the_memory_with_half_requests_are_disconnected() {
     gate.wait_for_output("client_expelled");
     let reason = "all clients together take too much memory, and this one the most";
     assert!(gate.output().contains(reason));
-    assert_eq!(others.ask("PING"), "+PONG");
+    assert_eq!(others.ask("SELECT 0"), "+OK");
     assert!(resident(&gate) < 1 << 30, "{} bytes", resident(&gate));
 }
 
@@ -186,13 +186,13 @@ fn clients_that_fill_the_memory_with_half_requests_are_disconnected() {
 fn a_client_too_many_is_refused_until_another_one_leaves() {
     let (mut gate, _socket) = Gate::without_cluster("true", &["--max-clients", "1"]);
     let mut first = gate.connect();
-    assert_eq!(first.ask("PING"), "+PONG");
+    assert_eq!(first.ask("SELECT 0"), "+OK");
     assert_eq!(gate.connect().line(), "-ERR max number of clients reached");
     drop(first);
     wait_for("a free place", || {
         let mut client = gate.connect();
         // If it was refused, the rest of the connection is gone.
-        client.try_send("PING\n").ok().filter(|()| client.line() == "+PONG")
+        client.try_send("SELECT 0\n").ok().filter(|()| client.line() == "+OK")
     });
 }
 

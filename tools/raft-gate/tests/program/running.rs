@@ -35,18 +35,18 @@ fn it_serves_before_the_cluster_is_there_and_says_when_it_is() {
 fn info_is_answered_without_a_cluster() {
     let (mut gate, _socket) = Gate::without_cluster("true", &["--timeout", "400ms"]);
     let mut client = gate.connect();
-    client.send("INFO\nPING\n");
+    client.send("INFO\nSELECT 0\n");
     let replies = String::from_utf8(client.finish()).unwrap();
-    assert!(replies.contains("\r\nloading:0\r\n") && replies.ends_with("+PONG\r\n"), "{replies}");
+    assert!(replies.contains("\r\nloading:0\r\n") && replies.ends_with("+OK\r\n"), "{replies}");
 }
 
 #[test]
 fn a_client_can_end_the_connection_of_another_one() {
     let (mut gate, _socket) = Gate::without_cluster("true", &[]);
     let (mut client, mut other) = (gate.connect(), gate.connect());
-    assert_eq!(other.ask("PING"), "+PONG");
+    assert_eq!(other.ask("SELECT 0"), "+OK");
     let kill = format!("CLIENT KILL ADDR 127.0.0.1:{} LADDR {}", other.port(), gate.address());
-    assert_eq!([client.ask(&kill), other.line(), client.ask("PING")], [":1", "", "+PONG"]);
+    assert_eq!([client.ask(&kill), other.line(), client.ask("SELECT 0")], [":1", "", "+OK"]);
 }
 
 #[test]

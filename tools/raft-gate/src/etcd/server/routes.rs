@@ -1,5 +1,7 @@
 //! Which path does what, in both protocols.
 
+mod probes;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -13,6 +15,7 @@ use prost::Message;
 use raft_node::etcd::problem::{BUSY, Code, Problem};
 use tokio::time::timeout;
 
+use self::probes::{Probe, watch_health};
 use super::answers::{Answers, Response, STOPPED};
 use super::connection::Peer;
 use super::requests::Requests;
@@ -21,7 +24,7 @@ use crate::audit;
 use crate::etcd::api::{Call, Messages, User, VERSION};
 use crate::etcd::fields::Json;
 use crate::etcd::members::Reached;
-use crate::etcd::messages::WatchRequest;
+use crate::etcd::messages::{RangeRequest, WatchRequest};
 use crate::files::certificate_metrics;
 use crate::metrics::prometheus;
 
@@ -39,6 +42,12 @@ struct Exchange {
 }
 
 type Handler = fn(Exchange) -> BoxFuture<'static, Response>;
+
+/// What answers a request.
+enum Route {
+    Handler(Handler),
+    Probe(Probe),
+}
 
 /// The handler of a call with one request and one answer. One that `waits` ends when the gate stops.
 macro_rules! unary {
@@ -80,6 +89,7 @@ fn method(name: &str) -> Option<Handler> {
         "/etcdserverpb.Cluster/MemberList" | "cluster/member/list" => unary!(member_list),
         "/etcdserverpb.Maintenance/Status" | "maintenance/status" => unary!(status),
         "/etcdserverpb.Maintenance/Alarm" | "maintenance/alarm" => unary!(alarm),
+        "/etcdserverpb.Maintenance/Defragment" | "maintenance/defragment" => unary!(defragment),
         "/etcdserverpb.Auth/Authenticate" | "auth/authenticate" => unary!(authenticate),
         "/v3lockpb.Lock/Lock" | "lock/lock" => unary!(lock, waits),
         "/v3lockpb.Lock/Unlock" | "lock/unlock" => unary!(unlock),
@@ -88,6 +98,8 @@ fn method(name: &str) -> Option<Handler> {
         "/v3electionpb.Election/Leader" | "election/leader" => unary!(leader),
         "/v3electionpb.Election/Resign" | "election/resign" => unary!(resign),
         "/v3electionpb.Election/Observe" | "election/observe" => |it| observe(it).boxed(),
+        "/grpc.health.v1.Health/Check" => unary!(health_check),
+        "/grpc.health.v1.Health/Watch" => |exchange| watch_health(exchange).boxed(),
         _ => return None,
     })
 }
@@ -97,11 +109,6 @@ const REPLACED: &[(&str, &str, &str)] = &[
     ("Maintenance/Snapshot", "maintenance/snapshot", "run `raft-ctl snapshot save FILE`"),
     ("Maintenance/Hash", "maintenance/hash", "run `raft-ctl hash`"),
     ("Maintenance/MoveLeader", "maintenance/transfer-leadership", "run `raft-ctl transfer-leader`"),
-    (
-        "Maintenance/Defragment",
-        "maintenance/defragment",
-        "nothing needs defragmentation, and `raft-ctl snapshot trigger` shortens the log",
-    ),
     ("Cluster/MemberAdd", "cluster/member/add", "run `raft-ctl members add`"),
     ("Cluster/MemberRemove", "cluster/member/remove", "run `raft-ctl members rm`"),
     ("Cluster/MemberPromote", "cluster/member/promote", "run `raft-ctl members promote`"),
@@ -124,14 +131,15 @@ pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<
     let place = peer.shared.call_bytes.take_many(bytes).filter(|_| !peer.is_refused);
     let call = call(peer, &head, protocol);
     let answers = Answers { peer: Arc::clone(peer), user: call.user.clone(), protocol, place };
-    let handler = if answers.place.is_some() { handler(&head, protocol) } else { Err(BUSY) };
-    match handler {
-        Ok(handler) => handler(Exchange { call, requests, answers }),
+    let route = if answers.place.is_some() { route(&head, protocol) } else { Err(BUSY) };
+    match route {
+        Ok(Route::Handler(handler)) => handler(Exchange { call, requests, answers }),
+        Ok(Route::Probe(probe)) => probe.answer(call, answers).boxed(),
         Err(problem) => refuse(requests, answers, problem).boxed(),
     }
 }
 
-fn handler(head: &Parts, protocol: Protocol) -> Result<Handler, Problem> {
+fn route(head: &Parts, protocol: Protocol) -> Result<Route, Problem> {
     if head.headers.contains_key(ORIGIN) {
         return Err(Problem::new(Code::PermissionDenied, "web pages can't use this API"));
     }
@@ -140,12 +148,14 @@ fn handler(head: &Parts, protocol: Protocol) -> Result<Handler, Problem> {
         Protocol::Grpc => Some(path),
         Protocol::Json => JSON_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)),
     };
-    let handler = match (&head.method, protocol) {
-        (&Method::POST, _) => name.and_then(method),
-        (&Method::GET | &Method::HEAD, Protocol::Json) => page(path),
+    let route = match (&head.method, protocol) {
+        (&Method::POST, _) => name.and_then(method).map(Route::Handler),
+        (&Method::GET | &Method::HEAD, Protocol::Json) => {
+            page(path).map(Route::Handler).or_else(|| Probe::of(&head.uri).map(Route::Probe))
+        }
         _ => None,
     };
-    handler.ok_or_else(|| not_served(path, name))
+    route.ok_or_else(|| not_served(path, name))
 }
 
 /// `name` is as for [`method`], if the path belongs to the API.
@@ -213,15 +223,10 @@ fn page(path: &str) -> Option<Handler> {
             let page = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{minor}.0"}}"#);
             Box::pin(async { answers.page(json::CONTENT_TYPE, Ok(page.into())) })
         },
-        "/health" => |Exchange { call, answers, .. }| {
-            Box::pin(async move {
-                let page = call.health().await.map(|()| br#"{"health":"true"}"#.into());
-                answers.page(json::CONTENT_TYPE, page)
-            })
-        },
-        "/metrics" => |Exchange { answers, .. }| {
+        "/metrics" => |Exchange { call, answers, .. }| {
             let metrics = [
                 &answers.peer.shared.metrics.list()[..],
+                &[call.api.cluster.health.metric()],
                 &audit::metrics(),
                 &certificate_metrics(),
             ]
@@ -246,10 +251,23 @@ async fn answer_all<A: Message + Json + 'static>(answers: Answers, all: Messages
 }
 
 async fn range(Exchange { call, mut requests, answers }: Exchange) -> Response {
-    match requests.only().await {
-        Ok(request) => answers.range(call.range(request).await),
-        Err(problem) => refuse(requests, answers, problem).await,
+    let request = match requests.only().await {
+        Ok(request) => request,
+        Err(problem) => return refuse(requests, answers, problem).await,
+    };
+    if answers.protocol == Protocol::Grpc
+        && is_health_check(&request)
+        && let Err(problem) = Box::pin(call.check_endpoint()).await
+    {
+        return answers.error(&problem);
     }
+    answers.range(call.range(request).await)
+}
+
+/// Whether this is the read by which `etcdctl endpoint health` judges a member.
+fn is_health_check(request: &RangeRequest) -> bool {
+    const KEY: &str = "health";
+    request.key == KEY && *request == RangeRequest { key: KEY.into(), ..RangeRequest::default() }
 }
 
 async fn observe(Exchange { call, mut requests, answers }: Exchange) -> Response {

@@ -83,6 +83,7 @@ const SERVER: &[Entry] = &[
     own("command", -1, "[subcommand]", "Tells the commands."),
     own("config", -2, "subcommand", "Tells settings."),
     own("info", -1, "[section ...]", "Tells about the gate and the keys."),
+    own("role", 1, "", "Tells whether clients can write through the gate."),
 ];
 
 const RAFT: &[Entry] = &[

@@ -63,9 +63,9 @@ impl Gate {
     ) -> Answered {
         let client = &mut self.clients[place];
         Ok(match name {
-            "ping" if words.is_empty() => Reply::Status("PONG".into()),
-            "ping" if words.len() > 1 => return Err(Mistake::Count("ping")),
-            "ping" | "echo" => Reply::Bulk(words.next()?),
+            "ping" => self.ping(place, words)?,
+            "role" => self.role(),
+            "echo" => Reply::Bulk(words.next()?),
             "time" => {
                 let parts = [now.wall / 1000, now.wall % 1000 * 1000];
                 Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into())
@@ -93,6 +93,7 @@ impl Gate {
     }
 
     fn hello(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
+        let role = self.hello_role();
         let client = &mut self.clients[place];
         let no_number = Mistake::Other("Protocol version is not an integer or out of range");
         let asked = (!words.is_empty()).then(|| words.integer().map_err(|_| no_number));
@@ -117,7 +118,7 @@ impl Gate {
         match login {
             Some((user, token)) => self.log_in(place, Some(&user), &token, Some(hello), now),
             None if client.needs_login => Ok(Reply::Error(HELLO_NEEDS_LOGIN.into()).into()),
-            None => Ok(client.greet(hello).into()),
+            None => Ok(client.greet(hello, role).into()),
         }
     }
 
@@ -300,7 +301,7 @@ impl Client {
     }
 
     /// Carries out a `HELLO`, and returns what the gate tells of itself.
-    pub(super) fn greet(&mut self, hello: Hello) -> Reply {
+    pub(super) fn greet(&mut self, hello: Hello, role: &'static str) -> Reply {
         self.version = hello.version;
         self.name = hello.name.unwrap_or(std::mem::take(&mut self.name));
         Reply::map([
@@ -309,7 +310,7 @@ impl Client {
             ("proto", Reply::Integer(self.version as i64)),
             ("id", Reply::Integer(self.id.number.cast_signed())),
             ("mode", Reply::bulk("standalone")),
-            ("role", Reply::bulk("master")),
+            ("role", Reply::bulk(role)),
             ("modules", Reply::Array(Vec::new())),
         ])
     }

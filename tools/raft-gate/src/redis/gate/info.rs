@@ -32,6 +32,9 @@ pub(crate) struct Counters {
 impl Gate {
     /// Begins `INFO` for these sections. Only the nodes can count the keys.
     pub(super) fn begin_info(&mut self, place: usize, wanted: &[Bytes], now: Now) -> Outcome {
+        if let Some(error) = self.info_error(place) {
+            return error.into();
+        }
         let client = &self.clients[place];
         if !is_wanted(wanted, "Keyspace") || client.pipeline.refusal().is_some() {
             return self.info(wanted, None, now).into();
@@ -81,7 +84,7 @@ impl Gate {
                      total_net_input_bytes:{input_bytes}\r\ntotal_net_output_bytes:{output_bytes}\r\n"
                 ) + &self.about_subscriptions(),
             ),
-            ("Replication", "role:master\r\nconnected_slaves:0\r\n".to_owned()),
+            ("Replication", self.about_replication()),
             ("Cluster", "cluster_enabled:0\r\n".to_owned()),
             ("Etcd", self.settings.etcd.as_ref().map_or_else(String::new, |it| it.lines())),
         ];
@@ -97,6 +100,7 @@ impl Gate {
         let uptime = now.time.since(self.started).as_secs();
         let mut metrics = vec![
             ("connected_clients", "Open connections.", self.clients.len() as u64),
+            self.health.metric(),
             ("uptime_seconds", "Time since the start.", uptime),
             ("connections_total", "Connections that were accepted.", counted.connections),
             (

@@ -124,9 +124,10 @@ impl Gate {
             }
         };
         self.act_as(id.place, user);
+        let role = self.hello_role();
         let client = &mut self.clients[id.place];
         client.needs_login = false;
-        let reply = hello.map_or(Reply::OK, |hello| client.greet(hello));
+        let reply = hello.map_or(Reply::OK, |hello| client.greet(hello, role));
         self.finish(id, &reply);
     }
 

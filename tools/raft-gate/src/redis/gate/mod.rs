@@ -10,6 +10,7 @@ mod calls;
 mod clients;
 mod connection;
 mod cursors;
+mod health;
 mod info;
 mod links;
 mod login;
@@ -46,6 +47,7 @@ pub(crate) use users::{UserId, Users};
 
 use self::clients::Timer;
 use self::cursors::Cursors;
+use crate::cluster::Health;
 use crate::etcd::Metrics;
 use crate::redis::scripts::Scripts;
 
@@ -108,6 +110,7 @@ impl Work {
 #[derive(Debug)]
 pub(crate) struct Gate {
     settings: Settings,
+    health: Arc<Health>,
     pub(crate) clients: Slab<Client>,
     /// The number of the next connection.
     next_client: u64,
@@ -138,6 +141,7 @@ impl Gate {
         Gate {
             users: Users::new(settings.access.clone()),
             settings,
+            health: Arc::default(),
             clients: Slab::new(),
             next_client: 1,
             logins: VecDeque::new(),
@@ -153,6 +157,11 @@ impl Gate {
             started: now.time,
             now,
         }
+    }
+
+    /// The gate, whose health checks show this from now on.
+    pub(crate) fn with_health(self, health: Arc<Health>) -> Gate {
+        Gate { health, ..self }
     }
 
     pub(crate) fn connect(&mut self, address: String) -> ClientId {

@@ -1,0 +1,137 @@
+//! Whether a client can write through this gate now. Every health check of both protocols shows this answer.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use raft_node::client::{Client, Failure, Reason};
+use raft_node::wire::{HealthReason, StatusReply};
+
+use crate::metrics::Metric;
+
+/// How long a node may take to name its leader, after a request to the leader has failed.
+const DIAGNOSIS_TIME: Duration = Duration::from_millis(500);
+
+/// Why writes through this gate fail.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error("the gate can't reach any node")]
+    CutOff,
+    #[error("the gate finds no leader that a majority follows")]
+    NoLeader,
+    #[error("the gate reaches a follower, but not its leader at {0}")]
+    LeaderUnreachable(String),
+    #[error("the leader's disk is full")]
+    DiskFull,
+    /// In the words of a node, or of the client library.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Obstacle {
+    /// Finds out why a request to the leader has failed.
+    pub(super) fn of_failure(failure: &Failure, client: &mut Client) -> Obstacle {
+        let Failure::Refused(refused) = failure else {
+            return Obstacle::Other(failure.to_string());
+        };
+        match refused.reason {
+            Reason::CannotConnect => Obstacle::CutOff,
+            Reason::NoLeader => {
+                let status = client.within(DIAGNOSIS_TIME, Client::status).ok();
+                let leader = status.and_then(|status| followed_address(&status));
+                leader.map_or(Obstacle::NoLeader, Obstacle::LeaderUnreachable)
+            }
+            _ => Obstacle::Other(failure.to_string()),
+        }
+    }
+
+    /// Why a leader that answers reads can't commit writes, if it can't.
+    ///
+    /// Full memory is no obstacle: clients must still reach the gate, to delete keys and to drain queues.
+    pub(super) fn of_leader(leader: &StatusReply) -> Option<Obstacle> {
+        let obstacle = |reason: &HealthReason| match reason.code.as_str() {
+            "disk_full" => Some(Obstacle::DiskFull),
+            "disk_still" | "commit_stalled" => {
+                Some(Obstacle::Other(format!("on the leader, {}", reason.message)))
+            }
+            _ => None,
+        };
+        leader.reasons.iter().find_map(obstacle)
+    }
+}
+
+/// The address of the leader that this node follows.
+fn followed_address(status: &StatusReply) -> Option<String> {
+    let leader = status.leader.filter(|leader| *leader != status.node.id)?;
+    let member = status.configuration.members().iter().find(|member| member.id == leader)?;
+    Some(member.address.clone())
+}
+
+/// The result of the gate's regular probes of the leader.
+#[derive(Debug, Default)]
+pub(crate) struct Health(Mutex<Probes>);
+
+#[derive(Debug, Default)]
+struct Probes {
+    has_succeeded: bool,
+    /// Why the last probe has failed, and when commands begin to fail because of that.
+    failure: Option<(Obstacle, Instant)>,
+}
+
+impl Health {
+    /// Succeeds if a client can write through this gate now.
+    pub(crate) fn check(&self) -> Result<(), Obstacle> {
+        match &self.probes().failure {
+            Some((obstacle, since)) if *since <= Instant::now() => Err(obstacle.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the gate has found a working leader since its start.
+    pub(crate) fn has_succeeded(&self) -> bool {
+        self.probes().has_succeeded
+    }
+
+    pub(crate) fn metric(&self) -> Metric {
+        let is_writable = self.check().is_ok();
+        ("writable", "Whether a client can write through the gate.", u64::from(is_writable))
+    }
+
+    pub(super) fn note_success(&self) {
+        *self.probes() = Probes { has_succeeded: true, failure: None };
+    }
+
+    /// Notes a failed probe. `deadline` is that of a command that began with it.
+    ///
+    /// Commands wait for a leader until their deadline. So an obstacle counts only when that of the first
+    /// failed probe has passed, and an ordinary election never shows.
+    pub(super) fn note_failure(&self, obstacle: Obstacle, deadline: Instant) {
+        let mut probes = self.probes();
+        let since = probes.failure.as_ref().map_or(deadline, |(_, since)| *since);
+        probes.failure = Some((obstacle, since));
+    }
+
+    fn probes(&self) -> MutexGuard<'_, Probes> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_obstacle_counts_from_the_deadline_of_the_first_failed_probe_until_one_succeeds() {
+        let health = Health::default();
+        let far_ahead = Instant::now() + Duration::from_secs(3600);
+        health.note_failure(Obstacle::NoLeader, far_ahead);
+        assert_eq!(health.check(), Ok(()));
+
+        health.note_success();
+        health.note_failure(Obstacle::NoLeader, Instant::now());
+        health.note_failure(Obstacle::CutOff, far_ahead);
+        assert_eq!(health.check(), Err(Obstacle::CutOff));
+
+        health.note_success();
+        assert_eq!(health.check(), Ok(()));
+    }
+}

@@ -1,0 +1,142 @@
+//! The node that a gate stands for.
+//!
+//! etcd's clients take the gates for the members of the cluster. An operator who waits for one of them to be
+//! healthy before restarting the next host must really be waiting for the node on that host.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_node::client::{Ask, AsyncClient, Endpoint, Options};
+use raft_node::etcd::problem::{Code, Problem};
+use raft_node::kv::UserQuery;
+use raft_node::model::MemberInfo;
+use raft_node::wire::{Consistency, StatusReply};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use super::{Call, Gate, host};
+use crate::etcd::upstream::Upstream;
+
+/// A node whose name isn't resolved in this time counts as one on another machine.
+const LOOKUP_TIME: Duration = Duration::from_millis(500);
+
+/// The client for that node alone. All checks share its connection.
+#[derive(Default)]
+pub(super) struct NodeClient(Mutex<Option<AsyncClient>>);
+
+impl NodeClient {
+    fn for_endpoint(&self, endpoint: Endpoint, own: &Upstream) -> AsyncClient {
+        let endpoints = vec![endpoint];
+        let mut client = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        client.take_if(|client| client.options().endpoints != endpoints);
+        let options = Options { endpoints, fixed: true, ..own.client.options().clone() };
+        client.get_or_insert_with(|| AsyncClient::with(options.with(&own.access))).clone()
+    }
+}
+
+impl Call {
+    /// Succeeds if the gate stands for no node, or if its node works.
+    ///
+    /// It asks anew each time, since an answer from before a restart would release the next host too early.
+    pub(super) async fn check_own_node(&self, leader: &StatusReply) -> Result<(), Problem> {
+        let node = self.own_node(leader.configuration.members()).await;
+        // The leader has just answered, perhaps at another address than its peers use.
+        let Some(node) = node.filter(|node| node.id != leader.node.id) else { return Ok(()) };
+        let Ok(endpoint) = Endpoint::parse(&node.address) else { return Ok(()) };
+        let endpoint = Endpoint { node: Some(node.id), ..endpoint };
+        let client = self.api.members.node_client.for_endpoint(endpoint, &self.api.upstreams.own);
+        // A node answers this only when it has a leader and has applied all that is committed.
+        let read = Ask::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Linearizable);
+        client.ask(read).await.map(drop).map_err(|failure| {
+            let MemberInfo { id, address, .. } = node;
+            let text = format!(
+                "node {id} at {address}, which this gate stands for, is down or hasn't caught up: \
+                 {failure}"
+            );
+            Problem::new(Code::Unavailable, text)
+        })
+    }
+
+    /// The node on the host of this gate's URL, or else the only one on this machine.
+    async fn own_node<'a>(&self, nodes: &'a [MemberInfo]) -> Option<&'a MemberInfo> {
+        let members = &self.api.members;
+        let own_id = members.own_id(&self.reached);
+        let listed = members.listed.iter().find(|gate| gate.id == own_id);
+        if let Some(node) = listed.and_then(|gate| node_of(gate, &members.listed, nodes)) {
+            return Some(node);
+        }
+        let are_local = join_all(nodes.iter().map(|node| is_local(&node.address))).await;
+        let mut local = nodes.iter().zip(are_local).filter(|(_, is_local)| *is_local);
+        let (first, _) = local.next()?;
+        local.next().is_none().then_some(first)
+    }
+}
+
+/// The node that has the same host as a listed gate. Several nodes on one host pair up in order with as
+/// many gates.
+pub(super) fn node_of<'a>(
+    gate: &Gate,
+    listed: &[Gate],
+    nodes: &'a [MemberInfo],
+) -> Option<&'a MemberInfo> {
+    let is_near = |address: &str| host(address) == host(&gate.authority);
+    let gates: Vec<_> = listed.iter().filter(|other| is_near(&other.authority)).collect();
+    let nodes: Vec<_> = nodes.iter().filter(|node| is_near(&node.address)).collect();
+    match nodes[..] {
+        [only] => Some(only),
+        _ if nodes.len() != gates.len() => None,
+        _ => gates.iter().position(|other| other.id == gate.id).map(|place| nodes[place]),
+    }
+}
+
+/// Whether `host:port` is on this machine.
+async fn is_local(address: &str) -> bool {
+    let Ok(Ok(mut resolved)) = timeout(LOOKUP_TIME, lookup_host(address)).await else {
+        return false;
+    };
+    resolved.any(|target| target.ip().is_loopback() || source_for(target) == Some(target.ip()))
+}
+
+/// The address from which the system would send to `target`. Nothing is sent. Binding to `target` would
+/// prove nothing, since hosts with floating addresses may bind to any.
+fn source_for(target: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr = match target {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(target).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node::model::{MemberRole, NodeId};
+
+    use super::*;
+
+    /// The number of the node that each gate stands for.
+    fn pairs(gates: &[&str], nodes: &[&str]) -> Vec<Option<u16>> {
+        let gates: Vec<_> = gates.iter().map(|url| Gate::new(url)).collect();
+        let member = |(number, address): (u16, &&str)| MemberInfo {
+            id: NodeId::new(number).unwrap(),
+            incarnation: None,
+            standing: MemberRole::Voter,
+            address: (*address).to_owned(),
+        };
+        let nodes: Vec<_> = (1..).zip(nodes).map(member).collect();
+        let number = |gate| node_of(gate, &gates, &nodes).map(|node| node.id.number());
+        gates.iter().map(number).collect()
+    }
+
+    #[test]
+    fn a_gate_stands_for_the_node_on_its_host_if_that_is_unambiguous() {
+        let apart = ["a:1", "b:1", "c:1"];
+        assert_eq!(pairs(&["c:7", "a:7", "a:8", "d:7"], &apart), [Some(3), Some(1), Some(1), None]);
+        let together = ["a:1", "a:2", "a:3"];
+        assert_eq!(pairs(&["a:7", "a:8", "a:9"], &together), [Some(1), Some(2), Some(3)]);
+        assert_eq!(pairs(&["a:7", "a:8"], &together), [None, None]);
+    }
+}

@@ -1,0 +1,78 @@
+//! How the commands of Redis show that a client can't write through this gate.
+//!
+//! The gate then looks like a replica that has lost its master. Clients and load balancers know that state.
+
+use raft_node::redis::{Mistake, Reply, Words};
+
+use super::Gate;
+use crate::cluster::Obstacle;
+
+/// The name that redis_exporter gives its connections.
+const EXPORTER_NAME: &str = "redis_exporter";
+
+impl Gate {
+    pub(super) fn ping(&self, place: usize, words: &mut Words<'_>) -> Result<Reply, Mistake> {
+        if words.len() > 1 {
+            return Err(Mistake::Count("ping"));
+        }
+        // A subscriber only keeps its connection alive. It would lose messages if it made a new one.
+        if let Err(obstacle) = self.health.check()
+            && !self.clients[place].subscriber.is_subscribed()
+        {
+            return Ok(unwritable(&obstacle));
+        }
+        Ok(if words.is_empty() { Reply::Status("PONG".into()) } else { Reply::Bulk(words.next()?) })
+    }
+
+    /// The error that this client gets for `INFO`, if any.
+    ///
+    /// redis_exporter reports `redis_up 0` only if `INFO` fails. Others must not get that error: ioredis
+    /// sends `INFO` when it connects, and would fail all commands that it has queued.
+    pub(super) fn info_error(&self, place: usize) -> Option<Reply> {
+        let obstacle = self.health.check().err()?;
+        (self.clients[place].name == EXPORTER_NAME).then(|| unwritable(&obstacle))
+    }
+
+    /// The section `Replication` of `INFO`.
+    pub(super) fn about_replication(&self) -> String {
+        let role = match self.health.check() {
+            Ok(()) => "role:master".to_owned(),
+            Err(obstacle) => {
+                let reason = single_line(&obstacle);
+                format!("role:slave\r\nmaster_link_status:down\r\nraft_unwritable:{reason}")
+            }
+        };
+        format!("{role}\r\nconnected_slaves:0\r\n")
+    }
+
+    /// The reply to `ROLE`.
+    pub(super) fn role(&self) -> Reply {
+        Reply::Array(match self.health.check() {
+            // The offset of replication, and the replicas.
+            Ok(()) => vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())],
+            // The master's host and port, the state of the link, and the offset.
+            Err(_) => vec![
+                Reply::bulk("slave"),
+                Reply::bulk("?"),
+                Reply::Integer(0),
+                Reply::bulk("connect"),
+                Reply::Integer(-1),
+            ],
+        })
+    }
+
+    /// The role in the reply to `HELLO`.
+    pub(super) fn hello_role(&self) -> &'static str {
+        if self.health.check().is_ok() { "master" } else { "replica" }
+    }
+}
+
+/// Clients retry after an error with this code.
+fn unwritable(obstacle: &Obstacle) -> Reply {
+    Reply::Error(format!("LOADING {}", single_line(obstacle)).into())
+}
+
+/// The text may come from a node.
+fn single_line(obstacle: &Obstacle) -> String {
+    obstacle.to_string().replace(['\r', '\n'], " ")
+}
