@@ -15,8 +15,9 @@ use super::upstream::Upstreams;
 use super::watch::Watches;
 use crate::cluster::Cluster;
 
-/// The version of etcd whose API this is. From 3.5.13 on, Kubernetes sends progress requests.
-pub(super) const VERSION: &str = "3.5.13";
+/// The version of etcd whose API this is. From 3.5.13 on, Kubernetes sends progress requests, and kubeadm
+/// 1.34 refuses versions before this one.
+pub(super) const VERSION: &str = "3.5.24";
 
 /// The messages of one direction of a streaming call. An error is the last one.
 pub(super) type Messages<T> = BoxStream<'static, Result<T, Problem>>;
