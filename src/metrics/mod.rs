@@ -2,6 +2,7 @@
 //! those that follow from a node's status, so their names and meanings are here.
 
 mod histogram;
+mod quorum;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -108,6 +109,14 @@ pub const OF_A_NODE: &[Family] = &[
         whole(node.status.role == StatusRole::Leader)
     }),
     family("raft_is_voter", "Whether the node votes.", |node| whole(node.status.voter)),
+    family("raft_voters", "The number of voters that the node knows.", |node| {
+        whole(quorum::voters(node.status))
+    }),
+    family(
+        "raft_tolerated_failures",
+        "How many more voters may fail before writes stop. Only on the leader.",
+        |node| quorum::tolerated_failures(node.status).map(Value::Whole),
+    ),
     family("raft_term", "The term the node is in.", |node| whole(node.status.term.0)),
     family("raft_first_index", "The first entry of the log.", |node| whole(node.status.first.0)),
     family("raft_last_index", "The last entry of the log.", |node| whole(node.status.last.0)),

@@ -227,3 +227,30 @@ tests:
       - {eval_time: 40m, alertname: RaftLoginsFail}
       - {eval_time: 40m, alertname: RaftRequestsDenied}
       - {eval_time: 40m, alertname: RaftAdminChange}
+
+  - name: a cluster has used up its reserve, and a gate can't write
+    interval: 1m
+    input_series:
+      - {series: 'raft_tolerated_failures{job="raft", node="1"}', values: '1x10 0x2 1x7 0x40'}
+      - {series: 'raft_voters{job="raft", node="1"}', values: '3x60'}
+      - {series: 'raft_tolerated_failures{job="raft-lone", node="1"}', values: '0x60'}
+      - {series: 'raft_voters{job="raft-lone", node="1"}', values: '1x60'}
+      - {series: 'raft_gate_writable{job="gates", instance="a"}', values: '1x20 0x40'}
+      - {series: 'raft_gate_writable{job="gates", instance="b"}', values: '1x60'}
+    alert_rule_test:
+      - {eval_time: 13m, alertname: RaftNoFailureTolerated}
+      - {eval_time: 13m, alertname: RaftGateCannotWrite}
+      - eval_time: 40m
+        alertname: RaftNoFailureTolerated
+        exp_alerts:
+          - exp_labels: {job: raft, severity: critical}
+            exp_annotations:
+              summary: 'Writes to raft stop if one more node fails.'
+              description: 'Restart no node now. "raft-ctl health" says which ones are missing.'
+      - eval_time: 40m
+        alertname: RaftGateCannotWrite
+        exp_alerts:
+          - exp_labels: {job: gates, instance: a, severity: critical}
+            exp_annotations:
+              summary: 'Writes through the gate a fail.'
+              description: 'Its page /readyz says why, and so does its answer to PING.'

@@ -22,6 +22,21 @@ groups:
         annotations:
           summary: 'A node of {{ $labels.job }} is down: {{ or $labels.node $labels.instance }}'
           description: 'Start it again. If a majority of the nodes is down, writes fail.'
+      - alert: RaftNoFailureTolerated
+        # One or two voters never tolerate a failure.
+        expr: min by (job) (raft_tolerated_failures) == 0 and max by (job) (raft_voters) > 2
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Writes to {{ $labels.job }} stop if one more node fails.'
+          description: 'Restart no node now. "raft-ctl health" says which ones are missing.'
+      - alert: RaftGateCannotWrite
+        expr: raft_gate_writable == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Writes through the gate {{ $labels.instance }} fail.'
+          description: 'Its page /readyz says why, and so does its answer to PING.'
       - alert: RaftProblem
         expr: max by (job, code, node) (raft_problem{code!="no_leader"})
         for: 5m
