@@ -19,6 +19,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::certificates::{self, LOOK, Look, Watched};
 use super::descriptors::bound_clients;
+use super::directory_watch::DirectoryWatch;
 use super::signals::Signals;
 use super::threads::{Mailbox, Threads, look_up};
 use crate::config::{self, Address, Diagnostics, Overrides, TlsMode};
@@ -63,6 +64,8 @@ pub(super) struct Reload {
 pub(super) struct EventLoop {
     pub(super) parts: Parts,
     pub(super) server: Server<System>,
+    /// `None` if the node keeps nothing on disk.
+    pub(super) directory: Option<DirectoryWatch>,
 }
 
 /// What the event loop waits for, and what it needs to handle signals.
@@ -166,6 +169,7 @@ impl EventLoop {
         {
             return Err(Exit::System { what: "to wait for events", error });
         }
+        self.directory.iter().try_for_each(DirectoryWatch::check)?;
         self.server.begin_turn(timeout);
         for event in events.iter() {
             match event.token() {

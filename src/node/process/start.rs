@@ -10,6 +10,7 @@ use socket2::Socket;
 use super::banner::{Banner, warnings};
 use super::certificates::{self, Watched};
 use super::descriptors;
+use super::directory_watch::DirectoryWatch;
 use super::event_loop::{self, EventLoop, Reload};
 use super::misplaced::Search;
 use super::signals::Signals;
@@ -210,6 +211,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     if let Some(directory) = &opening.directory {
         record_in(directory, &start.recorder);
     }
+    let directory = opening.directory.as_deref().map(DirectoryWatch::start).transpose()?;
     let http = listen_for_http(start.http.as_ref(), &mut signals)?;
     let (listeners, addresses) = listen(&own, bound)?;
     let listening = *addresses.first().expect("at least one address is bound");
@@ -254,7 +256,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     }
     server.set_tls(start.tls.mode, credentials);
     server.start(opening.store)?;
-    Ok(EventLoop { parts, server })
+    Ok(EventLoop { parts, server, directory })
 }
 
 /// Binds the addresses of a host and port. It doesn't listen yet, since it couldn't answer.

@@ -6,6 +6,7 @@ mod etcd;
 mod etcd_calls;
 mod etcd_programs;
 mod executed;
+mod health;
 mod leases;
 mod new_leader;
 mod pipelines;

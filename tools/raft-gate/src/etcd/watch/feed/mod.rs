@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use raft_node::etcd::problem::{BUSY, NO_LEADER};
+use raft_node::etcd::problem::{BUSY, COMPACTED, NO_LEADER};
 
 pub(super) use self::jobs::{Job, Outcome, Question};
 use super::cover::Cover;
@@ -157,6 +157,7 @@ impl Feed {
         let Some(owner) = self.streams.get_mut(&stream) else { return };
         let is_duplicate = request.watch_id != 0 && owner.ids.contains_key(&request.watch_id);
         let admitted = match (Keys::of(&request.key, &request.range_end), place) {
+            _ if request.start_revision < 0 => Err(COMPACTED.text),
             (None, _) => Err(EMPTY_RANGE.into()),
             _ if is_duplicate => Err(DUPLICATE_ID.into()),
             (_, None) => Err(BUSY.text),
@@ -169,7 +170,7 @@ impl Feed {
         let id = if request.watch_id == 0 { owner.unused_id() } else { request.watch_id };
         let next = match request.start_revision {
             0 => revision + 1,
-            start => start.max(1).cast_unsigned(),
+            start => start.cast_unsigned(),
         };
         self.last_serial += 1;
         owner.ids.insert(id, self.last_serial);
