@@ -3,7 +3,6 @@
 mod audit;
 mod cli;
 mod cluster;
-mod continuity;
 #[cfg(test)]
 #[path = "../../../tests/deadline/mod.rs"]
 mod deadline;

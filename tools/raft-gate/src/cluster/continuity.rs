@@ -16,14 +16,14 @@ const EMPTIED: &str = "the cluster has the configured id but a shorter log than 
 
 /// What the gate's regular linearizable reads have shown.
 #[derive(Default)]
-pub(crate) struct Continuity {
+pub(super) struct Continuity {
     read_index: Index,
     /// Whether the log has said that the cluster is replaced, since it last answered.
     is_replaced: bool,
 }
 
 impl Continuity {
-    pub(crate) fn answered(&mut self, read_index: Index) {
+    pub(super) fn answered(&mut self, read_index: Index) {
         if read_index < self.read_index {
             let before = self.read_index.0;
             error!(index = read_index.0, before, detail = EMPTIED; "cluster_emptied");
@@ -31,7 +31,7 @@ impl Continuity {
         *self = Continuity { read_index, is_replaced: false };
     }
 
-    pub(crate) fn failed(&mut self, failure: &Failure) {
+    pub(super) fn failed(&mut self, failure: &Failure) {
         // That is the reason only if no node has accepted the gate.
         if let Failure::Refused(refused) = failure
             && let Reason::Door { code: HelloRefusal::WRONG_CLUSTER, text } = &refused.reason
