@@ -11,7 +11,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::version::TLS13;
 use rustls::{
     CertificateError, CipherSuite, ClientConfig, Error, RootCertStore, ServerConfig,
-    SupportedCipherSuite,
+    SupportedCipherSuite, SupportedProtocolVersion,
 };
 
 use super::certificate::{Certificate, is_of_ca};
@@ -23,6 +23,9 @@ use super::session::Session;
 use super::validity::Validity;
 use super::verifier::{Expected, NodeVerifier};
 use crate::config::Names;
+
+/// What nodes and their own clients speak.
+const NODE_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
 
 /// The certificates of the CAs and, if there is one, the own certificate with its key.
 #[derive(Clone)]
@@ -86,7 +89,8 @@ impl Credentials {
             None => Validity::of_cas(&cas).expect("they were read above").in_file(&files.ca),
         };
         let certificate = own.as_ref().map(|own| own.certificate.clone());
-        let server = own.as_ref().map(|own| own.server(&provider, callers.clone())).transpose()?;
+        let server = own.as_ref().map(|own| own.server(&provider, NODE_VERSIONS, callers.clone()));
+        let server = server.transpose()?;
         let client = client(&provider, verifier, own)?;
         Ok(Credentials { server, client, certificate, validity, callers, names })
     }
@@ -245,10 +249,11 @@ impl Own<'_> {
     pub(super) fn server(
         &self,
         provider: &Arc<CryptoProvider>,
+        versions: &[&'static SupportedProtocolVersion],
         callers: Arc<dyn ClientCertVerifier>,
     ) -> Result<Arc<ServerConfig>, LoadError> {
         let mut server = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])
+            .with_protocol_versions(versions)
             .map_err(|error| self.unusable(&error))?
             .with_client_cert_verifier(callers)
             .with_single_cert(self.chain.clone(), self.key.clone_key())
@@ -314,7 +319,7 @@ fn client(
     own: Option<Own<'_>>,
 ) -> Result<Arc<ClientConfig>, LoadError> {
     let builder = ClientConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(&[&TLS13])
+        .with_protocol_versions(NODE_VERSIONS)
         .expect("the provider supports TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));

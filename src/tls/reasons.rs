@@ -145,7 +145,7 @@ pub(super) const fn of_protocol(error: &Error) -> &'static str {
     match error {
         Error::PeerIncompatible(_) | Error::NoApplicationProtocol => {
             "the other side has no TLS version, cipher, key exchange or signature algorithm in \
-             common with this one, which needs TLS 1.3"
+             common with this one; nodes need TLS 1.3, and a gate's clients 1.2 or 1.3"
         }
         Error::DecryptError => "a message can't be decrypted: it was changed on its way",
         Error::InvalidMessage(_) | Error::PeerSentOversizedRecord => {

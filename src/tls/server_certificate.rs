@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{ServerConfig, ServerConnection};
+use rustls::{ALL_VERSIONS, ServerConfig, ServerConnection};
 
 use super::credentials::{Own, provider, roots};
 use super::files::{self, LoadError};
@@ -20,6 +20,8 @@ use crate::config::Names;
 ///
 /// Any CA can have issued it, and clients need no certificate. When the files change, new connections
 /// use what they have then. Clones share the certificate.
+///
+/// Clients may use TLS 1.2 if the program turns on rustls' feature `tls12`, as the gate does.
 #[derive(Clone)]
 pub struct ServerCertificate {
     loaded: Followed<Loaded>,
@@ -57,8 +59,9 @@ impl ServerCertificate {
         let load = move || {
             let own = Own::read(&certificate, &key, &[], &Names::default())?;
             let provider = Arc::new(provider());
-            let plain = own.server(&provider, WebPkiClientVerifier::no_client_auth())?;
-            let mut http = own.server(&provider, verifier(client_ca.as_deref())?)?;
+            let plain =
+                own.server(&provider, ALL_VERSIONS, WebPkiClientVerifier::no_client_auth())?;
+            let mut http = own.server(&provider, ALL_VERSIONS, verifier(client_ca.as_deref())?)?;
             Arc::make_mut(&mut http).alpn_protocols =
                 ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
             Ok(Loaded { plain, http, validity: own.validity() })

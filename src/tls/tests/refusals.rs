@@ -134,3 +134,19 @@ fn a_self_signed_certificate_is_not_even_loaded() {
     let error = Credentials::load(&files(directory.path(), &authority, Some(&own))).unwrap_err();
     assert!(error.to_string().contains("none of the CAs in"), "{error}");
 }
+
+#[test]
+fn a_node_refuses_tls_1_2_although_a_gate_takes_it() {
+    let [_, node] = two_nodes(&Authority::new("CA"));
+    // The beginning of a handshake, from a client that has only TLS 1.2.
+    let hello = [
+        &[0x16, 3, 1, 0, 55, 1, 0, 0, 51][..], // the headers of the record and of the message
+        &[3, 3],                               // TLS 1.2
+        &[7; 32],                              // the random number
+        &[0, 0, 2, 0xc0, 0x2b, 1, 0],          // no session, one cipher, no compression
+        &[0, 8, 0, 13, 0, 4, 0, 2, 4, 3],      // one signature algorithm
+    ]
+    .concat();
+    let error = node.accept().read(&mut &hello[..], &mut [0]).unwrap_err();
+    assert_eq!(error.to_string(), "the other side doesn't support TLS 1.3");
+}

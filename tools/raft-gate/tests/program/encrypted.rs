@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use raft_node::client::Client;
 use raft_node::model::NodeId;
@@ -125,4 +126,52 @@ fn after_it_stood_still_it_does_not_do_what_clients_with_tls_have_given_up() {
     // Only the gate's end of the connection tells that it has looked at the request.
     assert_eq!(ask(stream, b""), "");
     assert_eq!(cluster.get_one(b"a").unwrap().answer, None);
+}
+
+/// Sends a question with OpenSSL's client, which offers only TLS 1.2. Returns all that comes back.
+fn ask_with_tls_1_2(gate: &mut Gate, directory: &Path, options: &[&str], question: &str) -> String {
+    let mut openssl = Command::new("openssl")
+        .args(["s_client", "-tls1_2", "-quiet", "-verify_return_error", "-CAfile", "ca.pem"])
+        .args(["-connect", &gate.address().to_string()])
+        .args(options)
+        .current_dir(directory)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    openssl.stdin.take().unwrap().write_all(question.as_bytes()).unwrap();
+    String::from_utf8(openssl.wait_with_output().unwrap().stdout).unwrap()
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn redis_clients_may_use_tls_1_2() {
+    let (mut gate, _, directory) = gate_for_redis();
+    let answer = ask_with_tls_1_2(&mut gate, directory.path(), &[], "INCR n\r\nQUIT\r\n");
+    assert_eq!(answer, ":1\r\n+OK\r\n");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn etcd_clients_may_use_tls_1_2_and_their_certificates_are_checked() {
+    let directory = TempDir::new().unwrap();
+    let directory = directory.path();
+    let authority = Authority::new("CA");
+    certificates::write(&directory.join("ca.pem"), &authority.pem());
+    authority.issue(NAME, 1).write(directory, "gate");
+    authority.issue("ann", 2).write(directory, "ann");
+    Authority::new("CA").issue("ann", 3).write(directory, "forged");
+    let path = directory.display();
+    let section = format!("[Gate]\nCertificate = {path}/gate.pem\nClientCa = {path}/ca.pem\n");
+    let mut gate = Gate::start_for_etcd(&(cluster().0 + &section)).serving();
+    let request = format!("GET /version HTTP/1.1\r\n{HEADERS}\r\n");
+    for (options, is_served) in [
+        (&[][..], true),
+        (&["-cert", "ann.pem", "-key", "ann.key"], true),
+        (&["-cert", "forged.pem", "-key", "forged.key"], false),
+    ] {
+        let answer = ask_with_tls_1_2(&mut gate, directory, options, &request);
+        assert_eq!(answer.contains("etcdserver"), is_served, "{options:?}: {answer}");
+    }
 }
