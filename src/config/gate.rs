@@ -33,6 +33,8 @@ pub struct Gate {
     pub timeout: Duration,
     /// The most clients that may be connected at a time.
     pub max_clients: u64,
+    /// The most comparisons, and the most operations of a branch, in a transaction of etcd.
+    pub max_txn_ops: u64,
     /// Whether clients may use the commands that delete all keys.
     pub allow_flush: bool,
     /// Whether only clients are served that have logged in as a user of the cluster.
@@ -127,6 +129,14 @@ pub(super) const GATE: &[Key<Gate>] = &[
               descriptor.",
     },
     Key {
+        name: "MaxTxnOps",
+        default: Fallback::Text("128"),
+        kind: Kind::Count(|gate| &mut gate.max_txn_ops, 128..=16_384),
+        doc: "How many comparisons, and how many operations in each branch, a transaction of an etcd \
+              client may have, like etcd's `--max-txn-ops`. Other writes wait while the leader \
+              executes a transaction.",
+    },
+    Key {
         name: "AllowFlush",
         default: Fallback::Text("False"),
         kind: Kind::Switch(|gate| &mut gate.allow_flush),
@@ -180,6 +190,7 @@ impl Default for Gate {
             client_names: Names::default(),
             timeout: Duration::ZERO,
             max_clients: 0,
+            max_txn_ops: 0,
             allow_flush: false,
             require_login: false,
         };

@@ -14,7 +14,8 @@ use crate::etcd::messages::{
     RangeRequest, RequestOp, SortTarget, TxnRequest,
 };
 use crate::etcd::problem::{
-    COMPACTED, Code, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
+    COMPACTED, Code, DUPLICATE_KEY, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
+    TOO_MANY_OPS,
 };
 use crate::etcd::{
     self, Answer, Changes, Environment, LeaseQuery, Poll, Request, Span, session_name,
@@ -514,11 +515,58 @@ fn a_user_lists_only_its_own_leases_and_the_keys_of_a_lease_need_the_right_to_re
 }
 
 #[test]
+fn a_gate_may_raise_the_limit_of_operations_only_up_to_that_of_the_node() {
+    let mut etcd = Etcd::start(Shape::lone());
+    let mut call = |max_txn_ops, operations| {
+        let answer = etcd.call(&Request { max_txn_ops, ..txn(operations) })?;
+        Ok(answer.txn.expect("it is a transaction").responses.len())
+    };
+    let puts = |count| (0..count).map(|number| put(&format!("k{number}"), "")).collect::<Vec<_>>();
+    assert_eq!(call(0, puts(128)), Ok(128));
+    assert_eq!(call(0, puts(129)), Err(TOO_MANY_OPS));
+    assert_eq!(call(200, puts(201)), Err(TOO_MANY_OPS));
+    assert_eq!(call(u32::MAX, puts(16_385)), Err(TOO_MANY_OPS));
+    let deletes = (0..8191).map(|number| delete(&format!("j{number}")));
+    let mixed: Vec<_> = deletes.chain(puts(8192)).collect();
+    assert_eq!(call(16_384, [&mixed[..], &[put("j77", "")]].concat()), Err(DUPLICATE_KEY));
+    assert_eq!(call(16_384, [&mixed[..], &[put("j", "")]].concat()), Ok(16_384));
+}
+
+#[test]
+fn a_read_of_many_operations_leaves_the_event_loop_even_if_it_finds_no_key() {
+    let mut etcd = Etcd::start(Shape::lone());
+    let many = Request { max_txn_ops: 3000, ..txn(vec![range("a", 0, 0); 3000]) };
+    let long = txn(vec![range(&"a".repeat(4000), 0, 0); 10]);
+    for request in [many, long] {
+        etcd.cluster.executing.insert(1);
+        let request = etcd.ask(body(&request, None));
+        etcd.cluster.until("a job", |cluster| cluster.node(1).job.is_some());
+        etcd.cluster.executing.clear();
+        assert_eq!(Answer::read(etcd.joined(request)).map(|answer| answer.code), Some(0));
+    }
+}
+
+#[test]
+fn a_change_whose_execution_outlasts_its_timeout_is_still_answered() {
+    const TIMEOUT_MS: u32 = 100;
+    let mut etcd = Etcd::start(Shape::default());
+    let leader = etcd.node;
+    etcd.write(vec![put("k1", ""), put("k2", "")]);
+    etcd.cluster.executing.insert(leader);
+    let deletion = body(&Request::of(delete("k..l")), None);
+    let request = etcd.cluster.ask_as(CLIENT, leader, TIMEOUT_MS, deletion);
+    etcd.cluster.run(3 * TIMEOUT_MS);
+    etcd.cluster.executing.clear();
+    let responses = Answer::read(etcd.joined(request)).unwrap().txn.unwrap().responses;
+    assert_eq!(responses[0].response_delete_range.as_ref().unwrap().deleted, 2);
+}
+
+#[test]
 fn a_write_sent_as_a_read_is_refused_and_so_are_countless_operations() {
     let mut etcd = Etcd::start(Shape::default());
     let query = [&[EXECUTE_ETCD][..], &Request::of(put("a", "1")).encode_to_vec()].concat().into();
     let read = RequestBody::Read { consistency: Consistency::Stale, query };
-    let nested = txn(vec![RequestOp::default(); 20_000]).txn;
+    let nested = txn(vec![RequestOp::default(); 100_000]).txn;
     let countless = Request::of(RequestOp { request_txn: nested, ..RequestOp::default() });
     let twice = Request::of(range("a", 0, 0)).encode_to_vec().repeat(2);
     let query = [&[EXECUTE_ETCD][..], &twice].concat().into();

@@ -4,16 +4,14 @@ use std::collections::HashSet;
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 
+use super::key_set::KeySet;
 use super::messages::{PutRequest, RequestOp, TxnRequest};
 use super::problem::{
     Code, DUPLICATE_KEY, KEY_NOT_FOUND, LEASE_PROVIDED, NO_KEY, Problem, TOO_MANY_OPS,
     VALUE_PROVIDED,
 };
-use super::range_of;
-use crate::kv::{KeyRange, MAX_KEY_BYTES, MAX_STEPS};
-
-/// The most fields of a transaction. Each of them may take hundreds of bytes once it is decoded.
-const MAX_FIELDS: usize = 16_384;
+use super::{TxnLimit, range_of};
+use crate::kv::MAX_KEY_BYTES;
 
 /// Checks the names of a key and of the end of a range.
 fn check_range(key: &[u8], range_end: &[u8]) -> Result<(), Problem> {
@@ -38,8 +36,8 @@ fn check_put(put: &PutRequest) -> Result<(), Problem> {
     Ok(())
 }
 
-pub(super) fn check_txn(txn: &TxnRequest) -> Result<(), Problem> {
-    check_operations(txn, MAX_STEPS)?;
+pub(super) fn check_txn(txn: &TxnRequest, limit: TxnLimit) -> Result<(), Problem> {
+    check_operations(txn, limit.operations() as usize)?;
     check_changes(&txn.success)?;
     check_changes(&txn.failure).map(drop)
 }
@@ -71,15 +69,14 @@ fn check_operations(txn: &TxnRequest, most: usize) -> Result<(), Problem> {
 
 /// What a list of operations may change.
 #[derive(Default)]
-struct Changes {
-    puts: HashSet<Vec<u8>>,
-    deletes: Vec<KeyRange>,
+struct Changes<'a> {
+    puts: HashSet<&'a [u8]>,
+    deletes: KeySet,
 }
 
-impl Changes {
-    fn put(&mut self, key: Vec<u8>) -> Result<(), Problem> {
-        let is_deleted = self.deletes.iter().any(|range| range.contains(&key));
-        if is_deleted || !self.puts.insert(key) {
+impl<'a> Changes<'a> {
+    fn put(&mut self, key: &'a [u8]) -> Result<(), Problem> {
+        if self.deletes.contains(key) || !self.puts.insert(key) {
             return Err(DUPLICATE_KEY);
         }
         Ok(())
@@ -87,44 +84,24 @@ impl Changes {
 }
 
 /// Refuses operations that put a key twice, or put and delete it.
-fn check_changes(operations: &[RequestOp]) -> Result<Changes, Problem> {
+fn check_changes(operations: &[RequestOp]) -> Result<Changes<'_>, Problem> {
     let mut changes = Changes::default();
-    let deletes = operations.iter().filter_map(|it| it.request_delete_range.as_ref());
-    changes.deletes.extend(deletes.map(|it| range_of(&it.key, &it.range_end)));
+    for delete in operations.iter().filter_map(|step| step.request_delete_range.as_ref()) {
+        changes.deletes.add(&range_of(&delete.key, &delete.range_end));
+    }
     for txn in operations.iter().filter_map(|it| it.request_txn.as_ref()) {
         let (success, failure) = (check_changes(&txn.success)?, check_changes(&txn.failure)?);
         // Only one of the two lists is carried out, so both may put the same key.
         for key in success.puts.union(&failure.puts) {
-            changes.put(key.clone())?;
+            changes.put(key)?;
         }
-        changes.deletes.extend(success.deletes);
-        changes.deletes.extend(failure.deletes);
+        changes.deletes.add_all(success.deletes);
+        changes.deletes.add_all(failure.deletes);
     }
     for put in operations.iter().filter_map(|it| it.request_put.as_ref()) {
-        changes.put(put.key.to_vec())?;
+        changes.put(&put.key)?;
     }
     Ok(changes)
-}
-
-/// Whether an encoded `TxnRequest` can be decoded in little memory. One that isn't has far too many
-/// operations. Whether it is well-formed isn't checked.
-#[must_use]
-pub fn is_bounded(txn: &[u8]) -> bool {
-    let (mut transactions, mut count) = (vec![txn], 0);
-    while let Some(txn) = transactions.pop() {
-        for (tag, field) in fields(txn) {
-            count += 1;
-            if count > MAX_FIELDS {
-                return false;
-            }
-            // Fields 2 and 3 are operations, and field 4 of those is a transaction.
-            for (_, nested) in fields(field).filter(|it| matches!((tag, it.0), (2 | 3, 4))) {
-                count += 1;
-                transactions.extend((count <= MAX_FIELDS).then_some(nested));
-            }
-        }
-    }
-    count <= MAX_FIELDS
 }
 
 /// The fields of a message up to the first malformed one, with the content of those that have a length.

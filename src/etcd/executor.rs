@@ -7,7 +7,7 @@ use super::messages::{ResponseHeader, TxnRequest};
 use super::problem::Problem;
 use super::range::Budget;
 use super::txn::{Run, Target};
-use super::{Answer, Request, range_of};
+use super::{Answer, Request, TxnLimit, range_of};
 use crate::kv::effect::{EXECUTED_ANSWER, EffectLog};
 use crate::kv::{Execution, SessionPart, State, UserCommand};
 use crate::machine::state::Common;
@@ -97,7 +97,7 @@ fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -
 fn answer(run: &mut Run<'_>, request: &Request) -> Result<Answer, Problem> {
     let mut answer = Answer::default();
     if let Some(txn) = &request.txn {
-        check_txn(txn)?;
+        check_txn(txn, TxnLimit::new(request.max_txn_ops.into()))?;
         answer.txn = Some(run.txn(txn)?);
         answer.is_partial = run.is_partial;
     } else if let Some(compaction) = &request.compaction {

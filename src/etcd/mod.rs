@@ -3,19 +3,21 @@
 
 mod check;
 mod executor;
+mod key_set;
 mod leases;
+mod limit;
 pub mod messages;
 pub mod problem;
 mod range;
 mod request;
 mod txn;
 
-pub use check::is_bounded;
 pub use executor::{Environment, execute, might_show_expired, read};
 pub use leases::{Lease, LeaseQuery, read_leases};
+pub use limit::TxnLimit;
 pub use request::{
-    Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, Request, Span, lease_of, range_of,
-    session_name,
+    Answer, Changes, MAX_REQUEST_BYTES, MAX_SPANS, Poll, QUICK_REQUEST_BYTES, Request, Span,
+    lease_of, range_of, session_name,
 };
 #[cfg(feature = "server")]
 pub(crate) use {executor::header_of, range::key_value};

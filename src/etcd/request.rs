@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::check::{fields, is_bounded};
+use super::TxnLimit;
+use super::check::fields;
 use super::leases::{Lease, LeaseQuery};
 use super::messages::{
     CompactionRequest, Event, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
@@ -14,6 +15,13 @@ use crate::kv::{KeyEnd, KeyRange, LEASE_PREFIX, MAX_KEY_BYTES};
 
 /// The longest request of a client, as in etcd.
 pub const MAX_REQUEST_BYTES: usize = 1536 << 10;
+
+/// A longer request isn't decoded on the event loop, since it may have tens of thousands of operations.
+pub const QUICK_REQUEST_BYTES: usize = 32 << 10;
+
+/// The number of `txn` in a [`Request`], and the most fields of one, with room for those of later gates.
+const TXN_TAG: u32 = 1;
+const MAX_REQUEST_FIELDS: usize = 8;
 
 /// The most ranges of a [`Poll`], and its most bytes.
 pub const MAX_SPANS: usize = 256;
@@ -29,6 +37,8 @@ crate::messages! {
         /// In place of the above, a question about one lease, or for the ids of all.
         10 lease: Option<LeaseQuery> [message, optional],
         11 lists_leases: bool [bool],
+        /// The gate's [`TxnLimit`], or 0 for the default. Earlier nodes ignore it.
+        12 max_txn_ops: u32 [uint32],
     }
 
     Answer {
@@ -99,10 +109,16 @@ impl Request {
     /// Reads a request from outside. `None` if it is malformed, or far beyond the limits.
     #[must_use]
     pub fn read(encoded: Bytes) -> Option<Request> {
-        // Several transactions would be merged, so only the first field may be one.
-        let is_small = |(at, (tag, field))| at < 8 && (tag != 1 || at == 0 && is_bounded(field));
-        let is_small = fields(&encoded).enumerate().all(is_small);
-        is_small.then(|| Request::decode(encoded).ok())?
+        for (place, (tag, field)) in fields(&encoded).enumerate() {
+            if place >= MAX_REQUEST_FIELDS {
+                return None;
+            }
+            // Several transactions would be merged, so only the first field may be one.
+            if tag == TXN_TAG && (place > 0 || !TxnLimit::HIGHEST.admits(field)) {
+                return None;
+            }
+        }
+        Request::decode(encoded).ok()
     }
 
     /// The request for a lone operation.

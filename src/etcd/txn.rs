@@ -108,6 +108,8 @@ impl Run<'_> {
             succeeded = succeeded && self.holds(compare)?;
         }
         let operations = if succeeded { &txn.success } else { &txn.failure };
+        // Each takes a look-up, even if it finds no key.
+        self.budget.spend(txn.compare.len() + operations.len(), 0)?;
         let nested = operations.iter().filter_map(|operation| operation.request_txn.as_ref());
         let nested = nested.map(|txn| self.plan(txn)).collect::<Result<_, _>>()?;
         Ok(Plan { succeeded, operations, nested })

@@ -121,6 +121,10 @@ pub(crate) struct Arguments {
     )]
     max_clients: Option<String>,
 
+    /// Allow this many operations in a transaction of an etcd client [default: 128]
+    #[arg(long, value_name = "N", value_parser = value_of("MaxTxnOps"), env = "RAFT_GATE_MAXTXNOPS")]
+    max_txn_ops: Option<String>,
+
     /// Allow FLUSHDB and FLUSHALL, which delete all keys
     #[arg(long, value_parser = BoolishValueParser::new(), env = "RAFT_GATE_ALLOWFLUSH")]
     allow_flush: bool,
@@ -180,6 +184,7 @@ impl Arguments {
             ("ClientNames", &self.client_names),
             ("Timeout", &self.timeout),
             ("MaxClients", &self.max_clients),
+            ("MaxTxnOps", &self.max_txn_ops),
         ];
         // The key of the file belongs to its own certificate.
         if self.server_cert.is_some() {
@@ -214,7 +219,7 @@ mod tests {
         let help = help.split_whitespace().collect::<Vec<&str>>().join(" ");
         let values = section.lines().filter_map(|line| Some(line.split_once(" = ")?.1));
         let values: Vec<&str> = values.filter(|value| *value != "False").collect();
-        assert_eq!(values.len(), 4, "{section}");
+        assert_eq!(values.len(), 5, "{section}");
         for value in values {
             assert!(help.contains(&format!("[default: {value}]")), "{value} isn't in\n{help}");
         }

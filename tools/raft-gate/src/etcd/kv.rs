@@ -150,7 +150,9 @@ impl Call {
     }
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Problem> {
-        let answer = self.execute(Request { txn: Some(request), ..Request::default() }).await?;
+        let max_txn_ops = self.api.txn_limit.operations();
+        let request = Request { txn: Some(request), max_txn_ops, ..Request::default() };
+        let answer = self.execute(request).await?;
         Ok(TxnResponse { header: answer.header, ..answer.txn.ok_or_else(unreadable)? })
     }
 

@@ -7,41 +7,56 @@ use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
 use hyper::Request;
 use prost::Message;
-use raft_node::etcd::messages::{PutRequest, RangeRequest, RangeResponse};
+use raft_node::etcd::messages::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use rustix::process::Signal;
 use tokio::net::TcpStream;
 
 use crate::http::metric;
-use crate::support::{Gate, cluster, wait_for};
+use crate::support::{Gate, cluster, post, wait_for};
 
-const PUT: &str = "etcdserverpb.KV/Put";
+pub(crate) const PUT: &str = "etcdserverpb.KV/Put";
 const RANGE: &str = "etcdserverpb.KV/Range";
 const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
+
+const TXN: &str = "etcdserverpb.KV/Txn";
+pub(crate) const WATCH: &str = "etcdserverpb.Watch/Watch";
+
+/// A request to watch the key `a`.
+pub(crate) const CREATE_WATCH: &[u8] = &[0, 0, 0, 0, 5, 10, 3, 10, 1, b'a'];
 
 /// A keepalive for lease 5.
 const LEASE: &[u8] = &[0, 0, 0, 0, 2, 8, 5];
 
-struct Client(SendRequest<Bytes>);
+pub(crate) struct Client(SendRequest<Bytes>);
 
 impl Client {
-    async fn connect(gate: &mut Gate) -> Client {
+    pub(crate) async fn connect(gate: &mut Gate) -> Client {
         let stream = TcpStream::connect(gate.address()).await.unwrap();
         stream.set_nodelay(true).unwrap();
         let mut builder = h2::client::Builder::new();
-        builder.initial_connection_window_size(16 << 20);
+        // As in Go, any number of small frames may be unread.
+        builder.initial_connection_window_size(16 << 20).data_frame_budget(usize::MAX);
         let (requests, connection) = builder.handshake(stream).await.unwrap();
         tokio::spawn(connection);
         Client(requests)
     }
 
     async fn open(&mut self, method: &str, token: &str) -> (ResponseFuture, SendStream<Bytes>) {
-        let request = Request::post(format!("http://gate/{method}")).header("token", token);
+        self.open_with(method, ("token", token)).await
+    }
+
+    pub(crate) async fn open_with(
+        &mut self,
+        method: &str,
+        (header, value): (&str, &str),
+    ) -> (ResponseFuture, SendStream<Bytes>) {
+        let request = Request::post(format!("http://gate/{method}")).header(header, value);
         let request = request.header("content-type", "application/grpc").body(()).unwrap();
         poll_fn(|context| self.0.poll_ready(context)).await.unwrap();
         self.0.send_request(request, false).unwrap()
     }
 
-    async fn call(&mut self, method: &str, body: Vec<u8>) -> (Vec<Bytes>, String) {
+    pub(crate) async fn call(&mut self, method: &str, body: Vec<u8>) -> (Vec<Bytes>, String) {
         let (response, mut requests) = self.open(method, "").await;
         requests.send_data(body.into(), true).unwrap();
         finish(response).await
@@ -53,12 +68,12 @@ fn framed(message: &impl Message) -> Vec<u8> {
     [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat()
 }
 
-fn put(key: &'static str, length: usize) -> Vec<u8> {
+pub(crate) fn put(key: &'static str, length: usize) -> Vec<u8> {
     framed(&PutRequest { key: key.into(), value: vec![7; length].into(), ..Default::default() })
 }
 
 /// The messages of an answer, and its code with its text.
-async fn finish(response: ResponseFuture) -> (Vec<Bytes>, String) {
+pub(crate) async fn finish(response: ResponseFuture) -> (Vec<Bytes>, String) {
     let (head, mut body) = response.await.unwrap().into_parts();
     let (mut bytes, mut status) = (Vec::new(), head.headers);
     if !status.contains_key("grpc-status") {
@@ -153,6 +168,73 @@ async fn a_burst_of_tiny_frames_is_answered() {
     assert_eq!((messages.len(), status.as_str()), (10_000, "0"));
 }
 
+/// Together they are more frames than the HTTP/2 library keeps unread, and they come faster than the cluster
+/// answers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bursts_on_several_streams_of_watches_are_answered() {
+    const REQUESTS: usize = 12_000;
+    let mut gate = Gate::start_for_etcd(&cluster().0).serving();
+    let mut client = Client::connect(&mut gate).await;
+    let mut streams = Vec::new();
+    for _ in 0..4 {
+        let (response, requests) = client.open(WATCH, "").await;
+        streams.push((response.await.unwrap().into_body(), requests));
+    }
+    gate.pause();
+    for _ in 0..REQUESTS {
+        for (_, requests) in &mut streams {
+            requests.send_data(CREATE_WATCH.into(), false).unwrap();
+        }
+    }
+    gate.signal(Signal::CONT);
+    for (answers, _) in &mut streams {
+        let mut unread = Vec::new();
+        for _ in 0..REQUESTS {
+            while first_length(&unread).is_none() {
+                let piece = answers.data().await.unwrap().unwrap();
+                answers.flow_control().release_capacity(piece.len()).unwrap();
+                unread.extend_from_slice(&piece);
+            }
+            unread.drain(..first_length(&unread).unwrap());
+        }
+    }
+    assert_eq!(metric(&mut gate, "watches"), 4 * REQUESTS as u64);
+}
+
+/// The length of the first message with its prefix, if all of it is there.
+fn first_length(bytes: &[u8]) -> Option<usize> {
+    let [_, length @ ..] = *bytes.first_chunk::<5>()?;
+    Some(5 + u32::from_be_bytes(length) as usize).filter(|length| *length <= bytes.len())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_operator_sets_how_many_operations_a_transaction_may_have() {
+    const TOO_MANY: &str = "etcdserver: too many operations in txn request";
+    let (file, _) = cluster();
+    let txn = |count: usize| {
+        let put =
+            |number: usize| PutRequest { key: number.to_string().into(), ..Default::default() };
+        let operation = |put| RequestOp { request_put: Some(put), ..Default::default() };
+        let success: Vec<_> = (0..count).map(put).map(operation).collect();
+        framed(&TxnRequest { failure: success.clone(), success, compare: Vec::new() })
+    };
+    let json = |count: usize| {
+        let operations = vec![r#"{"request_range":{"key":"YQ=="}}"#; count].join(",");
+        post("kv/txn", "", &format!(r#"{{"success":[{operations}]}}"#))
+    };
+    for (section, limit) in [("", 128), ("[Gate]\nMaxTxnOps = 10000\n", 10_000)] {
+        let mut gate = Gate::start_for_etcd(&format!("{file}{section}")).serving();
+        let mut client = Client::connect(&mut gate).await;
+        assert_eq!(client.call(TXN, txn(limit)).await.1, "0");
+        assert_eq!(client.call(TXN, txn(limit + 1)).await.1, format!("3 {TOO_MANY}"));
+        let mut client = gate.connect();
+        client.send(&json(limit));
+        assert_eq!(client.answer().1.matches("response_range").count(), limit);
+        client.send(&json(limit + 1));
+        assert!(client.answer().1.contains(TOO_MANY));
+    }
+}
+
 #[tokio::test]
 async fn after_it_stood_still_it_does_not_do_what_clients_have_canceled() {
     let (file, mut cluster) = cluster();
@@ -181,8 +263,8 @@ async fn streams_end_as_unavailable_when_the_gate_stops() {
     let mut gate = Gate::start_for_etcd(&cluster().0).serving();
     let (mut client, _idle) = (Client::connect(&mut gate).await, Client::connect(&mut gate).await);
     let (lease, _keepalives) = client.open(KEEP_ALIVE, "").await;
-    let (watch, mut requests) = client.open("etcdserverpb.Watch/Watch", "").await;
-    requests.send_data(vec![0, 0, 0, 0, 5, 10, 3, 10, 1, b'a'].into(), true).unwrap();
+    let (watch, mut requests) = client.open(WATCH, "").await;
+    requests.send_data(CREATE_WATCH.into(), true).unwrap();
     wait_for("the watch", || (metric(&mut gate, "watches") == 1).then_some(()));
     gate.signal(Signal::TERM);
     for response in [lease, watch] {
@@ -211,8 +293,8 @@ async fn a_stream_that_is_not_read_does_not_end_its_connection() {
     let (file, mut cluster) = cluster();
     let mut gate = Gate::start_for_etcd(&(file + "[Gate]\nTimeout = 200ms\n")).serving();
     let mut client = Client::connect(&mut gate).await;
-    let (watch, mut requests) = client.open("etcdserverpb.Watch/Watch", "").await;
-    requests.send_data(vec![0, 0, 0, 0, 5, 10, 3, 10, 1, b'a'].into(), true).unwrap();
+    let (watch, mut requests) = client.open(WATCH, "").await;
+    requests.send_data(CREATE_WATCH.into(), true).unwrap();
     let mut body = watch.await.unwrap().into_body();
     body.data().await.unwrap().unwrap();
     cluster.put(b"a", &vec![7; 200_000]).unwrap();

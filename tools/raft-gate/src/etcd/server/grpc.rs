@@ -9,7 +9,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use prost::Message;
 use raft_node::etcd::messages::TxnRequest;
 use raft_node::etcd::problem::{Code, Problem, TOO_LARGE, TOO_MANY_OPS};
-use raft_node::etcd::{MAX_REQUEST_BYTES, is_bounded};
+use raft_node::etcd::{MAX_REQUEST_BYTES, TxnLimit};
 
 use super::requests::malformed;
 
@@ -33,10 +33,13 @@ pub(super) fn first_length(bytes: &[u8]) -> Result<Option<usize>, Problem> {
 }
 
 /// Reads a message of [`first_length`].
-pub(super) fn decode<Q: Message + Default + 'static>(mut bytes: Bytes) -> Result<Q, Problem> {
+pub(super) fn decode<Q: Message + Default + 'static>(
+    mut bytes: Bytes,
+    limit: TxnLimit,
+) -> Result<Q, Problem> {
     bytes.advance(PREFIX_BYTES);
     // An empty operation takes two bytes on the wire, and hundreds in memory.
-    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !is_bounded(&bytes) {
+    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !limit.admits(&bytes) {
         return Err(TOO_MANY_OPS);
     }
     Q::decode(bytes).map_err(malformed)

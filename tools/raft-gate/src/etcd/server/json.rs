@@ -1,6 +1,7 @@
 //! The JSON API on top of HTTP: objects follow each other in a body, and errors have a status.
 
 use hyper::StatusCode;
+use raft_node::etcd::TxnLimit;
 use raft_node::etcd::problem::{BUSY, Code, NO_SPACE, Problem};
 use serde_json::Value;
 
@@ -11,9 +12,6 @@ pub(super) const CONTENT_TYPE: &str = "application/json";
 
 /// The longest request: 1.5 MiB, the limit of etcd, in base64.
 pub(super) const MAX_REQUEST_BYTES: usize = 2 << 20;
-
-/// The most objects in a request. The largest transaction of etcd has fewer.
-const MAX_OBJECTS: usize = 4096;
 
 /// Finds the end of an object that arrives in pieces. It looks at each byte once.
 #[derive(Default)]
@@ -44,10 +42,10 @@ impl Scanner {
 }
 
 /// Reads the first object, if there is one.
-pub(super) fn decode<Q: Json>(bytes: &[u8]) -> Result<Option<Q>, Problem> {
+pub(super) fn decode<Q: Json>(bytes: &[u8], limit: TxnLimit) -> Result<Option<Q>, Problem> {
     // Bytes are in base64, which has no braces.
-    if memchr::memchr_iter(b'{', bytes).count() > MAX_OBJECTS {
-        let text = format!("a request has at most {MAX_OBJECTS} objects");
+    if memchr::memchr_iter(b'{', bytes).count() > limit.parts() {
+        let text = format!("a request has at most {} objects", limit.parts());
         return Err(Problem::new(Code::InvalidArgument, text));
     }
     let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<Nullable<Q>>();

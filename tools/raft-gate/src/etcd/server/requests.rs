@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
-use http_body_util::BodyExt;
-use hyper::body::{Body, Incoming};
+use hyper::body::Incoming;
 use prost::Message;
 use raft_node::etcd::problem::{BUSY, Code, Problem, TOO_LARGE};
 
+use super::body::Body;
 use super::connection::Peer;
 use super::{Protocol, grpc, json};
 use crate::etcd::api::Messages;
@@ -27,7 +27,7 @@ pub(super) fn malformed(error: impl Display) -> Problem {
 pub(super) struct Requests {
     peer: Arc<Peer>,
     protocol: Protocol,
-    body: Incoming,
+    body: Body,
     /// Whether the client waits for `100 Continue`, which the first read sends.
     awaits_sign: bool,
     /// What has arrived of the next messages.
@@ -45,21 +45,22 @@ impl Requests {
         awaits_sign: bool,
     ) -> Requests {
         let (buffer, scanner, memory) = Default::default();
-        Requests { peer, protocol, body, awaits_sign, buffer, scanner, memory }
+        Requests { peer, protocol, body: Body::Direct(body), awaits_sign, buffer, scanner, memory }
     }
 
     /// The length of the body, if the client has told it.
     pub(super) fn length(&self) -> Option<u64> {
-        self.body.size_hint().exact()
+        self.body.length()
     }
 
     /// The message of a call that has only one.
     pub(super) async fn only<Q: Message + Json + 'static>(&mut self) -> Result<Q, Problem> {
         let _deadline = self.peer.deadline();
+        let limit = self.peer.shared.api.txn_limit;
         let request = match self.protocol {
             Protocol::Grpc => self.next().await?.ok_or_else(|| malformed("it has no message"))?,
             // Clients may send nothing in place of an empty object.
-            Protocol::Json => json::decode(&self.whole_body().await?)?.unwrap_or_default(),
+            Protocol::Json => json::decode(&self.whole_body().await?, limit)?.unwrap_or_default(),
         };
         // A gate that stood still finds calls that their clients have since repeated at another one.
         // Carried out so late, one of Patroni's could delete the key of a leader that goes on. During this
@@ -69,7 +70,10 @@ impl Requests {
     }
 
     /// The remaining messages of a stream.
-    pub(super) fn all<Q: Message + Json + 'static>(self) -> Messages<Q> {
+    pub(super) fn all<Q: Message + Json + 'static>(mut self) -> Messages<Q> {
+        if self.protocol == Protocol::Grpc {
+            self.body = self.body.read_ahead(&self.peer.shared.read_ahead_bytes);
+        }
         let next = |requests: Option<Requests>| async move {
             let mut requests = requests?;
             let request = requests.next().await.transpose()?;
@@ -81,6 +85,7 @@ impl Requests {
 
     /// The next message of a stream. The client may take any time to begin one.
     pub(super) async fn next<Q: Message + Json + 'static>(&mut self) -> Result<Option<Q>, Problem> {
+        let limit = self.peer.shared.api.txn_limit;
         let mut deadline = None;
         loop {
             if let Some(length) = self.first_length()? {
@@ -90,8 +95,8 @@ impl Requests {
                     false => self.buffer.split_to(length).freeze(),
                 };
                 return match self.protocol {
-                    Protocol::Grpc => grpc::decode(bytes).map(Some),
-                    Protocol::Json => json::decode(&bytes),
+                    Protocol::Grpc => grpc::decode(bytes, limit).map(Some),
+                    Protocol::Json => json::decode(&bytes, limit),
                 };
             }
             // A newline may follow an object.
@@ -104,7 +109,7 @@ impl Requests {
             if !self.read_more().await? {
                 self.scanner = json::Scanner::default();
                 return match std::mem::take(&mut self.buffer) {
-                    rest if is_json => json::decode(&rest),
+                    rest if is_json => json::decode(&rest, limit),
                     rest if rest.is_empty() => Ok(None),
                     _ => Err(malformed("it ends within a message")),
                 };
@@ -137,9 +142,8 @@ impl Requests {
     /// Adds the next piece of the body to the buffer. Returns whether there was one.
     async fn read_more(&mut self) -> Result<bool, Problem> {
         self.awaits_sign = false;
-        let Some(frame) = self.body.frame().await else { return Ok(false) };
+        let Some(piece) = self.body.next_piece().await? else { return Ok(false) };
         // A copy lets go of the connection's buffer, which a key that a watch keeps would hold.
-        let piece = frame.map_err(malformed)?.into_data().unwrap_or_default();
         self.buffer.extend_from_slice(&piece);
         self.memory = None;
         self.memory = Some(self.peer.shared.reserve(self.buffer.len()).ok_or(BUSY)?);
@@ -153,9 +157,9 @@ impl Requests {
         while self.protocol == Protocol::Json
             && !self.awaits_sign
             && dropped < MAX_DROPPED_BYTES
-            && let Some(Ok(frame)) = self.body.frame().await
+            && let Ok(Some(piece)) = self.body.next_piece().await
         {
-            dropped += frame.data_ref().map_or(0, Bytes::len);
+            dropped += piece.len();
         }
     }
 }

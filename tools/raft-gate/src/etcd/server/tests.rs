@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use raft_node::etcd::MAX_REQUEST_BYTES;
 use raft_node::etcd::problem::{BUSY, Code, NO_SPACE, Problem, TOO_LARGE, TOO_MANY_OPS};
+use raft_node::etcd::{MAX_REQUEST_BYTES, TxnLimit};
 use serde_json::Value;
 
 use super::{grpc, json};
@@ -14,8 +14,10 @@ use crate::etcd::messages::{
 };
 use crate::repeatable;
 
+const LIMIT: TxnLimit = TxnLimit::DEFAULT;
+
 fn range(json: &str) -> Result<Option<RangeRequest>, Problem> {
-    json::decode(json.as_bytes())
+    json::decode(json.as_bytes(), LIMIT)
 }
 
 fn text(message: &impl Json) -> String {
@@ -64,9 +66,9 @@ fn what_has_another_form_is_refused() {
         assert_eq!((problem.code as u8, json::status(&problem).as_u16()), (3, 400), "{json}");
     }
     let deep = r#"{"success":[{"request_txn":"#.repeat(200) + "{}" + &"}]}".repeat(200);
-    let many = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(5_000));
+    let many = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(20_000));
     for json in [&deep, &many, r#"{"success":[null]}"#, r#"{"compare":[["YQ=="]]}"#] {
-        assert!(json::decode::<TxnRequest>(json.as_bytes()).is_err(), "{json:.50}");
+        assert!(json::decode::<TxnRequest>(json.as_bytes(), LIMIT).is_err(), "{json:.50}");
     }
 }
 
@@ -125,7 +127,7 @@ fn a_prefix_is_refused_before_its_message_arrives() {
 #[test]
 fn a_flood_of_empty_operations_is_not_decoded() {
     let flood = [&[0; 5][..], &[0x12, 0].repeat(700_000)].concat();
-    assert_eq!(grpc::decode::<TxnRequest>(flood.into()), Err(TOO_MANY_OPS));
+    assert_eq!(grpc::decode::<TxnRequest>(flood.into(), LIMIT), Err(TOO_MANY_OPS));
 }
 
 fn transactions() -> impl Strategy<Value = TxnRequest> {
@@ -168,7 +170,7 @@ fn any_requests_are_read_as_they_were_written_however_they_are_cut() {
     proptest!(repeatable(300), |(sent in requests, piece in 1..40_usize, other in r#"[{}"\\a]{0,6}"#)| {
         let stream: Vec<u8> = sent.iter().flat_map(grpc::encode).collect();
         let messages = split(&stream, piece, |it| grpc::first_length(it).unwrap());
-        let read: Result<Vec<TxnRequest>, _> = messages.into_iter().map(grpc::decode).collect();
+        let read: Result<Vec<TxnRequest>, _> = messages.into_iter().map(|message| grpc::decode(message, LIMIT)).collect();
         prop_assert_eq!(&read.unwrap(), &sent);
 
         let with_other = |request| {
@@ -180,7 +182,7 @@ fn any_requests_are_read_as_they_were_written_however_they_are_cut() {
         let mut scanner = json::Scanner::default();
         let messages = split(stream.as_bytes(), piece, |it| scanner.first_length(it));
         let read: Vec<TxnRequest> =
-            messages.iter().map(|it| json::decode(it).unwrap().unwrap()).collect();
+            messages.iter().map(|message| json::decode(message, LIMIT).unwrap().unwrap()).collect();
         prop_assert_eq!(read, sent);
     });
 }
@@ -193,8 +195,8 @@ fn a_damaged_request_is_read_or_refused_as_invalid() {
             Bytes::from(bytes)
         };
         let problems = [
-            grpc::decode::<TxnRequest>(damaged(grpc::encode(&request))).err(),
-            json::decode::<TxnRequest>(&damaged(json::encode(&request))).err(),
+            grpc::decode::<TxnRequest>(damaged(grpc::encode(&request)), LIMIT).err(),
+            json::decode::<TxnRequest>(&damaged(json::encode(&request)), LIMIT).err(),
         ];
         prop_assert!(problems.iter().flatten().all(|it| it.code == Code::InvalidArgument));
     });

@@ -1,0 +1,90 @@
+//! The union of ranges of keys.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+
+use crate::kv::KeyRange;
+
+/// Ranges that don't overlap, by their first key. A look-up takes logarithmic time.
+#[derive(Default)]
+pub(super) struct KeySet(BTreeMap<Vec<u8>, End>);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    Before(Vec<u8>),
+    Open,
+}
+
+impl End {
+    fn is_after(&self, key: &[u8]) -> bool {
+        match self {
+            End::Before(end) => key < end.as_slice(),
+            End::Open => true,
+        }
+    }
+}
+
+impl KeySet {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.start_of_range_with(key).is_some()
+    }
+
+    pub(super) fn add(&mut self, range: &KeyRange) {
+        let end = range.to().map_or(End::Open, |to| End::Before(to.to_vec()));
+        if end.is_after(range.from()) {
+            self.insert(range.from().to_vec(), end);
+        }
+    }
+
+    pub(super) fn add_all(&mut self, other: KeySet) {
+        for (start, end) in other.0 {
+            self.insert(start, end);
+        }
+    }
+
+    /// Inserts a range that isn't empty, and merges it with those that it overlaps.
+    fn insert(&mut self, start: Vec<u8>, mut end: End) {
+        let start = self.start_of_range_with(&start).cloned().unwrap_or(start);
+        while let Some((next, _)) = self.0.range::<Vec<u8>, _>(&start..).next()
+            && end.is_after(next)
+        {
+            let overlapped = self.0.remove(&next.clone()).expect("it was just found");
+            end = end.max(overlapped);
+        }
+        self.0.insert(start, end);
+    }
+
+    fn start_of_range_with(&self, key: &[u8]) -> Option<&Vec<u8>> {
+        let (start, end) = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
+        end.is_after(key).then_some(start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::etcd::range_of;
+
+    #[test]
+    fn it_contains_the_keys_of_its_ranges_and_no_others() {
+        let mut random = SmallRng::seed_from_u64(1);
+        for _ in 0..1000 {
+            let mut halves = [KeySet::default(), KeySet::default()];
+            let mut ranges = Vec::new();
+            for number in 0..random.random_range(0..8) {
+                let range = range_of(&[random.random_range(0..16)], &[random.random_range(0..16)]);
+                halves[number % 2].add(&range);
+                ranges.push(range);
+            }
+            let [mut set, other] = halves;
+            set.add_all(other);
+            for key in 0..=16 {
+                let expected = ranges.iter().any(|range| range.contains(&[key]));
+                assert_eq!(set.contains(&[key]), expected, "{key} in {ranges:?}");
+            }
+        }
+    }
+}

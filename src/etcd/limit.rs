@@ -1,0 +1,83 @@
+//! How many operations a transaction may have.
+
+use super::check::fields;
+
+/// The limit of a transaction's comparisons, and of the operations in each of its branches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TxnLimit(u32);
+
+/// In JSON a comparison is one object, and an operation of either branch two. The sixth is a reserve for
+/// nested transactions.
+const PARTS_PER_OPERATION: usize = 6;
+
+/// Nested transactions within the default limit can have so many parts.
+const LEAST_PARTS: usize = 16_384;
+
+impl TxnLimit {
+    /// That of etcd.
+    pub const DEFAULT: TxnLimit = TxnLimit(128);
+
+    /// The highest one, whatever a gate asks for. It bounds the memory of a decoded request.
+    pub const HIGHEST: TxnLimit = TxnLimit(16_384);
+
+    /// The nearest limit that nodes grant.
+    #[must_use]
+    pub fn new(operations: u64) -> TxnLimit {
+        let operations = u32::try_from(operations).unwrap_or(u32::MAX);
+        TxnLimit(operations.clamp(TxnLimit::DEFAULT.0, TxnLimit::HIGHEST.0))
+    }
+
+    #[must_use]
+    pub const fn operations(self) -> u32 {
+        self.0
+    }
+
+    /// The most messages within a request. An empty one takes two bytes, and hundreds once it is decoded.
+    #[must_use]
+    pub fn parts(self) -> usize {
+        LEAST_PARTS.max(self.0 as usize * PARTS_PER_OPERATION)
+    }
+
+    /// Whether an encoded `TxnRequest` has few enough [parts](Self::parts) to be decoded. Whether it is
+    /// well-formed isn't checked.
+    #[must_use]
+    pub fn admits(self, txn: &[u8]) -> bool {
+        const SUCCESS: u32 = 2;
+        const FAILURE: u32 = 3;
+        const REQUEST_TXN: u32 = 4;
+        let mut transactions = vec![txn];
+        let mut parts = 0;
+        while let Some(txn) = transactions.pop() {
+            for (tag, field) in fields(txn) {
+                parts += 1;
+                if matches!(tag, SUCCESS | FAILURE) {
+                    let nested = fields(field).filter(|(tag, _)| *tag == REQUEST_TXN);
+                    for (_, nested) in nested.take(self.parts()) {
+                        parts += 1;
+                        transactions.push(nested);
+                    }
+                }
+                if parts > self.parts() {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Gate;
+
+    #[test]
+    fn nodes_grant_exactly_the_limits_that_a_gate_can_have() {
+        assert_eq!(Gate::default().max_txn_ops, u64::from(TxnLimit::DEFAULT.0));
+        for wanted in [0, 127, 128, 16_384, 16_385, u64::MAX] {
+            let is_granted = u64::from(TxnLimit::new(wanted).operations()) == wanted;
+            let is_allowed = Gate::default().set("MaxTxnOps", &wanted.to_string()).is_ok();
+            assert_eq!(is_granted, is_allowed, "{wanted}");
+        }
+    }
+}
