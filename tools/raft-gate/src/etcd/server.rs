@@ -2,7 +2,9 @@
 
 mod answers;
 mod authority;
+mod body;
 mod connection;
+mod deadline;
 mod grpc;
 mod json;
 mod requests;
@@ -52,6 +54,9 @@ const SHORT_MESSAGE_BYTES: usize = 64 << 10;
 const MAX_SHORT_BYTES: usize = 256 << 20;
 const MAX_LONG_BYTES: usize = 1 << 30;
 
+/// The requests of all streams that were [read ahead](body).
+const MAX_READ_AHEAD_BYTES: usize = 128 << 20;
+
 /// The time for a client to send a request or to read an answer, unless ten timeouts are shorter.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -77,6 +82,7 @@ struct Shared {
     call_bytes: Arc<Places>,
     short_bytes: Arc<Places>,
     long_bytes: Arc<Places>,
+    read_ahead_bytes: Arc<Places>,
     is_stopping: watch::Sender<bool>,
     handshake_failed: Seldom,
     connection_failed: Seldom,
@@ -109,6 +115,7 @@ impl Etcd {
             call_bytes: Places::new(MAX_CALL_BYTES),
             short_bytes: Places::new(MAX_SHORT_BYTES),
             long_bytes: Places::new(MAX_LONG_BYTES),
+            read_ahead_bytes: Places::new(MAX_READ_AHEAD_BYTES),
             is_stopping: watch::Sender::new(false),
             handshake_failed: Seldom::new(),
             connection_failed: Seldom::new(),

@@ -25,6 +25,8 @@ pub(super) struct Frames {
     head: Vec<u8>,
     /// How much of that frame has arrived.
     read_bytes: usize,
+    /// How many DATA frames have arrived that don't end their stream. The socket resets it.
+    pub(super) streamed: usize,
 }
 
 impl Frames {
@@ -40,6 +42,7 @@ impl Frames {
             }
             self.read_bytes += part.len();
             if self.read_bytes == self.frame_bytes() {
+                self.streamed += usize::from(is_streamed_data(&self.head));
                 self.head.clear();
                 self.read_bytes = 0;
             }
@@ -57,6 +60,12 @@ impl Frames {
             _ => 3,
         }
     }
+}
+
+fn is_streamed_data(head: &[u8]) -> bool {
+    const DATA: u8 = 0;
+    const END_STREAM: u8 = 1;
+    matches!(head, [0, _, _, DATA, flags, ..] if flags & END_STREAM == 0)
 }
 
 /// Where the authority is, if this begins a request as Go sends it: a HEADERS frame without padding or

@@ -36,9 +36,8 @@ const REFUSAL_TIME: Duration = Duration::from_secs(5);
 /// The most calls at a time on one connection. gRPC clients hold further ones back.
 const MAX_STREAMS: u32 = 16 << 10;
 
-/// How much a client may send ahead. The library counts each unread frame as 256 bytes, and ends the
-/// connection at half of its window. So that window must be far larger than that of a stream, which
-/// thousands of tiny keepalives may fill.
+/// How much a client may send ahead. Half of the connection's window is also the library's limit for
+/// [unread frames](super::body).
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 

@@ -19,6 +19,10 @@ use crate::keepalive::KEEPALIVE;
 /// How much is gathered for one write.
 const WRITE_BYTES: usize = 32 << 10;
 
+/// After so many frames of streams, the connection lets [their tasks](super::body) take them. Other calls
+/// don't count: one that its client has canceled mustn't begin before the connection has read that.
+const FRAMES_PER_TURN: usize = 4096;
+
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -78,6 +82,11 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.frames.streamed >= FRAMES_PER_TURN {
+            self.frames.streamed = 0;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         self.frames.mend(&mut buffer.filled_mut()[before..]);
