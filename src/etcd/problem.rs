@@ -14,6 +14,7 @@ crate::enumerations! {
     Code {
         Unknown = 2,
         InvalidArgument = 3,
+        DeadlineExceeded = 4,
         NotFound = 5,
         PermissionDenied = 7,
         ResourceExhausted = 8,
@@ -54,6 +55,7 @@ problems! {
     BUSY = ResourceExhausted "etcdserver: too many requests";
     NO_LEADER = Unavailable "etcdserver: no leader";
     TIMED_OUT = Unavailable "etcdserver: request timed out";
+    DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
 }
 
 impl Problem {

@@ -125,7 +125,11 @@ impl Driver {
         }
         let header = EntryHeader { time: proposal.time.unwrap_or(header.time), ..header };
         self.recent.append(header, &proposal.payload);
-        if let Some(waiter) = proposal.waiter {
+        if let Some(mut waiter) = proposal.waiter {
+            if proposal.time.is_some() {
+                // A slow execution may have used up the request's time. Its commit gets as much again.
+                waiter.deadline = self.now + waiter.deadline.since(waiter.since);
+            }
             self.requests.proposals.appended(header.id, waiter);
         }
     }

@@ -21,6 +21,7 @@ use super::messages::{
     RequestOp, ResponseHeader, SortOrder, SortTarget, TxnRequest, UnlockRequest,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use super::retries::Size;
 use super::upstream::Upstream;
 
 /// The lease of a candidate that names none, as in etcd.
@@ -199,7 +200,8 @@ impl Call {
         let success = vec![put(candidate, std::mem::take(value)), own, first];
         let txn = Some(TxnRequest { success, ..TxnRequest::default() });
         let request = Request { txn, ..Request::default() };
-        Ok(Enqueued::new(candidate.clone(), self.execute_at(upstream, &request, number).await?))
+        let answer = self.change(upstream, &request, number, Size::Small).await?;
+        Ok(Enqueued::new(candidate.clone(), answer))
     }
 
     /// Deletes the key of a put that has timed out, if that has created it. Only the put's answer tells

@@ -13,28 +13,31 @@ use super::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Headed, PutRequest, PutResponse,
     RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
+use super::retries::Size;
 use super::upstream::Upstream;
 
 impl Call {
     /// Has a node execute a request, as a read if it is one, and else exactly once. The header of the
     /// answer is complete.
     pub(super) async fn execute(&self, request: Request) -> Result<Answer, Problem> {
-        self.execute_at(&*self.upstream().await?, &request, &mut None).await
+        let upstream = self.upstream().await?;
+        if request.is_read() {
+            let answer = Answer::read(self.read(&upstream, &request).await?);
+            return self.completed(answer.ok_or_else(unreadable)?).await;
+        }
+        self.change(&upstream, &request, &mut None, Size::of_change(&request)).await
     }
 
-    /// The same at this upstream. A change leaves its `number`, for [`Call::settle`].
-    pub(super) async fn execute_at(
+    /// The same for a change at this upstream. It leaves its `number`, for [`Call::settle`].
+    pub(super) async fn change(
         &self,
         upstream: &Upstream,
         request: &Request,
         number: &mut Option<Number>,
+        size: Size,
     ) -> Result<Answer, Problem> {
-        if request.is_read() {
-            let answer = Answer::read(self.read(upstream, request).await?);
-            return self.completed(answer.ok_or_else(unreadable)?).await;
-        }
         let ask = |session: Option<SessionPart<'_>>| Ask::etcd_write(session, request);
-        self.answer_of_change(upstream.write(&ask, number).await).await
+        self.answer_of_change(self.write_until_answered(upstream, &ask, number, size).await).await
     }
 
     /// Ends the doubt about a change that has timed out, by an empty one with the same number. The answer
@@ -54,8 +57,10 @@ impl Call {
         let lists = request.lists_leases || request.lease.as_ref().is_some_and(|it| it.keys);
         let is_long = lists || request.txn.as_ref().is_some_and(has_ranges);
         let client = if is_long { &upstream.bulk } else { &upstream.client };
-        let read = async || client.ask(Ask::etcd_read(request, Consistency::Linearizable)?).await;
-        match read().await.map_err(|failure| self.problem(failure))? {
+        let ask = || Ask::etcd_read(request, Consistency::Linearizable);
+        // A node answers pings while it works on a long read, and the client then waits for it.
+        let reply = self.ask_until_answered(client, ask, Size::Small).await;
+        match reply.map_err(|failure| self.problem(failure))? {
             ReplyBody::Answer { answer, .. } => Ok(answer),
             _ => Err(unreadable()),
         }
@@ -104,7 +109,7 @@ impl Call {
         // An outdated cluster would carry it out, and refuse all other calls.
         let is_plain = !needs_state && self.api.cluster.has_level(etcd::LEVEL);
         if is_plain && (1..=MAX_KEY_BYTES as usize).contains(&key.len()) {
-            return self.plain_put(Operation::Put { key, value }).await;
+            return self.plain_put(key, value).await;
         }
         let put = RequestOp { request_put: Some(request), ..RequestOp::default() };
         let mut answer = Box::pin(self.execute(Request::of(put))).await?;
@@ -112,11 +117,14 @@ impl Call {
     }
 
     /// The store carries it out by itself, which spares the leader half of its work.
-    async fn plain_put(&self, operation: Operation<'_>) -> Result<PutResponse, Problem> {
+    async fn plain_put(&self, key: &[u8], value: &[u8]) -> Result<PutResponse, Problem> {
+        let operation = Operation::Put { key, value };
         let ask = |session: Option<SessionPart<'_>>| {
             Ask::command(&Command::Change { session, operation })
         };
-        let reply = self.upstream().await?.write(&ask, &mut None).await;
+        let upstream = self.upstream().await?;
+        let size = Size::of_bytes(value.len());
+        let reply = self.write_until_answered(&upstream, &ask, &mut None, size).await;
         let ReplyBody::Done { at, .. } = reply.map_err(|failure| self.problem(failure))? else {
             return Err(unreadable());
         };
@@ -132,12 +140,13 @@ impl Call {
     ) -> Result<DeleteRangeResponse, Problem> {
         let delete = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
         let (request, upstream) = (Request::of(delete), self.upstream().await?);
+        let size = Size::of_change(&request);
         let mut all = DeleteRangeResponse::default();
         loop {
             // After a deletion, another error would say that nothing was done.
             let failed = |problem| if all.deleted > 0 { TIMED_OUT } else { problem };
             let mut answer =
-                self.execute_at(&upstream, &request, &mut None).await.map_err(failed)?;
+                self.change(&upstream, &request, &mut None, size).await.map_err(failed)?;
             all.header = answer.header.take();
             let is_partial = answer.is_partial;
             let part = lone(answer, |it| it.response_delete_range)?;
@@ -168,7 +177,7 @@ fn lone<T>(answer: Answer, kind: impl FnOnce(ResponseOp) -> Option<T>) -> Result
 }
 
 /// Whether a transaction may look at any number of keys.
-fn has_ranges(txn: &TxnRequest) -> bool {
+pub(super) fn has_ranges(txn: &TxnRequest) -> bool {
     let is_range = |it: &RequestOp| {
         it.request_range.as_ref().is_some_and(|it| !it.range_end.is_empty())
             || it.request_delete_range.as_ref().is_some_and(|it| !it.range_end.is_empty())

@@ -21,6 +21,7 @@ use super::messages::{
     Empty, Headed, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest, LeaseResponse,
     LeaseTimeToLiveResponse, ResponseHeader,
 };
+use super::retries::Size;
 
 /// The shortest lease of etcd.
 const MIN_LEASE_SECONDS: i64 = 2;
@@ -54,7 +55,7 @@ impl Call {
         let opened_at = found.log_time.saturating_sub(rand::random_range(0..OPENING_JITTER_NANOS));
         let timeout = Duration::from_secs(ttl.cast_unsigned());
         let opening = session(id, opened_at).with_timeout(Some(timeout)).open();
-        let failure = match self.change_lease(opening).await? {
+        let failure = match self.change_lease(opening, Size::Small).await? {
             Ok(header) => return Ok(LeaseResponse { header, id, ttl }),
             Err(failure) => failure,
         };
@@ -71,7 +72,9 @@ impl Call {
     pub(super) async fn lease_revoke(&self, request: LeaseRequest) -> Result<Headed, Problem> {
         let (_, found) = self.read_lease(request.id, false).await?;
         let closing = session(request.id, found.opened_at.ok_or(LEASE_NOT_FOUND)?).close();
-        Ok(Headed { header: self.change_lease(closing).await?.map_err(|it| self.problem(it))? })
+        // It deletes all keys of the lease.
+        let closed = self.change_lease(closing, Size::Large).await?;
+        Ok(Headed { header: closed.map_err(|failure| self.problem(failure))? })
     }
 
     pub(super) async fn lease_time_to_live(
@@ -129,7 +132,8 @@ impl Call {
         let ended = LeaseResponse { header, id, ttl: 0 };
         let Some(opened_at) = found.opened_at else { return Ok(ended) };
         let timeout = Some(Duration::from_nanos(found.timeout_nanos));
-        match self.change_lease(session(id, opened_at).with_timeout(timeout).open()).await? {
+        let opening = session(id, opened_at).with_timeout(timeout).open();
+        match self.change_lease(opening, Size::Small).await? {
             Ok(header) => Ok(LeaseResponse { header, id, ttl: seconds(found.timeout_nanos) }),
             Err(failure) if failure.is_by_end_of_session() => Ok(ended),
             Err(failure) => Err(self.problem(failure)),
@@ -150,9 +154,11 @@ impl Call {
     async fn change_lease(
         &self,
         command: Result<Ask, Failure>,
+        size: Size,
     ) -> Result<Result<Header, Failure>, Problem> {
         let upstream = self.upstream().await?;
-        let reply = upstream.client.ask(command.map_err(|it| self.problem(it))?).await;
+        let command = command.map_err(|failure| self.problem(failure))?;
+        let reply = self.ask_until_answered(&upstream.client, || Ok(command.clone()), size).await;
         Ok(reply.map(|reply| match reply {
             ReplyBody::Done { at, .. } => self.header(at.index.0.cast_signed(), at.term.0),
             _ => None,

@@ -13,6 +13,7 @@ mod members;
 mod messages;
 mod metrics;
 mod places;
+mod retries;
 mod seldom;
 mod server;
 mod upstream;

@@ -16,10 +16,10 @@ const LOCK: &str = r#"{"name":"am9i","lease":1}"#;
 const KEY: &[u8] = b"job/1";
 
 /// Whether one direction of the connections to a node is cut.
-type Cut = Arc<AtomicBool>;
+pub(crate) type Cut = Arc<AtomicBool>;
 
 /// Passes connections on to a node. Returns its port.
-fn relay(node: SocketAddr, [requests, replies]: [Cut; 2]) -> u16 {
+pub(crate) fn relay(node: SocketAddr, [requests, replies]: [Cut; 2]) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
@@ -44,7 +44,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, cut: Cut) {
     });
 }
 
-fn ask(gate: &mut Gate, path: &str, body: &str) -> (u16, String) {
+pub(crate) fn ask(gate: &mut Gate, path: &str, body: &str) -> (u16, String) {
     let mut client = gate.connect();
     client.send(&post(path, "", body));
     client.answer()

@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod command_line;
 #[cfg(test)]
+mod deadlines;
+#[cfg(test)]
 mod encrypted;
 #[cfg(test)]
 mod grpc;

@@ -29,7 +29,7 @@ pub(super) const STOPPED: Problem = Problem {
 };
 
 type Deadline = fn(&Peer) -> Option<Place>;
-type Body = UnsyncBoxBody<Bytes, Infallible>;
+pub(super) type Body = UnsyncBoxBody<Bytes, Infallible>;
 pub(super) type Response = hyper::Response<Body>;
 
 pub(super) struct Answers {
@@ -111,9 +111,7 @@ impl Answers {
     pub(super) fn error_as(self, problem: &Problem, form: fn(&Problem) -> Vec<u8>) -> Response {
         self.count_error(problem);
         if self.protocol == Protocol::Grpc {
-            let mut response = response(grpc::CONTENT_TYPE, Body::default());
-            response.headers_mut().extend(grpc::status(Some(problem)));
-            return response;
+            return grpc_error(problem);
         }
         let body = Full::from(form(problem)).boxed_unsync();
         let mut response = response(json::CONTENT_TYPE, body);
@@ -173,6 +171,13 @@ impl Answers {
         self.peer.shared.api.note_refusal(&self.user, self.peer.address, problem);
         self.peer.shared.metrics.errors.fetch_add(1, Ordering::Relaxed);
     }
+}
+
+/// An answer of gRPC that has only a status.
+pub(super) fn grpc_error(problem: &Problem) -> Response {
+    let mut response = response(grpc::CONTENT_TYPE, Body::default());
+    response.headers_mut().extend(grpc::status(Some(problem)));
+    response
 }
 
 fn response(kind: &'static str, body: Body) -> Response {

@@ -22,7 +22,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::socket::{Socket, Unopened};
-use super::{Shared, routes};
+use super::{Shared, deadline, routes};
 use crate::audit;
 use crate::etcd::api::User;
 use crate::etcd::places::{Place, Places};
@@ -148,7 +148,11 @@ async fn serve_requests(
     let hides_end = Arc::clone(&socket.hides_end);
     let service = service_fn(|request: hyper::Request<_>| {
         let is_probe = request.method() != Method::POST && request.version() < Version::HTTP_2;
+        let deadline = deadline::of(request.headers());
         let mut answer = routes::answer(peer, request);
+        if let Some(deadline) = deadline {
+            answer = deadline::enforce(deadline, answer, Arc::clone(&peer.shared.metrics)).boxed();
+        }
         if is_probe {
             hides_end.store(true, Ordering::Relaxed);
             answer = show_end_after(answer, Arc::clone(&hides_end)).boxed();

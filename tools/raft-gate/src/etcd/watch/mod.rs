@@ -61,7 +61,7 @@ impl Watches {
         let mut feeds = lock(&self.feeds);
         let feed = feeds.entry(call.user.clone()).or_insert_with(|| {
             let feed = Arc::new(Mutex::new(Feed::new(Arc::clone(&self.backlog))));
-            let call = Call { requires_leader: false, ..call.clone() };
+            let call = Call { requires_leader: false, deadline: None, ..call.clone() };
             tokio::spawn(worker::work(call, Arc::clone(&feed)));
             feed
         });
