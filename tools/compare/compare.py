@@ -163,7 +163,7 @@ MEANINGS = {
 
 # Names for several works.
 GROUPS = {"puts": [*PUTS], "memory": [*MEMORY], "failover": [*leader_loss.FAULTS], "grpc": [*GRPC]}
-GROUPS["readme"] = GROUPS["puts"] + GROUPS["memory"] + GROUPS["failover"]
+GROUPS["readme"] = ["grpc-puts", "grpc-put", "setx32", *PUTS, *MEMORY, *GROUPS["failover"]]
 
 
 def say(text):
@@ -412,7 +412,7 @@ def arguments():
     )
     parser.add_argument("--only", type=lambda text: text.split(","), default=["readme"],
                         metavar="WORK,...", help=f"of {', '.join(MEANINGS)}; or of the groups "
-                        f"{', '.join(GROUPS)}. The default is readme: puts, memory and failover")
+                        f"{', '.join(GROUPS)}. The default is readme, the works of the README's table")
     parser.add_argument("--systems", type=lambda text: set(text.split(",")), default=ALL,
                         metavar="NAME,...", help="of raft, etcd, redis")
     parser.add_argument("--rounds", type=positive, default=3)
@@ -493,7 +493,8 @@ def main():
           f"{'; '.join(about['versions'])}")
     if args.link_delay or args.sync_delay:
         print(f"Delays: {args.link_delay:g} ms each way, {args.sync_delay:g} ms for a sync")
-    for text in [summary.table(rounds, [*PUTS]), table(results), summary.waits(rounds)]:
+    headlines = summary.table(rounds, [*PUTS], about["versions"])
+    for text in [headlines, table(results), summary.waits(rounds)]:
         if text:
             print(f"\n{text}")
     if args.plot and (picture := summary.plot(rounds, [*PUTS])):

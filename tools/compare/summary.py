@@ -1,13 +1,16 @@
 """The README's table and plot, and the table of waits, from the rounds of one run."""
 
 import statistics
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from plot import Point, svg
 
 # The figures of a round, by work and by system.
 Round = dict[str, dict[str, dict[str, Any]]]
+
+# The text of a cell, for the name of a system.
+Cell = Callable[[str], str]
 
 NAMES = {"raft": "raft", "etcd": "etcd", "redis": "Redis"}
 
@@ -18,42 +21,56 @@ def median(rounds: list[Round], work: str, system: str, figure: str) -> float:
     return float(statistics.median(found))
 
 
-def markdown(title: str, lines: dict[str, list[str]]) -> str:
+def markdown(title: str, names: Iterable[str], lines: dict[str, list[str]]) -> str:
     """A table with a column for each system. Empty without lines."""
-    head = [f"| {title} | {' | '.join(NAMES.values())} |", "|---|---:|---:|---:|"]
+    head = [f"| {title} | {' | '.join(names)} |", "|---|---:|---:|---:|"]
     body = [f"| {line} | {' | '.join(cells)} |" for line, cells in lines.items()]
     return "\n".join(head + body) if body else ""
 
 
-def cell(rounds: list[Round], loads: Iterable[str], line: str, system: str) -> str:
-    def of(work: str, figure: str) -> float:
-        return median(rounds, work, system, figure)
+def table(rounds: list[Round], loads: list[str], versions: list[str]) -> str:
+    """The lines that were measured, as Markdown. `loads` are the works that put."""
 
+    def rate(*works: str) -> Cell:
+        return lambda system: (
+            f"{max(median(rounds, work, system, 'ops_per_second') for work in works):,.0f}"
+        )
+
+    def latency(work: str) -> Cell:
+        return lambda system: f"{median(rounds, work, system, 'p50_us') / 1000:.2f} ms"
+
+    def failover(system: str) -> str:
+        waits_ms = (median(rounds, fault, system, "p50_ms") for fault in ("killed", "silent"))
+        return "{:,.0f} / {:,.0f} ms".format(*waits_ms)
+
+    def memory(system: str) -> str:
+        return f"{median(rounds, 'memory-256', system, 'mib'):,.0f} MiB"
+
+    etcd, redis = "**etcd clients** (gRPC)", "**Redis clients** (RESP)"
+    own = "**Own protocols** (raft's / gRPC / RESP)"
+    lines = {}
+    # The second item is the name under which raft was measured.
+    for line, raft, cell in [
+        (f"{etcd}: puts a second, 256 in flight", "grpc", rate("grpc-puts")),
+        (f"{etcd}: a put of one client, median", "grpc", latency("grpc-put")),
+        (f"{redis}: `SET`s a second, 2,048 in flight", "gate", rate("setx32")),
+        (f"{own}: puts a second, at the best load", "raft", rate(*loads)),
+        (f"{own}: a put of one client, median", "raft", latency("1x1")),
+        ("**Fail-over** (RESP / etcd's JSON / RESP): leader killed / silent, median", "raft", failover),
+        ("**Memory**: a node with a million keys", "raft", memory),
+    ]:
+        cells = [if_measured(cell, system) for system in (raft, "etcd", "redis")]
+        if any(cells):
+            lines[line] = cells
+    with_version = {version.split()[0]: version for version in versions}
+    return markdown("", (with_version.get(name, name) for name in NAMES.values()), lines)
+
+
+def if_measured(cell: Cell, system: str) -> str:
     try:
-        if line == "Throughput":
-            return f"{max(of(load, 'ops_per_second') for load in loads):,.0f}"
-        if line == "Latency":
-            return f"{of('1x1', 'p50_us') / 1000:.2f} ms"
-        if line == "Fail-over":
-            return f"{of('killed', 'p50_ms'):,.0f} / {of('silent', 'p50_ms'):,.0f} ms"
-        return f"{of('memory-256', 'mib'):,.0f} MiB"
+        return cell(system)
     except statistics.StatisticsError:
         return ""
-
-
-def table(rounds: list[Round], loads: list[str]) -> str:
-    """The lines that were measured, as Markdown. `loads` are the works that put."""
-    lines = {}
-    for line, meaning in {
-        "Throughput": "puts a second, at the best load",
-        "Latency": "a put of one client, median",
-        "Fail-over": "leader killed / silent, median",
-        "Memory": "a node with a million keys",
-    }.items():
-        cells = [cell(rounds, loads, line, system) for system in NAMES]
-        if any(cells):
-            lines[f"**{line}**: {meaning}"] = cells
-    return markdown("", lines)
 
 
 def waits(rounds: list[Round]) -> str:
@@ -72,7 +89,7 @@ def waits(rounds: list[Round]) -> str:
         line: [f"{of[system]:,.0f}" if system in of else "" for system in NAMES]
         for line, of in lines.items()
     }
-    return markdown("A client's wait, ms", cells)
+    return markdown("A client's wait, ms", NAMES.values(), cells)
 
 
 def plot(rounds: list[Round], loads: list[str]) -> str:
