@@ -256,7 +256,7 @@ impl<'a> Reader<'a> {
             }
             return (!word.is_empty()).then(|| word.into());
         }
-        let (bytes, length) = unquoted(self.rest())?;
+        let (bytes, length) = output::unquoted(self.rest())?;
         self.at += length;
         Some(bytes)
     }
@@ -325,38 +325,6 @@ const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
 fn is_space(letter: char) -> bool {
     letter.is_whitespace() && !LINE_ENDS.contains(&letter)
-}
-
-/// The bytes between the quotation marks that `text` begins with, and the length including both
-/// marks. The escapes are those of [`output::quoted`].
-pub(crate) fn unquoted(text: &str) -> Option<(Vec<u8>, usize)> {
-    let mut bytes = Vec::new();
-    let mut letters = text.char_indices().skip(1);
-    loop {
-        let (at, letter) = letters.next()?;
-        match letter {
-            '"' => return Some((bytes, at + 1)),
-            '\\' => match letters.next()?.1 {
-                'n' => bytes.push(b'\n'),
-                't' => bytes.push(b'\t'),
-                'r' => bytes.push(b'\r'),
-                'x' => {
-                    let digits = text.get(at + 2..at + 4)?;
-                    bytes.push(u8::from_str_radix(digits, 16).ok()?);
-                    letters.nth(1)?;
-                }
-                'u' => {
-                    let (digits, _) = text.get(at + 2..)?.strip_prefix('{')?.split_once('}')?;
-                    let letter = char::from_u32(u32::from_str_radix(digits, 16).ok()?)?;
-                    bytes.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
-                    letters.nth(digits.len() + 1)?;
-                }
-                other @ ('"' | '\\') => bytes.push(other as u8),
-                _ => return None,
-            },
-            letter => bytes.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
-use super::{Cli, command};
+use super::{Cli, command, escaped};
 
 /// Two options that are valid only together.
 const PAIR: [&str; 2] = ["client_id", "seq"];
@@ -89,7 +89,10 @@ fn read_as_given(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         false => without_variable(option),
     });
     let mut matches = both.try_get_matches_from_mut(arguments).map_err(from_environment)?;
-    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut both))
+    let mut cli =
+        Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut both))?;
+    escaped::read_keys(&mut cli).map_err(|message| both.error(ErrorKind::InvalidValue, message))?;
+    Ok(cli)
 }
 
 /// The command line alone is valid, so a variable must be wrong. Adds its name to the error.

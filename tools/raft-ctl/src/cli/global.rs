@@ -169,6 +169,17 @@ pub(crate) struct Global {
     )]
     pub(crate) seq: Option<u64>,
 
+    /// Read keys as they are printed, as in '\xff1/'
+    #[arg(
+        long,
+        env = "RAFT_ESCAPED",
+        value_parser = BoolishValueParser::new(),
+        long_help = "Read each key and prefix as it is printed between quotation marks: \\xff is a \
+                     byte, \\u{202e} a character and \\\\ a backslash. For example, '\\xff1/' is the \
+                     prefix of Redis' database 1. Without this option, a backslash stands for itself."
+    )]
+    pub(crate) escaped: bool,
+
     /// Answer questions with yes
     #[arg(short, long, env = "RAFT_YES", value_parser = BoolishValueParser::new())]
     pub(crate) yes: bool,

@@ -4,6 +4,7 @@ mod arguments;
 mod bench;
 mod check;
 mod cluster;
+mod escaped;
 mod events;
 mod explain;
 mod global;

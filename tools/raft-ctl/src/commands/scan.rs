@@ -109,7 +109,7 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
     if out.is_terminal() {
         let on = if args.keys.reverse { "--to" } else { "--from" };
         let more = cursor.map_or(String::new(), |cursor| {
-            format!("; more follow: {on} {}", output::shell_quoted(cursor))
+            format!("; more follow: {on} {}", as_argument(cursor, context))
         });
         let keys = output::counted(reading.keys_read, "key", "keys");
         out.line(styled(DIM, format!("{keys}{more}")))?;
@@ -119,6 +119,14 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
         age.print();
     }
     Ok(Exit::Done)
+}
+
+/// A key as words that mean the same in a POSIX shell and in ours.
+fn as_argument(key: &[u8], context: &Context) -> String {
+    let escaped = output::escaped(key);
+    let word = output::shell_quoted(escaped.as_bytes());
+    let needs_option = escaped.as_bytes() != key && !context.global.escaped;
+    if needs_option { format!("{word} --escaped") } else { word }
 }
 
 pub(super) fn scan_of(keys: &KeysArgs) -> Result<Scan<'_>, CliError> {

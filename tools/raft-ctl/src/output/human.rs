@@ -128,7 +128,12 @@ pub(crate) fn wall_time(nanoseconds: u64) -> String {
 /// Bytes between quotation marks. Unprintable ones are escaped, so that they can't control a
 /// terminal.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
-    format!("\"{}\"", letters(bytes).collect::<String>())
+    format!("\"{}\"", escaped(bytes))
+}
+
+/// What [`quoted`] has between the quotation marks.
+pub(crate) fn escaped(bytes: &[u8]) -> String {
+    letters(bytes).collect()
 }
 
 /// Like [`quoted`], in about `width` columns: a longer value is cut, and its size is added.

@@ -9,16 +9,18 @@ mod human;
 mod json;
 mod svg;
 mod table;
+mod unescape;
 
 pub(crate) use blob::{Blob, OwnedBlob};
 pub(crate) use escape::{is_harmless, printable, printable_json, styled};
 pub(crate) use human::{
-    ago, bytes, columns, count, counted, duration, flowed, quoted, quoted_within, seconds,
+    ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_within, seconds,
     shell_quoted, since, wall_time, wrapped,
 };
 pub(crate) use json::{Seconds, VERSION};
 pub(crate) use svg::Svg;
 pub(crate) use table::{Table, node_cell, or_dash};
+pub(crate) use unescape::{ESCAPES_HINT, unescaped, unquoted};
 
 use std::env;
 use std::fmt;

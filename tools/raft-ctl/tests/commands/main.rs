@@ -10,6 +10,7 @@ mod coordination;
 #[path = "../../../../tests/deadline/mod.rs"]
 mod deadline;
 mod debian;
+mod escaped_keys;
 mod failures;
 mod inspection;
 mod notices;

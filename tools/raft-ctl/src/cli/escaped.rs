@@ -1,0 +1,127 @@
+//! Keys and prefixes that are given as they are printed, with `--escaped`.
+//!
+//! That needs an option, because scripts pass keys with backslashes that stand for themselves.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStringExt;
+
+use super::{Cli, Command, ExportArgs, RoleCommand, ScanArgs};
+use crate::output;
+
+/// Replaces the escapes in the keys of a command, or warns of escapes that will be taken literally.
+pub(super) fn read_keys(cli: &mut Cli) -> Result<(), String> {
+    let keys = keys_of(&mut cli.command);
+    if !cli.global.escaped {
+        if let Some(key) = keys.iter().find(|key| looks_printed(key)) {
+            let key = key.display();
+            output::note(&format!("note: {key} is taken literally; --escaped reads its escapes"));
+        }
+        return Ok(());
+    }
+    for key in keys {
+        // Bytes that aren't UTF-8 stand for themselves.
+        let mut bytes = Vec::new();
+        for chunk in key.as_encoded_bytes().utf8_chunks() {
+            bytes.extend(output::unescaped(chunk.valid()).ok_or_else(|| {
+                let key = key.display();
+                format!("{key} has a \\ that begins no escape: {}", output::ESCAPES_HINT)
+            })?);
+            bytes.extend(chunk.invalid());
+        }
+        *key = OsString::from_vec(bytes);
+    }
+    Ok(())
+}
+
+/// Whether this is how a key with unprintable bytes is printed. `C:\new` and `a\x2db` aren't.
+fn looks_printed(key: &OsStr) -> bool {
+    let Some(text) = key.to_str() else { return false };
+    output::unescaped(text)
+        .is_some_and(|bytes| !output::is_harmless(&bytes) && output::escaped(&bytes) == text)
+        && (text.contains("\\x") || text.contains("\\u"))
+}
+
+/// The arguments that are keys, or the beginning of keys. A transaction has quotation marks of its own.
+fn keys_of(command: &mut Command) -> Vec<&mut OsString> {
+    match command {
+        Command::Get(args) => args.keys.iter_mut().collect(),
+        Command::Delete(args) => args.keys.iter_mut().collect(),
+        Command::History(args) => vec![&mut args.key],
+        Command::Put(args) => vec![&mut args.key],
+        Command::Cas(args) => vec![&mut args.key],
+        Command::Increment(args) => vec![&mut args.key],
+        Command::Ttl(args) => vec![&mut args.key],
+        Command::Lock(args) => vec![&mut args.name],
+        Command::Elect(args) => vec![&mut args.name],
+        Command::Du(args) => vec![&mut args.prefix],
+        Command::Scan(ScanArgs { keys, .. }) | Command::Export(ExportArgs { keys, .. }) => {
+            vec![&mut keys.prefix, &mut keys.from, &mut keys.to]
+        }
+        Command::Watch(args) => {
+            let keys = [&mut args.prefix, &mut args.key, &mut args.from, &mut args.to];
+            keys.into_iter().flatten().collect()
+        }
+        Command::Import(args) => args.prefix.iter_mut().collect(),
+        Command::Role(RoleCommand::Set(args)) => {
+            args.reads.iter_mut().chain(&mut args.writes).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli;
+
+    #[test]
+    fn every_argument_that_is_a_key_or_prefix_has_its_escapes_read() {
+        let lines = [
+            "get K K",
+            "del K K",
+            "history K",
+            "put K v",
+            "cas K a b",
+            "incr K",
+            "ttl K",
+            "lock K",
+            "elect K",
+            "du K",
+            "scan K --from K --to K",
+            "export K --from K --to K",
+            "watch K",
+            "watch --key K",
+            "watch --from K --to K",
+            "import file --prefix K",
+            "role set r --read K --write K",
+        ];
+        for line in lines {
+            let words = format!("raft-ctl --escaped {}", line.replace('K', "\\x4bey"));
+            let read = cli::read(words.split(' ').map(OsString::from).collect()).unwrap();
+            let keys = format!("{:?}", read.command).matches("\"Key\"").count();
+            assert_eq!(keys, line.matches('K').count(), "{line}");
+        }
+        let mut all = cli::command();
+        all.build();
+        for command in all.get_subcommands().filter(|command| takes_keys(command)) {
+            let name = command.get_name();
+            assert!(lines.iter().any(|line| line.starts_with(name)), "{name} takes keys");
+        }
+    }
+
+    fn takes_keys(command: &clap::Command) -> bool {
+        let mut names = command.get_arguments().filter_map(clap::Arg::get_value_names).flatten();
+        names.any(|name| name == "KEY" || name == "PREFIX")
+            || command.get_subcommands().any(takes_keys)
+    }
+
+    #[test]
+    fn only_what_this_program_may_have_printed_gets_a_note() {
+        for printed in ["\\xff1/", "a\\u{0}"] {
+            assert!(looks_printed(OsStr::new(printed)), "{printed}");
+        }
+        for literal in ["plain", "C:\\new", "C:\\root", "C:\\users", "a\\x2db", "a\\\\xff"] {
+            assert!(!looks_printed(OsStr::new(literal)), "{literal}");
+        }
+    }
+}
