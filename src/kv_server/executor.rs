@@ -71,7 +71,11 @@ impl Executor for StoreService {
     }
 
     fn read(&self, read: &Read) -> Result<Answered, Unread> {
-        if read.request.bytes.len() > QUICK_QUERY_BYTES || !is_request(&read.request.bytes) {
+        let quick_bytes = match is_of_etcd(&read.request.bytes) {
+            true => etcd::QUICK_REQUEST_BYTES,
+            false => QUICK_QUERY_BYTES,
+        };
+        if read.request.bytes.len() > quick_bytes || !is_request(&read.request.bytes) {
             return Err(Unread::Slow);
         }
         answer(&self.machine, read, self.environment(), None).map_err(|why| match why {

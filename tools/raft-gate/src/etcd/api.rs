@@ -6,7 +6,9 @@ use std::sync::Arc;
 use futures_util::stream::BoxStream;
 use raft_node::client::{Access, Options};
 use raft_node::config;
+use raft_node::etcd::TxnLimit;
 use raft_node::etcd::problem::Problem;
+use tokio::time::Instant;
 
 use super::header::Terms;
 use super::members::{Members, Reached};
@@ -49,6 +51,7 @@ pub(super) struct Api {
     pub(super) candidates: Arc<Places>,
     /// Whether only clients are served that have logged in.
     pub(super) requires_login: bool,
+    pub(super) txn_limit: TxnLimit,
 }
 
 /// A call, with what the protocol has told about its client.
@@ -60,6 +63,8 @@ pub(super) struct Call {
     pub(super) reached: Reached,
     /// Whether it has sent `hasleader`.
     pub(super) requires_leader: bool,
+    /// Until when it waits for the answer, if it has said so.
+    pub(super) deadline: Option<Instant>,
 }
 
 impl Api {
@@ -78,6 +83,7 @@ impl Api {
             members: Members::new(own_url, &settings.etcd_urls),
             candidates: Places::new(usize::MAX),
             requires_login: settings.require_login,
+            txn_limit: TxnLimit::new(settings.max_txn_ops),
         })
     }
 

@@ -16,7 +16,8 @@ use crate::commands::reading::Reading;
 use crate::commands::{collections, get, ttl};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{input, output, transaction};
+use crate::input;
+use crate::output::{self, unescaped};
 
 /// How many keys are listed at a time, and how many prefixes.
 const PAGE_KEYS: u64 = 50;
@@ -49,9 +50,8 @@ impl Request<'_> {
     fn bytes(&self, name: &str) -> Result<Vec<u8>, CliError> {
         let bytes =
             unescaped(self.query.get(name).map_or("", String::as_str)).ok_or_else(|| {
-                CliError::usage(format!("the {name} has a \\ that begins no escape")).hint(
-                    "write \\\\ for a backslash, \\xff for a byte and \\u{202e} for a character",
-                )
+                CliError::usage(format!("the {name} has a \\ that begins no escape"))
+                    .hint(output::ESCAPES_HINT)
             })?;
         if !bytes.is_empty() {
             input::check_key(&bytes).map_err(CliError::usage)?;
@@ -210,12 +210,6 @@ fn beginning(bytes: &[u8], most: usize) -> String {
 fn escaped(bytes: &[u8]) -> String {
     let quoted = output::quoted(bytes);
     quoted[1..quoted.len() - 1].replace("\\\"", "\"")
-}
-
-fn unescaped(text: &str) -> Option<Vec<u8>> {
-    let quoted = format!("\"{}\"", text.replace('"', "\\\""));
-    let (bytes, length) = transaction::unquoted(&quoted)?;
-    (length == quoted.len()).then_some(bytes)
 }
 
 #[cfg(test)]

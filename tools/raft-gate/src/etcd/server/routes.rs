@@ -187,6 +187,7 @@ fn call(peer: &Peer, head: &Parts, protocol: Protocol) -> Call {
         address: peer.address,
         reached: Reached::new(protocol, &peer.local, host),
         requires_leader: first(&HAS_LEADER).is_some_and(|value| value == "true"),
+        deadline: super::deadline::of(&head.headers),
     }
 }
 
