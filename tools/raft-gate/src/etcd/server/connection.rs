@@ -22,7 +22,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::socket::{Socket, Unopened};
-use super::{Shared, routes};
+use super::{Shared, deadline, routes};
 use crate::audit;
 use crate::etcd::api::User;
 use crate::etcd::places::{Place, Places};
@@ -36,9 +36,8 @@ const REFUSAL_TIME: Duration = Duration::from_secs(5);
 /// The most calls at a time on one connection. gRPC clients hold further ones back.
 const MAX_STREAMS: u32 = 16 << 10;
 
-/// How much a client may send ahead. The library counts each unread frame as 256 bytes, and ends the
-/// connection at half of its window. So that window must be far larger than that of a stream, which
-/// thousands of tiny keepalives may fill.
+/// How much a client may send ahead. Half of the connection's window is also the library's limit for
+/// [unread frames](super::body).
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
@@ -149,7 +148,11 @@ async fn serve_requests(
     let hides_end = Arc::clone(&socket.hides_end);
     let service = service_fn(|request: hyper::Request<_>| {
         let is_probe = request.method() != Method::POST && request.version() < Version::HTTP_2;
+        let deadline = deadline::of(request.headers());
         let mut answer = routes::answer(peer, request);
+        if let Some(deadline) = deadline {
+            answer = deadline::enforce(deadline, answer, Arc::clone(&peer.shared.metrics)).boxed();
+        }
         if is_probe {
             hides_end.store(true, Ordering::Relaxed);
             answer = show_end_after(answer, Arc::clone(&hides_end)).boxed();
