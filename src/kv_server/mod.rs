@@ -39,6 +39,7 @@ use crate::node::driver::{
     Denial, Denied, Driver, Executor, Growth, Halt, Limits, MachineType, Requester, Served,
     Service, Usage, refusal_of,
 };
+use crate::redis::Cursors;
 use crate::redis::link::Update;
 use crate::wire::{MAX_CALLS_BYTES, RequestBody};
 
@@ -70,6 +71,7 @@ struct StoreService {
     hub: Hub,
     budget: Budget,
     scripts: executor::SharedScripts,
+    cursors: Cursors,
     /// The large maps that the entries of this turn have dropped.
     garbage: Vec<Value>,
     prepared: PreparedStores,
@@ -89,6 +91,7 @@ impl Served for Store {
             hub: Hub::default(),
             budget: Budget::default(),
             scripts: executor::scripts(),
+            cursors: Cursors::default(),
             garbage: Vec::new(),
             prepared: Default::default(),
         })

@@ -9,6 +9,7 @@
 mod batch;
 mod commands;
 mod counts;
+mod cursors;
 pub mod elements;
 mod executor;
 pub mod expiry;
@@ -29,6 +30,7 @@ pub use batch::{Batch, Call, Outcome, Script, Wait, Watched};
 pub use commands::pubsub::Subscriptions;
 pub use commands::scripting::{Invocation, Scripts};
 pub use counts::Counts;
+pub use cursors::Cursors;
 pub use executor::{Environment, Request, Spare, Unanswered, execute, read};
 pub use local::Local;
 pub use number::digits;

@@ -1,6 +1,7 @@
 //! The commands of Redis on a store without a cluster, held against a real Redis.
 
 mod budgets;
+mod cursors;
 #[path = "../deadline/mod.rs"]
 mod deadline;
 mod formats;

@@ -9,7 +9,7 @@ use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply, Script, Una
 
 use crate::twin::{Resp, Twin};
 
-fn local() -> Local {
+pub(crate) fn local() -> Local {
     crate::deadline::start();
     Local::new(Box::new(Interpreter::new()))
 }
@@ -40,7 +40,7 @@ fn execute(local: &mut Local, batch: &Batch) -> Reply {
     first_reply(&local.execute(None, batch).1)
 }
 
-fn eval(local: &mut Local, text: &str) -> Reply {
+pub(crate) fn eval(local: &mut Local, text: &str) -> Reply {
     execute(local, &batch(&[&["EVALSHA", text, "0"]]))
 }
 

@@ -1,15 +1,13 @@
 //! The commands that go through all keys of a database.
-//!
-//! A cursor is `0`, or `1` and three decimal digits for each byte of the next key's name. So it is a
-//! number, as clients expect, and needs no state.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use crate::kv::{KeyRange, MAX_KEY_BYTES, Right, Typed};
-use crate::redis::keyspace::Keyspace;
-use crate::redis::stop::{Result, Stop};
+use crate::redis::cursors::{self, Cursor};
+use crate::redis::keyspace::{Keyspace, Target};
+use crate::redis::stop::{Halt, Result, Stop};
 use crate::redis::table::{Entry, NO, read, write};
 use crate::redis::{DATABASES, Database, Mistake, Reply, Words, glob};
 
@@ -19,8 +17,13 @@ const PAGE_KEYS: usize = 4096;
 /// A page of `SCAN` ends when the products of the lengths of keys and pattern add up to this.
 const PAGE_COMPARED: usize = 16 << 20;
 
+/// The most keys that are searched for the name of a short cursor. Writes wait meanwhile.
+const SEARCHED_KEYS: usize = 2_000_000;
+
 /// A page of `RAFT.FLUSH` ends when it has this many bytes of keys, or 64 times as many of strings.
 const PAGE_BYTES: usize = 1 << 20;
+
+const INVALID_CURSOR: Mistake = Mistake::Other("invalid cursor");
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
@@ -115,23 +118,43 @@ impl Area {
         Ok(keys.matches(pattern, self.name(key))? && !keys.has_expired(key)?)
     }
 
-    fn cursor(&self, next: Option<&[u8]>) -> Reply {
-        let Some(next) = next else { return Reply::bulk("0") };
-        let digits = |byte: &u8| [byte / 100, byte / 10 % 10, byte % 10].map(|digit| b'0' + digit);
-        let digits = self.name(next).iter().flat_map(digits);
-        Reply::Bulk(std::iter::once(b'1').chain(digits).collect())
+    /// The name at which a scan continues.
+    fn resume(&self, keys: &Keyspace<'_>, cursor: Cursor) -> Result<Vec<u8>> {
+        let known = &keys.environment.cursors;
+        match cursor {
+            Cursor::Spelled(name) => {
+                known.resume(cursors::hash(&name));
+                Ok(name)
+            }
+            Cursor::Short(hash) => {
+                // Otherwise a user could test guesses at the names of keys that it may not read.
+                let is_own =
+                    |name: &Vec<u8>| self.keys.contains(&[&self.prefix, &name[..]].concat());
+                known.resume(hash).filter(is_own).map_or_else(|| self.search(keys, hash), Ok)
+            }
+        }
+    }
+
+    /// The name with this hash. If it isn't found, the empty name lets the scan begin again.
+    fn search(&self, keys: &Keyspace<'_>, hash: u64) -> Result<Vec<u8>> {
+        // Gates read at different nodes. If each node searched, it would do so for every page.
+        let is_read = matches!(keys.target, Target::Read(_));
+        let is_on_event_loop = is_read && keys.may_wait && keys.scripts.is_none();
+        if is_on_event_loop {
+            return Err(Halt::UnknownCursor.into());
+        }
+        for (key, _) in self.from(keys, b"")?.take(SEARCHED_KEYS) {
+            keys.visit(key.len())?;
+            if cursors::hash(self.name(key)) == hash {
+                return Ok(self.name(key).to_vec());
+            }
+        }
+        Ok(Vec::new())
     }
 }
 
-/// Reads a cursor, and returns the name at which it goes on.
-fn read_cursor(words: &mut Words<'_>) -> Result<Vec<u8>> {
-    let byte = |digits: &[u8]| str::from_utf8(digits).ok()?.parse().ok();
-    let name = match &words.next()?[..] {
-        b"0" => Some(Vec::new()),
-        [b'1', rest @ ..] if rest.len() % 3 == 0 => rest.chunks(3).map(byte).collect(),
-        _ => None,
-    };
-    name.ok_or_else(|| Stop::error("invalid cursor"))
+fn read_cursor(words: &mut Words<'_>) -> Result<Cursor> {
+    Ok(Cursor::parse(&words.next()?).ok_or(INVALID_CURSOR)?)
 }
 
 fn read_pattern(words: &mut Words<'_>) -> Result<Bytes> {
@@ -151,7 +174,7 @@ fn list(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 fn scan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let start = read_cursor(words)?;
+    let cursor = read_cursor(words)?;
     let (mut pattern, mut count, mut kind) = (Bytes::from("*"), 10, None);
     while !words.is_empty() {
         match () {
@@ -162,10 +185,11 @@ fn scan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
         }
     }
     let area = Area::new(words.database(), &pattern);
+    let start = area.resume(keys, cursor)?;
     let (mut names, mut next, mut compared) = (Vec::new(), None, 0);
     for (visited, (key, value)) in area.from(keys, &start)?.enumerate() {
         if visited == count.min(PAGE_KEYS) || compared > PAGE_COMPARED {
-            next = Some(key);
+            next = Some(area.name(key));
             break;
         }
         compared += pattern.len() * key.len();
@@ -174,7 +198,16 @@ fn scan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
             names.push(keys.bulk(area.name(key))?);
         }
     }
-    Ok(Reply::Array(vec![area.cursor(next), Reply::Array(names)]))
+    Ok(Reply::Array(vec![scan_cursor(keys, next), Reply::Array(names)]))
+}
+
+/// The cursor for the page of `SCAN` that begins with this name.
+fn scan_cursor(keys: &Keyspace<'_>, next: Option<&[u8]>) -> Reply {
+    let Some(name) = next else { return Reply::bulk("0") };
+    // Also if the gate shortens the cursor: the next page may come through another gate.
+    let short = keys.environment.cursors.open(name);
+    let is_in_script_or_transaction = !keys.may_wait;
+    Reply::Bulk(if is_in_script_or_transaction { short } else { cursors::spell(name) })
 }
 
 fn randomkey(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
@@ -239,8 +272,9 @@ fn flush_page(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
         () if words.takes("DB") => Area::new(words.database(), b""),
         () => return Err(Mistake::Syntax.into()),
     };
-    let next = delete_page(keys, &area, &read_cursor(words)?)?;
-    Ok(area.cursor(next.as_deref()))
+    let Cursor::Spelled(start) = read_cursor(words)? else { return Err(INVALID_CURSOR.into()) };
+    let next = delete_page(keys, &area, &start)?;
+    Ok(next.map_or(Reply::bulk("0"), |key| Reply::Bulk(cursors::spell(area.name(&key)))))
 }
 
 /// Deletes the first keys from a name on, few enough for an entry, and returns the key after them.

@@ -28,8 +28,8 @@ pub(super) enum After {
     Reply,
     /// The same, unless the command waits. It has arrived at this time.
     Wait(Time),
-    /// It is the page of `SCAN` with this number.
-    Scan(i64),
+    /// It is a page of `SCAN`, with a spelled cursor.
+    Scan,
     /// It says where `FLUSHDB` or `FLUSHALL` continues.
     Flush,
     /// It has the states of these keys of `WATCH`.
@@ -54,7 +54,7 @@ impl Job {
 
     /// Whether the client's next commands depend on its end, and can't go in the same batch.
     const fn is_last(&self) -> bool {
-        !matches!(self.after, After::Reply | After::Scan(_))
+        !matches!(self.after, After::Reply | After::Scan)
     }
 }
 
@@ -78,7 +78,10 @@ impl Gate {
             return Ok(NO_SCRIPT.into());
         }
         match entry.name {
-            "scan" => job.after = After::Scan(self.cursors.lengthen(&mut words[1])?),
+            "scan" => {
+                self.cursors.lengthen(&mut words[1]);
+                job.after = After::Scan;
+            }
             // It takes as many entries as it needs.
             "flushdb" | "flushall" => {
                 if !takes_mode(&mut Words::new(&words[1..], job.call.database)) {
@@ -158,7 +161,7 @@ impl Gate {
         match job.after {
             After::Reply => {}
             After::Wait(_) => return self.attempted(id, job, &reply),
-            After::Scan(page) => self.cursors.shorten(&mut reply, page),
+            After::Scan => self.cursors.shorten(&mut reply),
             After::Flush => return self.flushed(id, job, reply, now),
             After::Watch(keys) => reply = self.clients[id.place].watch(keys, reply),
             After::Info(sections) => reply = self.info(&sections, Some(&reply), now),

@@ -168,22 +168,18 @@ fn info_has_what_clients_look_for_when_they_connect() {
 }
 
 #[test]
-fn a_cursor_from_before_a_restart_does_not_continue_the_scan_of_another_client() {
-    let (mut store, client) = Store::with_client();
-    assert_eq!(store.call(client, &["MSET", "a", "", "b", "", "c", ""]), "+OK\r\n");
-    let scan = |store: &mut Store, client, count| {
-        let reply = store.call(client, &["SCAN", "0", "COUNT", count]);
-        reply.lines().nth(2).unwrap().to_owned()
-    };
-    let cursor = scan(&mut store, client, "1");
-    assert!(cursor.parse::<u64>().unwrap() < 1 << 53, "JavaScript would round {cursor}");
-    store.gate = Store::new().gate;
-    let (client, other) = (store.connect(), store.connect());
-    scan(&mut store, other, "2");
-    assert_eq!(
-        store.call(client, &["SCAN", &cursor]),
-        "-ERR invalid cursor; begin again with 0\r\n"
-    );
+fn a_cursor_outlasts_its_key_if_the_gate_or_the_node_remembers_it() {
+    let restart_gate = |store: &mut Store| store.gate = Store::new().gate;
+    let restart_node = |store: &mut Store| store.local.environment = Default::default();
+    for restart in [restart_gate, restart_node] {
+        let (mut store, client) = Store::with_client();
+        let page = store.send(client, &requests("MSET a 1 b 2 c 3; SCAN 0 COUNT 1; DEL b"));
+        let cursor = page.lines().nth(3).unwrap();
+        assert_eq!(cursor.len(), 14, "{page}");
+        restart(&mut store);
+        let client = store.connect();
+        check(&mut store, client, &[(&format!("SCAN {cursor}"), "*2 $1 0 *1 $1 c")]);
+    }
 }
 
 #[test]
@@ -346,8 +342,10 @@ fn info_counts_the_keys_if_the_cluster_answers_soon() {
 #[test]
 fn a_scan_continues_with_the_cursor_of_a_transaction() {
     let (mut store, client) = Store::with_client();
-    let page = ("MULTI; SCAN 0 COUNT 1; EXEC", "+OK +QUEUED *1 *2 $4 1098 *1 $1 a");
-    check(&mut store, client, &[("MSET a 1 b 2", "+OK"), page, ("SCAN 1098", "*2 $1 0 *1 $1 b")]);
+    let page = store.send(client, &requests("MSET a 1 b 2; MULTI; SCAN 0 COUNT 1; EXEC"));
+    let cursor = page.lines().nth(6).unwrap();
+    assert_eq!(cursor.len(), 14, "{page}");
+    check(&mut store, client, &[(&format!("SCAN {cursor}"), "*2 $1 0 *1 $1 b")]);
 }
 
 #[test]

@@ -1,0 +1,85 @@
+//! The cursors of the four scans: in scripts, and at a node that hasn't handed them out.
+
+use std::sync::Arc;
+
+use raft_node::kv::{Right, Role};
+use raft_node::redis::{Cursors, Local, Reply};
+
+use crate::keys::{say, texts};
+use crate::scripts::{eval, local};
+
+const ELEMENTS: i64 = 300;
+
+/// A store in which a command has added each element, which it knows as `name`.
+fn filled(command: &str) -> Local {
+    let mut store = local();
+    let script = format!(
+        "for number = 1, {ELEMENTS} do
+            local name = string.format('wp:options:%03d', number)
+            redis.call({command})
+        end"
+    );
+    assert_eq!(eval(&mut store, &script), Reply::Null);
+    store
+}
+
+/// The short cursor after the first `count` keys.
+fn cursor_after(store: &mut Local, count: usize) -> String {
+    texts(&eval(store, &format!("return redis.call('scan', 0, 'count', {count})[1]"))).remove(0)
+}
+
+/// The first key from a cursor on, for a script.
+fn first_key(store: &mut Local, cursor: &str, pattern: &str) -> String {
+    let script = format!("return redis.call('scan', '{cursor}', 'match', '{pattern}')[2][1]");
+    texts(&eval(store, &script)).remove(0)
+}
+
+#[test]
+fn a_script_that_keeps_its_cursor_in_a_number_deletes_everything() {
+    let scans = [
+        ("'set', name, 1", "'scan', cursor, 'match', 'wp:*'", "'del'"),
+        ("'hset', 'k', name, 1", "'hscan', 'k', cursor, 'novalues'", "'hdel', 'k'"),
+        ("'sadd', 'k', name", "'sscan', 'k', cursor", "'srem', 'k'"),
+        ("'zadd', 'k', 1, name", "'zscan', 'k', cursor, 'noscores'", "'zrem', 'k'"),
+    ];
+    for (add, scan, delete) in scans {
+        for kept in ["number", "tostring(number)", "cjson.encode(number)"] {
+            let script = format!(
+                "local cursor, deleted = 0, 0
+                repeat
+                    local page = redis.call({scan})
+                    for _, name in ipairs(page[2]) do
+                        deleted = deleted + redis.call({delete}, name)
+                    end
+                    local number = tonumber(page[1])
+                    cursor = {kept}
+                until number == 0
+                return deleted"
+            );
+            assert_eq!(eval(&mut filled(add), &script), Reply::Integer(ELEMENTS), "{scan}, {kept}");
+        }
+    }
+}
+
+#[test]
+fn a_new_leader_continues_a_scan_or_begins_again_if_the_next_key_is_gone() {
+    let mut store = filled("'set', name, 1");
+    let cursor = cursor_after(&mut store, 100);
+    say(&mut store, "DEL wp:options:001");
+    store.environment.cursors = Cursors::default();
+    assert_eq!(first_key(&mut store, &cursor, "*"), "wp:options:101");
+    assert_eq!(texts(&say(&mut store, &format!("SCAN {cursor}")))[1], "wp:options:101");
+    say(&mut store, "DEL wp:options:101");
+    assert_eq!(first_key(&mut store, &cursor, "*"), "wp:options:002");
+    assert_eq!(texts(&say(&mut store, &format!("SCAN {cursor}")))[1], "wp:options:002");
+}
+
+#[test]
+fn a_cursor_does_not_reveal_a_key_that_the_user_may_not_read() {
+    let mut store = filled("'set', name, 1");
+    let cursor = cursor_after(&mut store, 250);
+    let mut role = Role::default();
+    role.permit(b"wp:options:1", Right::Read);
+    store.environment.roles = Some(vec![Arc::new(role)]);
+    assert_eq!(first_key(&mut store, &cursor, "wp:options:1*"), "wp:options:100");
+}
