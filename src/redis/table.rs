@@ -9,12 +9,12 @@ use super::keyspace::Keyspace;
 use super::stop::Result;
 use super::words::{Words, integer};
 
-/// The version of Redis that clients and scripts are told. Its `SET ... IFEQ` and `DELEX` are here, and
-/// clients use them only from this version on.
-pub const VERSION: &str = "8.4.0";
+/// The version of Redis that clients and scripts are told. Clients choose their commands by it, so it is the latest
+/// one whose commands for our types are all here: 7.4 has added times to live for the fields of a hash.
+pub const VERSION: &str = "7.2.4";
 
 /// The same, with a byte for each part.
-pub const VERSION_NUMBER: u32 = 0x0008_0400;
+pub const VERSION_NUMBER: u32 = 0x0007_0204;
 
 const MAX_NAME_BYTES: usize = 24;
 

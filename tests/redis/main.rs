@@ -14,3 +14,4 @@ mod sorted_sets;
 mod streams;
 mod strings;
 mod twin;
+mod version;

@@ -308,7 +308,7 @@ fn scripts_know_the_time_the_memory_and_the_version() {
     let text = "local before = os.clock()
         while os.clock() == before do end
         return collectgarbage('count') > 10
-          and redis.REDIS_VERSION_NUM == 8 * 65536 + 4 * 256 and redis.REDIS_VERSION == '8.4.0'";
+          and redis.REDIS_VERSION_NUM == 0x070204 and redis.REDIS_VERSION == '7.2.4'";
     assert_eq!(eval(&mut local(), text), Reply::Integer(1));
 }
 

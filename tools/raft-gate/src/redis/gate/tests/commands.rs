@@ -155,7 +155,7 @@ fn info_has_what_clients_look_for_when_they_connect() {
     let info = store.call(client, &["INFO"]);
     // ioredis waits until nothing is being loaded; the tests of redis-py need the others.
     for line in
-        ["redis_version:8.4.0", "arch_bits:64", "loading:0", "role:master", "cluster_enabled:0"]
+        ["redis_version:7.2.4", "arch_bits:64", "loading:0", "role:master", "cluster_enabled:0"]
     {
         assert!(info.lines().any(|found| found == line), "{line} isn't in {info}");
     }
