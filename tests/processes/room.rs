@@ -2,7 +2,8 @@
 
 use raft_node::wire::StatusRole;
 
-use crate::bench::{Cluster, Image, Shape, lead, wait_for};
+use crate::bench::{Cluster, Image, Shape, lead, wait_for, wait_until};
+use crate::gate::{Gate, ask};
 
 #[test]
 #[ignore = "needs root"]
@@ -40,5 +41,21 @@ fn a_cluster_without_any_room_refuses_writes_by_name_answers_reads_and_goes_on_w
     disk.make_room();
     client.put_until_done("greeting", "hello again");
     assert_eq!(client.get("greeting").as_deref(), Some("hello again"));
+    cluster.node(1).kill();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_full_disk_does_not_look_like_an_empty_queue() {
+    let (mut cluster, disk) = Cluster::start_on(&Shape::LONE, Image::mount_tmpfs);
+    let gate = Gate::start_with(&cluster, &["--timeout", "1s"]);
+    let mut worker = gate.connect();
+    wait_until("a job", || ask::<u64>(&mut worker, "RPUSH jobs a").is_ok());
+    cluster.fill(&disk);
+    // On a busy machine, the gate may give up before the node has answered.
+    wait_until("the node's refusal", || {
+        let refused = ask::<redis::Value>(&mut worker, "BLPOP jobs 0.1").unwrap_err();
+        refused.to_string().contains("disk is full")
+    });
     cluster.node(1).kill();
 }

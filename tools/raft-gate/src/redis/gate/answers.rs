@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft_node::client::Failure;
+use raft_node::client::{Failure, Reason};
 use raft_node::kv::Answer;
 use raft_node::model::Index;
 use raft_node::redis::{NOT_PERMITTED, Outcome, Reply};
-use raft_node::wire::ReplyBody;
+use raft_node::wire::{RefusalCode, ReplyBody};
 
 use super::batch::{Batch, Kind, Part, Then};
 use super::clients::{ClientId, Stage};
@@ -24,6 +24,12 @@ fn log_line(line: &[u8]) {
     let line = String::from_utf8_lossy(line);
     let (level, text) = line.split_once(' ').unwrap_or_default();
     log::debug!(level, text = text.trim_end(); "script_log");
+}
+
+fn is_by_full_disk(failure: &Failure) -> bool {
+    let Failure::Refused(refused) = failure else { return false };
+    matches!(refused.reason, Reason::Node { code: RefusalCode::DiskFull, .. })
+        && !failure.is_by_full_memory()
 }
 
 impl Gate {
@@ -48,10 +54,14 @@ impl Gate {
             }
             (work, result) => {
                 let user = work.user();
+                let needs_operator = result.as_ref().is_err_and(is_by_full_disk);
                 let error = result.map_or_else(|it| failed(&it, user), |_| Reply::UNREADABLE);
                 match work {
                     Work::Batch(batch) => {
                         batch.slots.iter().for_each(|it| self.note_unknown_user(it.client, &error));
+                        if needs_operator {
+                            self.forbid_retries(&batch, &error);
+                        }
                         self.fail(batch, &error, now);
                     }
                     Work::Logins(logins) => self.fail_logins(&logins, &error),

@@ -31,6 +31,15 @@ pub(super) struct Blocked {
     deadline: Option<Time>,
     /// The reply if the attempt that is under way finds nothing, in place of waiting on.
     last_reply: Option<Reply>,
+    /// Why the cluster has refused the last attempt, if it has.
+    refusal: Option<Reply>,
+}
+
+impl Blocked {
+    /// The reply when its time is over. Nil says that there was nothing, which a refused attempt hasn't shown.
+    fn reply_at_timeout(&mut self) -> Reply {
+        self.refusal.take().unwrap_or(Reply::NullArray)
+    }
 }
 
 impl Client {
@@ -68,7 +77,9 @@ impl Gate {
         let awaited = Awaited::of(wait.kind, &words[0]);
         let ticket = client.waiter().map_or(Ticket(place.0, place.1), |waiter| waiter.ticket);
         let waiter = Waiter { ticket, awaited, attempt: place.0, keys: copy(&wait.keys) };
-        client.blocked.get_or_insert_default().waiter = Some(waiter.clone());
+        let blocked = client.blocked.get_or_insert_default();
+        blocked.waiter = Some(waiter.clone());
+        blocked.refusal = None;
         let user = client.user;
         if waiter.weight() > MAX_UPDATE_WEIGHT {
             return self.end_wait(id, &Reply::error("the command waits for too many keys"));
@@ -83,9 +94,19 @@ impl Gate {
         // If earlier commands of its pipeline were refused, this one mustn't be carried out.
         let may_retry = matches!(reply.code(), Some(("LOADING", _)))
             && self.clients[id.place].pipeline.refusal().is_none();
-        match may_retry.then(|| timeout_of(&job.call.commands[0])).flatten() {
-            Some(timeout) => _ = self.sleep(id, job, timeout, Some(self.now.time + RETRY_PAUSE)),
-            None => self.end_wait(id, reply),
+        let Some(timeout) = may_retry.then(|| timeout_of(&job.call.commands[0])).flatten() else {
+            return self.end_wait(id, reply);
+        };
+        self.clients[id.place].blocked.get_or_insert_default().refusal = Some(reply.clone());
+        self.sleep(id, job, timeout, Some(self.now.time + RETRY_PAUSE));
+    }
+
+    /// Lets the waiting clients of a refused batch get this error, in place of further attempts.
+    pub(super) fn forbid_retries(&mut self, batch: &Batch, error: &Reply) {
+        for id in batch.waiting() {
+            if let Some(client) = self.client(id) {
+                client.blocked.get_or_insert_default().last_reply = Some(error.clone());
+            }
         }
     }
 
@@ -104,7 +125,8 @@ impl Gate {
             || client.has_hung_up
             || self.is_stopping;
         let blocked = client.blocked.get_or_insert_default();
-        if let Some(reply) = blocked.last_reply.take().or(is_over.then_some(Reply::NullArray)) {
+        let last_reply = blocked.last_reply.take();
+        if let Some(reply) = last_reply.or_else(|| is_over.then(|| blocked.reply_at_timeout())) {
             self.end_wait(id, &reply);
             return false;
         }
@@ -133,7 +155,8 @@ impl Gate {
             return self.give_up_subscribing(id, &super::not_ready());
         };
         if blocked.deadline.is_some_and(|deadline| deadline <= self.now.time) {
-            self.end_wait(id, &Reply::NullArray);
+            let reply = blocked.reply_at_timeout();
+            self.end_wait(id, &reply);
         } else if let Some(job) = blocked.job.take() {
             self.execute(id.place, job, self.now);
         }

@@ -143,7 +143,44 @@ fn without_a_leader_a_client_waits_until_its_own_timeout() {
             store.gate.answered(work, Err(refused(Reason::NoLeader)), store.now);
             store.wait(Duration::from_secs(1));
         }
-        store.expect(client, "*-1");
+        store.expect(client, "-LOADING no leader was found; nothing was changed");
+    }
+}
+
+#[test]
+fn a_wait_ends_with_nil_if_an_attempt_after_a_refusal_has_found_nothing() {
+    let (mut store, client) = Store::with_client();
+    store.give(client, &requests("BLPOP k 5"));
+    let work = store.next_work().unwrap();
+    store.gate.answered(work, Err(refused(Reason::NoLeader)), store.now);
+    store.wait(Duration::from_secs(1));
+    store.expect(client, "");
+    store.wait(Duration::from_secs(4));
+    store.expect(client, "*-1");
+}
+
+#[test]
+fn full_disks_end_every_wait_with_their_error() {
+    let lines = [
+        "BLPOP k 1",
+        "BRPOP k 0",
+        "BLMOVE k l LEFT LEFT 0",
+        "BRPOPLPUSH k l 1",
+        "BLMPOP 1 1 k LEFT",
+        "BZPOPMIN k 1",
+        "BZPOPMAX k 0",
+        "BZMPOP 1 1 k MIN",
+        "XREAD BLOCK 1000 STREAMS k 0",
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS k >",
+    ];
+    for line in lines {
+        let (mut store, client) = Store::with_client();
+        store.give(client, &requests(line));
+        let work = store.next_work().unwrap();
+        let full = Reason::Node { code: RefusalCode::DiskFull, text: "the disk is full".into() };
+        store.gate.answered(work, Err(refused(full)), store.now);
+        assert_eq!(store.read(client), "-LOADING the disk is full\r\n", "{line}");
+        assert!(store.gate.deadline().is_none());
     }
 }
 
