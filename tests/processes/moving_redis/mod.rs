@@ -1,8 +1,10 @@
 //! Moving from a real Redis into a cluster, and back.
 
 mod data;
+mod sources;
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::Command;
 
 use redis::{Connection, Value};
@@ -21,8 +23,12 @@ struct Redis {
 impl Redis {
     /// It saves its dumps in the directory of the cluster.
     fn start(cluster: &Cluster, options: &str) -> Redis {
+        Redis::launch(cluster, Path::new("redis-server"), options)
+    }
+
+    fn launch(cluster: &Cluster, program: &Path, options: &str) -> Redis {
         let (host, port) = (cluster.address(1).0, cluster.another_port());
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         let usual = format!(
             "--bind {host} --port {port} --protected-mode no --dbfilename {host}:{port}.rdb \
              --repl-diskless-sync-delay 0 --stream-node-max-entries 4 {options}"

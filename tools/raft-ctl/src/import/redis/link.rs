@@ -108,6 +108,11 @@ impl Info {
         }
     }
 
+    /// The databases that have keys, as far as it tells them.
+    pub(super) fn databases(&self) -> Vec<u64> {
+        self.names().filter_map(|name| name.strip_prefix("db")?.parse().ok()).collect()
+    }
+
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.lines().filter_map(|line| Some(line.split_once(':')?.0))
     }

@@ -79,6 +79,7 @@ impl Redis {
             failed(error).hint("it may lack writes: name the primary, or promote this replica")
         })?;
         let mut warnings = Vec::from_iter(missing_commands(&mut link).map_err(failed)?);
+        warnings.extend(eviction(&info));
         let (file, feed) = match snapshot::replicate(&mut link, follows) {
             Ok((file, start)) => (file, follows.then(|| Feed::start(server.clone(), link, start))),
             Err(error) if !is_refusal(&error) => return Err(failed(error)),
@@ -92,9 +93,12 @@ impl Redis {
                     "Redis gives no snapshot ({error}), so its keys were read one by one: what \
                      clients wrote meanwhile may be missing"
                 ));
-                let only = only.map(|it| it.number().into());
+                let databases = match only {
+                    Some(database) => vec![database.number().into()],
+                    None => databases_to_scan(&mut link, &info, &mut warnings).map_err(failed)?,
+                };
                 let mut link = server.connect().map_err(failed)?;
-                (snapshot::scan(&mut link, &info, only).map_err(failed)?, None)
+                (snapshot::scan(&mut link, &info, &databases).map_err(failed)?, None)
             }
         };
         let (name, file) = (server.remote.to_string(), DumpFile::open(file, only, follows)?);
@@ -112,6 +116,33 @@ fn check_mode(info: &Info, server: &Server) -> Result<(), CliError> {
         _ => return Ok(()),
     };
     Err(CliError::new(Code::NotImportable, format!("{} is {what}", server.remote)).hint(hint))
+}
+
+/// The databases that may have keys. Some proxies and managed servers list none in `INFO`.
+fn databases_to_scan(
+    link: &mut Link,
+    info: &Info,
+    warnings: &mut Vec<String>,
+) -> io::Result<Vec<u64>> {
+    let listed = info.databases();
+    if !listed.is_empty() {
+        return Ok(listed);
+    }
+    let count = snapshot::count_databases(link)?;
+    warnings.push(format!("INFO lists no database, so only databases below {count} were read"));
+    Ok((0..count).collect())
+}
+
+/// A warning if Redis is a cache, whose clients may never delete what they write.
+fn eviction(info: &Info) -> Option<String> {
+    let policy = info.get("maxmemory_policy").filter(|policy| *policy != "noeviction")?;
+    let policy = crate::output::quoted_within(policy.as_bytes(), 40);
+    (info.get("maxmemory") != Some("0")).then(|| {
+        format!(
+            "Redis evicts keys when its memory is full (maxmemory-policy {policy}); the cluster \
+             evicts none, and refuses writes at MaxMemory"
+        )
+    })
 }
 
 /// A warning if clients have used commands that they will miss.

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufWriter, Read, Write};
 
 use bytes::Bytes;
+use raft_node::redis::DATABASES;
 
 use super::link::{Info, Link};
 use super::rdb;
@@ -18,6 +19,9 @@ const SCAN_KEYS: &str = "256";
 /// After its value, the reply to `DUMP` has a version and a checksum.
 const DUMP_TRAILER_BYTES: u64 = 10;
 
+/// The version of Valkey whose dumps the import reads.
+const VALKEY_VERSION: &str = "9.1.0";
+
 /// A place in the replication stream.
 #[derive(Clone)]
 pub(super) struct Position {
@@ -31,6 +35,8 @@ pub(super) struct Position {
 pub(super) fn psync(link: &mut Link, from: Option<&Position>) -> io::Result<Vec<String>> {
     // With `eof`, Redis needn't write the snapshot to its disk.
     link.ask(&["REPLCONF", "capa", "eof", "capa", "psync2"])?;
+    // Otherwise Valkey writes an older format, and hangs up if a key doesn't fit. Redis doesn't know the option.
+    link.ask(&["REPLCONF", "version", VALKEY_VERSION]).map(drop).or_else(unless_refusal)?;
     let (id, next) = from.map_or(("?", "-1".into()), |it| (&it.id, (it.offset + 1).to_string()));
     Ok(link.ask(&["PSYNC", id, &next])?.split(' ').map(str::to_owned).collect())
 }
@@ -79,13 +85,23 @@ fn copy_until(mark: &[u8], from: &mut impl BufRead, to: &mut impl Write) -> io::
     Ok(())
 }
 
-/// Makes the file from `SCAN` and `DUMP`, which gives a value as RDB has it.
-pub(super) fn scan(link: &mut Link, info: &Info, only: Option<u64>) -> io::Result<File> {
+/// How many of the cluster's databases a server lets this user select.
+pub(super) fn count_databases(link: &mut Link) -> io::Result<u64> {
+    for database in 1..u64::from(DATABASES) {
+        if let Err(error) = link.ask(&["SELECT", &database.to_string()]) {
+            return unless_refusal(error).map(|()| database);
+        }
+    }
+    Ok(DATABASES.into())
+}
+
+/// Makes the file from `SCAN` and `DUMP`, which gives a value as RDB has it. The link is a new one, and the
+/// databases are in order.
+pub(super) fn scan(link: &mut Link, info: &Info, databases: &[u64]) -> io::Result<File> {
     let mut spool = Spool::new()?;
     let is_valkey = info.get("server_name") == Some("valkey");
     spool.write_all(if is_valkey { b"VALKEY080" } else { b"REDIS0012" })?;
-    let databases = info.names().filter_map(|name| name.strip_prefix("db")?.parse::<u64>().ok());
-    for database in databases.filter(|it| only.is_none_or(|only| only == *it)) {
+    for &database in databases {
         // Some proxies have only database 0, and no SELECT.
         if database > 0 {
             link.ask(&["SELECT", &database.to_string()])?;

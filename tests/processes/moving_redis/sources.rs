@@ -1,0 +1,85 @@
+//! Sources that differ from a plain Redis: Valkey, a cache, and a proxy.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::Path;
+use std::thread;
+
+use super::{Redis, start};
+use crate::bench::{Cluster, Shape, assert_contains};
+use crate::gate::ask;
+
+fn start_valkey(cluster: &Cluster) -> Redis {
+    let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/valkey/bin/valkey-server");
+    let program = if own.exists() { own } else { "valkey-server".into() };
+    Redis::launch(cluster, &program, "")
+}
+
+/// Starts a proxy whose `INFO` has no section `Keyspace`, and returns its address.
+fn start_proxy(cluster: &Cluster, redis: &Redis) -> String {
+    let listener = TcpListener::bind((cluster.address(1).0, 0)).expect("a port is free");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let target = redis.address.clone();
+    thread::spawn(move || -> io::Result<()> {
+        loop {
+            let client = listener.accept()?.0;
+            let server = TcpStream::connect(&target)?;
+            let mut replies = server.try_clone()?;
+            let mut to_client = client.try_clone()?;
+            thread::spawn(move || io::copy(&mut replies, &mut to_client));
+            thread::spawn(move || pass_requests(client, server));
+        }
+    });
+    address
+}
+
+fn pass_requests(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
+    let mut buffer = [0; 4096];
+    while let length @ 1.. = client.read(&mut buffer)? {
+        let requests = String::from_utf8_lossy(&buffer[..length]);
+        server.write_all(requests.replace("\r\ndefault\r\n", "\r\nclients\r\n").as_bytes())?;
+    }
+    server.shutdown(Shutdown::Both)
+}
+
+#[test]
+#[ignore = "needs valkey-server 9"]
+fn a_running_valkey_names_a_hash_whose_field_expires_and_gives_its_other_keys() {
+    let (cluster, gate) = start(&Shape::LONE);
+    let mut valkey = start_valkey(&cluster);
+    valkey.ask("SET good 1; HSET session token a; HEXPIRE session 3000 FIELDS 1 token");
+    let ran = cluster.try_ctl(&format!("import --from redis://{} --dry-run", valkey.address));
+    assert_contains(&ran.errors, &["\"session\"", "fields of this hash have times to live"]);
+    valkey.follow(&cluster, &gate, " --skip-unsupported").shut_down();
+    assert_eq!(ask(&mut gate.connect(), "KEYS *"), Ok(["good", "mark"].map(String::from)));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_dry_run_warns_of_a_redis_that_evicts_keys() {
+    let (cluster, _gate) = start(&Shape::LONE);
+    let mut redis = Redis::start(&cluster, "");
+    for (most, policy, evicts) in
+        [("1gb", "allkeys-lru", true), ("1gb", "noeviction", false), ("0", "allkeys-lru", false)]
+    {
+        redis.ask(&format!("SET k v; CONFIG SET maxmemory {most} maxmemory-policy {policy}"));
+        let ran = cluster.try_ctl(&format!("import --from redis://{} --dry-run", redis.address));
+        assert_eq!(ran.errors.contains("warning: Redis evicts keys"), evicts, "{ran:?}");
+        ran.expect(0);
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_server_that_does_not_list_its_databases_is_scanned_all_the_same() {
+    let (cluster, gate) = start(&Shape::LONE);
+    let mut redis = Redis::start(&cluster, "--databases 4");
+    redis.ask("SET a 0; SELECT 3; RPUSH b 3; ACL SETUSER default -psync");
+    let ran = cluster.try_ctl(&format!("import --from redis://{}", start_proxy(&cluster, &redis)));
+    assert_contains(&ran.errors, &["only databases below 4 were read"]);
+    ran.expect(0);
+    let mut client = gate.connect();
+    assert_eq!(ask(&mut client, "GET a"), Ok(0));
+    assert_eq!(ask(&mut client, "SELECT 3"), Ok(()));
+    assert_eq!(ask(&mut client, "LPOP b"), Ok(3));
+}
