@@ -15,6 +15,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::limits::{MAX_PROCESS_BYTES, STACK_BYTES};
 use super::link::{HALT, Job, Pipes, READY, REPLY, UNKNOWN};
 use super::machine::Machine;
+use super::sandbox;
 use super::state::State;
 
 /// What `ps` shows.
@@ -63,7 +64,7 @@ fn confine() -> io::Result<()> {
         let most = Some(getrlimit(resource).maximum.map_or(most, |hard| hard.min(most)));
         setrlimit(resource, Rlimit { current: most, maximum: most })?;
     }
-    Ok(())
+    sandbox::enter()
 }
 
 /// Runs scripts until a pipe fails.

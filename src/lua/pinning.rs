@@ -3,25 +3,39 @@
 
 use std::process::Child;
 
-use rustix::process::Pid;
+use rustix::process::{Pid, getpid};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
-/// The processors that this thread gets back when the value is dropped.
+/// When this is dropped, the thread gets the processors that the main thread has then.
 #[derive(Debug)]
-pub(super) struct Pinned(CpuSet);
+pub(super) struct Pinned(());
 
 impl Pinned {
     /// Keeps this thread where it is, and brings the child there. Scripts also run if that fails.
     pub(super) fn with(child: &Child) -> Option<Pinned> {
-        let (before, mut here) = (sched_getaffinity(None).ok()?, CpuSet::new());
-        here.set(Some(sched_getcpu()).filter(|it| *it < CpuSet::MAX_CPU)?);
+        let mut here = CpuSet::new();
+        here.set(Some(sched_getcpu()).filter(|processor| *processor < CpuSet::MAX_CPU)?);
         sched_setaffinity(Some(Pid::from_child(child)), &here).ok()?;
-        sched_setaffinity(None, &here).ok().map(|()| Pinned(before))
+        sched_setaffinity(None, &here).ok().map(|()| Pinned(()))
     }
 }
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        let _ = sched_setaffinity(None, &self.0);
+        // A thread that isn't released only runs on fewer processors.
+        let _ = release();
     }
+}
+
+fn release() -> rustix::io::Result<()> {
+    // Linux remembers what a thread has asked for, and keeps it to that when its cpuset grows. So ask for all.
+    let mut all = CpuSet::new();
+    (0..CpuSet::MAX_CPU).for_each(|processor| all.set(processor));
+    sched_setaffinity(None, &all)?;
+    // An operator may have restricted the process further, with `taskset` or `CPUAffinity`.
+    let of_process = sched_getaffinity(Some(getpid()))?;
+    if sched_getaffinity(None)? != of_process {
+        sched_setaffinity(None, &of_process)?;
+    }
+    Ok(())
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use raft_node::redis::{Batch, Call, Database, Outcome, Reply, Script};
 use raft_node::wire::{ReplyBody, RequestBody};
 use rustix::process::{Pid, Signal, getpid, kill_process};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
 use crate::bench::{Cluster, Shape, assert_contains, raw, wait_until};
 
@@ -193,6 +194,12 @@ fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
         &limits,
         &["data size 536870912 536870912", "core file size 0 0", "open files 0 0"],
     );
+    let none = "\t0000000000000000";
+    let [permitted, effective] = ["CapPrm", "CapEff"].map(|set| format!("{set}:{none}"));
+    assert_contains(
+        &about(child, "status"),
+        &[&permitted, &effective, "NoNewPrivs:\t1", "Seccomp:\t2"],
+    );
     // The node passes on what it has inherited itself, but nothing that it has opened.
     let shared = &(&files(child) & &files(scripts.node)) - &files(getpid());
     let shared: Vec<_> = shared.iter().filter(|path| !path.ends_with("null")).collect();
@@ -212,6 +219,23 @@ fn the_interpreter_is_confined_and_ignores_the_signals_that_stop_a_node() {
         );
     }
     assert_eq!(scripts.check(), child);
+}
+
+#[test]
+fn after_a_script_the_executor_has_the_processors_of_the_process() {
+    let mut cluster = Cluster::start(&Shape::LONE);
+    let mut scripts = Scripts::of(&mut cluster);
+    let threads = fs::read_dir(format!("/proc/{}/task", scripts.node)).unwrap();
+    let ids = threads.flatten().filter_map(|thread| thread.file_name().to_str()?.parse().ok());
+    let is_executor = |thread: &Pid| about(*thread, "comm") == "raft-executor\n";
+    let executor = ids.filter_map(Pid::from_raw).find(is_executor).unwrap();
+    let mut one = CpuSet::new();
+    one.set(sched_getcpu());
+    for processors in [one, sched_getaffinity(None).unwrap()] {
+        sched_setaffinity(Some(scripts.node), &processors).unwrap();
+        scripts.check();
+        assert_eq!(sched_getaffinity(Some(executor)).unwrap(), processors);
+    }
 }
 
 #[test]

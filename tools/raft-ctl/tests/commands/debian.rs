@@ -89,3 +89,8 @@ fn the_instances_of_a_service_stop_when_their_package_is_removed_but_not_upgrade
         assert_eq!(before_removal(package, "upgrade"), "");
     }
 }
+
+#[test]
+fn a_node_outlives_its_interpreter_if_the_kernel_kills_that_for_memory() {
+    assert_eq!(values("../raft-node/raft@.service", "OOMPolicy"), ["continue"]);
+}

@@ -1,0 +1,104 @@
+//! Takes from the interpreter's process all that it doesn't need to compute and to use its pipes. That limits the
+//! harm if a script exploits a bug of Lua.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
+use seccompiler::{
+    BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition,
+    SeccompFilter, SeccompRule, TargetArch,
+};
+
+/// The system calls that are allowed with any arguments.
+const ALLOWED: &[libc::c_long] = &[
+    // The pipes.
+    libc::SYS_read,
+    libc::SYS_write,
+    libc::SYS_close,
+    // The allocator and the standard library.
+    libc::SYS_brk,
+    libc::SYS_madvise,
+    libc::SYS_mremap,
+    libc::SYS_munmap,
+    libc::SYS_futex,
+    libc::SYS_getrandom,
+    libc::SYS_sched_yield,
+    // The time limit.
+    libc::SYS_clock_gettime,
+    // Signals, and the end.
+    libc::SYS_restart_syscall,
+    libc::SYS_rt_sigaction,
+    libc::SYS_rt_sigprocmask,
+    libc::SYS_rt_sigreturn,
+    libc::SYS_sigaltstack,
+    libc::SYS_exit,
+    libc::SYS_exit_group,
+];
+
+/// Those that are allowed unless they make memory executable, and the position of the argument that says so.
+const MAPPING: [libc::c_long; 2] = [libc::SYS_mmap, libc::SYS_mprotect];
+const PROTECTION_ARGUMENT: u8 = 2;
+
+/// Confines the calling thread for good. The process must have no other.
+pub(super) fn enter() -> io::Result<()> {
+    drop_capabilities()?;
+    // Scripts also run on a processor or a kernel for which there is no filter.
+    let Ok(architecture) = TargetArch::try_from(std::env::consts::ARCH) else { return Ok(()) };
+    match seccompiler::apply_filter(&filter(architecture).map_err(io::Error::other)?) {
+        Err(seccompiler::Error::Prctl(error)) if error.kind() == io::ErrorKind::InvalidInput => {
+            Ok(())
+        }
+        applied => applied.map_err(io::Error::other),
+    }
+}
+
+fn drop_capabilities() -> io::Result<()> {
+    // The `SystemCallFilter` of raft@.service kills a process for `capset`. It has no capabilities there.
+    if capabilities(None)?.permitted.is_empty() {
+        return Ok(());
+    }
+    let none = CapabilitySet::empty();
+    Ok(set_capabilities(
+        None,
+        CapabilitySets { effective: none, permitted: none, inheritable: none },
+    )?)
+}
+
+/// Other calls fail and don't kill: the allocator and libc try some that they can do without.
+fn filter(architecture: TargetArch) -> Result<BpfProgram, BackendError> {
+    let executable = SeccompCmpOp::MaskedEq(libc::PROT_EXEC as u64);
+    let is_data =
+        SeccompCondition::new(PROTECTION_ARGUMENT, SeccompCmpArgLen::Dword, executable, 0)?;
+    let only_data = SeccompRule::new(vec![is_data])?;
+    let mut rules: BTreeMap<_, _> = ALLOWED.iter().map(|call| (*call, Vec::new())).collect();
+    rules.extend(MAPPING.map(|call| (call, vec![only_data.clone()])));
+    let otherwise = SeccompAction::Errno(libc::EPERM as u32);
+    SeccompFilter::new(rules, otherwise, SeccompAction::Allow, architecture)?.try_into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{ErrorKind, Read, Write};
+
+    use super::*;
+
+    #[test]
+    fn a_confined_thread_uses_pipes_and_memory_but_no_files_sockets_or_other_processes() {
+        let (mut reader, mut writer) = io::pipe().unwrap();
+        let node = rustix::process::getpid();
+        let confined = std::thread::spawn(move || {
+            enter().unwrap();
+            writer.write_all(&vec![7; 64 << 20][..1]).unwrap();
+            [
+                std::fs::metadata("/").map(drop),
+                std::os::unix::net::UnixDatagram::unbound().map(drop),
+                rustix::process::test_kill_process(node).map_err(io::Error::from),
+                memmap2::MmapMut::map_anon(1).unwrap().make_exec().map(drop),
+            ]
+        });
+        let errors = confined.join().unwrap().map(|result| result.map_err(|error| error.kind()));
+        assert_eq!(errors, [Err(ErrorKind::PermissionDenied); 4]);
+        assert_eq!(reader.read(&mut [0; 2]).unwrap(), 1);
+    }
+}
