@@ -57,7 +57,8 @@ pub(super) fn session_of(command: &[u8]) -> Result<(Option<SessionPart<'_>>, usi
 impl StoreService {
     fn environment(&self) -> Environment {
         let (subscriptions, waiting) = self.hub.counts();
-        Environment { subscriptions, waiting, ..Environment::default() }
+        let cursors = self.cursors.clone();
+        Environment { subscriptions, waiting, cursors, ..Environment::default() }
     }
 }
 
@@ -77,6 +78,7 @@ impl Executor for StoreService {
         answer(&self.machine, read, self.environment(), None).map_err(|why| match why {
             Unanswered::Expired => Unread::Expired,
             Unanswered::Slow => Unread::Slow,
+            Unanswered::UnknownCursor => Unread::SlowAtLeader,
         })
     }
 

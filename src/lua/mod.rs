@@ -16,6 +16,7 @@ mod memory;
 mod msgpack;
 mod pinning;
 mod runner;
+mod sandbox;
 mod state;
 mod statements;
 mod structs;

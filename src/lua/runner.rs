@@ -122,6 +122,8 @@ impl<const IS_PROCESS: bool> Runner<IS_PROCESS> {
         let peer = match &mut self.peer {
             Some(peer) => peer,
             absent => {
+                // A new watchdog would inherit the single processor.
+                self.pinned = None;
                 let is_process = IS_PROCESS && CAN_BE_CHILD.load(Ordering::Relaxed);
                 let peer = absent.insert(Peer::start(is_process)?);
                 peer.begin(invocation, waited)?;

@@ -75,6 +75,8 @@ pub(crate) struct Answered {
 pub(crate) enum Unread {
     Expired,
     Slow,
+    /// The same, and a follower refers the client to the leader.
+    SlowAtLeader,
 }
 
 /// A client's request.
@@ -261,10 +263,11 @@ impl Driver {
                 return bytes + QUICK_BYTES / 4;
             }
             Err(Unread::Expired) => self.hold_read(read),
-            Err(Unread::Slow) if self.execution.admit(&read.query) => {
-                self.execution.reads.push_back(read)
+            Err(Unread::SlowAtLeader) if self.raft.leads().is_none() => {
+                self.refuse(read.client, read.request, Refusal::NotLeader(None));
             }
-            Err(Unread::Slow) => self.refuse(read.client, read.request, Refusal::Busy),
+            Err(_) if self.execution.admit(&read.query) => self.execution.reads.push_back(read),
+            Err(_) => self.refuse(read.client, read.request, Refusal::Busy),
         }
         QUICK_BYTES
     }

@@ -11,6 +11,7 @@ mod new_leader;
 mod pipelines;
 mod queues;
 mod real_etcd;
+mod scans;
 mod users;
 mod waiting;
 mod watches;

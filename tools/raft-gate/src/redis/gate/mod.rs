@@ -9,7 +9,6 @@ mod batch;
 mod calls;
 mod clients;
 mod connection;
-mod cursors;
 mod info;
 mod links;
 mod login;
@@ -40,12 +39,11 @@ pub(crate) use info::Counters;
 pub(crate) use login::Logins;
 use raft_node::client::{Access, Failure, Reason};
 use raft_node::model::Time;
-use raft_node::redis::{MEMORY_FULL, NOT_PERMITTED, Reply};
+use raft_node::redis::{Cursors, MEMORY_FULL, NOT_PERMITTED, Reply};
 use raft_node::wire::{FOREIGN_SESSION, HelloRefusal};
 pub(crate) use users::{UserId, Users};
 
 use self::clients::Timer;
-use self::cursors::Cursors;
 use crate::etcd::Metrics;
 use crate::redis::scripts::Scripts;
 
