@@ -12,6 +12,7 @@ mod new_leader;
 mod pipelines;
 mod queues;
 mod real_etcd;
+mod scans;
 mod users;
 mod waiting;
 mod watches;
