@@ -12,6 +12,9 @@ use env_logger::fmt::style::{Effects, Style};
 use log::Record;
 use log::kv::{self, Error, Key, Value, VisitSource, VisitValue};
 
+/// In JSON, this comes before the key of a detail if the frame of the line has the same key.
+pub const DETAIL_PREFIX: &str = "detail_";
+
 /// How events are logged.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFormat {
@@ -76,17 +79,28 @@ pub(super) fn json(
 ) -> io::Result<()> {
     let pairs = Pairs::of(record);
     let level = record.level().as_str().to_lowercase();
-    write!(out, "{{\"v\":1,\"time\":\"{time}\",\"level\":\"{level}\"")?;
+    let mut fields = vec![
+        ("v".to_owned(), Scalar::Bare("1".to_owned())),
+        ("time".to_owned(), Scalar::Text(time.to_string())),
+        ("level".to_owned(), Scalar::Text(level)),
+    ];
     if let Speaker::Node { id, label } = speaker {
-        write!(out, ",\"node\":{id},\"label\":{}", Json(label))?;
+        fields.push(("node".to_owned(), Scalar::Bare(id.to_string())));
+        fields.push(("label".to_owned(), Scalar::Text(label.clone())));
     }
-    let known = [("term", &pairs.term), ("role", &pairs.role)];
-    for (key, value) in known.into_iter().filter_map(|(key, value)| Some((key, value.as_ref()?))) {
-        write!(out, ",\"{key}\":{value}")?;
+    fields.extend(pairs.term.map(|term| ("term".to_owned(), term)));
+    fields.extend(pairs.role.map(|role| ("role".to_owned(), role)));
+    fields.push(("event".to_owned(), Scalar::Text(record.args().to_string())));
+    for (mut key, value) in pairs.others {
+        // Of two fields with one key, most parsers keep the last, and some reject the line.
+        while fields.iter().any(|(taken, _)| *taken == key) {
+            key.insert_str(0, DETAIL_PREFIX);
+        }
+        fields.push((key, value));
     }
-    write!(out, ",\"event\":{}", Json(&record.args().to_string()))?;
-    for (key, value) in &pairs.others {
-        write!(out, ",{}:{value}", Json(key))?;
+    for (place, (key, value)) in fields.iter().enumerate() {
+        let separator = if place == 0 { '{' } else { ',' };
+        write!(out, "{separator}{}:{value}", Json(key))?;
     }
     writeln!(out, "}}")
 }
@@ -293,6 +307,24 @@ mod tests {
         check_text("voted", &pairs, "info  C 7 follower  voted candidate=B");
         let expected = r#""term":7,"role":"follower","event":"voted","candidate":"B""#;
         check_json("voted", &pairs, expected);
+    }
+
+    #[test]
+    fn no_detail_takes_a_key_of_the_frame() {
+        for key in ["v", "time", "level", "node", "label", "event"] {
+            let pairs = [(key, Value::from(9))];
+            check_json("raised", &pairs, &format!(r#""event":"raised","detail_{key}":9"#));
+            check_text("raised", &pairs, &format!("info  C - -         raised {key}=9"));
+        }
+    }
+
+    #[test]
+    fn a_process_that_is_no_node_names_nodes_in_its_details() {
+        record_of("started", &[("node", Value::from(2))], |record, _| {
+            let mut line = Vec::new();
+            json(&mut line, &TIME, &Speaker::Process, record).expect("room");
+            assert!(line.ends_with(b"\"event\":\"started\",\"node\":2}\n"));
+        });
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use anstyle::Style;
 use log::{Level, Record, kv};
-use raft_node::daemon::{Speaker, write_event};
+use raft_node::daemon::{DETAIL_PREFIX, Speaker, write_event};
 use raft_node::model::NodeId;
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -74,7 +74,8 @@ impl<'de> Visitor<'de> for InOrder {
 impl Event {
     /// Reads a line. `None` if it isn't an event: a crash may have torn it.
     pub(crate) fn parse(line: &str) -> Option<Event> {
-        let fields: Fields = serde_json::from_str(line).ok()?;
+        let line = with_one_level(line)?;
+        let fields: Fields = serde_json::from_str(&line).ok()?;
         (fields.v == 1).then_some(())?;
         Some(Event {
             time: humantime::parse_rfc3339(&fields.time).ok()?,
@@ -85,7 +86,7 @@ impl Event {
             role: fields.role,
             name: fields.event,
             details: fields.details.0,
-            line: line.to_owned(),
+            line,
         })
     }
 
@@ -111,7 +112,9 @@ impl Event {
         pairs.extend(self.term.map(|term| ("term", term.into())));
         pairs.extend(self.role.as_deref().map(|role| ("role", role.into())));
         let told = self.details.iter().filter(|(_, value)| !value.is_null() && value != "");
-        pairs.extend(told.map(|(name, value)| (name.as_str(), as_logged(value))));
+        for (name, value) in told {
+            pairs.push((name.strip_prefix(DETAIL_PREFIX).unwrap_or(name), as_logged(value)));
+        }
         let speaker = Speaker::Node { id: self.node, label: self.label.clone() };
         let time = humantime::format_rfc3339_millis(self.time);
         let style = match self.level {
@@ -139,6 +142,14 @@ impl Event {
         let (level, name) = (self.level.as_str().to_lowercase(), format!(" {}", self.name));
         line.replacen(&name, &styled(BOLD, &name), 1).replacen(&level, &styled(style, &level), 1)
     }
+}
+
+/// The line as this version writes it: earlier ones have recorded a detail `level` beside the level of
+/// the event. No text can look like a key, since JSON escapes its quotes.
+fn with_one_level(line: &str) -> Option<String> {
+    let (frame, details) = line.split_at(line.find(r#""event":"#)?);
+    let details = details.replace(r#","level":"#, &format!(r#","{DETAIL_PREFIX}level":"#));
+    Some(format!("{frame}{details}"))
 }
 
 /// The value with which a node has logged a detail.
@@ -184,6 +195,14 @@ mod tests {
                     \"label\":\"C\",\"event\":\"http_off\",\"cluster_id\":null,\"warnings\":\"\"}";
         let text = anstream::adapter::strip_str(&Event::parse(bare).unwrap().text()).to_string();
         assert!(text.ends_with("warn  C - -         http_off"), "{text}");
+    }
+
+    #[test]
+    fn an_event_of_an_earlier_version_with_two_levels_is_read_like_a_new_one() {
+        let old = example(3, 0, (1, "leader"), r#""feature_level","level":9"#);
+        assert_eq!(old, example(3, 0, (1, "leader"), r#""feature_level","detail_level":9"#));
+        assert_eq!(old.level, Level::Info);
+        assert!(old.text().ends_with(" level=9"), "{}", old.text());
     }
 
     #[test]
