@@ -1,6 +1,7 @@
 //! The rules for one request: which node it goes to next, how long that node may take, what the end
 //! of an attempt means, and whether the request as a whole is done, refused or unknown.
 
+use std::io::ErrorKind;
 use std::mem::take;
 use std::time::Duration;
 
@@ -41,6 +42,11 @@ pub(super) struct Run {
     pub(super) doubt: Option<Doubt>,
     /// The last refusal of the request by a node.
     refused: Option<(RefusalCode, String)>,
+    /// The leader that a node has named last.
+    named: Option<Endpoint>,
+    /// The last node that had no time for the request, with its refusal. It is dropped if that node
+    /// fails in another way.
+    overloaded: Option<(Endpoint, Reason)>,
     /// The last refusal of a connection by a node.
     unwelcome: Option<Reason>,
     /// Whether any node accepted a connection.
@@ -79,6 +85,8 @@ impl Run {
             tried: Vec::new(),
             doubt: None,
             refused: None,
+            named: None,
+            overloaded: None,
             unwelcome: None,
             met: false,
             gone: None,
@@ -223,7 +231,9 @@ impl Run {
     pub(super) fn report(&mut self, doubt: Option<Doubt>) -> Failure {
         let met = take(&mut self.met);
         let reason = match (self.refused.take(), self.unwelcome.take()) {
-            (Some((RefusalCode::NoLeader | RefusalCode::NotLeader, _)), _) => Reason::NoLeader,
+            (Some((RefusalCode::NoLeader | RefusalCode::NotLeader, _)), _) => {
+                self.why_no_leader_answered()
+            }
             (Some((code, text)), _) => Reason::Node { code, text },
             (None, _) if met => Reason::TimedOut(self.timeout),
             (None, Some(unwelcome)) => unwelcome,
@@ -232,6 +242,30 @@ impl Run {
             (None, None) => Reason::CannotConnect,
         };
         failure(reason, doubt, take(&mut self.tried))
+    }
+
+    /// The reason if the last refusal came from a node that doesn't lead. A request that the leader has
+    /// no time for ends like that, too, since it goes round the other nodes.
+    fn why_no_leader_answered(&mut self) -> Reason {
+        let refers = |attempt: &Attempt| {
+            matches!(attempt.result, AttemptResult::Refused { code, .. }
+                if code == RefusalCode::NotLeader.name())
+        };
+        let is_still_named = self.tried.iter().any(refers);
+        let Some(leader) = self.named.take().filter(|_| is_still_named) else {
+            return Reason::NoLeader;
+        };
+        if let Some((_, reason)) = self.overloaded.take() {
+            return reason;
+        }
+        let at_leader =
+            self.tried.iter().find(|attempt| attempt.endpoint.address == leader.address);
+        match at_leader.map(|attempt| &attempt.result) {
+            Some(AttemptResult::Silent) => Reason::TimedOut(self.timeout),
+            // The time was over before the leader could be asked.
+            None if !self.fixed => Reason::TimedOut(self.timeout),
+            _ => Reason::NoLeader,
+        }
     }
 
     /// The node refused the request, so this attempt had no effect.
@@ -250,6 +284,13 @@ impl Run {
         };
         self.refused = Some((code, text.clone()));
         self.note(endpoint, AttemptResult::Refused { code: code.name(), text: text.clone() });
+        if matches!(code, RefusalCode::TimedOut | RefusalCode::Busy) {
+            self.overloaded = Some((endpoint.clone(), Reason::Node { code, text: text.clone() }));
+        }
+        let leader = leader.and_then(named);
+        if let Some((_, leader)) = &leader {
+            self.named = Some(leader.clone());
+        }
         let stays = self.fixed && code == RefusalCode::NotLeader && !self.ask.is_for_any();
         // Each attempt makes all nodes write their whole state.
         let is_too_large = code == RefusalCode::DiskFull && self.ask.takes_its_time();
@@ -259,7 +300,7 @@ impl Run {
         // If any node can answer, the next one is asked instead.
         Judged::Retry(match waits(code) && !self.ask.is_for_any() {
             true => Retry::Later(endpoint.clone()),
-            false => Retry::Elsewhere(leader.and_then(named)),
+            false => Retry::Elsewhere(leader),
         })
     }
 
@@ -298,6 +339,12 @@ impl Run {
     }
 
     fn note(&mut self, endpoint: &Endpoint, result: AttemptResult) {
+        // The deadline cuts the last attempt short, so its silence says nothing new.
+        let is_cut_short = matches!(
+            result,
+            AttemptResult::Silent | AttemptResult::Unreachable { kind: ErrorKind::TimedOut, .. }
+        );
+        self.overloaded.take_if(|(node, _)| node.address == endpoint.address && !is_cut_short);
         self.tried.retain(|attempt| attempt.endpoint.address != endpoint.address);
         self.tried.push(Attempt { endpoint: endpoint.clone(), result });
     }

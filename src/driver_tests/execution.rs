@@ -314,6 +314,21 @@ fn a_request_that_gets_no_job_in_time_is_refused() {
 }
 
 #[test]
+fn a_read_that_waits_for_the_executor_is_refused_in_time_with_the_reason() {
+    let (mut cluster, leader) = ready(Shape::default());
+    call(&mut cluster, leader, write("HSET h f v, PEXPIRE h 50"));
+    begin(&mut cluster, leader, write("APPEND k a"));
+    cluster.run(100);
+    for text in [format!("MGET{}", " k".repeat(10_000)), "HGET h f".to_owned()] {
+        let request = cluster.ask(leader, 50, read(&text));
+        cluster.run(60);
+        assert_eq!(cluster.outcome(request).as_deref(), Some("timed_out"));
+        let ReplyBody::Refused { text, .. } = cluster.reply(request) else { unreachable!() };
+        assert!(text.contains("slow scripts or commands"), "{text}");
+    }
+}
+
+#[test]
 fn no_job_begins_while_long_replies_wait_for_their_commit() {
     let (mut cluster, leader) = ready(Shape::default());
     assert_eq!(cluster.write(leader, "k", &"v".repeat(50_000)), "done");

@@ -389,3 +389,57 @@ fn a_request_that_only_an_earlier_version_finds_malformed_is_unsupported() {
     let no_key = Numbering::default().change(Operation::Delete { key: b"" }).unwrap();
     assert_eq!(code(no_key), RefusalCode::BadRequest);
 }
+
+/// Why a read by lease fails, if the followers name the node at port 1, and `lead` plays that node.
+fn reason_with_followers(mut lead: impl FnMut(&mut Asked)) -> Reason {
+    let query = Query::Get { keys: vec![b"k"] };
+    let mut read = asked(Ask::query(&query, Consistency::Lease).unwrap());
+    loop {
+        match &read.next {
+            Next::Connect { endpoint, .. } if endpoint.address.port == 1 => lead(&mut read),
+            Next::Connect { .. } => {
+                read.sends_to();
+                read.is_referred(5, 1);
+            }
+            Next::End(_) => return read.reason(),
+            Next::Send { .. } | Next::Pause { .. } => _ = read.waits(),
+        }
+    }
+}
+
+#[test]
+fn the_refusal_of_a_leader_without_time_is_the_reason_although_followers_were_asked_later() {
+    for code in [RefusalCode::TimedOut, RefusalCode::Busy] {
+        let mut refusals = 0..1;
+        let reason = reason_with_followers(|read| {
+            read.sends_to();
+            match refusals.next() {
+                Some(_) => read.is_refused(code),
+                None => _ = read.waits(),
+            }
+        });
+        assert_eq!(reason, Reason::Node { code, text: code.meaning().to_owned() });
+    }
+}
+
+#[test]
+fn a_leader_that_is_silent_was_found_all_the_same() {
+    let reason = reason_with_followers(|read| {
+        read.sends_to();
+        read.waits();
+    });
+    assert_eq!(reason, Reason::TimedOut(TIMEOUT));
+}
+
+#[test]
+fn the_refusal_of_a_leader_that_has_ended_since_is_no_reason() {
+    let mut refusals = 0..1;
+    let reason = reason_with_followers(|read| match refusals.next() {
+        Some(_) => {
+            read.sends_to();
+            read.is_refused(RefusalCode::TimedOut);
+        }
+        None => read.happens(connection_refused()),
+    });
+    assert_eq!(reason, Reason::NoLeader);
+}

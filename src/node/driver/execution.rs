@@ -39,6 +39,10 @@ const JOB_REQUESTS: usize = 64;
 const UNCOMMITTED_JOBS: usize = 2;
 const FEW_BYTES: usize = 16 << 10;
 
+/// Why a read that has waited for the executor is refused.
+pub(super) const EXECUTOR_BUSY: &str =
+    "timed out behind slow scripts or commands; nothing was done";
+
 /// A machine that executes some requests.
 pub(crate) trait Executor {
     /// Whether a command or query is of that kind.
@@ -144,7 +148,7 @@ pub(super) struct Execution {
     held: Vec<(Waiter, Bytes)>,
     /// What all of these take.
     bytes: usize,
-    /// No write that waits for a job has an earlier deadline.
+    /// No request that waits for a job has an earlier deadline.
     earliest: Option<Time>,
     /// Whether the last job was a read. Reads and writes take turns.
     has_read: bool,
@@ -262,7 +266,8 @@ impl Driver {
             }
             Err(Unread::Expired) => self.hold_read(read),
             Err(Unread::Slow) if self.execution.admit(&read.query) => {
-                self.execution.reads.push_back(read)
+                self.execution.note_deadline(read.deadline);
+                self.execution.reads.push_back(read);
             }
             Err(Unread::Slow) => self.refuse(read.client, read.request, Refusal::Busy),
         }
@@ -293,10 +298,7 @@ impl Driver {
         // The state has gone on, and the client may have unread replies by now.
         let Some(read) = self.clients.admit(read) else { return true };
         let asked = self.read_of(&read);
-        if read.deadline <= self.now {
-            let text = "timed out; other long reads came first";
-            self.clients.refuse(read.client, read.request, RefusalCode::TimedOut, text);
-        } else if self.replica.machine.next_expiry().is_some_and(|at| at <= asked.log_time) {
+        if self.replica.machine.next_expiry().is_some_and(|at| at <= asked.log_time) {
             self.hold_read(read);
         } else {
             self.outputs.push_back(DriverOutput::Execute(self.executor().read_job(asked)));
@@ -373,7 +375,7 @@ impl Driver {
         let execution = &mut self.execution;
         let (waiter, command) = execution.writes.pop_front()?;
         execution.bytes -= weight(&command);
-        execution.earliest.take_if(|_| execution.writes.is_empty());
+        execution.earliest.take_if(|_| execution.writes.is_empty() && execution.reads.is_empty());
         Some((waiter, command))
     }
 
@@ -442,12 +444,26 @@ impl Driver {
         }
     }
 
-    /// Refuses the writes whose deadline has passed before their job, and drops replies that nobody took.
+    /// Refuses the requests whose deadline has passed before their job, and drops replies that nobody took.
     pub(super) fn expire_executions(&mut self) {
         let (applied, now) = (self.replica.applying.applied(), self.now);
         self.execution.replies.retain(|(id, _)| id.index > applied);
         if self.execution.earliest.take_if(|at| *at <= now).is_none() {
             return;
+        }
+        for read in take(&mut self.execution.reads) {
+            if read.deadline > now {
+                self.execution.note_deadline(read.deadline);
+                self.execution.reads.push_back(read);
+            } else {
+                self.execution.bytes -= weight(&read.query);
+                self.clients.refuse(
+                    read.client,
+                    read.request,
+                    RefusalCode::TimedOut,
+                    EXECUTOR_BUSY,
+                );
+            }
         }
         for (waiter, command) in take(&mut self.execution.writes) {
             if waiter.deadline > now {

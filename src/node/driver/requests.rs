@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::access::Denied;
 use super::asked::Waiters;
 use super::clients::ClientRead;
+use super::execution::EXECUTOR_BUSY;
 use super::proposals::{Proposal, Proposals, Waiter};
 use super::reads::Reads;
 use super::service::Watch;
@@ -408,6 +409,8 @@ impl Driver {
         for read in self.requests.reads.expired(self.now) {
             let text = match read.log_time {
                 None => "timed out; no leader has confirmed the read",
+                // The entry that would delete the expired key waits for the job.
+                Some(_) if self.execution.holds_log() => EXECUTOR_BUSY,
                 Some(_) => "timed out; the cluster hasn't deleted an expired key yet",
             };
             self.clients.refuse(read.client, read.request, RefusalCode::TimedOut, text);
