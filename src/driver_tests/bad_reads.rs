@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, Shape};
 use super::cluster_with_one_that_lags;
-use crate::node::driver::{Halt, Notice};
+use crate::node::driver::{Download, Halt, Notice};
 use crate::storage::{Access, Disk, DiskFile};
 use crate::wire::{Consistency, LogQuestion, ReplyBody, RequestBody};
 
@@ -96,6 +96,17 @@ fn lends_nothing(cluster: &mut Cluster, node: u16) {
     let reply = cluster.call(node, RequestBody::Log(LogQuestion { behind, until: None }));
     let ReplyBody::Log(part) = reply else { panic!("{reply:?}") };
     assert!(part.behind.is_none() && part.entries.is_empty(), "{part:?}");
+}
+
+#[test]
+fn a_client_that_fetches_the_log_is_reported_once_for_all_its_requests() {
+    let (mut cluster, leader, ..) = leader_that_has_to_read();
+    for _ in 0..3 {
+        let behind = vec![cluster.node(leader).driver.raft().base()];
+        cluster.call(leader, RequestBody::Log(LogQuestion { behind, until: None }));
+    }
+    let is_report = |notice: &&Notice| matches!(notice, Notice::Downloaded(_, Download::Log));
+    assert_eq!(cluster.notices_of(leader).filter(is_report).count(), 1);
 }
 
 #[test]

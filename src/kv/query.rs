@@ -142,6 +142,12 @@ impl<'a> Scan<'a> {
 }
 
 impl<'a> Query<'a> {
+    /// Whether this is the encoding of a [`Query::Scan`], if it is that of any query.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_scan(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&SCAN)
+    }
+
     /// Appends the encoding to `out`. docs/state-machine.md describes it byte by byte.
     ///
     /// # Panics

@@ -1,16 +1,19 @@
-//! The rights that requests for keys need. docs/permissions.md lists them.
+//! The rights that requests for keys need, and which of them the audit reports. docs/permissions.md lists
+//! both.
+
+use bytes::Bytes;
 
 use super::executor;
-use crate::etcd::messages::TxnRequest;
+use crate::etcd::messages::{RangeRequest, TxnRequest};
 use crate::etcd::{self, range_of, session_name};
 use crate::kv::{
-    Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation, Query, Right,
-    State, Transaction, WatchQuery,
+    Action, Command, Comparand, Condition, Inspection, KeyRange, Lookup, Operation, Query,
+    RangeQuery, Right, Scan, State, Transaction, WatchQuery,
 };
 use crate::machine::command::Envelope;
 use crate::node::driver::{Denial, Requester};
 use crate::redis::link::Update;
-use crate::redis::typed_scan::TypedScan;
+use crate::redis::typed_scan::{Detail, TypedScan};
 use crate::wire::{FOREIGN_SESSION, RequestBody};
 
 /// Kubernetes notes its compactions in this key. Whoever may write it may compact.
@@ -168,6 +171,46 @@ pub(super) fn query(requester: &Requester, query: &[u8], state: &State) -> Resul
             unreachable!("the node answers those, and refuses them as scans")
         }
     }
+}
+
+/// Whether a query asks for the values of all keys, or for the first page of them.
+pub(super) fn reads_all_keys(query: &[u8]) -> bool {
+    let scans_all = |scan: &Scan<'_>| !scan.keys_only && is_everything(&scan.range());
+    if executor::is_of_etcd(query) {
+        return etcd_reads_all_keys(&query[1..]);
+    }
+    if TypedScan::is_kind_of(query) {
+        return TypedScan::decode(query).is_ok_and(|TypedScan { scan, detail, .. }| {
+            scans_all(&Scan { keys_only: scan.keys_only && detail != Detail::All, ..scan })
+        });
+    }
+    if Inspection::is_kind_of(query) {
+        let inspects_all =
+            |range: &RangeQuery<'_>| !range.keys_only && is_everything(&range.range());
+        return Inspection::decode(query).is_ok_and(|asked| asked.ranges.iter().any(inspects_all));
+    }
+    Query::is_scan(query)
+        && matches!(Query::decode(query), Ok(Query::Scan(scan)) if scans_all(&scan))
+}
+
+fn etcd_reads_all_keys(encoded: &[u8]) -> bool {
+    /// A range without bounds is shorter, so other calls needn't be decoded a second time.
+    const MAX_BYTES: usize = 64;
+    if encoded.len() > MAX_BYTES {
+        return false;
+    }
+    let Some(request) = etcd::Request::read(Bytes::copy_from_slice(encoded)) else { return false };
+    let reads_all = |range: &RangeRequest| {
+        let has_values = !range.keys_only && !range.count_only;
+        has_values && is_everything(&range_of(&range.key, &range.range_end))
+    };
+    let operations = request.txn.iter().flat_map(TxnRequest::operations);
+    operations.filter_map(|operation| operation.request_range.as_ref()).any(reads_all)
+}
+
+/// Whether a range has all keys. No key is empty, so etcd's clients begin at the byte 0.
+pub(super) fn is_everything(keys: &KeyRange) -> bool {
+    keys.covers(&KeyRange::between(&[0], b""))
 }
 
 /// Any command of a session can bring about its end, and that deletes its keys. So it needs `write`

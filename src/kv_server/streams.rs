@@ -95,6 +95,14 @@ impl Streams for StoreService {
         self.scans.begin(host, read, heard_ago, self.machine.view())
     }
 
+    fn reads_all_keys(&self, query: &[u8]) -> bool {
+        authorize::reads_all_keys(query)
+    }
+
+    fn watches_all_keys(&self, keys: &[u8]) -> bool {
+        WatchQuery::decode(keys).is_ok_and(|watch| authorize::is_everything(&watch.keys))
+    }
+
     fn applied(&mut self, host: &mut Host<'_>, entries: &Batch) {
         if !self.garbage.is_empty() {
             host.free(std::mem::take(&mut self.garbage));

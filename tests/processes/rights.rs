@@ -162,6 +162,50 @@ fn changes_and_refusals_are_events_with_user_and_address_and_without_keys_or_tok
 }
 
 #[test]
+fn a_download_of_all_data_is_an_event_with_user_and_address() {
+    let cluster = start();
+    cluster.ctl("put bot/secret v");
+    assert_eq!(code(&cluster, "bot", "export"), 6);
+    assert_eq!(code(&cluster, "bot", "snapshot save denied.snapshot"), 6);
+    assert_eq!(code(&cluster, "bot", "scan bot/"), 0);
+    cluster.ctl("du");
+    let all = events(&cluster);
+    assert!(!all.contains("_read\""), "{all}");
+
+    cluster.ctl("snapshot trigger");
+    for file in ["first.snapshot", "second.snapshot"] {
+        assert_eq!(code(&cluster, "backup", &format!("snapshot save {file}")), 0);
+    }
+    let saved = r#""event":"snapshot_read","user":"backup","address":"127."#;
+    assert_eq!(events(&cluster).matches(saved).count(), 2);
+    cluster.ctl("export");
+    event(&cluster, &[r#""event":"all_keys_read","user":"admin","address":"127."#]);
+    let _watch = cluster.start_ctl("watch");
+    event(&cluster, &[r#""event":"all_keys_watched","user":"admin","address":"127."#]);
+}
+
+#[test]
+fn a_range_of_all_keys_through_the_gate_is_an_event() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let mut gate = Gate::start(&cluster);
+    gate.process.wait_for_output("cluster_serves");
+    for (body, expected_events) in [
+        (r#"{"key":"YQ==","range_end":"AA=="}"#, 0),
+        (r#"{"key":"AA==","range_end":"AA==","keys_only":true}"#, 0),
+        (r#"{"key":"AA==","range_end":"AA=="}"#, 1),
+    ] {
+        let head = format!("POST /v3/kv/range HTTP/1.1\r\nContent-Length: {}", body.len());
+        let (_, status) = exchange(&gate, gate.etcd_port, &format!("{head}\r\n\r\n{body}"), 1);
+        assert_contains(&status, &["200"]);
+        assert_eq!(
+            cluster.ctl("events").matches("all_keys_read").count(),
+            expected_events,
+            "{body}"
+        );
+    }
+}
+
+#[test]
 fn a_change_of_members_is_an_event() {
     let cluster = Cluster::elected(&Shape::USUAL);
     cluster.ctl("members demote 3 --yes");

@@ -25,7 +25,7 @@ use super::line::{self, Speaker};
 /// The most bytes of events that are kept in memory.
 const KEPT_BYTES: usize = 1 << 20;
 
-/// The most of them that are about refusals, for each [`Share`].
+/// The most of them that belong to one [`Share`].
 const SHARE_BYTES: usize = KEPT_BYTES / 8;
 
 /// The most bytes of a page, and so of a single event.
@@ -442,6 +442,15 @@ mod tests {
             assert!(kept.ends_with(&refusal(3999)) && !kept.contains(&refusal(0)));
             assert!(kept.starts_with(&own), "reports push out no refusal of the node itself");
         }
+    }
+
+    #[test]
+    fn reads_of_all_keys_push_out_no_other_event() {
+        let recorder = Recorder::default();
+        let line = |event: &str| format!("{{\"v\":1,\"event\":\"{event}\",\"n\":{:999}}}\n", 1);
+        write(&recorder, [line("snapshot_read")]);
+        write(&recorder, std::iter::repeat_n(line("all_keys_read"), 2000));
+        assert!(all(&recorder).starts_with(&line("snapshot_read")));
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The events about refusals, which anybody can cause. They get a share of the record, so that no flood
-//! pushes out other events.
+//! The events about refusals, which anybody can cause, and about reads of all keys. They get shares of the
+//! record, so that no flood pushes out other events.
 
 use crate::daemon::audit::REFUSAL_EVENTS;
 
@@ -10,16 +10,21 @@ pub(super) enum Share {
     Own,
     /// What has a `via`. Any client can report that.
     Reported,
+    /// Who has read or watched all keys.
+    KeyReads,
 }
 
 impl Share {
-    pub(super) const ALL: [Share; 2] = [Share::Own, Share::Reported];
+    pub(super) const ALL: [Share; 3] = [Share::Own, Share::Reported, Share::KeyReads];
 
     /// The share of a line, if it is such an event. No text of a client can look like one, since JSON
     /// escapes its quotes.
     pub(super) fn of(line: &[u8]) -> Option<Share> {
         let line = String::from_utf8_lossy(line);
         let (event, details) = line.split_once(r#","event":""#)?.1.split_once('"')?;
+        if event.starts_with("all_keys_") {
+            return Some(Share::KeyReads);
+        }
         // Of refused connections, only a hello that names a node is recorded, and no failure of TLS.
         let is_refusal = REFUSAL_EVENTS.contains(&event)
             || event == "connection_dropped" && details.contains(r#","reason":"refused, "#);

@@ -1,9 +1,12 @@
-//! Who has done what: refused requests, failed logins, and changes of users, roles and members.
+//! Who has done what: refused requests, failed logins, changes of users, roles and members, and reads of
+//! all data.
 //!
 //! Users with `monitor` read these events, so none of them has a key.
 
+use std::time::Duration;
+
 use super::authorize::{Identity, Requester, without_keys};
-use super::clients::{ClientId, Origin};
+use super::clients::{ClientId, ClientRead, Origin};
 use super::{Driver, Notice};
 use crate::daemon::Throttle;
 use crate::machine::users::PermissionChange;
@@ -19,6 +22,23 @@ pub struct Change {
     /// What changes, in words.
     pub text: String,
 }
+
+/// What a client fetches, if that may reveal all data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Download {
+    /// The snapshot that ends with this entry.
+    Snapshot(Index),
+    /// Entries of the log.
+    Log,
+    /// The values of all keys.
+    Keys,
+    /// The changes of all keys.
+    Changes,
+}
+
+/// A snapshot or the log is fetched with many requests. Those of one connection within this time are one
+/// event.
+const DOWNLOAD_PERIOD: Duration = Duration::from_secs(60);
 
 /// How many requests and logins were refused.
 #[derive(Debug, Default)]
@@ -135,6 +155,28 @@ impl Driver {
             }
             self.notice(Notice::Changed(index, change));
         }
+    }
+
+    /// Notes that a client is sent a part of a snapshot or of the log.
+    pub(super) fn note_part(&mut self, client: ClientId, download: Download) {
+        let Some(last) = self.clients.last_download(client) else { return };
+        let continues = |(what, since)| what == download && self.now < since + DOWNLOAD_PERIOD;
+        if !last.is_some_and(continues) {
+            *last = Some((download, self.now));
+            self.note_download(client, download);
+        }
+    }
+
+    /// Notes a permitted read, if it asks for the values of all keys.
+    pub(super) fn note_read(&mut self, read: &ClientRead) {
+        if self.replica.machine.reads_all_keys(&read.query) {
+            self.note_download(read.client, Download::Keys);
+        }
+    }
+
+    pub(super) fn note_download(&mut self, client: ClientId, download: Download) {
+        let actor = self.actor(&self.clients.origin(client));
+        self.notice(Notice::Downloaded(actor, download));
     }
 
     fn actor(&self, Origin { identity, address }: &Origin) -> Actor {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use super::Download;
 use super::authorize::{Identity, Requester};
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::users::Permissions;
@@ -88,6 +89,8 @@ struct Client {
     origin: Origin,
     /// What follows from that, once a request has needed it.
     requester: Option<Arc<Requester>>,
+    /// The snapshot or log that it was last reported to fetch, and when.
+    last_download: Option<(Download, Time)>,
 }
 
 impl Clients {
@@ -122,6 +125,14 @@ impl Clients {
 
     pub(super) fn origin(&self, client: ClientId) -> Origin {
         self.by_id.get(&client).map(|state| state.origin.clone()).unwrap_or_default()
+    }
+
+    /// Where the audit keeps its last report of this client. `None` if the client has disconnected.
+    pub(super) fn last_download(
+        &mut self,
+        client: ClientId,
+    ) -> Option<&mut Option<(Download, Time)>> {
+        self.by_id.get_mut(&client).map(|state| &mut state.last_download)
     }
 
     /// Notes that a request of this client, or a part of it, was denied.

@@ -275,7 +275,10 @@ impl Driver {
     }
 
     fn answer_read(&mut self, read: &ClientRead, Answered { frames, denial }: Answered) {
-        denial.inspect(|text| self.clients.note_denial(read.client, text));
+        match denial {
+            Some(text) => self.clients.note_denial(read.client, &text),
+            None => self.note_read(read),
+        }
         self.figures.reads.record(self.now.since(read.since));
         self.clients.reply_with(read.client, frames);
     }

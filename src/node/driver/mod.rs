@@ -89,7 +89,7 @@ use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
 
 pub(crate) use self::access::Denied;
-pub use self::audit::Change;
+pub use self::audit::{Change, Download};
 pub use self::authorize::Identity;
 #[cfg(test)]
 pub(crate) use self::authorize::authorize;

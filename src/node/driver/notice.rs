@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::Change;
+use super::{Change, Download};
 use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Incident, Index, LogId, SnapshotId};
+use crate::model::{Actor, Incident, Index, LogId, SnapshotId};
 use crate::raft::Event;
 
 /// Something that an operator may want to know.
@@ -35,6 +35,8 @@ pub enum Notice {
     Refused(Incident),
     /// The leader has written a client's change of users, roles or members as this entry.
     Changed(Index, Change),
+    /// A client fetches something that may reveal all data.
+    Downloaded(Actor, Download),
     /// The replicated settings have changed.
     Settings,
     /// The cluster's feature level was raised.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::disk_reads::{Borrower, DiskRead, Reader, Source};
-use super::{ClientId, Driver};
+use super::{ClientId, Download, Driver};
 use crate::model::{Batch, LogId};
 use crate::raft::Refusal;
 use crate::wire::{LogPart, LogQuestion, Reply, ReplyBody};
@@ -28,6 +28,7 @@ impl Driver {
         if first > last {
             return self.tell_log_part(client, request, Some(prev), Bytes::new());
         }
+        self.note_part(client, Download::Log);
         let reader = Reader::Borrower(Borrower { client, request, prev, until });
         let source = Source::Entries { first, last };
         self.files.reads.push(DiskRead { reader, source, max_bytes: PART_BYTES });

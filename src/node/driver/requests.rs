@@ -11,7 +11,7 @@ use super::execution::EXECUTOR_BUSY;
 use super::proposals::{Proposal, Proposals, Waiter};
 use super::reads::Reads;
 use super::service::Watch;
-use super::{Asked, ClientId, Driver};
+use super::{Asked, ClientId, Download, Driver};
 use crate::machine::checkpoint::Checkpoint;
 use crate::machine::command::{Envelope, Rejected};
 use crate::machine::fields::MAX_COMMAND_BYTES;
@@ -125,6 +125,9 @@ impl Driver {
             }
             RequestBody::Watch { from, keys } => {
                 let is_cut_off = self.is_cut_off();
+                if !is_cut_off && self.replica.machine.watches_all_keys(&keys) {
+                    self.note_download(client, Download::Changes);
+                }
                 let (machine, mut host) = self.streams();
                 machine.watch(&mut host, Watch { client, request: id, from, keys }, is_cut_off);
             }
@@ -297,11 +300,13 @@ impl Driver {
             self.hold_read(read);
             return 0;
         }
+        self.note_read(&read);
         if read.is_scan {
             let heard_ago = self.heard_ago();
             let (machine, mut host) = self.streams();
             return machine.scan(&mut host, &read, heard_ago);
         }
+        let machine = &self.replica.machine;
         // The state machine may have applied more than the index that the read waited for.
         let (read_index, permissions) =
             (machine.common().applied().index, machine.common().permissions());

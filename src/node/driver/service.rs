@@ -98,6 +98,16 @@ pub(crate) trait Streams {
         0
     }
 
+    /// Whether a query asks for the values of all keys.
+    fn reads_all_keys(&self, _query: &[u8]) -> bool {
+        false
+    }
+
+    /// Whether a watch asks for the changes of all keys.
+    fn watches_all_keys(&self, _keys: &[u8]) -> bool {
+        false
+    }
+
     /// These entries were applied.
     fn applied(&mut self, _: &mut Host<'_>, _: &Batch) {}
 

@@ -3,7 +3,7 @@
 use super::disk_reads::{DiskRead, Reader, Source};
 use super::proposals::Waiter;
 use super::snapshots::Taking;
-use super::{ClientId, Driver, Notice};
+use super::{ClientId, Download, Driver, Notice};
 use crate::machine::snapshot::Image;
 use crate::model::{Index, LogId, LogTime, MAX_CHUNK_BYTES, SnapshotId, Time};
 use crate::raft::{Input, Refusal};
@@ -158,6 +158,7 @@ impl Driver {
         if self.files.reads.of_snapshots_for_clients() >= MAX_READS {
             return self.refuse(client, request, Refusal::Busy);
         }
+        self.note_part(client, Download::Snapshot(snapshot.last.index));
         let (reader, source) =
             (Reader::Client { client, request }, Source::Snapshot { id: snapshot, offset });
         self.files.reads.push(DiskRead { reader, source, max_bytes: MAX_CHUNK_BYTES as u64 });

@@ -10,6 +10,7 @@ macro_rules! event {
     };
 }
 
+mod audit;
 mod elections;
 mod repeats;
 mod snapshots;
@@ -18,11 +19,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use log::Level::{self, Debug, Error, Info, Warn};
-use log::kv::Value;
 use log::{info, log};
 
 use self::repeats::{REPEAT, Repeats};
-use crate::daemon::{TO_RECORD, log_action, log_incident};
+use crate::config::Config;
+use crate::daemon::TO_RECORD;
 use crate::model::{Configuration, Member, NodeId, Term, Time};
 use crate::node::driver::Notice;
 use crate::node::outside::ThreadTime;
@@ -53,6 +54,8 @@ pub(crate) struct Journal {
     refused: Repeats,
     /// Counts stalls of this node and silences of others. Nothing else can suppress them.
     troubles: Repeats,
+    /// Counts reads of all keys, by user and host.
+    key_reads: Repeats,
     /// The longest sync since `slow_sync` was last logged.
     slowest_sync: Duration,
     waits: Vec<Awaited>,
@@ -134,13 +137,9 @@ impl Journal {
                 let Some(more) = self.repeats.allow(now, "no_spare", "") else { return };
                 event!(self, STORAGE, Warn, reason = text, repeated = more; "no_spare");
             }
-            Notice::Refused(incident) => log_incident(NODE, &self.context(), incident),
-            Notice::Changed(index, change) => {
-                let event =
-                    if change.is_of_members { "members_changed" } else { "permissions_changed" };
-                let details = [("change", change.text.as_str().into()), ("index", index.0.into())];
-                log_action((NODE, Info, event), &change.actor, &[self.context(), details].concat());
-            }
+            Notice::Refused(incident) => self.refusal(incident),
+            Notice::Changed(index, change) => self.change(*index, change),
+            Notice::Downloaded(actor, download) => self.download(now, actor, *download),
             Notice::Settings => self.info("settings_changed", "an entry has changed them"),
             Notice::FeatureLevel(level) => event!(self, NODE, Info, level = level; "feature_level"),
             Notice::CaughtUp { entries } => {
@@ -158,11 +157,6 @@ impl Journal {
             | Notice::SnapshotBad { .. }
             | Notice::Compacted { .. } => self.snapshot_notice(now, notice),
         }
-    }
-
-    /// The details that every event has.
-    fn context(&self) -> [(&str, Value<'_>); 2] {
-        [("term", self.term.0.into()), ("role", self.role.into())]
     }
 
     fn slow_sync(&mut self, now: Time, took: Duration) {

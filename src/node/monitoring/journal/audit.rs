@@ -1,0 +1,50 @@
+//! The log events that say who has done what.
+
+use log::Level::Info;
+use log::kv::Value;
+
+use super::{Journal, NODE};
+use crate::daemon::{log_action, log_incident};
+use crate::model::{Actor, Incident, Index, Time};
+use crate::node::driver::{Change, Download};
+
+impl Journal {
+    pub(super) fn refusal(&self, incident: &Incident) {
+        log_incident(NODE, &self.context(), incident);
+    }
+
+    pub(super) fn change(&self, index: Index, change: &Change) {
+        let event = if change.is_of_members { "members_changed" } else { "permissions_changed" };
+        let details = [("change", change.text.as_str().into()), ("index", index.0.into())];
+        self.action(event, &change.actor, &details);
+    }
+
+    pub(super) fn download(&mut self, now: Time, actor: &Actor, download: Download) {
+        match download {
+            Download::Snapshot(index) => {
+                self.action("snapshot_read", actor, &[("index", index.0.into())]);
+            }
+            Download::Log => self.action("log_read", actor, &[]),
+            Download::Keys => self.key_read(now, "all_keys_read", actor),
+            Download::Changes => self.key_read(now, "all_keys_watched", actor),
+        }
+    }
+
+    /// A program may read all keys many times a second, so these events are limited in rate.
+    fn key_read(&mut self, now: Time, event: &'static str, actor: &Actor) {
+        // The port differs with each connection.
+        let host = actor.address.rsplit_once(':').map_or("", |(host, _)| host);
+        if let Some(more) = self.key_reads.allow(now, event, &format!("{} {host}", actor.user)) {
+            self.action(event, actor, &[("repeated", more.into())]);
+        }
+    }
+
+    fn action(&self, event: &str, actor: &Actor, details: &[(&str, Value<'_>)]) {
+        log_action((NODE, Info, event), actor, &[&self.context(), details].concat());
+    }
+
+    /// The details that every event has.
+    fn context(&self) -> [(&str, Value<'_>); 2] {
+        [("term", self.term.0.into()), ("role", self.role.into())]
+    }
+}
