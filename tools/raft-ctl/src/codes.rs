@@ -88,7 +88,7 @@ codes! {
     Incompatible "incompatible" CannotConnect "refused"
         "The nodes speak another version of the protocol; nothing was written."
     NoLeader "no_leader" NotDone "refused"
-        "Nodes answer, and none of them leads; nothing was written."
+        "There is no leader, or it can't be reached from here; nothing was written."
     NotLeader "not_leader" NotDone "refused"
         "The node that --node names doesn't lead; nothing was written."
     NotFormed "not_formed" NotDone "refused"

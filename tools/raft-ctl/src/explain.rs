@@ -12,6 +12,7 @@ use raft_node::wire::{
 };
 
 use crate::codes::Code;
+use crate::commands::unreachable_leader;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output;
@@ -90,6 +91,11 @@ pub(crate) fn no_leader(context: &Context) -> CliError {
         answers.iter().filter_map(|(_, answer)| answer.as_deref().ok()).collect();
     if !up.is_empty() && up.iter().all(|status| status.role == StatusRole::Forming) {
         return not_formed(&up);
+    }
+    if up.iter().any(|status| status.leader.is_some())
+        && let Some(error) = unreachable_leader(context, SURVEY_TIME)
+    {
+        return error;
     }
     // A node that is in no cluster has no vote.
     let is_outside = |status: &StatusReply| status.role == StatusRole::Forming;

@@ -45,6 +45,7 @@ mod wait;
 mod watch;
 mod watchdog;
 
+pub(crate) use nodes::unreachable_leader;
 pub(crate) use watchdog::run as run_as_watchdog;
 
 use crate::bench;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raft_node::client::{Client, Endpoint, Failure, Options, ask_each};
+use raft_node::client::{AttemptResult, Client, Endpoint, Failure, Options, ask_each};
 use raft_node::model::{Index, LogTime, MemberInfo, NodeId};
 use raft_node::tls::Certificate;
 use raft_node::wire::{PeerReport, StatusReply, StatusRole, StorageKind};
@@ -13,6 +13,7 @@ use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain::{self, advice, one_reason};
+use crate::output;
 
 /// How long a node may take to answer without --timeout.
 const USUAL_TIME: Duration = Duration::from_secs(2);
@@ -40,6 +41,38 @@ pub(super) struct Node {
     /// Whether it answers under the number of a member, but with another data directory. Such a node
     /// has no vote, so it counts as down.
     pub(super) has_lost_data: bool,
+}
+
+/// A leader that a follower hears, and that this program can't connect to.
+pub(super) struct UnreachableLeader<'a> {
+    pub(super) node: &'a Node,
+    follower: &'a StatusReply,
+}
+
+impl UnreachableLeader<'_> {
+    pub(super) fn message(&self) -> String {
+        format!(
+            "{} leads, but can't be reached from here at {}: {}",
+            self.node.name(),
+            self.node.endpoint.address,
+            self.node.reason().unwrap_or_default()
+        )
+    }
+
+    fn error(&self) -> CliError {
+        let heard = |ago| {
+            format!("node {} heard from it {} ago", self.follower.node.id, output::duration(ago))
+        };
+        CliError::new(Code::NoLeader, self.message()).details(self.follower.heard_ago.map(heard)).hint(
+            "give --endpoints an address of each node that works from here, or run raft-ctl in the \
+             cluster's network; nothing was written",
+        )
+    }
+}
+
+/// The error if the nodes follow a leader that can't be reached from here. Asks them within this time.
+pub(crate) fn unreachable_leader(context: &Context, timeout: Duration) -> Option<CliError> {
+    Nodes::ask_within(context, timeout).unreachable_leader().map(|leader| leader.error())
 }
 
 impl Node {
@@ -187,6 +220,18 @@ impl Nodes {
     /// The leader: if several nodes claim to lead, the one with the highest term.
     pub(super) fn leader(&self) -> Option<&StatusReply> {
         self.up().filter(|status| status.role == StatusRole::Leader).max_by_key(|s| s.term)
+    }
+
+    /// The leader, if the nodes that answer follow one that can't be reached from here.
+    pub(super) fn unreachable_leader(&self) -> Option<UnreachableLeader<'_>> {
+        let follower =
+            self.up().filter(|status| status.leader.is_some()).max_by_key(|status| status.term)?;
+        let node = self.nodes.iter().find(|node| node.id() == follower.leader)?;
+        let result = &node.answer.as_ref().err()?.tried().last()?.result;
+        // A leader that hangs accepts connections, and is about to be replaced.
+        let is_unreachable =
+            matches!(result, AttemptResult::Unreachable { .. } | AttemptResult::Unwelcome(_));
+        is_unreachable.then_some(UnreachableLeader { node, follower })
     }
 
     /// The node with the latest knowledge of the members.

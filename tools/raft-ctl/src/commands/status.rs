@@ -175,7 +175,10 @@ pub(super) fn heading(
             output::since(leader.role_for),
             leader.term
         )),
-        None => parts.push(styled(BAD, "no leader")),
+        None => parts.push(match nodes.unreachable_leader() {
+            Some(leader) => styled(BAD, format!("{} leads, unreachable", leader.node.name())),
+            None => styled(BAD, "no leader"),
+        }),
     }
     let (voters, up) = nodes.voters();
     let up_text = format!("voters {}/{} up", up.len(), voters.len());

@@ -68,9 +68,10 @@ fn too_long(nodes: &Nodes, args: &WaitArgs, context: &Context) -> CliError {
         }
         None => format!("{}  {}", node.name(), node.reason().unwrap_or_default()),
     });
-    let message = match args.applied {
-        Some(index) => format!("entry {index} isn't applied everywhere within {within}"),
-        None => format!("no leader within {within}"),
+    let message = match (args.applied, nodes.unreachable_leader()) {
+        (Some(index), _) => format!("entry {index} isn't applied everywhere within {within}"),
+        (None, Some(leader)) => leader.message(),
+        (None, None) => format!("no leader within {within}"),
     };
     CliError::new(Code::TimedOut, message)
         .details(lines)

@@ -113,6 +113,22 @@ fn nobody_leads() {
 }
 
 #[test]
+fn a_leader_whose_name_does_not_resolve_is_no_election() {
+    // No DNS label is that long, so the look-up fails without asking a server.
+    let address = format!("{}.invalid:3111", "x".repeat(64));
+    let leader = raft_node::model::MemberInfo { address: address.clone(), ..voter(9, 9, 1) };
+    let cluster = FakeCluster::among(Mood::Following, &[leader]);
+    let expected =
+        format!("node 9 leads, but can't be reached from here at {address}: failed to look");
+    for line in ["put k v", "snapshot trigger", "wait --leader"] {
+        let ran = cluster.ctl(&format!("-t 2s {line}")).exits(4);
+        assert!(ran.err.contains(&expected) && !ran.err.contains("election"), "{}", ran.err);
+    }
+    let status = cluster.ctl("status").out;
+    assert!(status.contains("node 9 leads, unreachable"), "{status}");
+}
+
+#[test]
 fn a_node_without_data_is_no_voter_that_answers() {
     let waiting = FakeCluster::joining(0, 2);
     let mood = Mood::Refusing(RefusalCode::NoLeader);

@@ -256,21 +256,27 @@ impl State {
         }
     }
 
+    /// Counts a request, if the node answers only so many.
+    fn count_down(&mut self, request: &Request) {
+        if let Mood::Dying(left @ 1..) | Mood::Filling(left @ 1..) = &mut self.mood
+            && request.body != RequestBody::Status
+        {
+            *left -= 1;
+        }
+    }
+
     fn answer(&mut self, request: &Request) -> Reaction {
         let mood = self.mood;
         if mood == Mood::SlowlyLeaderless {
             thread::sleep(Duration::from_millis(100));
         }
-        if let (Mood::Dying(left @ 1..) | Mood::Filling(left @ 1..), false) =
-            (&mut self.mood, request.body == RequestBody::Status)
-        {
-            *left -= 1;
-        }
+        self.count_down(request);
         Reaction::Reply(match (mood, &request.body) {
             (_, RequestBody::Status) => ReplyBody::Status(Box::new(self.status())),
             (Mood::Dying(0), _) => return Reaction::Cut,
             (Mood::Silent, _) => return Reaction::Silence,
             (Mood::Refusing(code), _) => refusal(code),
+            (Mood::Following, RequestBody::Write(_)) => self.referral(),
             (Mood::Forbidding, _) => {
                 refused(Unsupported, format!("{PERMISSION_DENIED}this needs the permission admin"))
             }
@@ -408,6 +414,17 @@ impl State {
         Event::add(EntryRef::read(&entry).unwrap(), &answer, &mut events);
         events.iter().for_each(|event| event.encode(&mut self.events));
         ReplyBody::Done { at: id, answer: answer.freeze() }
+    }
+
+    /// The refusal of a follower. It names the last of the other members as the leader.
+    fn referral(&self) -> ReplyBody {
+        let hint = |leader: &MemberInfo| wire::LeaderHint {
+            id: leader.id,
+            term: Term(7),
+            address: leader.address.clone(),
+        };
+        let leader = self.others.last().map(hint);
+        ReplyBody::Refused { code: RefusalCode::NotLeader, leader, text: "node 9 leads".to_owned() }
     }
 
     fn status(&self) -> StatusReply {
