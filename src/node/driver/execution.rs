@@ -17,6 +17,7 @@ use super::access::Denied;
 use super::authorize::Identity;
 use super::clients::ClientRead;
 use super::proposals::{Proposal, Waiter};
+use super::slow_jobs::SlowJobs;
 use super::{Driver, DriverOutput};
 use crate::model::{Batch, EntryKind, Index, LogId, LogTime, Span, Time};
 use crate::raft::Refusal;
@@ -58,6 +59,12 @@ pub(crate) trait Executor {
     fn read_job(&self, read: Read) -> Job;
 
     fn write_job(&self, writes: Writes) -> Job;
+
+    /// The digest of the script with the longest run since the last call, and the time of that run. No job
+    /// is running.
+    fn take_slowest_script(&self) -> Option<(String, Duration)> {
+        None
+    }
 }
 
 /// A read that may be answered from the present state.
@@ -156,6 +163,7 @@ pub(super) struct Execution {
     ends: VecDeque<Index>,
     /// The replies for entries that aren't applied yet.
     replies: VecDeque<(LogId, BytesMut)>,
+    slow_jobs: SlowJobs,
 }
 
 #[derive(Debug)]
@@ -289,6 +297,7 @@ impl Driver {
         if execution.running.is_some() || execution.bytes == 0 {
             return false;
         }
+        execution.slow_jobs.begin(self.now);
         match execution.has_read {
             true => self.begin_writes() || self.begin_read(),
             false => self.begin_read() || self.begin_writes(),
@@ -387,6 +396,7 @@ impl Driver {
     }
 
     pub(super) fn job_done(&mut self, JobReport(results): JobReport) {
+        self.report_slow_job();
         match self.execution.running.take().expect("a job was given") {
             Running::Writes { last, time, requests } => {
                 self.propose_executed(last, time, requests, results);
@@ -399,6 +409,21 @@ impl Driver {
                 Some(Executed::Answered(answered)) => self.answer_read(&read, answered),
                 other => unreachable!("{other:?} doesn't answer a read"),
             },
+        }
+    }
+
+    /// Tells the operator if the job that has just ended has kept writes waiting.
+    fn report_slow_job(&mut self) {
+        let script = self.executor().take_slowest_script();
+        let Execution { running, writes, held, slow_jobs, .. } = &mut self.execution;
+        let own = match running {
+            Some(Running::Writes { requests, .. }) => requests.first(),
+            _ => None,
+        };
+        let oldest = [own, writes.front(), held.first()].into_iter().flatten();
+        let oldest_write = oldest.map(|(waiter, _)| waiter.since).min();
+        if let Some(report) = slow_jobs.end(self.now, script, oldest_write) {
+            self.notice(report);
         }
     }
 

@@ -44,6 +44,7 @@ mod replica;
 mod requests;
 mod service;
 mod shutdown;
+mod slow_jobs;
 mod snapshot_transfers;
 mod snapshot_writer;
 mod snapshots;

@@ -16,6 +16,9 @@ pub enum Notice {
     SlowSync(Duration),
     /// A client's write was committed only after this long.
     SlowCommit(Duration),
+    /// Writes have waited, because the executor was `busy` for so long. `script` is the digest of the
+    /// script that was the cause, with the time of its longest run.
+    SlowExecution { busy: Duration, script: Option<(String, Duration)> },
     /// The disk has been busy with one operation for this long.
     DiskWaits(Duration),
     /// The disk has no space for the log.

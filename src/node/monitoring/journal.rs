@@ -48,6 +48,9 @@ const WIRE: &str = "raft_node::wire";
 pub(crate) struct Journal {
     term: Term,
     role: &'static str,
+    /// This node's settings. `raft-ctl explain` compares them with those of the others.
+    heartbeat_interval: Duration,
+    election_timeout: Duration,
     repeats: Repeats,
     /// Counts events that unknown nodes and clients cause. They are counted apart, so that any
     /// number of them can't suppress the node's own.
@@ -71,7 +74,9 @@ impl Journal {
     }
 
     /// The node is in a cluster and starts as a follower.
-    pub(crate) fn follows(&mut self, term: Term) {
+    pub(crate) fn follows(&mut self, term: Term, config: &Config) {
+        self.heartbeat_interval = config.cluster.heartbeat_interval;
+        self.election_timeout = config.cluster.election_timeout;
         self.term = term;
         self.role = "follower";
     }
@@ -117,6 +122,9 @@ impl Journal {
                 let Some((target, more)) = target else { return };
                 let took = took.as_secs_f64();
                 event!(self, target, Debug, seconds = took, repeated = more; "slow_commit");
+            }
+            Notice::SlowExecution { busy, script } => {
+                self.slow_execution(now, *busy, script.as_ref())
             }
             Notice::DiskWaits(age) => {
                 let target = self.troubles.target(now, ("disk_waits", self.role), STORAGE);
@@ -169,6 +177,15 @@ impl Journal {
         };
         event!(self, target, Warn, took_seconds = longest.as_secs_f64(),
             last_seconds = took.as_secs_f64(), repeated = more; "slow_sync");
+    }
+
+    fn slow_execution(&mut self, now: Time, busy: Duration, script: Option<&(String, Duration)>) {
+        let target = self.troubles.target(now, ("slow_execution", &magnitude(busy)), NODE);
+        let Some((target, more)) = target else { return };
+        let digest = script.map(|(digest, _)| digest.as_str());
+        let took = script.map(|(_, took)| took.as_secs_f64());
+        event!(self, target, Warn, seconds = busy.as_secs_f64(), script = digest,
+            script_seconds = took, repeated = more; "slow_execution");
     }
 
     /// Logs that a connection has ended or couldn't be made.

@@ -63,7 +63,7 @@ impl<O: Outside> Server<O> {
         let (cluster, epoch) = (about.cluster, about.epoch);
         // The earlier refusals were of a node without a cluster.
         self.state.refusals.forget();
-        self.journal.follows(restored.hard_state.term);
+        self.journal.follows(restored.hard_state.term, &self.config);
         let text = format!("cluster {cluster}, entries up to {}", restored.last);
         self.journal.info("serving", &text);
         let seed = self.outside.random() as u64;

@@ -1,5 +1,7 @@
 //! `EVALSHA`, and what it needs of an interpreter.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::redis::keyspace::{Budget, Keyspace};
@@ -51,6 +53,11 @@ pub trait Scripts: Send {
     /// Takes the first lines of `redis.log` since the last time. Each is a level, a space and a text.
     fn take_log(&mut self) -> Vec<Bytes> {
         Vec::new()
+    }
+
+    /// Takes the digest of the script with the longest run since the last time, and the time of that run.
+    fn take_slowest(&mut self) -> Option<(String, Duration)> {
+        None
     }
 
     /// Whether scripts have run for so long since then that other work should have its turn.

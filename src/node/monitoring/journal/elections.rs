@@ -24,8 +24,8 @@ impl Journal {
             }
             Event::LeaderSilent { leader, heard_ago, is_connected, reason } => {
                 event!(self, RAFT, Info, leader = leader.id.number(),
-                    seconds = heard_ago.as_secs_f64(), connected = is_connected, reason = reason;
-                    "leader_silent");
+                    seconds = heard_ago.as_secs_f64(), connected = is_connected, reason = reason,
+                    election_timeout_seconds = self.election_timeout.as_secs_f64(); "leader_silent");
             }
             Event::PeerSilent { peer, heard_ago, is_connected } => {
                 let peer = peer.id.number();
@@ -39,7 +39,8 @@ impl Journal {
                     "quorum_lost");
             }
             Event::LeaderReady { term } => {
-                info!(target: RAFT, term = term.0, role = self.role; "leader_ready");
+                let heartbeat_seconds = self.heartbeat_interval.as_secs_f64();
+                info!(target: RAFT, term = term.0, role = self.role, heartbeat_seconds; "leader_ready");
             }
             Event::Transfer { to, what, reason } => {
                 let to = to.id.number();
