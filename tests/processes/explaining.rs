@@ -1,6 +1,7 @@
 //! `raft-ctl explain` names the cause after trouble of each kind.
 
 mod misleading;
+mod scripts;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,9 @@ use crate::members::change;
 #[track_caller]
 fn wait_for_cause(cluster: &Cluster, directories: &[PathBuf], cause: &str) -> String {
     wait_for(&format!("this cause: {cause}"), || {
-        let text = run(raft_ctl(cluster).args(["explain", "--since", "1h"]).args(directories)).out;
+        let text =
+            run(raft_ctl(cluster).args(["explain", "--all", "--since", "1h"]).args(directories))
+                .out;
         let is_said = text.lines().any(|line| !line.starts_with(' ') && line.contains(cause));
         is_said.then_some(text)
     })
@@ -118,6 +121,22 @@ fn a_process_that_was_paused_is_named_with_the_time() {
     cluster.node(leader).signal(Signal::CONT);
     let text = wait_for_cause(&cluster, &[], &format!("node {leader}, the leader, stood still"));
     assert!(text.contains("its process was stopped, or its host was suspended"), "{text}");
+}
+
+#[test]
+fn a_leader_whose_heartbeats_are_rarer_than_the_timeout_of_the_others_is_named() {
+    let mut cluster = Cluster::new(&Shape::USUAL);
+    let slow = ["--set", "Cluster.HeartbeatInterval=4s", "--set", "Cluster.ElectionTimeout=40s"];
+    cluster.start_node_with(1, &slow);
+    cluster.start_all();
+    cluster.wait_until_all_have_caught_up();
+    let cause = ": node 1, the leader, has a HeartbeatInterval of 4.0 s, but node ";
+    // On a busy machine, another cause may come first.
+    wait_for(cause, || {
+        cluster.try_ctl("transfer-leader 1");
+        cluster.wait_for_successor(1);
+        cluster.try_ctl("explain").out.contains(cause).then_some(())
+    });
 }
 
 /// A processor that this process may use.

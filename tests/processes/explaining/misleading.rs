@@ -11,7 +11,7 @@ use crate::changing::Tapped;
 /// Waits until `explain` says this anywhere. Returns all that it says.
 #[track_caller]
 fn wait_for_words(cluster: &Cluster, words: &str) -> String {
-    let said = || Some(cluster.try_ctl("explain --since 1h").out);
+    let said = || Some(cluster.try_ctl("explain --all --since 1h").out);
     wait_for(words, || said().filter(|text| text.contains(words)))
 }
 
@@ -147,7 +147,7 @@ fn writes_that_wait_are_told_although_no_event_shows_why() {
         let_it_last(Duration::from_millis(600));
         cluster.node(2).signal(Signal::CONT);
         load.wait_for_writes(1);
-        let text = cluster.try_ctl("explain").out;
+        let text = cluster.try_ctl("explain --all").out;
         text.contains("node 3 couldn't be reached, so every write needed nodes 1 and 2")
             .then_some(text)
     });

@@ -19,4 +19,7 @@ pub(crate) struct ExplainArgs {
     /// Explain all changes of this last time, for example 10m or 2d
     #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
     pub(crate) since: Option<Duration>,
+    /// List every incident, the oldest first, instead of ranking and grouping them
+    #[arg(long)]
+    pub(crate) all: bool,
 }

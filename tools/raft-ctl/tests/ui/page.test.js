@@ -74,6 +74,7 @@ async function followsAnElection() {
   await sees(page, "#nodes td", /^[1-9]\d*\/s$/);
   const old = await cluster.leader();
   await sees(page, "#summary dd", `node ${old}`);
+  await sees(page, "#outages li", "the cluster was formed");
   const voteFlies = page.locator("#dots .vote").first().waitFor({ state: "attached" });
   await cluster.kill(old);
   await voteFlies;
@@ -85,13 +86,29 @@ async function followsAnElection() {
     const steps = await page.locator("#steps").innerText();
     assert.ok(steps.includes(`Node ${6 - old - leader} votes for node ${leader} in term`), steps);
     const { sentences } = JSON.parse(await cluster.ctl("explain --json")).incidents[0];
-    const outages = await page.locator("#outages").innerText();
+    const outages = (await page.locator("#outages").textContent()) ?? "";
     for (const sentence of sentences) assert.ok(outages.includes(sentence), outages);
   });
   await sees(page, "#outages li", `node ${old}, the leader, ended without shutting down`);
+  await sees(page, "#remarks", `The last events of node ${old} are missing`);
   await sees(page, "#reasons", "node_down");
   cluster.start(old);
   await page.locator("#nodes .down").waitFor({ state: "detached" });
+  await page.close();
+}
+
+async function groupsWhatRepeats() {
+  const page = await open(await ui.link());
+  await eventually(async () => {
+    await cluster.ctl("transfer-leader");
+    assert.ok(await page.locator("#outages summary", { hasText: "such incidents" }).count());
+  });
+  const styles = await page
+    .locator("#outages .pill")
+    .evaluateAll((pills) => pills.map((pill) => pill.classList[1]));
+  assert.equal(styles[0], "warn", "the killed leader stays above the later transfers");
+  await page.locator("#outages summary").first().press("Enter");
+  await sees(page, "#outages details[open] p");
   await page.close();
 }
 
@@ -260,6 +277,7 @@ async function usesTheRightsOfTheCaller() {
 
 try {
   await test("a leader is killed, and the page follows", followsAnElection);
+  await test("incidents are ranked, and those that repeat are folded", groupsWhatRepeats);
   await test("the load is plotted, also dark and narrow", plotsTheLoad);
   await test("keys are browsed by keyboard, and stay text", showsKeysAsText);
   await test("without a majority, it says why and shows keys", worksWithoutAMajority);

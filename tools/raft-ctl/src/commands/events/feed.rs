@@ -13,8 +13,8 @@ use crate::explain::one_reason;
 /// Beyond this many events of a node, they are read anew. The node itself keeps far fewer.
 const MAX_EVENTS: usize = 20_000;
 
-/// The events of the nodes that answer. Those of a node that stops answering are dropped: without its
-/// last ones, a shutdown would look like a crash.
+/// The events of the nodes. A node that stops answering keeps those that were read, and is listed as missing,
+/// since its last ones are.
 #[derive(Default)]
 pub(crate) struct Feed {
     records: BTreeMap<u16, (Source, Vec<Event>)>,
@@ -29,8 +29,13 @@ impl Feed {
         context: &Context,
     ) -> Result<Option<Recorded>, CliError> {
         let mut before = std::mem::take(&mut self.records);
-        for node in nodes.nodes.iter().filter(|node| node.answer.is_ok()) {
+        let mut silent = BTreeMap::new();
+        for node in &nodes.nodes {
             let Some(number) = node.number() else { continue };
+            if node.answer.is_err() {
+                silent.extend(before.remove_entry(&number));
+                continue;
+            }
             let kept = before.remove(&number).filter(|(_, events)| events.len() < MAX_EVENTS);
             let fresh = || (Source::after(UNIX_EPOCH, node, context), Vec::new());
             self.records.insert(number, kept.unwrap_or_else(fresh));
@@ -48,7 +53,7 @@ impl Feed {
         }
         let down = nodes.nodes.iter().filter_map(missing);
         let missing: Vec<Missing> = down.chain(sources.filter_map(Source::missing)).collect();
-        self.records.retain(|_, (source, _)| source.answers());
+        self.records.append(&mut silent);
         let has_changed = grown.contains(&true) || !before.is_empty() || missing != self.missing;
         self.missing = missing;
         Ok(has_changed.then(|| self.recorded()))
@@ -56,10 +61,12 @@ impl Feed {
 
     fn recorded(&self) -> Recorded {
         let hanging = self.missing.iter().filter(|it| !it.is_port_closed());
+        let is_missing =
+            |node: &u16| self.missing.iter().any(|missing| missing.node == Some(*node));
         Recorded {
             events: self.records.values().flat_map(|(_, events)| events).cloned().collect(),
             missing: self.missing.clone(),
-            running: self.records.keys().copied().collect(),
+            running: self.records.keys().copied().filter(|node| !is_missing(node)).collect(),
             hanging: hanging.filter_map(|it| it.node).collect(),
         }
     }

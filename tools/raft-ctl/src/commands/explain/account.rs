@@ -23,7 +23,7 @@ pub(super) struct Account {
     pub(super) cause: Cause,
     votes: Vec<Vote>,
     /// How long clients' writes failed or waited. `None` if that isn't known, or lasts.
-    writes_stopped_seconds: Option<Seconds>,
+    pub(super) writes_stopped_seconds: Option<Seconds>,
     /// The same in sentences, the answer first.
     pub(super) sentences: Vec<String>,
     #[serde(skip)]
@@ -266,14 +266,18 @@ pub(super) fn warnings(timeline: &Timeline<'_>, begin: i64) -> Vec<String> {
             clock(span.from)
         ))
     });
-    timeline.cuts_in(&nodes, Span { from: begin, to: LASTS }).into_iter().chain(waits).collect()
+    let cuts = timeline.cuts_in(&nodes, Span { from: begin, to: LASTS });
+    cuts.into_iter().chain(waits).chain(timeline.heartbeat_warnings()).collect()
 }
 
 /// What the reader must know about the sources.
 pub(super) fn remarks(timeline: &Timeline<'_>) -> Vec<String> {
     let missing = timeline.recorded.missing.iter();
-    let told =
-        missing.clone().map(|it| format!("The events of {} are missing: {}.", it.name, it.reason));
+    let told = missing.clone().map(|missing| {
+        let has_some = missing.node.is_some_and(|node| !timeline.record(node).is_empty());
+        let which = if has_some { "last events" } else { "events" };
+        format!("The {which} of {} are missing: {}.", missing.name, missing.reason)
+    });
     let advice = missing.clone().any(|missing| missing.node.is_some()).then(|| {
         "If such a node is down, `raft-ctl explain DIR` also reads its data directory.".to_owned()
     });

@@ -35,6 +35,16 @@ impl Cause {
         Cause { code, node: Some(node), message, since }
     }
 
+    /// Whether it is named only because no event shows anything else.
+    pub(super) fn is_guess(&self) -> bool {
+        ["network", "unknown"].contains(&self.code)
+    }
+
+    /// Whether an operator has asked for it.
+    pub(super) fn is_planned(&self) -> bool {
+        ["formed", "stopped", "transfer", "preferred", "removed"].contains(&self.code)
+    }
+
     /// The cause, if only this is known of the leader's end.
     pub(super) fn of_parting(leader: u16, parting: Option<Parting>) -> Cause {
         let (code, what) = match parting {

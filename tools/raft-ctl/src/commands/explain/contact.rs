@@ -3,6 +3,7 @@
 use super::cause::Cause;
 use super::change::{Change, Leadership};
 use super::evidence::Parting;
+use super::heartbeat::RARE_HEARTBEATS;
 use super::silence::{DELAY_MILLIS, Silence};
 use super::trouble::{Span, Trouble};
 use super::words::{clock, fates, nodes};
@@ -58,6 +59,11 @@ impl Change<'_> {
     /// The others have heard nothing from the leader.
     pub(super) fn silent_leader(&self, old: &Leadership, silence: &Silence) -> Cause {
         let cause = self.why_silent(old.leader, silence);
+        let mismatch = self.timeline.rare_heartbeats(silence.node, old.term);
+        if let Some(message) = mismatch.filter(|_| silence.is_connected && cause.is_guess()) {
+            // Writes would have gone on until the follower gave up.
+            return Cause::new(RARE_HEARTBEATS, old.leader, message, Some(silence.span.to));
+        }
         Cause { since: silence.dates_the_loss.then_some(silence.span.from), ..cause }
     }
 

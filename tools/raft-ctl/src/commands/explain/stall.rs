@@ -36,11 +36,13 @@ struct Stall {
 }
 
 /// All such times that haven't ended before `begin`. `accounts` has the changes of the leader since
-/// then, and `known` the pauses that the leaders have caused themselves.
+/// then, `known` the pauses that the leaders have caused themselves, and `executions` the times in which
+/// writes waited for scripts.
 pub(super) fn stalls(
     timeline: &Timeline<'_>,
     accounts: &[Account],
     known: &[Pause],
+    executions: &[Pause],
     begin: i64,
 ) -> Vec<Pause> {
     let leaderships = leaderships(timeline);
@@ -57,7 +59,8 @@ pub(super) fn stalls(
         let mut found = stalls_in(timeline, leadership.leader, &voters, led);
         found.retain(|stall| {
             let span = stall.whole();
-            span.to > begin && !known.iter().any(|pause| span.is_due_to(pause.span))
+            let is_in = |pauses: &[Pause]| pauses.iter().any(|pause| span.is_due_to(pause.span));
+            span.to > begin && !is_in(known) && (stall.is_explained || !is_in(executions))
         });
         found.dedup_by(|later, stall| {
             let is_same = (&later.fates, later.is_explained) == (&stall.fates, stall.is_explained)

@@ -2,6 +2,7 @@
 //! recorded it, and what `explain` says of it. With `UPDATE_GOLDEN=1`, this writes the latter anew.
 
 mod doubts;
+mod ranks;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -40,10 +41,10 @@ impl Recorded {
         Recorded { events, missing, running, hanging }
     }
 
-    /// What `explain --since` says of the list.
+    /// What `explain --all --since` says of the list.
     fn told(&self) -> Vec<String> {
         let (incidents, remarks) = explain(&Timeline::new(self), None, Some(UNIX_EPOCH));
-        let lines = lines(&incidents, &remarks);
+        let lines = lines(&in_order(&incidents), &remarks);
         lines.iter().map(|line| anstream::adapter::strip_str(line).to_string()).collect()
     }
 }
@@ -254,5 +255,6 @@ fn no_event_is_so_odd_that_it_ends_the_command() {
             ..Recorded::default()
         };
         assert!(!list.told().is_empty());
+        ranked(&explain(&Timeline::new(&list), None, Some(UNIX_EPOCH)).0);
     }
 }

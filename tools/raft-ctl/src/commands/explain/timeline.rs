@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 use serde_json::Value;
 
 use super::words::nodes;
-use crate::commands::events::{Event, Recorded};
+use crate::commands::events::{Event, Missing, Recorded};
 
 /// How long a vote may take to arrive, in milliseconds. A node votes later if it was paused.
 pub(super) const LATE_VOTE: i64 = 100;
@@ -120,15 +120,20 @@ impl<'a> Timeline<'a> {
         self.recorded.hanging.contains(&node)
     }
 
-    /// Whether the node has no process now.
+    /// Whether the node has no process now, and its record shows how that ended. If its last events are
+    /// missing, a shutdown would look like a crash.
     pub(super) fn is_down(&self, node: u16) -> bool {
         let has_stopped = self.record(node).last().is_some_and(|last| last.is("stopped"));
-        !self.runs(node) && (has_stopped || !self.hangs(node))
+        let is_missing = self.recorded.missing.iter().any(|missing| missing.node == Some(node));
+        let is_cut_short = is_missing && self.records.contains_key(&node);
+        !self.runs(node) && (has_stopped || !self.hangs(node) && !is_cut_short)
     }
 
     /// `all nodes` or `nodes 2 and 3`, if these are a majority and more than one.
     pub(super) fn majority(&self, some: &[u16]) -> Option<String> {
-        let all = self.records.len() + self.recorded.missing.len();
+        let has_no_record =
+            |missing: &&Missing| missing.node.is_none_or(|node| !self.records.contains_key(&node));
+        let all = self.records.len() + self.recorded.missing.iter().filter(has_no_record).count();
         let who = if some.len() == all { "all nodes".to_owned() } else { nodes(some) };
         (some.len() >= 2 && some.len() * 2 > all).then_some(who)
     }

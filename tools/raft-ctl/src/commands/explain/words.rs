@@ -45,7 +45,7 @@ pub(super) fn fates<'a>(of_each: impl IntoIterator<Item = (u16, &'a str)>) -> St
 }
 
 /// `a, b and c`.
-fn listed(parts: &[String]) -> String {
+pub(super) fn listed(parts: &[String]) -> String {
     match parts {
         [] => String::new(),
         [only] => only.clone(),

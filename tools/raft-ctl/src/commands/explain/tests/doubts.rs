@@ -38,10 +38,10 @@ impl Recorded {
 }
 
 /// An event with which a follower gives up node 1 after a second.
-const SILENT: &str = "\"leader_silent\",\"leader\":1,\"seconds\":1,\"connected\":true";
+pub(super) const SILENT: &str = "\"leader_silent\",\"leader\":1,\"seconds\":1,\"connected\":true";
 
 /// Node 1 leads and the others follow, from 13:00 on. Then come these events.
-fn after_an_election(later: Vec<Event>) -> Recorded {
+pub(super) fn after_an_election(later: Vec<Event>) -> Recorded {
     let mut events = vec![event(1, 0, (1, "leader"), WON)];
     for (node, role) in [(1, "leader"), (2, "follower"), (3, "follower")] {
         events.push(event(node, 0, (1, role), "\"leader\",\"leader\":1"));
@@ -52,7 +52,7 @@ fn after_an_election(later: Vec<Event>) -> Recorded {
 }
 
 /// Node 2 is elected in this second.
-fn elected(second: u32) -> Vec<Event> {
+pub(super) fn elected(second: u32) -> Vec<Event> {
     vec![event(2, second, (2, "leader"), WON), event(2, second, (2, "leader"), "\"leader_ready\"")]
 }
 
@@ -213,4 +213,75 @@ fn the_certificate_of_one_follower_hides_no_trouble_of_the_other() {
     ];
     after_an_election([events, elected(22)].concat())
         .says("node 2 stood still and node 3 lost the connection because of a certificate");
+}
+
+/// Node 2 waits for a second, and misses node 1, which sends heartbeats with this interval.
+fn with_heartbeats(seconds: f64) -> Vec<Event> {
+    let ready = format!("\"leader_ready\",\"heartbeat_seconds\":{seconds}");
+    let silent = format!("{SILENT},\"election_timeout_seconds\":1");
+    vec![event(1, 0, (1, "leader"), &ready), event(2, 10, (1, "follower"), &silent)]
+}
+
+#[test]
+fn heartbeats_are_blamed_only_if_their_interval_reaches_the_timeout() {
+    let follows = vec![event(1, 10, (2, "follower"), "\"leader\",\"leader\":2")];
+    let list = |seconds| {
+        after_an_election([with_heartbeats(seconds), elected(10), follows.clone()].concat())
+    };
+    list(0.1).says("the network ").never_says("HeartbeatInterval");
+    list(2.0).says("has a HeartbeatInterval of 2.0 s, but node 2 has").never_says("network");
+}
+
+#[test]
+fn rare_heartbeats_are_remarked_before_they_cause_an_election() {
+    after_an_election(with_heartbeats(2.0)).says("Node 1, the leader, has a HeartbeatInterval of ");
+}
+
+#[test]
+fn writes_that_waited_for_scripts_did_not_wait_for_a_majority() {
+    let script = |second, name: &str, took: f64| {
+        let rest =
+            format!(r#""slow_execution","seconds":1,"script":"{name}","script_seconds":{took}"#);
+        event(1, second, (1, "leader"), &rest)
+    };
+    let commit = event(1, 12, (1, "leader"), "\"slow_commit\",\"seconds\":2");
+    let events = vec![script(10, "aa", 0.1), script(11, "bb", 0.9), script(12, "aa", 0.2), commit];
+    after_an_election(events.clone())
+        .says("Writes were held up for at least 3.0 s from 2026-11-23T13:00:09.000Z on")
+        .says("the script bb (up to 900 ms a call) and the script aa (up to 200 ms a call).")
+        .never_says("majority");
+    let away = vec![event(1, 12, (1, "leader"), "\"was_away\",\"seconds\":3")];
+    after_an_election([events, away].concat()).says("stood still").never_says("script");
+}
+
+#[test]
+fn the_earlier_events_of_a_node_that_is_gone_change_no_cause() {
+    for name in ["killed_and_down", "stopped"] {
+        let mut list = recorded(name);
+        let causes = |list: &Recorded| {
+            let (incidents, _) = explain(&Timeline::new(list), None, None);
+            incidents.iter().map(|incident| incident.cause().code).collect::<Vec<_>>()
+        };
+        let expected = causes(&list);
+        list.events.retain(|event| event.node.number() != 1);
+        let mut led = event(1, 0, (1, "leader"), WON);
+        led.time = list.events.iter().find(|event| event.name == "leader").expect("it led").time;
+        list.events.push(led);
+        list.running.remove(&1);
+        let reason = "connection refused".to_owned();
+        list.missing = vec![Missing { node: Some(1), name: "node 1".to_owned(), reason }];
+        assert_eq!(causes(&list), expected, "{name}");
+        list.says("The last events of node 1 are missing");
+    }
+}
+
+#[test]
+fn a_follower_whose_last_events_are_missing_is_not_said_to_have_crashed() {
+    let lost = event(1, 20, (1, "leader"), "\"quorum_lost\",\"seconds\":1,\"silent\":\"2, 3\"");
+    let mut list = after_an_election(vec![lost, event(1, 20, (1, "follower"), "\"role\"")]);
+    list.running = [1].into();
+    let reason = "connection refused".to_owned();
+    let gone = |node| Missing { node: Some(node), name: String::new(), reason: reason.clone() };
+    list.missing = vec![gone(2), gone(3)];
+    list.says("nodes 2 and 3 can't be reached").never_says("without shutting down");
 }

@@ -50,6 +50,10 @@
  * @property {"election" | "pause"} kind
  * @property {number} from_ms
  * @property {number | null} until_ms
+ * @property {"ongoing" | "major" | "minor"} severity
+ * @property {number} group The rank of its group of similar incidents, from 0.
+ * @property {{code: string, node: number | null}} cause
+ * @property {number | null} writes_stopped_seconds
  * @property {number | null} term
  * @property {number | null} leader
  * @property {number | null} [previous_leader]

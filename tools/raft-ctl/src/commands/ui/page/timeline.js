@@ -2,11 +2,14 @@
 
 /** @import { History, Outage, Report } from "./api.js" */
 import { byId, field, fill, html, svg } from "./dom.js";
-import { clock } from "./format.js";
+import { clock, count, duration } from "./format.js";
 
 /** The margin for the names of the nodes, and the height of a node's lane. */
 const [LEFT, LANE] = [60, 22];
 const DAY_MS = 86_400_000;
+
+/** The groups, by name, whose further incidents the user has unfolded. @type {Set<string>} */
+const unfolded = new Set();
 
 /** @param {Report} report @param {History} history @param {number} nowMs */
 export function showTimeline(report, { outages, remarks }, nowMs) {
@@ -16,7 +19,8 @@ export function showTimeline(report, { outages, remarks }, nowMs) {
   const first = Math.min(end - 10_000, ...outages.map((outage) => outage.from_ms));
   const begin = Number.isFinite(spanMs) ? end - spanMs : first - (end - first) / 50;
   drawLanes(report, outages, begin, end);
-  const items = outages.filter((outage) => (outage.until_ms ?? end) >= begin).map(item);
+  const shown = outages.filter((outage) => (outage.until_ms ?? end) >= begin);
+  const items = groups(shown).map(item);
   const none = report.denial
     ? "You may not read the events."
     : "No event tells of one in this time.";
@@ -24,12 +28,51 @@ export function showTimeline(report, { outages, remarks }, nowMs) {
   fill("remarks", ...remarks.map((remark) => html("p", {}, remark)));
 }
 
+/** For how many seconds writes stopped; 0 if that isn't known. @param {Outage} outage */
+function stopped(outage) {
+  return outage.writes_stopped_seconds ?? 0;
+}
+
+/** Similar incidents together, the most important group first. @param {Outage[]} outages */
+function groups(outages) {
+  const ranks = [...new Set(outages.map((outage) => outage.group))].sort((a, b) => a - b);
+  return ranks.map((rank) => outages.filter((outage) => outage.group === rank));
+}
+
+/** A row for a group: its longest incident, and the others folded. @param {Outage[]} group */
+function item(group) {
+  const longest = group.reduce((most, outage) => (stopped(outage) > stopped(most) ? outage : most));
+  const text = html("div", {}, paragraph(longest), group.length > 1 && folded(group, longest));
+  return html("li", {}, pill(longest), text);
+}
+
+/** Only what still stops writes is called an outage. @param {Outage} outage */
+function pill({ kind, severity }) {
+  const style = { ongoing: "bad", major: "warn", minor: "minor" }[severity];
+  return html("span", { class: `pill ${style}` }, severity === "ongoing" ? "outage" : kind);
+}
+
 /** @param {Outage} outage */
-function item({ kind, leader, until_ms, sentences: [answer, ...details] }) {
-  const isElection = kind === "election" && leader !== null;
-  const [name, style] = isElection ? ["election", "good"] : ["outage", until_ms ? "warn" : "bad"];
-  const text = html("p", {}, html("strong", {}, answer), html("br"), details.join(" "));
-  return html("li", {}, html("span", { class: `pill ${style}` }, name), text);
+function paragraph({ sentences: [answer, ...details] }) {
+  return html("p", {}, html("strong", {}, answer), html("br"), details.join(" "));
+}
+
+/** The other incidents of a group. @param {Outage[]} group The newest first. @param {Outage} longest */
+function folded(group, longest) {
+  const total = duration(group.reduce((sum, outage) => sum + stopped(outage), 0));
+  const last = clock(group[0].from_ms, true);
+  const sum = `${count(group.length)} such incidents, ${total} in all, the last at ${last}`;
+  const others = group.filter((outage) => outage !== longest).map(paragraph);
+  // A group's rank may change, and the row is made anew whenever it gets another incident.
+  const { kind, severity, cause } = longest;
+  const name = [kind, severity, cause.code, cause.node].join();
+  const state = unfolded.has(name) ? { open: "" } : undefined;
+  const details = html("details", state, html("summary", {}, sum), ...others);
+  details.addEventListener("toggle", () => {
+    if (details.hasAttribute("open")) unfolded.add(name);
+    else unfolded.delete(name);
+  });
+  return details;
 }
 
 /**
