@@ -26,7 +26,7 @@ const QUICK_QUERY_BYTES: usize = 512 << 10;
 /// A longer answer is sent in parts of this size.
 const PART_BYTES: usize = 4 << 20;
 
-/// Only the executor thread locks it.
+/// The executor thread locks it during a job.
 pub(super) type SharedScripts = Arc<Mutex<dyn Scripts>>;
 
 pub(super) fn scripts() -> SharedScripts {
@@ -78,6 +78,10 @@ impl Executor for StoreService {
             Unanswered::Expired => Unread::Expired,
             Unanswered::Slow => Unread::Slow,
         })
+    }
+
+    fn take_slowest_script(&self) -> Option<(String, std::time::Duration)> {
+        self.scripts.try_lock().ok()?.take_slowest()
     }
 
     fn read_job(&self, read: Read) -> Job {

@@ -52,6 +52,8 @@ pub struct Runner<const IS_PROCESS: bool> {
     /// How long the scripts of this call have made the node wait; `None` before the first.
     waited: Option<Duration>,
     log: Vec<Bytes>,
+    /// See [`Scripts::take_slowest`].
+    slowest: Option<(String, Duration)>,
 }
 
 impl Interpreter {
@@ -73,6 +75,10 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
         std::mem::take(&mut self.log)
     }
 
+    fn take_slowest(&mut self) -> Option<(String, Duration)> {
+        self.slowest.take()
+    }
+
     fn has_had_its_turn(&self) -> bool {
         IS_PROCESS && self.turn > TURN
     }
@@ -87,7 +93,11 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
         }
         let began = Instant::now();
         let ran = self.try_run(invocation, call);
-        self.turn += began.elapsed();
+        let took = began.elapsed();
+        self.turn += took;
+        if self.slowest.as_ref().map_or(TURN, |(_, longest)| *longest) < took {
+            self.slowest = Some((String::from_utf8_lossy(invocation.digest).into_owned(), took));
+        }
         ran.unwrap_or_else(|error| {
             let has_two = self.peer.as_ref().is_some_and(|peer| peer.ahead.is_some());
             let status = self.peer.take().and_then(|mut peer| peer.kill());

@@ -151,7 +151,9 @@ fn cluster(nodes: &Nodes, found: &mut Vec<Reason>) {
     match nodes.leader().map(|leader| leader.node.id) {
         None => {
             let (up, voters) = (up.len(), voters.len());
-            add("no_leader", format!("there is no leader; {up} of {voters} voters answer"));
+            let unreachable = nodes.unreachable_leader().map(|leader| leader.message());
+            let absent = || format!("there is no leader; {up} of {voters} voters answer");
+            add("no_leader", unreachable.unwrap_or_else(absent));
         }
         Some(id) if !nodes.has_quorum() => {
             add("no_quorum", format!("node {id} leads, but no majority of the voters follows it"));
