@@ -17,6 +17,7 @@ use super::access::Denied;
 use super::authorize::Identity;
 use super::clients::ClientRead;
 use super::proposals::{Proposal, Waiter};
+use super::slow_jobs::SlowJobs;
 use super::{Driver, DriverOutput};
 use crate::model::{Batch, EntryKind, Index, LogId, LogTime, Span, Time};
 use crate::raft::Refusal;
@@ -39,6 +40,10 @@ const JOB_REQUESTS: usize = 64;
 const UNCOMMITTED_JOBS: usize = 2;
 const FEW_BYTES: usize = 16 << 10;
 
+/// Why a read that has waited for the executor is refused.
+pub(super) const EXECUTOR_BUSY: &str =
+    "timed out behind slow scripts or commands; nothing was done";
+
 /// A machine that executes some requests.
 pub(crate) trait Executor {
     /// Whether a command or query is of that kind.
@@ -54,6 +59,12 @@ pub(crate) trait Executor {
     fn read_job(&self, read: Read) -> Job;
 
     fn write_job(&self, writes: Writes) -> Job;
+
+    /// The digest of the script with the longest run since the last call, and the time of that run. No job
+    /// is running.
+    fn take_slowest_script(&self) -> Option<(String, Duration)> {
+        None
+    }
 }
 
 /// A read that may be answered from the present state.
@@ -146,7 +157,7 @@ pub(super) struct Execution {
     held: Vec<(Waiter, Bytes)>,
     /// What all of these take.
     bytes: usize,
-    /// No write that waits for a job has an earlier deadline.
+    /// No request that waits for a job has an earlier deadline.
     earliest: Option<Time>,
     /// Whether the last job was a read. Reads and writes take turns.
     has_read: bool,
@@ -154,6 +165,7 @@ pub(super) struct Execution {
     ends: VecDeque<Index>,
     /// The replies for entries that aren't applied yet.
     replies: VecDeque<(LogId, BytesMut)>,
+    slow_jobs: SlowJobs,
 }
 
 #[derive(Debug)]
@@ -266,14 +278,20 @@ impl Driver {
             Err(Unread::SlowAtLeader) if self.raft.leads().is_none() => {
                 self.refuse(read.client, read.request, Refusal::NotLeader(None));
             }
-            Err(_) if self.execution.admit(&read.query) => self.execution.reads.push_back(read),
+            Err(_) if self.execution.admit(&read.query) => {
+                self.execution.note_deadline(read.deadline);
+                self.execution.reads.push_back(read);
+            }
             Err(_) => self.refuse(read.client, read.request, Refusal::Busy),
         }
         QUICK_BYTES
     }
 
     fn answer_read(&mut self, read: &ClientRead, Answered { frames, denial }: Answered) {
-        denial.inspect(|text| self.clients.note_denial(read.client, text));
+        match denial {
+            Some(text) => self.clients.note_denial(read.client, &text),
+            None => self.note_read(read),
+        }
         self.figures.reads.record(self.now.since(read.since));
         self.clients.reply_with(read.client, frames);
     }
@@ -284,6 +302,7 @@ impl Driver {
         if execution.running.is_some() || execution.bytes == 0 {
             return false;
         }
+        execution.slow_jobs.begin(self.now);
         match execution.has_read {
             true => self.begin_writes() || self.begin_read(),
             false => self.begin_read() || self.begin_writes(),
@@ -296,10 +315,7 @@ impl Driver {
         // The state has gone on, and the client may have unread replies by now.
         let Some(read) = self.clients.admit(read) else { return true };
         let asked = self.read_of(&read);
-        if read.deadline <= self.now {
-            let text = "timed out; other long reads came first";
-            self.clients.refuse(read.client, read.request, RefusalCode::TimedOut, text);
-        } else if self.replica.machine.next_expiry().is_some_and(|at| at <= asked.log_time) {
+        if self.replica.machine.next_expiry().is_some_and(|at| at <= asked.log_time) {
             self.hold_read(read);
         } else {
             self.outputs.push_back(DriverOutput::Execute(self.executor().read_job(asked)));
@@ -376,7 +392,7 @@ impl Driver {
         let execution = &mut self.execution;
         let (waiter, command) = execution.writes.pop_front()?;
         execution.bytes -= weight(&command);
-        execution.earliest.take_if(|_| execution.writes.is_empty());
+        execution.earliest.take_if(|_| execution.writes.is_empty() && execution.reads.is_empty());
         Some((waiter, command))
     }
 
@@ -385,6 +401,7 @@ impl Driver {
     }
 
     pub(super) fn job_done(&mut self, JobReport(results): JobReport) {
+        self.report_slow_job();
         match self.execution.running.take().expect("a job was given") {
             Running::Writes { last, time, requests } => {
                 self.propose_executed(last, time, requests, results);
@@ -397,6 +414,21 @@ impl Driver {
                 Some(Executed::Answered(answered)) => self.answer_read(&read, answered),
                 other => unreachable!("{other:?} doesn't answer a read"),
             },
+        }
+    }
+
+    /// Tells the operator if the job that has just ended has kept writes waiting.
+    fn report_slow_job(&mut self) {
+        let script = self.executor().take_slowest_script();
+        let Execution { running, writes, held, slow_jobs, .. } = &mut self.execution;
+        let own = match running {
+            Some(Running::Writes { requests, .. }) => requests.first(),
+            _ => None,
+        };
+        let oldest = [own, writes.front(), held.first()].into_iter().flatten();
+        let oldest_write = oldest.map(|(waiter, _)| waiter.since).min();
+        if let Some(report) = slow_jobs.end(self.now, script, oldest_write) {
+            self.notice(report);
         }
     }
 
@@ -445,12 +477,26 @@ impl Driver {
         }
     }
 
-    /// Refuses the writes whose deadline has passed before their job, and drops replies that nobody took.
+    /// Refuses the requests whose deadline has passed before their job, and drops replies that nobody took.
     pub(super) fn expire_executions(&mut self) {
         let (applied, now) = (self.replica.applying.applied(), self.now);
         self.execution.replies.retain(|(id, _)| id.index > applied);
         if self.execution.earliest.take_if(|at| *at <= now).is_none() {
             return;
+        }
+        for read in take(&mut self.execution.reads) {
+            if read.deadline > now {
+                self.execution.note_deadline(read.deadline);
+                self.execution.reads.push_back(read);
+            } else {
+                self.execution.bytes -= weight(&read.query);
+                self.clients.refuse(
+                    read.client,
+                    read.request,
+                    RefusalCode::TimedOut,
+                    EXECUTOR_BUSY,
+                );
+            }
         }
         for (waiter, command) in take(&mut self.execution.writes) {
             if waiter.deadline > now {

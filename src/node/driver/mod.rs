@@ -45,6 +45,7 @@ mod replica;
 mod requests;
 mod service;
 mod shutdown;
+mod slow_jobs;
 mod snapshot_transfers;
 mod snapshot_writer;
 mod snapshots;
@@ -91,7 +92,7 @@ use crate::storage::{FileReport, FileWork, LogReport, LogWork};
 use crate::wire::{KeptSnapshot, NodeQuestion, Request};
 
 pub(crate) use self::access::Denied;
-pub use self::audit::Change;
+pub use self::audit::{Change, Download};
 pub use self::authorize::Identity;
 #[cfg(test)]
 pub(crate) use self::authorize::authorize;

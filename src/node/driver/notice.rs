@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::Change;
+use super::{Change, Download};
 use crate::machine::checkpoint::CheckpointReport;
-use crate::model::{Incident, Index, LogId, SnapshotId};
+use crate::model::{Actor, Incident, Index, LogId, SnapshotId};
 use crate::raft::Event;
 
 /// Something that an operator may want to know.
@@ -16,6 +16,9 @@ pub enum Notice {
     SlowSync(Duration),
     /// A client's write was committed only after this long.
     SlowCommit(Duration),
+    /// Writes have waited, because the executor was `busy` for so long. `script` is the digest of the
+    /// script that was the cause, with the time of its longest run.
+    SlowExecution { busy: Duration, script: Option<(String, Duration)> },
     /// The disk has been busy with one operation for this long.
     DiskWaits(Duration),
     /// The disk has no space for the log.
@@ -35,6 +38,8 @@ pub enum Notice {
     Refused(Incident),
     /// The leader has written a client's change of users, roles or members as this entry.
     Changed(Index, Change),
+    /// A client fetches something that may reveal all data.
+    Downloaded(Actor, Download),
     /// The replicated settings have changed.
     Settings,
     /// The cluster's feature level was raised.

@@ -7,10 +7,11 @@ use bytes::{Bytes, BytesMut};
 use super::access::Denied;
 use super::asked::Waiters;
 use super::clients::ClientRead;
+use super::execution::EXECUTOR_BUSY;
 use super::proposals::{Proposal, Proposals, Waiter};
 use super::reads::Reads;
 use super::service::Watch;
-use super::{Asked, ClientId, Driver};
+use super::{Asked, ClientId, Download, Driver};
 use crate::machine::checkpoint::Checkpoint;
 use crate::machine::command::{Envelope, Rejected};
 use crate::machine::fields::MAX_COMMAND_BYTES;
@@ -124,6 +125,9 @@ impl Driver {
             }
             RequestBody::Watch { from, keys } => {
                 let is_cut_off = self.is_cut_off();
+                if !is_cut_off && self.replica.machine.watches_all_keys(&keys) {
+                    self.note_download(client, Download::Changes);
+                }
                 let (machine, mut host) = self.streams();
                 machine.watch(&mut host, Watch { client, request: id, from, keys }, is_cut_off);
             }
@@ -296,11 +300,13 @@ impl Driver {
             self.hold_read(read);
             return 0;
         }
+        self.note_read(&read);
         if read.is_scan {
             let heard_ago = self.heard_ago();
             let (machine, mut host) = self.streams();
             return machine.scan(&mut host, &read, heard_ago);
         }
+        let machine = &self.replica.machine;
         // The state machine may have applied more than the index that the read waited for.
         let (read_index, permissions) =
             (machine.common().applied().index, machine.common().permissions());
@@ -408,6 +414,8 @@ impl Driver {
         for read in self.requests.reads.expired(self.now) {
             let text = match read.log_time {
                 None => "timed out; no leader has confirmed the read",
+                // The entry that would delete the expired key waits for the job.
+                Some(_) if self.execution.holds_log() => EXECUTOR_BUSY,
                 Some(_) => "timed out; the cluster hasn't deleted an expired key yet",
             };
             self.clients.refuse(read.client, read.request, RefusalCode::TimedOut, text);

@@ -10,6 +10,7 @@ macro_rules! event {
     };
 }
 
+mod audit;
 mod elections;
 mod repeats;
 mod snapshots;
@@ -18,11 +19,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use log::Level::{self, Debug, Error, Info, Warn};
-use log::kv::Value;
 use log::{info, log};
 
 use self::repeats::{REPEAT, Repeats};
-use crate::daemon::{TO_RECORD, log_action, log_incident};
+use crate::config::Config;
+use crate::daemon::TO_RECORD;
 use crate::model::{Configuration, Member, NodeId, Term, Time};
 use crate::node::driver::Notice;
 use crate::node::outside::ThreadTime;
@@ -47,12 +48,17 @@ const WIRE: &str = "raft_node::wire";
 pub(crate) struct Journal {
     term: Term,
     role: &'static str,
+    /// This node's settings. `raft-ctl explain` compares them with those of the others.
+    heartbeat_interval: Duration,
+    election_timeout: Duration,
     repeats: Repeats,
     /// Counts events that unknown nodes and clients cause. They are counted apart, so that any
     /// number of them can't suppress the node's own.
     refused: Repeats,
     /// Counts stalls of this node and silences of others. Nothing else can suppress them.
     troubles: Repeats,
+    /// Counts reads of all keys, by user and host.
+    key_reads: Repeats,
     /// The longest sync since `slow_sync` was last logged.
     slowest_sync: Duration,
     waits: Vec<Awaited>,
@@ -68,7 +74,9 @@ impl Journal {
     }
 
     /// The node is in a cluster and starts as a follower.
-    pub(crate) fn follows(&mut self, term: Term) {
+    pub(crate) fn follows(&mut self, term: Term, config: &Config) {
+        self.heartbeat_interval = config.cluster.heartbeat_interval;
+        self.election_timeout = config.cluster.election_timeout;
         self.term = term;
         self.role = "follower";
     }
@@ -115,6 +123,9 @@ impl Journal {
                 let took = took.as_secs_f64();
                 event!(self, target, Debug, seconds = took, repeated = more; "slow_commit");
             }
+            Notice::SlowExecution { busy, script } => {
+                self.slow_execution(now, *busy, script.as_ref())
+            }
             Notice::DiskWaits(age) => {
                 let target = self.troubles.target(now, ("disk_waits", self.role), STORAGE);
                 let Some((target, more)) = target else { return };
@@ -134,13 +145,9 @@ impl Journal {
                 let Some(more) = self.repeats.allow(now, "no_spare", "") else { return };
                 event!(self, STORAGE, Warn, reason = text, repeated = more; "no_spare");
             }
-            Notice::Refused(incident) => log_incident(NODE, &self.context(), incident),
-            Notice::Changed(index, change) => {
-                let event =
-                    if change.is_of_members { "members_changed" } else { "permissions_changed" };
-                let details = [("change", change.text.as_str().into()), ("index", index.0.into())];
-                log_action((NODE, Info, event), &change.actor, &[self.context(), details].concat());
-            }
+            Notice::Refused(incident) => self.refusal(incident),
+            Notice::Changed(index, change) => self.change(*index, change),
+            Notice::Downloaded(actor, download) => self.download(now, actor, *download),
             Notice::Settings => self.info("settings_changed", "an entry has changed them"),
             Notice::FeatureLevel(level) => event!(self, NODE, Info, level = level; "feature_level"),
             Notice::CaughtUp { entries } => {
@@ -160,11 +167,6 @@ impl Journal {
         }
     }
 
-    /// The details that every event has.
-    fn context(&self) -> [(&str, Value<'_>); 2] {
-        [("term", self.term.0.into()), ("role", self.role.into())]
-    }
-
     fn slow_sync(&mut self, now: Time, took: Duration) {
         self.slowest_sync = self.slowest_sync.max(took);
         let target = self.troubles.target(now, ("slow_sync", &magnitude(took)), STORAGE);
@@ -175,6 +177,15 @@ impl Journal {
         };
         event!(self, target, Warn, took_seconds = longest.as_secs_f64(),
             last_seconds = took.as_secs_f64(), repeated = more; "slow_sync");
+    }
+
+    fn slow_execution(&mut self, now: Time, busy: Duration, script: Option<&(String, Duration)>) {
+        let target = self.troubles.target(now, ("slow_execution", &magnitude(busy)), NODE);
+        let Some((target, more)) = target else { return };
+        let digest = script.map(|(digest, _)| digest.as_str());
+        let took = script.map(|(_, took)| took.as_secs_f64());
+        event!(self, target, Warn, seconds = busy.as_secs_f64(), script = digest,
+            script_seconds = took, repeated = more; "slow_execution");
     }
 
     /// Logs that a connection has ended or couldn't be made.
