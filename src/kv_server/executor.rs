@@ -92,11 +92,13 @@ impl Executor for StoreService {
     }
 
     fn write_job(&self, writes: Writes) -> Job {
-        let (size, (spare, for_locks)) = (self.machine.machine.size(), writes.spare_bytes);
-        let (max_bytes, max_bytes_for_locks) =
-            (size.saturating_add(spare), size.saturating_add(for_locks));
-        let (spare, max_value_bytes) =
-            (Spare { max_bytes, max_bytes_for_locks }, writes.max_value_bytes);
+        let size = self.machine.machine.size();
+        let spare = Spare {
+            max_bytes: size.saturating_add(writes.spare_bytes.for_all),
+            max_bytes_for_locks: size.saturating_add(writes.spare_bytes.for_locks),
+            max_bytes_for_consumers: size.saturating_add(writes.spare_bytes.for_consumers),
+        };
+        let max_value_bytes = writes.max_value_bytes;
         let environment = Environment { spare, max_value_bytes, ..self.environment() };
         let (machine, scripts) =
             (Machine { state: self.machine.view() }, Arc::clone(&self.scripts));
@@ -261,8 +263,8 @@ fn execute(
     let sent = requester.as_ref().and_then(|requester| requester.sign(&asked.bytes));
     let done = if is_of_etcd(&asked.bytes) {
         let request = etcd_request(asked.bytes.slice(start..), requester.as_ref(), state)?;
-        let (Spare { max_bytes, max_bytes_for_locks }, max_value_bytes) =
-            (environment.spare, environment.max_value_bytes);
+        let Spare { max_bytes, max_bytes_for_locks, .. } = environment.spare;
+        let max_value_bytes = environment.max_value_bytes;
         let environment = etcd::Environment { max_value_bytes, max_bytes, max_bytes_for_locks };
         etcd::execute(state, at, (session, sent), &request, &environment)
     } else {

@@ -1,13 +1,16 @@
 //! Runs a batch: on the state of the next entry, or as a read.
 
+mod memory;
+
 use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::memory::Spare;
 use super::batch::put_line;
 use super::keyspace::{Budget, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, PATCHES, Target};
-use super::stop::{Halt, MEMORY_FULL, NOT_PERMITTED, Result, Stop};
+use super::stop::{Halt, NOT_PERMITTED, Result, Stop};
 use super::table::find;
 use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
 use crate::kv::effect::{EXECUTED_ANSWER, PATCH_LEVEL};
@@ -25,9 +28,6 @@ const QUICK: Budget = Budget { steps: 20_000, reply_bytes: 2 << 20, changes: 0 }
 const ENOUGH_STEPS: usize = 40_000;
 const ENOUGH_BYTES: usize = 1 << 20;
 
-/// The most that a call may add if it is to count as taking a lock.
-const LOCK_BYTES: u64 = 4 << 10;
-
 /// What commands know beside the state.
 #[derive(Clone, Debug)]
 pub struct Environment {
@@ -42,22 +42,13 @@ pub struct Environment {
     pub has_denied: Cell<bool>,
 }
 
-/// How large the store may become, as `Store::size` counts it. A call that doesn't grow it always runs.
-#[derive(Clone, Copy, Debug)]
-pub struct Spare {
-    pub max_bytes: u64,
-    /// The same with the reserve for locks.
-    pub max_bytes_for_locks: u64,
-}
-
 impl Default for Environment {
     fn default() -> Environment {
-        let spare = Spare { max_bytes: u64::MAX, max_bytes_for_locks: u64::MAX };
         let (subscriptions, waiting, has_denied) = Default::default();
         Environment {
             roles: None,
             max_value_bytes: 1 << 20,
-            spare,
+            spare: Spare::UNLIMITED,
             subscriptions,
             waiting,
             has_denied,
@@ -148,6 +139,8 @@ impl<'a> Keyspace<'a> {
             may_wait: false,
             is_newcomer: false,
             adds_lasting_data: false,
+            first_writer: None,
+            allows_oom: false,
             patch_bytes: None,
             budget: Cell::new(budget),
             random: Cell::new(batch.seed),
@@ -242,21 +235,11 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Refuses a call that has made the store larger than it may be. It had `before` bytes.
-    fn check_memory(&self, before: u64) -> std::result::Result<(), Halt> {
-        let (size, spare) = (self.store().size(), self.environment.spare);
-        let is_lock = !self.adds_lasting_data && size <= before + LOCK_BYTES;
-        let most = if is_lock { spare.max_bytes_for_locks } else { spare.max_bytes };
-        if size <= before.max(most) {
-            Ok(())
-        } else {
-            Err(Halt::Limit(Reply::Error(MEMORY_FULL.into())))
-        }
-    }
-
     fn run_call(&mut self, call: &Call) -> std::result::Result<Outcome, Halt> {
         (self.database, self.may_wait) = (call.database, !call.is_transaction);
         (self.adds_lasting_data, self.is_newcomer) = (false, call.is_newcomer);
+        self.first_writer = None;
+        self.allows_oom = false;
         let budget = |_| if self.random_below(PATCHES) == 0 { 0 } else { PATCH_BUDGET_BYTES };
         self.patch_bytes = self.patch_bytes.map(budget);
         self.scripts.iter_mut().for_each(|scripts| scripts.begin_call());
@@ -316,6 +299,12 @@ impl<'a> Keyspace<'a> {
         if !entry.takes(words.len()) {
             return Err(Mistake::Count(entry.name).into());
         }
-        run(self, &mut Words::new(&words[1..], self.database))
+        let logged = self.logged();
+        let ran = run(self, &mut Words::new(&words[1..], self.database));
+        // A message is logged, but changes no key.
+        if self.logged() != logged && !matches!(entry.name, "publish" | "spublish") {
+            self.first_writer.get_or_insert(entry.name);
+        }
+        ran
     }
 }

@@ -84,6 +84,10 @@ pub(super) struct Keyspace<'a> {
     pub(super) is_newcomer: bool,
     /// Whether the call has written a field, or a new key that doesn't expire soon. Then it isn't a lock.
     pub(super) adds_lasting_data: bool,
+    /// The name of the first command of the call that has changed a key.
+    pub(super) first_writer: Option<&'static str>,
+    /// Whether a script of the call has the flag `allow-oom`.
+    pub(super) allows_oom: bool,
     /// What is left of [`PATCH_BUDGET_BYTES`]; `None` before the feature level of patches.
     pub(super) patch_bytes: Option<usize>,
     pub(super) budget: Cell<Budget>,

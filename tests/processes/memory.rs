@@ -4,7 +4,7 @@ use redis::Commands;
 use rustix::process::Signal;
 
 use crate::bench::{Cluster, Outcome, Shape, assert_contains, wait_until};
-use crate::gate::Gate;
+use crate::gate::{Gate, ask};
 
 #[test]
 fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_work() {
@@ -55,4 +55,38 @@ fn without_memory_writes_are_refused_and_deletions_a_restart_and_more_memory_wor
         let written = (0..20).filter(|number| client.put(&key(*number), &value) == Outcome::Done);
         written.count() == 20
     });
+}
+
+#[test]
+fn a_worker_empties_a_stream_that_has_taken_all_memory() {
+    type Entries = Vec<(String, Vec<String>)>;
+    let mut cluster = Cluster::new(&Shape::LONE);
+    cluster.reconfigure("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
+    cluster.start_all();
+    let gate = Gate::start(&cluster);
+    let mut redis = gate.connect();
+    ask::<()>(&mut redis, "XGROUP CREATE jobs workers 0 MKSTREAM").unwrap();
+    let mut added = 0;
+    // Shorter jobs take the memory that longer ones have left.
+    for bytes in [100_000, 1000, 10] {
+        let add = format!("XADD jobs * job {}", "v".repeat(bytes));
+        let refused = loop {
+            match ask::<String>(&mut redis, &add) {
+                Ok(_) => added += 1,
+                Err(refused) => break refused,
+            }
+            assert!(added < 10_000, "there is a limit");
+        };
+        assert_eq!(refused.code(), Some("OOM"), "{refused}");
+    }
+    let mut finished = 0;
+    let read = "XREADGROUP GROUP workers worker COUNT 30 STREAMS jobs >";
+    while let Some([(_, entries)]) =
+        ask::<Option<[(String, Entries); 1]>>(&mut redis, read).unwrap()
+    {
+        let ids: Vec<String> = entries.into_iter().map(|(id, _)| id).collect();
+        ask::<()>(&mut redis, &format!("XACK jobs workers {}", ids.join(" "))).unwrap();
+        finished += ask::<usize>(&mut redis, &format!("XDEL jobs {}", ids.join(" "))).unwrap();
+    }
+    assert_eq!(finished, added);
 }

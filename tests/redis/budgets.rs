@@ -1,11 +1,13 @@
 //! Calls that look small and are much work: they are refused, or do a part.
 
 use raft_node::model::{LogId, Term};
-use raft_node::redis::{Batch, Call, Database, Local, Outcome, Reply, Request, execute};
+use raft_node::redis::{
+    Batch, Call, Database, Local, MEMORY_FULL, Outcome, Reply, Request, Spare, execute,
+};
 
 use crate::formats::local_of_level_7;
 use crate::keys::{error, say};
-use crate::twin::local;
+use crate::twin::{Twin, local};
 
 const TOO_MANY_CHANGES: &str = "ERR the command makes too many changes; nothing was done";
 
@@ -108,4 +110,65 @@ fn a_transaction_can_change_a_long_string_very_often() {
     store.call(&["SET", "k", &"v".repeat(1_000_000)]);
     let Reply::Array(lengths) = repeat(&mut store, &["APPEND k a"], 700) else { panic!() };
     assert_eq!(lengths[699], Reply::Integer(1_000_700));
+}
+
+/// What [`CONSUMERS`] work on.
+const QUEUES: [&str; 7] = [
+    "XADD stream 1-1 job a",
+    "XADD stream 1-2 job b",
+    "XGROUP CREATE stream group 0",
+    "SADD set a b",
+    "RPUSH list a b c",
+    "SET text a",
+    "SET other a",
+];
+
+/// Commands that need memory, and that Redis allows without any.
+const CONSUMERS: [&str; 9] = [
+    "XREADGROUP GROUP group first COUNT 2 STREAMS stream >",
+    "XCLAIM stream group second 0 1-1",
+    "XAUTOCLAIM stream group third 0 0",
+    "XGROUP SETID stream group 0 ENTRIESREAD 0",
+    "SMOVE set taken a",
+    "RENAME set set-with-a-longer-name",
+    "EXPIRE list 100000",
+    "GETEX text EX 100000",
+    "MOVE other 1",
+];
+
+/// Leaves a store no memory but so much for consumers.
+pub(crate) fn fill_memory(store: &mut Local, for_consumers: u64) {
+    let Reply::Array(totals) = say(store, "RAFT.KEYSPACE") else { panic!() };
+    let Reply::Integer(size) = totals[0] else { panic!() };
+    let max_bytes_for_consumers = size.cast_unsigned() + for_consumers;
+    store.environment.spare =
+        Spare { max_bytes: 0, max_bytes_for_locks: 0, max_bytes_for_consumers };
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn without_memory_consumers_work_and_producers_are_refused_as_in_redis() {
+    let mut twin = Twin::start();
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    QUEUES.iter().for_each(|line| twin.same(&words(line)));
+    twin.theirs(&["CONFIG", "SET", "maxmemory", "1"]);
+    fill_memory(&mut twin.local, 10_000);
+    let producers = ["XADD stream 2-1 job c", "RPUSH list d", "SADD set c", "COPY list copy"];
+    producers.iter().chain(&CONSUMERS).for_each(|line| twin.same(&words(line)));
+}
+
+#[test]
+fn the_first_change_of_a_call_decides_whether_it_may_use_the_reserve_for_consumers() {
+    let mut store = local();
+    say(&mut store, "RPUSH list a b c d e");
+    fill_memory(&mut store, 1000);
+    assert_eq!(say(&mut store, "BLMOVE list active LEFT RIGHT 0"), Reply::bulk("a"));
+    let consumer = ["PUBLISH news a", "LPOP list", "RPUSH done a-long-result"];
+    assert!(matches!(repeat(&mut store, &consumer, 1), Reply::Array(_)));
+    for producer in [["DEL absent", "RPUSH new a"], ["RPUSH new a", "LPOP list"]] {
+        assert_eq!(error(&repeat(&mut store, &producer, 1)), MEMORY_FULL, "{producer:?}");
+    }
+    let beyond_reserve = ["LPOP list", &format!("RPUSH done {}", "v".repeat(1000))];
+    assert_eq!(error(&repeat(&mut store, &beyond_reserve, 1)), MEMORY_FULL);
+    assert_eq!(say(&mut store, "LLEN list"), Reply::Integer(3));
 }

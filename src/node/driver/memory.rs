@@ -23,6 +23,9 @@ const FREE_PART: u64 = 16;
 /// data has used up the memory.
 const RESERVED_PART: u64 = 64;
 
+/// The same for the consumers of queues, which need some memory before they can free any.
+const CONSUMERS_PART: u64 = 32;
+
 /// How many bytes of values one turn gives another place. That takes a few milliseconds.
 const RELOCATED_BYTES: usize = 8 << 20;
 
@@ -45,6 +48,14 @@ pub(super) struct Memory {
     relocations: u32,
     /// How much the process took when the node last looked.
     taken: Option<u64>,
+}
+
+/// By how much the data may still grow.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpareBytes {
+    pub(crate) for_all: u64,
+    pub(crate) for_locks: u64,
+    pub(crate) for_consumers: u64,
 }
 
 /// What another member has said of its memory when it last connected.
@@ -86,10 +97,13 @@ impl Driver {
         let usage = self.replica.machine.usage();
         // The end of the log and the history are mostly the same entries.
         let entries = self.raft.taken_memory().max(usage.history_bytes);
-        let sessions = self.state().answer_bytes() + self.state().lease_bytes();
-        let bytes = usage.bytes + usage.overhead_bytes + sessions + entries;
-        // The allocator rounds each size up, by a quarter at most.
-        EMPTY_BYTES + bytes + bytes / 4
+        memory_for(self.data_bytes() + self.state().answer_bytes() + entries)
+    }
+
+    /// The bytes of the keys, values and leases.
+    fn data_bytes(&self) -> u64 {
+        let usage = self.replica.machine.usage();
+        usage.bytes + usage.overhead_bytes + self.state().lease_bytes()
     }
 
     /// Takes in how much memory the process takes. If that is near the limit and much more than the
@@ -185,12 +199,20 @@ impl Driver {
         Some((RefusalCode::DiskFull, text))
     }
 
-    /// By how much the data may still grow, without and with the reserve for locks.
-    pub(super) fn spare_memory(&self) -> (u64, u64) {
-        let Some((_, limit)) = self.least_memory() else { return (u64::MAX, u64::MAX) };
-        // Without the quarter that the allocator adds.
-        let spare = |limit: u64| limit.saturating_sub(self.needed_memory()) / 5 * 4;
-        (spare(limit), spare(limit.saturating_add(limit / RESERVED_PART)))
+    pub(super) fn spare_memory(&self) -> SpareBytes {
+        let limit = self.least_memory().map_or(u64::MAX, |(_, limit)| limit);
+        let needed = self.needed_memory();
+        let spare = |reserve: u64, needed: u64| {
+            // Without the quarter that the allocator adds.
+            limit.saturating_add(reserve).saturating_sub(needed) / 5 * 4
+        };
+        SpareBytes {
+            for_all: spare(0, needed),
+            for_locks: spare(limit / RESERVED_PART, needed),
+            // Recent entries and answers have bounds of their own. They grow while a queue is emptied, and
+            // would take the whole reserve.
+            for_consumers: spare(limit / CONSUMERS_PART, memory_for(self.data_bytes())),
+        }
     }
 
     /// The lowest limit of all members, and whose it is.
@@ -259,6 +281,11 @@ impl Driver {
             _ => None,
         }
     }
+}
+
+/// What a node needs to hold so many bytes. The allocator rounds each size up, by a quarter at most.
+const fn memory_for(bytes: u64) -> u64 {
+    EMPTY_BYTES + bytes + bytes / 4
 }
 
 fn describe(needed: u64, excess: Option<u64>, limit: u64) -> String {

@@ -178,3 +178,15 @@ fn json_is_nested_up_to_1000_levels_as_in_redis() {
         assert_error(&copy(1001), "too many nested data structures (1001)");
     }
 }
+
+#[test]
+fn without_memory_a_script_may_add_data_after_a_pop_or_with_the_flag_for_that() {
+    let mut local = local();
+    local.call(&["RPUSH", "jobs", "a", "b"]);
+    crate::budgets::fill_memory(&mut local, 1000);
+    let pops = "return redis.call('rpush', 'active', redis.call('lpop', 'jobs'))";
+    assert_eq!(eval(&mut local, pops), Reply::Integer(1));
+    let pushes = "return redis.call('rpush', 'jobs', 'c')";
+    assert_error(&eval(&mut local, pushes), "OOM");
+    assert_eq!(eval(&mut local, &format!("#!lua flags=allow-oom\n{pushes}")), Reply::Integer(2));
+}
