@@ -2,35 +2,47 @@
 
 /// Whether `text` has the form of `pattern`: `*` stands for any bytes, `?` for one, `[a-c]` and
 /// `[^a]` for one of these or any other, and a backslash takes the meaning from the next byte.
-pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
+pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    let mut unlimited = usize::MAX;
+    matches_within(pattern, text, &mut unlimited) == Some(true)
+}
+
+/// The same, and subtracts its `comparisons`: one for each byte of the pattern that it looks at. `None` if they
+/// run out.
+///
+/// Most texts take about one for each of their bytes. The worst take the product of the two lengths.
+pub(super) fn matches_within(
+    mut pattern: &[u8],
+    mut text: &[u8],
+    comparisons: &mut usize,
+) -> Option<bool> {
     // Where to try again if the rest doesn't fit: the last star, which then stands for one more byte.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         if let [b'*', after @ ..] = pattern {
+            *comparisons = comparisons.checked_sub(1)?;
+            // The last star takes the rest of any text.
+            if after.is_empty() {
+                return Some(true);
+            }
             pattern = after;
             retry = Some((after, text));
             continue;
         }
-        let fits = match text.split_first() {
-            Some((byte, rest)) => one(pattern, *byte).map(|after| (after, rest)),
-            None if pattern.is_empty() => return true,
-            None => return false,
-        };
-        if let Some(both) = fits {
-            (pattern, text) = both;
-        } else if let Some((after, [_, rest @ ..])) = retry {
-            retry = Some((after, rest));
-            (pattern, text) = (after, rest);
+        let Some((byte, rest)) = text.split_first() else { return Some(pattern.is_empty()) };
+        let (fits, after) = one(pattern, *byte);
+        *comparisons = comparisons.checked_sub((pattern.len() - after.len()).max(1))?;
+        if fits {
+            pattern = after;
+            text = rest;
+        } else if let Some((after_star, [_, later @ ..])) = retry {
+            retry = Some((after_star, later));
+            pattern = after_star;
+            text = later;
         } else {
-            return false;
+            return Some(false);
         }
     }
-}
-
-/// The most comparisons of [`matches()`].
-pub(super) fn comparisons(pattern: &[u8], text: &[u8]) -> usize {
-    let tries = if text.starts_with(prefix(pattern)) { text.len() } else { 0 };
-    tail(pattern).map_or(0, |it| it.len() + 1).saturating_mul(tries).saturating_add(pattern.len())
 }
 
 /// What follows the first star. It can be tried at each byte of a text.
@@ -38,18 +50,18 @@ pub(super) fn tail(pattern: &[u8]) -> Option<&[u8]> {
     pattern.splitn(2, |byte| *byte == b'*').nth(1)
 }
 
-/// What follows the first part of the pattern, if that part stands for this byte.
-fn one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+/// Whether the first part of the pattern stands for this byte, and what follows that part.
+fn one(pattern: &[u8], byte: u8) -> (bool, &[u8]) {
     match pattern {
-        [] => None,
-        [b'?', after @ ..] => Some(after),
+        [] => (false, pattern),
+        [b'?', after @ ..] => (true, after),
         [b'[', set @ ..] => class(set, byte),
-        [b'\\', literal, after @ ..] | [literal, after @ ..] => (*literal == byte).then_some(after),
+        [b'\\', literal, after @ ..] | [literal, after @ ..] => (*literal == byte, after),
     }
 }
 
 /// The same for a set of bytes, which begins after its bracket.
-fn class(set: &[u8], byte: u8) -> Option<&[u8]> {
+fn class(set: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut rest) = match set {
         [b'^', rest @ ..] => (true, rest),
         _ => (false, set),
@@ -58,8 +70,8 @@ fn class(set: &[u8], byte: u8) -> Option<&[u8]> {
     loop {
         let (first, last, after) = match rest {
             // Without a closing bracket, the set ends with the pattern.
-            [] => return (is_in != is_negated).then_some(rest),
-            [b']', after @ ..] => return (is_in != is_negated).then_some(after),
+            [] => return (is_in != is_negated, rest),
+            [b']', after @ ..] => return (is_in != is_negated, after),
             [b'\\', literal, after @ ..] => (literal, literal, after),
             [first, b'-', last, after @ ..] => (first, last, after),
             [literal, after @ ..] => (literal, literal, after),
@@ -115,9 +127,16 @@ mod tests {
     }
 
     #[test]
-    fn a_text_with_another_prefix_costs_only_the_length_of_the_pattern() {
-        assert_eq!(comparisons(b"my:*abc", b"my:channel"), 4 * 10 + 7);
-        assert_eq!(comparisons(b"my:*abc", b"your:channel"), 7);
+    fn only_the_comparisons_that_are_made_count() {
+        let comparisons = |pattern: &str, text: &str| {
+            let mut left = 100;
+            matches_within(pattern.as_bytes(), text.as_bytes(), &mut left).map(|_| 100 - left)
+        };
+        assert_eq!(comparisons("my:*abc", "your:channel"), Some(1));
+        assert_eq!(comparisons("my:*xyz", "my:channel"), Some(4 + 7));
+        assert_eq!(comparisons("my:*", "my:channel"), Some(4));
+        assert_eq!(comparisons("*[xyz]", "channel"), Some(1 + 5 * 7));
+        assert_eq!(comparisons("*aaaaab", &"a".repeat(30)), None);
     }
 
     #[test]

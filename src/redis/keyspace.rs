@@ -11,7 +11,7 @@ use super::executor::Environment;
 use super::expiry::Left;
 use super::link::Topic;
 use super::stop::{Halt, Result, Stop};
-use super::{Batch, Database, Reply, Wait};
+use super::{Batch, Database, Reply, Wait, glob};
 use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
 use crate::kv::living::Living;
 use crate::kv::{Effect, KeyEnd, KeyRange, Map, MapKind, Right, Store, Typed};
@@ -50,6 +50,8 @@ pub(super) const PATCHES: usize = 64;
 
 /// The values that a call patches have so many bytes in all. Then it logs them whole, which can be merged.
 pub(super) const PATCH_BUDGET_BYTES: usize = 16 << 20;
+
+const TOO_MANY_STEPS: Halt = Halt::Exhausted("takes too many steps");
 
 /// What a batch may still use.
 #[derive(Clone, Copy, Debug)]
@@ -102,8 +104,7 @@ impl Keyspace<'_> {
     /// Counts work that isn't counted elsewhere. Every loop over elements calls this or [`Keyspace::bulk`].
     pub(super) fn spend(&self, steps: usize) -> Result<()> {
         let budget = self.budget.get();
-        let steps =
-            budget.steps.checked_sub(steps).ok_or(Halt::Exhausted("takes too many steps"))?;
+        let steps = budget.steps.checked_sub(steps).ok_or(TOO_MANY_STEPS)?;
         self.budget.set(Budget { steps, ..budget });
         Ok(())
     }
@@ -133,8 +134,11 @@ impl Keyspace<'_> {
 
     /// Whether a text has the form of a pattern.
     pub(super) fn matches(&self, pattern: &[u8], text: &[u8]) -> Result<bool> {
-        self.spend(1 + super::glob::comparisons(pattern, text) / STEP_COMPARISONS)?;
-        Ok(super::glob::matches(pattern, text))
+        let allowed = self.budget.get().steps * STEP_COMPARISONS;
+        let mut left = allowed;
+        let fits = glob::matches_within(pattern, text, &mut left).ok_or(TOO_MANY_STEPS)?;
+        self.spend(1 + (allowed - left) / STEP_COMPARISONS)?;
+        Ok(fits)
     }
 
     /// A random number below `end`, which isn't 0. The generator is SplitMix64.

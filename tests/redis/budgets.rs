@@ -172,3 +172,17 @@ fn the_first_change_of_a_call_decides_whether_it_may_use_the_reserve_for_consume
     assert_eq!(error(&repeat(&mut store, &beyond_reserve, 1)), MEMORY_FULL);
     assert_eq!(say(&mut store, "LLEN list"), Reply::Integer(3));
 }
+
+#[test]
+fn a_long_pattern_can_be_tried_on_many_long_keys() {
+    let mut store = local();
+    let page = |number| format!(":1:views.decorators.cache.cache_page.{number:090}");
+    for thousand in 0..200 {
+        let pairs = (0..1000).flat_map(|number| [page(1000 * thousand + number), String::new()]);
+        store.call(&["MSET".to_owned()].into_iter().chain(pairs).collect::<Vec<_>>());
+    }
+    let header = ":1:views.decorators.cache.cache_header.1";
+    store.call(&["SET", header, ""]);
+    let found = say(&mut store, "KEYS :1:*views.decorators.cache.cache_header*");
+    assert_eq!(found, Reply::Array(vec![Reply::bulk(header)]));
+}

@@ -1,10 +1,10 @@
 //! Real job queues, unchanged, while leaders are killed and paused: the demonstration in
-//! `examples/queues`, with fewer jobs.
+//! `examples/queues`, with fewer jobs. And the calls that handle a whole backlog at once.
 
 use std::fs;
 
-use super::{PATIENT, in_project, python};
-use crate::bench::{program, run, tool};
+use super::{Gate, PATIENT, ask, in_project, python};
+use crate::bench::{Cluster, Shape, program, run, tool};
 
 const LOG_LINES: usize = 300;
 
@@ -51,4 +51,18 @@ fn jobs_also_flow_through_the_two_fail_overs_of_redis() {
     // What Redis loses or repeats is a matter of chance.
     let row = demonstrate("bullmq", "redis");
     assert!(row.starts_with("bullmq redis 1 1 200 "), "{row}");
+}
+
+#[test]
+fn a_transaction_adds_as_many_jobs_as_a_call_may_make_changes() {
+    const CHANGES: usize = 150_000;
+    let cluster = Cluster::elected(&Shape::LONE);
+    let gate = Gate::start(&cluster);
+    let mut connection = gate.connect();
+    let mut transaction = redis::pipe();
+    for job in 0..CHANGES {
+        transaction.hset("jobs", job, "waiting").ignore();
+    }
+    transaction.atomic().exec(&mut connection).unwrap();
+    assert_eq!(ask(&mut connection, "HLEN jobs"), Ok(CHANGES));
 }

@@ -14,8 +14,14 @@ use super::requests::{Handled, Outcome};
 use super::{Gate, Now};
 use crate::redis::command::mode;
 
-/// The most memory that commands between `MULTI` and `EXEC` take, and the most that watched keys take.
-const MAX_BYTES: usize = 8 << 20;
+/// The most bytes of the words and scripts between `MULTI` and `EXEC`. A single command may have as many.
+const MAX_TEXT_BYTES: usize = 16 << 20;
+
+/// The most memory that they take. A short command takes about ten times its length.
+const MAX_QUEUE_BYTES: usize = 64 << 20;
+
+/// The most memory that watched keys take.
+const MAX_WATCHED_BYTES: usize = 8 << 20;
 
 /// The most commands of the gate itself in a transaction. Some of them have long replies.
 const MAX_OWN: usize = 32;
@@ -30,6 +36,9 @@ pub(super) struct Queue {
     writes: bool,
     selects: bool,
     lacks_script: bool,
+    /// The length of the words and scripts.
+    text_bytes: usize,
+    /// About how much memory it takes.
     pub(super) bytes: usize,
     /// Whether one of them was refused, so that none will be carried out.
     pub(super) is_broken: bool,
@@ -55,6 +64,10 @@ pub(super) struct Watches {
 impl Queue {
     pub(super) const fn len(&self) -> usize {
         self.commands.len() + self.own.len()
+    }
+
+    const fn is_too_long(&self) -> bool {
+        self.text_bytes > MAX_TEXT_BYTES || self.bytes > MAX_QUEUE_BYTES || self.own.len() > MAX_OWN
     }
 }
 
@@ -93,12 +106,13 @@ impl Gate {
         let mut scripts = Vec::new();
         let has_script = !is_call || self.prepare(entry, &mut words, &mut scripts)?;
         let queue = self.clients[place].queue.as_mut().expect("MULTI was called");
-        queue.bytes += size_of::<Own>();
-        queue.bytes += words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
+        let mut text_bytes: usize = words.iter().map(Bytes::len).sum();
         for script in scripts {
             let bytes = script.text.len();
-            queue.bytes += queue.scripts.insert(script.digest.clone(), script).map_or(bytes, |_| 0);
+            text_bytes += queue.scripts.insert(script.digest.clone(), script).map_or(bytes, |_| 0);
         }
+        queue.text_bytes += text_bytes;
+        queue.bytes += text_bytes + size_of::<Own>() + words.len() * size_of::<Bytes>();
         queue.lacks_script |= !has_script;
         queue.writes |= mode(entry, &words) != Mode::Read;
         queue.selects |= name == "select";
@@ -106,7 +120,7 @@ impl Gate {
             true => queue.commands.push(words),
             false => queue.own.push(Own { at: queue.len(), name, words }),
         }
-        if queue.bytes > MAX_BYTES || queue.own.len() > MAX_OWN {
+        if queue.is_too_long() {
             *queue = Queue::default();
             return Err(Mistake::Other("the transaction is too long"));
         }
@@ -135,7 +149,7 @@ impl Gate {
                 new.push(key);
             }
         }
-        if watched.bytes + new.iter().map(Watches::bytes_of).sum::<usize>() > MAX_BYTES {
+        if watched.bytes + new.iter().map(Watches::bytes_of).sum::<usize>() > MAX_WATCHED_BYTES {
             return Err(Mistake::Other("a connection can watch at most 8 MiB of keys"));
         }
         if new.is_empty() {

@@ -51,13 +51,23 @@ fn what_a_transaction_keeps_until_it_is_carried_out_is_bounded() {
     let (script, mistake) = (["EVAL", "return 1", "0", &long], ["EXPIRE", "k", "1", &long]);
     for command in [&["ECHO", &long][..], &script, &["SET", "k", &long], &mistake] {
         store.call(client, &["MULTI"]);
-        for _ in 0..7 {
+        for _ in 0..15 {
             assert_eq!(store.call(client, command), "+QUEUED\r\n");
         }
         assert_eq!(store.call(client, command), "-ERR the transaction is too long\r\n");
         let reply = store.call(client, &["EXEC"]);
         assert!(reply.starts_with("-EXECABORT "), "{reply}");
     }
+}
+
+#[test]
+fn empty_words_of_a_transaction_count_for_their_memory() {
+    let (mut store, client) = Store::with_client();
+    let mut push = vec![""; 100_000];
+    push[..2].copy_from_slice(&["RPUSH", "k"]);
+    store.call(client, &["MULTI"]);
+    let refusal = (0..25).map(|_| store.call(client, &push)).find(|reply| reply != "+QUEUED\r\n");
+    assert_eq!(refusal.unwrap(), "-ERR the transaction is too long\r\n");
 }
 
 #[test]
