@@ -2,6 +2,7 @@
 //! no script can end or hold up a node. Their commands come back over a pipe.
 //!
 //! `runner` and `timed` are the node's side, `link` has the messages, and the other modules are the child's.
+//! `strings.c` replaces Lua's hash of long strings.
 
 mod bits;
 mod calls;

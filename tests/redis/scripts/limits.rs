@@ -190,3 +190,39 @@ fn without_memory_a_script_may_add_data_after_a_pop_or_with_the_flag_for_that() 
     assert_error(&eval(&mut local, pushes), "OOM");
     assert_eq!(eval(&mut local, &format!("#!lua flags=allow-oom\n{pushes}")), Reply::Integer(2));
 }
+
+#[test]
+fn a_script_reads_many_jobs_that_differ_only_in_an_id() {
+    let mut local = local();
+    // Of 516 bytes, Lua's own hash would take those at 22, 39, 56 and so on.
+    let job = |id| format!(r#"{{"id":"{id:08}","data":"{}"}}"#, "x".repeat(489));
+    for thousand in 0..50 {
+        let jobs = (0..1000).map(|id| job(1000 * thousand + id));
+        local
+            .call(&["RPUSH", "jobs"].map(String::from).into_iter().chain(jobs).collect::<Vec<_>>());
+    }
+    let script = "local seen, distinct = {}, 0
+        for first = 0, 49999, 10000 do
+            for _, job in ipairs(redis.call('lrange', 'jobs', first, first + 9999)) do
+                distinct = distinct + (seen[job] and 0 or 1)
+                seen[job] = true
+            end
+        end
+        return distinct";
+    assert_eq!(eval(&mut local, script), Reply::Integer(50_000));
+}
+
+#[test]
+fn equal_long_strings_stay_one_while_the_garbage_collector_runs() {
+    let script = "local kept, padding = {}, ('x'):rep(24)
+        for i = 1, 100000 do
+            local number = i * 7 % 1009
+            local text = padding .. ('y'):rep(number % 16) .. number
+            if kept[number] and kept[number] ~= text or tonumber(text:match('%d+')) ~= number then
+                return text
+            end
+            kept[number] = i % 3 == 0 and text or nil
+        end
+        return 'same'";
+    assert_eq!(eval(&mut local(), script), Reply::bulk("same"));
+}
