@@ -155,14 +155,10 @@ impl Ask {
         matches!(self.first_byte(), Some(&(EXECUTE | EXECUTE_ETCD)))
     }
 
-    /// Whether it is a call of etcd's API, whose answer has no pages and may be very long.
-    pub(super) fn is_of_etcd(&self) -> bool {
-        self.first_byte() == Some(&EXECUTE_ETCD)
-    }
-
-    /// Whether a node that works on it may have nothing to say for long: it is large, or waits for changes.
+    /// Whether a node that works on it may have nothing to say for long: it is large, has a script, or
+    /// waits for changes.
     pub(super) fn may_be_long(&self) -> bool {
-        self.is_of_etcd() || self.is_executed() && !self.has_effect()
+        self.is_executed()
     }
 
     fn first_byte(&self) -> Option<&u8> {

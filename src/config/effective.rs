@@ -5,17 +5,18 @@ use super::gate::GATE;
 use super::keys::Key;
 use super::load::Loaded;
 use super::report::Origin;
-use super::table::{self, NodeDraft, StorageDraft};
+use super::table::{self, ClientDraft, NodeDraft, StorageDraft};
 use super::tls::TLS;
 
 pub(super) fn write(loaded: &Loaded) -> String {
-    let Loaded { config, max_memory, tls, gate, .. } = loaded;
+    let Loaded { config, max_memory, max_script_time, tls, gate, .. } = loaded;
     let mut writer = Writer { text: String::new(), loaded };
     writer.section("Cluster", table::CLUSTER, &config.cluster);
     let storage = StorageDraft { log: config.storage.clone(), max_memory: *max_memory };
     writer.section("Storage", table::STORAGE, &storage);
     writer.section("Snapshot", table::SNAPSHOT, &config.snapshot);
-    writer.section("Client", table::CLIENT, &config.client);
+    let client = ClientDraft { limits: config.client.clone(), max_script_time: *max_script_time };
+    writer.section("Client", table::CLIENT, &client);
     writer.section("Tls", TLS, tls);
     writer.section("Gate", GATE, gate);
     writer.header("Nodes");

@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::check;
 use super::diagnostics::{Diagnostic, Diagnostics, printable};
@@ -16,7 +17,7 @@ use super::overrides::{Environment, Flags, Given, Overrides, node_flags, variabl
 use super::report::{Origin, Origins, Report};
 use super::settings::{Address, Client, Cluster, Config, Node, Snapshot, StorageClass};
 use super::suggest::nearest;
-use super::table::{self, NodeDraft, StorageDraft};
+use super::table::{self, ClientDraft, NodeDraft, StorageDraft};
 use super::tls::{TLS, Tls};
 use super::unknown;
 use super::{effective, values};
@@ -47,6 +48,7 @@ pub struct Loaded {
     /// Paths and names that were probably not meant as they are written.
     pub(super) literals: Vec<Literal>,
     pub(super) max_memory: Option<u64>,
+    pub(super) max_script_time: Duration,
     pub(super) tls: Tls,
     pub(super) gate: Gate,
     /// The HTTP addresses of the nodes that have one.
@@ -62,6 +64,12 @@ impl Loaded {
     #[must_use]
     pub const fn max_memory(&self) -> Option<u64> {
         self.max_memory
+    }
+
+    /// How long Lua may compute for the scripts of one Redis command or transaction.
+    #[must_use]
+    pub const fn max_script_time(&self) -> Duration {
+        self.max_script_time
     }
 
     /// The settings of encrypted connections.
@@ -210,7 +218,9 @@ impl Loader<'_> {
             config.snapshot.min_log_size = IN_MEMORY_MIN_LOG_SIZE;
         }
         self.fill("Snapshot", table::SNAPSHOT, &mut config.snapshot);
-        self.fill("Client", table::CLIENT, &mut config.client);
+        let mut client = ClientDraft::default();
+        self.fill("Client", table::CLIENT, &mut client);
+        config.client = client.limits;
         let mut tls = Tls::default();
         self.fill("Tls", TLS, &mut tls);
         let mut gate = Gate::default();
@@ -236,6 +246,7 @@ impl Loader<'_> {
             warnings,
             literals,
             max_memory,
+            max_script_time: client.max_script_time,
             tls,
             gate,
             http,

@@ -37,6 +37,8 @@ pub use settings::{
     Address, Client, Cluster, Config, Listen, Node, Role, Snapshot, Storage, StorageClass,
     SyncPolicy,
 };
+#[cfg(feature = "server")]
+pub(crate) use table::default_max_script_time;
 pub use tls::{Tls, TlsMode};
 
 // For this project's programs and tests.

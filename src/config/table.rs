@@ -274,11 +274,18 @@ pub(super) const SNAPSHOT: &[Key<Snapshot>] = &[
     },
 ];
 
-pub(super) const CLIENT: &[Key<Client>] = &[
+/// The keys of `[Client]`: those of [`Client`], and the one of scripts.
+#[derive(Clone, Debug)]
+pub(super) struct ClientDraft {
+    pub(super) limits: Client,
+    pub(super) max_script_time: Duration,
+}
+
+pub(super) const CLIENT: &[Key<ClientDraft>] = &[
     Key {
         name: "MaxConnections",
         default: Given("1000"),
-        kind: Kind::Count(|client| &mut client.max_connections, 1..=1_000_000),
+        kind: Kind::Count(|client| &mut client.limits.max_connections, 1..=1_000_000),
         doc: "How many clients may be connected at a time. 16 more may inspect the cluster, but \
               neither read nor write; any others are refused with a reason. Each connection \
               takes a file descriptor.",
@@ -286,14 +293,23 @@ pub(super) const CLIENT: &[Key<Client>] = &[
     Key {
         name: "MaxValueSize",
         default: Given("1MiB"),
-        kind: Kind::Size(|client| &mut client.max_value_size, KIB..=LARGEST_VALUE),
+        kind: Kind::Size(|client| &mut client.limits.max_value_size, KIB..=LARGEST_VALUE),
         doc: "Size of the largest value that is accepted.",
     },
     Key {
         name: "RequestTimeout",
         default: Given("5s"),
-        kind: Kind::Duration(|client| &mut client.request_timeout, millis(10)..=HOUR),
+        kind: Kind::Duration(|client| &mut client.limits.request_timeout, millis(10)..=HOUR),
         doc: "How long a request may take if it sets no deadline itself.",
+    },
+    Key {
+        name: "MaxScriptTime",
+        default: Given("2s"),
+        kind: Kind::Duration(|client| &mut client.max_script_time, millis(10)..=MINUTE),
+        doc: "How much processor time Lua may take for the [scripts](redis.md#scripts) of one \
+              command or transaction, without the commands that they call. A script that needs more \
+              has no effect. All other writes wait while a script runs, and fail after the gate's \
+              `Timeout`.",
     },
 ];
 
@@ -498,10 +514,22 @@ impl Default for Snapshot {
 
 impl Default for Client {
     fn default() -> Client {
-        let blank =
-            Client { max_connections: 0, max_value_size: 0, request_timeout: Duration::ZERO };
-        with_defaults(blank, CLIENT)
+        ClientDraft::default().limits
     }
+}
+
+impl Default for ClientDraft {
+    fn default() -> ClientDraft {
+        let limits =
+            Client { max_connections: 0, max_value_size: 0, request_timeout: Duration::ZERO };
+        with_defaults(ClientDraft { limits, max_script_time: Duration::ZERO }, CLIENT)
+    }
+}
+
+/// `MaxScriptTime` if nothing sets it.
+#[cfg(feature = "server")]
+pub(crate) fn default_max_script_time() -> Duration {
+    ClientDraft::default().max_script_time
 }
 
 pub(super) fn with_defaults<T: Clone>(mut target: T, keys: &[Key<T>]) -> T {

@@ -113,6 +113,7 @@ fn a_member_whose_process_takes_too_much_gets_no_more_data_until_it_takes_less()
         let (history_bytes, max_memory) = (256 << 10, Some(1 << 30));
         cluster.node(leader).driver.set_limits(Limits {
             max_value_bytes,
+            max_script_time: Duration::from_secs(2),
             request_timeout,
             history_bytes,
             max_memory,

@@ -232,7 +232,7 @@ fn read_effect<'a>(
 }
 
 /// Effects as they are made, encoded.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct EffectLog {
     bytes: Vec<u8>,
     /// The key of the last effect; empty if the next one must name its own.
@@ -305,6 +305,13 @@ impl EffectLog {
     pub(crate) fn mark(&mut self) -> usize {
         self.last_put = None;
         self.bytes.len()
+    }
+
+    /// The effects after a [mark](EffectLog::mark).
+    #[cfg(feature = "redis")]
+    pub(crate) fn since(&self, mark: usize) -> impl Iterator<Item = (&[u8], Effect<'_>)> {
+        // The first one may have the key of an earlier one.
+        effects(&self.bytes).skip(effects(&self.bytes[..mark]).count())
     }
 
     /// Drops the effects after a [mark](EffectLog::mark), and returns those before it.

@@ -98,8 +98,12 @@ impl Executor for StoreService {
             max_bytes_for_locks: size.saturating_add(writes.spare_bytes.for_locks),
             max_bytes_for_consumers: size.saturating_add(writes.spare_bytes.for_consumers),
         };
-        let max_value_bytes = writes.max_value_bytes;
-        let environment = Environment { spare, max_value_bytes, ..self.environment() };
+        let environment = Environment {
+            spare,
+            max_value_bytes: writes.max_value_bytes,
+            max_script_time: writes.max_script_time,
+            ..self.environment()
+        };
         let (machine, scripts) =
             (Machine { state: self.machine.view() }, Arc::clone(&self.scripts));
         let prepared = self.prepared.clone();
@@ -124,7 +128,7 @@ fn answer(
     environment: Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Result<Answered, Unanswered> {
-    let Read { request, log_time, heard_ago } = read;
+    let Read { request, log_time, heard_ago, max_script_time } = read;
     let (index, mut frames) = (state.applied().index, BytesMut::new());
     let (requester, query) = (requester(request, state), request.bytes.slice(1..));
     let mut denial = None;
@@ -149,8 +153,8 @@ fn answer(
             Err(denied) => Err(denied),
         }
     } else {
-        let environment =
-            Environment { roles: requester.map(Requester::into_roles), ..environment };
+        let roles = requester.map(Requester::into_roles);
+        let environment = Environment { roles, max_script_time: *max_script_time, ..environment };
         match Batch::decode(&query) {
             Ok(batch) => {
                 let answer = redis::read(state, *log_time, &batch, &environment, scripts)?;

@@ -7,16 +7,15 @@ use crate::redis::Reply;
 /// The longest text of a script.
 pub(super) const MAX_SCRIPT_BYTES: usize = 512 << 10;
 
-/// The longest time that Lua may compute for the scripts of a call, without their commands. It carries out
-/// more than ten million instructions in this time.
-pub(super) const MAX_TIME: Duration = Duration::from_millis(200);
-
-/// After how many instructions that is checked.
+/// After how many instructions Lua checks its time.
 pub(super) const INSTRUCTIONS_PER_CHECK: u32 = 1000;
 
-/// How long the node waits for the scripts of a call before it kills an interpreter that gets no
-/// processor.
-pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
+/// How long the node waits for the scripts of a call, if Lua may compute for `max_time`. Then it kills an
+/// interpreter that gets no processor, or spends its time on sending commands.
+pub(super) fn max_wait(max_time: Duration) -> Duration {
+    const LEAST: Duration = Duration::from_secs(2);
+    (5 * max_time).max(LEAST)
+}
 
 /// What the kernel lets the interpreter's process have: the memory of Lua, messages, and their copies.
 pub(super) const MAX_PROCESS_BYTES: u64 = 512 << 20;
@@ -34,7 +33,7 @@ pub(super) const MAX_MEMORY_KEPT: usize = 16 << 20;
 pub(super) const MAX_TEXT_BYTES: usize = 4 << 20;
 
 /// The most bytes of a command's words, of its reply, and of the script's reply.
-pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 20;
+pub(super) const MAX_MESSAGE_BYTES: usize = 32 << 20;
 
 /// The longest line of `redis.log`, with its level. The rest is cut off.
 pub(super) const MAX_LINE_BYTES: usize = 1024;
@@ -48,10 +47,10 @@ pub(super) const MAX_JSON_NESTING: usize = 1000;
 /// A limit that ends a script, whether it catches errors or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Limit {
-    #[error("the script was ended after {MAX_TIME:?}")]
-    Time,
-    #[error("the script was ended after {MAX_WAIT:?}")]
-    Wait,
+    #[error("the script was ended after {0:?} (MaxScriptTime)")]
+    Time(Duration),
+    #[error("the script was ended after {0:?} in all")]
+    Wait(Duration),
     /// The node knows why, and answers that.
     #[error("a command has ended the script")]
     Command,
@@ -78,7 +77,7 @@ impl From<Limit> for mlua::Error {
 impl From<Limit> for Reply {
     fn from(limit: Limit) -> Reply {
         match limit {
-            Limit::Time | Limit::Wait => {
+            Limit::Time(_) | Limit::Wait(_) => {
                 Reply::error(format_args!("{limit}, and nothing was done"))
             }
             _ => Reply::error(format_args!("{limit}; nothing was done")),

@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::io::{self, BufReader, PipeReader, PipeWriter, Read, Write};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -163,6 +164,7 @@ pub(super) struct Job<'a> {
     pub(super) begins_call: bool,
     pub(super) only_compiles: bool,
     pub(super) seed: u32,
+    pub(super) max_time: Duration,
     pub(super) digest: &'a [u8],
     /// `None` if it is the one that was last sent with this digest.
     pub(super) text: Option<&'a [u8]>,
@@ -174,6 +176,7 @@ impl Job<'_> {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend([self.begins_call, self.only_compiles, self.text.is_some()].map(u8::from));
         out.extend(self.seed.to_le_bytes());
+        out.extend((self.max_time.as_millis() as u64).to_le_bytes());
         out.put_long_bytes(self.digest);
         out.put_long_bytes(self.text.unwrap_or_default());
         put_words(self.keys, out);
@@ -187,9 +190,10 @@ impl Job<'_> {
         let reader = &mut ByteReader::new(message);
         let (begins_call, only_compiles) = (reader.bool("flag")?, reader.bool("flag")?);
         let (has_text, seed) = (reader.bool("flag")?, reader.u32("seed")?);
+        let max_time = Duration::from_millis(reader.u64("time")?);
         let digest = reader.long_bytes("digest", u32::MAX)?;
         let text = has_text.then_some(reader.long_bytes("text", u32::MAX)?);
         let (keys, arguments) = (&read_words(reader, message)?, &read_words(reader, message)?);
-        Ok(then(&Job { begins_call, only_compiles, seed, digest, text, keys, arguments }))
+        Ok(then(&Job { begins_call, only_compiles, seed, max_time, digest, text, keys, arguments }))
     }
 }

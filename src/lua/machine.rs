@@ -8,7 +8,7 @@ use mlua::{Error, Function, Lua, LuaOptions, Result, StdLib, Table, Value};
 
 use super::errors::{PRELUDE, SCRIPT, failed_at, limit, limit_of_error, reason};
 use super::library;
-use super::limits::{Limit, MAX_MEMORY_KEPT};
+use super::limits::MAX_MEMORY_KEPT;
 use super::link::Job;
 use super::memory::{UsesCoroutines, convert, limit_memory};
 use super::state::State;
@@ -58,7 +58,7 @@ impl Machine {
     /// The reply of the script, which may be its own error; `None` if its text is needed. The error is that
     /// of a limit.
     pub(super) fn run(&mut self, job: &Job<'_>) -> std::result::Result<Option<Reply>, Reply> {
-        let ran = self.state.begin(&self.lua, job.begins_call).and_then(|()| self.try_run(job));
+        let ran = self.state.begin(&self.lua, job).and_then(|()| self.try_run(job));
         self.state.pause();
         match self.state.end.get() {
             Some(limit) => Err(limit.into()),
@@ -87,7 +87,7 @@ impl Machine {
         }
         match self.compiled.raw_get(digest)? {
             None => Ok(None),
-            Some(_) if self.state.is_late() => Err(Limit::Time.into()),
+            Some(_) if self.state.is_late() => Err(self.state.time_limit().into()),
             Some(_) if job.only_compiles => Ok(Some(Reply::Null)),
             Some(function) => self.call(function, job).map(Some),
         }

@@ -12,8 +12,7 @@ use bytes::Bytes;
 use super::child::{ARGUMENT, CAN_BE_CHILD, NAME, serve};
 use super::errors::{SCRIPT, failed_at};
 use super::limits::{
-    Limit, MAX_LINE_BYTES, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, MAX_WAIT,
-    STACK_BYTES,
+    Limit, MAX_LINE_BYTES, MAX_MEMORY_KEPT, MAX_MESSAGE_BYTES, MAX_SCRIPT_BYTES, STACK_BYTES,
 };
 use super::link::{
     CALL, HALT, Job, LOG, Link, Pipes, REPLY, RUN, STATEMENT, UNKNOWN, read_reply, read_words,
@@ -26,8 +25,8 @@ use crate::redis::{Halt, Invocation, Reply, Scripts};
 /// After so much time of scripts, other work has its turn.
 const TURN: Duration = Duration::from_millis(15);
 
-/// How long an interpreter may take to start.
-const MAX_START: Duration = Duration::from_secs(10);
+/// How long an interpreter may compute to start.
+const MAX_START: Duration = Duration::from_secs(2);
 
 /// The longest job that is sent ahead. It fits into any pipe, so the two ends never both wait to write.
 const MAX_AHEAD_BYTES: usize = 2048;
@@ -100,9 +99,9 @@ impl<const IS_PROCESS: bool> Scripts for Runner<IS_PROCESS> {
             if has_two {
                 return Err(Halt::Exhausted("has lost its interpreter"));
             }
-            Err(Halt::Limit(match error.kind() {
-                ErrorKind::TimedOut => error.downcast().unwrap_or(Limit::Wait).into(),
-                _ => Reply::error(format_args!(
+            Err(Halt::Limit(match error.downcast::<Limit>() {
+                Ok(limit) => limit.into(),
+                Err(_) => Reply::error(format_args!(
                     "the script's interpreter has failed ({cause}); nothing was done"
                 )),
             }))
@@ -166,11 +165,11 @@ impl Peer {
             peer.link.stream().watch(child)?;
         }
         peer.link.receive(0)?;
-        peer.link.stream().most = MAX_WAIT;
         Ok(peer)
     }
 
     fn begin(&mut self, invocation: &Invocation<'_>, waited: Option<Duration>) -> io::Result<()> {
+        self.link.stream().max_time = invocation.max_time;
         let has_begun = self.ahead.is_some() && self.ahead == self.job_ahead(invocation);
         if has_begun && waited.is_none() {
             self.ahead = None;
@@ -298,11 +297,13 @@ impl Drop for Peer {
 }
 
 fn job<'a>(invocation: &Invocation<'a>, begins_call: bool, has_text: bool) -> Job<'a> {
-    let &Invocation { digest, text, keys, arguments, seed, only_compiles, .. } = invocation;
+    let &Invocation { digest, text, keys, arguments, seed, max_time, only_compiles, .. } =
+        invocation;
     Job {
         begins_call,
         only_compiles,
         seed,
+        max_time,
         digest,
         text: has_text.then_some(text),
         keys,

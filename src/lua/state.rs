@@ -9,8 +9,8 @@ use mlua::{Error, FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, Resul
 use rustix::time::{ClockId, clock_gettime};
 
 use super::json::Settings;
-use super::limits::{INSTRUCTIONS_PER_CHECK, Limit, MAX_TIME};
-use super::link::{Link, Pipes};
+use super::limits::{INSTRUCTIONS_PER_CHECK, Limit};
+use super::link::{Job, Link, Pipes};
 use crate::redis::Version;
 
 #[derive(Debug)]
@@ -26,6 +26,7 @@ pub(super) struct State {
     /// How long they had run at the last pause, and when they went on.
     ran: Cell<Duration>,
     resumed: Cell<Instant>,
+    max_time: Cell<Duration>,
     /// Why the script was ended, if it was.
     pub(super) end: Cell<Option<Limit>>,
     /// The settings of the library `cjson`.
@@ -47,6 +48,7 @@ impl State {
             worked: Cell::new((processor_time(), Instant::now())),
             ran: Cell::default(),
             resumed: Cell::new(Instant::now()),
+            max_time: Cell::new(Duration::MAX),
             end: Cell::new(None),
             json: Rc::default(),
             version: Cell::new(Version::Two),
@@ -70,23 +72,24 @@ impl State {
         let state = Rc::clone(self);
         let often = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
         lua.set_global_hook(often, move |lua, _| match state.is_late() {
-            true => Err(state.end(lua, Limit::Time)),
+            true => Err(state.end(lua, state.time_limit())),
             false => Ok(VmState::Continue),
         })
     }
 
     /// Begins a script.
-    pub(super) fn begin(self: &Rc<State>, lua: &Lua, begins_call: bool) -> Result<()> {
+    pub(super) fn begin(self: &Rc<State>, lua: &Lua, job: &Job<'_>) -> Result<()> {
         /// Short calls share a reading of the processor time, which is a system call.
         const PRECISION: Duration = Duration::from_micros(200);
         let now = Instant::now();
-        if begins_call {
+        if job.begins_call {
             if now > self.worked.get().1 + PRECISION {
                 self.worked.set((processor_time(), now));
             }
             self.ran.take();
         }
         self.resumed.set(now);
+        self.max_time.set(job.max_time);
         self.version.take();
         self.json.take();
         self.failure.take();
@@ -109,7 +112,13 @@ impl State {
     /// Both clocks show too much: one what else the machine has done, the other the work of sending
     /// commands. Only the second needs a system call.
     pub(super) fn is_late(&self) -> bool {
-        self.ran.get() + self.resumed.get().elapsed() > MAX_TIME && self.clock() > MAX_TIME
+        let max_time = self.max_time.get();
+        self.ran.get() + self.resumed.get().elapsed() > max_time && self.clock() > max_time
+    }
+
+    /// The limit that a late script has passed.
+    pub(super) fn time_limit(&self) -> Limit {
+        Limit::Time(self.max_time.get())
     }
 
     /// Ends the script. The first reason counts: others may follow from it.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::limits::{Limit, MAX_TIME};
+use super::limits::{Limit, max_wait};
 use super::link::Pipes;
 
 /// The time between two samples. None counts for more, since the node itself may have been paused.
@@ -21,7 +21,8 @@ const TICK: Duration = Duration::from_millis(100);
 pub(super) struct Timed {
     pipes: Pipes,
     pub(super) waited: Duration,
-    pub(super) most: Duration,
+    /// How long the interpreter may compute. How long it is waited for follows from that.
+    pub(super) max_time: Duration,
     wait: Arc<Mutex<Option<Wait>>>,
 }
 
@@ -29,7 +30,7 @@ pub(super) struct Timed {
 #[derive(Debug, Default)]
 struct Wait {
     waited: Duration,
-    most: Duration,
+    max_time: Duration,
     /// The interpreter's processor time at the first sample.
     first: Option<Duration>,
     /// Why the interpreter was killed, if it was.
@@ -38,14 +39,14 @@ struct Wait {
 
 impl Timed {
     /// Also returns the other ends.
-    pub(super) fn new(most: Duration) -> io::Result<(Timed, Pipes)> {
+    pub(super) fn new(max_time: Duration) -> io::Result<(Timed, Pipes)> {
         let ((input, other_output), (other_input, output)) = (io::pipe()?, io::pipe()?);
         let pipes = Pipes(input, output);
-        let timed = Timed { pipes, waited: Duration::ZERO, most, wait: Arc::default() };
+        let timed = Timed { pipes, waited: Duration::ZERO, max_time, wait: Arc::default() };
         Ok((timed, Pipes(other_input, other_output)))
     }
 
-    /// Starts the watchdog for the process at the other ends. It ends after this value.
+    /// Starts the watchdog for the process at the other ends. The thread exits when this is dropped.
     pub(super) fn watch(&self, child: &Child) -> io::Result<()> {
         let (wait, child) = (Arc::downgrade(&self.wait), Pid::from_child(child));
         let watchdog = move || {
@@ -58,7 +59,8 @@ impl Timed {
     }
 
     fn wait<T>(&mut self, call: impl FnOnce(&mut Pipes) -> io::Result<T>) -> io::Result<T> {
-        *lock(&self.wait) = Some(Wait { waited: self.waited, most: self.most, ..Wait::default() });
+        *lock(&self.wait) =
+            Some(Wait { waited: self.waited, max_time: self.max_time, ..Wait::default() });
         let result = call(&mut self.pipes);
         let Wait { waited, passed, .. } = lock(&self.wait).take().unwrap_or_default();
         self.waited = waited;
@@ -71,10 +73,11 @@ impl Wait {
     fn sample(&mut self, child: Pid) {
         self.waited += TICK;
         // Lua can't check its time within a function of C.
-        let is_late = |time| time > *self.first.get_or_insert(time) + MAX_TIME;
+        let is_late = |time| time > *self.first.get_or_insert(time) + self.max_time;
+        let max_wait = max_wait(self.max_time);
         let limit = match processor_time(child).is_some_and(is_late) {
-            true => Limit::Time,
-            false if self.waited > self.most => Limit::Wait,
+            true => Limit::Time(self.max_time),
+            false if self.waited > max_wait => Limit::Wait(max_wait),
             false => return,
         };
         self.passed.get_or_insert(limit);

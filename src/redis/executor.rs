@@ -4,12 +4,15 @@ mod memory;
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 pub use self::memory::Spare;
 use super::batch::put_line;
-use super::keyspace::{Budget, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, PATCHES, Target};
+use super::keyspace::{
+    Budget, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, PATCHES, Removals, Target,
+};
 use super::stop::{Halt, NOT_PERMITTED, Result, Stop};
 use super::table::find;
 use super::{Batch, Call, Counts, Mistake, Outcome, Reply, Scripts, Subscriptions, Words, quoted};
@@ -34,6 +37,8 @@ pub struct Environment {
     /// The user's roles; `None` if permissions are off.
     pub roles: Option<Vec<Arc<Role>>>,
     pub max_value_bytes: u64,
+    /// How long Lua may compute for the scripts of a call.
+    pub max_script_time: Duration,
     pub spare: Spare,
     pub subscriptions: Subscriptions,
     /// How many clients wait for an element of each key, or were woken for one.
@@ -48,6 +53,7 @@ impl Default for Environment {
         Environment {
             roles: None,
             max_value_bytes: 1 << 20,
+            max_script_time: Duration::from_secs(2),
             spare: Spare::UNLIMITED,
             subscriptions,
             waiting,
@@ -143,6 +149,7 @@ impl<'a> Keyspace<'a> {
             allows_oom: false,
             patch_bytes: None,
             budget: Cell::new(budget),
+            removals: Removals::default(),
             random: Cell::new(batch.seed),
             next_command: &[],
             next_seed: None,
@@ -167,7 +174,11 @@ impl<'a> Keyspace<'a> {
                 _ => &[],
             };
             let ran = self.run_call(call);
-            let ran = ran.and_then(|outcome| self.check_memory(size).map(|()| outcome));
+            let ran = ran.and_then(|outcome| {
+                self.check_memory(size)?;
+                self.count_removals(mark)?;
+                Ok(outcome)
+            });
             if let (Err(_), Some(before)) = (&ran, before) {
                 self.undo(before, mark);
             }
@@ -240,6 +251,7 @@ impl<'a> Keyspace<'a> {
         (self.adds_lasting_data, self.is_newcomer) = (false, call.is_newcomer);
         self.first_writer = None;
         self.allows_oom = false;
+        self.removals = Removals::default();
         let budget = |_| if self.random_below(PATCHES) == 0 { 0 } else { PATCH_BUDGET_BYTES };
         self.patch_bytes = self.patch_bytes.map(budget);
         self.scripts.iter_mut().for_each(|scripts| scripts.begin_call());

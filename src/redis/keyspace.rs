@@ -1,18 +1,21 @@
 //! The store as commands see it. It checks the user's rights, hides expired keys, records each change as an
 //! effect, and counts work, so that no command has to.
 
+mod removals;
+
 use std::cell::Cell;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+pub(super) use self::removals::Removals;
 use super::executor::Environment;
 use super::expiry::Left;
 use super::link::Topic;
 use super::stop::{Halt, Result, Stop};
 use super::{Batch, Database, Reply, Wait, glob};
-use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
+use crate::kv::effect::EffectLog;
 use crate::kv::living::Living;
 use crate::kv::{Effect, KeyEnd, KeyRange, Map, MapKind, Right, Store, Typed};
 use crate::model::{Index, LogTime};
@@ -25,6 +28,9 @@ const STEP_BYTES: usize = 512;
 
 /// Overwriting or deleting so many bytes counts as a change, since every node hashes them.
 const CHANGE_BYTES: usize = 2048;
+
+/// Removing a range of fields counts as a change for so many of them, since their memory is freed.
+const RANGE_FIELDS_PER_CHANGE: usize = 64;
 
 /// So many comparisons with a pattern count as a step.
 const STEP_COMPARISONS: usize = 32;
@@ -52,6 +58,7 @@ pub(super) const PATCHES: usize = 64;
 pub(super) const PATCH_BUDGET_BYTES: usize = 16 << 20;
 
 const TOO_MANY_STEPS: Halt = Halt::Exhausted("takes too many steps");
+const TOO_MANY_BYTES: Halt = Halt::Exhausted("writes more than an entry of the log can hold");
 
 /// What a batch may still use.
 #[derive(Clone, Copy, Debug)]
@@ -93,6 +100,7 @@ pub(super) struct Keyspace<'a> {
     /// What is left of [`PATCH_BUDGET_BYTES`]; `None` before the feature level of patches.
     pub(super) patch_bytes: Option<usize>,
     pub(super) budget: Cell<Budget>,
+    pub(super) removals: Removals,
     pub(super) random: Cell<u64>,
     /// The words of the next call, if its script may begin early, and the seed for the next script.
     pub(super) next_command: &'a [Bytes],
@@ -318,7 +326,8 @@ impl Keyspace<'_> {
         let before = self.store().bytes();
         self.record(key, Effect::SetField { kind, field, value }, 1)?;
         // The length of the old value shows without a second lookup.
-        self.count_changes(before.saturating_sub(self.store().bytes()) as usize / CHANGE_BYTES)
+        Ok(self
+            .count_changes(before.saturating_sub(self.store().bytes()) as usize / CHANGE_BYTES)?)
     }
 
     /// Removes a field, and returns whether it existed. A key is deleted with its last field.
@@ -342,8 +351,7 @@ impl Keyspace<'_> {
         if fields.len() == map.len() {
             return self.delete(key).map(drop);
         }
-        // Freeing their memory takes a little time for each.
-        let changes = 1 + fields.len() / 64;
+        let changes = 1 + fields.len() / RANGE_FIELDS_PER_CHANGE;
         let Some(first) = fields.next().map(<[u8]>::to_vec) else { return Ok(()) };
         let last = fields.next_back().unwrap_or(&first).to_vec();
         self.record(key, Effect::RemoveFields { first: &first, last: &last }, changes)
@@ -396,7 +404,7 @@ impl Keyspace<'_> {
         Ok(!has_expired)
     }
 
-    fn count_changes(&self, changes: usize) -> Result<()> {
+    fn count_changes(&self, changes: usize) -> std::result::Result<(), Halt> {
         let budget = self.budget.get();
         let changes =
             budget.changes.checked_sub(changes).ok_or(Halt::Exhausted("makes too many changes"))?;
@@ -405,14 +413,20 @@ impl Keyspace<'_> {
     }
 
     fn record(&mut self, key: &[u8], effect: Effect<'_>, changes: usize) -> Result<()> {
-        self.count_changes(changes)?;
+        // The first change of a removal is counted when the call ends.
+        let is_removal = matches!(effect, Effect::RemoveFields { .. });
+        self.count_changes(changes - usize::from(is_removal))?;
         self.spend(8)?;
         let Target::Write(store, log, index) = &mut self.target else {
             return Err(Stop::error("Write commands are not allowed from read-only scripts."));
         };
+        let logged = log.len();
         log.push(key, effect);
-        if log.len() > MAX_EFFECT_BYTES {
-            return Err(Halt::Exhausted("writes more than an entry of the log can hold").into());
+        if is_removal {
+            self.removals.add(log.len() - logged);
+        }
+        if !self.removals.may_fit(log) {
+            return Err(TOO_MANY_BYTES.into());
         }
         store.apply_effect(key, effect, *index);
         Ok(())

@@ -117,6 +117,7 @@ pub(crate) fn parts<D: Disk>(of: &Recovered<D>, config: Config, now: Time, seed:
     };
     let limits = Limits {
         max_value_bytes: 64 << 10,
+        max_script_time: Duration::from_secs(2),
         request_timeout: Duration::from_secs(10),
         history_bytes: config.recent_bytes as usize,
         max_memory: None,

@@ -186,3 +186,44 @@ fn a_long_pattern_can_be_tried_on_many_long_keys() {
     let found = say(&mut store, "KEYS :1:*views.decorators.cache.cache_header*");
     assert_eq!(found, Reply::Array(vec![Reply::bulk(header)]));
 }
+
+/// A store with a sorted set `z` of so many members. Their names are their scores, with 40 digits.
+fn with_members(count: usize) -> (Local, Vec<String>) {
+    let mut store = local();
+    let members: Vec<String> = (0..count).map(|score| format!("{score:040}")).collect();
+    for part in members.chunks(10_000) {
+        let pairs = part.iter().flat_map(|member| [member.as_str(); 2]);
+        store.call(&["ZADD", "z"].into_iter().chain(pairs).collect::<Vec<_>>());
+    }
+    (store, members)
+}
+
+// `Local` checks that the entry with the merged removals gives the state that the call has left.
+#[test]
+fn removals_that_are_too_many_for_an_entry_are_merged_where_that_changes_nothing() {
+    let (mut store, members) = with_members(80_000);
+    for line in ["RPUSH popped a b c", "HSET copied a 1 b 2", "HSET rewritten a 1 b 2 c 3"] {
+        say(&mut store, line);
+    }
+    let removed = members.iter().filter(|member| !member.ends_with("500"));
+    let removal = format!("ZREM z {}", removed.cloned().collect::<Vec<_>>().join(" "));
+    let others = "HDEL copied a, COPY copied copy, HDEL copied b, HDEL rewritten a b, \
+        HSET rewritten a 4, LPOP popped, RPOP popped, LPOP popped";
+    let commands: Vec<&str> = others.split(", ").chain([removal.as_str()]).collect();
+    let Reply::Array(replies) = repeat(&mut store, &commands, 1) else { panic!() };
+    assert_eq!(replies.last(), Some(&Reply::Integer(79_920)));
+    assert_eq!(say(&mut store, "ZCARD z"), Reply::Integer(80));
+    assert_eq!(say(&mut store, "HKEYS copy"), Reply::Array(vec![Reply::bulk("b")]));
+    assert_eq!(say(&mut store, "HLEN rewritten"), Reply::Integer(2));
+    assert_eq!(say(&mut store, "EXISTS popped copied"), Reply::Integer(0));
+}
+
+#[test]
+fn removals_that_cannot_be_merged_are_still_limited() {
+    let (mut store, members) = with_members(80_000);
+    let removal = format!("ZREM z {}", members.join(" "));
+    let reply = repeat(&mut store, &["ZADD z 0 new", &removal], 1);
+    let refusal = "ERR the command writes more than an entry of the log can hold; nothing was done";
+    assert_eq!(error(&reply), refusal);
+    assert_eq!(say(&mut store, "ZCARD z"), Reply::Integer(80_000));
+}

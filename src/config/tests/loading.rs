@@ -98,6 +98,7 @@ MaxAge = 1h
 MaxConnections = 64
 MaxValueSize = 64KiB
 RequestTimeout = 250ms
+MaxScriptTime = 30s
 [Tls]
 Mode = Prefer
 Directory = /etc/raft/tls
@@ -174,6 +175,7 @@ fn every_key_reaches_its_field() {
     assert_eq!(gate.etcd, Some("0.0.0.0:7001".parse().unwrap()));
     assert_eq!(gate.etcd_urls, ["http://10.0.0.1:7001", "https://ten.example.org"]);
     assert_eq!(config.client, client);
+    assert_eq!(loaded.max_script_time(), Duration::from_secs(30));
     assert_eq!(gate.redis, Some("[::1]:7000".parse().unwrap()));
     assert_eq!((gate.timeout, gate.max_clients), (Duration::from_secs(1), 50));
     assert!(gate.allow_flush && gate.require_login);
@@ -247,6 +249,7 @@ fn what_is_printed_as_effective_reads_as_the_same_configuration() {
         let second = load(&first.effective()).unwrap();
         assert_eq!(first.config, second.config);
         assert_eq!(first.max_memory(), second.max_memory());
+        assert_eq!(first.max_script_time(), second.max_script_time());
         assert_eq!(first.gate(), second.gate());
         assert_eq!(first.tls(), second.tls());
         let http = |loaded: &Loaded| NodeId::new(2).and_then(|two| loaded.http(two).cloned());

@@ -270,10 +270,12 @@ impl EventLoop {
         let needs_restart = loaded.http(*me) != http.as_ref();
         let few_descriptors = bound_clients(&mut loaded.config.client);
         let max_memory = memory::limit(loaded.max_memory(), *nodes_here);
+        let max_script_time = loaded.max_script_time();
         let priority = loaded.priority(*me);
         if self.server.reload(loaded.config, needs_restart) {
             self.server.note_descriptors(few_descriptors.as_deref());
             self.server.set_max_memory(max_memory);
+            self.server.set_max_script_time(max_script_time);
             self.server.set_priority(priority);
             self.server.set_tls(watched.settings.mode, credentials);
             self.server.note_unloaded_certificates(None);

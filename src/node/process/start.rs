@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use mio::net::TcpListener;
 use socket2::Socket;
@@ -39,6 +40,8 @@ pub struct Start {
     pub http: Option<Address>,
     /// The most memory that it may take, in bytes, if the configuration gives it.
     pub max_memory: Option<u64>,
+    /// How long Lua may compute for the scripts of a call.
+    pub max_script_time: Duration,
     /// Its priority as a leader.
     pub priority: u16,
     /// How many nodes, with this one, share the memory of the machine if no limit is given.
@@ -79,6 +82,7 @@ impl Start {
             tls: loaded.tls().clone(),
             http: loaded.http(me).cloned(),
             max_memory: loaded.max_memory(),
+            max_script_time: loaded.max_script_time(),
             priority: loaded.priority(me),
             config: loaded.config,
             me,
@@ -248,6 +252,7 @@ fn prepare(mut start: Start, mut signals: Signals) -> Result<EventLoop, Exit> {
     addresses.into_iter().for_each(|address| server.journal.listening(address));
     server.note_descriptors(few_descriptors.as_deref());
     server.set_max_memory(memory::limit(start.max_memory, start.nodes_here));
+    server.set_max_script_time(start.max_script_time);
     server.set_priority(start.priority);
     if start.ignore_permissions {
         server.ignore_permissions();

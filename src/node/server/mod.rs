@@ -54,7 +54,7 @@ use super::exit::Exit;
 use super::memory::MemoryLimit;
 use super::monitoring::journal::Journal;
 use super::outside::{Outside, Readiness, Report};
-use crate::config::{Config, Node, Role, StorageClass};
+use crate::config::{Config, Node, Role, StorageClass, default_max_script_time};
 use crate::machine::own::put_name;
 use crate::machine::settings::Settings;
 use crate::model::{Index, NodeId, StartNumber, Time};
@@ -114,6 +114,7 @@ pub struct Server<O: Outside> {
     /// Whether the limit of open files allows fewer clients than `MaxConnections`.
     has_few_descriptors: bool,
     memory: MemoryLimit,
+    max_script_time: Duration,
     priority: Priority,
     pub(super) state: LoopState<O::Stream>,
 }
@@ -228,6 +229,7 @@ impl<O: Outside> Server<O> {
             phase: Phase::Between,
             ignores_permissions: false,
             has_few_descriptors: false,
+            max_script_time: default_max_script_time(),
             memory: MemoryLimit::default(),
             priority: Priority::default(),
             state: LoopState::new(),

@@ -1,5 +1,7 @@
 //! The settings that change when the node reads its configuration again.
 
+use std::time::Duration;
+
 use super::Server;
 use super::phase::Phase;
 use crate::config::Config;
@@ -7,6 +9,15 @@ use crate::node::driver::DriverInput;
 use crate::node::outside::Outside;
 
 impl<O: Outside> Server<O> {
+    /// Sets how long Lua may compute for the scripts of a call.
+    pub(in crate::node) fn set_max_script_time(&mut self, time: Duration) {
+        self.max_script_time = time;
+        let limits = self.limits();
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.driver.set_limits(limits);
+        }
+    }
+
     /// Applies the changes of a configuration that was read again, as far as they need no restart.
     /// `others_changed` says whether a setting has changed that needs one and isn't in [`Config`].
     /// Returns whether the configuration took effect.

@@ -102,7 +102,10 @@ pub(crate) fn cargo() -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
-        if text.starts_with("CARGO_MANIFEST_") || text.starts_with("CARGO_PKG_") {
+        if text.starts_with("CARGO_MANIFEST_")
+            || text.starts_with("CARGO_PKG_")
+            || text == "OUT_DIR"
+        {
             cargo.env_remove(&name);
         }
     }

@@ -2,11 +2,16 @@
 //! `examples/queues`, with fewer jobs. And the calls that handle a whole backlog at once.
 
 use std::fs;
+use std::path::Path;
+
+use rustix::process::Signal;
 
 use super::{Gate, PATIENT, ask, in_project, python};
-use crate::bench::{Cluster, Shape, program, run, tool};
+use crate::bench::{Cluster, Shape, program, run, tool, wait_until};
 
 const LOG_LINES: usize = 300;
+
+const BACKLOG: usize = 100_000;
 
 /// Sends 200 jobs through a library, with one kill and one pause. Returns the row of the table.
 fn demonstrate(library: &str, store: &str) -> String {
@@ -65,4 +70,77 @@ fn a_transaction_adds_as_many_jobs_as_a_call_may_make_changes() {
     }
     transaction.atomic().exec(&mut connection).unwrap();
     assert_eq!(ask(&mut connection, "HLEN jobs"), Ok(CHANGES));
+}
+
+/// Stores a backlog with the commands that `add` has for each id, since a library would take minutes for that.
+fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &str)) {
+    const PART: usize = 10_000;
+    for first in (0..BACKLOG).step_by(PART) {
+        let mut transaction = redis::pipe();
+        // The ids are as long as UUIDs.
+        (first..first + PART).for_each(|job| add(&mut transaction, &format!("job-{job:032}")));
+        transaction.atomic().exec(connection).expect("the jobs are stored");
+    }
+}
+
+#[test]
+#[ignore = "needs BullMQ"]
+fn bullmq_drains_a_backlog_of_delayed_jobs_without_an_election() {
+    let cluster = Cluster::elected(&Shape::STEADY);
+    let term = cluster.wait_for_leading().term;
+    let gate = Gate::start(&cluster);
+    let mut connection = gate.connect();
+    fill(&mut connection, |transaction, id| {
+        transaction.hset(format!("bull:jobs:{id}"), "data", "{}").zadd("bull:jobs:delayed", id, 1);
+    });
+    let drain = "const { Queue } = require('bullmq');
+        const queue = new Queue('jobs', { connection: { url: process.argv[1] } });
+        queue.drain(true).then(() => queue.close());";
+    let mut node = program(Path::new("node"));
+    node.current_dir(in_project("examples/queues"));
+    run(node.args(["-e", drain, &format!("redis://{}:{}", gate.host, gate.port)])).expect(0);
+    assert_eq!(ask(&mut connection, "KEYS *"), Ok(vec!["bull:jobs:meta".to_owned()]));
+    cluster.wait_until_all_have_caught_up();
+    assert_eq!(cluster.wait_for_leading().term, term);
+}
+
+#[test]
+#[ignore = "needs RQ and redis-py"]
+fn rq_empties_a_backlog() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let gate = Gate::start(&cluster);
+    let mut connection = gate.connect();
+    fill(&mut connection, |transaction, id| {
+        transaction.hset(format!("rq:job:{id}"), "data", "").rpush("rq:queue:default", id);
+    });
+    // On a busy machine, the script may take longer than redis-py waits by default.
+    let empty = "import sys, redis, rq
+print(rq.Queue(connection=redis.Redis.from_url(sys.argv[1], socket_timeout=60)).empty())";
+    let url = format!("redis://{}:{}", gate.host, gate.port);
+    let removed = run(program(&python()).args(["-c", empty, &url])).expect(0);
+    assert_eq!(removed.trim(), BACKLOG.to_string());
+    assert_eq!(ask(&mut connection, "DBSIZE"), Ok(0));
+}
+
+#[test]
+fn a_reload_gives_scripts_more_time_than_the_timeout_of_the_gate() {
+    let hasty = Shape { cluster: "[Client]\nMaxScriptTime = 50ms", ..Shape::LONE };
+    let mut cluster = Cluster::elected(&hasty);
+    let gate = Gate::start_with(&cluster, &["--timeout", "500ms"]);
+    let mut connection = gate.connect();
+    let mut computes = |command: &str| {
+        let script = "while os.clock() < 1 do end return 1";
+        redis::cmd(command).arg(script).arg(0).query::<u8>(&mut connection)
+    };
+    // On a busy machine, the node may be silent for the whole timeout.
+    for command in ["EVAL", "EVAL_RO"] {
+        wait_until("the script to be ended", || {
+            computes(command).is_err_and(|error| error.to_string().contains("50ms (MaxScriptTime)"))
+        });
+    }
+    cluster.reconfigure("MaxScriptTime = 50ms", "MaxScriptTime = 10s");
+    cluster.node(1).signal(Signal::HUP);
+    for command in ["EVAL", "EVAL_RO"] {
+        wait_until("the script to be answered", || computes(command) == Ok(1));
+    }
 }

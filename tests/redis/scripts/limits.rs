@@ -1,12 +1,15 @@
 //! Scripts that meet a limit: nothing is done, and the next one runs.
 
+use std::time::Duration;
+
 use super::*;
 
-const LATE: &str = "ERR the script was ended after 200ms, and nothing was done";
+const LATE: &str = "ERR the script was ended after 200ms (MaxScriptTime), and nothing was done";
 const NO_MEMORY: &str = "ERR not enough memory; nothing was done";
 
 fn account() -> Local {
     let mut local = local();
+    local.environment.max_script_time = Duration::from_millis(200);
     local.call(&["SET", "a", "100"]);
     local
 }
@@ -115,10 +118,10 @@ fn a_script_that_passes_another_limit_does_nothing() {
     ];
     assert_ended("too many or too long arguments", &many);
     let messages = [
-        "do local s = ('x'):rep(4e6) return {s, s, s, s, s} end",
-        "local s = ('x'):rep(4e6) redis.pcall('mset', 1, s, 2, s, 3, s, 4, s, 5, s)",
+        "do local s = ('x'):rep(4e6) return {s, s, s, s, s, s, s, s, s} end",
+        "local s = ('x'):rep(4e6) redis.pcall('del', s, s, s, s, s, s, s, s, s)",
     ];
-    assert_ended("at most 16777216 bytes", &messages);
+    assert_ended("at most 33554432 bytes", &messages);
     assert_ended("at most 524288 bytes", &["loadstring((' '):rep(1e6))", &" ".repeat(600_000)]);
     let value = ["while true do pcall(redis.call, 'set', 'c', ('x'):rep(2e6)) end"];
     assert_ended("MaxValueSize", &value);
@@ -163,7 +166,7 @@ fn the_scripts_of_a_transaction_share_their_time() {
 fn the_time_of_its_commands_is_not_that_of_a_script() {
     let script =
         "for i = 1, 20000 do redis.call('hset', 'h', i, i) end return redis.call('hlen', 'h')";
-    assert_eq!(eval_until_in_time(&mut local(), script), Reply::Integer(20_000));
+    assert_eq!(eval_until_in_time(&mut account(), script), Reply::Integer(20_000));
 }
 
 #[test]

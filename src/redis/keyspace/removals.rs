@@ -1,0 +1,115 @@
+//! Lets a call empty a large collection element by element, as the scripts of job queues do.
+//!
+//! Logged one by one, these removals wouldn't fit into an entry. So they count toward its limits only when the
+//! call has ended. If they are too many then, neighbours are merged into ranges.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use super::{Keyspace, RANGE_FIELDS_PER_CHANGE, TOO_MANY_BYTES, Target};
+use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
+use crate::kv::{Effect, Map, Store, Typed};
+use crate::redis::Halt;
+
+/// The most bytes of a call's removals before they are merged.
+const MAX_REMOVAL_BYTES: usize = 32 << 20;
+
+/// The effects of the present call that remove fields.
+#[derive(Debug, Default)]
+pub(in crate::redis) struct Removals {
+    count: usize,
+    bytes: usize,
+}
+
+impl Removals {
+    /// Notes one that takes so many bytes of the log.
+    pub(super) const fn add(&mut self, bytes: usize) {
+        self.count += 1;
+        self.bytes += bytes;
+    }
+
+    /// Whether a log that contains them may still fit into an entry.
+    pub(super) const fn may_fit(&self, log: &EffectLog) -> bool {
+        self.bytes <= MAX_REMOVAL_BYTES && log.len() - self.bytes <= MAX_EFFECT_BYTES
+    }
+}
+
+/// The fields from `first` to `last`, which so many effects have removed.
+struct Gap<'a> {
+    first: &'a [u8],
+    last: &'a [u8],
+    effects: usize,
+}
+
+impl Keyspace<'_> {
+    /// Counts the removals of a call that has ended. Its effects begin at `mark`.
+    pub(in crate::redis) fn count_removals(&mut self, mark: usize) -> Result<(), Halt> {
+        let mut changes = mem::take(&mut self.removals).count;
+        let Target::Write(store, log, _) = &mut self.target else { return Ok(()) };
+        if changes > self.budget.get().changes || log.len() > MAX_EFFECT_BYTES {
+            changes = merge_removals(log, mark, store);
+        }
+        if log.len() > MAX_EFFECT_BYTES {
+            return Err(TOO_MANY_BYTES);
+        }
+        self.count_changes(changes)
+    }
+}
+
+/// Rewrites the effects after `mark`, which have led to `store`. Returns how many changes the removals are now.
+fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
+    let original = log.clone();
+    let order_matters = keys_in_order(&original, mark);
+    let mut removed: BTreeMap<&[u8], Vec<Gap<'_>>> = BTreeMap::new();
+    let mut changes = 0;
+    drop(log.cut(mark));
+    for (key, effect) in original.since(mark) {
+        match effect {
+            Effect::RemoveFields { first, last } if !order_matters.contains(key) => {
+                removed.entry(key).or_default().push(Gap { first, last, effects: 1 });
+            }
+            _ => {
+                changes += usize::from(matches!(effect, Effect::RemoveFields { .. }));
+                log.push(key, effect);
+            }
+        }
+    }
+    for (key, mut gaps) in removed {
+        let rest = match store.typed(key) {
+            Some((Typed::Map(map), _)) => Some(map),
+            _ => None,
+        };
+        merge_gaps(&mut gaps, rest);
+        for Gap { first, last, effects } in gaps {
+            changes += 1 + effects / RANGE_FIELDS_PER_CHANGE;
+            log.push(key, Effect::RemoveFields { first, last });
+        }
+    }
+    changes
+}
+
+/// The keys whose effects must stay in order. The others only lose fields or are deleted, and nothing copies them.
+fn keys_in_order(log: &EffectLog, mark: usize) -> BTreeSet<&[u8]> {
+    let mut keys = BTreeSet::new();
+    for (key, effect) in log.since(mark) {
+        match effect {
+            Effect::RemoveFields { .. } | Effect::Delete => {}
+            Effect::CopyMap(source) => keys.extend([key, source]),
+            _ => keys.extend([key]),
+        }
+    }
+    keys
+}
+
+/// Joins the gaps that no field of the `rest` of their map separates.
+fn merge_gaps(gaps: &mut Vec<Gap<'_>>, rest: Option<Map<'_>>) {
+    gaps.sort_unstable_by_key(|gap| gap.first);
+    gaps.dedup_by(|next, gap| {
+        let is_adjacent = rest.is_none_or(|map| map.rank(gap.first) == map.rank(next.first));
+        if is_adjacent {
+            gap.last = gap.last.max(next.last);
+            gap.effects += next.effects;
+        }
+        is_adjacent
+    });
+}
