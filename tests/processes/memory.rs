@@ -90,3 +90,22 @@ fn a_worker_empties_a_stream_that_has_taken_all_memory() {
     }
     assert_eq!(finished, added);
 }
+
+#[test]
+fn a_worker_that_stores_more_than_it_takes_is_refused_at_the_end_of_its_reserve() {
+    const RESULT_BYTES: usize = 500_000;
+    let mut cluster = Cluster::new(&Shape::LONE);
+    cluster.reconfigure("MinFreeSpace = 0", "MinFreeSpace = 0\nMaxMemory = 64MiB");
+    cluster.start_all();
+    let gate = Gate::start(&cluster);
+    let mut redis = gate.connect();
+    redis.rpush::<_, _, ()>("jobs", vec!["job"; 100]).unwrap();
+    let mut work = redis::cmd("EVAL");
+    work.arg("redis.call('lpop', 'jobs') redis.call('rpush', 'results', ARGV[1])");
+    work.arg(0).arg("v".repeat(RESULT_BYTES));
+    let refused = (0..100).find_map(|_| work.exec(&mut redis).err()).expect("there is a limit");
+    assert_eq!(refused.code(), Some("OOM"), "{refused}");
+    // The formula of docs/limits.md.
+    let most_bytes = ((64 + 64 / 32 - 24) << 20) * 4 / 5;
+    assert_eq!(redis.llen("results"), Ok(most_bytes / RESULT_BYTES));
+}

@@ -6,6 +6,7 @@
 //! the member with the least memory comes to its limit.
 
 use std::collections::BTreeMap;
+use std::iter;
 use std::time::Duration;
 
 use super::{Driver, Notice};
@@ -37,7 +38,7 @@ const MAX_DOUBLINGS: u32 = 7;
 /// The other members' limits, and whether this node has reached its own.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
-    others: BTreeMap<Member, OtherMemory>,
+    others: BTreeMap<Member, MemberMemory>,
     /// Whether a notice says that this node has no memory for more data.
     pub(super) reported_full: bool,
     /// The last key whose value was given another place, while that goes on.
@@ -58,9 +59,9 @@ pub(crate) struct SpareBytes {
     pub(crate) for_consumers: u64,
 }
 
-/// What another member has said of its memory when it last connected.
+/// The memory of a member. Another one tells it when it connects.
 #[derive(Clone, Copy, Debug, Default)]
-struct OtherMemory {
+struct MemberMemory {
     /// The most that it may take. That counts also while the member is away: it needs memory for all
     /// data when it returns.
     limit: Option<u64>,
@@ -200,33 +201,41 @@ impl Driver {
     }
 
     pub(super) fn spare_memory(&self) -> SpareBytes {
-        let limit = self.least_memory().map_or(u64::MAX, |(_, limit)| limit);
-        let needed = self.needed_memory();
-        let spare = |reserve: u64, needed: u64| {
+        let spare = |limit: u64, needed: u64| {
             // Without the quarter that the allocator adds.
-            limit.saturating_add(reserve).saturating_sub(needed) / 5 * 4
+            limit.saturating_sub(needed) / 5 * 4
         };
+        let with_reserve = |limit: u64, part: u64| limit.saturating_add(limit / part);
+        let needed = self.needed_memory();
+        let limit = self.least_memory().map_or(u64::MAX, |(_, limit)| limit);
+        // Only the data counts for consumers. Recent entries, answers and the buffers of the process grow
+        // while a queue is emptied, and would take the whole reserve.
+        let configured = self.memories().filter_map(|(_, memory)| memory.limit).min();
+        let data_limit = with_reserve(configured.unwrap_or(u64::MAX), CONSUMERS_PART);
         SpareBytes {
-            for_all: spare(0, needed),
-            for_locks: spare(limit / RESERVED_PART, needed),
-            // Recent entries and answers have bounds of their own. They grow while a queue is emptied, and
-            // would take the whole reserve.
-            for_consumers: spare(limit / CONSUMERS_PART, memory_for(self.data_bytes())),
+            for_all: spare(limit, needed),
+            for_locks: spare(with_reserve(limit, RESERVED_PART), needed),
+            for_consumers: spare(data_limit, memory_for(self.data_bytes())),
         }
     }
 
-    /// The lowest limit of all members, and whose it is.
+    /// The lowest limit of all members, and whose it is. That of a process that takes too much is 0.
     fn least_memory(&self) -> Option<(NodeId, u64)> {
-        let (_, configuration) = self.raft.configuration();
-        let has_excess = self.requests.limits.excess_memory.is_some();
-        let own = self.max_memory().map(|limit| if has_excess { 0 } else { limit });
-        let own = own.map(|limit| (self.about.me, limit));
-        let others = self.memory.others.iter().filter_map(|(member, told)| {
-            Some((*member, if told.has_excess { 0 } else { told.limit? }))
+        let limits = self.memories().filter_map(|(node, memory)| {
+            Some((node, if memory.has_excess { 0 } else { memory.limit? }))
         });
-        let others = others.filter(|(member, _)| configuration.member(*member).is_some());
-        let least = own.into_iter().chain(others).min_by_key(|(_, limit)| *limit);
-        least.map(|(member, limit)| (member.id, limit))
+        limits.min_by_key(|(_, limit)| *limit)
+    }
+
+    /// What this node knows of the memory of each member.
+    fn memories(&self) -> impl Iterator<Item = (NodeId, MemberMemory)> {
+        let (_, configuration) = self.raft.configuration();
+        let limit = self.max_memory();
+        let has_excess = limit.is_some() && self.requests.limits.excess_memory.is_some();
+        let own = (self.about.me.id, MemberMemory { limit, has_excess });
+        let others = self.memory.others.iter();
+        let members = others.filter(|(member, _)| configuration.member(**member).is_some());
+        iter::once(own).chain(members.map(|(member, memory)| (member.id, *memory)))
     }
 
     /// The most memory that may be needed in addition for a while: for what has changed since the
