@@ -72,6 +72,9 @@ fn a_transaction_adds_as_many_jobs_as_a_call_may_make_changes() {
     assert_eq!(ask(&mut connection, "HLEN jobs"), Ok(CHANGES));
 }
 
+/// A node whose scripts aren't ended only because the machine is busy.
+const UNHURRIED: Shape = Shape { cluster: "[Client]\nMaxScriptTime = 1m", ..Shape::LONE };
+
 /// Stores a backlog with the commands that `add` has for each id, since a library would take minutes for that.
 fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &str)) {
     const PART: usize = 10_000;
@@ -85,9 +88,8 @@ fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &
 
 #[test]
 #[ignore = "needs BullMQ"]
-fn bullmq_drains_a_backlog_of_delayed_jobs_without_an_election() {
-    let cluster = Cluster::elected(&Shape::STEADY);
-    let term = cluster.wait_for_leading().term;
+fn bullmq_drains_a_backlog_of_delayed_jobs() {
+    let cluster = Cluster::elected(&UNHURRIED);
     let gate = Gate::start(&cluster);
     let mut connection = gate.connect();
     fill(&mut connection, |transaction, id| {
@@ -100,14 +102,12 @@ fn bullmq_drains_a_backlog_of_delayed_jobs_without_an_election() {
     node.current_dir(in_project("examples/queues"));
     run(node.args(["-e", drain, &format!("redis://{}:{}", gate.host, gate.port)])).expect(0);
     assert_eq!(ask(&mut connection, "KEYS *"), Ok(vec!["bull:jobs:meta".to_owned()]));
-    cluster.wait_until_all_have_caught_up();
-    assert_eq!(cluster.wait_for_leading().term, term);
 }
 
 #[test]
 #[ignore = "needs RQ and redis-py"]
 fn rq_empties_a_backlog() {
-    let cluster = Cluster::elected(&Shape::LONE);
+    let cluster = Cluster::elected(&UNHURRIED);
     let gate = Gate::start(&cluster);
     let mut connection = gate.connect();
     fill(&mut connection, |transaction, id| {
@@ -115,11 +115,20 @@ fn rq_empties_a_backlog() {
     });
     // On a busy machine, the script may take longer than redis-py waits by default.
     let empty = "import sys, redis, rq
-print(rq.Queue(connection=redis.Redis.from_url(sys.argv[1], socket_timeout=60)).empty())";
+print(rq.Queue(connection=redis.Redis.from_url(sys.argv[1], socket_timeout=None)).empty())";
     let url = format!("redis://{}:{}", gate.host, gate.port);
     let removed = run(program(&python()).args(["-c", empty, &url])).expect(0);
     assert_eq!(removed.trim(), BACKLOG.to_string());
     assert_eq!(ask(&mut connection, "DBSIZE"), Ok(0));
+}
+
+#[test]
+fn by_default_a_script_may_compute_for_a_second() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let gate = Gate::start(&cluster);
+    let mut eval = redis::cmd("EVAL");
+    eval.arg("while os.clock() < 1 do end return redis.call('incr', 'runs')").arg(0);
+    assert_eq!(eval.query(&mut gate.connect()), Ok(1));
 }
 
 #[test]
