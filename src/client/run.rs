@@ -20,7 +20,7 @@ const MAX_CONNECT_TIME: Duration = Duration::from_secs(1);
 /// The least time that a node gets to answer if another node could be asked instead.
 const LEAST_ANSWER: Duration = Duration::from_secs(1);
 
-/// How long after its deadline a call of etcd's API may still be executed and answered.
+/// How long after its deadline a call of Redis or etcd may still be executed and answered.
 const OVERTIME: Duration = Duration::from_secs(60);
 
 /// A request, and what its attempts have shown so far.
@@ -152,9 +152,9 @@ impl Run {
     }
 
     /// When an attempt ends although its node isn't silent. A node refuses in time what has to wait, so
-    /// a call of etcd's API that takes longer does so for its size.
+    /// a call that takes longer does so for its size or its script.
     pub(super) fn last_moment(&self) -> Time {
-        if self.ask.is_of_etcd() { self.deadline + OVERTIME } else { self.deadline }
+        if self.ask.may_be_long() { self.deadline + OVERTIME } else { self.deadline }
     }
 
     /// Adds the request to the output of the channel.

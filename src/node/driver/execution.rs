@@ -61,6 +61,7 @@ pub(crate) struct Read {
     pub(crate) request: Submitted,
     pub(crate) log_time: LogTime,
     pub(crate) heard_ago: Option<Duration>,
+    pub(crate) max_script_time: Duration,
 }
 
 /// The reply to a read.
@@ -94,8 +95,8 @@ pub(crate) struct Writes {
     pub(crate) time: LogTime,
     pub(crate) requests: Vec<Submitted>,
     pub(crate) max_value_bytes: u64,
-    /// By how much the data may grow, without and with the reserve for locks.
-    pub(crate) spare_bytes: (u64, u64),
+    pub(crate) max_script_time: Duration,
+    pub(crate) spare_bytes: super::memory::SpareBytes,
 }
 
 /// Work for the executor thread.
@@ -246,7 +247,7 @@ impl Driver {
         }
         let (request, heard_ago) =
             (self.asked(read.client, read.request, &read.query), self.heard_ago());
-        Read { request, log_time, heard_ago }
+        Read { request, log_time, heard_ago, max_script_time: self.requests.limits.max_script_time }
     }
 
     /// Answers an executed read from the present state, unless it has to wait. Returns how much work that
@@ -347,6 +348,7 @@ impl Driver {
             time,
             requests: requests.iter().map(asked).collect(),
             max_value_bytes: self.requests.limits.max_value_bytes,
+            max_script_time: self.requests.limits.max_script_time,
             spare_bytes: self.spare_memory(),
         });
         self.outputs.push_back(DriverOutput::Execute(job));
@@ -413,7 +415,9 @@ impl Driver {
                 self.files.free(Box::new((result, results)));
                 break;
             }
-            let (waiter, _) = requests.pop_front().expect("each result has its request");
+            let (mut waiter, _) = requests.pop_front().expect("each result has its request");
+            // However long the execution has taken, the commit gets the whole timeout.
+            waiter.deadline = self.now + waiter.deadline.since(waiter.since);
             match result {
                 Executed::Entry { kind, payload, reply, denial, prepared } => {
                     denial.inspect(|text| self.clients.note_denial(waiter.client, text));

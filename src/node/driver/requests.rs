@@ -30,6 +30,8 @@ use crate::wire::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     pub max_value_bytes: u64,
+    /// How long Lua may compute for the scripts of a call.
+    pub max_script_time: Duration,
     /// The timeout of requests that don't set one.
     pub request_timeout: Duration,
     /// How many bytes of applied entries are kept for watches.

@@ -112,6 +112,7 @@ impl<O: Outside> Server<O> {
     pub(super) fn limits(&self) -> Limits {
         Limits {
             max_value_bytes: self.config.client.max_value_size,
+            max_script_time: self.max_script_time,
             request_timeout: self.config.client.request_timeout,
             history_bytes: usize::try_from(self.recent_bytes()).unwrap_or(usize::MAX),
             max_memory: self.memory.limit,

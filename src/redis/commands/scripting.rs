@@ -1,5 +1,7 @@
 //! `EVALSHA`, and what it needs of an interpreter.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::redis::keyspace::{Budget, Keyspace};
@@ -21,7 +23,7 @@ const FORBIDDEN: &str = "acl auth client command config discard eval eval_ro eva
     flushall flushdb hello info multi psubscribe punsubscribe quit raft.admin raft.compile raft.flush raft.keyspace \
     raft.metrics raft.once raft.watch reset script ssubscribe subscribe sunsubscribe unsubscribe unwatch watch";
 
-/// The flags that Redis knows. All but `no-writes` are about states that a cluster doesn't have.
+/// The flags that Redis knows. All but `no-writes` and `allow-oom` are about states that a cluster doesn't have.
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -36,6 +38,8 @@ pub struct Invocation<'a> {
     pub arguments: &'a [Bytes],
     /// What the script's random numbers are made from.
     pub seed: u32,
+    /// How long Lua may compute for the scripts of this call.
+    pub max_time: Duration,
     /// Then the reply is [`Reply::Null`], or the error of the compiler.
     pub only_compiles: bool,
     /// The script that will probably be the next call. With it, [`Halt::Exhausted`] leaves this call to the
@@ -85,7 +89,9 @@ fn evaluate(keys: &mut Keyspace<'_>, words: &mut Words<'_>, may_write: bool) -> 
     let draw = || keys.random_below(u32::MAX as usize) as u32;
     let (seed, next_seed) = (keys.next_seed.unwrap_or_else(draw), draw());
     keys.next_seed = Some(next_seed);
-    let (invocation, writes) = read_invocation(keys, words.rest(), seed)?;
+    let (invocation, header) = read_invocation(keys, words.rest(), seed)?;
+    let writes = header.map(|header| header.may_write);
+    keys.allows_oom |= header.is_some_and(|header| header.allows_oom);
     if writes == Some(true) && !may_write {
         return Err(Stop::error("Can not execute a script with write flag using *_ro command."));
     }
@@ -96,12 +102,12 @@ fn evaluate(keys: &mut Keyspace<'_>, words: &mut Words<'_>, may_write: bool) -> 
     run(keys, &invocation, writes.unwrap_or(may_write))
 }
 
-/// Reads the words after `EVALSHA`. Also returns whether the script's header lets it write, if it has one.
+/// Reads the words after `EVALSHA`. Also returns the script's header, if it has one.
 fn read_invocation<'k: 'a, 'a>(
     keys: &Keyspace<'k>,
     words: &'a [Bytes],
     seed: u32,
-) -> Result<(Invocation<'a>, Option<bool>)> {
+) -> Result<(Invocation<'a>, Option<Header>)> {
     let [digest, count, words @ ..] = words else { return Err(Mistake::Syntax.into()) };
     let count = usize::try_from(integer(count).ok_or(Mistake::NotAnInteger)?);
     let count = count.map_err(|_| Stop::error("Number of keys can't be negative"))?;
@@ -109,14 +115,18 @@ fn read_invocation<'k: 'a, 'a>(
         return Err(Stop::error("Number of keys can't be greater than number of args"));
     };
     let Script { digest, text } = find_script(keys, digest)?;
-    let (writes, text) = split_header(text)?;
-    Ok((Invocation { digest, text, keys: names, arguments, seed, ..Invocation::default() }, writes))
+    let (header, text) = split_header(text)?;
+    Ok((Invocation { keys: names, arguments, seed, ..invocation(keys, digest, text) }, header))
+}
+
+fn invocation<'a>(keys: &Keyspace<'_>, digest: &'a [u8], text: &'a [u8]) -> Invocation<'a> {
+    Invocation { digest, text, max_time: keys.environment.max_script_time, ..Invocation::default() }
 }
 
 fn compile(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let script = find_script(keys, &words.next()?)?;
     let (digest, text) = (&script.digest, split_header(&script.text)?.1);
-    let invocation = Invocation { digest, text, only_compiles: true, ..Invocation::default() };
+    let invocation = Invocation { only_compiles: true, ..invocation(keys, digest, text) };
     match run(keys, &invocation, false)? {
         Reply::Null => keys.bulk(digest),
         error => Ok(error),
@@ -132,9 +142,16 @@ fn find_script<'a>(keys: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script> {
     found.ok_or_else(|| Halt::Limit(absent()).into())
 }
 
-/// Reads a first line such as `#!lua flags=no-writes`. Returns whether it lets the script write, if there is
-/// one, and the rest with the line break, so that errors name the lines as the client counts them.
-fn split_header(text: &[u8]) -> Result<(Option<bool>, &[u8])> {
+/// What a first line such as `#!lua flags=no-writes` says.
+#[derive(Clone, Copy)]
+struct Header {
+    may_write: bool,
+    allows_oom: bool,
+}
+
+/// Reads the header, if there is one. Also returns the rest with the line break, so that errors name the lines
+/// as the client counts them.
+fn split_header(text: &[u8]) -> Result<(Option<Header>, &[u8])> {
     const MAX_HEADER_BYTES: usize = 1024;
     if !text.starts_with(b"#!") {
         return Ok((None, text));
@@ -146,7 +163,7 @@ fn split_header(text: &[u8]) -> Result<(Option<bool>, &[u8])> {
     if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
         return Err(Stop::error(format_args!("Unexpected engine in script shebang: {engine}")));
     }
-    let mut may_write = true;
+    let mut header = Header { may_write: true, allows_oom: false };
     for word in words {
         let Some(flags) = word.strip_prefix("flags=") else {
             return Err(Stop::error(format_args!("Unknown lua shebang option: {word}")));
@@ -155,10 +172,11 @@ fn split_header(text: &[u8]) -> Result<(Option<bool>, &[u8])> {
             if !FLAGS.contains(&flag) {
                 return Err(Stop::error(format_args!("Unexpected flag in script shebang: {flag}")));
             }
-            may_write &= flag != "no-writes";
+            header.may_write &= flag != "no-writes";
+            header.allows_oom |= flag == "allow-oom";
         }
     }
-    Ok((Some(may_write), rest))
+    Ok((Some(header), rest))
 }
 
 fn run(keys: &mut Keyspace<'_>, invocation: &Invocation<'_>, may_write: bool) -> Result {
