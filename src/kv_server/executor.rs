@@ -102,12 +102,18 @@ impl Executor for StoreService {
     }
 
     fn write_job(&self, writes: Writes) -> Job {
-        let (size, (spare, for_locks)) = (self.machine.machine.size(), writes.spare_bytes);
-        let (max_bytes, max_bytes_for_locks) =
-            (size.saturating_add(spare), size.saturating_add(for_locks));
-        let (spare, max_value_bytes) =
-            (Spare { max_bytes, max_bytes_for_locks }, writes.max_value_bytes);
-        let environment = Environment { spare, max_value_bytes, ..self.environment() };
+        let size = self.machine.machine.size();
+        let spare = Spare {
+            max_bytes: size.saturating_add(writes.spare_bytes.for_all),
+            max_bytes_for_locks: size.saturating_add(writes.spare_bytes.for_locks),
+            max_bytes_for_consumers: size.saturating_add(writes.spare_bytes.for_consumers),
+        };
+        let environment = Environment {
+            spare,
+            max_value_bytes: writes.max_value_bytes,
+            max_script_time: writes.max_script_time,
+            ..self.environment()
+        };
         let (machine, scripts) =
             (Machine { state: self.machine.view() }, Arc::clone(&self.scripts));
         let prepared = self.prepared.clone();
@@ -132,7 +138,7 @@ fn answer(
     environment: Environment,
     scripts: Option<&mut (dyn Scripts + 'static)>,
 ) -> Result<Answered, Unanswered> {
-    let Read { request, log_time, heard_ago } = read;
+    let Read { request, log_time, heard_ago, max_script_time } = read;
     let (index, mut frames) = (state.applied().index, BytesMut::new());
     let (requester, query) = (requester(request, state), request.bytes.slice(1..));
     let mut denial = None;
@@ -157,8 +163,8 @@ fn answer(
             Err(denied) => Err(denied),
         }
     } else {
-        let environment =
-            Environment { roles: requester.map(Requester::into_roles), ..environment };
+        let roles = requester.map(Requester::into_roles);
+        let environment = Environment { roles, max_script_time: *max_script_time, ..environment };
         match Batch::decode(&query) {
             Ok(batch) => {
                 let answer = redis::read(state, *log_time, &batch, &environment, scripts)?;
@@ -271,8 +277,8 @@ fn execute(
     let sent = requester.as_ref().and_then(|requester| requester.sign(&asked.bytes));
     let done = if is_of_etcd(&asked.bytes) {
         let request = etcd_request(asked.bytes.slice(start..), requester.as_ref(), state)?;
-        let (Spare { max_bytes, max_bytes_for_locks }, max_value_bytes) =
-            (environment.spare, environment.max_value_bytes);
+        let Spare { max_bytes, max_bytes_for_locks, .. } = environment.spare;
+        let max_value_bytes = environment.max_value_bytes;
         let environment = etcd::Environment { max_value_bytes, max_bytes, max_bytes_for_locks };
         etcd::execute(state, at, (session, sent), &request, &environment)
     } else {

@@ -72,6 +72,7 @@ pub(crate) struct Read {
     pub(crate) request: Submitted,
     pub(crate) log_time: LogTime,
     pub(crate) heard_ago: Option<Duration>,
+    pub(crate) max_script_time: Duration,
 }
 
 /// The reply to a read.
@@ -107,8 +108,8 @@ pub(crate) struct Writes {
     pub(crate) time: LogTime,
     pub(crate) requests: Vec<Submitted>,
     pub(crate) max_value_bytes: u64,
-    /// By how much the data may grow, without and with the reserve for locks.
-    pub(crate) spare_bytes: (u64, u64),
+    pub(crate) max_script_time: Duration,
+    pub(crate) spare_bytes: super::memory::SpareBytes,
 }
 
 /// Work for the executor thread.
@@ -260,7 +261,7 @@ impl Driver {
         }
         let (request, heard_ago) =
             (self.asked(read.client, read.request, &read.query), self.heard_ago());
-        Read { request, log_time, heard_ago }
+        Read { request, log_time, heard_ago, max_script_time: self.requests.limits.max_script_time }
     }
 
     /// Answers an executed read from the present state, unless it has to wait. Returns how much work that
@@ -366,6 +367,7 @@ impl Driver {
             time,
             requests: requests.iter().map(asked).collect(),
             max_value_bytes: self.requests.limits.max_value_bytes,
+            max_script_time: self.requests.limits.max_script_time,
             spare_bytes: self.spare_memory(),
         });
         self.outputs.push_back(DriverOutput::Execute(job));

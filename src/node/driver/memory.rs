@@ -6,6 +6,7 @@
 //! the member with the least memory comes to its limit.
 
 use std::collections::BTreeMap;
+use std::iter;
 use std::time::Duration;
 
 use super::{Driver, Notice};
@@ -23,6 +24,9 @@ const FREE_PART: u64 = 16;
 /// data has used up the memory.
 const RESERVED_PART: u64 = 64;
 
+/// The same for the consumers of queues, which need some memory before they can free any.
+const CONSUMERS_PART: u64 = 32;
+
 /// How many bytes of values one turn gives another place. That takes a few milliseconds.
 const RELOCATED_BYTES: usize = 8 << 20;
 
@@ -34,7 +38,7 @@ const MAX_DOUBLINGS: u32 = 7;
 /// The other members' limits, and whether this node has reached its own.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
-    others: BTreeMap<Member, OtherMemory>,
+    others: BTreeMap<Member, MemberMemory>,
     /// Whether a notice says that this node has no memory for more data.
     pub(super) reported_full: bool,
     /// The last key whose value was given another place, while that goes on.
@@ -47,9 +51,17 @@ pub(super) struct Memory {
     taken: Option<u64>,
 }
 
-/// What another member has said of its memory when it last connected.
+/// By how much the data may still grow.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpareBytes {
+    pub(crate) for_all: u64,
+    pub(crate) for_locks: u64,
+    pub(crate) for_consumers: u64,
+}
+
+/// The memory of a member. Another one tells it when it connects.
 #[derive(Clone, Copy, Debug, Default)]
-struct OtherMemory {
+struct MemberMemory {
     /// The most that it may take. That counts also while the member is away: it needs memory for all
     /// data when it returns.
     limit: Option<u64>,
@@ -86,10 +98,13 @@ impl Driver {
         let usage = self.replica.machine.usage();
         // The end of the log and the history are mostly the same entries.
         let entries = self.raft.taken_memory().max(usage.history_bytes);
-        let sessions = self.state().answer_bytes() + self.state().lease_bytes();
-        let bytes = usage.bytes + usage.overhead_bytes + sessions + entries;
-        // The allocator rounds each size up, by a quarter at most.
-        EMPTY_BYTES + bytes + bytes / 4
+        memory_for(self.data_bytes() + self.state().answer_bytes() + entries)
+    }
+
+    /// The bytes of the keys, values and leases.
+    fn data_bytes(&self) -> u64 {
+        let usage = self.replica.machine.usage();
+        usage.bytes + usage.overhead_bytes + self.state().lease_bytes()
     }
 
     /// Takes in how much memory the process takes. If that is near the limit and much more than the
@@ -185,26 +200,42 @@ impl Driver {
         Some((RefusalCode::DiskFull, text))
     }
 
-    /// By how much the data may still grow, without and with the reserve for locks.
-    pub(super) fn spare_memory(&self) -> (u64, u64) {
-        let Some((_, limit)) = self.least_memory() else { return (u64::MAX, u64::MAX) };
-        // Without the quarter that the allocator adds.
-        let spare = |limit: u64| limit.saturating_sub(self.needed_memory()) / 5 * 4;
-        (spare(limit), spare(limit.saturating_add(limit / RESERVED_PART)))
+    pub(super) fn spare_memory(&self) -> SpareBytes {
+        let spare = |limit: u64, needed: u64| {
+            // Without the quarter that the allocator adds.
+            limit.saturating_sub(needed) / 5 * 4
+        };
+        let with_reserve = |limit: u64, part: u64| limit.saturating_add(limit / part);
+        let needed = self.needed_memory();
+        let limit = self.least_memory().map_or(u64::MAX, |(_, limit)| limit);
+        // Only the data counts for consumers. Recent entries, answers and the buffers of the process grow
+        // while a queue is emptied, and would take the whole reserve.
+        let configured = self.memories().filter_map(|(_, memory)| memory.limit).min();
+        let data_limit = with_reserve(configured.unwrap_or(u64::MAX), CONSUMERS_PART);
+        SpareBytes {
+            for_all: spare(limit, needed),
+            for_locks: spare(with_reserve(limit, RESERVED_PART), needed),
+            for_consumers: spare(data_limit, memory_for(self.data_bytes())),
+        }
     }
 
-    /// The lowest limit of all members, and whose it is.
+    /// The lowest limit of all members, and whose it is. That of a process that takes too much is 0.
     fn least_memory(&self) -> Option<(NodeId, u64)> {
-        let (_, configuration) = self.raft.configuration();
-        let has_excess = self.requests.limits.excess_memory.is_some();
-        let own = self.max_memory().map(|limit| if has_excess { 0 } else { limit });
-        let own = own.map(|limit| (self.about.me, limit));
-        let others = self.memory.others.iter().filter_map(|(member, told)| {
-            Some((*member, if told.has_excess { 0 } else { told.limit? }))
+        let limits = self.memories().filter_map(|(node, memory)| {
+            Some((node, if memory.has_excess { 0 } else { memory.limit? }))
         });
-        let others = others.filter(|(member, _)| configuration.member(*member).is_some());
-        let least = own.into_iter().chain(others).min_by_key(|(_, limit)| *limit);
-        least.map(|(member, limit)| (member.id, limit))
+        limits.min_by_key(|(_, limit)| *limit)
+    }
+
+    /// What this node knows of the memory of each member.
+    fn memories(&self) -> impl Iterator<Item = (NodeId, MemberMemory)> {
+        let (_, configuration) = self.raft.configuration();
+        let limit = self.max_memory();
+        let has_excess = limit.is_some() && self.requests.limits.excess_memory.is_some();
+        let own = (self.about.me.id, MemberMemory { limit, has_excess });
+        let others = self.memory.others.iter();
+        let members = others.filter(|(member, _)| configuration.member(**member).is_some());
+        iter::once(own).chain(members.map(|(member, memory)| (member.id, *memory)))
     }
 
     /// The most memory that may be needed in addition for a while: for what has changed since the
@@ -259,6 +290,11 @@ impl Driver {
             _ => None,
         }
     }
+}
+
+/// What a node needs to hold so many bytes. The allocator rounds each size up, by a quarter at most.
+const fn memory_for(bytes: u64) -> u64 {
+    EMPTY_BYTES + bytes + bytes / 4
 }
 
 fn describe(needed: u64, excess: Option<u64>, limit: u64) -> String {

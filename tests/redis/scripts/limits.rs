@@ -1,12 +1,15 @@
 //! Scripts that meet a limit: nothing is done, and the next one runs.
 
+use std::time::Duration;
+
 use super::*;
 
-const LATE: &str = "ERR the script was ended after 200ms, and nothing was done";
+const LATE: &str = "ERR the script was ended after 200ms (MaxScriptTime), and nothing was done";
 const NO_MEMORY: &str = "ERR not enough memory; nothing was done";
 
 fn account() -> Local {
     let mut local = local();
+    local.environment.max_script_time = Duration::from_millis(200);
     local.call(&["SET", "a", "100"]);
     local
 }
@@ -115,10 +118,10 @@ fn a_script_that_passes_another_limit_does_nothing() {
     ];
     assert_ended("too many or too long arguments", &many);
     let messages = [
-        "do local s = ('x'):rep(4e6) return {s, s, s, s, s} end",
-        "local s = ('x'):rep(4e6) redis.pcall('mset', 1, s, 2, s, 3, s, 4, s, 5, s)",
+        "do local s = ('x'):rep(4e6) return {s, s, s, s, s, s, s, s, s} end",
+        "local s = ('x'):rep(4e6) redis.pcall('del', s, s, s, s, s, s, s, s, s)",
     ];
-    assert_ended("at most 16777216 bytes", &messages);
+    assert_ended("at most 33554432 bytes", &messages);
     assert_ended("at most 524288 bytes", &["loadstring((' '):rep(1e6))", &" ".repeat(600_000)]);
     let value = ["while true do pcall(redis.call, 'set', 'c', ('x'):rep(2e6)) end"];
     assert_ended("MaxValueSize", &value);
@@ -163,7 +166,7 @@ fn the_scripts_of_a_transaction_share_their_time() {
 fn the_time_of_its_commands_is_not_that_of_a_script() {
     let script =
         "for i = 1, 20000 do redis.call('hset', 'h', i, i) end return redis.call('hlen', 'h')";
-    assert_eq!(eval_until_in_time(&mut local(), script), Reply::Integer(20_000));
+    assert_eq!(eval_until_in_time(&mut account(), script), Reply::Integer(20_000));
 }
 
 #[test]
@@ -177,4 +180,52 @@ fn json_is_nested_up_to_1000_levels_as_in_redis() {
         assert_eq!(copy(1000), Reply::Integer(length));
         assert_error(&copy(1001), "too many nested data structures (1001)");
     }
+}
+
+#[test]
+fn without_memory_a_script_may_add_data_after_a_pop_or_with_the_flag_for_that() {
+    let mut local = local();
+    local.call(&["RPUSH", "jobs", "a", "b"]);
+    crate::budgets::fill_memory(&mut local, 1000);
+    let pops = "return redis.call('rpush', 'active', redis.call('lpop', 'jobs'))";
+    assert_eq!(eval(&mut local, pops), Reply::Integer(1));
+    let pushes = "return redis.call('rpush', 'jobs', 'c')";
+    assert_error(&eval(&mut local, pushes), "OOM");
+    assert_eq!(eval(&mut local, &format!("#!lua flags=allow-oom\n{pushes}")), Reply::Integer(2));
+}
+
+#[test]
+fn a_script_reads_many_jobs_that_differ_only_in_an_id() {
+    let mut local = local();
+    // Of 516 bytes, Lua's own hash would take those at 22, 39, 56 and so on.
+    let job = |id| format!(r#"{{"id":"{id:08}","data":"{}"}}"#, "x".repeat(489));
+    for thousand in 0..50 {
+        let jobs = (0..1000).map(|id| job(1000 * thousand + id));
+        local
+            .call(&["RPUSH", "jobs"].map(String::from).into_iter().chain(jobs).collect::<Vec<_>>());
+    }
+    let script = "local seen, distinct = {}, 0
+        for first = 0, 49999, 10000 do
+            for _, job in ipairs(redis.call('lrange', 'jobs', first, first + 9999)) do
+                distinct = distinct + (seen[job] and 0 or 1)
+                seen[job] = true
+            end
+        end
+        return distinct";
+    assert_eq!(eval(&mut local, script), Reply::Integer(50_000));
+}
+
+#[test]
+fn equal_long_strings_stay_one_while_the_garbage_collector_runs() {
+    let script = "local kept, padding = {}, ('x'):rep(24)
+        for i = 1, 100000 do
+            local number = i * 7 % 1009
+            local text = padding .. ('y'):rep(number % 16) .. number
+            if kept[number] and kept[number] ~= text or tonumber(text:match('%d+')) ~= number then
+                return text
+            end
+            kept[number] = i % 3 == 0 and text or nil
+        end
+        return 'same'";
+    assert_eq!(eval(&mut local(), script), Reply::bulk("same"));
 }
