@@ -34,7 +34,7 @@ use crate::kv::{
 use crate::machine::Error;
 use crate::machine::command::bounded;
 use crate::machine::state::{Common, Replicated};
-use crate::model::{EntryRef, Index, LogId, LogTime, Time};
+use crate::model::{Batch, EntryRef, Index, LogId, LogTime, Time};
 use crate::node::driver::{
     Denial, Denied, Driver, Executor, Growth, Halt, Limits, MachineType, Requester, Served,
     Service, Usage, refusal_of,
@@ -190,6 +190,14 @@ impl Service for StoreService {
         let State(mut state) = self.machine.state;
         state.common.applied.index = index;
         Store::serve(state)
+    }
+
+    fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {
+        entries.iter().try_for_each(|entry| self.apply(entry).map(drop))?;
+        // Nobody watches yet, and the answers of a whole log may not fit into memory.
+        self.history = History::after(entries.last().index);
+        self.garbage.clear();
+        Ok(())
     }
 
     fn executor(&self) -> Option<&dyn Executor> {

@@ -62,12 +62,18 @@ fn a_recovered_cluster_continues_above_what_the_lost_majority_has_acknowledged()
     cluster.wait_until_all_have_caught_up();
     cluster.node(1).kill();
     let lost_at = write(&cluster, "lost", 50);
+    // It runs through the recovery, since the cluster keeps its id.
+    let gate = Gate::start(&cluster);
+    let mut watch = Client::connect(&gate);
+    watch.send("watch", &format!(r#"{{"create_request":{{"key":"{KEPT}"}}}}"#));
+    watch.wait_for("created");
     lose(&mut cluster, &[2, 3]);
     let plan = cluster.ctl("recover plan --json data/1");
     let hash = field(&plan, "hash").expect("a plan has one");
     cluster.ctl(&format!("recover apply --plan {hash} data/1"));
     cluster.start_node(1);
     let revision = assert_continues_above(&cluster, kept_at, lost_at);
+    watch.wait_for("compact_revision");
 
     cluster.node(1).kill();
     cluster.start_node(1);
@@ -87,5 +93,6 @@ fn with_a_node_of_a_release_all_continue_right_after_the_backup() {
     old.args(["-c", "raft.ini", "-n", "3", "--restore", file]);
     let _old = cluster.launch(old, "the old node");
     assert!(write(&cluster, "new", 1) < 100_000);
+    cluster.node(1).wait_for_output("indexes_reused");
     assert_same_state(&cluster);
 }

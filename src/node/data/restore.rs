@@ -108,6 +108,10 @@ pub(super) fn beginning(mut machine: Machine, bootstrap: &BootstrapEntry) -> Beg
     if first.is_ok_and(|(_, level)| level >= Some(SKIPPING_LEVEL)) {
         let index = continued_index(machine.0.common().applied().index, bootstrap.time());
         machine = machine.continue_at(index);
+    } else {
+        let detail = "a node of a version before 0.9 takes part in the restore, so revisions and \
+                      fencing tokens of the lost cluster will be used again";
+        log::warn!(detail; "indexes_reused");
     }
     let last = machine.0.common().applied();
     let time = machine.0.common().log_time();
