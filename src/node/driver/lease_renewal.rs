@@ -5,16 +5,23 @@ use bytes::BytesMut;
 
 use super::Driver;
 use crate::machine::sessions::Due;
-use crate::model::{BatchBuilder, EntryKind, Index};
+use crate::model::{BatchBuilder, EntryKind, Index, Time};
 
 /// How many sessions are looked at before the leader waits until their renewals are applied.
 const SESSIONS_PER_ROUND: usize = 1024;
 
+/// How many election timeouts a leader gets for all renewals.
+const RENEWAL_TIMEOUTS: u32 = 4;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum LeaseRenewal {
-    /// This node has known no leader since its start.
+    /// This node has known no working leader since its start.
     #[default]
     Wanted,
+    /// Another leader may be renewing the leases until then. If it fails earlier, its successor must.
+    Watching {
+        until: Time,
+    },
     Running(Progress),
     /// The leases are renewed, or the cluster has run without this node.
     Done,
@@ -37,7 +44,7 @@ impl Driver {
         let progress = match self.lease_renewal {
             LeaseRenewal::Done => return false,
             _ if self.leadership.follows.is_some() => {
-                self.lease_renewal = LeaseRenewal::Done;
+                self.leave_renewal_to_leader();
                 return false;
             }
             // Only the leader's own entry shows that it has applied all leases.
@@ -46,13 +53,28 @@ impl Driver {
             }
             LeaseRenewal::Running(progress) if applied.index < progress.awaited => return false,
             LeaseRenewal::Running(progress) => progress,
-            LeaseRenewal::Wanted => Progress {
+            LeaseRenewal::Wanted | LeaseRenewal::Watching { .. } => Progress {
                 began_after: applied.index,
                 last_seen: Due::default(),
                 awaited: applied.index,
             },
         };
         self.renew_next_leases(progress)
+    }
+
+    fn leave_renewal_to_leader(&mut self) {
+        let (term, _) = self.raft.term_and_leader();
+        if self.state().applied().term != term {
+            return;
+        }
+        self.lease_renewal = match self.lease_renewal {
+            LeaseRenewal::Watching { until } if until <= self.now => LeaseRenewal::Done,
+            watching @ LeaseRenewal::Watching { .. } => watching,
+            _ => {
+                let until = self.now + self.about.election_timeout * RENEWAL_TIMEOUTS;
+                LeaseRenewal::Watching { until }
+            }
+        };
     }
 
     fn renew_next_leases(&mut self, mut progress: Progress) -> bool {
