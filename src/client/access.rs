@@ -84,6 +84,14 @@ impl Access {
         self
     }
 
+    /// Its clients stay with the same cluster as those of `other`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn same_cluster_as(mut self, other: &Access) -> Access {
+        self.home.clone_from(&other.home);
+        self
+    }
+
     /// The id of the cluster that its clients stay with, once that is known.
     #[doc(hidden)]
     #[must_use]

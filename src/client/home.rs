@@ -25,7 +25,8 @@ impl Home {
         // Until a cluster has committed something, its nodes may give it up for a competing one.
         let has_committed = match reply {
             ReplyBody::Done { .. } => true,
-            ReplyBody::Answer { read_index, .. } => *read_index > BootstrapEntry::ID.index,
+            ReplyBody::Answer { read_index: index, .. }
+            | ReplyBody::Events { through: index, .. } => *index > BootstrapEntry::ID.index,
             _ => false,
         };
         if has_committed {

@@ -7,7 +7,7 @@ use super::run::patience;
 use super::{Ask, Endpoint, EventDetails, Failure, KeyDetails, KeyEvent, Options, Reason, Told};
 use crate::kv::{self, DetailedEvent, KeyRange, WatchQuery};
 use crate::model::{ClusterId, Epoch, Index, Malformed, Time};
-use crate::wire::{ReplyBody, RequestBody};
+use crate::wire::{HelloRefusal, ReplyBody, RequestBody};
 
 /// A watch from start to end, without socket, clock or randomness.
 ///
@@ -227,6 +227,9 @@ impl Watching {
                 WatchEnd::Gone { next: self.next.unwrap_or(first), first }
             }
             Next::End(Ok(other)) => unreachable!("{other:?} is no answer to a watch"),
+            Next::End(Err(failure)) if self.cluster.is_some() && is_replaced(&failure) => {
+                WatchEnd::Anew
+            }
             Next::End(Err(failure)) => WatchEnd::Failed(failure),
         };
         self.stage = Stage::Ended;
@@ -281,4 +284,10 @@ impl Watching {
         self.told += told.iter().filter(|event| event.index > through).count();
         Ok(Told { events: told, through })
     }
+}
+
+/// Whether only nodes of another cluster have answered.
+fn is_replaced(failure: &Failure) -> bool {
+    let Failure::Refused(refused) = failure else { return false };
+    matches!(refused.reason, Reason::Door { code: HelloRefusal::WRONG_CLUSTER, .. })
 }

@@ -1,11 +1,14 @@
 //! An address that has led to one cluster leads to another, as after a move with a stale name in DNS.
 
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::Stdio;
 use std::time::Duration;
 
-use raft_node::client::{Client, Failure, Reason};
+use raft_node::client::{Access, Channel, Client, Failure, Greeting, Reason};
+use raft_node::model::{ClusterId, StartNumber};
 use raft_node::wire::HelloRefusal;
 
-use crate::bench::{Cluster, Shape, assert_contains, wait_for, wait_until};
+use crate::bench::{Cluster, Shape, assert_contains, raw, wait_for, wait_until};
 use crate::gate::etcd::Client as EtcdClient;
 use crate::gate::{Gate, ask};
 
@@ -96,4 +99,38 @@ fn a_gate_says_so_when_the_nodes_come_back_empty_under_a_configured_id() {
     gate.process.wait_for_output("cluster_serves");
     serve_from(&mut cluster, "unmounted");
     gate.process.wait_for_output("cluster_emptied");
+}
+
+#[test]
+fn the_commands_of_a_shell_stay_with_one_cluster_whatever_their_options() {
+    let mut cluster = start_payments();
+    cluster.wait_for_leader();
+    let mut command = cluster.ctl_command("shell");
+    let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut shell = piped.spawn().unwrap();
+    let mut lines = shell.stdin.take().unwrap();
+    writeln!(lines, "put owner payments").unwrap();
+    BufReader::new(shell.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+
+    serve_from(&mut cluster, "staging");
+    writeln!(lines, "put stray 1 --timeout 1s").unwrap();
+    drop(lines);
+    let errors = shell.wait_with_output().unwrap().stderr;
+    assert_contains(&String::from_utf8_lossy(&errors), &["this is cluster"]);
+    assert_eq!(cluster.ctl("export"), "");
+}
+
+#[test]
+fn a_node_that_forms_a_cluster_disconnects_the_clients_of_another() {
+    let mut cluster = Cluster::new(&Shape::default());
+    cluster.start_node(1);
+    cluster.wait_for_status(1);
+    let access = Access::new().cluster_id(Some(ClusterId(7)));
+    let greeting = Greeting::new(None, StartNumber(1)).with(&access);
+    let mut socket = raw::connect(&cluster, 1);
+    Channel::new(&greeting, None).write_to(&mut socket).unwrap();
+    socket.read_exact(&mut [0]).unwrap();
+    cluster.start_node(2);
+    cluster.start_node(3);
+    cluster.node(1).wait_for_output("another cluster than the client has named");
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::handshake::Relation;
 use super::outbound::{Outbound, SLICES};
 use super::transport::Transport;
-use crate::model::{Epoch, LogId, Member, NodeId};
+use crate::model::{ClusterId, Epoch, LogId, Member, NodeId};
 use crate::node::driver::{ClientId, Identity};
 use crate::tls::Credentials;
 use crate::wire::{Filled, FrameReader, Purpose};
@@ -92,6 +92,8 @@ pub(crate) struct Connection<S> {
     pub(crate) is_over_limit: bool,
     /// The highest feature level that the other side supports, from its hello or answer.
     pub(crate) supports: u32,
+    /// The cluster that a client's hello has named.
+    pub(crate) cluster: Option<ClusterId>,
     /// How a client has proved who it is.
     pub(crate) identity: Identity,
     /// How many bytes were read and dropped since the connection began to close.
@@ -163,6 +165,7 @@ impl<S: Read + Write> Connection<S> {
             is_paused: false,
             is_over_limit: false,
             supports: 0,
+            cluster: None,
             identity: Identity::Unknown,
             dropped_bytes: 0,
             traffic: Traffic::default(),

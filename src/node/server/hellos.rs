@@ -8,7 +8,7 @@ use super::phase::Phase;
 use super::{Due, STALLED, Server};
 use crate::machine::own::describe;
 use crate::model::{
-    Actor, Epoch, Incident, IncidentKind, Index, LogId, MAX_MEMBERS, Member, NodeId,
+    Actor, ClusterId, Epoch, Incident, IncidentKind, Index, LogId, MAX_MEMBERS, Member, NodeId,
 };
 use crate::node::connections::connection::{Callee, ConnectionId, Stage};
 use crate::node::connections::handshake::{Rejection, Relation, reject};
@@ -123,6 +123,7 @@ impl<O: Outside> Server<O> {
         connection.stage = Stage::Client(client_id(id));
         connection.is_over_limit = is_over_limit;
         connection.supports = hello.party.features.highest;
+        connection.cluster = hello.party.cluster;
         connection.identity = identity;
         // A client may be slower than another node.
         if let Err(error) = self.outside.prepare(&connection.stream, STALLED) {
@@ -130,6 +131,15 @@ impl<O: Outside> Server<O> {
         }
         self.introduce_client(id);
         self.tell_driver(DriverInput::ClientsFull(is_over_limit));
+    }
+
+    /// Disconnects the clients of other clusters. The node has admitted them while it was in none.
+    pub(super) fn close_clients_of_others(&mut self, cluster: ClusterId) {
+        for id in self.connections_in(|stage| matches!(stage, Stage::Client(_))) {
+            if self.state.connections[&id].cluster.is_some_and(|named| named != cluster) {
+                self.close(id, "the node has joined another cluster than the client has named");
+            }
+        }
     }
 
     /// Tells the driver about a client that was admitted.

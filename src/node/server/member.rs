@@ -82,6 +82,7 @@ impl<O: Outside> Server<O> {
             snapshots,
         };
         self.close_unverified();
+        self.close_clients_of_others(cluster);
         let mut driver = Driver::new(parts, self.now);
         if self.ignores_permissions {
             driver.ignore_permissions();

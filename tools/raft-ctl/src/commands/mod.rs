@@ -60,11 +60,7 @@ use crate::output::Output;
 /// can.
 pub(crate) fn run(cli: Cli, kept: &Kept, out: &mut Output) -> Result<Exit, CliError> {
     // Only commands that use the nodes need a configuration.
-    let context = || -> Result<Context, CliError> {
-        let mut context = Context::new(cli.global.clone())?;
-        context.kept = kept.clone();
-        Ok(context)
-    };
+    let context = || Context::new(cli.global.clone()).map(|context| kept.share_with(context));
     match &cli.command {
         Command::Get(args) => get::run(args, &context()?, out),
         Command::History(args) => history::run(args, &context()?, out),
