@@ -82,7 +82,6 @@ impl Executor for StoreService {
         answer(&self.machine, read, self.environment(), None).map_err(|why| match why {
             Unanswered::Expired => Unread::Expired,
             Unanswered::Slow => Unread::Slow,
-            Unanswered::UnknownCursor => Unread::SlowAtLeader,
         })
     }
 

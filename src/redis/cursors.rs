@@ -6,8 +6,8 @@
 //!   keep a cursor in a double, and Lua's `tostring` has only 14 digits.
 //!
 //! A gate or node that hands out a short cursor remembers its name in [`Cursors`]. That is only a cache: a gate
-//! passes an unknown cursor on, a follower refers it to the leader, and the leader searches the keys for the
-//! hash. If that key is gone, the scan begins again, so it misses nothing.
+//! passes an unknown cursor on, and the leader searches the keys for the hash. If that key is gone, the scan
+//! begins again, so it misses nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -62,58 +62,80 @@ pub(super) fn hash(name: &[u8]) -> u64 {
 }
 
 /// The names for the latest short cursors. Clones share them.
+///
+/// Each belongs to a `user`, which is any number. Otherwise one user could test guesses at the names of keys
+/// that only another may read.
 #[derive(Clone, Debug, Default)]
 pub struct Cursors(Arc<Mutex<Table>>);
 
+/// A user, and the hash of a name.
+type Slot = (u64, u64);
+
 #[derive(Debug, Default)]
 struct Table {
-    names: HashMap<u64, (Box<[u8]>, Priority)>,
-    /// The hashes of `names`. The first one is evicted next.
-    by_priority: BTreeMap<Priority, u64>,
+    remembered: HashMap<Slot, Remembered>,
+    /// The first one is evicted next.
+    by_priority: BTreeMap<Priority, Slot>,
     uses: u64,
 }
 
-/// A cursor that was continued is needed only for a retry. It is evicted first, so a fast scan doesn't displace
-/// a slow one. Each variant has the number of the cursor's last use.
+#[derive(Debug)]
+struct Remembered {
+    name: Box<[u8]>,
+    /// How many scans have got this cursor and not continued yet. Scans of the same keys get the same ones.
+    holders: u32,
+    last_use: u64,
+}
+
+/// A cursor that nobody holds is needed only for a retry. It is evicted first, so a fast scan doesn't displace
+/// a slow one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Priority {
-    Continued(u64),
-    Open(u64),
+struct Priority {
+    is_held: bool,
+    last_use: u64,
+}
+
+impl Remembered {
+    const fn priority(&self) -> Priority {
+        Priority { is_held: self.holders > 0, last_use: self.last_use }
+    }
 }
 
 impl Cursors {
     /// Remembers a name, and returns its short cursor.
-    pub(super) fn open(&self, name: &[u8]) -> Bytes {
+    pub(super) fn open(&self, user: u64, name: &[u8]) -> Bytes {
         let hash = hash(name);
-        self.table().insert(hash, name.into(), Priority::Open);
+        let mut table = self.table();
+        let others = table.remove((user, hash)).map_or(0, |earlier| earlier.holders);
+        table.insert((user, hash), name.into(), others.saturating_add(1));
         format!("1{hash:0HASH_DIGITS$}").into()
     }
 
     /// Notes that a scan continues at the name with this hash, and returns the name if it is known.
-    pub(super) fn resume(&self, hash: u64) -> Option<Vec<u8>> {
+    pub(super) fn resume(&self, user: u64, hash: u64) -> Option<Vec<u8>> {
         let mut table = self.table();
-        let name = table.names.get(&hash)?.0.clone();
-        table.insert(hash, name.clone(), Priority::Continued);
+        let Remembered { name, holders, .. } = table.remove((user, hash))?;
+        table.insert((user, hash), name.clone(), holders.saturating_sub(1));
         Some(name.into())
     }
 
     /// Replaces a client's short cursor with the spelled one, if its name is known.
-    pub fn lengthen(&self, cursor: &mut Bytes) {
+    pub fn lengthen(&self, user: u64, cursor: &mut Bytes) {
         if let Some(Cursor::Short(hash)) = Cursor::parse(cursor)
-            && let Some(name) = self.resume(hash)
+            && let Some(name) = self.resume(user, hash)
         {
             *cursor = spell(&name);
         }
     }
 
     /// Replaces the spelled cursor in a reply to `SCAN` with the short one.
-    pub fn shorten(&self, reply: &mut Reply) {
+    pub fn shorten(&self, user: u64, reply: &mut Reply) {
         if let Reply::Array(parts) = reply
             && let Some(Reply::Bulk(cursor)) = parts.first_mut()
             && let Some(Cursor::Spelled(name)) = Cursor::parse(cursor)
             && !name.is_empty()
         {
-            *cursor = self.open(&name);
+            *cursor = self.open(user, &name);
         }
     }
 
@@ -123,17 +145,22 @@ impl Cursors {
 }
 
 impl Table {
-    fn insert(&mut self, hash: u64, name: Box<[u8]>, priority: fn(u64) -> Priority) {
+    fn remove(&mut self, slot: Slot) -> Option<Remembered> {
+        let removed = self.remembered.remove(&slot)?;
+        self.by_priority.remove(&removed.priority());
+        Some(removed)
+    }
+
+    /// The slot must be free.
+    fn insert(&mut self, slot: Slot, name: Box<[u8]>, holders: u32) {
         self.uses += 1;
-        let priority = priority(self.uses);
-        if let Some((_, earlier)) = self.names.insert(hash, (name, priority)) {
-            self.by_priority.remove(&earlier);
-        }
-        self.by_priority.insert(priority, hash);
-        if self.names.len() > MAX_CURSORS
+        let remembered = Remembered { name, holders, last_use: self.uses };
+        self.by_priority.insert(remembered.priority(), slot);
+        self.remembered.insert(slot, remembered);
+        if self.remembered.len() > MAX_CURSORS
             && let Some((_, evicted)) = self.by_priority.pop_first()
         {
-            self.names.remove(&evicted);
+            self.remembered.remove(&evicted);
         }
     }
 }
@@ -142,22 +169,33 @@ impl Table {
 mod tests {
     use super::*;
 
+    const USER: u64 = 1;
+
     #[test]
     fn abandoned_scans_displace_the_oldest_cursor_and_a_long_scan_displaces_none() {
         let cursors = Cursors::default();
-        let is_known = |name: &[u8]| cursors.table().names.contains_key(&hash(name));
-        cursors.open(b"slow");
+        let is_known = |name: &[u8]| cursors.table().remembered.contains_key(&(USER, hash(name)));
+        // The long scan passes this name, too.
+        let slow = 7_usize.to_be_bytes();
+        cursors.open(USER, &slow);
         for page in 0..2 * MAX_CURSORS {
             let name = page.to_be_bytes();
-            cursors.open(&name);
-            assert_eq!(cursors.resume(hash(&name)).unwrap(), name);
+            cursors.open(USER, &name);
+            assert_eq!(cursors.resume(USER, hash(&name)).unwrap(), name);
         }
-        assert!(is_known(b"slow"));
+        assert!(is_known(&slow));
         for scan in 0..MAX_CURSORS {
-            cursors.open(scan.to_string().as_bytes());
+            cursors.open(USER, scan.to_string().as_bytes());
         }
-        assert!(!is_known(b"slow") && is_known(b"0"));
+        assert!(!is_known(&slow) && is_known(b"0"));
         let table = cursors.table();
-        assert_eq!([table.names.len(), table.by_priority.len()], [MAX_CURSORS; 2]);
+        assert_eq!([table.remembered.len(), table.by_priority.len()], [MAX_CURSORS; 2]);
+    }
+
+    #[test]
+    fn a_user_learns_nothing_from_the_cursor_of_another() {
+        let cursors = Cursors::default();
+        cursors.open(USER, b"secret");
+        assert_eq!(cursors.resume(USER + 1, hash(b"secret")), None);
     }
 }

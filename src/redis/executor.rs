@@ -107,8 +107,6 @@ pub enum Unanswered {
     Expired,
     /// It is too much work for the event loop, or has a script.
     Slow,
-    /// It has a cursor of `SCAN` that only the leader should search for.
-    UnknownCursor,
 }
 
 /// Answers a batch that changes nothing. Without `scripts`, which only the executor's thread has, it gives
@@ -189,9 +187,8 @@ impl<'a> Keyspace<'a> {
             let outcome = match ran {
                 Ok(outcome) => outcome,
                 // It gets the whole budget in the next batch.
-                Err(Halt::Exhausted(_) | Halt::Expired | Halt::UnknownCursor) if at > 0 => break,
+                Err(Halt::Exhausted(_) | Halt::Expired) if at > 0 => break,
                 Err(Halt::Expired) => return Err(Unanswered::Expired),
-                Err(Halt::UnknownCursor) => return Err(Unanswered::UnknownCursor),
                 Err(Halt::Exhausted(_)) if whole.changes == 0 => return Err(Unanswered::Slow),
                 Err(Halt::Exhausted(why)) => Outcome::Reply(Reply::error(format_args!(
                     "the command {why}; nothing was done"

@@ -65,7 +65,7 @@ impl Local {
             let scripts = is_slow.then_some(&mut *self.scripts);
             match super::read(&self.machine, self.log_time, batch, &self.environment, scripts) {
                 Ok(answer) => return answer.into(),
-                Err(Unanswered::Slow | Unanswered::UnknownCursor) => is_slow = true,
+                Err(Unanswered::Slow) => is_slow = true,
                 Err(Unanswered::Expired) => drop(self.apply(EntryKind::NOOP, &[])),
             }
         }

@@ -41,8 +41,6 @@ pub enum Halt {
     Exhausted(&'static str),
     /// A read has met a key that has expired, and must wait for the entry that deletes it.
     Expired,
-    /// A read on the event loop has a cursor of `SCAN` that this node doesn't know.
-    UnknownCursor,
 }
 
 impl Stop {

@@ -87,8 +87,6 @@ pub(crate) struct Answered {
 pub(crate) enum Unread {
     Expired,
     Slow,
-    /// The same, and a follower refers the client to the leader.
-    SlowAtLeader,
 }
 
 /// A client's request.
@@ -276,14 +274,11 @@ impl Driver {
                 return bytes + QUICK_BYTES / 4;
             }
             Err(Unread::Expired) => self.hold_read(read),
-            Err(Unread::SlowAtLeader) if self.raft.leads().is_none() => {
-                self.refuse(read.client, read.request, Refusal::NotLeader(None));
-            }
-            Err(_) if self.execution.admit(&read.query) => {
+            Err(Unread::Slow) if self.execution.admit(&read.query) => {
                 self.execution.note_deadline(read.deadline);
                 self.execution.reads.push_back(read);
             }
-            Err(_) => self.refuse(read.client, read.request, Refusal::Busy),
+            Err(Unread::Slow) => self.refuse(read.client, read.request, Refusal::Busy),
         }
         QUICK_BYTES
     }

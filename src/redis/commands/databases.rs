@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::kv::{KeyRange, MAX_KEY_BYTES, Right, Typed};
 use crate::redis::cursors::{self, Cursor};
-use crate::redis::keyspace::{Keyspace, Target};
-use crate::redis::stop::{Halt, Result, Stop};
+use crate::redis::keyspace::Keyspace;
+use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, NO, read, write};
 use crate::redis::{DATABASES, Database, Mistake, Reply, Words, glob};
 
@@ -22,6 +22,9 @@ const SEARCHED_KEYS: usize = 2_000_000;
 
 /// A page of `RAFT.FLUSH` ends when it has this many bytes of keys, or 64 times as many of strings.
 const PAGE_BYTES: usize = 1 << 20;
+
+/// A node checks the rights to the name of a cursor, so all users can share its cursors.
+const ANY_USER: u64 = 0;
 
 const INVALID_CURSOR: Mistake = Mistake::Other("invalid cursor");
 
@@ -123,26 +126,23 @@ impl Area {
         let known = &keys.environment.cursors;
         match cursor {
             Cursor::Spelled(name) => {
-                known.resume(cursors::hash(&name));
+                known.resume(ANY_USER, cursors::hash(&name));
                 Ok(name)
             }
             Cursor::Short(hash) => {
                 // Otherwise a user could test guesses at the names of keys that it may not read.
                 let is_own =
                     |name: &Vec<u8>| self.keys.contains(&[&self.prefix, &name[..]].concat());
-                known.resume(hash).filter(is_own).map_or_else(|| self.search(keys, hash), Ok)
+                known
+                    .resume(ANY_USER, hash)
+                    .filter(is_own)
+                    .map_or_else(|| self.search(keys, hash), Ok)
             }
         }
     }
 
     /// The name with this hash. If it isn't found, the empty name lets the scan begin again.
     fn search(&self, keys: &Keyspace<'_>, hash: u64) -> Result<Vec<u8>> {
-        // Gates read at different nodes. If each node searched, it would do so for every page.
-        let is_read = matches!(keys.target, Target::Read(_));
-        let is_on_event_loop = is_read && keys.may_wait && keys.scripts.is_none();
-        if is_on_event_loop {
-            return Err(Halt::UnknownCursor.into());
-        }
         for (key, _) in self.from(keys, b"")?.take(SEARCHED_KEYS) {
             keys.visit(key.len())?;
             if cursors::hash(self.name(key)) == hash {
@@ -205,7 +205,7 @@ fn scan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 fn scan_cursor(keys: &Keyspace<'_>, next: Option<&[u8]>) -> Reply {
     let Some(name) = next else { return Reply::bulk("0") };
     // Also if the gate shortens the cursor: the next page may come through another gate.
-    let short = keys.environment.cursors.open(name);
+    let short = keys.environment.cursors.open(ANY_USER, name);
     let is_in_script_or_transaction = !keys.may_wait;
     Reply::Bulk(if is_in_script_or_transaction { short } else { cursors::spell(name) })
 }

@@ -1,15 +1,7 @@
 //! A scan goes through several gates, while leaders and gates are replaced.
 
-use super::{Gate, PATIENT, ask};
-use crate::bench::{Cluster, Shape, lead};
-
-/// Starts a gate that sends its reads to this node first.
-fn start_at(cluster: &Cluster, id: u16) -> Gate {
-    let ids = std::iter::once(id).chain(cluster.ids().filter(|other| *other != id));
-    let endpoints = ids.map(|id| cluster.address(id)).map(|(host, port)| format!("{host}:{port}"));
-    let endpoints = endpoints.collect::<Vec<_>>().join(",");
-    Gate::start_with(cluster, &[&PATIENT[..], &["--endpoints", &endpoints]].concat())
-}
+use super::{Gate, ask};
+use crate::bench::{Cluster, Shape};
 
 /// Writes the keys, and returns them in order.
 fn fill(gate: &Gate) -> Vec<String> {
@@ -30,7 +22,7 @@ fn next_page(gate: &Gate, cursor: &mut f64, found: &mut Vec<String>) -> bool {
 #[test]
 fn a_scan_continues_at_any_gate_after_an_election_and_a_restart() {
     let mut cluster = Cluster::elected(&Shape::STEADY);
-    let mut gates = [1, 2].map(|id| start_at(&cluster, id));
+    let mut gates = [(); 2].map(|()| Gate::start(&cluster));
     let keys = fill(&gates[0]);
     let mut cursor = 0.0;
     let mut found = Vec::new();
@@ -38,7 +30,7 @@ fn a_scan_continues_at_any_gate_after_an_election_and_a_restart() {
         if page == 5 {
             let leader = cluster.wait_for_leader();
             cluster.node(leader).shut_down();
-            gates = [1, 2].map(|id| start_at(&cluster, id));
+            gates = [(); 2].map(|()| Gate::start(&cluster));
         }
         if !next_page(&gates[page % 2], &mut cursor, &mut found) {
             break;
@@ -48,10 +40,9 @@ fn a_scan_continues_at_any_gate_after_an_election_and_a_restart() {
 }
 
 #[test]
-fn a_scan_through_gates_at_two_followers_advances_although_the_keys_of_its_cursors_are_deleted() {
+fn a_scan_through_two_gates_advances_although_the_keys_of_its_cursors_are_deleted() {
     let cluster = Cluster::elected(&Shape::STEADY);
-    lead(&cluster, 3);
-    let gates = [1, 2].map(|id| start_at(&cluster, id));
+    let gates = [(); 2].map(|()| Gate::start(&cluster));
     let mut keys = fill(&gates[0]);
     let mut cursor = 0.0;
     let mut found = Vec::new();
@@ -60,7 +51,5 @@ fn a_scan_through_gates_at_two_followers_advances_although_the_keys_of_its_curso
         let next = keys.iter().position(|key| Some(key) == found.last()).unwrap() + 1;
         assert_eq!(ask(&mut gates[0].connect(), &format!("DEL {}", keys.remove(next))), Ok(1));
     }
-    // The leader hasn't seen the first page, so the scan may begin again once.
-    assert!(found.len() <= keys.len() + 10, "{found:?}");
-    assert!(found.ends_with(&keys), "{found:?}");
+    assert_eq!(found, keys);
 }

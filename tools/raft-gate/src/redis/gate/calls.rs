@@ -79,7 +79,7 @@ impl Gate {
         }
         match entry.name {
             "scan" => {
-                self.cursors.lengthen(&mut words[1]);
+                self.cursors.lengthen(self.clients[place].user.number(), &mut words[1]);
                 job.after = After::Scan;
             }
             // It takes as many entries as it needs.
@@ -161,7 +161,7 @@ impl Gate {
         match job.after {
             After::Reply => {}
             After::Wait(_) => return self.attempted(id, job, &reply),
-            After::Scan => self.cursors.shorten(&mut reply),
+            After::Scan => self.cursors.shorten(self.clients[id.place].user.number(), &mut reply),
             After::Flush => return self.flushed(id, job, reply, now),
             After::Watch(keys) => reply = self.clients[id.place].watch(keys, reply),
             After::Info(sections) => reply = self.info(&sections, Some(&reply), now),

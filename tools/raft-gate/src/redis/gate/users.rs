@@ -22,6 +22,10 @@ pub(crate) struct UserId {
 impl UserId {
     /// The gate's own user. Clients that haven't logged in act as it.
     pub(crate) const GATE: UserId = UserId { place: 0, number: 0 };
+
+    pub(super) const fn number(self) -> u64 {
+        self.number
+    }
 }
 
 /// A user for whom the gate acts, with one of its tokens. What its clients ask for goes to the cluster
