@@ -141,7 +141,9 @@ impl Call {
         request: CampaignRequest,
         lost: &'static str,
     ) -> Result<CampaignResponse, Problem> {
-        let (call, (mut client, answer)) = (self.clone(), oneshot::channel());
+        // The task outlives a client that cancels, and must not go on sending for it.
+        let call = Call { deadline: None, ..self.clone() };
+        let (mut client, answer) = oneshot::channel();
         let place = self.api.candidates.take();
         tokio::spawn(async move {
             let _place = place;

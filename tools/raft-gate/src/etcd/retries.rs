@@ -58,11 +58,14 @@ struct Retries {
 }
 
 impl Retries {
-    fn new(call: &Call, size: Size) -> Retries {
+    fn new(call: &Call, client: &AsyncClient, size: Size) -> Retries {
         let begun = Instant::now();
         // With `hasleader`, a client asks to hear of an outage early.
         let deadline = call.deadline.filter(|_| !call.requires_leader);
-        let until = deadline.map_or(begun, |deadline| deadline.min(begun + OUTAGE_TIME));
+        // The last attempt must end in time, since its failure tells more than a missed deadline.
+        let last_start =
+            deadline.and_then(|deadline| deadline.checked_sub(client.options().timeout));
+        let until = last_start.map_or(begun, |last_start| last_start.min(begun + OUTAGE_TIME));
         Retries { size, begun, until, doubt: None }
     }
 
@@ -71,7 +74,9 @@ impl Retries {
         if self.size == Size::Large && may_be_at_work(&failure) {
             self.until = self.begun + OVERTIME;
         }
-        if !may_pass(&failure) || Instant::now() + RETRY_PAUSE >= self.until {
+        // If nothing was done and no leader answers this gate, another gate may do better.
+        let is_cut_off = self.doubt.is_none() && is_without_leader(&failure);
+        if is_cut_off || !may_pass(&failure) || Instant::now() + RETRY_PAUSE >= self.until {
             return Err(self.doubt.take().unwrap_or(failure));
         }
         if matches!(failure, Failure::Unknown(_)) {
@@ -100,11 +105,15 @@ fn may_pass(failure: &Failure) -> bool {
             !matches!(unknown.doubt, Doubt::Answer(_) | Doubt::Forgotten(_))
         }
         Failure::Refused(refused) => match refused.reason {
-            Reason::CannotConnect | Reason::NoLeader | Reason::TimedOut(_) => true,
             Reason::Node { code, .. } => code.retry_safe() && code != RefusalCode::DiskFull,
-            _ => false,
+            _ => is_without_leader(failure),
         },
     }
+}
+
+fn is_without_leader(failure: &Failure) -> bool {
+    let Failure::Refused(refused) = failure else { return false };
+    matches!(refused.reason, Reason::CannotConnect | Reason::NoLeader | Reason::TimedOut(_))
 }
 
 impl Call {
@@ -115,7 +124,7 @@ impl Call {
         ask: impl Fn() -> Result<Ask, Failure>,
         size: Size,
     ) -> Result<ReplyBody, Failure> {
-        let mut retries = Retries::new(self, size);
+        let mut retries = Retries::new(self, client, size);
         loop {
             let failure = match client.ask(ask()?).await {
                 Ok(reply) => return Ok(reply),
@@ -133,7 +142,7 @@ impl Call {
         number: &mut Option<Number>,
         size: Size,
     ) -> Result<ReplyBody, Failure> {
-        let mut retries = Retries::new(self, size);
+        let mut retries = Retries::new(self, &upstream.client, size);
         loop {
             // Under a new number, a change that may have taken effect could do so twice.
             let result = match number.as_ref().filter(|_| retries.doubt.is_some()) {

@@ -115,3 +115,12 @@ async fn a_deadline_ends_a_stream_and_leaves_an_earlier_refusal_as_it_is() {
         "gRPC takes a status from the head only if that is all"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_gate_that_is_cut_off_says_so_before_the_deadline_so_that_clients_try_another() {
+    let mut gate = Gate::start_for_etcd(&file(free_port(), "", ""));
+    let mut client = Client::connect(&mut gate).await;
+    let response = put_within(&mut client, "6S").await;
+    let status = finish(response).await.1;
+    assert!(status.starts_with("14 "), "{status}");
+}

@@ -40,14 +40,10 @@ pub(super) struct Piece {
 
 /// What a piece holds until the call takes it.
 enum Room {
-    Reserved {
-        _of_stream: Place,
-        _of_gate: Place,
-    },
+    /// Its share of the memory of its stream, and of that of the gate.
+    Reserved { _places: (Place, Place) },
     /// There was none, so nothing more is read until this is dropped.
-    Lacking {
-        _taken: oneshot::Sender<()>,
-    },
+    Lacking { _taken: oneshot::Sender<()> },
 }
 
 impl Body {
@@ -107,14 +103,12 @@ async fn pass_on(
         drop(first);
         let cost = bytes.len() + size_of::<Piece>();
         // A send fails only when the call has ended, which ends this task, too.
-        if let Some((_of_stream, _of_gate)) =
-            stream_bytes.take_many(cost).zip(gate_bytes.take_many(cost))
-        {
-            let _ =
-                pieces.send(Ok(Piece { bytes, _room: Room::Reserved { _of_stream, _of_gate } }));
+        let send = |room| drop(pieces.send(Ok(Piece { bytes, _room: room })));
+        if let Some(places) = stream_bytes.take_many(cost).zip(gate_bytes.take_many(cost)) {
+            send(Room::Reserved { _places: places });
         } else {
-            let (_taken, is_taken) = oneshot::channel();
-            let _ = pieces.send(Ok(Piece { bytes, _room: Room::Lacking { _taken } }));
+            let (taken, is_taken) = oneshot::channel();
+            send(Room::Lacking { _taken: taken });
             let _ = is_taken.await;
         }
     }
