@@ -87,6 +87,11 @@ fn copy_until(mark: &[u8], from: &mut impl BufRead, to: &mut impl Write) -> io::
 
 /// How many of the cluster's databases a server lets this user select.
 pub(super) fn count_databases(link: &mut Link) -> io::Result<u64> {
+    // A proxy that accepts any number ignores it, and would give database 0 again and again.
+    match link.ask(&["SELECT", &i32::MAX.to_string()]) {
+        Ok(_) => return Ok(1),
+        Err(error) => unless_refusal(error)?,
+    }
     for database in 1..u64::from(DATABASES) {
         if let Err(error) = link.ask(&["SELECT", &database.to_string()]) {
             return unless_refusal(error).map(|()| database);
