@@ -1,4 +1,4 @@
-//! The events about refusals, which anybody can cause, and about reads of all keys. They get shares of the
+//! The events about refusals, which anybody can cause, and about reads of all data. They get shares of the
 //! record, so that no flood pushes out other events.
 
 use crate::daemon::audit::REFUSAL_EVENTS;
@@ -12,10 +12,13 @@ pub(super) enum Share {
     Reported,
     /// Who has read or watched all keys.
     KeyReads,
+    /// Who has fetched a snapshot or the log.
+    Downloads,
 }
 
 impl Share {
-    pub(super) const ALL: [Share; 3] = [Share::Own, Share::Reported, Share::KeyReads];
+    pub(super) const ALL: [Share; 4] =
+        [Share::Own, Share::Reported, Share::KeyReads, Share::Downloads];
 
     /// The share of a line, if it is such an event. No text of a client can look like one, since JSON
     /// escapes its quotes.
@@ -24,6 +27,9 @@ impl Share {
         let (event, details) = line.split_once(r#","event":""#)?.1.split_once('"')?;
         if event.starts_with("all_keys_") {
             return Some(Share::KeyReads);
+        }
+        if matches!(event, "snapshot_read" | "log_read") {
+            return Some(Share::Downloads);
         }
         // Of refused connections, only a hello that names a node is recorded, and no failure of TLS.
         let is_refusal = REFUSAL_EVENTS.contains(&event)

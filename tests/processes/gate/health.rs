@@ -160,6 +160,25 @@ fn all_checks_of_gate_and_node_fail_with_a_full_disk_and_reads_go_on() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_gate_is_an_unhealthy_member_while_only_its_node_has_a_full_disk() {
+    let (mut cluster, disk) = Cluster::start_on(&Shape::STEADY, Image::mount_tmpfs);
+    lead(&cluster, 2);
+    // The gate takes the next two ports, and is listed for the first node.
+    let host = cluster.address(1).0;
+    let first_port = cluster.another_port() + 1;
+    let urls = [1, 3, 5].map(|offset| format!("http://{host}:{}", first_port + offset));
+    cluster.configure(&format!("[Gate]\nEtcdUrls = {}", urls.join(",")));
+    let gate = Gate::start(&cluster);
+    wait_until("a healthy member", || gate.page("/health").0 == 200);
+
+    cluster.fill(&disk);
+    assert_eq!(gate.page("/health").0, 503);
+    assert_eq!(gate.page("/readyz").0, 200);
+    cluster.node(1).kill();
+}
+
+#[test]
 fn a_gate_is_ready_as_long_as_its_commands_wait_for_an_election() {
     let (mut cluster, gate) = start(&PATIENT);
     gate.wait_until_writable();

@@ -30,6 +30,7 @@ pub(super) struct Members {
     /// All gates; empty if they aren't configured.
     listed: Vec<Gate>,
     node_client: NodeClient,
+    last_local: own_node::LastLocal,
 }
 
 /// The addresses at which a client has reached this gate.
@@ -75,7 +76,12 @@ impl Gate {
 impl Members {
     pub(super) fn new(own_url: String, urls: &[String]) -> Members {
         let listed = urls.iter().map(|url| Gate::new(url)).collect();
-        Members { own: Gate::new(&own_url), listed, node_client: NodeClient::default() }
+        Members {
+            own: Gate::new(&own_url),
+            listed,
+            node_client: NodeClient::default(),
+            last_local: own_node::LastLocal::default(),
+        }
     }
 
     fn list(&self, reached: &Reached) -> Vec<Member> {

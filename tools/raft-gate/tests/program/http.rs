@@ -161,6 +161,9 @@ fn the_descriptors_bound_the_connections() {
     refused.send("GET /version HTTP/1.1\r\n\r\n");
     let answer = String::from_utf8(refused.rest()).unwrap();
     assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("too many requests"), "{answer}");
+    let mut probe = gate.connect();
+    probe.send("GET /livez HTTP/1.1\r\n\r\n");
+    assert_eq!(probe.answer(), (200, "ok\n".to_owned()), "a busy gate is alive");
     clients[1001].send("GET /version HTTP/1.1\r\n\r\n");
     assert_eq!(clients[1001].answer().0, 200);
 }

@@ -38,7 +38,9 @@ impl Feed {
             }
             let kept = before.remove(&number).filter(|(_, events)| events.len() < MAX_EVENTS);
             let fresh = || (Source::after(UNIX_EPOCH, node, context), Vec::new());
-            self.records.insert(number, kept.unwrap_or_else(fresh));
+            let (mut source, events) = kept.unwrap_or_else(fresh);
+            source.follow(node, context);
+            self.records.insert(number, (source, events));
         }
         let grown = in_parallel(self.records.values_mut(), |(source, events)| {
             let count = events.len();

@@ -81,6 +81,13 @@ impl Source {
         }
     }
 
+    /// Continues at the node's present address.
+    pub(super) fn follow(&mut self, node: &Node, context: &Context) {
+        if !self.client.options().endpoints.contains(&node.endpoint) {
+            self.client = node.client(context);
+        }
+    }
+
     /// Whether it answered the last time.
     pub(super) const fn answers(&self) -> bool {
         self.failure.is_none()

@@ -11,8 +11,8 @@ use futures_util::future::join_all;
 use raft_node::client::{Ask, AsyncClient, Endpoint, Options};
 use raft_node::etcd::problem::{Code, Problem};
 use raft_node::kv::UserQuery;
-use raft_node::model::MemberInfo;
-use raft_node::wire::{Consistency, StatusReply};
+use raft_node::model::{MemberInfo, NodeId};
+use raft_node::wire::{Consistency, HealthReason, ReplyBody, StatusReply};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -21,6 +21,10 @@ use crate::etcd::upstream::Upstream;
 
 /// A node whose name isn't resolved in this time counts as one on another machine.
 const LOOKUP_TIME: Duration = Duration::from_millis(500);
+
+/// The node that was last found to be the only one on this machine.
+#[derive(Default)]
+pub(super) struct LastLocal(Mutex<Option<NodeId>>);
 
 /// The client for that node alone. All checks share its connection.
 #[derive(Default)]
@@ -47,14 +51,9 @@ impl Call {
         let Ok(endpoint) = Endpoint::parse(&node.address) else { return Ok(()) };
         let endpoint = Endpoint { node: Some(node.id), ..endpoint };
         let client = self.api.members.node_client.for_endpoint(endpoint, &self.api.upstreams.own);
-        // A node answers this only when it has a leader and has applied all that is committed.
-        let read = Ask::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Linearizable);
-        client.ask(read).await.map(drop).map_err(|failure| {
+        check_node(&client, leader).await.map_err(|trouble| {
             let MemberInfo { id, address, .. } = node;
-            let text = format!(
-                "node {id} at {address}, which this gate stands for, is down or hasn't caught up: \
-                 {failure}"
-            );
+            let text = format!("node {id} at {address}, which this gate stands for, {trouble}");
             Problem::new(Code::Unavailable, text)
         })
     }
@@ -69,9 +68,36 @@ impl Call {
         }
         let are_local = join_all(nodes.iter().map(|node| is_local(&node.address))).await;
         let mut local = nodes.iter().zip(are_local).filter(|(_, is_local)| *is_local);
-        let (first, _) = local.next()?;
-        local.next().is_none().then_some(first)
+        let mut last_local = members.last_local.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // The name of a node that is down may no longer resolve, as in Kubernetes.
+        let Some((first, _)) = local.next() else {
+            return nodes.iter().find(|node| Some(node.id) == *last_local);
+        };
+        let only = local.next().is_none().then_some(first);
+        *last_local = only.map(|node| node.id);
+        only
     }
+}
+
+/// Says what keeps a follower from standing in for the next node that is restarted.
+async fn check_node(client: &AsyncClient, leader: &StatusReply) -> Result<(), String> {
+    let is_down = |failure| format!("is down or hasn't caught up: {failure}");
+    // A node answers this only when it has a leader and has applied all that is committed.
+    let read = Ask::known_users(&UserQuery { tokens: Vec::new() }, Consistency::Linearizable);
+    client.ask(read).await.map_err(is_down)?;
+    // It applies entries even if it can't store them.
+    let ReplyBody::Status(status) = client.ask(Ask::status()).await.map_err(is_down)? else {
+        return Err("hasn't told its status".to_owned());
+    };
+    // If the leader's disk is full, too, the alarm NOSPACE tells that.
+    match disk_trouble(&status).filter(|_| disk_trouble(leader).is_none()) {
+        Some(trouble) => Err(format!("can't store entries: {}", trouble.message)),
+        None => Ok(()),
+    }
+}
+
+fn disk_trouble(status: &StatusReply) -> Option<&HealthReason> {
+    status.reasons.iter().find(|reason| matches!(&*reason.code, "disk_full" | "disk_still"))
 }
 
 /// The node that has the same host as a listed gate. Several nodes on one host pair up in order with as

@@ -180,6 +180,10 @@ pub(super) fn grpc_error(problem: &Problem) -> Response {
     response
 }
 
+pub(super) fn fixed_page(kind: &'static str, page: &'static str) -> Response {
+    response(kind, Full::new(Bytes::from_static(page.as_bytes())).boxed_unsync())
+}
+
 fn response(kind: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));

@@ -2,6 +2,7 @@
 
 mod probes;
 
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -131,7 +132,14 @@ pub(super) fn answer(peer: &Arc<Peer>, request: Request<Incoming>) -> BoxFuture<
     let place = peer.shared.call_bytes.take_many(bytes).filter(|_| !peer.is_refused);
     let call = call(peer, &head, protocol);
     let answers = Answers { peer: Arc::clone(peer), user: call.user.clone(), protocol, place };
-    let route = if answers.place.is_some() { route(&head, protocol) } else { Err(BUSY) };
+    let route = route(&head, protocol);
+    if answers.place.is_none() {
+        // A gate that is only busy must not be restarted for it.
+        return match route {
+            Ok(Route::Probe(probe)) if probe.is_liveness() => ready(probe.alive()).boxed(),
+            _ => refuse(requests, answers, BUSY).boxed(),
+        };
+    }
     match route {
         Ok(Route::Handler(handler)) => handler(Exchange { call, requests, answers }),
         Ok(Route::Probe(probe)) => probe.answer(call, answers).boxed(),

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::{Answers, Call, Exchange, Response, answer_all, json, refuse};
 use crate::etcd::messages::{HealthCheckRequest, HealthCheckResponse};
+use crate::etcd::server::answers::fixed_page;
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
@@ -65,11 +66,28 @@ impl Probe {
         Some(Probe::Checks { names, is_verbose })
     }
 
+    /// Whether it asks only if the process works.
+    pub(super) fn is_liveness(&self) -> bool {
+        match self {
+            Probe::Process => true,
+            Probe::Checks { names, .. } => names == LIVE_CHECKS,
+            Probe::Member | Probe::MemberIgnoringSpace => false,
+        }
+    }
+
+    /// The answer to such a probe, which takes no memory.
+    pub(super) fn alive(&self) -> Response {
+        match self {
+            Probe::Process => fixed_page(json::CONTENT_TYPE, r#"{"health":"true"}"#),
+            _ => fixed_page(PLAIN_TEXT, "ok\n"),
+        }
+    }
+
     pub(super) async fn answer(self, call: Call, answers: Answers) -> Response {
         match self {
             Probe::Member => health_page(answers, call.check_health().await),
             Probe::MemberIgnoringSpace => health_page(answers, call.check_member().await.map(drop)),
-            Probe::Process => health_page(answers, Ok(())),
+            Probe::Process => self.alive(),
             Probe::Checks { names, is_verbose } => {
                 let failure = call.check_ready().err().filter(|_| names.contains(&CLUSTER_CHECK));
                 let line = |name: &&str| match &failure {
