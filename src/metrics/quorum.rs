@@ -11,6 +11,9 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// So does one that has stored this many entries too few. Heavy load alone causes less.
 const MAX_LAG_ENTRIES: u64 = 100_000;
 
+/// After this time without a new entry, every voter must have stored all.
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
+
 pub(super) fn voters(status: &StatusReply) -> u64 {
     status.configuration.members().iter().filter(|member| member.standing.votes()).count() as u64
 }
@@ -32,19 +35,19 @@ pub(super) fn tolerated_failures(status: &StatusReply) -> Option<u64> {
 
 fn works(member: &MemberInfo, leader: &StatusReply) -> bool {
     let Some(identity) = member.identity() else { return false };
+    let quiet = Duration::from_nanos(leader.log_time.0.saturating_sub(leader.applied_time.0));
     let answers = |peer: &PeerReport| {
         let is_heard = peer.heard_ago.is_some_and(|silence| silence < SILENCE);
-        peer.connected && is_heard && keeps_up(peer.matched, leader.commit, leader.state_hash_index)
+        peer.connected && is_heard && keeps_up(peer.matched, leader.commit, quiet)
     };
     identity == leader.node
         || leader.peers.iter().any(|peer| peer.member == identity && answers(peer))
 }
 
 /// Whether a voter stores what is committed. One with a full or stuck disk still answers heartbeats.
-fn keeps_up(matched: Index, commit: Index, checkpoint: Index) -> bool {
-    // A checkpoint follows the last write after a second. Only the checkpoint may still be on its way.
-    let is_quiet = commit == checkpoint;
-    let tolerated = if is_quiet { 1 } else { MAX_LAG_ENTRIES };
+/// `quiet` is the time since the last entry.
+fn keeps_up(matched: Index, commit: Index, quiet: Duration) -> bool {
+    let tolerated = if quiet < CATCH_UP_TIME { MAX_LAG_ENTRIES } else { 0 };
     matched + tolerated >= commit
 }
 
@@ -54,10 +57,10 @@ mod tests {
 
     #[test]
     fn a_voter_may_lag_under_load_but_not_once_the_cluster_is_quiet() {
-        let checkpoint = Index(200_000);
-        assert!(keeps_up(Index(190_000), Index(200_500), checkpoint));
-        assert!(!keeps_up(Index(90_000), Index(200_500), checkpoint));
-        assert!(keeps_up(Index(199_999), checkpoint, checkpoint));
-        assert!(!keeps_up(Index(199_998), checkpoint, checkpoint));
+        let commit = Index(200_000);
+        assert!(keeps_up(Index(190_000), commit, Duration::ZERO));
+        assert!(!keeps_up(Index(90_000), commit, Duration::ZERO));
+        assert!(keeps_up(commit, commit, CATCH_UP_TIME));
+        assert!(!keeps_up(commit.previous(), commit, CATCH_UP_TIME));
     }
 }
