@@ -212,6 +212,9 @@ fn a_restart_of_all_nodes_renews_every_lease_and_an_election_does_not() {
         etcd.cluster.kill(node);
     }
     (1..=3).for_each(|node| etcd.cluster.start(node));
+    // The first leader gets no further than its first round.
+    let first = etcd.cluster.elect();
+    etcd.cluster.kill(first);
     assert_eq!(idle_seconds(&mut etcd.cluster), [0].into());
 }
 

@@ -376,3 +376,19 @@ fn a_reply_that_is_too_long_to_remember_does_not_share_its_entry() {
     }
     assert_eq!(call(&mut cluster, leader, read("GET n")), Reply::bulk("1"));
 }
+
+#[test]
+fn behind_a_long_job_writes_time_out_log_time_stands_still_and_health_says_so() {
+    let (mut cluster, leader) = ready(Shape::default());
+    let before = cluster.node(leader).driver.raft().log_time();
+    let append = begin(&mut cluster, leader, write("APPEND k b"));
+    let held = cluster.ask(leader, 500, write("APPEND k c"));
+    cluster.run(2100);
+    assert_eq!(cluster.wait_for(held), "timed_out");
+    let counted = Duration::from_nanos(cluster.node(leader).driver.raft().log_time().0 - before.0);
+    assert!(counted <= Duration::from_millis(220), "two election timeouts, not {counted:?}");
+    let ReplyBody::Status(status) = cluster.call(leader, RequestBody::Status) else { panic!() };
+    assert!(status.reasons.iter().any(|reason| reason.code == "writes_blocked"));
+    cluster.executing.clear();
+    assert_eq!(replies(&mut cluster, append), [Reply::Integer(1)]);
+}

@@ -41,6 +41,8 @@ pub struct Raft {
     pub(super) random: Random,
     pub(super) timers: Timers,
     pub(super) clock: LogClock,
+    /// Whether the caller keeps all writes waiting, and has done so for long.
+    pub(super) are_writes_blocked: bool,
     pub(super) log: LogView,
     pub(super) configurations: Configurations,
     pub(super) gates: Gates,
@@ -129,6 +131,7 @@ impl Raft {
             random: Random::new(seed),
             timers: Timers::default(),
             clock: LogClock::new(last_stamp, now, config.election_timeout),
+            are_writes_blocked: false,
             configurations: Configurations::new(restored.configurations),
             gates: Gates::new(restored.hard_state, log.last()),
             commit,
@@ -204,6 +207,11 @@ impl Raft {
     /// their turn. A pause within a turn would otherwise count toward lifetimes that begin after it.
     pub fn note_arrival(&mut self, now: Time) {
         self.clock.advance_to(now);
+    }
+
+    /// While the caller keeps all writes waiting, log time stands still as if there were no leader.
+    pub const fn note_writes_blocked(&mut self, are_blocked: bool) {
+        self.are_writes_blocked = are_blocked;
     }
 
     /// The leader of `term` has reached this log time, as an entry or a message of it shows.

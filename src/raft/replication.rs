@@ -72,9 +72,10 @@ impl Leading {
 impl Raft {
     pub(super) fn heartbeat_due(&mut self) {
         self.timers.set(Timer::Heartbeat, self.now + self.config.heartbeat_interval);
-        // While a new leader still applies earlier entries, no client can renew anything.
+        // Only time counts in which clients can renew. They can't while a new leader applies earlier entries.
         if let Role::Leader(leading) = &self.role
             && self.applied >= leading.term_start
+            && !self.are_writes_blocked
         {
             self.clock.leader_active(self.gates.term(), self.quorum_heard(leading));
         }

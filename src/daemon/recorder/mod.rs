@@ -445,12 +445,15 @@ mod tests {
     }
 
     #[test]
-    fn reads_of_all_keys_push_out_no_other_event() {
+    fn reads_of_all_data_push_out_no_other_event() {
         let recorder = Recorder::default();
         let line = |event: &str| format!("{{\"v\":1,\"event\":\"{event}\",\"n\":{:999}}}\n", 1);
         write(&recorder, [line("snapshot_read")]);
         write(&recorder, std::iter::repeat_n(line("all_keys_read"), 2000));
         assert!(all(&recorder).starts_with(&line("snapshot_read")));
+        write(&recorder, [line("permissions_changed")]);
+        write(&recorder, std::iter::repeat_n(line("log_read"), 2000));
+        assert!(all(&recorder).contains(&line("permissions_changed")));
     }
 
     #[test]

@@ -153,7 +153,7 @@ pub(super) struct Execution {
     writes: VecDeque<(Waiter, Bytes)>,
     reads: VecDeque<ClientRead>,
     /// Other writes, which wait for the end of the present one.
-    held: Vec<(Waiter, Bytes)>,
+    held: VecDeque<(Waiter, Bytes)>,
     /// What all of these take.
     bytes: usize,
     /// No request that waits for a job has an earlier deadline.
@@ -174,6 +174,7 @@ enum Running {
     Writes {
         last: LogId,
         time: LogTime,
+        since: Time,
         requests: Vec<(Waiter, Bytes)>,
     },
 }
@@ -182,6 +183,14 @@ impl Execution {
     /// Whether a job relies on the end of the log.
     pub(super) const fn holds_log(&self) -> bool {
         matches!(self.running, Some(Running::Writes { .. }))
+    }
+
+    /// For how long the present job has kept all other writes waiting.
+    pub(super) const fn holds_log_for(&self, now: Time) -> Duration {
+        match self.running {
+            Some(Running::Writes { since, .. }) => now.since(since),
+            _ => Duration::ZERO,
+        }
     }
 
     pub(super) const fn is_idle(&self) -> bool {
@@ -230,10 +239,11 @@ impl Driver {
 
     /// Lets a write wait until the job has ended. It is checked only then, against the log as it is then.
     pub(super) fn hold_write(&mut self, waiter: Waiter, command: Bytes) {
-        match self.execution.admit(&command) {
-            true => self.execution.held.push((waiter, command)),
-            false => self.refuse(waiter.client, waiter.request, Refusal::Busy),
+        if !self.execution.admit(&command) {
+            return self.refuse(waiter.client, waiter.request, Refusal::Busy);
         }
+        self.execution.note_deadline(waiter.deadline);
+        self.execution.held.push_back((waiter, command));
     }
 
     pub(super) fn queue_write(&mut self, waiter: Waiter, command: Bytes) {
@@ -366,7 +376,7 @@ impl Driver {
             spare_bytes: self.spare_memory(),
         });
         self.outputs.push_back(DriverOutput::Execute(job));
-        self.execution.running = Some(Running::Writes { last, time, requests });
+        self.execution.running = Some(Running::Writes { last, time, since: self.now, requests });
         self.execution.has_read = false;
         true
     }
@@ -400,7 +410,7 @@ impl Driver {
     pub(super) fn job_done(&mut self, JobReport(results): JobReport) {
         self.report_slow_job();
         match self.execution.running.take().expect("a job was given") {
-            Running::Writes { last, time, requests } => {
+            Running::Writes { last, time, requests, .. } => {
                 self.propose_executed(last, time, requests, results);
                 for (waiter, command) in take(&mut self.execution.held) {
                     self.execution.bytes -= weight(&command);
@@ -422,7 +432,7 @@ impl Driver {
             Some(Running::Writes { requests, .. }) => requests.first(),
             _ => None,
         };
-        let oldest = [own, writes.front(), held.first()].into_iter().flatten();
+        let oldest = [own, writes.front(), held.front()].into_iter().flatten();
         let oldest_write = oldest.map(|(waiter, _)| waiter.since).min();
         if let Some(report) = slow_jobs.end(self.now, script, oldest_write) {
             self.notice(report);
@@ -495,15 +505,28 @@ impl Driver {
                 );
             }
         }
-        for (waiter, command) in take(&mut self.execution.writes) {
-            if waiter.deadline > now {
+        let queued = take(&mut self.execution.writes);
+        self.execution.writes = self.expire_writes(queued);
+        let held = take(&mut self.execution.held);
+        self.execution.held = self.expire_writes(held);
+    }
+
+    /// Refuses the writes whose deadline has passed, and returns the others.
+    fn expire_writes(
+        &mut self,
+        mut writes: VecDeque<(Waiter, Bytes)>,
+    ) -> VecDeque<(Waiter, Bytes)> {
+        writes.retain(|(waiter, command)| {
+            let has_time = waiter.deadline > self.now;
+            if has_time {
                 self.execution.note_deadline(waiter.deadline);
-                self.execution.writes.push_back((waiter, command));
             } else {
-                self.execution.bytes -= weight(&command);
+                self.execution.bytes -= weight(command);
                 let text = "timed out before the leader executed it; nothing was done";
                 self.clients.refuse(waiter.client, waiter.request, RefusalCode::TimedOut, text);
             }
-        }
+            has_time
+        });
+        writes
     }
 }

@@ -11,8 +11,15 @@ use crate::metrics::Histogram;
 use crate::model::{Append, Body, Index, Member, Message, NodeId, Span, Term};
 
 /// The health problems with which a node should get no new clients.
-const UNREADY: &[&str] =
-    &["votes_missing", "no_leader", "disk_full", "disk_still", "commit_stalled", "clients_full"];
+const UNREADY: &[&str] = &[
+    "votes_missing",
+    "no_leader",
+    "disk_full",
+    "disk_still",
+    "commit_stalled",
+    "writes_blocked",
+    "clients_full",
+];
 
 /// A node that is behind the leader by more than both of these should get no new clients: reads at
 /// this node would wait for long.

@@ -228,6 +228,13 @@ impl Driver {
         if let Some(age) = self.commit_stall() {
             tell("commit_stalled", format!("no majority has stored a write for {age:.1?}"));
         }
+        let blocked = self.execution.holds_log_for(self.now);
+        if blocked >= STALLED_COMMIT {
+            tell(
+                "writes_blocked",
+                format!("a script or command has blocked all writes for {blocked:.1?}"),
+            );
+        }
         if let Some((code, text)) = self.memory_reason() {
             tell(code, text);
         }

@@ -38,6 +38,9 @@ impl Driver {
             answers: ANSWERS,
             answer_bytes: ANSWER_BYTES,
         };
+        // Keepalives wait behind a long script, which must not end their leases.
+        let is_blocked = self.execution.holds_log_for(self.now) > self.about.election_timeout;
+        self.raft.note_writes_blocked(is_blocked);
         self.core(Input::Tick);
         self.expire_requests();
         self.expire_executions();

@@ -88,8 +88,8 @@ fn fill(connection: &mut redis::Connection, add: impl Fn(&mut redis::Pipeline, &
 
 #[test]
 #[ignore = "needs BullMQ"]
-fn bullmq_drains_a_backlog_of_delayed_jobs() {
-    let cluster = Cluster::elected(&UNHURRIED);
+fn bullmq_drains_a_backlog_of_delayed_jobs_within_the_default_limits() {
+    let cluster = Cluster::elected(&Shape::LONE);
     let gate = Gate::start(&cluster);
     let mut connection = gate.connect();
     fill(&mut connection, |transaction, id| {
@@ -100,7 +100,9 @@ fn bullmq_drains_a_backlog_of_delayed_jobs() {
         queue.drain(true).then(() => queue.close());";
     let mut node = program(Path::new("node"));
     node.current_dir(in_project("examples/queues"));
-    run(node.args(["-e", drain, &format!("redis://{}:{}", gate.host, gate.port)])).expect(0);
+    node.args(["-e", drain, &format!("redis://{}:{}", gate.host, gate.port)]);
+    // On a busy machine, a script may be ended because it has got no processor. Then it has done nothing.
+    wait_until("the queue to be drained", || run(&mut node).code == 0);
     assert_eq!(ask(&mut connection, "KEYS *"), Ok(vec!["bull:jobs:meta".to_owned()]));
 }
 

@@ -15,8 +15,16 @@ fn start_valkey(cluster: &Cluster) -> Redis {
     Redis::launch(cluster, &program, "")
 }
 
-/// Starts a proxy whose `INFO` has no section `Keyspace`, and returns its address.
-fn start_proxy(cluster: &Cluster, redis: &Redis) -> String {
+/// What a proxy replaces in requests, so that `INFO` has no section `Keyspace`.
+const NO_KEYSPACE: (&str, &str) = ("\r\ndefault\r\n", "\r\nclients\r\n");
+
+/// With this, every `SELECT` succeeds and has no effect.
+const NO_SELECT: (&str, &str) = ("$6\r\nSELECT\r\n", "$5\r\nWATCH\r\n");
+
+type Replacements = &'static [(&'static str, &'static str)];
+
+/// Starts a proxy, and returns its address.
+fn start_proxy(cluster: &Cluster, redis: &Redis, replacements: Replacements) -> String {
     let listener = TcpListener::bind((cluster.address(1).0, 0)).expect("a port is free");
     let address = listener.local_addr().expect("it is bound").to_string();
     let target = redis.address.clone();
@@ -27,17 +35,24 @@ fn start_proxy(cluster: &Cluster, redis: &Redis) -> String {
             let mut replies = server.try_clone()?;
             let mut to_client = client.try_clone()?;
             thread::spawn(move || io::copy(&mut replies, &mut to_client));
-            thread::spawn(move || pass_requests(client, server));
+            thread::spawn(move || pass_requests(client, server, replacements));
         }
     });
     address
 }
 
-fn pass_requests(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
+fn pass_requests(
+    mut client: TcpStream,
+    mut server: TcpStream,
+    replacements: Replacements,
+) -> io::Result<()> {
     let mut buffer = [0; 4096];
     while let length @ 1.. = client.read(&mut buffer)? {
-        let requests = String::from_utf8_lossy(&buffer[..length]);
-        server.write_all(requests.replace("\r\ndefault\r\n", "\r\nclients\r\n").as_bytes())?;
+        let mut requests = String::from_utf8_lossy(&buffer[..length]).into_owned();
+        for (from, to) in replacements {
+            requests = requests.replace(from, to);
+        }
+        server.write_all(requests.as_bytes())?;
     }
     server.shutdown(Shutdown::Both)
 }
@@ -75,11 +90,23 @@ fn a_server_that_does_not_list_its_databases_is_scanned_all_the_same() {
     let (cluster, gate) = start(&Shape::LONE);
     let mut redis = Redis::start(&cluster, "--databases 4");
     redis.ask("SET a 0; SELECT 3; RPUSH b 3; ACL SETUSER default -psync");
-    let ran = cluster.try_ctl(&format!("import --from redis://{}", start_proxy(&cluster, &redis)));
+    let proxy = start_proxy(&cluster, &redis, &[NO_KEYSPACE]);
+    let ran = cluster.try_ctl(&format!("import --from redis://{proxy}"));
     assert_contains(&ran.errors, &["only databases below 4 were read"]);
     ran.expect(0);
     let mut client = gate.connect();
     assert_eq!(ask(&mut client, "GET a"), Ok(0));
     assert_eq!(ask(&mut client, "SELECT 3"), Ok(()));
     assert_eq!(ask(&mut client, "LPOP b"), Ok(3));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_proxy_that_ignores_select_gives_one_database() {
+    let cluster = Cluster::elected(&Shape::LONE);
+    let mut redis = Redis::start(&cluster, "--databases 4");
+    redis.ask("SET a 0; ACL SETUSER default -psync");
+    let proxy = start_proxy(&cluster, &redis, &[NO_KEYSPACE, NO_SELECT]);
+    cluster.ctl(&format!("import --from redis://{proxy}"));
+    assert_eq!(cluster.ctl("export").lines().count(), 1);
 }

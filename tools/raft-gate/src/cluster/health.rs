@@ -50,7 +50,7 @@ impl Obstacle {
     pub(super) fn of_leader(leader: &StatusReply) -> Option<Obstacle> {
         let obstacle = |reason: &HealthReason| match reason.code.as_str() {
             "disk_full" => Some(Obstacle::DiskFull),
-            "disk_still" | "commit_stalled" => {
+            "disk_still" | "commit_stalled" | "writes_blocked" => {
                 Some(Obstacle::Other(format!("on the leader, {}", reason.message)))
             }
             _ => None,
