@@ -162,6 +162,7 @@ fn checkout_without(missing: &[&str]) -> Checkout {
     for name in wanted.chain(["python3", "kube-apiserver"]).filter(|name| !missing.contains(name)) {
         checkout.write_script(&format!("bin/{name}"), "");
     }
+    checkout.write_script("bin/valkey-server", "echo Valkey server v=9.1.0");
     for name in ["bash", "dirname", "grep", "rm", "sed"] {
         let path = env::var("PATH").expect("there is one");
         let real = env::split_paths(&path).map(|folder| folder.join(name)).find(|it| it.exists());
