@@ -104,12 +104,16 @@ impl Members {
         }
     }
 
-    /// The id of the gate that stands for the leader, or else of the first one. So all gates of a list name
-    /// the same one.
+    /// The id of the gate that stands for the leader, or else of the first one on its host, or else of the
+    /// first of all. So all gates of a list name the same one.
     fn leader_id(&self, reached: &Reached, leader: NodeId, nodes: &[MemberInfo]) -> u64 {
         let stands_for_leader =
             |gate: &&Gate| node_of(gate, &self.listed, nodes).is_some_and(|node| node.id == leader);
-        let gate = self.listed.iter().find(stands_for_leader).or(self.listed.first());
+        let address = nodes.iter().find(|node| node.id == leader).map(|node| &*node.address);
+        let is_near = |gate: &&Gate| address.map(host) == Some(host(&gate.authority));
+        let gate = (self.listed.iter().find(stands_for_leader))
+            .or_else(|| self.listed.iter().find(is_near))
+            .or(self.listed.first());
         gate.map_or_else(|| self.own_id(reached), |gate| gate.id)
     }
 }
