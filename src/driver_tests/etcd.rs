@@ -1,6 +1,5 @@
 //! The calls of etcd: earlier revisions, polls, limits and rights.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
@@ -18,11 +17,9 @@ use crate::etcd::problem::{
     COMPACTED, Code, DUPLICATE_KEY, FUTURE_REVISION, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
     TOO_MANY_OPS,
 };
-use crate::etcd::{
-    self, Answer, Changes, Environment, LeaseQuery, Poll, Request, Span, session_name,
-};
+use crate::etcd::{self, Answer, Changes, Environment, Poll, Request, Span, session_name};
 use crate::kv::effect::EXECUTE_ETCD;
-use crate::kv::{Command, KeyEnd, Operation, PermissionChange, Role, SessionId, SessionPart};
+use crate::kv::{Command, Operation, PermissionChange, Role, SessionId, SessionPart};
 use crate::model::{Index, LogId};
 use crate::node::driver::ClientId;
 use crate::wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
@@ -37,7 +34,7 @@ fn span(keys: &str) -> (Bytes, Bytes) {
     (bytes(key), bytes(end))
 }
 
-fn put_with(key: &str, value: &str, lease: i64) -> RequestOp {
+pub(super) fn put_with(key: &str, value: &str, lease: i64) -> RequestOp {
     let put = PutRequest { key: bytes(key), value: bytes(value), lease, ..PutRequest::default() };
     RequestOp { request_put: Some(put), ..RequestOp::default() }
 }
@@ -62,7 +59,7 @@ pub(super) fn txn(success: Vec<RequestOp>) -> Request {
     Request { txn: Some(TxnRequest { success, ..TxnRequest::default() }), ..Request::default() }
 }
 
-fn body(request: &Request, session: Option<SessionPart<'_>>) -> RequestBody {
+pub(super) fn body(request: &Request, session: Option<SessionPart<'_>>) -> RequestBody {
     let all = encoded(|out| {
         out.put_u8(EXECUTE_ETCD);
         if !request.is_read() {
@@ -102,7 +99,7 @@ fn events(changes: &Changes) -> Vec<String> {
 pub(super) struct Etcd {
     pub(super) cluster: Cluster,
     pub(super) node: u16,
-    client: ClientId,
+    pub(super) client: ClientId,
 }
 
 impl Etcd {
@@ -111,11 +108,11 @@ impl Etcd {
         Etcd { cluster, node, client: CLIENT }
     }
 
-    fn start(shape: Shape) -> Etcd {
+    pub(super) fn start(shape: Shape) -> Etcd {
         Etcd::of(Cluster::settled(shape))
     }
 
-    fn ask(&mut self, body: RequestBody) -> u64 {
+    pub(super) fn ask(&mut self, body: RequestBody) -> u64 {
         self.cluster.ask_as(self.client, self.node, 0, body)
     }
 
@@ -140,7 +137,7 @@ impl Etcd {
 
     /// Returns the revision.
     #[track_caller]
-    fn write(&mut self, operations: Vec<RequestOp>) -> i64 {
+    pub(super) fn write(&mut self, operations: Vec<RequestOp>) -> i64 {
         self.call(&txn(operations)).ok().and_then(|it| it.header).expect("it is done").revision
     }
 
@@ -175,47 +172,13 @@ impl Etcd {
         self.changes(request)
     }
 
-    fn grant(&mut self, lease: i64, seconds: u64) {
+    pub(super) fn grant(&mut self, lease: i64, seconds: u64) {
         let opened_at = self.cluster.node(self.node).driver.state().log_time();
         let id = SessionId { name: &session_name(lease), opened_at };
         let timeout = Some(Duration::from_secs(seconds));
         let request = self.ask(command(Command::OpenSession { id, timeout }));
         assert_eq!(self.cluster.wait_for(request), "done");
     }
-}
-
-#[test]
-fn a_restart_of_all_nodes_renews_every_lease_and_an_election_does_not() {
-    // The leader renews them in several rounds.
-    const LEASES: i64 = 1500;
-    let mut etcd = Etcd::start(Shape::default());
-    let opened_at = etcd.cluster.node(etcd.node).driver.state().log_time();
-    for lease in 1..=LEASES {
-        let id = SessionId { name: &session_name(lease), opened_at };
-        etcd.ask(command(Command::OpenSession { id, timeout: Some(Duration::from_secs(3)) }));
-        etcd.cluster.run(u32::from(lease % 100 == 0));
-    }
-    etcd.cluster.run(2000);
-    etcd.write(vec![put("a", "1")]);
-    let idle_seconds = |cluster: &mut Cluster| {
-        let leader = cluster.elect();
-        cluster.run(50);
-        let state = cluster.node(leader).driver.state();
-        let leases = (1..=LEASES).map(|lease| state.session(&session_name(lease)).unwrap());
-        let idle = leases.map(|lease| (state.log_time().0 - lease.active_at.0) / 1_000_000_000);
-        BTreeSet::from_iter(idle)
-    };
-    etcd.cluster.kill(etcd.node);
-    assert_eq!(idle_seconds(&mut etcd.cluster), [2].into());
-
-    for node in (1..=3).filter(|node| *node != etcd.node) {
-        etcd.cluster.kill(node);
-    }
-    (1..=3).for_each(|node| etcd.cluster.start(node));
-    // The first leader gets no further than its first round.
-    let first = etcd.cluster.elect();
-    etcd.cluster.kill(first);
-    assert_eq!(idle_seconds(&mut etcd.cluster), [0].into());
 }
 
 #[test]
@@ -441,12 +404,6 @@ fn the_polls_of_others_leave_room_for_the_first_one_of_a_client() {
 }
 
 #[test]
-fn only_the_name_that_a_gate_gives_is_that_of_a_lease() {
-    let names = [&session_name(-26)[..], b"etcd-lease-1a", b"etcd-lease-+00000000000001a"];
-    assert_eq!(names.map(|name| etcd::lease_of(KeyEnd::WithSession(name))), [-26, 0, 0]);
-}
-
-#[test]
 fn a_transaction_that_fails_after_its_first_change_leaves_nothing() {
     let mut etcd = Etcd::start(Shape::default());
     let first = etcd.write(vec![put("a", "1")]);
@@ -526,27 +483,6 @@ fn a_call_needs_the_rights_for_both_branches_and_a_poll_tells_only_what_may_be_r
     assert_eq!(access::ask(&mut etcd.cluster, ROOT, etcd.node, change), "done");
     let after = etcd.poll("a..z", first);
     assert!(after.events.is_empty() && after.rights != before.rights);
-}
-
-#[test]
-fn a_user_lists_only_its_own_leases_and_the_keys_of_a_lease_need_the_right_to_read() {
-    let mut etcd = Etcd::of(access::cluster(Shape::default()));
-    for (client, lease, key) in [(ROOT, 7, "secret"), (ALICE, 8, "a/b/k")] {
-        etcd.client = client;
-        etcd.grant(lease, 60);
-        etcd.write(vec![put_with(key, "1", lease)]);
-    }
-    let about = |id, keys| Request { lease: Some(LeaseQuery { id, keys }), ..Request::default() };
-    assert_eq!(etcd.call(&about(8, true)).unwrap().lease.unwrap().keys, ["a/b/k"]);
-    let others = etcd.call(&about(7, false)).unwrap().lease.unwrap();
-    assert_eq!((others.timeout_nanos, others.keys.len()), (60_000_000_000, 0));
-    let request = etcd.ask(body(&about(7, true), None));
-    assert_eq!(etcd.cluster.wait_for(request), "unsupported");
-
-    let list = Request { lists_leases: true, ..Request::default() };
-    assert_eq!(etcd.call(&list).unwrap().leases, [8]);
-    etcd.client = ROOT;
-    assert_eq!(etcd.call(&list).unwrap().leases, [7, 8]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod cases;
 mod cluster;
 mod endings;
 mod etcd;
+mod etcd_leases;
 mod execution;
 mod expired_keys;
 mod figures;
