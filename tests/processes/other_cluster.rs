@@ -132,5 +132,5 @@ fn a_node_that_forms_a_cluster_disconnects_the_clients_of_another() {
     socket.read_exact(&mut [0]).unwrap();
     cluster.start_node(2);
     cluster.start_node(3);
-    cluster.node(1).wait_for_output("another cluster than the client has named");
+    socket.read_to_end(&mut Vec::new()).expect("the node closes the connection");
 }

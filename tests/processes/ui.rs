@@ -12,5 +12,5 @@ fn the_page_works_in_chromium() {
     node.current_dir(env!("CARGO_MANIFEST_DIR"));
     node.args(["--test-reporter=tap", "tools/raft-ctl/tests/ui/page.test.js"]);
     let report = run(node.env("PROGRAMS", ctl.parent().expect("it is in a folder"))).expect(0);
-    assert_contains(&report, &["# pass 6\n", "# fail 0\n"]);
+    assert_contains(&report, &["# pass 7\n", "# fail 0\n"]);
 }

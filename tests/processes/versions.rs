@@ -8,8 +8,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use bytes::BytesMut;
-use raft_node::kv::Machine;
+use bytes::{Bytes, BytesMut};
+use raft_node::kv::{Answer, LEASE_PREFIX, Machine};
 use raft_node::model::{EntryRef, Index};
 use raft_node::storage::{Inspection, RealDisk};
 use raft_node::wire::{
@@ -184,6 +184,12 @@ fn reply(bytes: &[u8]) -> Reply {
 /// `received`.
 fn expected(recorded: &[u8], received: &[u8]) -> BytesMut {
     let (mut then, now) = (reply(recorded), reply(received));
+    if let (ReplyBody::Answer { answer, .. }, ReplyBody::Answer { answer: present, .. }) =
+        (&mut then.body, &now.body)
+        && let Some(renewed) = with_renewed_leases(answer, present)
+    {
+        *answer = renewed;
+    }
     match (&mut then.body, now.body) {
         (ReplyBody::Done { at, .. }, ReplyBody::Done { at: place, .. }) => *at = place,
         (
@@ -201,6 +207,24 @@ fn expected(recorded: &[u8], received: &[u8]) -> BytesMut {
     let mut bytes = BytesMut::new();
     then.encode(&mut bytes);
     bytes
+}
+
+/// A recorded list of sessions, in which etcd's leases have the times of the `received` one: the start of the
+/// cluster renews them. `None` for other answers.
+fn with_renewed_leases(recorded: &[u8], received: &[u8]) -> Option<Bytes> {
+    let (Ok(Answer::Sessions(mut then)), Ok(Answer::Sessions(now))) =
+        (Answer::decode(recorded), Answer::decode(received))
+    else {
+        return None;
+    };
+    for ((name, then), (_, now)) in then.iter_mut().zip(now) {
+        if name.starts_with(LEASE_PREFIX) {
+            then.active_at = then.active_at.max(now.active_at);
+        }
+    }
+    let mut bytes = BytesMut::new();
+    Answer::Sessions(then).encode(&mut bytes);
+    Some(bytes.freeze())
 }
 
 #[test]
