@@ -39,7 +39,7 @@ const MAX_HELD_BYTES: usize = 512 << 20;
 /// after a restart.
 const BACKLOG: i32 = 1024;
 
-pub(crate) fn run() -> ExitCode {
+pub fn run() -> ExitCode {
     let arguments = Arguments::parse();
     daemon::run(arguments.log_format, |lines| {
         carry_out(&arguments, lines).unwrap_or_else(|code| code)

@@ -1,0 +1,28 @@
+//! `raft-gate`: serves clients of Redis and of etcd from a cluster.
+//!
+//! This library exists so that the simulator and the fuzz targets run the code of the program. It is no API:
+//! any version may change it.
+#![doc(hidden)]
+
+mod audit;
+mod cli;
+mod cluster;
+#[cfg(test)]
+#[path = "../../../tests/deadline/mod.rs"]
+mod deadline;
+mod etcd;
+mod exit;
+mod files;
+mod keepalive;
+mod metrics;
+mod redis;
+mod server;
+
+pub use cli::run;
+
+/// For a property test with the same cases in every run.
+#[cfg(test)]
+fn repeatable(cases: u32) -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, RngSeed};
+    Config { cases, rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..Config::default() }
+}
