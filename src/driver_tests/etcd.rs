@@ -207,8 +207,9 @@ fn every_node_reads_earlier_revisions_until_they_are_compacted() {
     let overtaken = etcd.ask(poll("a", first, true));
     assert_eq!(events(&etcd.changes(overtaken)), ["Put a=1", "Put a=2 was 1", "Put a=3 was 2"]);
 
-    let kept =
-        |etcd: &mut Etcd| etcd.cluster.node(leader).store().machine.changes_since(Index::ZERO);
+    let kept = |etcd: &mut Etcd| {
+        etcd.cluster.node(leader).store().machine.journal.count_after(Index::ZERO)
+    };
     assert_eq!(kept(&mut etcd), 9);
     etcd.cluster.run(5100);
     assert_eq!(kept(&mut etcd), 6);
@@ -217,16 +218,50 @@ fn every_node_reads_earlier_revisions_until_they_are_compacted() {
 }
 
 #[test]
-fn other_clients_leave_nothing_in_the_journal_and_watches_get_their_changes_all_the_same() {
+fn changes_of_other_clients_have_history_where_a_client_of_etcd_has_written() {
     let mut etcd = Etcd::start(Shape::default());
-    let first = etcd.write(vec![put("/a", "1"), put("k", "1")]);
-    assert_eq!(etcd.cluster.write(etcd.node, "k", "other"), "done");
-    let last = etcd.write(vec![put("/a", "2"), put("k", "2")]);
-    assert_eq!(etcd.cluster.node(etcd.node).store().machine.changes_since(Index::ZERO), 4);
+    let first = etcd.write(vec![put("/a", "1"), put("/b", "1")]);
+    assert_eq!(etcd.cluster.write(etcd.node, "/a", "other"), "done");
+    assert_eq!(etcd.cluster.write(etcd.node, "/x", "other"), "done");
+    let by_hand = Command::Change { session: None, operation: Operation::Delete { key: b"/b" } };
+    assert_eq!(etcd.cluster.request(etcd.node, command(by_hand)), "done");
+    let changes = etcd.poll("/..0", first + 1);
+    assert_eq!(events(&changes), ["Put /a=other was 1", "Put /x=other", "Delete /b= was 1"]);
+    for node in 1..=3 {
+        etcd.node = node;
+        assert_eq!(etcd.range("/..0", first, 0).unwrap(), "/a=1 /b=1 of 2");
+    }
+}
+
+#[test]
+fn other_keys_leave_nothing_in_the_journal_and_watches_get_their_changes_all_the_same() {
+    let mut etcd = Etcd::start(Shape::default());
+    let first = etcd.write(vec![put("/a", "1")]);
+    assert_eq!(etcd.cluster.write(etcd.node, "k", "1"), "done");
+    assert_eq!(etcd.cluster.write(etcd.node, "k", "2"), "done");
+    etcd.write(vec![put("/a", "2")]);
+    assert_eq!(etcd.cluster.node(etcd.node).store().machine.journal.count_after(Index::ZERO), 2);
     assert_eq!(etcd.range("/..k", first, 0).unwrap(), "/a=1 of 1");
     assert_eq!(etcd.range("k", first, 0), Err(COMPACTED));
-    assert_eq!(etcd.range("k", last - 1, 0).unwrap(), "k=other of 1");
-    assert_eq!(events(&etcd.poll("k", first)), ["Put k=1", "Put k=other", "Put k=2 was other"]);
+    let changes = etcd.poll("/..l", first);
+    assert_eq!(events(&changes), ["Put /a=1", "Put k=1", "Put k=2", "Put /a=2 was 1"]);
+}
+
+#[test]
+fn a_read_of_one_key_at_an_earlier_revision_stays_quick_after_many_changes() {
+    let mut etcd = Etcd::start(Shape { recent_bytes: 64 << 20, ..Shape::lone() });
+    let first = etcd.write(vec![put("k1", "first")]);
+    for _ in 0..100 {
+        etcd.write((0..100).map(|number| put(&format!("k{number}"), "later")).collect());
+    }
+    let state = etcd.cluster.node(1).store().view();
+    let fits_event_loop = |keys| {
+        let is_on_event_loop = true;
+        etcd::read(&state, &Request::of(range(keys, first, 0)), is_on_event_loop).is_some()
+    };
+    assert_eq!(["k1", "k1..k2"].map(fits_event_loop), [true, false]);
+    assert_eq!(etcd.range("k1", first, 0).unwrap(), "k1=first of 1");
+    assert_eq!(etcd.range("k2", first, 0).unwrap(), " of 0");
 }
 
 #[test]
@@ -262,9 +297,9 @@ fn the_journal_outlasts_the_entries_of_other_clients_but_not_its_limit() {
     assert!(etcd.poll("k", first).compact_revision > first.cast_unsigned());
     let later: Vec<i64> = (0..10).map(|_| etcd.write(vec![put("/b", &long)])).collect();
     assert_eq!(etcd.range("/a", first, 0), Err(COMPACTED));
-    // The recent entries have this change, but not what it has replaced.
-    assert_eq!(etcd.poll("/b", later[7]).compact_revision, later[8].cast_unsigned());
-    assert_eq!(etcd.range("/a", later[8], 0).unwrap(), "/a=1 of 1");
+    // Five old values fit.
+    assert_eq!(etcd.poll("/b", later[4]).compact_revision, later[4].cast_unsigned() + 1);
+    assert_eq!(etcd.range("/a", later[4], 0).unwrap(), "/a=1 of 1");
     assert!(etcd.cluster.node(etcd.node).store().machine.journal.bytes() <= 256 << 10);
 }
 
@@ -292,8 +327,10 @@ fn a_node_that_got_a_snapshot_knows_no_earlier_revision_and_repeats_no_transacti
     assert!(etcd.poll("a", first).compact_revision > first.cast_unsigned());
     let request = etcd.ask(numbered);
     assert_eq!(etcd.joined(request), answer);
-    let third = etcd.write(vec![put("a", "3")]);
-    assert_eq!(etcd.range("a", third - 1, 0).unwrap(), "a=2 of 1");
+    let installed = etcd.cluster.applied(away).0.cast_signed();
+    // The journal still covers the keys that it has covered before the snapshot.
+    assert_eq!(etcd.cluster.write(away, "a", "3"), "done");
+    assert_eq!(etcd.range("a", installed, 0).unwrap(), "a=2 of 1");
 }
 
 #[test]

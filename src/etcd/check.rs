@@ -56,6 +56,7 @@ fn check_operations(txn: &TxnRequest, most: usize) -> Result<(), Problem> {
             (None, Some(put), None, None) => check_put(put)?,
             (None, None, Some(delete), None) => check_range(&delete.key, &delete.range_end)?,
             (None, None, None, Some(txn)) => check_operations(txn, left)?,
+            // That is etcd's error for an empty operation.
             (None, None, None, None) => return Err(KEY_NOT_FOUND),
             _ => {
                 let text = "an operation has only one of request_range, request_put, \
@@ -89,8 +90,9 @@ fn check_changes(operations: &[RequestOp]) -> Result<Changes<'_>, Problem> {
     for delete in operations.iter().filter_map(|step| step.request_delete_range.as_ref()) {
         changes.deletes.add(&range_of(&delete.key, &delete.range_end));
     }
-    for txn in operations.iter().filter_map(|it| it.request_txn.as_ref()) {
-        let (success, failure) = (check_changes(&txn.success)?, check_changes(&txn.failure)?);
+    for txn in operations.iter().filter_map(|step| step.request_txn.as_ref()) {
+        let success = check_changes(&txn.success)?;
+        let failure = check_changes(&txn.failure)?;
         // Only one of the two lists is carried out, so both may put the same key.
         for key in success.puts.union(&failure.puts) {
             changes.put(key)?;
@@ -98,7 +100,7 @@ fn check_changes(operations: &[RequestOp]) -> Result<Changes<'_>, Problem> {
         changes.deletes.add_all(success.deletes);
         changes.deletes.add_all(failure.deletes);
     }
-    for put in operations.iter().filter_map(|it| it.request_put.as_ref()) {
+    for put in operations.iter().filter_map(|step| step.request_put.as_ref()) {
         changes.put(&put.key)?;
     }
     Ok(changes)

@@ -9,7 +9,7 @@ use super::range::Budget;
 use super::txn::{Run, Target};
 use super::{Answer, Request, TxnLimit, range_of};
 use crate::kv::effect::{EXECUTED_ANSWER, EffectLog};
-use crate::kv::{Execution, SessionPart, State, UserCommand};
+use crate::kv::{Execution, KeyRange, SessionPart, State, UserCommand};
 use crate::machine::state::Common;
 use crate::model::{LogId, LogTime};
 
@@ -40,16 +40,19 @@ pub fn execute(
     environment: &Environment,
 ) -> Execution {
     state.execute(at, sender, |store, context, log, _| {
-        // A clone makes each change copy what it touches, and a lone operation needs none.
+        // If an operation fails, a clone undoes those before it. That clone makes each change copy what it
+        // touches, and a lone operation needs none.
         let mut transactions = request.txn.iter().flat_map(TxnRequest::with_nested);
-        let has_several = |it: &TxnRequest| it.success.len().max(it.failure.len()) > 1;
+        let has_several = |txn: &TxnRequest| txn.success.len().max(txn.failure.len()) > 1;
         let before = transactions.any(has_several).then(|| store.clone());
         let target = Target::Write(store, log, environment);
         let (answer, budget) = run(target, context.common, request, Budget::WHOLE);
         if let Some(before) = before.filter(|_| answer.is_err()) {
-            (*store, *log) = (before, EffectLog::default());
+            *store = before;
+            *log = EffectLog::default();
         }
-        (encode(answer, context.common), budget.is_much_spent() || log.len() > ENOUGH_BYTES)
+        let is_enough = budget.is_much_spent() || log.len() > ENOUGH_BYTES;
+        (encode(answer, context.common), is_enough)
     })
 }
 
@@ -67,31 +70,41 @@ pub fn read(state: &State, request: &Request, is_on_event_loop: bool) -> Option<
 #[must_use]
 pub fn might_show_expired(state: &State, request: &Request, now: LogTime) -> bool {
     let expired: Vec<_> = state.living().expired_by(now).take(COMPARED_KEYS + 1).collect();
-    let is_named = |txn: &TxnRequest| {
-        let read = txn.operations().filter_map(|it| it.request_range.as_ref());
-        let read = read.map(|it| range_of(&it.key, &it.range_end));
-        let mut all = txn.compare.iter().map(|it| range_of(&it.key, &it.range_end)).chain(read);
-        all.any(|range| {
-            expired.len() > COMPARED_KEYS || expired.iter().any(|it| range.contains(it))
-        })
+    if expired.is_empty() {
+        return false;
+    }
+    let may_have_expired = |range: KeyRange| {
+        expired.len() > COMPARED_KEYS || expired.iter().any(|key| range.contains(key))
     };
-    !expired.is_empty() && request.txn.iter().flat_map(TxnRequest::with_nested).any(is_named)
+    let transactions = request.txn.iter().flat_map(TxnRequest::with_nested);
+    transactions.flat_map(ranges_read_by).any(may_have_expired)
 }
 
-/// Gives a read its budget, and encodes its answer.
+/// The keys of a transaction's comparisons and ranges, without those of nested ones.
+fn ranges_read_by(txn: &TxnRequest) -> impl Iterator<Item = KeyRange> {
+    let compared = txn.compare.iter().map(|compare| range_of(&compare.key, &compare.range_end));
+    let ranges = txn.operations().filter_map(|operation| operation.request_range.as_ref());
+    compared.chain(ranges.map(|range| range_of(&range.key, &range.range_end)))
+}
+
+/// Gives a read its budget, and encodes its answer. `None` if it must be repeated on the executor thread.
 pub(super) fn read_with(
     state: &State,
     is_on_event_loop: bool,
     read: impl FnOnce(Budget) -> Outcome,
 ) -> Option<Vec<u8>> {
     let (answer, budget) = read(if is_on_event_loop { Budget::QUICK } else { Budget::WHOLE });
-    (!(is_on_event_loop && budget.is_exhausted)).then(|| encode(answer, state))
+    if is_on_event_loop && budget.is_exhausted {
+        return None;
+    }
+    Some(encode(answer, state))
 }
 
 fn run(target: Target<'_>, common: &Common, request: &Request, budget: Budget) -> Outcome {
     let is_lone = request.is_lone;
     let mut run = Run { target, common, budget, is_lone, is_partial: false, deleted: 0 };
-    (answer(&mut run, request), run.budget)
+    let answer = answer(&mut run, request);
+    (answer, run.budget)
 }
 
 fn answer(run: &mut Run<'_>, request: &Request) -> Result<Answer, Problem> {
@@ -108,8 +121,8 @@ fn answer(run: &mut Run<'_>, request: &Request) -> Result<Answer, Problem> {
 
 /// The header of an answer as of this entry.
 pub(crate) fn header_of(id: LogId) -> Option<ResponseHeader> {
-    let (revision, raft_term) = (id.index.0.cast_signed(), id.term.0);
-    Some(ResponseHeader { revision, raft_term, ..ResponseHeader::default() })
+    let revision = id.index.0.cast_signed();
+    Some(ResponseHeader { revision, raft_term: id.term.0, ..ResponseHeader::default() })
 }
 
 fn encode(answer: Result<Answer, Problem>, common: &Common) -> Vec<u8> {

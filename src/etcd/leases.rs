@@ -48,12 +48,14 @@ pub fn read_leases(
     is_on_event_loop: bool,
 ) -> Option<Vec<u8>> {
     read_with(state, is_on_event_loop, |mut budget| {
-        let mut answer = Answer::default();
-        let read = match &request.lease {
-            Some(query) => lease(state, now, query, &mut budget).map(|it| answer.lease = Some(it)),
-            None => ids(state, owner, &mut budget).map(|ids| answer.leases = ids),
+        let answer = match &request.lease {
+            Some(query) => lease(state, now, query, &mut budget)
+                .map(|lease| Answer { lease: Some(lease), ..Answer::default() }),
+            None => {
+                ids(state, owner, &mut budget).map(|leases| Answer { leases, ..Answer::default() })
+            }
         };
-        (read.map(|()| answer), budget)
+        (answer, budget)
     })
 }
 
@@ -63,10 +65,13 @@ fn lease(
     query: &LeaseQuery,
     budget: &mut Budget,
 ) -> Result<Lease, Problem> {
-    let (name, max_seconds) = (session_name(query.id), state.max_lease_timeout().as_secs());
+    let name = session_name(query.id);
+    let max_seconds = state.max_lease_timeout().as_secs();
     let mut lease =
         Lease { log_time: now.0, max_seconds: max_seconds.cast_signed(), ..Lease::default() };
-    let Some(session) = state.session(&name).filter(|it| !it.is_closed()) else { return Ok(lease) };
+    let Some(session) = state.session(&name).filter(|session| !session.is_closed()) else {
+        return Ok(lease);
+    };
     let timeout = state.timeout_of(&name, &session);
     lease.opened_at = Some(session.opened_at.0);
     lease.timeout_nanos = timeout.as_nanos() as u64;
@@ -81,12 +86,15 @@ fn lease(
 }
 
 fn ids(state: &State, owner: Option<&str>, budget: &mut Budget) -> Result<Vec<i64>, Problem> {
-    let (mut ids, sessions) = (Vec::new(), state.sessions.states_after(LEASE_PREFIX));
+    let mut ids = Vec::new();
+    let sessions = state.sessions.states_after(LEASE_PREFIX);
     for (name, session) in sessions.take_while(|(name, _)| name.starts_with(LEASE_PREFIX)) {
         budget.spend(1, 0)?;
         let id = lease_of(KeyEnd::WithSession(name));
         let is_shown = owner.is_none() || owner == state.session_owner(name);
-        ids.extend((id != 0 && is_shown && !session.is_closed()).then_some(id));
+        if id != 0 && is_shown && !session.is_closed() {
+            ids.push(id);
+        }
     }
     Ok(ids)
 }

@@ -18,6 +18,12 @@ pub(super) const STEP_BYTES: usize = 4096;
 /// Passing so many hidden keys takes as long as looking at a key.
 const STEP_HIDDEN: usize = 16;
 
+/// Sorting compares each value about so often.
+const COMPARISONS_IN_SORT: usize = 12;
+
+/// Undoing so many changes takes as long as looking at a key.
+const STEP_CHANGES: usize = 4;
+
 /// How many keys a range has, and these in order.
 type Keys<'a> = (usize, Box<dyn Iterator<Item = KeyVersion<'a>> + 'a>);
 
@@ -43,14 +49,16 @@ impl Budget {
     pub(super) fn spend(&mut self, steps: usize, answer_bytes: usize) -> Result<(), Problem> {
         self.is_exhausted |= steps > self.steps || answer_bytes > self.answer_bytes;
         if self.is_exhausted {
-            let (steps, size) = (Budget::WHOLE.steps, Budget::WHOLE.answer_bytes >> 20);
+            let steps = Budget::WHOLE.steps;
+            let mebibytes = Budget::WHOLE.answer_bytes >> 20;
             let text = format!(
                 "the request would look at more than {steps} keys, or its answer would have more \
-                 than {size} MiB: use limit, keys_only or count_only"
+                 than {mebibytes} MiB: use limit, keys_only or count_only"
             );
             return Err(Problem::new(Code::ResourceExhausted, text));
         }
-        (self.steps, self.answer_bytes) = (self.steps - steps, self.answer_bytes - answer_bytes);
+        self.steps -= steps;
+        self.answer_bytes -= answer_bytes;
         Ok(())
     }
 
@@ -61,40 +69,56 @@ impl Budget {
     }
 
     /// A key for the answer.
-    pub(super) fn show(
-        &mut self,
-        key: KeyVersion<'_>,
-        has_value: bool,
-    ) -> Result<KeyValue, Problem> {
-        let value_bytes = if has_value { key.value.bytes().len() } else { 0 };
-        self.spend(0, KEY_BYTES + key.key.len() + value_bytes)?;
-        Ok(key_value(key, has_value))
+    pub(super) fn show(&mut self, key: KeyVersion<'_>, shown: Shown) -> Result<KeyValue, Problem> {
+        self.spend(0, KEY_BYTES + key.key.len())?;
+        match shown {
+            Shown::KeyOnly => Ok(key_only(key)),
+            Shown::WithValue => {
+                self.spend(0, key.value.bytes().len())?;
+                Ok(key_value(key))
+            }
+        }
     }
 }
 
-pub(crate) fn key_value(key: KeyVersion<'_>, has_value: bool) -> KeyValue {
+/// What an answer has of a key, beside its numbers.
+#[derive(Clone, Copy)]
+pub(super) enum Shown {
+    KeyOnly,
+    WithValue,
+}
+
+pub(crate) fn key_value(key: KeyVersion<'_>) -> KeyValue {
+    KeyValue { value: key.value.shared(), ..key_only(key) }
+}
+
+fn key_only(key: KeyVersion<'_>) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(key.key),
         create_revision: key.created.0.cast_signed(),
         mod_revision: key.mod_index.0.cast_signed(),
         version: key.version.cast_signed(),
-        value: if has_value { key.value.shared() } else { Bytes::new() },
+        value: Bytes::new(),
         lease: lease_of(key.end),
     }
 }
 
-/// The keys of a range as they are now.
+/// The keys of a range as they are now, without [hidden](crate::kv::living) ones.
 pub(super) fn present<'a>(
     living: Living<'a>,
     range: &'a KeyRange,
     budget: &mut Budget,
 ) -> Result<Keys<'a>, Problem> {
-    let (all, hidden) = (living.store.present(range), count_hidden(living, range, budget)?);
+    let all = living.store.present(range);
+    let hidden = count_hidden(living, range, budget)?;
     let count = all.count - hidden;
     if hidden == 0 {
         return Ok((count, Box::new(all.keys())));
     }
-    budget.spend(if count > 0 { hidden / STEP_HIDDEN } else { 0 }, 0)?;
+    if count > 0 {
+        // Finding the others means passing the hidden ones.
+        budget.spend(hidden / STEP_HIDDEN, 0)?;
+    }
     let keys = living.from(range.from());
     let keys = keys.filter_map(move |(key, item)| item.and_then(|_| living.store.version_of(key)));
     Ok((count, Box::new(keys.take(count))))
@@ -111,8 +135,7 @@ fn past<'a>(
     if count_hidden(living, range, budget)? > 0 {
         return Err(COMPACTED);
     }
-    // Looking at a change is several times quicker than copying a key.
-    budget.spend(living.store.changes_since(index) / 4, 0)?;
+    budget.spend(living.store.changes_to_undo(range, index) / STEP_CHANGES, 0)?;
     let revision = living.store.past(range, index).ok_or(COMPACTED)?;
     Ok((revision.count, Box::new(revision.keys())))
 }
@@ -140,33 +163,42 @@ pub(super) fn range(
     if request.count_only {
         return Ok(response);
     }
-    let limit = usize::try_from(request.limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
+    let limit = match usize::try_from(request.limit) {
+        Ok(0) | Err(_) => usize::MAX,
+        Ok(limit) => limit,
+    };
+    // One key beyond the limit tells whether there are more.
     let needed = if needs_only_first(request) { limit.saturating_add(1) } else { usize::MAX };
     budget.spend(needed.min(count), 0)?;
-    let mut found: Vec<_> = keys.take(needed).filter(|it| passes(request, it)).collect();
+    let mut found: Vec<_> = keys.take(needed).filter(|key| passes(request, key)).collect();
     if request.sort_target() == SortTarget::Value {
-        // Sorting compares each value about a dozen times.
-        let bytes: usize = found.iter().map(|it| it.value.bytes().len()).sum();
-        budget.spend(12 * bytes / STEP_BYTES, 0)?;
+        let bytes: usize = found.iter().map(|key| key.value.bytes().len()).sum();
+        budget.spend(COMPARISONS_IN_SORT * bytes / STEP_BYTES, 0)?;
     }
     sort(request, &mut found);
     response.more = found.len() > limit;
-    let shown = found.into_iter().take(limit).map(|it| budget.show(it, !request.keys_only));
-    response.kvs = shown.collect::<Result<_, _>>()?;
+    let shown = if request.keys_only { Shown::KeyOnly } else { Shown::WithValue };
+    let kvs = found.into_iter().take(limit).map(|key| budget.show(key, shown));
+    response.kvs = kvs.collect::<Result<_, _>>()?;
     Ok(response)
 }
 
 /// Whether the answer consists of the first keys of the range, as they are in the store.
-fn needs_only_first(it: &RangeRequest) -> bool {
-    let filters =
-        [it.min_mod_revision, it.max_mod_revision, it.min_create_revision, it.max_create_revision];
-    is_by_key(it) && filters == [0; 4]
+fn needs_only_first(request: &RangeRequest) -> bool {
+    let filters = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    is_by_key(request) && filters == [0; 4]
 }
 
 fn is_by_key(request: &RangeRequest) -> bool {
     request.sort_order() != SortOrder::Descend && request.sort_target() == SortTarget::Key
 }
 
+/// Whether a key is within the request's bounds for revisions. A bound of 0 is none.
 fn passes(request: &RangeRequest, key: &KeyVersion<'_>) -> bool {
     let is_within = |index: Index, least: i64, most: i64| {
         index.0.cast_signed() >= least && (most == 0 || index.0.cast_signed() <= most)
@@ -180,7 +212,8 @@ fn sort(request: &RangeRequest, found: &mut [KeyVersion<'_>]) {
     if is_by_key(request) {
         return;
     }
-    let (target, descends) = (request.sort_target(), request.sort_order() == SortOrder::Descend);
+    let target = request.sort_target();
+    let descends = request.sort_order() == SortOrder::Descend;
     found.sort_by(|one, other| {
         let ascending = match target {
             SortTarget::Key => one.key.cmp(other.key),

@@ -27,6 +27,19 @@ const MAX_REQUEST_FIELDS: usize = 8;
 pub const MAX_SPANS: usize = 256;
 const MAX_POLL_BYTES: usize = 16 << 10;
 
+/// Each span is a field of a [`Poll`], and it has three others.
+const MAX_POLL_FIELDS: usize = MAX_SPANS + 3;
+
+/// The numbers of `header` and `txn` in an [`Answer`], of `responses` in a [`TxnResponse`], and of `response_range` in
+/// one of those.
+const ANSWER_HEADER_TAG: u32 = 1;
+const ANSWER_TXN_TAG: u32 = 4;
+const RESPONSES_TAG: u32 = 3;
+const RESPONSE_RANGE_TAG: u32 = 1;
+
+/// A session's name has the id of its lease in so many hexadecimal digits.
+const LEASE_DIGITS: usize = 16;
+
 crate::messages! {
     /// A transaction or a compaction. A lone range, put or deletion is a transaction of one operation.
     Request {
@@ -93,14 +106,15 @@ impl Poll {
     /// Reads a poll from outside. `None` if it is malformed or beyond the limits.
     #[must_use]
     pub fn read(encoded: Bytes) -> Option<Poll> {
-        let is_short =
-            encoded.len() <= MAX_POLL_BYTES && fields(&encoded).nth(MAX_SPANS + 3).is_none();
-        let poll = is_short.then(|| Poll::decode(encoded).ok())??;
+        if encoded.len() > MAX_POLL_BYTES || fields(&encoded).count() > MAX_POLL_FIELDS {
+            return None;
+        }
+        let poll = Poll::decode(encoded).ok()?;
         // A span that ends with the longest key has an end of one more byte.
         let most = MAX_KEY_BYTES as usize;
         poll.spans
             .iter()
-            .all(|it| it.key.len() <= most && it.range_end.len() <= most + 1)
+            .all(|span| span.key.len() <= most && span.range_end.len() <= most + 1)
             .then_some(poll)
     }
 }
@@ -131,7 +145,9 @@ impl Request {
     /// Whether it can't change anything.
     #[must_use]
     pub fn is_read(&self) -> bool {
-        let reads = |it: &RequestOp| it.request_put.is_none() && it.request_delete_range.is_none();
+        let reads = |operation: &RequestOp| {
+            operation.request_put.is_none() && operation.request_delete_range.is_none()
+        };
         let all = self.txn.iter().flat_map(TxnRequest::with_nested);
         self.compaction.is_none() && all.flat_map(TxnRequest::operations).all(reads)
     }
@@ -146,7 +162,7 @@ impl TxnRequest {
     /// This transaction and all within it.
     #[must_use]
     pub fn with_nested(&self) -> Vec<&TxnRequest> {
-        let nested = self.operations().filter_map(|it| it.request_txn.as_ref());
+        let nested = self.operations().filter_map(|operation| operation.request_txn.as_ref());
         std::iter::once(self).chain(nested.flat_map(TxnRequest::with_nested)).collect()
     }
 }
@@ -155,24 +171,25 @@ impl Answer {
     /// Reads what a node has answered. `None` if it isn't such an answer.
     #[must_use]
     pub fn read(answer: Bytes) -> Option<Answer> {
-        (answer.first() == Some(&EXECUTED_ANSWER))
-            .then(|| Answer::decode(answer.slice(1..)).ok())?
+        let encoded = answer.strip_prefix(&[EXECUTED_ANSWER])?;
+        Answer::decode(answer.slice_ref(encoded)).ok()
     }
 
     /// The same for a lone range. Its response comes apart, still encoded and without its header, so
     /// that the gate can pass a long one on as it is.
     #[must_use]
     pub fn read_range(answer: Bytes) -> Option<(Answer, Bytes)> {
-        let field = |message, tag| fields(message).find(|it| it.0 == tag).map(|it| it.1);
         let all = answer.strip_prefix(&[EXECUTED_ANSWER])?;
-        // `txn`, `responses`, `response_range`. A problem has none.
-        let Some(range) = [4, 3, 1].into_iter().try_fold(all, field) else {
-            return Answer::read(answer).filter(|it| it.code != 0).map(|it| (it, Bytes::new()));
+        let path = [ANSWER_TXN_TAG, RESPONSES_TAG, RESPONSE_RANGE_TAG];
+        let Some(range) = path.into_iter().try_fold(all, field) else {
+            // Only a problem has no range.
+            let problem = Answer::read(answer).filter(|answer| answer.code != 0)?;
+            return Some((problem, Bytes::new()));
         };
         // The header is the first field, after one byte for its number.
         let mut rest = range.get(1..)?;
         ResponseHeader::decode_length_delimited(&mut rest).ok()?;
-        let header = ResponseHeader::decode(field(all, 1)?).ok();
+        let header = ResponseHeader::decode(field(all, ANSWER_HEADER_TAG)?).ok();
         Some((Answer { header, ..Answer::default() }, answer.slice_ref(rest)))
     }
 
@@ -180,6 +197,11 @@ impl Answer {
     pub fn checked(self) -> Result<Answer, Problem> {
         if self.code == 0 { Ok(self) } else { Err(Problem::numbered(self.code, self.text)) }
     }
+}
+
+/// The content of the first field with this number in an encoded message.
+fn field(message: &[u8], wanted: u32) -> Option<&[u8]> {
+    fields(message).find_map(|(tag, content)| (tag == wanted).then_some(content))
 }
 
 impl From<Problem> for Answer {
@@ -201,15 +223,19 @@ pub fn range_of(key: &[u8], range_end: &[u8]) -> KeyRange {
 /// The name of the session that is this lease.
 #[must_use]
 pub fn session_name(lease: i64) -> Vec<u8> {
-    [LEASE_PREFIX, format!("{lease:016x}").as_bytes()].concat()
+    [LEASE_PREFIX, format!("{lease:0LEASE_DIGITS$x}").as_bytes()].concat()
 }
 
 /// The lease to which a key with this end belongs; 0 if there is none.
 #[must_use]
 pub fn lease_of(end: KeyEnd<'_>) -> i64 {
     let KeyEnd::WithSession(name) = end else { return 0 };
-    let number = name.strip_prefix(LEASE_PREFIX).and_then(|number| str::from_utf8(number).ok());
-    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    let number = number.filter(|it| it.len() == 16 && it.bytes().all(is_digit));
-    number.and_then(|number| u64::from_str_radix(number, 16).ok()).unwrap_or(0).cast_signed()
+    let Some(digits) = name.strip_prefix(LEASE_PREFIX) else { return 0 };
+    // Only what `session_name` makes is a lease, so that no two sessions have the same id.
+    let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    if digits.len() != LEASE_DIGITS || !digits.iter().all(is_digit) {
+        return 0;
+    }
+    let digits = str::from_utf8(digits).expect("they are ASCII");
+    u64::from_str_radix(digits, 16).expect("they are 64 bits").cast_signed()
 }

@@ -2,16 +2,17 @@
 
 use super::executor::Environment;
 use super::messages::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
+    PutRequest, PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
+    TxnResponse,
 };
 use super::problem::{
     COMPACTED, Code, FUTURE_REVISION, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_SPACE, Problem, TOO_LARGE,
 };
-use super::range::{Budget, STEP_BYTES, present, range};
+use super::range::{Budget, STEP_BYTES, Shown, present, range};
 use super::{lease_of, range_of, session_name};
 use crate::kv::effect::{EffectLog, MAX_EFFECT_BYTES};
-use crate::kv::{Effect, KEY_BYTES, KeyEnd, KeyVersion, Store};
+use crate::kv::{Effect, Expiration, KEY_BYTES, KeyEnd, KeyVersion, Store};
 use crate::machine::state::Common;
 use crate::model::Index;
 
@@ -20,6 +21,9 @@ const MAX_DELETED: usize = 100_000;
 
 /// What an effect takes in an entry beside its key and value.
 const EFFECT_BYTES: usize = 64;
+
+/// The same for a deletion.
+const DELETE_EFFECT_BYTES: usize = 8;
 
 /// The most bytes of a put that may use the memory that is reserved for locks and leases.
 const LOCK_BYTES: u64 = 4 << 10;
@@ -40,6 +44,7 @@ pub(super) struct Run<'a> {
     pub(super) is_lone: bool,
     /// Whether a deletion has stopped at the limit of an entry.
     pub(super) is_partial: bool,
+    /// How many keys its deletions have found so far.
     pub(super) deleted: usize,
 }
 
@@ -80,9 +85,13 @@ impl Run<'_> {
     pub(super) fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Problem> {
         // As in etcd, all comparisons come first, then the errors of puts, then those of ranges.
         let plan = self.plan(txn)?;
-        plan.check(&|it| it.request_put.as_ref().map_or(Ok(()), |put| self.check_put(put)))?;
+        plan.check(&|operation| match &operation.request_put {
+            Some(put) => self.check_put(put),
+            None => Ok(()),
+        })?;
+        // A revision of 0 or less means the present one.
         let compacted = 1..self.target.store().journal.compacted.0.cast_signed();
-        plan.check(&|it| match &it.request_range {
+        plan.check(&|operation| match &operation.request_range {
             Some(range) if range.revision > self.revision() => Err(FUTURE_REVISION),
             Some(range) if compacted.contains(&range.revision) => Err(COMPACTED),
             _ => Ok(()),
@@ -94,7 +103,7 @@ impl Run<'_> {
     /// those of a lease, are gone before it begins.
     pub(super) fn revision(&self) -> i64 {
         let is_unwritten = matches!(&self.target, Target::Write(store, log, _)
-            if log.len() == 0 && !store.has_expired_any());
+            if log.len() == 0 && !store.has_changes());
         self.common.applied().index.0.cast_signed() - i64::from(is_unwritten)
     }
 
@@ -173,29 +182,33 @@ impl Run<'_> {
         };
         let is_hidden = self.is_hidden(&put.key);
         let previous = store.version_of(&put.key).filter(|_| !is_hidden);
-        let kept = |is_ignored: bool| previous.filter(|_| is_ignored);
-        let value =
-            kept(put.ignore_value).map_or_else(|| put.value.clone(), |it| it.value.shared());
+        let value = match previous {
+            Some(previous) if put.ignore_value => previous.value.shared(),
+            _ => put.value.clone(),
+        };
         let logged_bytes = self.target.logged_bytes() + put.key.len() + value.len() + EFFECT_BYTES;
         if put.value.len() as u64 > environment.max_value_bytes || logged_bytes > MAX_EFFECT_BYTES {
             return Err(TOO_LARGE);
         }
-        // The name is copied, since the store is about to change.
-        let (session, time) = match kept(put.ignore_lease).map(|it| it.end) {
-            Some(KeyEnd::WithSession(name)) => (Some(name.to_vec()), None),
-            Some(KeyEnd::At(time)) => (None, Some(time)),
-            _ => ((put.lease != 0).then(|| session_name(put.lease)), None),
+        let expiration = match previous {
+            Some(previous) if put.ignore_lease => Expiration::of(previous.end),
+            _ if put.lease != 0 => Expiration::of(KeyEnd::WithSession(&session_name(put.lease))),
+            _ => None,
         };
-        let end = session.as_deref().map(KeyEnd::WithSession).or(time.map(KeyEnd::At));
-        let end = end.unwrap_or(KeyEnd::Never);
+        let end = expiration.as_ref().map_or(KeyEnd::Never, Expiration::key_end);
         if let KeyEnd::WithSession(name) = end
-            && previous.is_none_or(|it| it.end != end)
+            && previous.is_none_or(|previous| previous.end != end)
             && store.keys_of_session(name) >= self.common.max_keys_of(name)
         {
             return Err(NO_SPACE);
         }
-        environment.check_memory(store, previous, (&put.key, &value), session.is_some())?;
-        let prev_kv = kept(put.prev_kv).map(|it| self.budget.show(it, true)).transpose()?;
+        let has_lease = matches!(end, KeyEnd::WithSession(_));
+        environment.check_memory(store, previous, (&put.key, &value), has_lease)?;
+        let prev_kv = match previous {
+            Some(previous) if put.prev_kv => Some(self.budget.show(previous, Shown::WithValue)?),
+            _ => None,
+        };
+        // Nothing can fail from here on.
         if is_hidden {
             self.apply(&put.key, Effect::Expire);
         }
@@ -204,11 +217,26 @@ impl Run<'_> {
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Problem> {
+        let found = self.keys_to_delete(request)?;
+        for deleted in &found {
+            self.apply(&deleted.key, Effect::JournaledDelete);
+        }
+        let deleted = found.len() as i64;
+        let prev_kvs = if request.prev_kv { found } else { Vec::new() };
+        Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
+    }
+
+    /// All keys of the range, or as many as fit into the entry if the gate can ask again for the rest.
+    fn keys_to_delete(&mut self, request: &DeleteRangeRequest) -> Result<Vec<KeyValue>, Problem> {
         let range = range_of(&request.key, &request.range_end);
-        let (mut found, mut logged_bytes) = (Vec::new(), self.target.logged_bytes());
+        let shown = if request.prev_kv { Shown::WithValue } else { Shown::KeyOnly };
         let living = self.target.store().living(self.common);
-        for key in present(living, &range, &mut self.budget)?.1 {
-            (self.deleted, logged_bytes) = (self.deleted + 1, logged_bytes + key.key.len() + 8);
+        let (_, keys) = present(living, &range, &mut self.budget)?;
+        let mut found = Vec::new();
+        let mut logged_bytes = self.target.logged_bytes();
+        for key in keys {
+            self.deleted += 1;
+            logged_bytes += key.key.len() + DELETE_EFFECT_BYTES;
             if self.deleted > MAX_DELETED || logged_bytes > MAX_EFFECT_BYTES {
                 self.is_partial = self.is_lone && !request.prev_kv;
                 if self.is_partial {
@@ -221,17 +249,15 @@ impl Run<'_> {
                 return Err(Problem::new(Code::ResourceExhausted, text));
             }
             self.budget.spend(1, 0)?;
-            found.push(self.budget.show(key, request.prev_kv)?);
+            found.push(self.budget.show(key, shown)?);
         }
-        found.iter().for_each(|it| self.apply(&it.key, Effect::JournaledDelete));
-        let deleted = found.len() as i64;
-        let prev_kvs = if request.prev_kv { found } else { Vec::new() };
-        Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
+        Ok(found)
     }
 
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), Problem> {
         let compacted = self.target.store().journal.compacted.0.cast_signed();
-        if revision < compacted || revision == compacted && revision != 0 {
+        let is_repeated = revision == compacted && revision != 0;
+        if revision < compacted || is_repeated {
             return Err(COMPACTED);
         }
         if revision > self.revision() {
@@ -270,13 +296,14 @@ impl Environment {
     }
 }
 
+/// Whether a comparison holds for a key. All numbers of an absent key are 0.
 fn relates(compare: &Compare, key: Option<KeyVersion<'_>>) -> bool {
-    let number = |of: fn(KeyVersion<'_>) -> u64| key.map_or(0, of).cast_signed();
+    let number = |field: fn(KeyVersion<'_>) -> u64| key.map_or(0, field).cast_signed();
     let order = match compare.target() {
-        CompareTarget::Version => number(|it| it.version).cmp(&compare.version),
-        CompareTarget::Create => number(|it| it.created.0).cmp(&compare.create_revision),
-        CompareTarget::Mod => number(|it| it.mod_index.0).cmp(&compare.mod_revision),
-        CompareTarget::Lease => key.map_or(0, |it| lease_of(it.end)).cmp(&compare.lease),
+        CompareTarget::Version => number(|key| key.version).cmp(&compare.version),
+        CompareTarget::Create => number(|key| key.created.0).cmp(&compare.create_revision),
+        CompareTarget::Mod => number(|key| key.mod_index.0).cmp(&compare.mod_revision),
+        CompareTarget::Lease => key.map_or(0, |key| lease_of(key.end)).cmp(&compare.lease),
         // An absent key has no value, not an empty one.
         CompareTarget::Value => match key {
             Some(key) => key.value.bytes().cmp(&compare.value),

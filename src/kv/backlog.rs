@@ -5,6 +5,7 @@
 //! and its keys are [hidden](super::living) meanwhile.
 
 use super::action::Action;
+use super::changes::ChangeKind;
 use super::command::Command;
 use super::condition::Comparand;
 use super::store::Store;
@@ -12,7 +13,6 @@ use super::transaction::Transaction;
 use super::{CommandRefusal, KeyRange};
 use crate::machine::Context;
 use crate::machine::fields::MAX_REMOVED;
-use crate::machine::key::Key;
 
 /// The most keys of a backlog that a command deletes after its own work.
 const MAX_REMOVED_AFTER: usize = 4 * MAX_REMOVED;
@@ -28,12 +28,12 @@ impl Store {
         if !living.hides_any() || living.hidden() <= MAX_REMOVED {
             self.expire_first(MAX_REMOVED, context);
         }
-        self.expired_before = self.expired.len();
+        self.has_begun_work = true;
     }
 
-    /// Whether keys have expired with the present entry so far.
-    pub(crate) fn has_expired_any(&self) -> bool {
-        !self.expired.is_empty()
+    /// Whether a change of the present entry was recorded so far, such as the expiry of a key.
+    pub(crate) const fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
     }
 
     /// Deletes a key of the backlog for each step of a command. So clients can't add keys to it faster
@@ -47,13 +47,12 @@ impl Store {
     fn expire_first(&mut self, most: usize, context: &Context<'_>) {
         for _ in 0..most {
             let Some(key) = self.expirations.first_due(context.time()) else { break };
-            self.expire_key(key, context);
+            self.expire_key(key.bytes(), self.expiry_kind(), context);
         }
     }
 
-    fn expire_key(&mut self, key: Key, context: &Context<'_>) {
-        self.remove(key.bytes());
-        self.expired.push(key);
+    fn expire_key(&mut self, key: &[u8], kind: ChangeKind, context: &Context<'_>) {
+        self.remove(key, kind);
         context.count_steps(1);
     }
 
@@ -80,10 +79,9 @@ impl Store {
         context.count_steps(passed / 64);
         for key in named.keys {
             if self.living(context.common).hides(key) {
-                self.expire_key(Key::new(key), context);
+                self.expire_key(key, ChangeKind::ExpiredBefore, context);
             }
         }
-        self.expired_before = self.expired.len();
         Ok(())
     }
 }

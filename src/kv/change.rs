@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use super::CommandRefusal;
 use super::action::Action;
 use super::answer::{Answer, TRANSACTED_COUNT_AT, put_transacted_head};
+use super::changes::ChangeKind;
 use super::condition::{Comparand, Condition};
 use super::fields::TOLD_VALUE_BYTES;
 use super::item::{Found, Item};
@@ -129,12 +130,10 @@ impl Store {
         let range = self.range(from, to, context).take(most as usize);
         let keys: Vec<Key> = range.map(|(key, _)| Key::new(key)).collect();
         for key in &keys {
-            self.remove(key.bytes());
+            self.remove(key.bytes(), ChangeKind::DeletedWithRange);
         }
-        let existed = !keys.is_empty();
-        self.swept.extend(keys);
-        self.swept.push(Key::new(b""));
-        existed
+        self.changes.push_end_of_range();
+        !keys.is_empty()
     }
 
     /// The log time at which a key expires, as [`Comparand::State`] compares it.
@@ -166,7 +165,7 @@ impl Store {
                 }
                 Action::Change(operation) => self.carry_out(&operation, context, value_budget, out),
                 Action::Replace { key, value } => {
-                    let version = self.put(key, value, context.index());
+                    let version = self.put(key, value, None, context.index());
                     Answer::Put { version }.encode(out);
                     Ok(())
                 }
@@ -220,21 +219,23 @@ impl Store {
         let index = context.index();
         match *operation {
             Operation::Put { key, value } => {
-                self.expirations.clear(key);
-                Answer::Put { version: self.put(key, value, index) }.encode(out);
+                let version = self.put(key, value, Some(KeyEnd::Never), index);
+                Answer::Put { version }.encode(out);
             }
             Operation::PutFor { key, value, lifetime } => {
-                self.set_lifetime(key, lifetime, context)?;
-                Answer::Put { version: self.put(key, value, index) }.encode(out);
+                let end = self.end_of_lifetime(key, lifetime, context)?;
+                let version = self.put(key, value, Some(end), index);
+                Answer::Put { version }.encode(out);
             }
             Operation::Delete { key } => {
-                Answer::Deleted { existed: self.remove(key) }.encode(out);
+                let existed = self.remove(key, ChangeKind::Deleted);
+                Answer::Deleted { existed }.encode(out);
             }
             Operation::CompareAndSwap { key, expected, value } => {
                 let found = self.get(key);
                 if expected.matches(found) {
-                    self.expirations.clear(key);
-                    Answer::Swapped { version: self.put(key, value, index) }.encode(out);
+                    let version = self.put(key, value, Some(KeyEnd::Never), index);
+                    Answer::Swapped { version }.encode(out);
                 } else {
                     Answer::NotSwapped(describe(found, value_budget)).encode(out);
                 }
@@ -246,7 +247,8 @@ impl Store {
             Operation::SetLifetime { key, lifetime } => {
                 let existed = self.get(key).is_some();
                 if existed {
-                    self.set_lifetime(key, lifetime, context)?;
+                    let end = self.end_of_lifetime(key, lifetime, context)?;
+                    self.set_end(key, end);
                 }
                 Answer::LifetimeSet { existed }.encode(out);
             }
@@ -261,31 +263,29 @@ impl Store {
         index: Index,
     ) -> Result<(i64, u64), CommandRefusal> {
         let mut sum = 0;
-        let version = self.put_with(key, index, |found| {
+        let version = self.put_with(key, None, index, |found| {
             sum = number_of(found)?.checked_add(by).ok_or(CommandRefusal::Overflow)?;
             Ok(decimal(sum))
         })?;
         Ok((sum, version))
     }
 
-    fn set_lifetime(
-        &mut self,
+    /// When a key expires that gets this lifetime now.
+    fn end_of_lifetime<'c>(
+        &self,
         key: &[u8],
         lifetime: Lifetime,
-        context: &Context<'_>,
-    ) -> Result<(), CommandRefusal> {
-        self.journal.skip(key);
-        let end = match lifetime {
-            Lifetime::Permanent => KeyEnd::Never,
-            Lifetime::TimeToLive(time) => KeyEnd::At(context.time() + time),
+        context: &Context<'c>,
+    ) -> Result<KeyEnd<'c>, CommandRefusal> {
+        match lifetime {
+            Lifetime::Permanent => Ok(KeyEnd::Never),
+            Lifetime::TimeToLive(time) => Ok(KeyEnd::At(context.time() + time)),
             Lifetime::Session => {
                 let name =
                     context.session().expect("such a command is decoded only with a session");
-                return self.give_to_session(key, name, context);
+                self.end_with_session(key, name, context)
             }
-        };
-        self.expirations.set(key, end);
-        Ok(())
+        }
     }
 
     /// Sets the value of a key that is to belong to the session of this name. Returns its version.
@@ -299,26 +299,23 @@ impl Store {
         if context.common.sessions.opened_at(session).is_none() {
             return Err(CommandRefusal::SessionForgotten);
         }
-        self.give_to_session(key, session, context)?;
-        Ok(self.put(key, value, context.index()))
+        let end = self.end_with_session(key, session, context)?;
+        Ok(self.put(key, value, Some(end), context.index()))
     }
 
-    /// Makes a key belong to the session of this name, which is open.
-    fn give_to_session(
-        &mut self,
+    /// The expiry of a key that is to belong to the open session of this name, unless that has too many keys.
+    fn end_with_session<'n>(
+        &self,
         key: &[u8],
-        name: &[u8],
+        name: &'n [u8],
         context: &Context<'_>,
-    ) -> Result<(), CommandRefusal> {
+    ) -> Result<KeyEnd<'n>, CommandRefusal> {
         let end = KeyEnd::WithSession(name);
-        if self.expirations.get(key) == end {
-            return Ok(());
-        }
-        if self.expirations.count(name) >= context.common.max_keys_of(name) {
+        let is_newcomer = self.expirations.get(key) != end;
+        if is_newcomer && self.expirations.count(name) >= context.common.max_keys_of(name) {
             return Err(CommandRefusal::TooManyKeys);
         }
-        self.expirations.set(key, end);
-        Ok(())
+        Ok(end)
     }
 }
 

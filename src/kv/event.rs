@@ -1,6 +1,7 @@
 //! The changes of keys, as watching clients are told.
 //!
-//! Events aren't stored: an entry and what the machine has said after it tell what has changed.
+//! A node makes them of its [record of changes](super::changes). A program that applies entries itself derives
+//! them from each entry and its answer, with [`Event::add`].
 
 use std::borrow::Cow;
 

@@ -44,7 +44,7 @@ impl State {
     ) -> Execution {
         let (mut log, mut prepared) = (EffectLog::default(), None);
         let (mut answer, mut is_remembered, mut is_enough) = (None, false, false);
-        self.0.machine.forget_effects();
+        self.0.machine.begin_entry(id.index, &[]);
         self.0.begin(id, time);
         let envelope = Envelope::Command(session);
         self.0.answer(envelope, sent, false, &mut BytesMut::new(), |store, context, out| {
@@ -55,6 +55,7 @@ impl State {
             let mut made = Vec::new();
             prepared = store.prepare(|store| {
                 (made, is_enough) = run(store, context, &mut log, room);
+                store.record_effects();
                 store.expire_after(|| 1 + log.count(), context);
             });
             is_remembered = session.is_some() && can_remember(made.len(), log.len(), room);

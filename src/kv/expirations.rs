@@ -26,8 +26,9 @@ pub(super) struct Expirations {
     sum: u128,
 }
 
+/// When a key expires that isn't permanent. Unlike a [`KeyEnd`], it borrows nothing.
 #[derive(Clone, Debug)]
-enum Expiration {
+pub(crate) enum Expiration {
     Time(LogTime),
     Session(Key),
 }
@@ -45,27 +46,27 @@ impl Expirations {
     }
 
     /// Sets when `key` expires, whatever was set before.
+    #[inline]
     pub(super) fn set(&mut self, key: &[u8], end: KeyEnd<'_>) {
         self.clear(key);
-        self.sum = self.sum.wrapping_add(element(key, end));
-        let owned = Key::new(key);
-        let end = match end {
-            KeyEnd::Never => return,
-            KeyEnd::At(at) => {
-                self.by_time.insert((at, owned.clone()), ());
-                Expiration::Time(at)
-            }
-            KeyEnd::WithSession(name) => {
-                let name = Key::new(name);
-                if self.by_session.get(&name).is_none() {
+        if let Some(expiration) = Expiration::of(end) {
+            self.insert(Key::new(key), expiration);
+        }
+    }
+
+    fn insert(&mut self, key: Key, expiration: Expiration) {
+        self.sum = self.sum.wrapping_add(element(key.bytes(), expiration.key_end()));
+        match &expiration {
+            Expiration::Time(at) => self.by_time.insert((*at, key.clone()), ()),
+            Expiration::Session(name) => {
+                if self.by_session.get(name).is_none() {
                     self.by_session.insert(name.clone(), Tree::default());
                     self.changed.push(name.clone());
                 }
-                self.by_session.get_mut(&name).expect("it is there now").insert(owned.clone(), ());
-                Expiration::Session(name)
+                self.by_session.get_mut(name).expect("it is there now").insert(key.clone(), ());
             }
-        };
-        self.by_key.insert(owned, end);
+        }
+        self.by_key.insert(key, expiration);
     }
 
     /// Makes `key` permanent, or removes it if it was deleted.
@@ -146,6 +147,13 @@ impl Expirations {
         self.by_session.iter().flat_map(|(_, keys)| keys.iter()).map(|(key, ())| key.bytes())
     }
 
+    /// The keys of the sessions whose names begin with this prefix.
+    pub(super) fn of_sessions_with_prefix(&self, prefix: &[u8]) -> impl Iterator<Item = &[u8]> {
+        let later = self.by_session.from(Bound::Included(prefix));
+        let sessions = later.take_while(move |(name, _)| name.bytes().starts_with(prefix));
+        sessions.flat_map(|(_, keys)| keys.iter()).map(|(key, ())| key.bytes())
+    }
+
     /// The keys of this session that aren't below `from`, in order.
     pub(super) fn keys_of<'a>(
         &'a self,
@@ -193,7 +201,16 @@ fn just_after(time: LogTime) -> (LogTime, Key) {
 }
 
 impl Expiration {
-    fn key_end(&self) -> KeyEnd<'_> {
+    #[inline]
+    pub(crate) fn of(end: KeyEnd<'_>) -> Option<Expiration> {
+        match end {
+            KeyEnd::Never => None,
+            KeyEnd::At(at) => Some(Expiration::Time(at)),
+            KeyEnd::WithSession(name) => Some(Expiration::Session(Key::new(name))),
+        }
+    }
+
+    pub(crate) fn key_end(&self) -> KeyEnd<'_> {
         match self {
             Expiration::Time(at) => KeyEnd::At(*at),
             Expiration::Session(name) => KeyEnd::WithSession(name.bytes()),

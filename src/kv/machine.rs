@@ -14,7 +14,7 @@ use super::store::Store;
 use super::transaction::Transaction;
 use crate::machine::fields::MAX_REMOVED;
 use crate::machine::key::Key;
-use crate::machine::sessions::{GATE_SESSION_PREFIX, LEASE_PREFIX};
+use crate::machine::sessions::GATE_SESSION_PREFIX;
 use crate::machine::{Chunks, Context, Error, Native, StateMachine};
 use crate::model::{LogTime, Malformed};
 
@@ -47,17 +47,11 @@ impl StateMachine for Store {
             return Answer::Refused(refusal).encode(out);
         }
         match &command {
-            Decoded::Plain(
-                Command::Change { operation: put @ Operation::Put { key, .. }, .. },
-                _,
-            ) if context
-                .session()
-                .is_some_and(|it| it.starts_with(GATE_SESSION_PREFIX.as_bytes())) =>
-            {
-                self.journaled(key, |store| store.change(put, context, out));
-            }
             Decoded::Plain(Command::Change { operation, .. }, _) => {
-                self.change(operation, context, out)
+                if is_put_of_etcd(operation, context) {
+                    self.journal.cover(operation.key());
+                }
+                self.change(operation, context, out);
             }
             Decoded::Plain(Command::Transact { transaction, .. }, _) => {
                 self.transact(transaction, context, out);
@@ -104,23 +98,12 @@ impl StateMachine for Store {
     }
 
     fn expire(&mut self, context: &Context<'_>) {
-        self.journal.index = context.index();
         self.expire_before(context);
     }
 
     fn end_session(&mut self, context: &Context<'_>, name: &[u8]) {
-        // Sessions expire before keys do.
-        self.journal.index = context.index();
-        let Some(keys) = self.expirations.take_session(name) else { return };
-        let session = Key::new(name);
-        for (key, ()) in keys.iter() {
-            match name.starts_with(LEASE_PREFIX) {
-                true => self.remove_with_lease(key.clone(), session.clone()),
-                false => drop(self.remove(key.bytes())),
-            }
-            self.expired.push(key.clone());
-        }
-        context.count_steps(keys.len());
+        let removed = self.remove_with_session(name);
+        context.count_steps(removed);
     }
 }
 
@@ -145,7 +128,9 @@ impl Native for Store {
 
     fn steps(command: &Self::Command<'_>) -> usize {
         match command {
-            Decoded::Plain(_, it) => it.comparisons + it.range_keys + it.steps + it.deleted_keys,
+            Decoded::Plain(_, required) => {
+                required.comparisons + required.range_keys + required.steps + required.deleted_keys
+            }
             Decoded::Executed(executed) => executed.count(),
         }
     }
@@ -164,6 +149,12 @@ impl Native for Store {
         let has_keys = self.expirations.count(name.bytes()) > 0;
         Some((name, has_keys))
     }
+}
+
+/// A gate sends the simplest puts of etcd as plain commands, so only their session tells whose they are.
+fn is_put_of_etcd(operation: &Operation<'_>, context: &Context<'_>) -> bool {
+    let is_of_gate = |session: &[u8]| session.starts_with(GATE_SESSION_PREFIX.as_bytes());
+    matches!(operation, Operation::Put { .. }) && context.session().is_some_and(is_of_gate)
 }
 
 /// Whether a step of either list puts a key with one of these sessions.

@@ -8,6 +8,7 @@ mod action;
 mod answer;
 mod backlog;
 mod change;
+mod changes;
 mod command;
 mod condition;
 #[doc(hidden)]
@@ -44,6 +45,8 @@ pub use action::Action;
 #[cfg(feature = "server")]
 pub(crate) use answer::has_executed_answer;
 pub use answer::{Answer, is_newer_answer};
+#[cfg(feature = "server")]
+pub(crate) use changes::{BatchChanges, Change, ChangeKind};
 pub use command::{Command, check_command, level_of_command, sets_values};
 pub use condition::{Comparand, Condition, Sign};
 #[doc(hidden)]
@@ -65,14 +68,12 @@ pub use snapshot::Loader;
 pub use state::{Machine, State};
 #[cfg(any(feature = "etcd", feature = "redis"))]
 pub(crate) use store::KEY_BYTES;
-#[cfg(feature = "etcd")]
-pub(crate) use store::journal::KeyVersion;
-#[cfg(feature = "server")]
-pub(crate) use store::journal::{Change, Journal};
 pub(crate) use store::{Prepared, Store};
 pub use transaction::{Transaction, TransactionBuilder};
 #[cfg(feature = "server")]
 pub(crate) use value::Value;
+#[cfg(feature = "etcd")]
+pub(crate) use {changes::KeyVersion, expirations::Expiration};
 #[doc(hidden)]
 pub use {
     effect::{Effect, Executed},

@@ -268,9 +268,7 @@ impl Loader {
     ///
     /// The content isn't complete, or an earlier call has returned an error.
     pub fn finish(self) -> Result<Machine, LoadError> {
-        self.failed
-            .map_or_else(|| self.loader.finish(), Err)
-            .map(|state| Machine { state: State(state) })
+        self.failed.map_or_else(|| self.loader.finish(), Err).map(|state| Machine::of(State(state)))
     }
 }
 

@@ -1,10 +1,11 @@
 //! The store with its sessions and users, as programs and tools read it and apply entries to it.
 
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
 
+use super::changes::ChangeKind;
 use super::item::Item;
 use super::lifetime::KeyEnd;
 use super::living::Living;
@@ -202,6 +203,8 @@ impl State {
 #[derive(Debug, Default)]
 pub struct Machine {
     pub(crate) state: State,
+    /// Made from the record of changes when [`Machine::rewritten`] is called, which a node never does.
+    rewritten: OnceLock<Vec<Index>>,
 }
 
 impl Machine {
@@ -209,6 +212,15 @@ impl Machine {
     #[must_use]
     pub fn new() -> Machine {
         Machine::default()
+    }
+
+    /// The machine that continues from this state.
+    pub(crate) const fn of(state: State) -> Machine {
+        Machine { state, rewritten: OnceLock::new() }
+    }
+
+    pub(crate) const fn store_mut(&mut self) -> &mut Store {
+        &mut self.state.0.machine
     }
 
     /// Applies the next entry. The answer to a command is appended to `out`.
@@ -226,7 +238,8 @@ impl Machine {
         entry: EntryRef<'_>,
         out: &mut BytesMut,
     ) -> Result<Applied, ApplyError> {
-        self.state.0.machine.forget_effects();
+        self.rewritten.take();
+        self.store_mut().begin_entry(entry.id().index, entry.payload());
         self.state
             .0
             .apply(entry, out)
@@ -238,21 +251,21 @@ impl Machine {
     pub fn expired(
         &self,
     ) -> (impl Iterator<Item = &[u8]> + Clone, impl Iterator<Item = &[u8]> + Clone) {
-        let (before, after) = self.machine.expired.split_at(self.machine.expired_before);
-        (before.iter().map(Key::bytes), after.iter().map(Key::bytes))
+        let changes = &self.machine.changes;
+        (changes.keys(ChangeKind::ExpiredBefore), changes.keys(ChangeKind::ExpiredAfter))
     }
 
     /// The creation indexes of the keys that the last entry has written and not created, in the order
     /// of the writes. [`DetailedEvent::add`](super::DetailedEvent::add) needs them.
     #[must_use]
     pub fn rewritten(&self) -> &[Index] {
-        &self.state.0.machine.rewritten
+        self.rewritten.get_or_init(|| self.machine.changes.creations().collect())
     }
 
     /// The keys that the last entry has deleted with ranges, in order. An empty one follows those of
     /// each step. [`DetailedEvent::add`](super::DetailedEvent::add) needs them.
     pub fn swept(&self) -> impl Iterator<Item = &[u8]> + Clone {
-        self.state.0.machine.swept.iter().map(Key::bytes)
+        self.machine.changes.ranges()
     }
 
     /// How much work the last entry was, for callers that limit how long they apply entries. An
@@ -271,8 +284,9 @@ impl Machine {
     ///
     /// Values that a view shares are copied, so there should be none.
     pub fn relocate_values(&mut self, after: &[u8], most: usize) -> Option<Vec<u8>> {
-        self.state.0.machine.relocations += 1;
-        self.state.0.machine.map.relocate_some(after, most).map(|key| key.bytes().to_vec())
+        let store = self.store_mut();
+        store.relocations += 1;
+        store.map.relocate_some(after, most).map(|key| key.bytes().to_vec())
     }
 
     /// An immutable view of the state, made without copying it. It may be read and dropped on

@@ -2,7 +2,9 @@
 
 mod effects;
 pub(super) mod journal;
+pub(super) mod past;
 mod prepared;
+mod recording;
 
 use std::convert::Infallible;
 use std::ops::Bound;
@@ -11,8 +13,10 @@ use arrayvec::ArrayVec;
 use byteorder::{ByteOrder, LittleEndian};
 
 pub use self::effects::Typed;
-use self::journal::Journal;
+use self::journal::{Before, Journal};
 pub(crate) use self::prepared::Prepared;
+use self::recording::Unrecorded;
+use super::changes::{ChangeKind, EntryChanges, KeyVersion};
 use super::expirations::Expirations;
 use super::item::{Item, Stored, UNKNOWN_CREATION};
 use super::lifetime::KeyEnd;
@@ -20,7 +24,6 @@ use super::map::{Map, MapKind};
 use super::records::{self, Record, RecordRef, Records};
 use super::snapshot::Restoring;
 use super::value::{Value, ValueRef};
-use crate::machine::key::Key;
 use crate::model::{Hash128, Index, LogTime};
 
 /// The tags of a key's element in the state hash, of that of a key with a map, and of that with its
@@ -42,18 +45,12 @@ pub struct Store {
     pub(crate) journal: Journal,
     /// Whether the creation index of a key is kept when the key is written again.
     pub(super) keeps_creation: bool,
-    /// The creation indexes of the keys that the present entry has written again, in the order of
-    /// the writes.
-    pub(super) rewritten: Vec<Index>,
-    /// The keys that it has deleted with ranges, and an empty one after those of each range.
-    pub(super) swept: Vec<Key>,
-    /// The keys that it has deleted because they had expired or their session had ended.
-    pub(super) expired: Vec<Key>,
-    /// How many of those it deleted before its own work.
-    pub(super) expired_before: usize,
-    /// The keys that its effects have written (true) or deleted.
-    touched: Vec<(Key, bool)>,
-    /// The large maps that it has dropped. A node frees them on another thread.
+    /// What the present entry has changed.
+    pub(crate) changes: EntryChanges,
+    unrecorded: Unrecorded,
+    /// Whether the present entry has deleted what had expired before it, and has come to its own work.
+    pub(super) has_begun_work: bool,
+    /// The large maps that the present entry has dropped. A node frees them on another thread.
     pub(crate) garbage: Vec<Value>,
     /// The keys so far, while a snapshot is read.
     pub(super) restoring: Option<Box<Restoring>>,
@@ -79,6 +76,11 @@ impl<'a> RecordRef<'a> {
         Stored { item: self.item(), created: self.created }
     }
 
+    const fn version_of(self, key: &'a [u8], end: KeyEnd<'a>) -> KeyVersion<'a> {
+        let Record { value, version, mod_index, created } = self;
+        KeyVersion { key, value, version, mod_index, created, end }
+    }
+
     /// The hash of its element.
     fn element(self, key: &[u8]) -> u128 {
         element_of(key, self.item(), self.value.map())
@@ -86,18 +88,13 @@ impl<'a> RecordRef<'a> {
 }
 
 impl Store {
-    /// Forgets what the last entry has done.
-    pub(crate) fn forget_effects(&mut self) {
-        self.rewritten.clear();
-        self.swept.clear();
-        self.expired.clear();
-        self.expired_before = 0;
-        self.touched.clear();
-        self.garbage.clear();
-    }
-
     pub(super) fn get(&self, key: &[u8]) -> Option<Item<'_>> {
         self.map.get(key).map(Record::item)
+    }
+
+    /// All that is known of a key.
+    pub(crate) fn version_of<'a>(&'a self, key: &'a [u8]) -> Option<KeyVersion<'a>> {
+        Some(self.map.get(key)?.version_of(key, self.end_of(key)))
     }
 
     /// The keys from `from` on, in order.
@@ -129,23 +126,30 @@ impl Store {
         self.map.before(to).map(|(key, record)| (key, record.item()))
     }
 
-    /// Sets the value of `key` and returns its new version.
-    pub(super) fn put(&mut self, key: &[u8], value: &[u8], index: Index) -> u64 {
-        let Ok(version) = self.put_with(key, index, |_| Ok::<_, Infallible>(value));
+    /// Sets the value of `key` and when it expires, and returns its new version. Without an `end`, the key
+    /// keeps its expiry.
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        end: Option<KeyEnd<'_>>,
+        index: Index,
+    ) -> u64 {
+        let Ok(version) = self.put_with(key, end, index, |_| Ok::<_, Infallible>(value));
         version
     }
 
-    /// Sets the value of `key` to what `decide` makes of the present one, and returns its new
-    /// version. An error changes nothing.
+    /// The same with the value that `decide` makes of the present one. An error changes nothing.
     pub(super) fn put_with<V: AsRef<[u8]>, E>(
         &mut self,
         key: &[u8],
+        end: Option<KeyEnd<'_>>,
         index: Index,
         decide: impl FnOnce(Option<Item<'_>>) -> Result<V, E>,
     ) -> Result<u64, E> {
-        self.journal.skip(key);
-        let Store { map, sum, bytes, keeps_creation, rewritten, garbage, .. } = self;
-        map.alter(key, |mut slot| {
+        let before = self.before_change(key);
+        let Store { map, sum, bytes, keeps_creation, garbage, .. } = self;
+        let written = map.alter(key, |mut slot| {
             let present = slot.record();
             let value = decide(present.map(Record::item))?;
             let item = Item { value: value.as_ref(), version: 1, mod_index: index };
@@ -154,7 +158,8 @@ impl Store {
             if let Some(old) = present {
                 *sum = sum.wrapping_sub(old.element(key));
                 *bytes -= old.value.size();
-                (record.version, record.created) = (old.version + 1, old.created);
+                record.version = old.version + 1;
+                record.created = old.created;
                 // Later writes leave the element with the creation index as it is.
                 if record.version == 2 {
                     if !*keeps_creation {
@@ -162,7 +167,6 @@ impl Store {
                     }
                     *sum = sum.wrapping_add(creation_element(key, record.stored()));
                 }
-                rewritten.push(record.created);
                 if old.value.map().is_some() {
                     slot.take_value().discard(garbage);
                 }
@@ -171,18 +175,63 @@ impl Store {
             }
             *sum = sum.wrapping_add(element(key, record.item()));
             slot.set(record);
-            Ok(record.version)
-        })
+            // The first step ends the borrow of the value.
+            Ok(record.with(()).with(value))
+        })?;
+        if let Some(end) = end {
+            self.expirations.set(key, end);
+        }
+        self.record_write(key, written.with(written.value.as_ref()), end, before);
+        Ok(written.version)
     }
 
-    /// Removes `key` and returns whether it existed.
-    pub(super) fn remove(&mut self, key: &[u8]) -> bool {
+    /// Sets when a key that exists expires.
+    pub(super) fn set_end(&mut self, key: &[u8], end: KeyEnd<'_>) {
+        let before = self.before_change(key);
+        self.expirations.set(key, end);
+        self.record(key, ChangeKind::ExpiryChanged, before);
+    }
+
+    /// Removes `key` for this reason, and returns whether it existed.
+    pub(super) fn remove(&mut self, key: &[u8], reason: ChangeKind) -> bool {
+        let before = self.before_change(key);
+        let existed = self.erase(key);
+        if existed {
+            self.record(key, reason, before);
+        }
+        existed
+    }
+
+    /// Removes the keys of a session that has ended, and returns how many they were.
+    pub(super) fn remove_with_session(&mut self, session: &[u8]) -> usize {
+        let Some(keys) = self.expirations.take_session(session) else { return 0 };
+        let reason = self.expiry_kind();
+        for (key, ()) in keys.iter() {
+            // One entry may do this for very many keys, so it seeks each only once.
+            let key = key.bytes();
+            let record = self.map.take(key).expect("the keys that expire are in the map");
+            self.subtract(key, record.as_ref());
+            let last = record.as_ref().version_of(key, KeyEnd::WithSession(session));
+            let before =
+                if self.journal.covers(key) { Before::of(Some(last)) } else { Before::Uncovered };
+            self.record(key, reason, before);
+            record.value.discard(&mut self.garbage);
+        }
+        keys.len()
+    }
+
+    /// How a key is recorded that expires at this point of the entry.
+    pub(super) const fn expiry_kind(&self) -> ChangeKind {
+        if self.has_begun_work { ChangeKind::ExpiredAfter } else { ChangeKind::ExpiredBefore }
+    }
+
+    /// Removes `key` and returns whether it existed. The caller records that.
+    fn erase(&mut self, key: &[u8]) -> bool {
         // If the key doesn't exist, nothing that a clone shares may be copied.
         let Some(record) = self.map.get(key).is_some().then(|| self.map.take(key)).flatten() else {
             return false;
         };
         self.subtract(key, record.as_ref());
-        self.journal.skip(key);
         self.expirations.clear(key);
         record.value.discard(&mut self.garbage);
         true
@@ -336,6 +385,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
+    use crate::machine::key::Key;
     use crate::machine::state::Replicated;
 
     fn has_sound_image(store: &Store) -> bool {
@@ -348,7 +398,7 @@ mod tests {
     fn values_that_move_in_memory_stay_what_they_are() {
         let mut store = Store::default();
         for number in 0..100 {
-            store.put(&[number], &[number; 50], Index(u64::from(number) + 2));
+            store.put(&[number], &[number; 50], None, Index(u64::from(number) + 2));
         }
         let place = |store: &Store| store.get(&[7]).unwrap().value.as_ptr();
         let (before, first) = (store.clone(), place(&store));
@@ -366,13 +416,13 @@ mod tests {
     fn an_image_shares_only_the_keys_that_it_has_yet_to_write() {
         let mut store = Store::default();
         for number in 0..2000_u16 {
-            store.put(&number.to_be_bytes(), &[0; 300], Index(2));
+            store.put(&number.to_be_bytes(), &[0; 300], None, Index(2));
         }
         let mut image = Replicated { machine: store.clone(), ..Replicated::default() }.image();
         image.next(&mut BytesMut::new(), 300_000);
         let is_copied = [100_u16, 1900].map(u16::to_be_bytes).map(|key| {
             let before = store.get(&key).unwrap().value.as_ptr();
-            store.put(&key, &[1; 300], Index(3));
+            store.put(&key, &[1; 300], None, Index(3));
             store.get(&key).unwrap().value.as_ptr() != before
         });
         assert_eq!(is_copied, [false, true]);
@@ -382,7 +432,7 @@ mod tests {
     fn an_image_tells_that_memory_has_changed_a_value() {
         let mut store = Store::default();
         for number in 1..100 {
-            store.put(&[number], b"value", Index(u64::from(number)));
+            store.put(&[number], b"value", None, Index(u64::from(number)));
         }
         assert!(has_sound_image(&store));
         let changed = store.map.get(&[7]).unwrap().with(ValueRef::Plain(b"valuf"));

@@ -113,8 +113,8 @@ impl Executor for StoreService {
             max_script_time: writes.max_script_time,
             ..self.environment()
         };
-        let (machine, scripts) =
-            (Machine { state: self.machine.view() }, Arc::clone(&self.scripts));
+        let machine = Machine::of(self.machine.view());
+        let scripts = Arc::clone(&self.scripts);
         let prepared = self.prepared.clone();
         Job(Box::new(move || {
             let mut scripts = scripts.lock().expect("a panic ends the process");

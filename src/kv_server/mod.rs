@@ -28,7 +28,7 @@ use self::streams::Budget;
 use self::watches::Watches;
 use crate::etcd;
 use crate::kv::{
-    Applied, Image, Journal, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value,
+    Applied, Image, MAPS_LEVEL, MAX_COMMAND_BYTES, Machine, State, Store, Value,
     has_executed_answer, is_newer_answer, level_of_command,
 };
 use crate::machine::Error;
@@ -80,12 +80,12 @@ struct StoreService {
 impl Served for Store {
     fn serve(mut state: Replicated<Store>) -> Box<dyn Service> {
         let applied = state.applied().index;
-        state.machine.journal = Journal::after(applied);
+        state.machine.begin_journal(applied);
         Box::new(StoreService {
             history: History::after(applied),
             polls: Polls::after(applied),
             compaction: Default::default(),
-            machine: Machine { state: State(state) },
+            machine: Machine::of(State(state)),
             scans: Scans::default(),
             watches: Watches::default(),
             hub: Hub::default(),
@@ -161,7 +161,7 @@ impl Service for StoreService {
         self.prepared.offer(entry.id(), &mut self.machine);
         match self.history.apply(&mut self.machine, entry) {
             Ok(applied) => {
-                self.garbage.append(&mut self.machine.state.0.machine.garbage);
+                self.garbage.append(&mut self.machine.store_mut().garbage);
                 Ok((applied, self.machine.steps()))
             }
             Err(error) => Err(Halt::Newer(error.to_string())),
@@ -182,7 +182,7 @@ impl Service for StoreService {
         mem::swap(&mut self.machine, &mut loaded.machine);
         mem::swap(&mut self.prepared, &mut loaded.prepared);
         mem::swap(&mut self.history, &mut loaded.history);
-        self.machine.state.0.machine.journal.max_bytes = loaded.machine.machine.journal.max_bytes;
+        self.machine.store_mut().journal.succeed(&loaded.machine.machine.journal);
         self.polls.rights = self.history.last();
     }
 
@@ -194,7 +194,7 @@ impl Service for StoreService {
 
     fn replay(&mut self, entries: &Batch) -> Result<(), Halt> {
         entries.iter().try_for_each(|entry| self.apply(entry).map(drop))?;
-        // Nobody watches yet, and the answers of a whole log may not fit into memory.
+        // Nobody watches yet, and the changes of a whole log may not fit into memory.
         self.history = History::after(entries.last().index);
         self.garbage.clear();
         Ok(())

@@ -1,7 +1,7 @@
 //! Polls: a client asks for the changes from some entry on, and waits a moment if there is no such entry
 //! yet. The gate serves all watches of etcd's clients with a few of them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use prost::Message;
 use super::executor::put_parts;
 use super::history::History;
 use crate::etcd::messages::{Event, EventType, KeyValue};
-use crate::etcd::{Changes, Poll, header_of, key_value, lease_of, range_of};
-use crate::kv::{Change, DetailedEvent, EventKind, KeyRange, Right, State, Store};
+use crate::etcd::{Changes, Poll, header_of, key_value, range_of};
+use crate::kv::{Change, ChangeKind, KeyEnd, KeyRange, Right, State, Store};
 use crate::model::{Index, Time};
 use crate::node::driver::{BUSY, ClientId, ClientRead, Clients, Host, Requester, STOPPING};
 use crate::wire::{RefusalCode, encode_answer};
@@ -65,17 +65,17 @@ impl Polls {
             let text = "the poll is malformed";
             return host.clients.refuse(client, request, RefusalCode::BadRequest, text);
         };
-        let own = self.waiting.iter().filter(|it| it.client == client).count();
+        let own = self.waiting.iter().filter(|poll| poll.client == client).count();
         if own > 0 && self.waiting.len() >= MAX_POLLS || own >= MAX_POLLS_OF_CLIENT {
             return host.clients.refuse(client, request, RefusalCode::Busy, BUSY);
         }
-        let ranges = joined(spans.iter().map(|it| range_of(&it.key, &it.range_end)).collect());
-        let (until, from) = (host.now + WAIT, Index(from));
+        let ranges =
+            joined(spans.iter().map(|span| range_of(&span.key, &span.range_end)).collect());
         self.waiting.push_back(Waiting {
             client,
             request,
-            until,
-            from,
+            until: host.now + WAIT,
+            from: Index(from),
             ranges,
             prev_kv,
             is_in_step,
@@ -84,7 +84,7 @@ impl Polls {
 
     /// When a poll can be answered. `last` is the last applied entry.
     pub(super) fn deadline(&self, clients: &Clients, last: Index, now: Time) -> Option<Time> {
-        self.waiting.iter().filter_map(|it| it.due(clients, last, now)).min()
+        self.waiting.iter().filter_map(|poll| poll.due(clients, last, now)).min()
     }
 
     /// Answers the next poll that is due. Returns how much work that was, in bytes.
@@ -94,26 +94,36 @@ impl Polls {
         state: &State,
         history: &History,
     ) -> Option<usize> {
-        let (id, now) = (state.applied(), host.now);
-        let is_due = |it: &Waiting| it.due(host.clients, id.index, now).is_some_and(|at| at <= now);
-        let poll = self.waiting.remove(self.waiting.iter().position(is_due)?)?;
+        let id = state.applied();
+        let is_due = |poll: &Waiting| {
+            poll.due(host.clients, id.index, host.now).is_some_and(|due| due <= host.now)
+        };
+        let first_due = self.waiting.iter().position(is_due)?;
+        let poll = self.waiting.remove(first_due)?;
         let permissions = state.permissions();
         let is_checked = permissions.is_enabled() && !host.ignores_permissions;
         let requester = is_checked.then(|| host.clients.requester(poll.client, permissions));
-        let mut found =
-            Found { poll: &poll, requester, events: Vec::new(), work_bytes: 0, too_long: None };
-        let changes = found.changes(&state.machine, history, id.index);
+        let mut gathering = Gathering {
+            poll: &poll,
+            store: &state.machine,
+            requester,
+            events: Vec::new(),
+            work_bytes: 0,
+            too_long: None,
+        };
+        let changes = gathering.changes(history, id.index);
         let answer =
             Changes { header: header_of(id), rights: self.rights.0, ..changes }.encode_to_vec();
-        let (mut frames, time) = (BytesMut::new(), state.log_time());
+        let time = state.log_time();
+        let mut frames = BytesMut::new();
         let last = put_parts(poll.request, (id.index, time), &answer, &mut frames);
         encode_answer(poll.request, id.index, time, None, last, &mut frames);
         host.clients.reply_with(poll.client, frames);
-        Some(found.work_bytes + CHANGE_BYTES * (1 + poll.ranges.len()))
+        Some(gathering.work_bytes + CHANGE_BYTES * (1 + poll.ranges.len()))
     }
 
     pub(super) fn forget(&mut self, client: ClientId) {
-        self.waiting.retain(|it| it.client != client);
+        self.waiting.retain(|poll| poll.client != client);
     }
 
     pub(super) fn stop(&mut self, clients: &mut Clients) {
@@ -124,31 +134,36 @@ impl Polls {
 }
 
 impl Waiting {
+    /// When it can be answered; `None` while its client has earlier replies to read.
     fn due(&self, clients: &Clients, last: Index, now: Time) -> Option<Time> {
-        (!clients.has_unread(self.client)).then_some(if self.from <= last {
-            now
-        } else {
-            self.until
-        })
+        if clients.has_unread(self.client) {
+            return None;
+        }
+        Some(if self.from <= last { now } else { self.until })
     }
 }
 
+/// The same keys, in order and without overlap.
 fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
-    ranges.retain(|it| it.to().is_none_or(|to| it.from() < to));
+    ranges.retain(|range| range.to().is_none_or(|to| range.from() < to));
     ranges.sort_unstable_by(|one, other| one.from().cmp(other.from()));
-    ranges.dedup_by(|next, before| {
-        let overlaps = before.contains(next.from());
-        if overlaps && !before.covers(next) {
-            *before = KeyRange::between(before.from(), next.to().unwrap_or_default());
+    let mut joined: Vec<KeyRange> = Vec::with_capacity(ranges.len());
+    for range in ranges {
+        match joined.last_mut() {
+            Some(last) if last.covers(&range) => {}
+            Some(last) if last.contains(range.from()) => {
+                *last = KeyRange::between(last.from(), range.to().unwrap_or_default());
+            }
+            _ => joined.push(range),
         }
-        overlaps
-    });
-    ranges
+    }
+    joined
 }
 
 /// The events for a poll, as they are gathered.
-struct Found<'a> {
+struct Gathering<'a> {
     poll: &'a Waiting,
+    store: &'a Store,
     /// `None` if the client may read everything.
     requester: Option<Arc<Requester>>,
     events: Vec<Event>,
@@ -157,120 +172,128 @@ struct Found<'a> {
     too_long: Option<Index>,
 }
 
-impl Found<'_> {
-    fn changes(&mut self, store: &Store, history: &History, last: Index) -> Changes {
-        let complete = self.poll.ranges.iter().map(|it| store.journal.complete_from(it)).max();
-        let complete = complete.unwrap_or(last.next());
-        let compacted = match self.poll {
-            Waiting { is_in_step: true, .. } => Index::ZERO,
-            // Recent entries may reach further back than the journal, but have no previous values.
-            Waiting { prev_kv: true, .. } => store.journal.compacted.max(store.journal.first),
-            _ => store.journal.compacted,
-        };
-        let first = complete.min(history.first()).max(compacted);
+impl Gathering<'_> {
+    /// The answer, without its header. `last` is the last applied entry.
+    fn changes(&mut self, history: &History, last: Index) -> Changes {
+        let journal = &self.store.journal;
+        let journaled_from =
+            self.poll.ranges.iter().map(|range| journal.complete_from(range)).max();
+        let journaled_from = journaled_from.unwrap_or(last.next());
+        let mut first = journaled_from.min(history.first()).max(self.compacted());
         let from = if self.poll.from == Index::ZERO { first } else { self.poll.from };
-        let through = match from {
-            _ if from < first || from > last => from.previous(),
-            _ if from >= complete => self.add_journal(store, from, last),
-            _ => self.add_recent(store, history, from),
+        // Both have the same changes. The journal is quicker, as it has fewer of other keys.
+        let mut through = if from < first || from > last {
+            from.previous()
+        } else if from >= journaled_from {
+            self.add_from_journal(from, last)
+        } else {
+            self.add_from_history(history, from)
         };
-        // The next poll begins with that entry, and then it has all the room.
-        let through = self.too_long.map_or(through, Index::previous);
-        self.events.retain(|it| index_of(it) <= through);
-        let first = if self.too_long == Some(from) { from.next() } else { first };
-        let compact_revision = if from < first { first.0 } else { 0 };
-        let (events, from, through) = (std::mem::take(&mut self.events), from.0, through.0);
-        Changes { events, from, through, compact_revision, ..Changes::default() }
+        if let Some(too_long) = self.too_long {
+            // The next poll begins with that entry, and then it has all the room. If even that is too little,
+            // the entry counts as compacted.
+            through = too_long.previous();
+            self.events.retain(|event| index_of(event) <= through);
+            if too_long == from {
+                first = from.next();
+            }
+        }
+        Changes {
+            events: std::mem::take(&mut self.events),
+            from: from.0,
+            through: through.0,
+            compact_revision: if from < first { first.0 } else { 0 },
+            ..Changes::default()
+        }
     }
 
-    /// Adds what the journal has, which is everything. Returns the last entry that was looked at.
-    fn add_journal(&mut self, store: &Store, from: Index, last: Index) -> Index {
+    /// The poll gets nothing of the entries before this one, even if the node still has their changes.
+    fn compacted(&self) -> Index {
+        let journal = &self.store.journal;
+        match self.poll {
+            Waiting { is_in_step: true, .. } => Index::ZERO,
+            // The history may reach further back than the journal, but has no previous values.
+            Waiting { prev_kv: true, .. } => journal.compacted.max(journal.first),
+            _ => journal.compacted,
+        }
+    }
+
+    /// Returns the last entry whose changes were all added.
+    fn add_from_journal(&mut self, from: Index, last: Index) -> Index {
         let mut entry = from;
-        for (index, change) in store.journal.from(from) {
+        for journaled in self.store.journaled_within(&self.poll.ranges, from) {
+            let index = journaled.id.index;
             if index > entry && self.work_bytes >= ANSWER_BYTES {
                 return index.previous();
             }
             entry = index;
-            self.add_change(index, change);
+            self.work_bytes += CHANGE_BYTES;
+            if self.wants(journaled.key()) {
+                self.add(&journaled.change());
+            }
         }
         last
     }
 
-    /// The same where other clients have changed keys, too. Only the recent entries tell those changes.
-    fn add_recent(&mut self, store: &Store, history: &History, mut from: Index) -> Index {
-        while let Some(batch) = history.piece(from).filter(|_| self.work_bytes < ANSWER_BYTES) {
-            let changes = || store.journal.from(from).take_while(|it| it.0 <= batch.last());
-            let journaled = changes().map(|(index, it)| (index, it.key(), it.after().is_some()));
-            let journaled: BTreeSet<_> = journaled.collect();
-            let has = |it: &DetailedEvent<'_>, is_put| {
-                journaled.contains(&(it.event.index, it.event.key, is_put))
-            };
-            let mut others = batch.events(from);
-            others.retain(|it| !has(it, it.written.is_some()) && self.wants(it.event.key));
-            // A key expires before the command of the same entry writes it again.
-            let (early, late): (Vec<_>, Vec<_>) = others.iter().partition(|it| has(it, true));
-            early.into_iter().for_each(|it| self.add(event_of(it, store)));
-            changes().for_each(|(index, change)| self.add_change(index, change));
-            late.into_iter().for_each(|it| self.add(event_of(it, store)));
+    /// Returns the last entry whose changes were all added.
+    fn add_from_history(&mut self, history: &History, mut from: Index) -> Index {
+        while let Some(batch) = history.piece(from)
+            && self.work_bytes < ANSWER_BYTES
+        {
             self.work_bytes += CHANGE_BYTES * batch.len();
+            for change in batch.changes(from) {
+                self.work_bytes += CHANGE_BYTES;
+                if self.wants(change.key) {
+                    self.add(&change);
+                }
+            }
             from = batch.last().next();
         }
-        self.events.sort_by_key(index_of);
         from.previous()
     }
 
-    fn add_change(&mut self, index: Index, change: &Change) {
-        if self.wants(change.key()) {
-            let prev_kv =
-                change.before().filter(|_| self.poll.prev_kv).map(|it| key_value(it, true));
-            self.add(match change.after() {
-                Some(new) => Event { kv: Some(key_value(new, true)), prev_kv, ..Event::default() },
-                None => Event { prev_kv, ..deletion(index, change.key()) },
-            });
-        }
-    }
-
-    fn wants(&mut self, key: &[u8]) -> bool {
-        self.work_bytes += CHANGE_BYTES;
+    fn wants(&self, key: &[u8]) -> bool {
         let ranges = &self.poll.ranges;
-        let before = &ranges[..ranges.partition_point(|it| it.from() <= key)];
-        before.last().is_some_and(|it| it.contains(key))
-            && self.requester.as_ref().is_none_or(|it| it.key(Right::Read, key).is_ok())
+        let up_to_key = &ranges[..ranges.partition_point(|range| range.from() <= key)];
+        let is_polled = up_to_key.last().is_some_and(|range| range.contains(key));
+        is_polled && self.requester.as_ref().is_none_or(|user| user.key(Right::Read, key).is_ok())
     }
 
-    fn add(&mut self, event: Event) {
+    fn add(&mut self, change: &Change<'_>) {
+        if self.too_long.is_some() {
+            return;
+        }
+        let Some(event) = self.event_of(change) else { return };
         self.work_bytes += event.encoded_len();
         if self.work_bytes <= MAX_ENTRY_EVENT_BYTES {
             self.events.push(event);
-        } else if self.too_long.is_none_or(|index| index_of(&event) < index) {
-            self.too_long = Some(index_of(&event));
+        } else {
+            self.too_long = Some(change.id.index);
         }
+    }
+
+    fn event_of(&self, change: &Change<'_>) -> Option<Event> {
+        let old = self.store.journal.get(change.id).and_then(|undo| undo.before());
+        let prev_kv = old.filter(|_| self.poll.prev_kv).map(key_value);
+        if change.kind.is_removal() {
+            let key = Bytes::copy_from_slice(change.key);
+            let mod_revision = change.id.index.0.cast_signed();
+            let kv = Some(KeyValue { key, mod_revision, ..KeyValue::default() });
+            return Some(Event { r#type: EventType::Delete.into(), kv, prev_kv });
+        }
+        // A new expiry alone is no event.
+        let mut written = change.written?;
+        if change.kind == ChangeKind::Replaced {
+            // The record lacks the lease that the key has kept. The old version has it, and so has the present
+            // one until the key's next write.
+            let present = self.store.version_of(change.key);
+            let unchanged = present.filter(|present| present.mod_index == change.id.index);
+            written.end = old.or(unchanged).map_or(KeyEnd::Never, |known| known.end);
+        }
+        Some(Event { r#type: EventType::Put.into(), kv: Some(key_value(written)), prev_kv })
     }
 }
 
 fn index_of(event: &Event) -> Index {
     Index(event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned()))
-}
-
-fn deletion(index: Index, key: &[u8]) -> Event {
-    let (key, mod_revision) = (Bytes::copy_from_slice(key), index.0.cast_signed());
-    let kv = Some(KeyValue { key, mod_revision, ..KeyValue::default() });
-    Event { r#type: EventType::Delete.into(), kv, prev_kv: None }
-}
-
-fn event_of(DetailedEvent { event, written }: &DetailedEvent<'_>, store: &Store) -> Event {
-    let (EventKind::Put { version, value }, Some(written)) = (&event.kind, written) else {
-        return deletion(event.index, event.key);
-    };
-    // A write that has kept the lease doesn't say which one that is. The key does, until its next write.
-    let present = || store.version_of(event.key).filter(|it| it.mod_index == event.index);
-    let kv = KeyValue {
-        key: Bytes::copy_from_slice(event.key),
-        create_revision: written.created.0.cast_signed(),
-        mod_revision: event.index.0.cast_signed(),
-        version: version.cast_signed(),
-        value: Bytes::copy_from_slice(value),
-        lease: written.end.or_else(|| Some(present()?.end)).map_or(0, lease_of),
-    };
-    Event { kv: Some(kv), ..Event::default() }
 }

@@ -36,7 +36,7 @@ impl PreparedStores {
             self.0.clear();
         }
         let is_next = self.0.front().is_some_and(|(own, _)| *own == id);
-        machine.state.0.machine.prepared =
-            is_next.then(|| self.0.pop_front()).flatten().map(|it| it.1);
+        let next = if is_next { self.0.pop_front() } else { None };
+        machine.store_mut().prepared = next.map(|(_, prepared)| prepared);
     }
 }

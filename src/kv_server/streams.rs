@@ -225,7 +225,7 @@ impl Streams for StoreService {
 
 impl StoreService {
     fn trim_journal(&mut self, host: &Host<'_>) {
-        let journal = &mut self.machine.state.0.machine.journal;
+        let journal = &mut self.machine.store_mut().journal;
         journal.max_bytes = host.limits.history_bytes;
         if journal.compacted != self.compaction.0 {
             self.compaction = (journal.compacted, host.now);

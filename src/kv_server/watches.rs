@@ -36,8 +36,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// changes from the history, a part at a time.
 const MAX_FOUND: usize = 1 << 16;
 
-/// Deriving the events of an entry takes as long as comparing a key with this many ranges.
-const DERIVING: usize = 8;
+/// Unpacking the changes of an entry takes as long as comparing a key with this many ranges.
+const UNPACKING: usize = 8;
 
 /// The id of a watch: its client, and a number that is never reused.
 pub(crate) type WatchId = (ClientId, u64);
@@ -181,7 +181,7 @@ impl Watches {
             return Some(self.leave_history(id, next, history, clients));
         };
         let events = piece.events(next);
-        let mut took = piece.len() * DERIVING;
+        let mut took = piece.len() * UNPACKING;
         while let Some(&(next, id)) = self.behind.first()
             && next <= piece.last()
             && *bytes > 0

@@ -3,15 +3,19 @@
 use std::mem;
 use std::ops::Bound;
 
+use super::recording::Touch;
 use super::{Store, creation_element};
+use crate::kv::KeyEnd;
+use crate::kv::changes::ChangeKind;
 use crate::kv::effect::{Effect, Executed};
 use crate::kv::map::Map;
 use crate::kv::records::{Record, RecordRef};
 use crate::kv::value::Value;
-use crate::kv::{DetailedEvent, Event, EventKind, KeyEnd, Written};
 use crate::machine::Context;
-use crate::machine::key::Key;
 use crate::model::Index;
+
+/// Copying and hashing so many bytes of a value counts as a step.
+const STEP_BYTES: usize = 512;
 
 /// The value of a key, of any type.
 #[derive(Clone, Copy, Debug)]
@@ -76,8 +80,15 @@ impl Store {
                 // Changes of one map mostly come together. Its key is found, hashed and written once.
                 self.rewrite(key, context.index(), |old| {
                     let mut map = mem::take(old).with_field(kind, field, value);
-                    while effects.next_if(|it| it.0 == key && change_map(&mut map, it.1)).is_some()
-                    {
+                    while let Some(&(next_key, next_effect)) = effects.peek() {
+                        if next_key != key {
+                            break;
+                        }
+                        let was_applied = change_map(&mut map, next_effect);
+                        if !was_applied {
+                            break;
+                        }
+                        effects.next();
                     }
                     map
                 });
@@ -86,12 +97,13 @@ impl Store {
             self.apply_effect(key, effect, context.index());
             // It is short, but the whole value is copied and hashed.
             if let Effect::Patch { .. } = effect {
-                context.count_steps(self.get(key).map_or(0, |it| it.value.len() / 512));
+                context.count_steps(self.get(key).map_or(0, |item| item.value.len() / STEP_BYTES));
             }
         }
+        self.record_effects();
     }
 
-    /// Applies an effect of the entry at `index`.
+    /// Applies an effect of the entry at `index`. [`Store::record_effects`] must follow the last one.
     pub(crate) fn apply_effect(&mut self, key: &[u8], effect: Effect<'_>, index: Index) {
         match effect {
             Effect::Put(value) => self.rewrite(key, index, |_| Value::new(value)),
@@ -99,13 +111,16 @@ impl Store {
                 self.rewrite(key, index, |old| old.patched(offset as usize, bytes));
             }
             Effect::Delete => self.delete(key, index),
-            Effect::Expire if self.remove(key) => {
-                self.expired.push(Key::new(key));
-                self.expired_before = self.expired.len();
+            Effect::Expire if self.get(key).is_some() => {
+                self.remember_before(key);
+                self.erase(key);
+                let before = self.take_before(key);
+                self.record(key, ChangeKind::ExpiredBefore, before);
             }
             Effect::SetEnd(end) if self.get(key).is_some() => {
-                self.journal.skip(key);
+                self.remember_before(key);
                 self.expirations.set(key, end.map_or(KeyEnd::Never, KeyEnd::At));
+                self.touch(key, Touch::ExpiryChanged);
             }
             Effect::SetField { kind, field, value } => {
                 self.rewrite(key, index, |old| mem::take(old).with_field(kind, field, value));
@@ -120,16 +135,16 @@ impl Store {
                 }
             }
             Effect::CopyMap(source) => {
-                let source = self.map.get(source).filter(|it| it.value.map().is_some());
-                if let Some(map) = source.map(|it| it.value.to_owned()) {
+                let source = self.map.get(source).filter(|record| record.value.map().is_some());
+                if let Some(map) = source.map(|record| record.value.to_owned()) {
                     self.rewrite(key, index, |_| map);
                 }
             }
-            Effect::JournaledPut { value, end } => self.journaled(key, |store| {
-                store.rewrite(key, index, |_| Value::new(value));
-                store.expirations.set(key, end);
-            }),
-            Effect::JournaledDelete => self.journaled(key, |store| store.delete(key, index)),
+            Effect::JournaledPut { value, end } => self.put_for_etcd(key, value, end, index),
+            Effect::JournaledDelete => {
+                self.journal.cover(key);
+                self.remove(key, ChangeKind::Deleted);
+            }
             Effect::Compact(revision) => {
                 self.journal.compacted = self.journal.compacted.max(revision.min(index));
             }
@@ -137,19 +152,44 @@ impl Store {
         }
     }
 
+    /// A transaction of etcd changes no key twice, and may read the past between two changes. So each one is
+    /// recorded at once.
+    fn put_for_etcd(&mut self, key: &[u8], value: &[u8], end: KeyEnd<'_>, index: Index) {
+        self.journal.cover(key);
+        let before = self.before_change(key);
+        let (numbers, _) = self.set_value(key, index, |_| Value::new(value));
+        self.expirations.set(key, end);
+        self.record_write(key, numbers.with(value), Some(end), before);
+    }
+
     fn delete(&mut self, key: &[u8], index: Index) {
+        let Some(record) = self.map.get(key) else { return };
         // Nobody has seen a key that this entry created.
-        let was_seen = self.map.get(key).is_some_and(|record| record.created != index);
-        if self.remove(key) && was_seen {
-            self.touched.push((Key::new(key), false));
+        let was_seen = record.created != index;
+        self.remember_before(key);
+        self.erase(key);
+        if was_seen {
+            self.touch(key, Touch::Deleted);
+        }
+    }
+
+    fn rewrite(&mut self, key: &[u8], index: Index, change: impl FnOnce(&mut Value) -> Value) {
+        self.remember_before(key);
+        let (_, is_first_write) = self.set_value(key, index, change);
+        if is_first_write {
+            self.touch(key, Touch::Written);
         }
     }
 
     /// Sets the value of a key to what `change` makes of it; that of an absent key is empty. The version
-    /// rises once for each entry.
-    fn rewrite(&mut self, key: &[u8], index: Index, change: impl FnOnce(&mut Value) -> Value) {
-        self.journal.skip(key);
-        let Store { map, sum, bytes, touched, garbage, .. } = self;
+    /// rises once for each entry. Returns the key's numbers, and whether the version has risen.
+    fn set_value(
+        &mut self,
+        key: &[u8],
+        index: Index,
+        change: impl FnOnce(&mut Value) -> Value,
+    ) -> (Record<()>, bool) {
+        let Store { map, sum, bytes, garbage, .. } = self;
         map.alter(key, |mut slot| {
             let numbers = match slot.record() {
                 Some(old) => {
@@ -166,9 +206,10 @@ impl Store {
             let value = change(&mut old);
             old.discard(garbage);
             let mut record = numbers.with(value.as_ref());
-            if record.mod_index != index {
-                (record.version, record.mod_index) = (record.version + 1, index);
-                touched.push((Key::new(key), true));
+            let is_first_write = record.mod_index != index;
+            if is_first_write {
+                record.version += 1;
+                record.mod_index = index;
                 // Later writes leave the element with the creation index as it is.
                 if record.version == 2 {
                     *sum = sum.wrapping_add(creation_element(key, record.stored()));
@@ -177,34 +218,8 @@ impl Store {
             *sum = sum.wrapping_add(record.element(key));
             *bytes += record.value.size();
             slot.set(record);
-        });
-    }
-
-    /// What the effects of the last entry, at `index`, have done to keys: for each key its deletion, or
-    /// the value that it ends with, or both. A map shows as an empty value.
-    pub(crate) fn effect_events(
-        &mut self,
-        index: Index,
-    ) -> impl Iterator<Item = DetailedEvent<'_>> {
-        self.touched.sort_unstable();
-        self.touched.dedup();
-        self.touched
-            .iter()
-            .filter_map(|(key, is_written)| {
-                let key = key.bytes();
-                if !is_written {
-                    return Some((key, EventKind::Deleted, None));
-                }
-                let record = self.map.get(key)?;
-                let kind =
-                    EventKind::Put { version: record.version, value: record.value.bytes().into() };
-                let end = Some(self.expirations.get(key));
-                Some((key, kind, Some(Written { created: record.created, end })))
-            })
-            .map(move |(key, kind, written)| DetailedEvent {
-                event: Event { index, key, kind },
-                written,
-            })
+            (record.with(()), is_first_write)
+        })
     }
 }
 

@@ -14,20 +14,25 @@ pub(crate) struct Prepared(Arc<Store>);
 impl Store {
     /// Runs what makes the effects of an entry. Also returns the outcome, unless it is partly in the journal.
     pub(in crate::kv) fn prepare(&mut self, run: impl FnOnce(&mut Store)) -> Option<Prepared> {
-        let recorded = self.journal.count;
+        let added_before = self.journal.added;
         run(self);
-        (self.journal.count == recorded).then(|| Prepared(Arc::new(self.clone())))
+        (self.journal.added == added_before).then(|| Prepared(Arc::new(self.clone())))
     }
 
-    /// Takes what was prepared for the present entry. Returns false if its effects must be applied.
+    /// Takes what was prepared for the present entry, with its record of changes. Returns false if the entry's
+    /// effects must be applied.
     pub(in crate::kv) fn adopt(&mut self) -> bool {
+        let Some(Prepared(prepared)) = self.prepared.take() else { return false };
         // Values that have moved since would return to their scattered places.
-        let prepared = self.prepared.take().filter(|it| it.0.relocations == self.relocations);
-        let Some(Prepared(store)) = prepared else { return false };
-        let old = mem::replace(self, Arc::unwrap_or_clone(store));
-        // A node also trims its journal between entries.
-        let new = mem::replace(&mut self.journal, old.journal);
-        (self.journal.gaps, self.journal.compacted) = (new.gaps, new.compacted);
+        if prepared.relocations != self.relocations {
+            return false;
+        }
+        let mut prepared = Arc::unwrap_or_clone(prepared);
+        // The own journal stays, since a node also trims that between entries.
+        self.journal.last_uncovered = prepared.journal.last_uncovered;
+        self.journal.compacted = prepared.journal.compacted;
+        mem::swap(&mut self.journal, &mut prepared.journal);
+        *self = prepared;
         true
     }
 }

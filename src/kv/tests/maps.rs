@@ -75,7 +75,7 @@ fn a_prepared_store_is_adopted_unless_values_have_moved_since() {
         if has_moved {
             fed.machine.relocate_values(b"", 1);
         }
-        fed.machine.state.0.machine.prepared = done.prepared;
+        fed.machine.store_mut().prepared = done.prepared;
         fed.entry(EntryKind::COMMAND, &done.command).unwrap();
         let place = |state: &State| state.machine.nth(0).unwrap().as_ptr();
         assert_eq!(fed.machine.state_hash(), state.state_hash());

@@ -2,6 +2,7 @@
 
 mod actions;
 mod backlog;
+mod changes;
 mod checkpoints;
 mod creation;
 mod encodings;

@@ -1,0 +1,106 @@
+//! The record of changes. The store writes one [`Change`] for each change of a key, whoever makes it.
+//! Watches, polls and the [journal](super::store::journal) all read these.
+//!
+//! The record isn't replicated state, and no format: it exists only in memory.
+
+mod packed;
+
+use std::borrow::Cow;
+
+#[cfg(feature = "server")]
+pub(crate) use self::packed::BatchChanges;
+pub(crate) use self::packed::EntryChanges;
+use super::value::ValueRef;
+use super::{DetailedEvent, Event, EventKind, KeyEnd, Written};
+use crate::model::Index;
+
+/// One change of one key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Change<'a> {
+    pub(crate) id: ChangeId,
+    pub(crate) key: &'a [u8],
+    pub(crate) kind: ChangeKind,
+    /// The key after the change, if the change [is a write](ChangeKind::is_write).
+    pub(crate) written: Option<KeyVersion<'a>>,
+}
+
+/// Identifies a change. Ids are in the order in which the changes were made.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct ChangeId {
+    /// The entry that made it.
+    pub(crate) index: Index,
+    /// Its place in the record of that entry.
+    pub(crate) position: u32,
+}
+
+/// What has happened to a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ChangeKind {
+    /// It got a value and an expiry.
+    Put,
+    /// It got another value and kept its expiry. The record doesn't know that expiry, which would cost each
+    /// increment a look-up, and shows [`KeyEnd::Never`].
+    Replaced,
+    /// It got another expiry and kept its value. Watches don't report that.
+    ExpiryChanged,
+    /// A command named it and deleted it.
+    Deleted,
+    /// A command deleted a range that had it.
+    DeletedWithRange,
+    /// Its time to live or its session had ended, and the entry deleted it before its own work.
+    ExpiredBefore,
+    /// The same after the entry's own work.
+    ExpiredAfter,
+}
+
+/// A key at some revision.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyVersion<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) value: ValueRef<'a>,
+    pub(crate) version: u64,
+    pub(crate) mod_index: Index,
+    pub(crate) created: Index,
+    pub(crate) end: KeyEnd<'a>,
+}
+
+impl ChangeId {
+    /// No change of this entry has a lower id.
+    pub(crate) const fn first_of(index: Index) -> ChangeId {
+        ChangeId { index, position: 0 }
+    }
+}
+
+impl ChangeKind {
+    /// Whether the key got a value.
+    pub(crate) const fn is_write(self) -> bool {
+        matches!(self, ChangeKind::Put | ChangeKind::Replaced)
+    }
+
+    /// Whether the key is absent afterwards.
+    pub(crate) const fn is_removal(self) -> bool {
+        !self.is_write() && !matches!(self, ChangeKind::ExpiryChanged)
+    }
+}
+
+impl<'a> Change<'a> {
+    /// What a watch reports of it, if anything.
+    pub(crate) fn event(&self) -> Option<DetailedEvent<'a>> {
+        let kind = match self.kind {
+            ChangeKind::Put | ChangeKind::Replaced => {
+                let written = self.written.expect("a write tells the new version");
+                let value = Cow::Borrowed(written.value.bytes());
+                EventKind::Put { version: written.version, value }
+            }
+            ChangeKind::Deleted | ChangeKind::DeletedWithRange => EventKind::Deleted,
+            ChangeKind::ExpiredBefore | ChangeKind::ExpiredAfter => EventKind::Expired,
+            ChangeKind::ExpiryChanged => return None,
+        };
+        let written = self.written.map(|written| Written {
+            created: written.created,
+            end: (self.kind == ChangeKind::Put).then_some(written.end),
+        });
+        let event = Event { index: self.id.index, key: self.key, kind };
+        Some(DetailedEvent { event, written })
+    }
+}

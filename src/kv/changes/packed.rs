@@ -1,0 +1,283 @@
+//! How changes lie in memory. Every write pays for this, also if nobody watches. So a change has a fixed size
+//! and allocates nothing, and it points into its entry for the key and the value, instead of copying them.
+
+use std::ops::Range;
+
+use super::{Change, ChangeId, ChangeKind, KeyVersion};
+use crate::kv::KeyEnd;
+use crate::kv::records::Record;
+use crate::kv::value::ValueRef;
+use crate::model::{EntryRef, Index, LogTime};
+
+/// A [`Span`] that starts here or later lies in the copied bytes. No entry is this long.
+const COPIES_START: usize = 1 << 28;
+
+/// A buffer that is used again keeps room for at most so many elements, whatever an entry has needed once.
+const KEPT_CAPACITY: usize = 1 << 14;
+
+/// A key, a value or the name of a session: a part of the entry's payload, or of the copied bytes.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    start: u32,
+    length: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Packed {
+    Write {
+        key: Span,
+        value: Span,
+        version: u64,
+        created: Index,
+        end: PackedEnd,
+    },
+    /// Its key is always copied, so that it can be read without the entry.
+    Other {
+        key: Span,
+        kind: ChangeKind,
+    },
+    /// No change, but the end of one deletion of a range. [`Machine::swept`](crate::kv::Machine::swept) shows it.
+    EndOfRange,
+}
+
+/// What a write has done to the key's expiry.
+#[derive(Clone, Copy, Debug)]
+enum PackedEnd {
+    Unchanged,
+    Never,
+    At(LogTime),
+    WithSession(Span),
+}
+
+/// The changes of the entry that the store is applying, or has applied last.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EntryChanges {
+    index: Index,
+    /// The addresses of the entry's payload. They are only compared, to tell whether a slice is a part of it.
+    payload: Range<usize>,
+    packed: Vec<Packed>,
+    copied: Vec<u8>,
+}
+
+/// The changes of consecutive entries. Reading them needs those entries.
+#[derive(Debug, Default)]
+pub(crate) struct BatchChanges {
+    packed: Vec<Packed>,
+    copied: Vec<u8>,
+    /// How much of both each entry has.
+    shares: Vec<Share>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Share {
+    packed: u32,
+    copied_bytes: u32,
+}
+
+/// What the spans of one entry refer to.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    payload: &'a [u8],
+    copied: &'a [u8],
+}
+
+impl EntryChanges {
+    /// Begins the record of the next entry. `payload` is empty if that entry isn't encoded yet.
+    pub(in crate::kv) fn begin(&mut self, index: Index, payload: &[u8]) {
+        let start = payload.as_ptr().addr();
+        self.index = index;
+        self.payload = start..start + payload.len().min(COPIES_START);
+        clear(&mut self.packed);
+        clear(&mut self.copied);
+    }
+
+    pub(in crate::kv) const fn is_empty(&self) -> bool {
+        self.packed.is_empty()
+    }
+
+    /// Records that a key got a value. `end` is `None` if it has kept its expiry.
+    #[inline]
+    pub(in crate::kv) fn push_write(
+        &mut self,
+        key: &[u8],
+        written: Record<&[u8]>,
+        end: Option<KeyEnd<'_>>,
+    ) -> ChangeId {
+        let key = self.refer_to(key);
+        let value = self.refer_to(written.value);
+        let end = match end {
+            None => PackedEnd::Unchanged,
+            Some(KeyEnd::Never) => PackedEnd::Never,
+            Some(KeyEnd::At(time)) => PackedEnd::At(time),
+            Some(KeyEnd::WithSession(name)) => PackedEnd::WithSession(self.refer_to(name)),
+        };
+        let Record { version, created, .. } = written;
+        self.push(Packed::Write { key, value, version, created, end })
+    }
+
+    /// Records a change that is no write.
+    pub(in crate::kv) fn push_other(&mut self, key: &[u8], kind: ChangeKind) -> ChangeId {
+        let key = self.copy(key);
+        self.push(Packed::Other { key, kind })
+    }
+
+    pub(in crate::kv) fn push_end_of_range(&mut self) {
+        self.push(Packed::EndOfRange);
+    }
+
+    #[inline]
+    fn push(&mut self, packed: Packed) -> ChangeId {
+        let position = self.packed.len() as u32;
+        self.packed.push(packed);
+        ChangeId { index: self.index, position }
+    }
+
+    /// Copies the bytes only if they aren't a part of the entry, as the sum of an increment isn't.
+    #[inline]
+    fn refer_to(&mut self, bytes: &[u8]) -> Span {
+        let start = bytes.as_ptr().addr();
+        if self.payload.start <= start && start + bytes.len() <= self.payload.end {
+            return Span { start: (start - self.payload.start) as u32, length: bytes.len() as u32 };
+        }
+        self.copy(bytes)
+    }
+
+    fn copy(&mut self, bytes: &[u8]) -> Span {
+        let start = narrow(COPIES_START + self.copied.len());
+        self.copied.extend_from_slice(bytes);
+        Span { start, length: bytes.len() as u32 }
+    }
+
+    /// The keys that have had a change of this kind, which is no write.
+    pub(in crate::kv) fn keys(&self, wanted: ChangeKind) -> impl Iterator<Item = &[u8]> + Clone {
+        self.packed.iter().filter_map(move |packed| match *packed {
+            Packed::Other { key, kind } if kind == wanted => Some(self.copied_bytes(key)),
+            _ => None,
+        })
+    }
+
+    /// The keys that were deleted with ranges, and an empty one after those of each range.
+    pub(in crate::kv) fn ranges(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.packed.iter().filter_map(|packed| match *packed {
+            Packed::Other { key, kind: ChangeKind::DeletedWithRange } => {
+                Some(self.copied_bytes(key))
+            }
+            Packed::EndOfRange => Some(&[]),
+            _ => None,
+        })
+    }
+
+    /// For each write to a key that existed, the entry that has created that key.
+    pub(in crate::kv) fn creations(&self) -> impl Iterator<Item = Index> {
+        self.packed.iter().filter_map(|packed| match *packed {
+            Packed::Write { version: 2.., created, .. } => Some(created),
+            _ => None,
+        })
+    }
+
+    fn copied_bytes(&self, span: Span) -> &[u8] {
+        Source { payload: &[], copied: &self.copied }.bytes(span)
+    }
+}
+
+impl BatchChanges {
+    /// Takes over the changes of the next entry.
+    #[inline]
+    pub(crate) fn append(&mut self, entry: &mut EntryChanges) {
+        let packed = narrow(entry.packed.len());
+        let copied_bytes = narrow(entry.copied.len());
+        self.shares.push(Share { packed, copied_bytes });
+        self.packed.append(&mut entry.packed);
+        self.copied.append(&mut entry.copied);
+    }
+
+    /// Takes out all changes, without spare room. The buffers stay, for the next batch.
+    pub(crate) fn take(&mut self) -> BatchChanges {
+        let taken = BatchChanges {
+            packed: self.packed.clone(),
+            copied: self.copied.clone(),
+            shares: self.shares.clone(),
+        };
+        clear(&mut self.packed);
+        clear(&mut self.copied);
+        clear(&mut self.shares);
+        taken
+    }
+
+    /// What they take in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of_val(&*self.packed) + self.copied.len() + size_of_val(&*self.shares)
+    }
+
+    /// Each of the entries that have made these changes, with its own ones.
+    pub(crate) fn by_entry<'a>(
+        &'a self,
+        entries: impl Iterator<Item = EntryRef<'a>>,
+    ) -> impl Iterator<Item = (EntryRef<'a>, impl Iterator<Item = Change<'a>>)> {
+        let mut packed_left = &self.packed[..];
+        let mut copied_left = &self.copied[..];
+        entries.zip(&self.shares).map(move |(entry, share)| {
+            let packed = packed_left.split_off(..share.packed as usize).expect("it was counted");
+            let copied = copied_left.split_off(..share.copied_bytes as usize).expect("so was that");
+            let source = Source { payload: entry.payload(), copied };
+            let changes = packed.iter().zip(0..).filter_map(move |(packed, position)| {
+                source.unpack(*packed, ChangeId { index: entry.id().index, position })
+            });
+            (entry, changes)
+        })
+    }
+}
+
+impl<'a> Source<'a> {
+    fn bytes(self, span: Span) -> &'a [u8] {
+        let start = span.start as usize;
+        let from_start = match start.checked_sub(COPIES_START) {
+            Some(offset) => &self.copied[offset..],
+            None => &self.payload[start..],
+        };
+        &from_start[..span.length as usize]
+    }
+
+    fn unpack(self, packed: Packed, id: ChangeId) -> Option<Change<'a>> {
+        match packed {
+            Packed::Write { key, value, version, created, end } => {
+                let key = self.bytes(key);
+                let value = ValueRef::Plain(self.bytes(value));
+                let (kind, end) = match end {
+                    PackedEnd::Unchanged => (ChangeKind::Replaced, KeyEnd::Never),
+                    PackedEnd::Never => (ChangeKind::Put, KeyEnd::Never),
+                    PackedEnd::At(time) => (ChangeKind::Put, KeyEnd::At(time)),
+                    PackedEnd::WithSession(name) => {
+                        (ChangeKind::Put, KeyEnd::WithSession(self.bytes(name)))
+                    }
+                };
+                let written = KeyVersion { key, value, version, mod_index: id.index, created, end };
+                Some(Change { id, key, kind, written: Some(written) })
+            }
+            Packed::Other { key, kind } => {
+                Some(Change { id, key: self.bytes(key), kind, written: None })
+            }
+            Packed::EndOfRange => None,
+        }
+    }
+}
+
+#[inline]
+fn clear<T>(buffer: &mut Vec<T>) {
+    buffer.clear();
+    buffer.shrink_to(KEPT_CAPACITY);
+}
+
+fn narrow(count: usize) -> u32 {
+    u32::try_from(count).expect("the work of an entry is bounded")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_takes_what_the_docs_say() {
+        assert_eq!(size_of::<Packed>(), 48);
+    }
+}

@@ -1,0 +1,149 @@
+//! Reads of the [journal](super::journal): keys at an earlier revision, and the changes since then.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use super::Store;
+use super::journal::Undo;
+use crate::kv::KeyRange;
+use crate::kv::changes::{Change, ChangeId, KeyVersion};
+use crate::model::Index;
+
+/// The keys of a range at some revision.
+pub(crate) struct Revision<'a> {
+    store: &'a Store,
+    range: &'a KeyRange,
+    /// The first change of each key since then.
+    undone: BTreeMap<&'a [u8], &'a Undo>,
+    /// How many keys the range had.
+    pub(crate) count: usize,
+}
+
+/// A change in the journal. Finding its new value takes look-ups, so a reader sees its key first.
+#[derive(Clone, Copy)]
+pub(crate) struct Journaled<'a> {
+    store: &'a Store,
+    pub(crate) id: ChangeId,
+    undo: &'a Undo,
+}
+
+impl Store {
+    /// The keys of a range as they are now.
+    pub(crate) fn present<'a>(&'a self, range: &'a KeyRange) -> Revision<'a> {
+        let end = range.to().map_or(self.map.len(), |to| self.rank(to));
+        let count = end.saturating_sub(self.rank(range.from()));
+        Revision { store: self, range, undone: BTreeMap::new(), count }
+    }
+
+    /// The keys of a range after the entry `index`; `None` if the journal doesn't tell.
+    pub(crate) fn past<'a>(&'a self, range: &'a KeyRange, index: Index) -> Option<Revision<'a>> {
+        if index < self.journal.compacted || index.next() < self.journal.complete_from(range) {
+            return None;
+        }
+        let mut past = self.present(range);
+        let only_key = only_key(range);
+        for Journaled { undo, .. } in self.journaled_from(index.next(), only_key) {
+            if !range.contains(undo.key()) {
+                continue;
+            }
+            past.undone.entry(undo.key()).or_insert(undo);
+            if only_key.is_some() {
+                // Its later changes tell nothing more.
+                past.count = usize::from(undo.before().is_some());
+                break;
+            }
+            past.count = past.count.wrapping_add_signed(-undo.growth());
+        }
+        Some(past)
+    }
+
+    /// How many changes [`Store::past`] looks at.
+    pub(crate) fn changes_to_undo(&self, range: &KeyRange, index: Index) -> usize {
+        if only_key(range).is_some() { 1 } else { self.journal.count_after(index) }
+    }
+
+    /// The journal's changes from this entry on, in order. They include all changes within the ranges, and
+    /// may include others.
+    pub(crate) fn journaled_within<'a>(
+        &'a self,
+        ranges: &'a [KeyRange],
+        from: Index,
+    ) -> impl Iterator<Item = Journaled<'a>> {
+        let only_key = if let [range] = ranges { only_key(range) } else { None };
+        self.journaled_from(from, only_key)
+    }
+
+    fn journaled_from<'a>(
+        &'a self,
+        from: Index,
+        only_key: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = Journaled<'a>> {
+        let start = ChangeId::first_of(from);
+        let changes: Box<dyn Iterator<Item = _>> = match only_key {
+            Some(key) => Box::new(self.journal.of_key_from(key, start)),
+            None => Box::new(self.journal.from(start)),
+        };
+        changes.map(|(id, undo)| Journaled { store: self, id, undo })
+    }
+}
+
+/// The key of a range that can't contain any other.
+fn only_key(range: &KeyRange) -> Option<&[u8]> {
+    range.to()?.strip_suffix(b"\0").filter(|key| *key == range.from())
+}
+
+impl Undo {
+    /// What the change has added to the number of keys.
+    fn growth(&self) -> isize {
+        isize::from(!self.kind.is_removal()) - isize::from(self.before().is_some())
+    }
+}
+
+impl<'a> Journaled<'a> {
+    pub(crate) fn key(&self) -> &'a [u8] {
+        self.undo.key()
+    }
+
+    /// The change as the store has recorded it.
+    pub(crate) fn change(&self) -> Change<'a> {
+        let kind = self.undo.kind;
+        let written = kind.is_write().then(|| self.written());
+        Change { id: self.id, key: self.key(), kind, written }
+    }
+
+    /// A write's version lasts until the key's next change. The journal has that if there is one: it drops
+    /// the oldest changes first, and a key stays covered.
+    fn written(&self) -> KeyVersion<'a> {
+        let after_this = ChangeId { position: self.id.position + 1, ..self.id };
+        let written = match self.store.journal.of_key_from(self.key(), after_this).next() {
+            Some((_, next_change)) => next_change.before(),
+            None => self.store.version_of(self.key()),
+        };
+        written.expect("the key exists after a write")
+    }
+}
+
+impl<'a> Revision<'a> {
+    /// The keys, in order.
+    pub(crate) fn keys(self) -> impl Iterator<Item = KeyVersion<'a>> {
+        let Revision { store, range, undone, .. } = self;
+        let all = store.map.from(Bound::Included(range.from()));
+        let mut present = all.take_while(|(key, _)| range.contains(key)).peekable();
+        let mut undone = undone.into_values().peekable();
+        // Merges both lists. A key that was changed replaces the present one.
+        std::iter::from_fn(move || {
+            loop {
+                let next_present = present.peek().map(|(key, _)| *key);
+                let comes_first = |undo: &&Undo| next_present.is_none_or(|key| undo.key() <= key);
+                let Some(undo) = undone.next_if(comes_first) else {
+                    let (key, record) = present.next()?;
+                    return Some(record.version_of(key, store.end_of(key)));
+                };
+                present.next_if(|(key, _)| *key == undo.key());
+                if let Some(old) = undo.before() {
+                    return Some(old);
+                }
+            }
+        })
+    }
+}

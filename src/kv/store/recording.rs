@@ -1,0 +1,134 @@
+//! Where the store writes the [record of changes](crate::kv::changes), and feeds the journal from it.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use super::Store;
+use super::journal::{Before, Journal};
+use crate::kv::KeyEnd;
+use crate::kv::changes::ChangeKind;
+use crate::kv::records::Record;
+use crate::machine::key::Key;
+use crate::machine::sessions::LEASE_PREFIX;
+use crate::model::Index;
+
+/// The keys that the effects of Redis commands have changed in the present entry. A script may write a key a
+/// thousand times, and nobody sees the values in between. So they are recorded when the effects end.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Unrecorded {
+    touches: Vec<(Key, Touch)>,
+    /// What those that the journal covers were before their first change.
+    before: BTreeMap<Key, Before>,
+}
+
+/// What an effect has done to a key. A key's changes are recorded in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Touch {
+    Deleted,
+    Written,
+    ExpiryChanged,
+}
+
+impl Store {
+    /// Forgets what the last entry has done. `payload` is that of the next one, if that is encoded already.
+    pub(crate) fn begin_entry(&mut self, index: Index, payload: &[u8]) {
+        self.changes.begin(index, payload);
+        self.has_begun_work = false;
+        self.garbage.clear();
+    }
+
+    /// Begins an empty journal after this entry, as a node does with the state that it has loaded.
+    pub(crate) fn begin_journal(&mut self, applied: Index) {
+        self.journal = Journal::after(applied);
+        // A snapshot doesn't say where the clients of etcd have written, but their leases do.
+        for key in self.expirations.of_sessions_with_prefix(LEASE_PREFIX) {
+            self.journal.cover(key);
+        }
+    }
+
+    /// What the journal needs of a key that is about to change.
+    #[inline]
+    pub(super) fn before_change(&self, key: &[u8]) -> Before {
+        if self.journal.covers(key) { Before::of(self.version_of(key)) } else { Before::Uncovered }
+    }
+
+    /// Records that a key got a value. `end` is `None` if the write has not set an expiry.
+    #[inline]
+    pub(super) fn record_write(
+        &mut self,
+        key: &[u8],
+        written: Record<&[u8]>,
+        end: Option<KeyEnd<'_>>,
+        before: Before,
+    ) {
+        // A new key has no expiry to keep.
+        let end = end.or((written.version == 1).then_some(KeyEnd::Never));
+        let kind = if end.is_some() { ChangeKind::Put } else { ChangeKind::Replaced };
+        let id = self.changes.push_write(key, written, end);
+        self.journal.add(id, key, kind, before);
+    }
+
+    /// Records a change that is no write.
+    pub(super) fn record(&mut self, key: &[u8], kind: ChangeKind, before: Before) {
+        let id = self.changes.push_other(key, kind);
+        self.journal.add(id, key, kind, before);
+    }
+
+    /// An effect is about to change this key, and [`Store::record_effects`] will record that.
+    #[inline]
+    pub(super) fn remember_before(&mut self, key: &[u8]) {
+        if self.journal.covers(key) && !self.unrecorded.before.contains_key(&Key::new(key)) {
+            self.unrecorded.before.insert(Key::new(key), self.before_change(key));
+        }
+    }
+
+    /// An effect has changed this key.
+    #[inline]
+    pub(super) fn touch(&mut self, key: &[u8], touch: Touch) {
+        self.unrecorded.touches.push((Key::new(key), touch));
+    }
+
+    /// What a [remembered](Store::remember_before) key was before the change that is recorded next. If it gets
+    /// a further one in this entry, then the first was a removal.
+    pub(super) fn take_before(&mut self, key: &[u8]) -> Before {
+        if !self.journal.covers(key) {
+            return Before::Uncovered;
+        }
+        let remembered = self.unrecorded.before.get_mut(&Key::new(key));
+        remembered.map_or(Before::Uncovered, |before| mem::replace(before, Before::Absent))
+    }
+
+    /// Records what the effects of this entry have done, in the order of the keys: for each one its deletion,
+    /// or the value that it ends with, or both.
+    pub(in crate::kv) fn record_effects(&mut self) {
+        let mut touches = mem::take(&mut self.unrecorded.touches);
+        touches.sort_unstable();
+        touches.dedup_by(|(key, touch), (earlier_key, earlier_touch)| {
+            // The record of a write has the expiry, too.
+            let is_implied = touch == earlier_touch || *earlier_touch == Touch::Written;
+            key == earlier_key && is_implied
+        });
+        for (key, touch) in touches.drain(..) {
+            self.record_touch(key.bytes(), touch);
+        }
+        // Keeps the allocation.
+        self.unrecorded.touches = touches;
+        self.unrecorded.before.clear();
+    }
+
+    fn record_touch(&mut self, key: &[u8], touch: Touch) {
+        let before = self.take_before(key);
+        if touch == Touch::Deleted {
+            return self.record(key, ChangeKind::Deleted, before);
+        }
+        // A later effect may have removed it.
+        let Some(present) = self.map.get(key) else { return };
+        if touch == Touch::ExpiryChanged {
+            return self.record(key, ChangeKind::ExpiryChanged, before);
+        }
+        // A map shows as an empty value.
+        let written = present.with(present.value.bytes());
+        let id = self.changes.push_write(key, written, Some(self.expirations.get(key)));
+        self.journal.add(id, key, ChangeKind::Put, before);
+    }
+}
