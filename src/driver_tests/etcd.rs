@@ -19,7 +19,9 @@ use crate::etcd::problem::{
 };
 use crate::etcd::{self, Answer, Changes, Environment, Poll, Request, Span, session_name};
 use crate::kv::effect::EXECUTE_ETCD;
-use crate::kv::{Command, Operation, PermissionChange, Role, SessionId, SessionPart};
+use crate::kv::{
+    Command, Event, EventKind, KeyRange, Operation, PermissionChange, Role, SessionId, SessionPart,
+};
 use crate::model::{Index, LogId};
 use crate::node::driver::ClientId;
 use crate::wire::{Consistency, Reply, ReplyBody, RequestBody, StorageKind};
@@ -301,6 +303,43 @@ fn the_journal_outlasts_the_entries_of_other_clients_but_not_its_limit() {
     assert_eq!(etcd.poll("/b", later[4]).compact_revision, later[4].cast_unsigned() + 1);
     assert_eq!(etcd.range("/a", later[4], 0).unwrap(), "/a=1 of 1");
     assert!(etcd.cluster.node(etcd.node).store().machine.journal.bytes() <= 256 << 10);
+}
+
+#[test]
+fn a_flood_of_writes_leaves_the_history_of_other_first_bytes_alone() {
+    let mut etcd = Etcd::start(Shape { recent_bytes: 256 << 10, ..Shape::lone() });
+    let first = etcd.write(vec![put("/a", "1"), put("compact_rev_key", "1")]);
+    etcd.write(vec![put("/a", "2")]);
+    for _ in 0..20 {
+        assert_eq!(etcd.cluster.write(etcd.node, "cache", &"v".repeat(50_000)), "done");
+    }
+    assert_eq!(etcd.range("c..d", first, 0), Err(COMPACTED));
+    assert_eq!(etcd.range("/..0", first, 0).unwrap(), "/a=1 of 1");
+    assert_eq!(events(&etcd.poll("/..0", first)), ["Put /a=1", "Put /a=2 was 1"]);
+}
+
+#[test]
+fn a_watch_gets_a_transaction_by_key_and_a_poll_by_operation() {
+    let mut etcd = Etcd::start(Shape::lone());
+    etcd.write(vec![put("b", "1")]);
+    let nested = |success| RequestOp { request_txn: txn(success).txn, ..RequestOp::default() };
+    let puts = nested(vec![put("d", "2"), put("c", "2"), put("b", "2"), put("a", "2")]);
+    let revision = etcd.write(vec![puts, nested(vec![delete("b..d")])]);
+    let polled = events(&etcd.poll("a..z", revision));
+    let puts = ["Put d=2", "Put c=2", "Put b=2 was 1", "Put a=2"];
+    assert_eq!(polled, [&puts[..], &["Delete b= was 2", "Delete c= was 2"]].concat());
+
+    let from = Some(Index(revision.cast_unsigned()));
+    let keys = encoded(|out| KeyRange::all().encode(out));
+    let watch = etcd.ask(RequestBody::Watch { from, keys });
+    etcd.cluster.run(10);
+    let mut watched = Vec::new();
+    for reply in etcd.cluster.streamed(watch) {
+        let ReplyBody::Events { events, .. } = reply.body else { panic!("{reply:?}") };
+        let events = Event::decode_all(&events).unwrap().into_iter();
+        watched.extend(events.map(|event| (event.key[0], event.kind == EventKind::Deleted)));
+    }
+    assert_eq!(watched, [(b'a', false), (b'b', true), (b'd', false)]);
 }
 
 #[test]

@@ -175,8 +175,8 @@ impl Store {
             }
             *sum = sum.wrapping_add(element(key, record.item()));
             slot.set(record);
-            // The first step ends the borrow of the value.
-            Ok(record.with(()).with(value))
+            let Record { version, created, .. } = record;
+            Ok(Record { value, version, mod_index: index, created })
         })?;
         if let Some(end) = end {
             self.expirations.set(key, end);

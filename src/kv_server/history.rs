@@ -141,7 +141,7 @@ impl AppliedBatch {
         for (entry, changes) in self.entries_from(first) {
             of_entry.extend(changes);
             if command_of(entry).is_some_and(Executed::is_kind_of) {
-                of_entry.sort_by_key(place_in_executed_entry);
+                of_entry = as_executed(of_entry);
             }
             events.extend(of_entry.drain(..).filter_map(|change| change.event()));
         }
@@ -157,7 +157,28 @@ impl AppliedBatch {
     }
 }
 
-/// The order that docs/state-machine.md promises to watches for an executed command.
+/// The changes of an executed command as docs/state-machine.md promises them to watches: in the order of the
+/// keys, and without a value that the entry has deleted again. The record has a transaction of etcd operation by
+/// operation, as etcd's own watches expect it.
+fn as_executed(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
+    changes.sort_by_key(Place::of);
+    let mut shown: Vec<Change<'_>> = Vec::with_capacity(changes.len());
+    for change in changes {
+        let is_deleted_by_it = |earlier: &mut Change<'_>| {
+            change.kind == ChangeKind::Deleted
+                && earlier.kind.is_write()
+                && earlier.key == change.key
+        };
+        let deleted_write = shown.pop_if(is_deleted_by_it).and_then(|earlier| earlier.written);
+        // Nobody has seen a key that this entry created.
+        if deleted_write.is_none_or(|written| written.version > 1) {
+            shown.push(change);
+        }
+    }
+    shown
+}
+
+/// Where a change comes among those of an executed command.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Place<'a> {
     ExpiredBefore,
@@ -165,11 +186,12 @@ enum Place<'a> {
     ExpiredAfter,
 }
 
-/// The record has a transaction of etcd in the order of its operations, which etcd's own watches expect.
-fn place_in_executed_entry<'a>(change: &Change<'a>) -> Place<'a> {
-    match change.kind {
-        ChangeKind::ExpiredBefore => Place::ExpiredBefore,
-        ChangeKind::ExpiredAfter => Place::ExpiredAfter,
-        _ => Place::OwnChange { key: change.key },
+impl<'a> Place<'a> {
+    fn of(change: &Change<'a>) -> Place<'a> {
+        match change.kind {
+            ChangeKind::ExpiredBefore => Place::ExpiredBefore,
+            ChangeKind::ExpiredAfter => Place::ExpiredAfter,
+            _ => Place::OwnChange { key: change.key },
+        }
     }
 }

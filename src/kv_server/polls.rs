@@ -210,12 +210,15 @@ impl Gathering<'_> {
     /// The poll gets nothing of the entries before this one, even if the node still has their changes.
     fn compacted(&self) -> Index {
         let journal = &self.store.journal;
-        match self.poll {
-            Waiting { is_in_step: true, .. } => Index::ZERO,
-            // The history may reach further back than the journal, but has no previous values.
-            Waiting { prev_kv: true, .. } => journal.compacted.max(journal.first),
-            _ => journal.compacted,
+        if self.poll.is_in_step {
+            return Index::ZERO;
         }
+        if !self.poll.prev_kv {
+            return journal.compacted;
+        }
+        // The history may reach further back than the journal, but has no previous values.
+        let intact = self.poll.ranges.iter().map(|range| journal.intact_from(range));
+        intact.fold(journal.compacted, Index::max)
     }
 
     /// Returns the last entry whose changes were all added.

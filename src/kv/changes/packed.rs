@@ -1,6 +1,8 @@
 //! How changes lie in memory. Every write pays for this, also if nobody watches. So a change has a fixed size
-//! and allocates nothing, and it points into its entry for the key and the value, instead of copying them.
+//! and no allocation of its own, and a write points into its entry for the key and the value. What can't be found there
+//! is copied: the key of a removal, the sum of an increment, and what the effects of Redis commands end with.
 
+use std::mem;
 use std::ops::Range;
 
 use super::{Change, ChangeId, ChangeKind, KeyVersion};
@@ -57,6 +59,8 @@ pub(crate) struct EntryChanges {
     payload: Range<usize>,
     packed: Vec<Packed>,
     copied: Vec<u8>,
+    /// Whether the entry has effects, and no plain command.
+    pub(in crate::kv) is_executed: bool,
 }
 
 /// The changes of consecutive entries. Reading them needs those entries.
@@ -86,6 +90,7 @@ impl EntryChanges {
     pub(in crate::kv) fn begin(&mut self, index: Index, payload: &[u8]) {
         let start = payload.as_ptr().addr();
         self.index = index;
+        self.is_executed = false;
         self.payload = start..start + payload.len().min(COPIES_START);
         clear(&mut self.packed);
         clear(&mut self.copied);
@@ -167,10 +172,10 @@ impl EntryChanges {
         })
     }
 
-    /// For each write to a key that existed, the entry that has created that key.
+    /// For each write of a plain command to a key that existed, the entry that has created that key.
     pub(in crate::kv) fn creations(&self) -> impl Iterator<Item = Index> {
         self.packed.iter().filter_map(|packed| match *packed {
-            Packed::Write { version: 2.., created, .. } => Some(created),
+            Packed::Write { version: 2.., created, .. } if !self.is_executed => Some(created),
             _ => None,
         })
     }
@@ -181,27 +186,24 @@ impl EntryChanges {
 }
 
 impl BatchChanges {
-    /// Takes over the changes of the next entry.
+    /// Takes over the changes of the next entry. The store then has none, and
+    /// [`Machine::expired`](crate::kv::Machine::expired) and the like tell nothing.
     #[inline]
     pub(crate) fn append(&mut self, entry: &mut EntryChanges) {
         let packed = narrow(entry.packed.len());
         let copied_bytes = narrow(entry.copied.len());
         self.shares.push(Share { packed, copied_bytes });
-        self.packed.append(&mut entry.packed);
-        self.copied.append(&mut entry.copied);
+        move_all(&mut entry.packed, &mut self.packed);
+        move_all(&mut entry.copied, &mut self.copied);
     }
 
-    /// Takes out all changes, without spare room. The buffers stay, for the next batch.
+    /// Takes out all changes, so that the next batch can begin.
     pub(crate) fn take(&mut self) -> BatchChanges {
-        let taken = BatchChanges {
-            packed: self.packed.clone(),
-            copied: self.copied.clone(),
-            shares: self.shares.clone(),
-        };
-        clear(&mut self.packed);
-        clear(&mut self.copied);
-        clear(&mut self.shares);
-        taken
+        BatchChanges {
+            packed: take_all(&mut self.packed),
+            copied: take_all(&mut self.copied),
+            shares: take_all(&mut self.shares),
+        }
     }
 
     /// What they take in memory.
@@ -266,6 +268,27 @@ impl<'a> Source<'a> {
 fn clear<T>(buffer: &mut Vec<T>) {
     buffer.clear();
     buffer.shrink_to(KEPT_CAPACITY);
+}
+
+/// Appends `from` to `to`. A large buffer isn't copied if it can be handed over.
+#[inline]
+fn move_all<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    if from.len() > KEPT_CAPACITY && to.is_empty() {
+        mem::swap(from, to);
+    } else if !from.is_empty() {
+        to.append(from);
+    }
+}
+
+/// The elements, without spare room. A small buffer stays, to be used again.
+fn take_all<T: Copy>(buffer: &mut Vec<T>) -> Vec<T> {
+    if buffer.len() > KEPT_CAPACITY {
+        buffer.shrink_to_fit();
+        return mem::take(buffer);
+    }
+    let taken = buffer.clone();
+    buffer.clear();
+    taken
 }
 
 fn narrow(count: usize) -> u32 {

@@ -152,8 +152,8 @@ impl Store {
         }
     }
 
-    /// A transaction of etcd changes no key twice, and may read the past between two changes. So each one is
-    /// recorded at once.
+    /// A transaction of etcd may read the past between two changes, and its watches get them in the order of its
+    /// operations. So each one is recorded at once.
     fn put_for_etcd(&mut self, key: &[u8], value: &[u8], end: KeyEnd<'_>, index: Index) {
         self.journal.cover(key);
         let before = self.before_change(key);

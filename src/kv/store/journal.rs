@@ -3,10 +3,12 @@
 //!
 //! Keeping an old value costs more than a write itself. So the journal *covers* only the keys that begin with the
 //! same byte as a key that a client of etcd has written. There it has every change, whoever has made it.
+//! The keys with one first byte are a *section*. When the journal is full, the largest section loses its oldest
+//! changes, so that a flood of writes in one leaves the history of the others alone.
 //!
 //! It isn't replicated state: a snapshot has none, and nodes may keep different amounts.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use crate::kv::changes::{ChangeId, ChangeKind, KeyVersion};
@@ -19,10 +21,10 @@ use crate::machine::tree::{self, Tree};
 use crate::model::Index;
 
 /// What a change takes in memory beside its key and its old value.
-const CHANGE_BYTES: usize = 320;
+const CHANGE_BYTES: usize = 384;
 
-/// How many first bytes a key can have.
-const FIRST_BYTES: usize = 256;
+/// One for each first byte of a key.
+const SECTIONS: usize = 256;
 
 /// Cloning it takes no time.
 #[derive(Clone, Debug)]
@@ -30,18 +32,29 @@ pub(crate) struct Journal {
     by_id: Tree<ChangeId, Arc<Undo>>,
     /// The same changes, so that those of one key are found without passing all others.
     by_key: Tree<(Key, ChangeId), Arc<Undo>>,
+    /// And once more, to find the oldest one of a section.
+    by_section: Tree<(u8, ChangeId), ()>,
     /// How many changes were ever added.
     pub(super) added: u64,
     bytes: usize,
     pub(crate) max_bytes: usize,
-    /// No change of this entry or a later one was dropped.
-    pub(crate) first: Index,
+    /// The entry with which it has begun.
+    first: Index,
     /// The revision of the last compaction that a client has asked for.
     pub(crate) compacted: Index,
-    /// For each first byte, whether its keys are covered. They then stay so.
-    is_covered: [bool; FIRST_BYTES],
-    /// For each first byte, the last entry that changed such a key before it was covered.
-    pub(super) last_uncovered: [Index; FIRST_BYTES],
+    /// Shared between clones, since only the writes of covered keys change them.
+    sections: Arc<[Section; SECTIONS]>,
+    /// For each section, whether it is covered. It then stays so.
+    is_covered: [bool; SECTIONS],
+    /// For each section, the last entry that changed it before it was covered.
+    pub(super) last_uncovered: [Index; SECTIONS],
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Section {
+    bytes: usize,
+    /// The entry of the last change that was dropped. Other changes of that entry may be left.
+    last_dropped: Index,
 }
 
 /// What it takes to undo a change. The new value isn't here: it is the old value of the key's next change, or
@@ -84,13 +97,15 @@ impl Journal {
         Journal {
             by_id: Tree::default(),
             by_key: Tree::default(),
+            by_section: Tree::default(),
             added: 0,
             bytes: 0,
             max_bytes: 0,
             first: index.next(),
             compacted: Index::ZERO,
-            is_covered: [false; FIRST_BYTES],
-            last_uncovered: [Index::ZERO; FIRST_BYTES],
+            sections: Arc::new([Section::default(); SECTIONS]),
+            is_covered: [false; SECTIONS],
+            last_uncovered: [Index::ZERO; SECTIONS],
         }
     }
 
@@ -124,50 +139,64 @@ impl Journal {
     }
 
     fn insert(&mut self, id: ChangeId, undo: Undo) {
+        let section = first_byte(undo.key());
         self.added += 1;
         self.bytes += undo.bytes();
+        Arc::make_mut(&mut self.sections)[section].bytes += undo.bytes();
         let undo = Arc::new(undo);
+        self.by_section.insert((section as u8, id), ());
         self.by_key.insert((undo.key.clone(), id), Arc::clone(&undo));
         self.by_id.insert(id, undo);
         while self.bytes > self.max_bytes {
-            self.drop_first();
+            self.remove(self.oldest_of_largest_section());
         }
+    }
+
+    fn oldest_of_largest_section(&self) -> ChangeId {
+        let largest =
+            (0..=u8::MAX).max_by_key(|section| self.sections[usize::from(*section)].bytes);
+        let start = (largest.expect("there are sections"), ChangeId::first_of(Index::ZERO));
+        let mut changes = self.by_section.from(Bound::Included(&start));
+        let ((_, oldest), ()) = changes.next().expect("its bytes are counted");
+        *oldest
     }
 
     /// Drops up to `most` of the changes before the last compaction.
     pub(crate) fn trim(&mut self, most: usize) {
         for _ in 0..most {
-            if self.by_id.first().is_none_or(|(id, _)| id.index >= self.compacted) {
-                break;
+            match self.by_id.first() {
+                Some((&oldest, _)) if oldest.index < self.compacted => self.remove(oldest),
+                _ => break,
             }
-            self.drop_first();
         }
     }
 
-    fn drop_first(&mut self) {
-        let (&id, _) = self.by_id.first().expect("its bytes are counted");
-        let undo = self.by_id.remove_present(&id).expect("it was just there");
+    /// Drops a change that is the oldest of its section.
+    fn remove(&mut self, id: ChangeId) {
+        let undo = self.by_id.remove_present(&id).expect("the three trees have the same changes");
+        let section = first_byte(undo.key());
         self.by_key.remove_present(&(undo.key.clone(), id));
+        self.by_section.remove_present(&(section as u8, id));
         self.bytes -= undo.bytes();
-        // Other changes of that entry may be left, but they are no longer all.
-        self.first = self.first.max(id.index.next());
+        let section = &mut Arc::make_mut(&mut self.sections)[section];
+        section.bytes -= undo.bytes();
+        section.last_dropped = id.index;
     }
 
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
+    /// The entry from which on it still has all that it has ever had of these keys.
+    pub(crate) fn intact_from(&self, range: &KeyRange) -> Index {
+        let dropped = sections_of(range).map(|section| self.sections[section].last_dropped);
+        dropped.map(Index::next).fold(self.first, Index::max)
+    }
+
     /// The entry from which on it has every change of these keys.
     pub(crate) fn complete_from(&self, range: &KeyRange) -> Index {
-        let last_byte = match range.to() {
-            None => u8::MAX,
-            // The end isn't in the range, and no other key with its byte comes before it.
-            Some(&[byte]) => byte.saturating_sub(1),
-            Some(to) => to[0],
-        };
-        let first_bytes = first_byte(range.from())..=usize::from(last_byte);
-        let missed = self.last_uncovered.get(first_bytes).unwrap_or_default();
-        missed.iter().map(|index| index.next()).fold(self.first, Index::max)
+        let missed = sections_of(range).map(|section| self.last_uncovered[section]);
+        missed.map(Index::next).fold(self.intact_from(range), Index::max)
     }
 
     /// The change with this id, if it has that.
@@ -199,6 +228,17 @@ impl Journal {
 
 fn first_byte(key: &[u8]) -> usize {
     key.first().copied().unwrap_or(0).into()
+}
+
+/// The sections that may have keys of this range.
+fn sections_of(range: &KeyRange) -> RangeInclusive<usize> {
+    let last = match range.to() {
+        None => u8::MAX,
+        // The end isn't in the range, and no other key with its byte comes before it.
+        Some(&[byte]) => byte.saturating_sub(1),
+        Some(to) => to[0],
+    };
+    first_byte(range.from())..=usize::from(last)
 }
 
 impl Undo {

@@ -112,7 +112,7 @@ impl<'a> Journaled<'a> {
     }
 
     /// A write's version lasts until the key's next change. The journal has that if there is one: it drops
-    /// the oldest changes first, and a key stays covered.
+    /// a key's oldest changes first, and a key stays covered.
     fn written(&self) -> KeyVersion<'a> {
         let after_this = ChangeId { position: self.id.position + 1, ..self.id };
         let written = match self.store.journal.of_key_from(self.key(), after_this).next() {

@@ -95,12 +95,14 @@ impl Store {
             return Before::Uncovered;
         }
         let remembered = self.unrecorded.before.get_mut(&Key::new(key));
+        // It is missing only if the journal has begun to cover the key after the effect.
         remembered.map_or(Before::Uncovered, |before| mem::replace(before, Before::Absent))
     }
 
     /// Records what the effects of this entry have done, in the order of the keys: for each one its deletion,
     /// or the value that it ends with, or both.
     pub(in crate::kv) fn record_effects(&mut self) {
+        self.changes.is_executed = true;
         let mut touches = mem::take(&mut self.unrecorded.touches);
         touches.sort_unstable();
         touches.dedup_by(|(key, touch), (earlier_key, earlier_touch)| {

@@ -51,11 +51,14 @@ impl Observed {
         let is_repeated = matches!(applied, Applied::Answered { id } if id != entry.id());
         let derived = derived_events(machine, entry, if is_repeated { &[] } else { &answer });
 
+        let is_executed = kind == EntryKind::COMMAND && Executed::is_kind_of(payload);
+        assert!(!is_executed || machine.rewritten().is_empty());
+
         let mut batch = BatchChanges::default();
         batch.append(&mut machine.store_mut().changes);
         let changes: Vec<_> =
             batch.by_entry([entry].into_iter()).flat_map(|(_, all)| all).collect();
-        if !Executed::is_kind_of(payload) {
+        if !is_executed {
             let events = changes.iter().filter_map(Change::event);
             assert_eq!(events.map(|event| format!("{event:?}")).collect::<Vec<_>>(), derived);
         }

@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{Gate, PATIENT, kill_leaders, start};
-use crate::bench::{Cluster, Shape, field, lead, wait_for, wait_for_more, wait_until};
+use super::{Gate, PATIENT, ask, kill_leaders, start};
+use crate::bench::{
+    Cluster, Shape, assert_contains, field, lead, wait_for, wait_for_more, wait_until,
+};
 
 /// "counter" and "leader" in base64.
 const COUNTER: &str = "Y291bnRlcg==";
@@ -311,4 +313,27 @@ fn the_leader_and_the_gate_that_answers_are_members() {
     let members = client.ask("cluster/member/list", "{}");
     let (_, second) = members.split_once("clientURLs").expect("there are two");
     assert_eq!(field(&status, "leader"), field(second, "ID"), "{status}{members}");
+}
+
+#[test]
+fn changes_by_redis_clients_and_operators_have_history_among_the_keys_of_etcd() {
+    // "/a" and "one" in base64; the range has all keys that begin with "/".
+    const KEY: &str = r#""key":"L2E=""#;
+    const VALUE: &str = r#""value":"b25l""#;
+    const RANGE: &str = r#""key":"Lw==","range_end":"MA==""#;
+    let (cluster, gate) = start(&PATIENT);
+    let mut etcd = Client::connect(&gate);
+    let written = revision(&etcd.ask_for("revision", "kv/put", &format!("{{{KEY},{VALUE}}}")));
+    ask::<()>(&mut gate.connect(), "SET /redis value").unwrap();
+    ask::<u64>(&mut gate.connect(), "HSET /hash field value").unwrap();
+    cluster.ctl("put /x value");
+    cluster.ctl("del /a");
+
+    let earlier = etcd.ask("kv/range", &format!(r#"{{{RANGE},"revision":{written}}}"#));
+    assert_contains(&earlier, &[KEY, VALUE, r#""count":"1""#]);
+    let from = written + 1;
+    let create =
+        format!(r#"{{"create_request":{{{KEY},"prev_kv":true,"start_revision":{from}}}}}"#);
+    etcd.send("watch", &create);
+    assert_contains(&etcd.wait_for("events"), &["DELETE", "prev_kv", VALUE]);
 }
