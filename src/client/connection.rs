@@ -211,6 +211,12 @@ impl ReplyReader {
         ReplyReader { is_polled, end: Ok(FillEnd::Budget) }
     }
 
+    /// A reader that knows of no poll, and so reads until the socket says that it would block.
+    #[must_use]
+    pub const fn until_blocked() -> ReplyReader {
+        ReplyReader { is_polled: false, end: Ok(FillEnd::Budget) }
+    }
+
     /// The next reply, or `None` if the socket would block.
     pub fn read<S: Read + Write>(
         &mut self,

@@ -1,5 +1,5 @@
 //! The client's core: any number of requests over one connection that follows the leader. It opens no
-//! socket, never waits, and has neither clock nor randomness. The threads of its lookout are apart from it.
+//! socket, never waits, and has neither clock nor randomness. A [`Lookout`] tells it of new leaders.
 
 mod silence;
 
@@ -7,11 +7,13 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::mem::take;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use self::silence::{PING, Silence};
 use super::call::Next;
 use super::connection::{Broken, Connection, Lost, ReplyReader, Unopened};
+use super::lookout::{Lookout, ThreadLookout};
 use super::run::{Judged, Retry, Run};
 use super::{Access, Ask, Doubt, Endpoint, Failure, Finder, Greeting, Options};
 use crate::config::Address;
@@ -75,14 +77,34 @@ struct Request<T> {
     /// Its number on the wire. It is never sent twice on a connection without a reply in between.
     id: u64,
     run: Run,
-    /// If it awaits a reply: when it was sent, and how long the node may be silent.
-    sent: Option<(Time, Duration)>,
+    /// `None` unless it awaits a reply.
+    sent: Option<Sent>,
     /// The beginning of an executed batch's answer, as far as this attempt has got it.
     parts: Vec<u8>,
     tag: T,
 }
 
+/// An attempt that awaits its reply.
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    at: Time,
+    /// How long the node may be silent.
+    patience: Duration,
+}
+
 impl<T> Request<T> {
+    const fn is_in_flight(&self) -> bool {
+        self.sent.is_some()
+    }
+
+    /// When its attempt times out, or the request itself if it has none. The node last replied at `heard`.
+    fn due(&self, heard: Time) -> Time {
+        let Some(sent) = self.sent else { return self.run.deadline };
+        // A node that answers other requests isn't silent.
+        let silent_since = sent.at.max(heard);
+        (silent_since + sent.patience).min(self.run.last_moment())
+    }
+
     /// Joins the parts of an executed batch's answer. `None` while more are to come.
     fn complete(&mut self, mut body: ReplyBody) -> Option<ReplyBody> {
         match &mut body {
@@ -112,17 +134,32 @@ pub struct Dial {
 }
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
-    /// The seed is that of a [`Finder`].
+    /// The seed is that of a [`Finder`]. Threads look out for a new leader, unless the nodes are fixed.
     ///
     /// # Panics
     ///
     /// If the options have no endpoint.
     #[must_use]
     pub fn new(options: Options, greeting: Greeting, seed: u64) -> Dispatcher<S, T> {
+        let lookout: Option<Arc<dyn Lookout>> = match options.fixed {
+            true => None,
+            false => Some(ThreadLookout::shared(&options.endpoints, &greeting)),
+        };
+        Dispatcher::with_lookout(options, greeting, seed, lookout)
+    }
+
+    /// Like [`Dispatcher::new`], with this lookout in place of the threads.
+    #[must_use]
+    pub fn with_lookout(
+        options: Options,
+        greeting: Greeting,
+        seed: u64,
+        lookout: Option<Arc<dyn Lookout>>,
+    ) -> Dispatcher<S, T> {
         Dispatcher {
             finder: Finder::new(options.endpoints.clone(), options.fixed, seed),
             endpoint: options.endpoints[0].clone(),
-            silence: Silence::new(&options, &greeting),
+            silence: Silence::new(lookout),
             options,
             greeting,
             connection: None,
@@ -148,7 +185,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     pub fn set_access(&mut self, access: &Access) {
         self.disconnect();
         self.greeting = self.greeting.clone().with(access);
-        self.silence = Silence::new(&self.options, &self.greeting);
+        self.silence.reset_for(&self.greeting);
     }
 
     /// The node that it has asked last.
@@ -194,7 +231,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             return;
         }
         for at in (self.in_flight..self.requests.len()).rev() {
-            if self.requests[at].sent.is_none() && is_unwanted(&self.requests[at].tag) {
+            if !self.requests[at].is_in_flight() && is_unwanted(&self.requests[at].tag) {
                 self.give_up(at);
             }
         }
@@ -207,7 +244,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Whether a request that hasn't ended may have taken effect.
     #[doc(hidden)]
     pub fn has_doubt(&self) -> bool {
-        self.requests.iter().any(|it| it.sent.is_some() || it.run.doubt.is_some())
+        self.requests.iter().any(|request| request.is_in_flight() || request.run.doubt.is_some())
     }
 
     /// Sends this in place of the only request, which has [certainly](Self::has_doubt) had no effect.
@@ -288,10 +325,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Reads until the socket would block, and processes the replies.
     pub fn read(&mut self) {
-        let mut reader = ReplyReader::new(false);
+        let mut reader = ReplyReader::until_blocked();
         while let Some(connection) = &mut self.connection {
             let reply = reader.read(connection);
-            if connection.is_accepted() && matches!(self.stage, Stage::Connecting { .. }) {
+            if connection.is_accepted() && self.is_connecting() {
                 self.stage = Stage::Sending;
             }
             let Reply { id, body } = match reply {
@@ -306,7 +343,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             }
             // Without an attempt that awaits it, the reply has come too late.
             let found = self.requests.binary_search_by_key(&id, |request| request.id).ok();
-            let Some(at) = found.filter(|at| self.requests[*at].sent.is_some()) else { continue };
+            let Some(at) = found.filter(|at| self.requests[*at].is_in_flight()) else { continue };
             self.heard = None;
             if !matches!(body, ReplyBody::Refused { .. } | ReplyBody::Unknown { .. }) {
                 self.silence.end();
@@ -314,7 +351,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             let Some(body) = self.requests[at].complete(body) else { continue };
             let has_more_pages = matches!(body, ReplyBody::Part { .. });
             let judged = self.requests[at].run.replied(&mut self.finder, &self.endpoint, body);
-            let is_unreadable = matches!(&judged, Judged::End(Err(it)) if it.is_unreadable());
+            let is_unreadable =
+                matches!(&judged, Judged::End(Err(failure)) if failure.is_unreadable());
             self.end_attempt(at, judged);
             if is_unreadable {
                 self.disconnect();
@@ -333,19 +371,20 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             _ => {}
         }
         self.break_silence(now);
-        if self.timer.take_if(|timer| *timer <= now).is_none() {
+        if self.timer.is_none_or(|timer| now < timer) {
             return;
         }
+        // The requests that remain set it again.
+        self.timer = None;
         let heard = *self.heard.get_or_insert(now);
         let mut at = 0;
-        while let Some(Request { run, sent, .. }) = self.requests.get_mut(at) {
-            // A node that answers other requests isn't silent.
-            let silent_by = |(since, patience): (Time, Duration)| since.max(heard) + patience;
-            let due = sent.map(silent_by).map_or(run.deadline, |by| by.min(run.last_moment()));
+        // A request that ends leaves the queue, and one whose attempt times out is looked at again.
+        while let Some(request) = self.requests.get(at) {
+            let due = request.due(heard);
             if now < due {
                 self.wake_by(due);
                 at += 1;
-            } else if sent.is_some() {
+            } else if request.is_in_flight() {
                 self.time_out(at);
             } else {
                 self.give_up(at);
@@ -374,9 +413,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
             Stage::Sending => self.stage = Stage::Searching,
             Stage::Searching | Stage::Pausing { .. } => {}
         }
-        let (lost, mut at) = (Lost::from(broken), 0);
+        let lost = Lost::from(broken);
+        let mut at = 0;
         while self.in_flight > 0 {
-            if self.requests[at].sent.is_none() {
+            if !self.requests[at].is_in_flight() {
                 at += 1;
                 continue;
             }
@@ -395,7 +435,8 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 
     /// Whether the node has accepted the connection, with the client's present token and certificate.
     fn is_usable(&self) -> bool {
-        self.connection.as_ref().is_some_and(|it| it.is_accepted() && !it.is_outdated())
+        let Some(connection) = &self.connection else { return false };
+        connection.is_accepted() && !connection.is_outdated()
     }
 
     /// Goes to the next node, or pauses.
@@ -409,20 +450,27 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 let is_open = endpoint.address == self.endpoint.address && self.is_usable();
                 self.endpoint = endpoint;
                 if !is_open {
-                    (self.connection, self.stage) = (None, Stage::Connecting { until });
+                    self.connection = None;
+                    self.stage = Stage::Connecting { until };
                     return Some(Dial { address: self.endpoint.address.clone(), until });
                 }
                 self.stage = Stage::Sending;
                 self.gather(now);
             }
             Some(Next::Pause { until }) => self.stage = Stage::Pausing { until },
-            _ => (0..self.requests.len()).for_each(|_| self.give_up(0)),
+            // Not even the latest request has time for another attempt.
+            _ => {
+                while !self.requests.is_empty() {
+                    self.give_up(0);
+                }
+            }
         }
         None
     }
 
     fn unopened(&mut self, unopened: &Unopened) {
-        (self.connection, self.stage) = (None, Stage::Searching);
+        self.connection = None;
+        self.stage = Stage::Searching;
         for request in &mut self.requests {
             request.run.unopened(&self.endpoint, unopened);
         }
@@ -441,7 +489,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 self.options.check_name(&take(&mut node.cluster_name));
             }
             request.run.gather(&mut connection.channel, request.id, patience);
-            request.sent = Some((now, patience));
+            request.sent = Some(Sent { at: now, patience });
             self.in_flight += 1;
             self.wake_by(now + patience);
         }
@@ -455,17 +503,21 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     }
 
     fn end_attempt(&mut self, at: usize, judged: Judged) {
-        (self.requests[at].sent, self.requests[at].parts) = (None, Vec::new());
+        self.requests[at].sent = None;
+        self.requests[at].parts = Vec::new();
         self.in_flight -= 1;
         if self.is_stalled || matches!(judged, Judged::Retry(_)) {
             self.stage = Stage::Searching;
         }
-        if self.in_flight == 0 && take(&mut self.is_stalled) {
+        if self.in_flight == 0 && self.is_stalled {
+            self.is_stalled = false;
             self.connection = None;
         }
         match judged {
             Judged::End(result) => self.end(at, result),
-            Judged::Retry(retry) => _ = self.retry.get_or_insert(retry),
+            Judged::Retry(retry) if self.retry.is_none() => self.retry = Some(retry),
+            // The first failed attempt decides where all requests go next.
+            Judged::Retry(_) => {}
         }
     }
 
@@ -479,7 +531,9 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         self.bytes -= request.run.ask.bytes();
         self.ended.push_back((request.tag, result));
         if self.requests.is_empty() {
-            (self.stage, self.retry, self.timer) = (Stage::Searching, None, None);
+            self.stage = Stage::Searching;
+            self.retry = None;
+            self.timer = None;
             self.silence.end();
         }
     }

@@ -1,207 +1,67 @@
-//! Learns of a new leader while a client's own connection hangs: threads ask the other nodes for their
-//! status. They run only while a client waits, and all clients of a process share them.
+//! How a client learns of a new leader while its own connection hangs.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
-use std::time::{Duration, Instant};
+mod threads;
 
-use super::{Client, Endpoint, Greeting, Options};
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) use self::threads::ThreadLookout;
+use super::{Endpoint, Greeting};
 use crate::model::{NodeId, Term};
-use crate::wire::StatusReply;
 
-/// A node is asked for this long after a client has last needed it, and has as long to answer.
-const LINGER: Duration = Duration::from_secs(1);
-
-/// A node that has heard its leader within this time vouches for it, and is asked again after as long.
-const RECENT: Duration = Duration::from_millis(100);
-
-/// The bounds of the pause between two questions. A node that doesn't answer gets the longest one.
+/// The bounds of the pause between two looks.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
-static LOOKOUTS: Mutex<Vec<Weak<Lookout>>> = Mutex::new(Vec::new());
+/// Between these bounds, the pause is the time without a leader divided by this.
+const PAUSE_DIVISOR: u32 = 32;
 
-/// Finds the leader for all clients with the same endpoints, cluster name and TLS credentials, whatever
-/// their tokens. They trust the same nodes, so no token goes where its owner wouldn't send it.
-#[derive(Debug)]
-pub(super) struct Lookout {
-    endpoints: Vec<Endpoint>,
-    /// What the greetings of these clients have in common.
-    common: Greeting,
-    /// The term of `State::leader`, which clients read for each request.
-    term: AtomicU64,
-    state: Mutex<State>,
+/// Tells a [`Dispatcher`](super::Dispatcher) who leads. No method may block.
+///
+/// Programs use threads that ask the nodes. The simulator answers from its world.
+pub trait Lookout: Debug + Send + Sync + RefUnwindSafe {
+    /// The present leader, if it is known. The client gets no answer from the node at `silent`.
+    fn look(self: Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader>;
+
+    /// The latest leader that was seen, however long ago, unless it is that of the term `known`.
+    fn last_seen(&self, known: Term) -> Option<Leader>;
+
+    /// The lookout for a client that now connects with this greeting, and so may trust other nodes.
+    fn for_greeting(self: Arc<Self>, greeting: &Greeting) -> Arc<dyn Lookout>;
 }
 
-#[derive(Debug)]
-struct State {
-    /// The latest leader, and when a node last vouched for it.
-    leader: Option<(Leader, Instant)>,
-    /// For each endpoint that has a thread: when a client last needed it, and that client's greeting.
-    needed: Vec<Option<(Instant, Greeting)>>,
-    /// The node at each endpoint. Clients may be unable to reach the address that other nodes know it by.
-    nodes: Vec<Option<NodeId>>,
-}
-
+/// A leader that a [`Lookout`] has seen.
 #[derive(Clone, Debug)]
-pub(super) struct Leader {
+pub struct Leader {
     pub(super) term: Term,
     pub(super) id: NodeId,
     pub(super) endpoint: Endpoint,
 }
 
+impl Leader {
+    /// The node `id` leads in this term, and clients reach it at this endpoint.
+    #[must_use]
+    pub const fn new(term: Term, id: NodeId, endpoint: Endpoint) -> Leader {
+        Leader { term, id, endpoint }
+    }
+
+    /// The term in which it leads.
+    #[must_use]
+    pub const fn term(&self) -> Term {
+        self.term
+    }
+
+    /// Where clients reach it.
+    #[must_use]
+    pub const fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+}
+
 /// The pause before the next look, after a leader has been missing for this long. It grows in
 /// proportion, so it adds little to any election timeout, and a long outage costs little work.
 pub(super) fn pause_after(missing: Duration) -> Duration {
-    (missing / 32).clamp(MIN_PAUSE, MAX_PAUSE)
-}
-
-impl Lookout {
-    /// The lookout for such a client, unless it must stay with its nodes.
-    pub(super) fn of(options: &Options, greeting: &Greeting) -> Option<Arc<Lookout>> {
-        if options.fixed {
-            return None;
-        }
-        let common = greeting.without_claim();
-        let mut all = lock(&LOOKOUTS);
-        all.retain(|lookout| lookout.strong_count() > 0);
-        let fits =
-            |it: &Arc<Lookout>| it.endpoints == options.endpoints && it.common.is_like(&common);
-        let found = all.iter().filter_map(Weak::upgrade).find(fits);
-        found.or_else(|| {
-            let lookout = Arc::new(Lookout {
-                endpoints: options.endpoints.clone(),
-                common,
-                term: AtomicU64::new(0),
-                state: Mutex::new(State {
-                    leader: None,
-                    needed: vec![None; options.endpoints.len()],
-                    nodes: options.endpoints.iter().map(|it| it.node).collect(),
-                }),
-            });
-            all.push(Arc::downgrade(&lookout));
-            Some(lookout)
-        })
-    }
-
-    /// The latest leader that was seen, however long ago, unless it is that of the term `known`.
-    pub(super) fn last_seen(&self, known: Term) -> Option<Leader> {
-        if self.term.load(Ordering::Relaxed) == known.0 {
-            return None;
-        }
-        lock(&self.state).leader.as_ref().map(|(leader, _)| leader.clone())
-    }
-
-    /// Has all nodes but the `silent` one asked for a while. Returns the present leader, if it is known.
-    pub(super) fn look(self: &Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader> {
-        let mut state = lock(&self.state);
-        for (at, needed) in state.needed.iter_mut().enumerate() {
-            // The silent node may only be overloaded, or have no place for another client.
-            if self.endpoints[at].address != silent.address && (needed.is_some() || self.spawn(at))
-            {
-                *needed = Some((Instant::now(), greeting.clone()));
-            }
-        }
-        state.present().cloned()
-    }
-
-    /// Returns false if no thread can be started. The client then relies on its timeouts.
-    fn spawn(self: &Arc<Self>, at: usize) -> bool {
-        let lookout = Arc::clone(self);
-        thread::Builder::new().name("lookout".to_owned()).spawn(move || lookout.ask(at)).is_ok()
-    }
-
-    /// Asks one node again and again, until no client needs that.
-    fn ask(&self, at: usize) {
-        let alone = Options::new(vec![self.endpoints[at].clone()]);
-        let mut client =
-            Client::new(Options { fixed: true, patient: false, timeout: LINGER, ..alone });
-        let mut failed_at: Option<Instant> = None;
-        while let Some(greeting) = self.greeting_for(at) {
-            // A node that has refused one user may accept another.
-            let is_same = greeting.is_like(&client.dispatcher.greeting);
-            if is_same && failed_at.is_some_and(|at| at.elapsed() < MAX_PAUSE) {
-                thread::sleep(RECENT);
-                continue;
-            }
-            // An open connection stays.
-            client.dispatcher.greeting = greeting;
-            let pause = client.status().ok().map(|status| self.note(at, &status));
-            failed_at = pause.is_none().then(Instant::now);
-            thread::sleep(pause.unwrap_or(RECENT));
-        }
-    }
-
-    /// The greeting of the client that has last needed this node. `None`: its thread must end.
-    fn greeting_for(&self, at: usize) -> Option<Greeting> {
-        let needed = &mut lock(&self.state).needed[at];
-        needed.take_if(|(last, _)| last.elapsed() >= LINGER);
-        needed.as_ref().map(|(_, greeting)| greeting.clone())
-    }
-
-    /// Takes in the status of a node, and returns the pause before it is asked again.
-    fn note(&self, at: usize, status: &StatusReply) -> Duration {
-        let missing = status.heard_ago.unwrap_or(status.uptime);
-        let mut state = lock(&self.state);
-        state.nodes[at] = Some(status.node.id);
-        let Some(leader) = self.leader_in(at, status, &state).filter(|_| missing < RECENT) else {
-            return pause_after(missing);
-        };
-        // A leader that is cut off still names itself.
-        if state.present().is_none_or(|present| present.term <= leader.term) {
-            self.term.store(leader.term.0, Ordering::Relaxed);
-            state.leader = Some((leader, Instant::now()));
-        }
-        RECENT
-    }
-
-    fn leader_in(&self, at: usize, status: &StatusReply, state: &State) -> Option<Leader> {
-        let id = status.leader?;
-        let endpoint = if id == status.node.id {
-            self.endpoints[at].clone()
-        } else if let Some(known) = state.nodes.iter().position(|node| *node == Some(id)) {
-            self.endpoints[known].clone()
-        } else {
-            let member = status.configuration.members().iter().find(|it| it.id == id)?;
-            Endpoint { node: Some(id), ..Endpoint::parse(&member.address).ok()? }
-        };
-        Some(Leader { term: status.term, id, endpoint })
-    }
-}
-
-impl State {
-    /// The leader, if nodes still vouch for it.
-    fn present(&self) -> Option<&Leader> {
-        let (leader, seen) = self.leader.as_ref()?;
-        (seen.elapsed() < 3 * RECENT).then_some(leader)
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::StartNumber;
-    use crate::wire::tests::samples;
-
-    #[test]
-    fn a_leader_keeps_the_address_at_which_it_has_answered() {
-        let endpoints = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| Endpoint::parse(it).unwrap());
-        let greeting = Greeting::new(None, StartNumber(1));
-        let lookout = Lookout::of(&Options::new(endpoints.to_vec()), &greeting).unwrap();
-        let mut status = samples::status();
-        let leader = status.configuration.members()[0].id;
-        (status.leader, status.heard_ago) = (Some(leader), Some(Duration::ZERO));
-        let follower = NodeId::new(99).unwrap();
-        for (at, node, term) in [(0, leader, 2), (1, follower, 2), (1, follower, 3)] {
-            (status.node.id, status.term) = (node, Term(term));
-            lookout.note(at, &status);
-            let seen = lookout.last_seen(Term::ZERO).unwrap();
-            assert_eq!((seen.term, &seen.endpoint), (Term(term), &endpoints[0]));
-        }
-    }
+    (missing / PAUSE_DIVISOR).clamp(MIN_PAUSE, MAX_PAUSE)
 }

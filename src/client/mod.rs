@@ -110,6 +110,7 @@ pub use asynchronous::Number;
 pub use {
     connection::{Broken, ReplyReader},
     dispatcher::{Dial, Dispatcher},
+    lookout::{Leader, Lookout},
 };
 
 #[cfg(test)]

@@ -2,13 +2,13 @@
 //! it leaves a node early only when the [`Lookout`] has seen a later leader.
 
 use std::io::{Read, Write};
-use std::mem::{replace, take};
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Dispatcher, Stage};
+use super::{Dispatcher, Request, Stage};
 use crate::client::lookout::{Leader, Lookout, pause_after};
-use crate::client::{Connection, Greeting, Options, Unopened};
+use crate::client::{Connection, Greeting, Unopened};
 use crate::model::{Term, Time};
 use crate::wire::RequestBody;
 
@@ -27,10 +27,11 @@ pub(super) const PING: u64 = 0;
 
 #[derive(Debug)]
 pub(super) struct Silence {
-    lookout: Option<Arc<Lookout>>,
-    /// Since when requests wait without an answer, and when to act on that next. A refusal after which a
-    /// request is sent again is no answer.
-    times: Option<(Time, Time)>,
+    /// `None` for a client that must stay with its nodes.
+    lookout: Option<Arc<dyn Lookout>>,
+    /// `None` unless requests wait without an answer. A refusal after which a request is sent again is no
+    /// answer.
+    wait: Option<Wait>,
     /// Whether the connection owes a pong.
     pub(super) is_pinged: bool,
     /// By how much the next silence is put off.
@@ -42,12 +43,18 @@ pub(super) struct Silence {
     considered: Term,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    since: Time,
+    /// When to ping or to look next.
+    act_at: Time,
+}
+
 impl Silence {
-    pub(super) fn new(options: &Options, greeting: &Greeting) -> Silence {
-        let lookout = Lookout::of(options, greeting);
+    pub(super) fn new(lookout: Option<Arc<dyn Lookout>>) -> Silence {
         Silence {
             lookout,
-            times: None,
+            wait: None,
             is_pinged: false,
             respite: Duration::ZERO,
             followed: None,
@@ -55,50 +62,63 @@ impl Silence {
         }
     }
 
+    /// Begins anew, for a client that now connects with this greeting.
+    pub(super) fn reset_for(&mut self, greeting: &Greeting) {
+        let lookout = self.lookout.take().map(|lookout| lookout.for_greeting(greeting));
+        *self = Silence::new(lookout);
+    }
+
     /// Requests wait. Nothing changes if they did so before.
     pub(super) fn begin(&mut self, now: Time) {
         let since = now + take(&mut self.respite);
-        self.times.get_or_insert_with(|| (since, since + PING_AFTER));
+        self.wait.get_or_insert_with(|| Wait { since, act_at: since + PING_AFTER });
     }
 
     pub(super) const fn end(&mut self) {
-        (self.times, self.followed, self.respite) = (None, None, Duration::ZERO);
+        self.wait = None;
+        self.followed = None;
+        self.respite = Duration::ZERO;
     }
 
     pub(super) const fn ponged(&mut self) {
         self.is_pinged = false;
-        if self.times.is_some() {
+        if self.wait.is_some() {
             self.end();
             self.respite = RESPITE;
         }
     }
 
     pub(super) fn timer(&self) -> Option<Time> {
-        self.times.map(|(_, next)| next)
+        self.wait.map(|wait| wait.act_at)
     }
 }
 
 /// Whether another node than that of the connection has been elected since its handshake.
 fn is_superseded<S>(connection: &Connection<S>, by: &Leader) -> bool {
-    let node = connection.node.as_ref();
-    node.is_some_and(|it| it.term < by.term && it.member.is_some_and(|it| it.id != by.id))
+    let Some(node) = &connection.node else { return false };
+    node.term < by.term && node.member.is_some_and(|member| member.id != by.id)
 }
 
 impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Pings the node, or looks for another leader, if that is due.
     pub(in crate::client) fn break_silence(&mut self, now: Time) {
-        let Some((since, _)) = self.silence.times.filter(|(_, next)| *next <= now) else { return };
+        let Some(Wait { since, .. }) = self.silence.wait.filter(|wait| wait.act_at <= now) else {
+            return;
+        };
         self.ping();
         let waited = now.since(since);
         if waited < LOOK_AFTER {
-            self.silence.times = Some((since, since + LOOK_AFTER));
+            self.silence.wait = Some(Wait { since, act_at: since + LOOK_AFTER });
             return;
         }
-        self.silence.times = Some((since, now + pause_after(waited) / 2));
-        if self.may_look()
-            && let Some(leader) = self.look().filter(|leader| self.should_leave_for(leader))
-            && self.silence.followed.replace(leader.term) != Some(leader.term)
-        {
+        // Twice as often as the lookout asks the nodes, so that its news doesn't lie around.
+        self.silence.wait = Some(Wait { since, act_at: now + pause_after(waited) / 2 });
+        if !self.may_look() {
+            return;
+        }
+        let Some(leader) = self.look() else { return };
+        if self.should_leave_for(&leader) && self.silence.followed != Some(leader.term) {
+            self.silence.followed = Some(leader.term);
             self.leave();
             self.go_to(&leader);
         }
@@ -108,15 +128,13 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// each idle connection to a silent leader would have to find that out by itself.
     pub(super) fn follow_others(&mut self) {
         // The node may be a follower that is well.
-        if self.requests.iter().all(|it| it.run.ask.is_for_any()) {
+        if self.requests.iter().all(|request| request.run.ask.is_for_any()) {
             return;
         }
-        let Silence { lookout, considered, .. } = &mut self.silence;
-        let Some(leader) = lookout.as_ref().and_then(|it| it.last_seen(*considered)) else {
-            return;
-        };
-        *considered = leader.term;
-        if self.connection.as_ref().is_some_and(|it| is_superseded(it, &leader)) {
+        let Some(lookout) = &self.silence.lookout else { return };
+        let Some(leader) = lookout.last_seen(self.silence.considered) else { return };
+        self.silence.considered = leader.term;
+        if self.is_superseded_by(&leader) {
             self.go_to(&leader);
         }
     }
@@ -134,12 +152,16 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// Whether there is another node to ask, and a request that a new leader could answer as well.
     pub(in crate::client) fn may_look(&self) -> bool {
         self.silence.lookout.is_some()
-            && self.options.endpoints.iter().any(|it| it.address != self.endpoint.address)
-            && !self.requests.iter().all(|it| it.run.ask.is_local())
+            && self.options.endpoints.iter().any(|other| other.address != self.endpoint.address)
+            && !self.requests.iter().all(|request| request.run.ask.is_local())
     }
 
     fn look(&self) -> Option<Leader> {
-        self.silence.lookout.as_ref()?.look(&self.endpoint, &self.greeting)
+        self.silence.lookout.clone()?.look(&self.endpoint, &self.greeting)
+    }
+
+    fn is_superseded_by(&self, leader: &Leader) -> bool {
+        self.connection.as_ref().is_some_and(|connection| is_superseded(connection, leader))
     }
 
     fn go_to(&mut self, leader: &Leader) {
@@ -150,11 +172,11 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
     /// A pong shows that the node isn't silent. Otherwise a long request would count as lost, and begin
     /// anew until its time is over.
     fn ping(&mut self) {
-        let is_long = self.requests.iter().any(|it| it.sent.is_some() && it.run.ask.may_be_long());
-        if let Some(connection) = &mut self.connection
-            && is_long
-            && !replace(&mut self.silence.is_pinged, true)
-        {
+        let is_long =
+            |request: &Request<T>| request.is_in_flight() && request.run.ask.may_be_long();
+        let Some(connection) = &mut self.connection else { return };
+        if !self.silence.is_pinged && self.requests.iter().any(is_long) {
+            self.silence.is_pinged = true;
             connection.channel.request(PING, self.options.timeout, RequestBody::Ping);
         }
     }
@@ -166,10 +188,12 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
                 self.endpoint.address != leader.endpoint.address
                     && self.endpoint.node != Some(leader.id)
             }
-            // Only the old leader can still tell the outcome of a request that isn't sent twice.
             Stage::Searching | Stage::Sending => {
-                self.connection.as_ref().is_some_and(|it| is_superseded(it, leader))
-                    && self.requests.iter().all(|it| it.sent.is_none() || it.run.may_go_elsewhere())
+                // Only the old leader can still tell the outcome of a request that isn't sent twice.
+                let must_stay = |request: &Request<T>| {
+                    request.is_in_flight() && !request.run.may_go_elsewhere()
+                };
+                self.is_superseded_by(leader) && !self.requests.iter().any(must_stay)
             }
         }
     }
@@ -179,7 +203,7 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
         if self.is_connecting() {
             self.unopened(&Unopened::timed_out());
         }
-        while let Some(at) = self.requests.iter().rposition(|it| it.sent.is_some()) {
+        while let Some(at) = self.requests.iter().rposition(Request::is_in_flight) {
             self.time_out(at);
         }
         self.stage = Stage::Searching;
@@ -189,13 +213,10 @@ impl<S: Read + Write, T> Dispatcher<S, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Endpoint;
-    use crate::model::StartNumber;
 
     #[test]
     fn a_pong_puts_off_the_next_ping_unless_the_request_has_ended() {
-        let options = Options::new(vec![Endpoint::parse("127.0.0.1:1").unwrap()]);
-        let mut silence = Silence::new(&options, &Greeting::new(None, StartNumber(1)));
+        let mut silence = Silence::new(None);
         let mut ping_ms_after = |events: &[fn(&mut Silence)]| {
             events.iter().for_each(|event| event(&mut silence));
             silence.begin(Time::ZERO);

@@ -1,0 +1,202 @@
+//! The lookout of real programs: threads ask the other nodes for their status. They run only while a
+//! client waits, and all clients of a process share them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{Leader, Lookout, MAX_PAUSE, pause_after};
+use crate::client::{Client, Endpoint, Greeting, Options};
+use crate::model::{NodeId, Term};
+use crate::wire::StatusReply;
+
+/// A node is asked for this long after a client has last needed it, and has as long to answer.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// A node that has heard its leader within this time vouches for it, and is asked again after as long.
+const RECENT: Duration = Duration::from_millis(100);
+
+/// A leader counts as present for this long after a node has vouched for it.
+const PRESENCE: Duration = RECENT.saturating_mul(3);
+
+static LOOKOUTS: Mutex<Vec<Weak<ThreadLookout>>> = Mutex::new(Vec::new());
+
+/// Finds the leader for all clients with the same endpoints, cluster name and TLS credentials, whatever
+/// their tokens. They trust the same nodes, so no token goes where its owner wouldn't send it.
+#[derive(Debug)]
+pub(in crate::client) struct ThreadLookout {
+    endpoints: Vec<Endpoint>,
+    /// What the greetings of these clients have in common.
+    common: Greeting,
+    /// The term of `State::leader`, which clients read for each request.
+    term: AtomicU64,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The latest leader, and when a node last vouched for it.
+    leader: Option<(Leader, Instant)>,
+    /// For each endpoint that has a thread: when a client last needed it, and that client's greeting.
+    needed: Vec<Option<(Instant, Greeting)>>,
+    /// The node at each endpoint. Clients may be unable to reach the address that other nodes know it by.
+    nodes: Vec<Option<NodeId>>,
+}
+
+impl Lookout for ThreadLookout {
+    /// Has all nodes but the `silent` one asked for a while.
+    fn look(self: Arc<Self>, silent: &Endpoint, greeting: &Greeting) -> Option<Leader> {
+        let mut state = lock(&self.state);
+        for (at, needed) in state.needed.iter_mut().enumerate() {
+            // The silent node may only be overloaded, or have no place for another client.
+            if self.endpoints[at].address == silent.address {
+                continue;
+            }
+            let has_thread = match needed {
+                Some(_) => true,
+                None => self.spawn(at),
+            };
+            if has_thread {
+                *needed = Some((Instant::now(), greeting.clone()));
+            }
+        }
+        state.present().cloned()
+    }
+
+    fn last_seen(&self, known: Term) -> Option<Leader> {
+        if self.term.load(Ordering::Relaxed) == known.0 {
+            return None;
+        }
+        lock(&self.state).leader.as_ref().map(|(leader, _)| leader.clone())
+    }
+
+    fn for_greeting(self: Arc<Self>, greeting: &Greeting) -> Arc<dyn Lookout> {
+        ThreadLookout::shared(&self.endpoints, greeting)
+    }
+}
+
+impl ThreadLookout {
+    /// The lookout that this process has for such clients, or else a new one.
+    pub(in crate::client) fn shared(endpoints: &[Endpoint], greeting: &Greeting) -> Arc<Self> {
+        let common = greeting.without_claim();
+        let mut all = lock(&LOOKOUTS);
+        all.retain(|lookout| lookout.strong_count() > 0);
+        let fits =
+            |lookout: &Arc<Self>| lookout.endpoints == endpoints && lookout.common.is_like(&common);
+        if let Some(lookout) = all.iter().filter_map(Weak::upgrade).find(fits) {
+            return lookout;
+        }
+        let lookout = Arc::new(ThreadLookout {
+            endpoints: endpoints.to_vec(),
+            common,
+            term: AtomicU64::new(0),
+            state: Mutex::new(State {
+                leader: None,
+                needed: vec![None; endpoints.len()],
+                nodes: endpoints.iter().map(|endpoint| endpoint.node).collect(),
+            }),
+        });
+        all.push(Arc::downgrade(&lookout));
+        lookout
+    }
+
+    /// Returns false if no thread can be started. The client then relies on its timeouts.
+    fn spawn(self: &Arc<Self>, at: usize) -> bool {
+        let lookout = Arc::clone(self);
+        thread::Builder::new().name("lookout".to_owned()).spawn(move || lookout.ask(at)).is_ok()
+    }
+
+    /// Asks one node again and again, until no client needs that.
+    fn ask(&self, at: usize) {
+        let alone = Options::new(vec![self.endpoints[at].clone()]);
+        let mut client =
+            Client::new(Options { fixed: true, patient: false, timeout: LINGER, ..alone });
+        let mut failed_at: Option<Instant> = None;
+        while let Some(greeting) = self.greeting_for(at) {
+            // A node that has refused one user may accept another.
+            let is_same = greeting.is_like(&client.dispatcher.greeting);
+            if is_same && failed_at.is_some_and(|at| at.elapsed() < MAX_PAUSE) {
+                thread::sleep(RECENT);
+                continue;
+            }
+            // An open connection stays.
+            client.dispatcher.greeting = greeting;
+            let pause = client.status().ok().map(|status| self.note(at, &status));
+            failed_at = pause.is_none().then(Instant::now);
+            thread::sleep(pause.unwrap_or(RECENT));
+        }
+    }
+
+    /// The greeting of the client that has last needed this node. `None`: its thread must end.
+    fn greeting_for(&self, at: usize) -> Option<Greeting> {
+        let needed = &mut lock(&self.state).needed[at];
+        needed.take_if(|(last, _)| last.elapsed() >= LINGER);
+        needed.as_ref().map(|(_, greeting)| greeting.clone())
+    }
+
+    /// Takes in the status of a node, and returns the pause before it is asked again.
+    fn note(&self, at: usize, status: &StatusReply) -> Duration {
+        let missing = status.heard_ago.unwrap_or(status.uptime);
+        let mut state = lock(&self.state);
+        state.nodes[at] = Some(status.node.id);
+        let Some(leader) = self.leader_in(at, status, &state).filter(|_| missing < RECENT) else {
+            return pause_after(missing);
+        };
+        // A leader that is cut off still names itself.
+        if state.present().is_none_or(|present| present.term <= leader.term) {
+            self.term.store(leader.term.0, Ordering::Relaxed);
+            state.leader = Some((leader, Instant::now()));
+        }
+        RECENT
+    }
+
+    fn leader_in(&self, at: usize, status: &StatusReply, state: &State) -> Option<Leader> {
+        let id = status.leader?;
+        let endpoint = if id == status.node.id {
+            self.endpoints[at].clone()
+        } else if let Some(known) = state.nodes.iter().position(|node| *node == Some(id)) {
+            self.endpoints[known].clone()
+        } else {
+            let member = status.configuration.members().iter().find(|member| member.id == id)?;
+            Endpoint { node: Some(id), ..Endpoint::parse(&member.address).ok()? }
+        };
+        Some(Leader { term: status.term, id, endpoint })
+    }
+}
+
+impl State {
+    /// The leader, if nodes still vouch for it.
+    fn present(&self) -> Option<&Leader> {
+        let (leader, seen) = self.leader.as_ref()?;
+        (seen.elapsed() < PRESENCE).then_some(leader)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::StartNumber;
+    use crate::wire::tests::samples;
+
+    #[test]
+    fn a_leader_keeps_the_address_at_which_it_has_answered() {
+        let endpoints = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| Endpoint::parse(it).unwrap());
+        let greeting = Greeting::new(None, StartNumber(1));
+        let lookout = ThreadLookout::shared(&endpoints, &greeting);
+        let mut status = samples::status();
+        let leader = status.configuration.members()[0].id;
+        (status.leader, status.heard_ago) = (Some(leader), Some(Duration::ZERO));
+        let follower = NodeId::new(99).unwrap();
+        for (at, node, term) in [(0, leader, 2), (1, follower, 2), (1, follower, 3)] {
+            (status.node.id, status.term) = (node, Term(term));
+            lookout.note(at, &status);
+            let seen = lookout.last_seen(Term::ZERO).unwrap();
+            assert_eq!((seen.term, &seen.endpoint), (Term(term), &endpoints[0]));
+        }
+    }
+}
