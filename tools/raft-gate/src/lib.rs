@@ -20,6 +20,11 @@ mod server;
 
 pub use cli::run;
 
+/// What the simulator runs of the gate.
+pub mod simulation {
+    pub use crate::redis::simulated::{Dial, Output, RedisGate};
+}
+
 /// For a property test with the same cases in every run.
 #[cfg(test)]
 fn repeatable(cases: u32) -> proptest::test_runner::Config {

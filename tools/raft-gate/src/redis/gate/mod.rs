@@ -32,6 +32,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use slab::Slab;
 
 pub(crate) use batch::{Batch, Kind};
@@ -132,6 +134,8 @@ pub(crate) struct Gate {
     started: Time,
     /// The clock of the present turn.
     now: Now,
+    /// The source of the seeds with which nodes execute commands such as `SPOP`.
+    random: StdRng,
 }
 
 impl Gate {
@@ -154,12 +158,29 @@ impl Gate {
             counters: Counters::default(),
             started: now.time,
             now,
+            random: StdRng::from_seed(rand::random()),
         }
     }
 
     /// The gate, whose health checks show this from now on.
     pub(crate) fn with_health(self, health: Arc<Health>) -> Gate {
         Gate { health, ..self }
+    }
+
+    /// The gate, whose random numbers depend only on this seed from now on.
+    pub(super) fn with_seed(self, seed: u64) -> Gate {
+        Gate { random: StdRng::seed_from_u64(seed), ..self }
+    }
+
+    /// Names something that the gate keeps for clients. After the last one has gone, that is a leak.
+    pub(super) fn kept_for_clients(&self) -> Option<&'static str> {
+        let kept = [
+            (!self.clients.is_empty(), "a connection"),
+            (self.held_bytes > 0, "memory"),
+            (self.deadline().is_some(), "a timer or a batch"),
+            (self.users.iter().any(|user| !user.registry.is_empty()), "a waiter or a subscription"),
+        ];
+        kept.into_iter().find_map(|(is_kept, what)| is_kept.then_some(what))
     }
 
     pub(crate) fn connect(&mut self, address: String) -> ClientId {
@@ -218,8 +239,10 @@ impl Gate {
         work
     }
 
-    fn seal(&self, mut batch: Batch) -> Work {
-        (batch.calls.wall, batch.calls.seed) = (self.now.wall, rand::random());
+    /// Adds to a batch what its commands may need from outside.
+    fn seal(&mut self, mut batch: Batch) -> Work {
+        batch.calls.wall = self.now.wall;
+        batch.calls.seed = self.random.random();
         batch.calls.wants_log = !batch.calls.scripts.is_empty() && answers::logs_scripts();
         Work::Batch(batch)
     }

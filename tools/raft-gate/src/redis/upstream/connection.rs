@@ -1,25 +1,25 @@
 //! One question or one batch of changes at a time, from its start to its end.
 
-use std::io;
-use std::net::{self, IpAddr};
 use std::time::Duration;
 
-use mio::net::TcpStream;
-use mio::{Interest, Registry, Token};
+use mio::Token;
 use raft_node::client::rules::{Ask, Greeting, Numbering, Session};
-use raft_node::client::{Access, Dispatcher, Failure, Options, Reason, Refused, Seen};
+use raft_node::client::{Access, Dispatcher, Failure, Reason, Refused, Seen};
 use raft_node::daemon;
 use raft_node::kv::{Answer, MAX_COMMAND_BYTES};
 use raft_node::model::{Index, LogTime, Malformed, Time};
 use raft_node::wire::{Consistency, LONG_CALLS_LEVEL, RefusalCode, ReplyBody};
 
-use super::dialer::{Dialed, Dialer};
-use crate::cluster::Cluster;
+use super::dialer::Dialer;
+use super::transport::{Dialed, Dispatchers, Io, Transport};
 use crate::redis::gate::{self, Batch, Work};
 
 /// A session that wasn't used for so long isn't used again: the cluster evicts it when it was idle
 /// for its timeout, which is an hour unless the cluster was bootstrapped with another one.
 const FRESH_SESSION: Duration = Duration::from_secs(600);
+
+/// A request gets at least this long, whatever its work has waited.
+const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// What an upstream connection carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,12 +33,12 @@ pub(crate) type Ended = (Work, Result<ReplyBody, Failure>);
 
 /// One question or one batch of changes at a time.
 #[derive(Debug)]
-pub(crate) struct Upstream {
+pub(crate) struct Upstream<T: Transport = Dialer> {
     pub(crate) kind: Kind,
     number: usize,
     token: Token,
     timeout: Duration,
-    pub(super) dispatcher: Dispatcher<TcpStream, Purpose>,
+    pub(super) dispatcher: Dispatcher<T::Socket, Purpose>,
     /// When it last began something.
     pub(super) used: Time,
     /// The number of the last socket that was dialed. Earlier ones come too late.
@@ -67,50 +67,26 @@ pub(super) enum Purpose {
     Work,
 }
 
-/// What an upstream connection needs from the event loop.
-pub(crate) struct Io<'a> {
-    pub(crate) registry: &'a Registry,
-    pub(crate) dialer: &'a Dialer,
-    pub(crate) cluster: &'a Cluster,
-    pub(crate) now: Time,
-}
-
-/// Lets the event loop watch a new socket. Also returns the address that it is connected to.
-pub(super) fn register(
-    registry: &Registry,
-    socket: net::TcpStream,
-    token: Token,
-) -> io::Result<(TcpStream, IpAddr)> {
-    socket.set_nonblocking(true)?;
-    let address = socket.peer_addr()?.ip();
-    let mut socket = TcpStream::from_std(socket);
-    registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
-    Ok((socket, address))
-}
-
-impl Upstream {
-    pub(crate) fn new(
+impl<T: Transport> Upstream<T> {
+    pub(super) fn new(
         kind: Kind,
         number: usize,
         token: Token,
-        options: &Options,
         greeting: Greeting,
-    ) -> Upstream {
-        let seed: u64 = rand::random();
-        // The greeting has the name. With it here, each new socket would warn if the cluster has another.
-        let options = Options { cluster: None, ..options.clone() };
+        dispatchers: &mut Dispatchers,
+    ) -> Upstream<T> {
         Upstream {
             kind,
             number,
             token,
-            timeout: options.timeout,
-            dispatcher: Dispatcher::new(options, greeting, seed),
+            timeout: dispatchers.timeout(),
+            dispatcher: dispatchers.make(greeting),
             used: Time::ZERO,
             attempt: 0,
             work: None,
             is_submitted: false,
             numbering: Numbering::default(),
-            name: format!("gate-{seed:016x}"),
+            name: format!("gate-{:016x}", dispatchers.random_number()),
             sessions: 0,
             session_used: None,
         }
@@ -153,14 +129,17 @@ impl Upstream {
         if self.kind == Kind::Reads || self.is_submitted && self.dispatcher.has_doubt() {
             return;
         }
-        if withdraw(batch) && self.is_submitted {
-            let ask = change(batch, &mut self.numbering, true).expect("it was longer before");
-            self.dispatcher.replace(ask);
+        let has_shrunk = withdraw(batch);
+        if has_shrunk && self.is_submitted {
+            // Its length was accepted when it was submitted.
+            let may_be_long = true;
+            let ask = change(batch, &mut self.numbering, may_be_long);
+            self.dispatcher.replace(ask.expect("it was longer before"));
         }
     }
 
     /// Begins a piece of work. Returns it if it has ended already.
-    pub(crate) fn begin(&mut self, work: Work, io: &Io<'_>) -> Option<Ended> {
+    pub(crate) fn begin(&mut self, work: Work, io: &Io<'_, T>) -> Option<Ended> {
         assert!(self.is_idle(), "it carries one piece of work at a time");
         self.work = Some(work);
         self.used = io.now;
@@ -177,33 +156,34 @@ impl Upstream {
     }
 
     /// A socket is open, or couldn't be opened.
-    pub(crate) fn dialed(&mut self, dialed: Dialed, io: &Io<'_>) -> Option<Ended> {
+    pub(crate) fn dialed(&mut self, dialed: Dialed<T::Connected>, io: &Io<'_, T>) -> Option<Ended> {
         if dialed.attempt != self.attempt {
             return None;
         }
-        self.dispatcher
-            .dialed(dialed.result.and_then(|socket| register(io.registry, socket, self.token)));
+        let socket = dialed.result.and_then(|socket| T::register(io.registry, socket, self.token));
+        self.dispatcher.dialed(socket);
         self.advance(io)
     }
 
     /// Something has happened on the socket.
-    pub(crate) fn ready(&mut self, io: &Io<'_>) -> Option<Ended> {
+    pub(crate) fn ready(&mut self, io: &Io<'_, T>) -> Option<Ended> {
         self.dispatcher.read();
         self.advance(io)
     }
 
     /// The [deadline](Upstream::deadline) has come.
-    pub(crate) fn time_passed(&mut self, io: &Io<'_>) -> Option<Ended> {
+    pub(crate) fn time_passed(&mut self, io: &Io<'_, T>) -> Option<Ended> {
         self.dispatcher.time_passed(io.now);
         self.advance(io)
     }
 
     /// Sends the work itself.
-    fn begin_work(&mut self, io: &Io<'_>) -> Option<Ended> {
+    fn begin_work(&mut self, io: &Io<'_, T>) -> Option<Ended> {
         let may_be_long = io.cluster.has_level(LONG_CALLS_LEVEL);
         let ask = match self.work.as_ref().expect("it has work") {
             Work::Batch(batch) if self.kind == Kind::Reads => {
-                calls(batch, may_be_long).and_then(|it| Ask::execute_read(&it, Consistency::Lease))
+                let encoded = calls(batch, may_be_long);
+                encoded.and_then(|encoded| Ask::execute_read(&encoded, Consistency::Lease))
             }
             Work::Batch(batch) => {
                 self.session_used = Some(io.now);
@@ -218,7 +198,7 @@ impl Upstream {
         &mut self,
         ask: Result<Ask, Failure>,
         purpose: Purpose,
-        io: &Io<'_>,
+        io: &Io<'_, T>,
     ) -> Option<Ended> {
         let ask = match ask {
             Ok(ask) => ask,
@@ -232,7 +212,7 @@ impl Upstream {
     }
 
     /// Sends what is due, and continues after a request that has ended. Returns the work if it has ended.
-    fn advance(&mut self, io: &Io<'_>) -> Option<Ended> {
+    fn advance(&mut self, io: &Io<'_, T>) -> Option<Ended> {
         if let Some(dial) = self.dispatcher.send(io.now) {
             self.attempt += 1;
             io.dialer.dial(self.number, self.attempt, dial.address, dial.until.since(io.now));
@@ -258,7 +238,7 @@ impl Upstream {
         }
     }
 
-    fn end(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_>) -> Option<Ended> {
+    fn end(&mut self, result: Result<ReplyBody, Failure>, io: &Io<'_, T>) -> Option<Ended> {
         let work = self.work.take()?;
         let is_own = !matches!(work, Work::Batch(Batch { once: Some(_), .. }));
         if let Err(failure) = &result
@@ -278,7 +258,7 @@ impl Upstream {
 
     /// Gives a client's command the number that the client has chosen. `answer` says what the cluster
     /// remembers of the session.
-    fn number(&self, answer: &[u8], log_time: LogTime, io: &Io<'_>) -> Result<Ask, Failure> {
+    fn number(&self, answer: &[u8], log_time: LogTime, io: &Io<'_, T>) -> Result<Ask, Failure> {
         let Some(Work::Batch(batch @ Batch { once: Some((session, number)), .. })) = &self.work
         else {
             panic!("{:?} has no number", self.work)
@@ -287,8 +267,8 @@ impl Upstream {
             Ok(Answer::Session(state)) => state,
             _ => None,
         };
-        let (read_index, heard_ago) = (Index::ZERO, None);
-        let seen = Seen { read_index, log_time, heard_ago, answer: state };
+        // Only the log time and the session's state matter for the number.
+        let seen = Seen { read_index: Index::ZERO, log_time, heard_ago: None, answer: state };
         let mut numbering = Numbering::default();
         numbering.number_next(session, *number, &seen)?;
         change(batch, &mut numbering, io.cluster.has_level(LONG_CALLS_LEVEL))
@@ -314,9 +294,6 @@ impl Upstream {
         self.session_used.map(|_| (self.dispatcher.access().clone(), self.session_name()))
     }
 }
-
-/// A request gets at least this long, whatever its work has waited.
-const LEAST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The request for a batch of changes, with the next number.
 fn change(batch: &Batch, numbering: &mut Numbering, may_be_long: bool) -> Result<Ask, Failure> {

@@ -1,30 +1,24 @@
 //! Opens connections on threads of their own, since looking up a name can block.
 
 use std::io;
-use std::net::TcpStream;
+use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use mio::Waker;
+use mio::{Interest, Registry, Token, Waker};
 use raft_node::client::rules;
 use raft_node::config::Address;
+
+use super::transport::{Dialed, Transport};
 
 /// Opens connections, and wakes the event loop when one is open.
 #[derive(Debug)]
 pub(crate) struct Dialer {
     waker: Arc<Waker>,
-    sender: Sender<Dialed>,
-    receiver: Receiver<Dialed>,
-}
-
-/// A connection that was asked for.
-#[derive(Debug)]
-pub(crate) struct Dialed {
-    pub(crate) upstream: usize,
-    pub(crate) attempt: u64,
-    pub(crate) result: io::Result<TcpStream>,
+    sender: Sender<Dialed<TcpStream>>,
+    receiver: Receiver<Dialed<TcpStream>>,
 }
 
 impl Dialer {
@@ -33,9 +27,20 @@ impl Dialer {
         Dialer { waker: Arc::new(waker), sender, receiver }
     }
 
-    /// Begins to open a socket for the upstream connection of this number.
-    pub(super) fn dial(&self, upstream: usize, attempt: u64, address: Address, within: Duration) {
-        let (sender, waker) = (self.sender.clone(), Arc::clone(&self.waker));
+    /// Takes a connection that is open, or that couldn't be opened.
+    pub(crate) fn take(&self) -> Option<Dialed<TcpStream>> {
+        self.receiver.try_recv().ok()
+    }
+}
+
+impl Transport for Dialer {
+    type Connected = TcpStream;
+    type Socket = mio::net::TcpStream;
+    type Registry = Registry;
+
+    fn dial(&self, upstream: usize, attempt: u64, address: Address, within: Duration) {
+        let sender = self.sender.clone();
+        let waker = Arc::clone(&self.waker);
         let deadline = Instant::now() + within;
         let begun = thread::Builder::new().name("connect".to_owned()).spawn(move || {
             let result = rules::dial(&address, deadline);
@@ -49,8 +54,20 @@ impl Dialer {
         }
     }
 
-    /// Takes a connection that is open, or that couldn't be opened.
-    pub(crate) fn take(&self) -> Option<Dialed> {
-        self.receiver.try_recv().ok()
+    fn register(
+        registry: &Registry,
+        socket: TcpStream,
+        token: Token,
+    ) -> io::Result<(Self::Socket, IpAddr)> {
+        socket.set_nonblocking(true)?;
+        let address = socket.peer_addr()?.ip();
+        let mut socket = mio::net::TcpStream::from_std(socket);
+        registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
+        Ok((socket, address))
+    }
+
+    fn start_stopwatch() -> impl Fn() -> Duration {
+        let began = Instant::now();
+        move || began.elapsed()
     }
 }

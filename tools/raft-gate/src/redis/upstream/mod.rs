@@ -11,8 +11,10 @@ mod connection;
 mod dialer;
 mod link;
 mod pool;
+mod transport;
 
-pub(crate) use connection::{Ended, Io, Upstream};
+pub(crate) use connection::{Ended, Upstream};
 pub(crate) use dialer::Dialer;
 pub(crate) use link::{FIRST_LINK, Links};
 pub(crate) use pool::{Pool, UPSTREAMS};
+pub(crate) use transport::{Dialed, Dispatchers, Io, Transport};

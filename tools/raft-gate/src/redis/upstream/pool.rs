@@ -8,7 +8,9 @@ use raft_node::client::{Access, Endpoint, Options};
 use raft_node::model::Time;
 
 use super::connection::{Kind, Upstream};
-use crate::redis::gate::{self, Batch, Gate, UserId, Work};
+use super::dialer::Dialer;
+use super::transport::{Dispatchers, Transport};
+use crate::redis::gate::{self, Gate, UserId, Work};
 
 /// How many batches of changes, and how many questions, are under way at a time for the clients that
 /// haven't logged in.
@@ -35,13 +37,23 @@ const OWN_UPSTREAMS: usize = OWN_CHANGES + OWN_READS;
 /// All upstream connections. Those of the gate's own user come first. Each of the others serves whichever
 /// user needs it, and only keeps a socket for the one that it has served last.
 #[derive(Debug)]
-pub(crate) struct Pool {
-    all: Vec<Upstream>,
+pub(crate) struct Pool<T: Transport = Dialer> {
+    all: Vec<Upstream<T>>,
     /// The user who had the last turn.
     last: UserId,
     /// The node that has answered the last change. If each connection looked for the leader by
     /// itself, each would wait for a former one that is silent.
     leader: Option<Endpoint>,
+}
+
+/// What the connections of one kind do for one user.
+struct Load {
+    /// The number of the connection that should begin the user's next work, if one is idle.
+    idle: Option<usize>,
+    /// How many carry work of the user.
+    busy: usize,
+    direct_batches: usize,
+    executed_batches: usize,
 }
 
 impl Pool {
@@ -52,6 +64,13 @@ impl Pool {
         access: &Access,
         first: Token,
     ) -> Pool {
+        Pool::with(Dispatchers::new(options), &greeting.clone().with(access), first)
+    }
+}
+
+impl<T: Transport> Pool<T> {
+    /// Like [`Pool::new`], for any transport. The greeting has the gate's own access.
+    pub(crate) fn with(mut dispatchers: Dispatchers, greeting: &Greeting, first: Token) -> Pool<T> {
         let kinds = [
             (Kind::Changes, OWN_CHANGES),
             (Kind::Reads, OWN_READS),
@@ -60,31 +79,23 @@ impl Pool {
         ];
         let kinds = kinds.into_iter().flat_map(|(kind, count)| std::iter::repeat_n(kind, count));
         let upstreams = kinds.enumerate().map(|(number, kind)| {
-            Upstream::new(
-                kind,
-                number,
-                Token(first.0 + number),
-                options,
-                greeting.clone().with(access),
-            )
+            let token = Token(first.0 + number);
+            Upstream::new(kind, number, token, greeting.clone(), &mut dispatchers)
         });
         Pool { all: upstreams.collect(), last: UserId::GATE, leader: None }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Upstream> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Upstream<T>> {
         self.all.iter()
     }
 
     /// Whether the only batch of changes that is under way has many commands. Further changes of its user
     /// wait for its end.
     pub(crate) fn carry_many(&self) -> bool {
-        let mut batches = self
-            .all
-            .iter()
-            .filter(|it| it.kind == Kind::Changes)
-            .filter_map(Upstream::batch)
-            .map(Batch::commands);
-        batches.next().is_some_and(|commands| commands >= MANY) && batches.next().is_none()
+        let for_changes = self.all.iter().filter(|upstream| upstream.kind == Kind::Changes);
+        let mut batches = for_changes.filter_map(Upstream::batch);
+        let Some(first) = batches.next() else { return false };
+        first.commands() >= MANY && batches.next().is_none()
     }
 
     /// The memory of the answers that have arrived in part.
@@ -92,7 +103,7 @@ impl Pool {
         self.all.iter().map(|upstream| upstream.dispatcher.partial_bytes()).sum()
     }
 
-    pub(crate) fn get_mut(&mut self, number: usize) -> &mut Upstream {
+    pub(crate) fn get_mut(&mut self, number: usize) -> &mut Upstream<T> {
         &mut self.all[number]
     }
 
@@ -123,44 +134,57 @@ impl Pool {
     }
 
     fn next_of(&mut self, user: UserId, gate: &mut Gate) -> Option<(usize, Work)> {
-        let is_gate = user == UserId::GATE;
-        let numbers = if is_gate { 0..OWN_UPSTREAMS } else { OWN_UPSTREAMS..UPSTREAMS };
         for kind in [Kind::Changes, Kind::Reads] {
-            let access = &gate.users[user].access;
-            let serves = |upstream: &Upstream| is_gate || upstream.acts_as(access);
-            let upstreams = numbers.clone().map(|number| (number, &self.all[number]));
-            let upstreams = upstreams.filter(|(_, upstream)| upstream.kind == kind);
-            let busy = upstreams.clone().map(|(_, it)| it).filter(|it| !it.is_idle() && serves(it));
-            let has = |kind| {
-                busy.clone().filter_map(Upstream::batch).filter(|it| it.kind == kind).count()
-            };
-            let (count, direct, executed) =
-                (busy.clone().count(), has(gate::Kind::Direct), has(gate::Kind::Executed));
-            // One that has a connection for this user, or else the one that was idle for longest.
-            let rank =
-                |upstream: &Upstream| if serves(upstream) { None } else { Some(upstream.used) };
-            let idle = upstreams.filter(|(_, upstream)| upstream.is_idle());
-            let Some((number, _)) = idle.min_by_key(|(_, upstream)| rank(upstream)) else {
-                continue;
-            };
+            let load = self.load(kind, user, &gate.users[user].access);
+            let Some(number) = load.idle else { continue };
             let work = match kind {
                 // So a few clients share an entry with all that arrives meanwhile, and many keep the cluster busy.
-                Kind::Changes => gate.next_change(user, |kind| {
-                    if kind == gate::Kind::Direct { direct } else { executed }
+                Kind::Changes => gate.next_change(user, |kind| match kind {
+                    gate::Kind::Direct => load.direct_batches,
+                    _ => load.executed_batches,
                 }),
-                Kind::Reads if count < MAX_READS => gate.next_read(user),
+                Kind::Reads if load.busy < MAX_READS => gate.next_read(user),
                 Kind::Reads => None,
             };
-            if let Some(work) = work {
-                assert_eq!(work.user(), user, "the work of one user is never done as another one");
-                self.all[number].act_as(&gate.users[user].access);
-                if let Some(leader) = self.leader.as_ref().filter(|_| kind == Kind::Changes) {
-                    self.all[number].dispatcher.prefer(leader);
-                }
-                return Some((number, work));
+            let Some(work) = work else { continue };
+            assert_eq!(work.user(), user, "the work of one user is never done as another one");
+            let upstream = &mut self.all[number];
+            upstream.act_as(&gate.users[user].access);
+            if let Some(leader) = self.leader.as_ref().filter(|_| kind == Kind::Changes) {
+                upstream.dispatcher.prefer(leader);
             }
+            return Some((number, work));
         }
         None
+    }
+
+    /// What the connections of this kind do for a user, who connects with this access.
+    fn load(&self, kind: Kind, user: UserId, access: &Access) -> Load {
+        let is_gate = user == UserId::GATE;
+        let numbers = if is_gate { 0..OWN_UPSTREAMS } else { OWN_UPSTREAMS..UPSTREAMS };
+        let numbers = numbers.filter(|number| self.all[*number].kind == kind);
+        let serves_user = |upstream: &Upstream<T>| is_gate || upstream.acts_as(access);
+
+        // One that has a connection for this user comes first, and then the one that was idle for longest.
+        let rank = |number: &usize| {
+            let upstream = &self.all[*number];
+            if serves_user(upstream) { None } else { Some(upstream.used) }
+        };
+        let idle = numbers.clone().filter(|number| self.all[*number].is_idle()).min_by_key(rank);
+
+        let mut load = Load { idle, busy: 0, direct_batches: 0, executed_batches: 0 };
+        for upstream in numbers.map(|number| &self.all[number]) {
+            if upstream.is_idle() || !serves_user(upstream) {
+                continue;
+            }
+            load.busy += 1;
+            match upstream.batch().map(|batch| batch.kind) {
+                Some(gate::Kind::Direct) => load.direct_batches += 1,
+                Some(gate::Kind::Executed) => load.executed_batches += 1,
+                _ => {}
+            }
+        }
+        load
     }
 
     /// Closes the connections that no user has needed for some time.

@@ -1,0 +1,99 @@
+//! What the upstream connections need from outside: sockets, the time, randomness and a lookout. The
+//! program gives them real ones, and the simulator its own.
+
+use std::fmt::Debug;
+use std::io::{self, Read, Write};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mio::Token;
+use raft_node::client::rules::Greeting;
+use raft_node::client::{Dispatcher, Lookout, Options};
+use raft_node::config::Address;
+use raft_node::model::Time;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::dialer::Dialer;
+use crate::cluster::Cluster;
+
+/// Opens the sockets to the nodes.
+pub(crate) trait Transport: Debug {
+    /// A socket that has just been connected.
+    type Connected;
+    /// The same socket, once the event loop watches it. It never blocks.
+    type Socket: Read + Write + Debug;
+    /// What the event loop watches sockets with.
+    type Registry;
+
+    /// Begins to open a socket for the connection of this number. The result arrives as a [`Dialed`].
+    fn dial(&self, upstream: usize, attempt: u64, address: Address, within: Duration);
+
+    /// Lets the event loop watch a new socket. Also returns the address that it is connected to.
+    fn register(
+        registry: &Self::Registry,
+        socket: Self::Connected,
+        token: Token,
+    ) -> io::Result<(Self::Socket, IpAddr)>;
+
+    /// Returns a function that tells how long the thread has worked since this call.
+    fn start_stopwatch() -> impl Fn() -> Duration;
+}
+
+/// The result of [`Transport::dial`].
+#[derive(Debug)]
+pub(crate) struct Dialed<S> {
+    pub(crate) upstream: usize,
+    pub(crate) attempt: u64,
+    pub(crate) result: io::Result<S>,
+}
+
+/// What an upstream connection needs from the event loop in one turn.
+pub(crate) struct Io<'a, T: Transport = Dialer> {
+    pub(crate) registry: &'a T::Registry,
+    pub(crate) dialer: &'a T,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) now: Time,
+}
+
+/// Makes the dispatchers of upstream connections and of links.
+#[derive(Debug)]
+pub(crate) struct Dispatchers {
+    options: Options,
+    random: StdRng,
+    /// `None`: the client library's threads look out for a new leader.
+    lookout: Option<Arc<dyn Lookout>>,
+}
+
+impl Dispatchers {
+    pub(super) fn new(options: &Options) -> Dispatchers {
+        // The greeting has the name. With it here, each new socket would warn if the cluster has another.
+        let options = Options { cluster: None, ..options.clone() };
+        Dispatchers { options, random: StdRng::from_seed(rand::random()), lookout: None }
+    }
+
+    /// Makes dispatchers that depend only on this seed and this lookout.
+    pub(crate) fn seeded(options: &Options, seed: u64, lookout: Arc<dyn Lookout>) -> Dispatchers {
+        let random = StdRng::seed_from_u64(seed);
+        Dispatchers { random, lookout: Some(lookout), ..Dispatchers::new(options) }
+    }
+
+    /// How long a request may take.
+    pub(super) const fn timeout(&self) -> Duration {
+        self.options.timeout
+    }
+
+    pub(super) fn random_number(&mut self) -> u64 {
+        self.random.random()
+    }
+
+    pub(super) fn make<S: Read + Write, Tag>(&mut self, greeting: Greeting) -> Dispatcher<S, Tag> {
+        let options = self.options.clone();
+        let seed = self.random_number();
+        match self.lookout.clone() {
+            None => Dispatcher::new(options, greeting, seed),
+            given => Dispatcher::with_lookout(options, greeting, seed, given),
+        }
+    }
+}
