@@ -10,7 +10,7 @@ fn main() -> io::Result<()> {
     let here = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     let mut files = Vec::new();
     // A published package has only its own sources.
-    let directories = [here.join("src"), here.join("../../src")];
+    let directories = [here.join("src"), here.join("../../src"), here.join("../raft-gate/src")];
     for directory in directories.into_iter().filter(|directory| directory.exists()) {
         println!("cargo:rerun-if-changed={}", directory.display());
         collect(&directory, &mut files)?;

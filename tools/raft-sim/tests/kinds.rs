@@ -145,3 +145,35 @@ fn a_leader_that_nobody_hears_has_its_latest_entries_replaced() {
 fn leadership_moves_to_a_preferred_node() {
     reaches(&[Fault::Priorities], &[Fault::Crashes], &["hands leadership to a preferred node"]);
 }
+
+#[test]
+fn clients_that_share_a_dispatcher_follow_its_lookout() {
+    let expected =
+        ["has several requests in one dispatcher", "tells a waiting dispatcher of another leader"];
+    reaches(&[Fault::Dispatchers, Fault::Pauses], &[Fault::Crashes, Fault::Cuts], &expected);
+}
+
+#[test]
+fn gates_serve_clients_that_retry_wait_subscribe_and_leave_while_leaders_change() {
+    let expected = [
+        "has a Redis client repeat its pipeline",
+        "has a Redis client leave before its reply",
+        "gives a job to BLPOP through a gate",
+        "passes a message to a subscriber",
+        "changes its leader while a client subscribes",
+    ];
+    reaches(&[Fault::Gates, Fault::Crashes], &[Fault::Cuts, Fault::Breaks], &expected);
+}
+
+#[test]
+fn a_world_with_gates_and_dispatchers_is_the_same_each_time() {
+    let faults = [Fault::Gates, Fault::Dispatchers, Fault::Crashes];
+    let time = Some(Duration::from_secs(4));
+    let choices = Choices { faults: Some(faults.to_vec()), time, ..Choices::default() };
+    let scenarios = (0..).map(|seed| Scenario::draw(seed, &choices));
+    for scenario in scenarios.filter(|scenario| scenario.faults.len() == faults.len()).take(2) {
+        let first = run(&scenario, false);
+        let second = run(&scenario, false);
+        assert_eq!((first.hash, first.steps), (second.hash, second.steps), "{scenario}");
+    }
+}

@@ -14,6 +14,9 @@ use super::revisions::Revisions;
 /// The string that workers increment both in batches and by plain writes.
 pub(crate) const SHARED: &str = "ws";
 
+/// What the names of a gate's sessions begin with.
+const GATE_SESSION_PREFIX: &[u8] = b"gate-";
+
 /// The most characters of replies that a finding shows.
 const SHOWN_CHARACTERS: usize = 300;
 
@@ -106,7 +109,7 @@ impl Batches {
     }
 
     /// Runs the request of an entry on the model. The entry says only how many of its calls were executed.
-    /// Of a call of etcd's API, this checks only that it runs once.
+    /// Of a call of etcd's API or a gate's batch, this checks only that it runs once.
     fn execute(
         &self,
         replay: &mut Replay,
@@ -120,7 +123,7 @@ impl Batches {
         if self.refused.contains(&id) {
             return Err(format!("{} is executed, although it was refused", name(&id)));
         }
-        if self.revisions.sent.contains_key(&id) {
+        if self.revisions.sent.contains_key(&id) || id.0.starts_with(GATE_SESSION_PREFIX) {
             return Ok(None);
         }
         let calls = self.sent.get(&id).ok_or_else(|| format!("nobody has sent {}", name(&id)))?;

@@ -18,6 +18,7 @@
 //! - *Lifetimes*: log time never gains on the world's clock, so nothing expires early.
 //! - *Batches*: Redis commands have the replies that a model gives in the order of the log.
 //! - *Revisions*: so have etcd's calls, also at earlier revisions, and polls have exactly the log's changes.
+//! - *Gates*: the replies and messages that Redis clients get from gates show each write once, in real time.
 //!
 //! A write with unknown outcome may take effect at any time from its call on, or never.
 
@@ -28,6 +29,7 @@ mod describe;
 mod etcd_model;
 mod explain;
 mod finding;
+pub(crate) mod gates;
 mod history;
 mod indexes;
 mod keyspace;

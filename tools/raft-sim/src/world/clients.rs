@@ -1,5 +1,6 @@
-//! The clients. Each has one request in progress, follows the client library's own rules, and
-//! records its requests and their answers.
+//! The clients. Each has one request in progress, and records its requests and their answers. It
+//! follows the client library's own rules: with a `Call` over a connection of its own, or through a
+//! `Dispatcher` that it shares with others.
 
 mod election;
 mod etcd;
@@ -16,7 +17,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use raft_node::client::{
-    Call, Endpoint, Event, Failure, Finder, Greeting, Next, Numbering, Options, Reason, Session,
+    Ask, Call, Endpoint, Event, Failure, Finder, Greeting, Next, Numbering, Options, Reason,
+    Session,
 };
 use raft_node::kv::Answer;
 use raft_node::model::{Index, LogTime, NodeId, StartNumber, Time};
@@ -28,9 +30,9 @@ use self::outcomes::Outcomes;
 use self::waiting::Waiting;
 pub(super) use self::worker::read_all;
 use self::worker::{Work, Worker};
+use super::dispatchers::{Submission, dispatcher_of};
 use super::journal;
-use super::line::{Alarm, Line, News, endpoint, unreachable};
-use super::moves::FREE_PLACES;
+use super::line::{Alarm, Line, News, endpoints, unreachable};
 use super::operator::Operator;
 use super::outside::SharedNetwork;
 use super::own::Workload;
@@ -72,6 +74,17 @@ enum Waits {
     Pausing,
 }
 
+/// How a client uses a dispatcher.
+#[derive(Debug)]
+struct Dispatching {
+    /// The number of the dispatcher.
+    number: usize,
+    /// The purpose of the request that the dispatcher has.
+    purpose: Option<Purpose>,
+    /// The node that the dispatcher had asked last when a request ended.
+    node: Option<NodeId>,
+}
+
 pub(crate) struct Client {
     index: usize,
     options: Options,
@@ -92,7 +105,11 @@ pub(crate) struct Client {
     /// How many of a thousand reads go to any node instead of the leader.
     wanders: u64,
     call: Option<(Call, Purpose, Waits)>,
-    /// When it began that call, unless an earlier call may have made the entry.
+    /// With this, it has no calls and no connection of its own.
+    dispatching: Option<Dispatching>,
+    /// The request that the world is to give to that dispatcher.
+    pub(super) submission: Option<Submission>,
+    /// When it began its request, unless an earlier call may have made the entry.
     called_at: Option<u64>,
     line: Option<Line>,
     request: u64,
@@ -126,17 +143,18 @@ impl Client {
     pub(crate) fn new(scenario: &Scenario, index: usize) -> Client {
         let mut random = Random::stream(scenario.seed, &format!("client {index}"));
         let mut payments = Random::stream(scenario.seed, &format!("payments of {index}"));
-        let moves = scenario.has(Fault::Moves);
         let machines = scenario.nodes + scenario.spares;
-        let copies = usize::from(scenario.has(Fault::Clones));
-        let places = machines + if moves { copies + FREE_PLACES } else { 0 };
-        // If nodes move, any node may answer at an address.
-        let endpoints: Vec<Endpoint> = (1..=places).map(|at| endpoint(at, !moves)).collect();
+        let endpoints = endpoints(scenario);
         let timeout = Duration::from_millis(random.spread(500, 10_000));
         let options = Options { timeout, ..Options::new(endpoints.clone()) };
         let outcomes = Outcomes::new(scenario, index);
         // A client that seldom calls still believes in the leader of long ago.
         let slowness = if random.permille(300) { random.between(2, 20) } else { 1 };
+        // An older client has another handshake, and a worker of Redis makes its connection a link.
+        let redis_workers =
+            scenario.clients..scenario.clients + scenario.workers_of(Fault::Executions);
+        let may_share = !outcomes.is_older && !redis_workers.contains(&index);
+        let dispatcher = dispatcher_of(scenario, index).filter(|_| may_share);
         Client {
             index,
             options,
@@ -156,6 +174,8 @@ impl Client {
             expiring: Expiring::new(scenario, index),
             leading: Leading::new(scenario, index, outcomes.is_older),
             call: None,
+            dispatching: dispatcher.map(|number| Dispatching { number, purpose: None, node: None }),
+            submission: None,
             called_at: None,
             line: None,
             request: 0,
@@ -187,14 +207,19 @@ impl Client {
     }
 
     /// Whether no call is in progress.
-    pub(crate) const fn is_idle(&self) -> bool {
-        self.call.is_none()
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_dispatched = self.dispatching.as_ref().is_some_and(|own| own.purpose.is_some());
+        self.call.is_none() && !is_dispatched
     }
 
     /// Whether it is idle and has a connection to this node.
     pub(crate) fn may_ask(&self, node: NodeId) -> bool {
         let member = self.line.as_ref().and_then(|line| line.accepted_by.as_ref()?.member);
-        self.is_idle() && member.is_some_and(|member| member.id == node)
+        let connected_to = match &self.dispatching {
+            Some(dispatching) => dispatching.node,
+            None => member.map(|member| member.id),
+        };
+        self.is_idle() && connected_to == Some(node)
     }
 
     /// Its time has come: it begins a call, or tells the waiting one that time has passed.
@@ -209,17 +234,47 @@ impl Client {
             self.tell(network, history, Event::TimePassed);
         } else if !self.is_done {
             let (ask, purpose) = self.draw(now, history);
-            if ask.is_for_any() && self.random.permille(self.wanders) {
+            let is_new = !ask.is_repeatable() || matches!(purpose, Purpose::Leading);
+            self.called_at = is_new.then_some(now);
+            let wanders = ask.is_for_any() && self.random.permille(self.wanders);
+            if self.dispatching.is_some() {
+                return self.submit(ask, purpose, wanders);
+            }
+            if wanders {
                 let (endpoints, seed) = (self.options.endpoints.clone(), self.random.next());
                 self.finder = Finder::new(endpoints, false, seed);
             }
-            let is_new = !ask.is_repeatable() || matches!(purpose, Purpose::Leading);
-            self.called_at = is_new.then_some(now);
             let (call, next) =
                 Call::begin(ask, &self.options, &mut self.finder, Time::from_nanos(now));
             self.call = Some((call, purpose, Waits::Pausing));
             self.follow(network, history, next);
         }
+    }
+
+    /// Makes a request for its dispatcher. If it `wanders`, that asks a random node first.
+    fn submit(&mut self, ask: Ask, purpose: Purpose, wanders: bool) {
+        let dispatching = self.dispatching.as_mut().expect("it has a dispatcher");
+        dispatching.purpose = Some(purpose);
+        let preferred = self.random.pick(&self.options.endpoints).filter(|_| wanders).cloned();
+        let timeout = self.options.timeout;
+        self.submission =
+            Some(Submission { dispatcher: dispatching.number, ask, timeout, preferred });
+        // The dispatcher keeps the time from now on.
+        self.alarm.clear();
+    }
+
+    /// Its dispatcher has ended its request, and has last asked this node.
+    pub(super) fn dispatched(
+        &mut self,
+        now: u64,
+        history: &mut History,
+        node: Option<NodeId>,
+        result: Result<ReplyBody, Failure>,
+    ) {
+        let dispatching = self.dispatching.as_mut().expect("it has a dispatcher");
+        dispatching.node = node;
+        let purpose = dispatching.purpose.take().expect("a dispatcher ends each request once");
+        self.ended(now, history, purpose, result);
     }
 
     /// Something has happened to its connection.
@@ -278,7 +333,11 @@ impl Client {
                 }
             }
             Next::Pause { until } => self.wait(Waits::Pausing, until),
-            Next::End(result) => self.ended(network, history, result),
+            Next::End(result) => {
+                let Some((_, purpose, _)) = self.call.take() else { return };
+                let now = network.borrow().now;
+                self.ended(now, history, purpose, result);
+            }
         }
     }
 
@@ -304,12 +363,11 @@ impl Client {
 
     fn ended(
         &mut self,
-        network: &SharedNetwork,
+        now: u64,
         history: &mut History,
+        purpose: Purpose,
         result: Result<ReplyBody, Failure>,
     ) {
-        let Some((_, purpose, _)) = self.call.take() else { return };
-        let now = network.borrow().now;
         let pause = self.random.below(2 * self.think) + 1;
         self.alarm.set(now + pause);
         if result.as_ref().is_err_and(Failure::is_unreadable) {

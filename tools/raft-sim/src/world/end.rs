@@ -113,7 +113,9 @@ impl World {
             Phase::Healed => {
                 self.has_led |= has_leader;
                 let is_mended = has_leader && !self.is_to_be_mended();
-                if is_mended && self.clients.iter().all(|it| it.answered_at > self.healed_at) {
+                let are_served = self.clients.iter().all(|it| it.answered_at > self.healed_at)
+                    && self.gates.are_served_after(self.healed_at);
+                if is_mended && are_served {
                     self.note(None, || format!("serves again after {since:?}"));
                     self.phase = Phase::Quiet;
                     self.clients.iter_mut().for_each(|client| client.is_done = true);
@@ -125,11 +127,15 @@ impl World {
                 }
             }
             Phase::Quiet => {
-                if self.are_alike() && self.clients.iter().all(|client| client.is_idle()) {
+                let unfinished = self.gates.unfinished();
+                let are_idle = self.clients.iter().all(Client::is_idle) && unfinished.is_none();
+                if self.are_alike() && are_idle {
                     return self.last_look();
                 }
                 if since > 2 * FOR_THE_REST * election + 6 * AFTERMATH + 2 * pauses {
-                    return self.not_back("the nodes don't reach the same state", since);
+                    let what =
+                        unfinished.as_deref().unwrap_or("the nodes don't reach the same state");
+                    return self.not_back(what, since);
                 }
             }
             Phase::Faulty | Phase::Over => return,
@@ -199,7 +205,7 @@ impl World {
             // The changes by payments are checked by their own rules.
             let recorded = view.range(b"").filter(|(key, _)| key < &&b"t"[..]);
             self.history.contents(time_us, applied.index, recorded);
-            if let Err(text) = self.check_batches(&view) {
+            if let Err(text) = self.check_batches(&view).and_then(|()| self.check_gates(&view)) {
                 return self.found(text);
             }
         }

@@ -12,7 +12,7 @@ use super::{Fault, Phase, Scenario, World, journal};
 const ABSENCES: [Fault; 4] = [Fault::Crashes, Fault::PowerCuts, Fault::Pauses, Fault::Cuts];
 
 /// The faults that last for a whole world, or have times of their own.
-const OTHERWISE_TIMED: [Fault; 13] = [
+const OTHERWISE_TIMED: [Fault; 15] = [
     Fault::Delays,
     Fault::DiskErrors,
     Fault::FullDisks,
@@ -26,6 +26,8 @@ const OTHERWISE_TIMED: [Fault; 13] = [
     Fault::Etcd,
     Fault::Drills,
     Fault::Priorities,
+    Fault::Dispatchers,
+    Fault::Gates,
 ];
 
 #[derive(Debug)]

@@ -10,8 +10,10 @@ use raft_node::config::Address;
 use raft_node::model::NodeId;
 use raft_node::wire::{self, FillEnd, Reply, Verdict};
 
+use super::moves::FREE_PLACES;
 use super::network::{Party, address, place_of};
 use super::outside::{SharedNetwork, Stream};
+use super::scenario::{Fault, Scenario};
 
 /// How long bytes that a client sent may stay unacknowledged.
 const PATIENCE: u64 = 5_000_000_000;
@@ -30,6 +32,20 @@ impl Alarm {
     pub(super) const fn set(&mut self, at: u64) {
         *self = Alarm { at: Some(at), number: self.number + 1 };
     }
+
+    /// Cancels the planned run.
+    pub(super) const fn clear(&mut self) {
+        *self = Alarm { at: None, number: self.number + 1 };
+    }
+
+    /// Plans a run at this time and returns its number, unless one is planned by then.
+    pub(super) fn advance_to(&mut self, at: u64) -> Option<u64> {
+        if self.at.is_some_and(|planned| planned <= at) {
+            return None;
+        }
+        self.set(at);
+        Some(self.number)
+    }
 }
 
 /// The first address of the node with this number. With `is_named`, no other node may answer there.
@@ -37,6 +53,23 @@ pub(super) fn endpoint(number: usize, is_named: bool) -> Endpoint {
     let address = address(number - 1);
     let address = Address { host: address.ip().to_string(), port: address.port() };
     Endpoint { node: NodeId::new(number as u16).filter(|_| is_named), label: None, address }
+}
+
+/// All addresses at which a client may find a node.
+pub(super) fn endpoints(scenario: &Scenario) -> Vec<Endpoint> {
+    let moves = scenario.has(Fault::Moves);
+    let machines = scenario.nodes + scenario.spares;
+    let copies = usize::from(scenario.has(Fault::Clones));
+    let places = machines + if moves { copies + FREE_PLACES } else { 0 };
+    // If nodes move, any node may answer at an address.
+    (1..=places).map(|at| endpoint(at, !moves)).collect()
+}
+
+/// Begins to connect a client's socket. Fails at once if no machine has the address.
+pub(super) fn dial(network: &SharedNetwork, party: Party, to: &Address) -> io::Result<Stream> {
+    let host = to.host.parse().map_err(|_| ErrorKind::HostUnreachable)?;
+    let place = place_of(SocketAddr::new(host, to.port));
+    Stream::call(network, party, place, PATIENCE).ok_or_else(|| ErrorKind::HostUnreachable.into())
 }
 
 /// What a client is told if no machine has the address that it calls.
@@ -71,8 +104,7 @@ impl Line {
         to: Endpoint,
         greeting: &Greeting,
     ) -> Option<Line> {
-        let place = place_of(SocketAddr::new(to.address.host.parse().ok()?, to.address.port));
-        let stream = Stream::call(network, Party::Client(client), place, PATIENCE)?;
+        let stream = dial(network, Party::Client(client), &to.address).ok()?;
         // The hello has the greeting's token, since nobody can listen in this network.
         let begun = Connection::begin(greeting, to.node, io::empty(), Ipv4Addr::LOCALHOST.into());
         let channel = begun.expect("tokens are sent to the own host").channel;

@@ -9,11 +9,13 @@ mod configurations;
 mod copies;
 mod damage;
 mod disks;
+mod dispatchers;
 mod drills;
 mod ear;
 mod end;
 mod faults;
 mod findings;
+mod gates;
 mod host;
 mod interruptions;
 mod invariants;
@@ -25,6 +27,7 @@ mod leadership_transfers;
 mod ledger;
 mod ledgers;
 mod line;
+mod lookout;
 mod lost_directories;
 mod majorities;
 mod markers;
@@ -54,9 +57,11 @@ use std::time::Duration;
 use raft_node::model::{Batch, EntryRef, Index, LogId};
 
 use self::clients::Client;
+use self::dispatchers::SharedDispatcher;
 use self::drills::Drills;
 use self::faults::Faults;
 pub use self::findings::{Finding, Outcome};
+use self::gates::Gates;
 use self::host::{Host, State};
 use self::invariants::{Cluster, Seen};
 use self::latecomer::Latecomer;
@@ -132,6 +137,8 @@ struct World {
     duties: Vec<Duties>,
     watched: Vec<Watched>,
     clients: Vec<Client>,
+    dispatchers: Vec<SharedDispatcher>,
+    gates: Gates,
     /// The watchers. For the network, they are the clients after the last real one.
     watchers: Vec<Watcher>,
     /// The visitors. For the network, they are the clients after the watchers.
@@ -141,7 +148,7 @@ struct World {
     cluster: Cluster,
     /// What must be true of a program's own machine.
     invariant: Option<Invariant>,
-    /// With such a machine or with workers, all entries that any node has written.
+    /// With such a machine, workers or gates, all entries that any node has written.
     written: Vec<Batch>,
     faults: Faults,
     drills: Drills,
@@ -185,6 +192,8 @@ impl World {
             clients: (0..scenario.all_clients())
                 .map(|index| Client::new(scenario, index))
                 .collect(),
+            dispatchers: SharedDispatcher::all(scenario),
+            gates: Gates::new(scenario),
             visitors: Visitor::all(scenario, scenario.all_clients() + watchers.len()),
             visits: Visits::default(),
             watchers,
@@ -217,14 +226,8 @@ impl World {
         if let Some(spare) = spare {
             world.gone(spare, "nothing runs on it".to_owned());
         }
-        for client in 0..world.clients.len() + world.watchers.len() {
-            let at = world.random.below(200_000_000);
-            world.queue.push(at, Event::Client { client, alarm: 0 });
-        }
-        for visitor in 0..world.visitors.len() {
-            let client = world.clients.len() + world.watchers.len() + visitor;
-            world.queue.push(0, Event::Client { client, alarm: 0 });
-        }
+        world.start_clients();
+        world.start_gates();
         // A node that can't be called must know whom to call, and its raft.ini lacks nodes that are
         // added later.
         if scenario.has(Fault::Walls) && scenario.spares == 0 {
@@ -239,6 +242,18 @@ impl World {
         world.plan_drill(2 * world.all_started_by() + 4 * world.faults.election);
         world.plan_look_at_leaders();
         world
+    }
+
+    /// Plans the first run of each client, watcher and visitor.
+    fn start_clients(&mut self) {
+        for client in 0..self.clients.len() + self.watchers.len() {
+            let at = self.random.below(200_000_000);
+            self.queue.push(at, Event::Client { client, alarm: 0 });
+        }
+        for visitor in 0..self.visitors.len() {
+            let client = self.clients.len() + self.watchers.len() + visitor;
+            self.queue.push(0, Event::Client { client, alarm: 0 });
+        }
     }
 
     /// Chooses the machine that can't be called.
@@ -288,6 +303,8 @@ impl World {
                 self.alarm(client).at = None;
                 self.run_client(client, None);
             }
+            Event::Dispatcher { number, alarm } => self.dispatcher_is_due(number, alarm),
+            Event::Gate { number, alarm } => self.gate_is_due(number, alarm),
             Event::Fault => {
                 self.fault();
                 self.plan_fault();
@@ -325,6 +342,8 @@ impl World {
                 match wake.party {
                     Party::Host(machine) => self.wake_host(machine, wake),
                     Party::Client(client) => self.run_client(client, Some(wake.connection)),
+                    Party::Dispatcher(number) => self.run_dispatcher(number),
+                    Party::Gate(number) => self.wake_gate(number, wake.connection),
                 }
             }
         }
@@ -345,6 +364,7 @@ impl World {
             (_, _, None) => self.clients[client].time_passes(network, history),
         }
         self.plan_alarm(client);
+        self.dispatch_request(client);
         let wrong = self.clients.iter_mut().find_map(|it| it.wrong.take());
         if let Some(wrong) = wrong.or(self.watchers.iter_mut().find_map(|it| it.wrong.take())) {
             self.found(wrong);

@@ -45,7 +45,7 @@ impl Stream {
                 // It is known who answers when the call has arrived.
                 (Some(Ear::new(Other::Node(place))), Some(Ear::new(Other::Machine(place))))
             }
-            Party::Client(_) => (None, None),
+            Party::Client(_) | Party::Dispatcher(_) | Party::Gate(_) => (None, None),
         };
         Some(Stream { network: Rc::clone(network), connection, end: 0, says, is_told })
     }
@@ -164,13 +164,15 @@ impl Outside for Surroundings {
         let remote = match caller {
             Party::Host(machine) => address(machine),
             Party::Client(client) => SocketAddr::from(([10, 0, 1, client as u8 + 1], 40_000)),
+            Party::Dispatcher(number) => SocketAddr::from(([10, 0, 2, number as u8 + 1], 40_000)),
+            Party::Gate(number) => SocketAddr::from(([10, 0, 3, number as u8 + 1], 40_000)),
         };
         let (other, is_told) = match caller {
             Party::Host(machine) => {
                 let node = self.network.borrow().machines[machine].node;
                 (Other::Node(node), Some(Ear::new(Other::Machine(machine))))
             }
-            Party::Client(_) => (Other::Client, None),
+            Party::Client(_) | Party::Dispatcher(_) | Party::Gate(_) => (Other::Client, None),
         };
         let says = Some(Ear::new(other));
         let network = Rc::clone(&self.network);

@@ -240,7 +240,9 @@ impl World {
         if let LogWork::Write { batches, .. } = &work {
             self.visits.written(batches);
             batches.iter().for_each(|batch| self.history.lifetimes.written(batch, begins));
-            let is_replayed = self.invariant.is_some() || self.scenario.workers() > 0;
+            let is_replayed = self.invariant.is_some()
+                || self.scenario.workers() > 0
+                || self.scenario.has_gates();
             self.written.extend(batches.iter().filter(|_| is_replayed).cloned());
         }
         host.disk.begin(begins);

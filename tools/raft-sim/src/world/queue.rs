@@ -29,6 +29,10 @@ pub(crate) enum Event {
     Started { machine: usize, epoch: u64 },
     /// A client is due to run. This is cancelled if another time was planned since.
     Client { client: usize, alarm: u64 },
+    /// The same for a dispatcher.
+    Dispatcher { number: usize, alarm: u64 },
+    /// The same for a gate and its clients.
+    Gate { number: usize, alarm: u64 },
     /// The next fault begins.
     Fault,
     /// A further fault begins.

@@ -83,6 +83,10 @@ pub enum Fault {
     Drills,
     /// Nodes have priorities, so leadership moves to the preferred ones.
     Priorities,
+    /// Most clients share the client library's dispatcher, with its lookout.
+    Dispatchers,
+    /// Two gates serve Redis clients that pipeline, wait, subscribe, retry and leave.
+    Gates,
 }
 
 impl Fault {
@@ -109,6 +113,7 @@ impl Fault {
             // Most worlds should be of the newest version alone.
             Fault::Upgrades => 200,
             Fault::Drills => 40,
+            Fault::Gates => 250,
             Fault::Etcd | Fault::Priorities => 300,
             Fault::Interruptions | Fault::Executions => 400,
             _ => 500,
@@ -311,6 +316,11 @@ impl Scenario {
         self.workers_of(Fault::Executions) + self.workers_of(Fault::Etcd)
     }
 
+    /// Whether there are gates: not where committed data may be lost, or nodes are too old for them.
+    pub(super) fn has_gates(&self) -> bool {
+        self.has(Fault::Gates) && self.has_atlas && !self.has(Fault::Upgrades)
+    }
+
     /// The number of clients, with the workers. These are the last ones.
     pub(super) fn all_clients(&self) -> usize {
         self.clients + self.workers()
@@ -400,6 +410,8 @@ fn draw_faults(seed: u64, choices: &Choices, lags: &mut Random) -> (Vec<Fault>, 
             Fault::Executions,
             Fault::Etcd,
             Fault::Priorities,
+            Fault::Dispatchers,
+            Fault::Gates,
         ];
         faults.retain(|fault| staying.contains(fault) || lags.permille(500));
     }

@@ -30,7 +30,7 @@ impl Network {
     pub(super) fn epoch(&self, party: Party) -> u64 {
         match party {
             Party::Host(host) => self.machines[host].epoch,
-            Party::Client(_) => 0,
+            Party::Client(_) | Party::Dispatcher(_) | Party::Gate(_) => 0,
         }
     }
 

@@ -207,7 +207,7 @@ impl Network {
     pub(crate) fn machine_at_other_end(&self, number: usize, end: usize) -> Option<usize> {
         match self.connections[number].as_ref()?.ends[1 - end].party {
             Party::Host(machine) => Some(machine),
-            Party::Client(_) => None,
+            Party::Client(_) | Party::Dispatcher(_) | Party::Gate(_) => None,
         }
     }
 

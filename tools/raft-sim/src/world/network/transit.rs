@@ -7,6 +7,10 @@ pub(crate) enum Party {
     Host(usize),
     /// This client, counted from 0.
     Client(usize),
+    /// This dispatcher, which several clients share.
+    Dispatcher(usize),
+    /// This gate for Redis clients.
+    Gate(usize),
 }
 
 /// The present quality of the network.

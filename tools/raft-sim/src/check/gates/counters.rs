@@ -1,0 +1,41 @@
+//! A counter that only rises by one. Its values are the order of its operations, so they show whether that
+//! order agrees with real time, and whether an increment was lost or doubled.
+
+use std::collections::BTreeSet;
+
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    /// How many increments were sent and not refused.
+    pub(super) possible: u64,
+    /// The highest value that a client was told.
+    pub(super) highest_told: u64,
+    /// The values that increments have returned.
+    returned: BTreeSet<u64>,
+}
+
+impl Counts {
+    /// A read has returned `count`. An operation that came before it had returned `known`.
+    pub(super) fn take_read(&mut self, count: u64, known: u64) -> Result<(), String> {
+        self.highest_told = self.highest_told.max(count);
+        self.check_bounds(count, known)
+    }
+
+    /// The same for an increment.
+    pub(super) fn take_increment(&mut self, count: u64, known: u64) -> Result<(), String> {
+        let is_new = self.returned.insert(count);
+        if !is_new {
+            return Err("another increment has returned that, too".to_owned());
+        }
+        self.take_read(count, known + 1)
+    }
+
+    pub(super) fn check_bounds(&self, count: u64, least: u64) -> Result<(), String> {
+        if count < least {
+            return Err(format!("after earlier replies it must be at least {least}"));
+        }
+        if count > self.possible {
+            return Err(format!("only {} increments can have taken effect", self.possible));
+        }
+        Ok(())
+    }
+}

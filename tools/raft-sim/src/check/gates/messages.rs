@@ -1,0 +1,97 @@
+//! Messages of one channel. A subscriber gets a part of the log's messages: without a gap, without a
+//! repetition, and beginning no later than its confirmation.
+
+use std::collections::BTreeMap;
+
+use super::Write;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SubscriptionId(usize);
+
+#[derive(Debug, Default)]
+pub(super) struct Messages {
+    publications: BTreeMap<u64, Write>,
+    /// The message whose acknowledgement came last.
+    last_acknowledged: Option<u64>,
+    subscriptions: Vec<Subscription>,
+}
+
+#[derive(Debug)]
+struct Subscription {
+    /// This message and all higher ones were sent after the confirmation.
+    first_due: u64,
+    received: Vec<u64>,
+}
+
+impl Messages {
+    pub(super) fn note_publication(&mut self, message: u64, write: Write) {
+        self.publications.insert(message, write);
+        if write == Write::Acknowledged {
+            self.last_acknowledged = Some(message);
+        }
+    }
+
+    pub(super) fn subscribe(&mut self, first_due: u64) -> SubscriptionId {
+        self.subscriptions.push(Subscription { first_due, received: Vec::new() });
+        SubscriptionId(self.subscriptions.len() - 1)
+    }
+
+    pub(super) fn receive(&mut self, id: SubscriptionId, message: u64) {
+        self.subscriptions[id.0].received.push(message);
+    }
+
+    /// The last acknowledged message, if it is still to arrive. [`Messages::check`] finds a gap before it.
+    pub(super) fn missing(&self, id: SubscriptionId) -> Option<u64> {
+        let Subscription { first_due, received } = &self.subscriptions[id.0];
+        self.last_acknowledged.filter(|last| last >= first_due && !received.contains(last))
+    }
+
+    /// `published` are the messages in the order of the log.
+    pub(super) fn check(&self, published: &[u64]) -> Result<(), String> {
+        let mut positions = BTreeMap::new();
+        for (position, message) in published.iter().enumerate() {
+            let earlier = positions.insert(*message, position);
+            if earlier.is_some() {
+                return Err(format!("message {message} was published twice"));
+            }
+        }
+        for (message, write) in &self.publications {
+            match (write, positions.contains_key(message)) {
+                (Write::Acknowledged, false) => {
+                    return Err(format!(
+                        "message {message} was acknowledged, and isn't in the log"
+                    ));
+                }
+                (Write::Refused, true) => {
+                    return Err(format!("message {message} was refused, and is in the log"));
+                }
+                _ => {}
+            }
+        }
+        for subscription in &self.subscriptions {
+            let Some(first) = subscription.received.first() else { continue };
+            let start = positions.get(first).ok_or(format!("nobody has published {first}"))?;
+            subscription.check(published, *start)?;
+        }
+        Ok(())
+    }
+}
+
+impl Subscription {
+    /// Its first message is at the position `start` of the published ones.
+    fn check(&self, published: &[u64], start: usize) -> Result<(), String> {
+        let (before, since) = published.split_at(start);
+        if let Some(missed) = before.iter().find(|message| **message >= self.first_due) {
+            return Err(format!(
+                "a subscriber has missed message {missed}, after its confirmation"
+            ));
+        }
+        for (position, message) in self.received.iter().enumerate() {
+            let expected = since.get(position);
+            if expected != Some(message) {
+                return Err(format!("a subscriber got message {message} in place of {expected:?}"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,53 @@
+//! A queue of unique jobs. Each job that was pushed is popped once, or is still there in the end.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Write;
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    pushes: BTreeMap<u64, Write>,
+    /// The jobs that clients have got.
+    popped: BTreeSet<u64>,
+    /// How many pops may have taken a job that no client has got.
+    pub(super) unknown_pops: usize,
+    /// How many `BLPOP`s have no reply yet.
+    pub(super) waiting: usize,
+}
+
+impl Queue {
+    pub(super) fn note_push(&mut self, job: u64, write: Write) {
+        self.pushes.insert(job, write);
+    }
+
+    /// A client has got this job.
+    pub(super) fn pop(&mut self, job: u64) -> Result<(), String> {
+        let is_new = self.popped.insert(job);
+        if is_new { Ok(()) } else { Err("that job was popped before".to_owned()) }
+    }
+
+    /// `left` are the jobs that the queue has in the end.
+    pub(super) fn check(&self, left: &[u64]) -> Result<(), String> {
+        let mut found = self.popped.clone();
+        for job in left {
+            let is_new = found.insert(*job);
+            if !is_new {
+                return Err(format!("job {job} was pushed twice"));
+            }
+        }
+        let is_refused = |job: &&u64| matches!(self.pushes.get(job), None | Some(Write::Refused));
+        if let Some(job) = found.iter().find(is_refused) {
+            return Err(format!("job {job} was pushed, although that was refused or never sent"));
+        }
+        let acknowledged = self.pushes.iter().filter(|(_, write)| **write == Write::Acknowledged);
+        let lost: Vec<u64> =
+            acknowledged.map(|(job, _)| *job).filter(|job| !found.contains(job)).collect();
+        if lost.len() > self.unknown_pops {
+            let unknown = self.unknown_pops;
+            return Err(format!(
+                "the jobs {lost:?} are lost, after {unknown} pops of unknown outcome"
+            ));
+        }
+        Ok(())
+    }
+}

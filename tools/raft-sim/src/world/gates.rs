@@ -1,0 +1,248 @@
+//! Gates for Redis clients. They run the code of `raft-gate`, reach the nodes over the simulated network, and
+//! see of their clients only bytes.
+
+mod client;
+mod resp;
+mod workload;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_gate::simulation::{Dial, Output, RedisGate};
+use raft_node::client::{Leader, Options};
+use raft_node::kv::State;
+use raft_node::model::{Term, Time};
+
+use self::client::{Context, RedisClient};
+use super::invariants::Broken;
+use super::line::{Alarm, dial, endpoints};
+use super::lookout::FedLookout;
+use super::network::Party;
+use super::outside::{SharedNetwork, Stream};
+use super::queue::Event;
+use super::random::Random;
+use super::scenario::Scenario;
+use super::visitors::access;
+use super::{Phase, World, journal};
+use crate::check::gates::{Ending, GateHistory};
+
+/// How many gates a world has, if it has any.
+const GATES: usize = 2;
+
+/// How many clients each gate has.
+const CLIENTS: usize = 5;
+
+/// The bounds of a gate's `Timeout`, in milliseconds.
+const TIMEOUT_MS: (u64, u64) = (200, 4_000);
+
+/// The bounds of the time from an event to the turn that handles it, in nanoseconds. What happens meanwhile
+/// is handled in the same turn.
+const TURN_DELAY: (u64, u64) = (10_000, 500_000);
+
+/// The gates of a world, and what their clients were told.
+pub(super) struct Gates {
+    all: Vec<Gate>,
+    history: GateHistory,
+}
+
+/// A gate with its sockets and its clients.
+struct Gate {
+    party: Party,
+    process: RedisGate<Stream>,
+    lookout: Arc<FedLookout>,
+    /// The sockets to the nodes, by the number of their upstream connection.
+    sockets: BTreeMap<usize, Socket>,
+    clients: Vec<RedisClient>,
+    /// The term of the last leader that there was in one of its turns.
+    term: Term,
+    random: Random,
+    alarm: Alarm,
+}
+
+struct Socket {
+    /// Its number in the network.
+    connection: usize,
+    /// The socket itself, until it is connected and the gate gets it.
+    dialing: Option<(Dial, Stream)>,
+}
+
+impl Gates {
+    pub(super) fn new(scenario: &Scenario) -> Gates {
+        let count = if scenario.has_gates() { GATES } else { 0 };
+        let all = (0..count).map(|number| Gate::new(scenario, number)).collect();
+        Gates { all, history: GateHistory::default() }
+    }
+
+    /// Whether the cluster has served a client of each gate after this time.
+    pub(super) fn are_served_after(&self, time: u64) -> bool {
+        self.all.iter().all(|gate| gate.clients.iter().any(|client| client.served_at > time))
+    }
+
+    /// Describes a client that still waits for a reply or a message, if there is one.
+    pub(super) fn unfinished(&self) -> Option<String> {
+        let mut clients = self.all.iter().flat_map(|gate| &gate.clients);
+        let awaited = clients.find_map(|client| client.awaited(&self.history));
+        let is_busy = self.all.iter().any(|gate| gate.process.has_batch_under_way());
+        awaited.or_else(|| is_busy.then(|| "a gate still has a batch under way".to_owned()))
+    }
+}
+
+impl Gate {
+    fn new(scenario: &Scenario, number: usize) -> Gate {
+        let mut random = Random::stream(scenario.seed, &format!("gate {number}"));
+        let options = Options {
+            timeout: Duration::from_millis(random.spread(TIMEOUT_MS.0, TIMEOUT_MS.1)),
+            cluster: Some("simulated".to_owned()),
+            ..Options::new(endpoints(scenario))
+        };
+        let lookout = Arc::new(FedLookout::default());
+        let process = RedisGate::new(&options, &access(scenario), lookout.clone(), random.next());
+        Gate {
+            party: Party::Gate(number),
+            process,
+            lookout,
+            sockets: BTreeMap::new(),
+            clients: (0..CLIENTS).map(|index| RedisClient::new(scenario, number, index)).collect(),
+            term: Term::ZERO,
+            random,
+            alarm: Alarm::default(),
+        }
+    }
+
+    fn see_leader(&mut self, leader: Option<Leader>) {
+        if let Some(term) = leader.as_ref().map(Leader::term).filter(|term| *term > self.term) {
+            self.term = term;
+            if self.clients.iter().any(RedisClient::is_subscribed) {
+                journal::mark("world", "a subscriber outlasts a leader");
+            }
+        }
+        self.lookout.feed(leader);
+    }
+
+    /// Something has happened to the socket with this number in the network.
+    fn wake(&mut self, connection: usize) {
+        let found = self.sockets.iter_mut().find(|(_, socket)| socket.connection == connection);
+        let Some((upstream, socket)) = found else { return };
+        let Some((asked, stream)) = socket.dialing.take() else {
+            return self.process.ready(*upstream);
+        };
+        match stream.has_connected() {
+            Ok(false) => socket.dialing = Some((asked, stream)),
+            Ok(true) => self.process.dialed(&asked, Ok(stream)),
+            Err(error) => self.process.dialed(&asked, Err(error)),
+        }
+    }
+
+    /// Lets the clients act whose time has come, and gives the gate a turn.
+    fn turn(&mut self, network: &SharedNetwork, context: &mut Context<'_>) -> Result<(), Broken> {
+        for client in &mut self.clients {
+            client.act(&mut self.process, context);
+        }
+        for output in self.process.turn(Time::from_nanos(context.now)) {
+            match output {
+                Output::Dial(asked) => self.open_socket(network, asked),
+                Output::Send(connection, bytes) => {
+                    let Some(client) = self.client_at(connection) else { continue };
+                    client.receive(&bytes, context)?;
+                }
+                Output::Close(connection) => {
+                    let Some(client) = self.client_at(connection) else { continue };
+                    client.closed_by_gate(context)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The client that has this connection, unless it has left.
+    fn client_at(&mut self, connection: u64) -> Option<&mut RedisClient> {
+        self.clients.iter_mut().find(|client| client.has_connection(connection))
+    }
+
+    fn open_socket(&mut self, network: &SharedNetwork, asked: Dial) {
+        let upstream = asked.upstream;
+        match dial(network, self.party, &asked.address) {
+            Ok(stream) => {
+                let socket =
+                    Socket { connection: stream.connection, dialing: Some((asked, stream)) };
+                self.sockets.insert(upstream, socket);
+            }
+            Err(error) => self.process.dialed(&asked, Err(error)),
+        }
+    }
+
+    /// When the gate or one of its clients has something to do.
+    fn deadline(&self) -> Option<u64> {
+        let clients = self.clients.iter().filter_map(RedisClient::deadline);
+        clients.chain(self.process.deadline().map(Time::as_nanos)).min()
+    }
+
+    /// Lets all clients leave, and checks that the gate keeps nothing of them.
+    fn check_for_leaks(&mut self, context: &mut Context<'_>) -> Result<(), Broken> {
+        for client in &mut self.clients {
+            client.leave(&mut self.process, context);
+        }
+        // Nobody reads the replies any more, and no socket is needed.
+        self.process.turn(Time::from_nanos(context.now));
+        match self.process.kept_for_clients() {
+            Some(what) => Err(format!("it keeps {what} after all its clients have left")),
+            None => Ok(()),
+        }
+    }
+}
+
+impl World {
+    pub(super) fn start_gates(&mut self) {
+        (0..self.gates.all.len()).for_each(|number| self.plan_gate(number));
+    }
+
+    /// Something has happened to a socket of a gate.
+    pub(super) fn wake_gate(&mut self, number: usize, connection: usize) {
+        self.gates.all[number].wake(connection);
+        self.plan_gate(number);
+    }
+
+    /// The turn of a gate has come, unless an earlier one was planned since.
+    pub(super) fn gate_is_due(&mut self, number: usize, alarm: u64) {
+        if self.gates.all[number].alarm.number != alarm {
+            return;
+        }
+        self.steps += 1;
+        let leader = self.visible_leader();
+        let Gates { all, history } = &mut self.gates;
+        let gate = &mut all[number];
+        gate.alarm.clear();
+        gate.see_leader(leader);
+        let is_ending = self.phase == Phase::Quiet;
+        let context = &mut Context { now: self.now, is_ending, history };
+        if let Err(text) = gate.turn(&self.network, context) {
+            self.found(format!("gate {number}: {text}"));
+        }
+        self.plan_gate(number);
+    }
+
+    fn plan_gate(&mut self, number: usize) {
+        let gate = &mut self.gates.all[number];
+        let Some(deadline) = gate.deadline() else { return };
+        let at = deadline.max(self.now) + gate.random.spread(TURN_DELAY.0, TURN_DELAY.1);
+        if let Some(alarm) = gate.alarm.advance_to(at) {
+            self.queue.push(at, Event::Gate { number, alarm });
+        }
+    }
+
+    /// Holds what the gates' clients were told against the log, and the state that all nodes end with.
+    pub(super) fn check_gates(&mut self, state: &State) -> Result<(), Broken> {
+        if self.gates.all.is_empty() {
+            return Ok(());
+        }
+        let ending = Ending::of(state, self.committed_entries())?;
+        let Gates { all, history } = &mut self.gates;
+        history.check(&ending).map_err(|text| format!("gates: {text}"))?;
+        let context = &mut Context { now: self.now, is_ending: true, history };
+        for (number, gate) in all.iter_mut().enumerate() {
+            gate.check_for_leaks(context).map_err(|text| format!("gate {number}: {text}"))?;
+        }
+        Ok(())
+    }
+}
