@@ -21,9 +21,16 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
+/// The letter of each subject, and its number of rows: consensus, storage, the dispatcher, the gate for Redis.
+const SUBJECTS: &[(char, u32)] = &[('C', 72), ('S', 33), ('D', 3), ('G', 5)];
+
+/// The folders with the code of the product that the simulator runs.
+const PRODUCT: [&str; 2] = ["src/", "tools/raft-gate/src/"];
+
 fn catalogue() -> BTreeSet<String> {
-    let consensus = (1..=72).map(|number| format!("C{number}"));
-    consensus.chain((1..=33).map(|number| format!("S{number}"))).collect()
+    let rows =
+        |&(letter, count): &(char, u32)| (1..=count).map(move |row| format!("{letter}{row}"));
+    SUBJECTS.iter().flat_map(rows).collect()
 }
 
 /// The rows in the first column of a list.
@@ -60,7 +67,9 @@ fn every_patch_is_small_touches_the_product_alone_and_says_what_it_is() {
         assert!(!breaks.is_empty() && !loses.is_empty(), "{name} doesn't say what it breaks");
         let patch = fs::read_to_string(path).unwrap();
         let touched = patch.lines().filter_map(|line| line.strip_prefix("+++ b/"));
-        let is_product = |file: &str| file.starts_with("src/") && !file.contains("tests");
+        let is_product = |file: &str| {
+            PRODUCT.iter().any(|folder| file.starts_with(folder)) && !file.contains("tests")
+        };
         assert!(touched.into_iter().all(is_product), "{name} touches more than the product");
         let is_change = |line: &&str| line.starts_with(['+', '-']) && !line.starts_with("+++ ");
         assert!(patch.lines().filter(is_change).count() < 50, "{name} isn't small");
