@@ -1,8 +1,13 @@
 //! Checks the structure of the source: which module may depend on which, how long files and
 //! functions may be, and what may be used only in certain places.
 
+mod imports;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use imports::{Import, imports, module_of};
 
 /// Each module of the library, each program, and the modules that it may depend on. All other
 /// dependencies are forbidden.
@@ -83,22 +88,20 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "config",
             "client",
             "node",
+            "raft-gate",
         ],
     ),
 ];
 
-/// The larger folders: where they are, how imports name them, and their parts. Each part may use only those
-/// before it.
-const LAYERS: &[(&str, &str, &str)] = &[
+/// The larger folders, and their parts. Each part may use only those before it.
+const LAYERS: &[(&str, &str)] = &[
     (
         "src/node/",
-        "crate::node::",
         "advice bootstrap memory driver connections exit outside monitoring data server process mod",
     ),
     (
         "tools/raft-gate/src/",
-        "crate::",
-        "exit keepalive metrics files audit cluster etcd redis server cli main",
+        "exit keepalive metrics files audit cluster etcd redis server cli fuzzing lib main",
     ),
 ];
 
@@ -132,6 +135,26 @@ struct Source {
     text: String,
 }
 
+impl Source {
+    /// `path` is relative to the root of the repository.
+    fn new(path: &str, text: &str) -> Source {
+        let parts: Vec<&str> = path.split('/').collect();
+        let module = match parts[..] {
+            ["src", module, _, ..] | ["tools", module, ..] => module,
+            _ => "root",
+        };
+        Source { path: path.to_owned(), module: module.to_owned(), text: text.to_owned() }
+    }
+
+    /// What it names outside of its tests.
+    fn imports(&self) -> Vec<Import> {
+        let lines: BTreeSet<usize> = product(&self.text).map(|(number, _)| number).collect();
+        let mut imports = imports(&self.path, &self.text);
+        imports.retain(|import| lines.contains(&import.line));
+        imports
+    }
+}
+
 fn sources() -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
@@ -144,13 +167,7 @@ fn sources() -> Vec<Source> {
         .into_iter()
         .map(|path| {
             let name = path.strip_prefix(root).expect("below the root").display().to_string();
-            let parts: Vec<&str> = name.split('/').collect();
-            let module = match parts[..] {
-                ["src", module, _, ..] | ["tools", module, ..] => module.to_owned(),
-                _ => "root".to_owned(),
-            };
-            let text = fs::read_to_string(&path).expect("a source is readable UTF-8");
-            Source { path: name, module, text }
+            Source::new(&name, &fs::read_to_string(&path).expect("a source is readable UTF-8"))
         })
         .collect()
 }
@@ -200,55 +217,136 @@ fn report(findings: &[String]) {
     assert!(findings.is_empty(), "\n{}", findings.join("\n"));
 }
 
-#[test]
-fn modules_depend_only_on_those_they_may() {
+/// Where a source breaks [`DEPENDENCIES`].
+fn forbidden_dependencies(source: &Source) -> Vec<String> {
+    let Source { path: file, module, .. } = source;
+    let Some((_, allowed)) = DEPENDENCIES.iter().find(|(name, _)| name == module) else {
+        return Vec::new();
+    };
     let mut findings = Vec::new();
-    for source in sources() {
-        let Some((_, allowed)) = DEPENDENCIES.iter().find(|(module, _)| *module == source.module)
-        else {
-            continue;
+    for Import { line, path } in source.imports() {
+        let target = match &path[..] {
+            // They share a file with the integration tests, which needs one name for the library.
+            [_] if module == "driver_tests" => continue,
+            // After a glob or a new name for the crate, any module could be used unseen.
+            [library] if library == "raft_node" => {
+                findings.push(format!("{file}:{line}: {module} may not import the whole library"));
+                continue;
+            }
+            [library, target, ..] if library == "raft_node" => target.clone(),
+            [tool, ..] => tool.replace('_', "-"),
+            [] => continue,
         };
-        // In a tool, `crate` is the tool itself, whose modules may have the same names.
-        let is_tool = source.path.starts_with("tools/");
-        for (number, line) in code(&source.text) {
-            for (target, _) in DEPENDENCIES {
-                let names = |root: &str| {
-                    line.contains(&format!("{root}::{target}::"))
-                        || line.contains(&format!("{root}::{{{target}"))
-                };
-                let used = names("raft_node") || !is_tool && names("crate");
-                if used && *target != source.module && !allowed.contains(target) {
-                    findings.push(format!(
-                        "{}:{number}: {} may not depend on {target}",
-                        source.path, source.module
-                    ));
-                }
+        let is_listed = DEPENDENCIES.iter().any(|(name, _)| *name == target);
+        if is_listed && target != *module && !allowed.contains(&target.as_str()) {
+            findings.push(format!("{file}:{line}: {module} may not depend on {target}"));
+        }
+    }
+    findings
+}
+
+/// Where a source breaks [`LAYERS`].
+fn upward_imports(source: &Source) -> Vec<String> {
+    let file = &source.path;
+    let mut findings = Vec::new();
+    for (folder, parts) in LAYERS {
+        let Some(within) = file.strip_prefix(folder) else { continue };
+        let own = within.split(['/', '.']).next().unwrap_or_default();
+        let parts: Vec<&str> = parts.split(' ').collect();
+        let own_place = parts.iter().position(|part| *part == own);
+        let own_place = own_place.unwrap_or_else(|| panic!("{own} of {folder} isn't in LAYERS"));
+        let is_top = ["mod", "lib", "main"].contains(&own);
+        for Import { line, path } in source.imports() {
+            let Some(path) = path.strip_prefix(&module_of(folder)[..]) else { continue };
+            let used = path.first().map_or("*", String::as_str);
+            // What isn't a part is an item of the folder's top file, which may pass on any part.
+            if !is_top && !parts[..=own_place].contains(&used) {
+                findings.push(format!("{file}:{line}: {own} may not use {used}"));
             }
         }
     }
+    findings
+}
+
+#[test]
+fn modules_depend_only_on_those_they_may() {
+    let findings: Vec<String> = sources().iter().flat_map(forbidden_dependencies).collect();
     report(&findings);
 }
 
 #[test]
 fn the_parts_of_the_node_and_of_the_gate_use_only_those_below_them() {
-    let mut findings = Vec::new();
-    for source in sources().iter().filter(|source| !source.path.contains("/tests")) {
-        for (folder, root, parts) in LAYERS {
-            let Some(path) = source.path.strip_prefix(folder) else { continue };
-            let path = path.trim_end_matches(".rs").trim_end_matches("/mod");
-            let own = path.split('/').next().unwrap_or_default();
-            let mut above = parts.split(' ').skip_while(|part| *part != own);
-            assert!(above.next().is_some(), "{own} of {folder} isn't in LAYERS");
-            let roots = if path == own { &[root, "super::"][..] } else { &[*root] };
-            for part in above {
-                let uses =
-                    |line: &str| roots.iter().any(|root| line.contains(&format!("{root}{part}::")));
-                let lines = code(&source.text).filter(|(_, line)| uses(line));
-                findings.extend(lines.map(|(at, _)| format!("{}:{at}: uses {part}", source.path)));
-            }
-        }
-    }
+    let mut sources = sources();
+    sources.retain(|source| !source.path.contains("/tests"));
+    let findings: Vec<String> = sources.iter().flat_map(upward_imports).collect();
     report(&findings);
+}
+
+#[test]
+fn a_forbidden_dependency_is_found_however_it_is_written() {
+    for (file, text) in [
+        ("src/raft/log.rs", "use crate::kv::Store;"),
+        ("src/raft/log.rs", "use crate::kv;"),
+        ("src/raft/log.rs", "use crate::kv as store;"),
+        ("src/raft/log.rs", "use crate::{model, kv::Store};"),
+        ("src/raft/log.rs", "use crate::{model::{Index, Term}, kv::{self}};"),
+        ("src/raft/log.rs", "use {std::fmt, crate::kv::*};"),
+        ("src/raft/log.rs", "use super::super::kv::Store;"),
+        ("src/raft/mod.rs", "use super::kv::Store;"),
+        ("src/raft/mod.rs", "mod inner { use super::super::kv::Store; }"),
+        ("src/raft/log.rs", "fn size() { assert!(size_of::<crate::kv::Store>() > 0); }"),
+        ("src/raft/log.rs", "macro_rules! store { () => { $crate::kv::Store::new() } }"),
+        ("src/raft/log.rs", "struct Log(pub (u8, ::raft_node::kv::Store));"),
+    ] {
+        let findings = forbidden_dependencies(&Source::new(file, text));
+        assert_eq!(findings, [format!("{file}:1: raft may not depend on kv")], "{text}");
+    }
+    for (file, text, finding) in [
+        (
+            "src/raft/log.rs",
+            "use crate::{\n    model,\n    kv,\n};",
+            ":3: raft may not depend on kv",
+        ),
+        ("src/raft/log.rs", "use crate::*;", "may not import the whole library"),
+        ("src/raft/log.rs", "use crate as all;", "may not import the whole library"),
+        ("tools/raft-ctl/src/a.rs", "use raft_node::{kv, node};", "may not depend on node"),
+        ("tools/raft-ctl/src/a.rs", "use raft_gate::run;", "may not depend on raft-gate"),
+    ] {
+        let findings = forbidden_dependencies(&Source::new(file, text));
+        assert!(matches!(&findings[..], [only] if only.ends_with(finding)), "{text}: {findings:?}");
+    }
+}
+
+#[test]
+fn what_only_looks_like_a_forbidden_dependency_is_allowed() {
+    for (file, text) in [
+        ("src/raft/log.rs", "use crate::model::kv;"),
+        ("src/raft/log.rs", "use super::kv::Store;"),
+        ("src/raft/log.rs", "mod inner { use super::super::kv::Store; }"),
+        ("src/raft/log.rs", "/// See [`crate::kv::Store`].\nconst A: &str = \"crate::kv::Store\";"),
+        ("src/raft/log.rs", "#[cfg(test)]\nmod tests {\n    use crate::kv;\n}"),
+        ("tools/raft-ctl/src/a.rs", "use crate::node::Status;"),
+        ("tools/raft-sim/src/a.rs", "use raft_gate::run;"),
+    ] {
+        assert_eq!(forbidden_dependencies(&Source::new(file, text)), [""; 0], "{text}");
+    }
+}
+
+#[test]
+fn an_import_of_a_higher_part_is_found_however_it_is_written() {
+    for (file, text, count) in [
+        ("src/node/driver/log.rs", "use crate::node::server;", 1),
+        ("src/node/driver/log.rs", "use crate::node::{memory, server::Server};", 1),
+        ("src/node/driver/log.rs", "use super::super::server::Server;", 1),
+        ("src/node/driver/log.rs", "use crate::node::Server;", 1),
+        ("src/node/driver/log.rs", "use crate::node;", 1),
+        ("tools/raft-gate/src/audit.rs", "use super::{exit, redis};", 1),
+        ("src/node/driver/log.rs", "use super::{super::memory, server};", 0),
+        ("src/node/driver/log.rs", "pub(in crate::node) struct Log;", 0),
+        ("src/node/mod.rs", "pub use self::server::Server;", 0),
+    ] {
+        assert_eq!(upward_imports(&Source::new(file, text)).len(), count, "{text}");
+    }
 }
 
 #[test]
