@@ -123,7 +123,9 @@ pub(crate) fn tool(name: &str) -> PathBuf {
         let target = folder.parent().expect("the folder of a profile is in the target directory");
         let mut cargo = cargo();
         cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
-        cargo.args(["build", "--quiet", "--package", "raft-ctl", "--package", "raft-gate"]);
+        cargo.args(["build", "--quiet", "--bin", "raft-ctl", "--bin", "raft-gate"]);
+        // With these, the dependencies have the same features as for the tests, and aren't built again.
+        cargo.args(["--workspace", "--examples"]);
         cargo.arg("--target-dir").arg(target);
         if folder.ends_with("release") {
             cargo.arg("--release");
