@@ -89,21 +89,51 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Copies the tracked files of the tree at `root` into `work`, unless they are there already,
-    /// and builds them. All planted bugs share the target directory there, so only the code that a
+    /// Copies the tracked files of the tree at `root` into `work` and builds them, unless an earlier
+    /// run has done so. All planted bugs share the target directory there, so only the code that a
     /// patch touches is built again.
     pub fn prepare(root: &Path, work: &Path, tools: Tools) -> Result<Bench, MutantError> {
-        let (tree, target) = (work.join("tree"), work.join("target"));
-        let names = tracked(root, ".")?;
-        remove_others(&tree, Path::new(""), &names)?;
-        for name in &names {
-            copy_if_changed(&root.join(name), &tree.join(name))?;
+        let bench = Bench {
+            tools,
+            tree: work.join("tree"),
+            target: work.join("target"),
+            unpatched: work.join("unpatched"),
+        };
+        let names = tracked(root, Path::new("."))?;
+        for name in files(&bench.tree, Path::new(""))?.difference(&names) {
+            bench.discard_unpatched()?;
+            let path = bench.tree.join(name);
+            fs::remove_file(&path).map_err(MutantError::file(&path))?;
         }
-        let unpatched = work.join("unpatched");
-        let bench = Bench { tools, tree, target, unpatched };
-        succeeded("the build of the tree as it is", bench.build()?)?;
-        copy(&bench.target.join(&bench.tools.simulator), &bench.unpatched)?;
+        for name in &names {
+            let original = root.join(name);
+            let copied = bench.tree.join(name);
+            // A file that is the same already isn't touched, so that it isn't compiled again.
+            if !is_copy(&original, &copied)? {
+                bench.discard_unpatched()?;
+                copy(&original, &copied)?;
+            }
+        }
+        if !bench.unpatched.exists() {
+            bench.build_unpatched()?;
+        }
         Ok(bench)
+    }
+
+    /// This comes before each change of the copy, so an interrupted run leaves no outdated simulator.
+    fn discard_unpatched(&self) -> Result<(), MutantError> {
+        if !self.unpatched.exists() {
+            return Ok(());
+        }
+        fs::remove_file(&self.unpatched).map_err(MutantError::file(&self.unpatched))
+    }
+
+    fn build_unpatched(&self) -> Result<(), MutantError> {
+        succeeded("the build of the tree as it is", self.build()?)?;
+        // The file gets its name only when it is whole.
+        let partial = self.unpatched.with_extension("partial");
+        copy(&self.target.join(&self.tools.simulator), &partial)?;
+        fs::rename(&partial, &self.unpatched).map_err(MutantError::file(&self.unpatched))
     }
 
     /// The tag of the version that was built without bugs.
@@ -219,41 +249,36 @@ fn finding_of(swept: &Output) -> Result<Option<(u64, String)>, MutantError> {
 }
 
 /// The files in a folder of the tree that git tracks.
-pub(super) fn tracked(root: &Path, folder: &str) -> Result<BTreeSet<PathBuf>, MutantError> {
-    let listed = succeeded("git ls-files", run("git", ["ls-files", "-z", folder], root)?)?;
+pub(super) fn tracked(root: &Path, folder: &Path) -> Result<BTreeSet<PathBuf>, MutantError> {
+    let mut command = Command::new("git");
+    command.args(["ls-files", "-z"]).arg(folder).current_dir(root);
+    let listed = succeeded("git ls-files", output(&mut command)?)?;
     Ok(String::from_utf8_lossy(&listed.stdout).split_terminator('\0').map(PathBuf::from).collect())
 }
 
-/// Removes files from the copy that the tree no longer has.
-fn remove_others(
-    tree: &Path,
-    directory: &Path,
-    names: &BTreeSet<PathBuf>,
-) -> Result<(), MutantError> {
+/// All files below a directory of a tree, by their names within the tree.
+fn files(tree: &Path, directory: &Path) -> Result<BTreeSet<PathBuf>, MutantError> {
     let place = tree.join(directory);
+    let mut names = BTreeSet::new();
     if !place.exists() {
-        return Ok(());
+        return Ok(names);
     }
     for entry in fs::read_dir(&place).map_err(MutantError::file(&place))? {
         let entry = entry.map_err(MutantError::file(&place))?;
-        let (name, path) = (directory.join(entry.file_name()), entry.path());
-        let kind = entry.file_type().map_err(MutantError::file(&path))?;
+        let name = directory.join(entry.file_name());
+        let kind = entry.file_type().map_err(MutantError::file(&entry.path()))?;
         if kind.is_dir() {
-            remove_others(tree, &name, names)?;
-        } else if !names.contains(name.as_path()) {
-            fs::remove_file(&path).map_err(MutantError::file(&path))?;
+            names.extend(files(tree, &name)?);
+        } else {
+            names.insert(name);
         }
     }
-    Ok(())
+    Ok(names)
 }
 
-/// Doesn't touch a file that is the same already, so that it isn't compiled again.
-fn copy_if_changed(from: &Path, to: &Path) -> Result<(), MutantError> {
-    let wanted = fs::read(from).map_err(MutantError::file(from))?;
-    match fs::read(to).is_ok_and(|found| found == wanted) {
-        true => Ok(()),
-        false => copy(from, to),
-    }
+fn is_copy(original: &Path, copied: &Path) -> Result<bool, MutantError> {
+    let wanted = fs::read(original).map_err(MutantError::file(original))?;
+    Ok(fs::read(copied).is_ok_and(|found| found == wanted))
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), MutantError> {

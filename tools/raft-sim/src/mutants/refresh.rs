@@ -113,7 +113,7 @@ fn edits_of(lines: &[&str], first: usize) -> Vec<Edit> {
 }
 
 /// The file and line to which a change now belongs: in its own file, or else in the only other file
-/// of the product that has its lines.
+/// of its crate that has its lines.
 fn place(root: &Path, file: &Path, edit: &Edit) -> Result<Option<(PathBuf, usize)>, MutantError> {
     if let Ok(text) = fs::read_to_string(root.join(file))
         && let Some(line) = edit.find(&text)
@@ -121,7 +121,9 @@ fn place(root: &Path, file: &Path, edit: &Edit) -> Result<Option<(PathBuf, usize
         return Ok(Some((file.to_owned(), line)));
     }
     let mut found = Vec::new();
-    let sources = tracked(root, "src")?.into_iter();
+    // Code moves within its crate: that of the node, or that of the gate.
+    let folder = file.ancestors().find(|folder| folder.ends_with("src"));
+    let sources = tracked(root, folder.unwrap_or(Path::new("src")))?.into_iter();
     for other in sources.filter(|other| other != file && root.join(other).exists()) {
         let path = root.join(&other);
         let text = fs::read_to_string(&path).map_err(MutantError::file(&path))?;
