@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| raft_fuzz::wire(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| raft_fuzz_targets::wire(input));

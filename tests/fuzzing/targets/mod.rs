@@ -5,10 +5,14 @@
 
 mod directory;
 mod edits;
+mod etcd_gate;
+mod etcd_node;
 mod images;
+mod lua;
 mod mend;
 mod node_files;
 mod raft_ini;
+mod rdb;
 mod recovery;
 mod redis_commands;
 mod redis_requests;
@@ -16,8 +20,12 @@ mod snapshot;
 mod tls_session;
 mod wire;
 
+pub use etcd_gate::{etcd_grpc, etcd_json};
+pub use etcd_node::etcd_node;
+pub use lua::{lua_cjson, lua_cmsgpack, lua_struct};
 pub use node_files::node_files;
 pub use raft_ini::raft_ini;
+pub use rdb::rdb;
 pub use recovery::recovery;
 pub use redis_commands::redis_commands;
 pub use redis_requests::redis_requests;
@@ -30,8 +38,15 @@ pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
+    ("etcd_grpc", etcd_grpc),
+    ("etcd_json", etcd_json),
+    ("etcd_node", etcd_node),
+    ("lua_cjson", lua_cjson),
+    ("lua_cmsgpack", lua_cmsgpack),
+    ("lua_struct", lua_struct),
     ("node_files", node_files),
     ("raft_ini", raft_ini),
+    ("rdb", rdb),
     ("recovery", recovery),
     ("redis_commands", redis_commands),
     ("redis_requests", redis_requests),

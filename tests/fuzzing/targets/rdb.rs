@@ -1,0 +1,46 @@
+//! The dumps of Redis that `raft-ctl import` reads.
+
+use bytes::Bytes;
+use raft_ctl::fuzzing::read_dump;
+use raft_node::kv::MapKind;
+
+use super::assert_printable;
+
+/// The end of a dump that was written with `rdbchecksum no`.
+const NO_CHECKSUM: [u8; 8] = [0; 8];
+
+/// A dump has this checksum with a probability of 2^-64.
+const WRONG_CHECKSUM: [u8; 8] = [1; 8];
+
+/// LZF makes at most 264 bytes of three, and each element takes at least one of those.
+const MAX_ELEMENTS_PER_BYTE: usize = 88;
+
+/// Reads a dump. The input is all of it but its checksum.
+pub fn rdb(input: &[u8]) {
+    let content = read_dump(&[input, &NO_CHECKSUM].concat());
+    for text in content.warnings.iter().chain(&content.error) {
+        assert_printable(text);
+    }
+    let most_elements = MAX_ELEMENTS_PER_BYTE * input.len();
+    assert!(content.elements.len() <= most_elements, "counts alone must not make elements");
+    for (kind, element) in &content.elements {
+        assert!(has_form_of(*kind, element), "{kind:?}: {element:?}");
+    }
+
+    let damaged = read_dump(&[input, &WRONG_CHECKSUM].concat());
+    assert!(damaged.error.is_some() && damaged.elements.is_empty(), "{damaged:?}");
+}
+
+fn has_form_of(kind: MapKind, element: &[Bytes]) -> bool {
+    match (kind, element) {
+        (MapKind::List | MapKind::Set, [_]) | (MapKind::Hash, [_, _]) => true,
+        (MapKind::SortedSet, [_, score]) => {
+            let score = String::from_utf8_lossy(score).parse::<f64>();
+            score.is_ok_and(|score| !score.is_nan())
+        }
+        (MapKind::Stream, [part, ..]) => {
+            matches!(&part[..], b"group" | b"pending" | b"consumer" | b"entry" | b"end")
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,48 @@
+//! What the fuzz target calls: the reader of dumps, without a cluster.
+
+use std::io::Cursor;
+
+use raft_node::kv::MapKind;
+use raft_node::redis::elements::Element;
+
+use super::{Dump, Next, Value};
+use crate::error::CliError;
+
+/// What a dump has in its collections, and what an import would print about it.
+#[derive(Default, Debug)]
+pub struct DumpContent {
+    /// The elements of all collections, up to the error.
+    pub elements: Vec<(MapKind, Element)>,
+    /// What can't be imported.
+    pub warnings: Vec<String>,
+    /// Why the dump can't be read to its end.
+    pub error: Option<String>,
+}
+
+/// Reads all keys of a dump.
+pub fn read_dump(bytes: &[u8]) -> DumpContent {
+    let mut content = DumpContent::default();
+    if let Err(error) = read_into(bytes, &mut content) {
+        content.error = Some(error.message().to_owned());
+    }
+    content
+}
+
+fn read_into(bytes: &[u8], content: &mut DumpContent) -> Result<(), CliError> {
+    let mut dump = Dump::open(Cursor::new(bytes))?;
+    loop {
+        match dump.next()? {
+            Next::Key(key) => {
+                let value = dump.value(&key, &mut |kind, element| {
+                    content.elements.push((kind, element));
+                    Ok(())
+                })?;
+                if let Value::Unfit(why) = value {
+                    content.warnings.push(why);
+                }
+            }
+            Next::Other(what) => content.warnings.push(what),
+            Next::End => return Ok(()),
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! `raft-ctl`: requests, inspection and benchmark.
+//!
+//! This library exists so that a fuzz target runs the code of the program. It is no API: any version may
+//! change it.
+#![doc(hidden)]
+
+mod age;
+mod bench;
+mod cli;
+mod codes;
+mod commands;
+mod context;
+mod dry_run;
+mod error;
+mod exit;
+mod explain;
+mod import;
+mod input;
+mod kept;
+mod log_time;
+mod notices;
+mod output;
+mod progress;
+mod signals;
+mod text;
+mod tls;
+mod transaction;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::process::ExitCode;
+
+use clap::error::ErrorKind;
+
+use crate::cli::Format;
+use crate::error::CliError;
+use crate::exit::Exit;
+pub use crate::import::redis::rdb::fuzzing;
+use crate::kept::Kept;
+use crate::output::Output;
+
+/// Carries out the command line.
+pub fn run() -> ExitCode {
+    if let Some(exit) = commands::run_as_watchdog() {
+        return exit;
+    }
+    let arguments: Vec<OsString> = std::env::args_os().collect();
+    let cli = match cli::read(arguments.clone()) {
+        Ok(cli) => cli,
+        Err(error) => return refuse(&error, &arguments).into(),
+    };
+    let format = cli.global.format();
+    notices::show(format);
+    let mut out = Output::standard(format);
+    let result =
+        commands::run(cli, &Kept::default(), &mut out).and_then(|exit| out.flush().map(|()| exit));
+    match result {
+        Ok(exit) => exit.into(),
+        Err(error) => {
+            // What was printed before the failure is valid.
+            let _ = out.flush();
+            error.report(format == Format::Json);
+            error.exit().into()
+        }
+    }
+}
+
+/// Prints help, the version, or what is wrong with the command line.
+fn refuse(error: &clap::Error, arguments: &[OsString]) -> Exit {
+    // clap quotes arguments and variables as they are, between its own styles.
+    let variables = std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"RAFT_"));
+    let mut given = arguments.iter().cloned().chain(variables.map(|(_, value)| value));
+    if given.all(|text| output::is_harmless(text.to_string_lossy().as_bytes())) {
+        // If this can't be printed, there is nothing else to do.
+        let _ = error.print();
+    } else if error.use_stderr() {
+        output::note(error.render().to_string().trim_end());
+    } else {
+        // As above.
+        let _ = write!(io::stdout(), "{}", output::printable(&error.render().to_string()));
+    }
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Exit::Done,
+        _ => {
+            if wants_json(arguments) {
+                // As above.
+                let _ = writeln!(io::stdout(), "{}", CliError::command_line(error).json());
+            }
+            Exit::Usage
+        }
+    }
+}
+
+/// Whether the command line asks for JSON, even if it can't be parsed as a whole.
+fn wants_json(arguments: &[OsString]) -> bool {
+    let arguments: Vec<String> =
+        arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
+    if arguments.iter().any(|argument| argument == "--json") {
+        return true;
+    }
+    let is_option = |text: &str| text == "-o" || text == "--output";
+    let apart = arguments.windows(2).find(|pair| is_option(&pair[0])).map(|pair| pair[1].as_str());
+    let joined = || arguments.iter().find_map(|argument| argument.strip_prefix("--output="));
+    match apart.or_else(joined) {
+        Some(format) => format == "json",
+        None => {
+            let variable = |name, values: &[&str]| {
+                std::env::var(name).is_ok_and(|it| values.contains(&it.to_lowercase().as_str()))
+            };
+            // Those that clap takes for true.
+            variable("RAFT_OUTPUT", &["json"])
+                || variable("RAFT_JSON", &["1", "y", "yes", "t", "true", "on"])
+        }
+    }
+}
