@@ -7,6 +7,8 @@ use std::thread::{self, JoinHandle};
 
 use raft_node::client::Client;
 use raft_node::kv::{Expected, Operation, Scan};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 
 use super::recorder::Recorder;
 use super::{Cluster, wait_for_more};
@@ -98,14 +100,16 @@ impl Asking {
             // Without a session, its changes aren't retried. That is fine, too.
             let _ = self.client.open_session(name.as_bytes());
         }
+        let mut random = SmallRng::seed_from_u64(self.number.into());
         let mut count = 0;
         while !self.shared.stop.load(Ordering::Relaxed) {
             count += 1;
-            self.ask(count);
+            self.ask(count, &mut random);
         }
     }
 
-    fn ask(&mut self, count: u64) {
+    fn ask(&mut self, count: u64, random: &mut SmallRng) {
+        let mut pick = |bound: u32| random.random_range(0..bound);
         let text = [PREFIX, format!("text {}", pick(TEXTS)).as_bytes()].concat();
         let counter = [PREFIX, format!("counter {}", pick(COUNTERS)).as_bytes()].concat();
         let value = format!("{}/{count}", self.number);
@@ -131,9 +135,4 @@ impl Asking {
             self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
     }
-}
-
-/// A number below `bound`.
-fn pick(bound: u32) -> u32 {
-    rand::random_range(0..bound)
 }

@@ -1,12 +1,10 @@
-//! Worlds that are run for every change: some fixed ones, some random ones, and those that once had
-//! a finding.
+//! Worlds that are run for every change: some fixed ones, and those that once had a finding.
+//! `tools/soak` runs fresh ones.
 
-use std::collections::hash_map::RandomState;
 use std::fs;
-use std::hash::{BuildHasher, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_sim::world::{Choices, Fault, Outcome, Scenario, run};
 
@@ -107,18 +105,6 @@ fn the_same_worlds_as_ever_find_nothing() {
     let executes = |outcome: &Outcome| outcome.markers.contains_key("executes a batch");
     let with_batches = (0..24).map(finds_nothing).filter(executes).count();
     assert!(with_batches >= 5, "only {with_batches} of them run the executor");
-}
-
-#[test]
-fn random_worlds_find_nothing() {
-    let fresh = RandomState::new().build_hasher().finish() >> 16;
-    let begun = Instant::now();
-    for seed in fresh..fresh + 16 {
-        finds_nothing(seed);
-        if begun.elapsed() > Duration::from_secs(20) {
-            break;
-        }
-    }
 }
 
 #[test]
