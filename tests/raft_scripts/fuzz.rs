@@ -524,9 +524,11 @@ fn run(seed: u64, steps: usize) -> Facts {
 #[test]
 fn clusters_stay_correct_whatever_goes_wrong_and_recover() {
     let from = std::env::var("FUZZ_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    let runs = std::env::var("FUZZ_RUNS").map_or(120, |runs| runs.parse().expect("a number"));
-    let seeds = from.map_or(1..runs + 1, |seed| seed..seed + 1);
-    let all: Vec<Facts> = seeds.map(|seed| run(seed, 3000)).collect();
+    let default_runs = if from.is_some() { 1 } else { 120 };
+    let runs = std::env::var("FUZZ_RUNS");
+    let runs = runs.map_or(default_runs, |runs| runs.parse().expect("a number"));
+    let first = from.unwrap_or(1);
+    let all: Vec<Facts> = (first..first + runs).map(|seed| run(seed, 3000)).collect();
     if from.is_some() {
         return;
     }

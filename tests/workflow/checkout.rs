@@ -1,0 +1,61 @@
+//! A checkout with the real scripts, and mocks of what they call.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+use tempfile::TempDir;
+
+pub(crate) struct Checkout(TempDir);
+
+impl Checkout {
+    pub(crate) fn with_scripts(scripts: &[&str]) -> Checkout {
+        crate::deadline::start();
+        let checkout = Checkout(tempfile::tempdir().unwrap());
+        for script in scripts {
+            let original = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
+            checkout.write(script, &fs::read_to_string(original).unwrap());
+        }
+        checkout
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Writes a file that may be executed.
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        let path = self.path(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        // Another test may start a process meanwhile. If that inherited the open file, nobody could
+        // execute it ("text file busy"), so only a child opens it.
+        let mut write = Command::new("sh");
+        write.args(["-c", "printf %s \"$0\" >\"$1\"", text]).arg(&path);
+        assert!(write.status().unwrap().success());
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    /// The words of this line as a command, which finds the mocks in `bin` first.
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let mut command = Command::new("env");
+        let path = format!("{}:{}", self.path("bin").display(), env::var("PATH").unwrap());
+        command.args(line.split(' ')).current_dir(self.0.path());
+        command.env_clear().env("PATH", path);
+        command
+    }
+
+    /// Runs a command that must end with this code, and returns all that it has printed.
+    #[track_caller]
+    pub(crate) fn expect(&self, line: &str, code: i32) -> String {
+        let ran = self.command(line).output().unwrap();
+        let text = String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap();
+        assert_eq!(ran.status.code(), Some(code), "{line}:\n{text}");
+        text
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in:\n{text}");
+}

@@ -1,0 +1,9 @@
+//! The scripts that test and release the project, in a checkout where cargo and the simulator are mocks.
+
+#![allow(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+mod checkout;
+mod ci;
+#[path = "../deadline/mod.rs"]
+mod deadline;
+mod soak;

@@ -1,0 +1,198 @@
+//! `tools/soak`, and how `tools/release` asks for it.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use crate::checkout::{Checkout, assert_contains};
+
+/// Stands for cargo and for raft-sim. It notes each call, and finds nothing unless `target/instead` acts first.
+const MOCK: &str = r#"#!/bin/sh
+echo "$*" >>target/calls
+. target/instead
+case "$*" in
+"explore --list") printf 'elections  Two terms.\nreads      One read.\n' ;;
+explore*) echo '{"scopes":[{"finding":null,"is_complete":true,"states":9}]}' ;;
+sweep*) echo '{"seeds":250,"findings":[],"undecided":[]}' ;;
+mutants*) echo '{"mutants":[{"verdict":"found","seed":3}]}' ;;
+test*) echo 'test result: ok. 4 passed; 0 failed' ;;
+fuzz*) echo 'Done 77 runs in 601 second(s)' >&2 ;;
+esac
+"#;
+
+const PASSED: i32 = 0;
+const FAILED: i32 = 1;
+const INCOMPLETE: i32 = 2;
+
+fn checkout() -> Checkout {
+    let checkout = Checkout::with_scripts(&["tools/soak", "tools/release", ".gitignore"]);
+    checkout.write("bin/cargo", MOCK);
+    checkout.write("target/sim/raft-sim", MOCK);
+    checkout.write("target/instead", "");
+    checkout.write("tools/install-test-tools", "#!/bin/sh\n");
+    checkout.write("tools/build-for-packages", "#!/bin/sh\necho builds \"$@\"\nexit 42");
+    checkout.write("tools/raft-sim/mutants/C1-vote.patch", "");
+    checkout.write("tools/raft-sim/mutants/G1-retry.patch", "");
+    checkout.write("fuzz/fuzz_targets/wire.rs", "");
+    checkout.expect("git init --quiet", 0);
+    commit(&checkout);
+    checkout
+}
+
+fn commit(checkout: &Checkout) {
+    checkout.expect("git add --all", 0);
+    checkout.expect("git -c user.name=a -c user.email=a commit --allow-empty --message=a", 0);
+}
+
+/// Has the mock do something else for calls that match a pattern of the shell.
+fn instead(checkout: &Checkout, pattern: &str, action: &str) {
+    checkout.write("target/instead", &format!("case \"$*\" in {pattern}) {action} ;; esac"));
+}
+
+/// The calls since the last time that begin with this word.
+fn take_calls(checkout: &Checkout, word: &str) -> Vec<String> {
+    let path = checkout.path("target/calls");
+    let calls = fs::read_to_string(&path).unwrap();
+    fs::write(path, "").unwrap();
+    calls.lines().filter(|call| call.starts_with(word)).map(str::to_owned).collect()
+}
+
+/// The seeds of some calls of `sweep`.
+fn seeds(sweeps: &[String]) -> Vec<u64> {
+    let range = |sweep: &String| {
+        let (first, end) = sweep.split(' ').nth(2).unwrap().split_once("..").unwrap();
+        first.parse::<u64>().unwrap()..end.parse().unwrap()
+    };
+    sweeps.iter().flat_map(range).collect()
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
+fn a_soak_runs_each_piece_once_for_a_commit_and_has_fresh_seeds_for_the_next() {
+    let checkout = checkout();
+    let summary = checkout.expect("tools/soak", PASSED);
+    for (kind, passed) in [("seeds", 20), ("scope", 3), ("tests", 4), ("fuzz", 1), ("bug", 2)] {
+        assert_contains(&summary, &format!("\n{kind:7} {passed:7}       0        0 "));
+    }
+    let first_seeds = BTreeSet::from_iter(seeds(&take_calls(&checkout, "sweep")));
+    assert_eq!(first_seeds.len(), 5000);
+
+    checkout.expect("tools/soak", PASSED);
+    assert_eq!(take_calls(&checkout, ""), [""; 0]);
+
+    commit(&checkout);
+    checkout.expect("tools/soak seeds-0000", PASSED);
+    let next_seeds = seeds(&take_calls(&checkout, "sweep"));
+    assert!(!first_seeds.contains(&next_seeds[0]));
+    checkout.expect("tools/soak --check", INCOMPLETE);
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
+fn an_interrupted_soak_ends_its_piece_and_the_next_one_repeats_only_that() {
+    let checkout = checkout();
+    let pieces = "tools/soak seeds-0000 seeds-0250 seeds-0500";
+    checkout.expect("tools/soak seeds-0000", PASSED);
+    checkout.expect("mkfifo target/pipe", 0);
+    instead(&checkout, "sweep*", "exec cat target/pipe");
+    let mut soak = checkout.command(pieces).stdout(Stdio::null()).spawn().unwrap();
+    // This returns once the piece is running.
+    let mut pipe = fs::File::options().write(true).open(checkout.path("target/pipe")).unwrap();
+    assert_contains(&checkout.expect(pieces, INCOMPLETE), "another soak is running");
+
+    let mut kill = Command::new("sh");
+    kill.args(["-c", "kill $0", &soak.id().to_string()]);
+    assert!(kill.status().unwrap().success());
+    assert_eq!(soak.wait().unwrap().code(), Some(130));
+    assert!(pipe.write_all(b"?").is_err(), "the piece still runs");
+    let before = take_calls(&checkout, "sweep");
+
+    checkout.write("target/instead", "");
+    checkout.expect(pieces, PASSED);
+    let after = take_calls(&checkout, "sweep");
+    assert_eq!((before.len(), after.len()), (2, 2));
+    assert_eq!(before[1], after[0]);
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
+fn a_miss_or_a_finding_fails_the_soak_for_good() {
+    let checkout = checkout();
+    for (piece, call, output, text) in [
+        (
+            "bug-G1-retry",
+            "mutants*",
+            r#"'{"mutants":[{"verdict":"not_found","seeds":5000}]}'"#,
+            "not found in 5000 seeds",
+        ),
+        ("seeds-0000", "sweep*", r#"'{"findings":[{"seed":5,"text":"lost"}]}'"#, "seed 5: lost"),
+        ("scope-reads", "explore*", r#"'{"scopes":[{"finding":"stale"}]}'"#, "stale"),
+        (
+            "scope-largest",
+            "explore*",
+            r#"'{"scopes":[{"finding":null,"is_complete":false,"visited":8}]}'"#,
+            "not complete after 8 states",
+        ),
+        ("tests-properties", "test*", "'test kv::twin ... FAILED'", "kv::twin"),
+        ("fuzz-wire", "fuzz*", "'Test unit written to crash-1' >&2", "the input is in crash-1"),
+    ] {
+        instead(&checkout, call, &format!("echo {output}; exit 1"));
+        let failure = format!("FAILED {piece}: {text}\n");
+        assert_contains(&checkout.expect(&format!("tools/soak {piece}"), FAILED), &failure);
+    }
+    checkout.write("target/instead", "");
+    assert_eq!(checkout.expect("tools/soak", FAILED).matches("\nFAILED ").count(), 6);
+    checkout.expect("tools/soak --check", FAILED);
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
+fn a_piece_that_couldnt_run_has_no_result_and_is_tried_again() {
+    let checkout = checkout();
+    for (piece, call, action) in [
+        ("bug-C1-vote", "mutants*", "exit 2"),
+        ("seeds-0000", "sweep*", r#"echo '{"seeds":9,"findings":[]}'; exit 0"#),
+        ("scope-reads", "build*", "exit 101"),
+        ("tests-etcd", "test*", "echo 'test result: ok. 0 passed'; exit 0"),
+        ("fuzz-wire", "fuzz*", "echo 'error: could not compile' >&2; exit 1"),
+    ] {
+        let line = format!("tools/soak {piece}");
+        instead(&checkout, call, action);
+        assert_contains(&checkout.expect(&line, INCOMPLETE), "NO RESULT");
+        checkout.write("target/instead", "");
+        checkout.expect(&line, PASSED);
+    }
+    assert_contains(&checkout.expect("tools/soak fuzz-wrie", INCOMPLETE), "no piece has a name");
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
+fn nothing_is_recorded_for_sources_that_differ_from_the_commit() {
+    let checkout = checkout();
+    instead(&checkout, "sweep*", "touch edit.rs");
+    assert_contains(&checkout.expect("tools/soak seeds-0000", INCOMPLETE), "edit.rs");
+    fs::remove_file(checkout.path("edit.rs")).unwrap();
+    checkout.expect("tools/soak --check seeds-0000", INCOMPLETE);
+}
+
+#[test]
+#[ignore = "needs python3 and git"]
+fn a_release_is_built_only_after_a_whole_soak_of_its_commit() {
+    /// The exit code of the mock that builds the programs.
+    const BUILDS: i32 = 42;
+    let checkout = checkout();
+    let assert_refused = |line| assert_contains(&checkout.expect(line, 1), "soak hasn't passed");
+    assert_refused("tools/release");
+    assert_eq!(checkout.expect("tools/release debug", BUILDS), "builds debug\n");
+    assert_eq!(checkout.expect("tools/release --no-soak release", BUILDS), "builds release\n");
+    checkout.expect("tools/soak bug-*", PASSED);
+    assert_refused("tools/release release");
+
+    checkout.expect("tools/soak", PASSED);
+    checkout.expect("tools/release", BUILDS);
+    checkout.write("edit.rs", "");
+    assert_refused("tools/release");
+    commit(&checkout);
+    assert_refused("tools/release");
+}
