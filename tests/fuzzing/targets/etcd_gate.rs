@@ -1,6 +1,7 @@
 //! What clients of etcd send to the gate.
 
 use raft_gate::fuzzing::{EtcdProtocol, read_etcd};
+use serde_json::{Deserializer, Map, Value};
 
 use super::assert_printable;
 
@@ -27,6 +28,11 @@ fn read_body(protocol: EtcdProtocol, input: &[u8]) {
         Ok(messages) => messages,
         Err(problem) => return assert_printable(&problem.text),
     };
+    if protocol == EtcdProtocol::Json
+        && let Some(objects) = count_objects(body)
+    {
+        assert_eq!(messages.len(), objects, "the end of an object was missed");
+    }
     for message in messages {
         let same = Ok(vec![message.clone()]);
         assert_eq!(read_whole(EtcdProtocol::Grpc, &message.grpc), same);
@@ -36,4 +42,10 @@ fn read_body(protocol: EtcdProtocol, input: &[u8]) {
             assert_eq!(from_json, same);
         }
     }
+}
+
+/// How many objects `serde_json` reads in a body. `None` if it has anything else.
+fn count_objects(body: &[u8]) -> Option<usize> {
+    let objects = Deserializer::from_slice(body).into_iter::<Map<String, Value>>();
+    objects.map(|object| object.ok().map(|_| 1)).sum()
 }
