@@ -13,6 +13,7 @@ mod deadline;
 mod etcd;
 mod exit;
 mod files;
+pub mod fuzzing;
 mod keepalive;
 mod metrics;
 mod redis;

@@ -231,6 +231,42 @@ fn a_bench_that_an_earlier_run_has_left_is_set_right() {
     assert_eq!(before, after, "what is the same is left alone");
 }
 
+#[test]
+fn the_tree_as_it_is_is_built_again_only_after_a_change() {
+    let tree = fake_tree(&patch_to("wrong"));
+    let work = tempfile::tempdir().unwrap();
+    let simulator = work.path().join("target/simulator");
+    let prepare_builds = || {
+        Bench::prepare(tree.path(), work.path(), fake_tools()).unwrap();
+        fs::remove_file(&simulator).is_ok()
+    };
+    assert!(prepare_builds());
+    assert!(!prepare_builds());
+    fs::write(tree.path().join("code"), "unbuildable\n").unwrap();
+    for _ in 0..2 {
+        assert!(Bench::prepare(tree.path(), work.path(), fake_tools()).is_err());
+    }
+    fs::write(tree.path().join("code"), "right\n").unwrap();
+    assert!(prepare_builds());
+}
+
+#[test]
+fn a_patch_of_the_gate_follows_code_that_has_moved_within_the_gate() {
+    let patch = patch_to("forget();").replace("-right", "-sync();");
+    let tree = fake_tree(&patch.replace("/code", "/tools/raft-gate/src/a.rs"));
+    let root = tree.path();
+    for folder in ["src", "tools/raft-gate/src"] {
+        fs::create_dir_all(root.join(folder)).unwrap();
+        fs::write(root.join(folder).join("b.rs"), "sync();\n").unwrap();
+    }
+    let added = Command::new("git").args(["add", "--all"]).current_dir(root).status().unwrap();
+    assert!(added.success());
+    let mutant = read_all(root).unwrap().remove(0);
+    assert_eq!(refresh(root, &mutant).unwrap(), Refreshed::Rewritten);
+    let patch = fs::read_to_string(&mutant.path).unwrap();
+    assert!(patch.contains("+++ b/tools/raft-gate/src/b.rs\n"), "{patch}");
+}
+
 /// A tree with one product file and a patch for it. Returns the patch after a refresh.
 fn refreshed(source: &str, now: &[(&str, &str)]) -> (Refreshed, String) {
     deadline::start();

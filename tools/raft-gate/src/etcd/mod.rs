@@ -20,4 +20,4 @@ mod upstream;
 mod watch;
 
 pub(crate) use metrics::Metrics;
-pub(crate) use server::{DESCRIPTORS, Etcd};
+pub(crate) use server::{DESCRIPTORS, Etcd, fuzzing};

@@ -5,6 +5,7 @@ mod authority;
 mod body;
 mod connection;
 mod deadline;
+pub(crate) mod fuzzing;
 mod grpc;
 mod json;
 mod requests;

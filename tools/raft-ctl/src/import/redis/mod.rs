@@ -9,7 +9,7 @@ mod follow;
 mod hold;
 mod link;
 mod pipe;
-mod rdb;
+pub(crate) mod rdb;
 mod resp;
 mod runner;
 mod snapshot;

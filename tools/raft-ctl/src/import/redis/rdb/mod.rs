@@ -1,5 +1,6 @@
 //! Reads RDB files, the dumps of Redis and Valkey, one element at a time.
 
+pub mod fuzzing;
 mod input;
 mod packed;
 mod stream;
