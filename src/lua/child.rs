@@ -73,10 +73,8 @@ pub(super) fn serve(pipes: Pipes) -> io::Result<()> {
     let mut machine = Machine::new(&state).map_err(broken)?;
     state.link.borrow_mut().send(READY, |_| {});
     loop {
-        let message = match state.next_job.take() {
-            Some(message) => message,
-            None => state.link.borrow_mut().receive(usize::MAX)?.1,
-        };
+        // Between two scripts, the node sends only `RUN`.
+        let (_, message) = state.link.borrow_mut().receive(usize::MAX)?;
         let ran = Job::read(&message, |job| machine.run(job)).map_err(io::Error::other)?;
         match ran {
             Ok(None) => state.link.borrow_mut().send(UNKNOWN, |_| {}),

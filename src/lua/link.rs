@@ -1,8 +1,5 @@
 //! The messages between a node and its interpreter. Each is a four-byte length, a kind, and the rest.
 //! Both ends are the same program, so the format can change at any time.
-//!
-//! A switch between the processes costs more than most commands. So each end collects its messages until it
-//! has to wait for the other, and the node may send the next job while a script still runs.
 
 use std::convert::Infallible;
 use std::io::{self, BufReader, PipeReader, PipeWriter, Read, Write};
@@ -23,9 +20,6 @@ pub(super) const HALT: u8 = b'!';
 pub(super) const READY: u8 = b'+';
 /// To the node: the words of a command.
 pub(super) const CALL: u8 = b'C';
-/// To the node: a line of the script, and the words of a command. It has no answer: an error ends the script
-/// at that line.
-pub(super) const STATEMENT: u8 = b'S';
 /// To the node: the level and the text of `redis.log`. It has no answer.
 pub(super) const LOG: u8 = b'L';
 /// To the node: the job needs the script's text.
@@ -89,7 +83,7 @@ impl<S: Read + Write> Link<S> {
         &mut self.0.get_mut().stream
     }
 
-    /// Adds a message to those that are sent together.
+    /// Queues a message. It is written by the next flush, or before this end waits for a message.
     pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) {
         let Ok(()) = self.try_send(kind, |out| {
             put(out);
@@ -110,11 +104,6 @@ impl<S: Read + Write> Link<S> {
         let length = (out.len() - start - 5) as u32;
         out[start..][..4].copy_from_slice(&length.to_le_bytes());
         Ok(())
-    }
-
-    /// Whether more messages may be collected before an answer is awaited.
-    pub(super) fn has_room(&self) -> bool {
-        self.0.get_ref().unsent.len() < BUFFER_BYTES / 2
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {

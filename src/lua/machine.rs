@@ -1,6 +1,5 @@
 //! The Lua that runs all scripts, one after the other.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -12,7 +11,6 @@ use super::limits::MAX_MEMORY_KEPT;
 use super::link::Job;
 use super::memory::{UsesCoroutines, convert, limit_memory};
 use super::state::State;
-use super::statements::statement_lines;
 use super::values::to_reply;
 use crate::redis::Reply;
 
@@ -25,8 +23,6 @@ pub(super) struct Machine {
     start: Function,
     /// The scripts that were compiled, by their digests.
     compiled: Table,
-    /// Their lines that need no replies.
-    lines: BTreeMap<Box<[u8]>, Rc<[u32]>>,
     state: Rc<State>,
 }
 
@@ -40,14 +36,7 @@ impl Machine {
         let compiled = lua.create_table()?;
         limit_memory(&lua)?;
         state.watch(&lua)?;
-        Ok(Machine {
-            lua,
-            compile,
-            start,
-            compiled,
-            lines: BTreeMap::new(),
-            state: Rc::clone(state),
-        })
+        Ok(Machine { lua, compile, start, compiled, state: Rc::clone(state) })
     }
 
     /// Whether enough memory is left for the next script.
@@ -74,7 +63,6 @@ impl Machine {
         if let Some(text) = job.text {
             // Whatever happens, the digest no longer stands for another text.
             self.compiled.raw_set(&digest, Value::Nil)?;
-            self.lines.remove(job.digest);
             let (function, problem): (Option<Function>, Value) =
                 self.compile.call((self.lua.create_string(text)?, SCRIPT))?;
             let Some(function) = function else {
@@ -82,7 +70,6 @@ impl Machine {
                     format!("Error compiling script (new function): {}", problem.to_string()?);
                 return Ok(Some(Reply::error(text)));
             };
-            self.lines.insert(job.digest.into(), statement_lines(&function).into());
             self.compiled.raw_set(&digest, function)?;
         }
         match self.compiled.raw_get(digest)? {
@@ -96,7 +83,6 @@ impl Machine {
     fn call(&self, function: Function, job: &Job<'_>) -> Result<Reply> {
         self.state.seed(job.seed);
         self.lua.remove_app_data::<UsesCoroutines>();
-        self.state.statement_lines.replace(self.lines.get(job.digest).cloned().unwrap_or_default());
         let (keys, arguments) = (self.strings(job.keys)?, self.strings(job.arguments)?);
         let (is_done, value): (bool, Value) = self.start.call((function, keys, arguments))?;
         if is_done {

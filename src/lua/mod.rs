@@ -19,7 +19,6 @@ mod pinning;
 mod runner;
 mod sandbox;
 mod state;
-mod statements;
 mod structs;
 mod timed;
 mod values;

@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use mlua::{Error, FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, Result, VmState};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -16,10 +15,6 @@ use crate::redis::Version;
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) link: RefCell<Link<Pipes>>,
-    /// The next job, if it has arrived while a script waited for a reply.
-    pub(super) next_job: RefCell<Option<Bytes>>,
-    /// Where the script needs no reply to a command.
-    pub(super) statement_lines: RefCell<Rc<[u32]>>,
     /// The processor time of this thread when the call began, and when that was read. The scripts of a call
     /// share their time.
     worked: Cell<(Duration, Instant)>,
@@ -43,8 +38,6 @@ impl State {
     pub(super) fn new(pipes: Pipes) -> State {
         State {
             link: RefCell::new(Link::new(pipes)),
-            next_job: RefCell::new(None),
-            statement_lines: RefCell::default(),
             worked: Cell::new((processor_time(), Instant::now())),
             ran: Cell::default(),
             resumed: Cell::new(Instant::now()),

@@ -153,8 +153,6 @@ impl<'a> Keyspace<'a> {
             budget: Cell::new(budget),
             removals: Removals::default(),
             random: Cell::new(batch.seed),
-            next_command: &[],
-            next_seed: None,
         }
     }
 
@@ -168,13 +166,6 @@ impl<'a> Keyspace<'a> {
         let (mut answer, whole) = (vec![EXECUTED_ANSWER], self.budget.get());
         for (at, call) in self.batch.calls.iter().enumerate() {
             let (mark, size) = (self.mark(), self.store().size());
-            // The first call can't be left to the next batch, so nothing else may make it fail.
-            self.next_command = match self.batch.calls.get(at + 1) {
-                Some(next) if at > 0 && !call.is_transaction && !next.is_transaction => {
-                    &next.commands[0]
-                }
-                _ => &[],
-            };
             let ran = self.run_call(call);
             let ran = ran.and_then(|outcome| {
                 self.check_memory(size)?;

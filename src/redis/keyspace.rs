@@ -102,9 +102,6 @@ pub(super) struct Keyspace<'a> {
     pub(super) budget: Cell<Budget>,
     pub(super) removals: Removals,
     pub(super) random: Cell<u64>,
-    /// The words of the next call, if its script may begin early, and the seed for the next script.
-    pub(super) next_command: &'a [Bytes],
-    pub(super) next_seed: Option<u32>,
 }
 
 /// Work and replies.

@@ -150,7 +150,7 @@ fn no_script_ends_a_node_or_causes_an_election() {
 }
 
 #[test]
-fn a_script_that_begins_early_and_crashes_does_not_fail_the_one_before_it() {
+fn a_script_that_crashes_its_interpreter_fails_no_other_of_its_batch() {
     let mut cluster = Cluster::start(&Shape::LONE);
     let mut scripts = Scripts::of(&mut cluster);
     let text = "if ARGV[1] == 'crash' then string.find(('a'):rep(1e6), ('a?'):rep(1e6)) end
@@ -164,21 +164,6 @@ fn a_script_that_begins_early_and_crashes_does_not_fail_the_one_before_it() {
     }
     assert_contains(&format!("{:?}", replies.remove(3)), &["nothing was done"]);
     assert_eq!(replies, [1, 2, 3, 4].map(Reply::Integer));
-}
-
-#[test]
-fn a_script_does_not_wait_for_replies_that_it_drops() {
-    let mut cluster = Cluster::start(&Shape::LONE);
-    let mut scripts = Scripts::of(&mut cluster);
-    let child = scripts.check();
-    let switches = || -> u64 {
-        let count = |line: &str| line.split_once("ctxt_switches:")?.1.trim().parse::<u64>().ok();
-        about(child, "status").lines().filter_map(count).sum()
-    };
-    let before = switches();
-    scripts.send("for i = 1, 2000 do redis.call('incr', 'n') end\n return redis.call('get', 'n')");
-    assert_eq!(scripts.reply(), Reply::bulk("2000"));
-    assert!((1..1000).contains(&(switches() - before)), "from {before} to {}", switches());
 }
 
 #[test]

@@ -99,7 +99,7 @@ fn a_digest_stands_for_the_text_that_comes_with_it() {
 }
 
 #[test]
-fn scripts_that_begin_early_do_what_they_do_alone() {
+fn the_scripts_of_a_batch_do_what_they_do_alone() {
     let texts = [
         "return redis.call('incr', 'n') .. ARGV[1]",
         "return ARGV[1]",
@@ -128,49 +128,17 @@ fn scripts_that_begin_early_do_what_they_do_alone() {
     }
 }
 
-/// A script that names `pcall` waits for the reply to each command.
 #[test]
-fn statements_do_what_they_do_if_the_script_waits_for_them() {
-    let fail = "redis.call('lpush', 'n', 1)";
-    let codes = [
-        "redis.call('incr', 'n')".to_owned(),
-        format!("{fail}\n redis.log(redis.LOG_NOTICE, 'late') redis.call('del', 'n')"),
-        format!("local function f()\n {fail}\n end\n f()\n local n = redis.call('incr', 'n')"),
-        format!("{fail}\n error('another')"),
-        format!("{fail}\n while true do end"),
-        format!("{fail}\n while true do redis.call('incr', 'n') end"),
-        format!("for i = 1, 5000 do redis.call('incr', 'n') end\n {fail}"),
-        "redis.call('incr',\n 'n',\n 'more')".into(),
-        "redis.call('incr', {})".into(),
-        "redis.call('nosuch')".into(),
-        "redis.call('set', 'n', ('x'):rep(2e6))".into(),
-        "local s = ('x'):rep(4e6)\n redis.call('mset', 1, s, 2, s, 3, s, 4, s, 5, s)".into(),
-        // These need the reply.
-        "redis.call('incr', 'n') redis.call('incrby', 'n', redis.call('get', 'n'))".into(),
-        "local function f() return redis.call('get', 'n') end type(1)\n do return f() end".into(),
-        "for n in redis.call, 'incrby', 5 do redis.call('incrby', 'n', n) break end".into(),
-        format!("pcall(function()\n {fail}\n end)"),
-        format!("_G['pc' .. 'all'](function()\n {fail}\n end)"),
-        format!("xpcall(function()\n {fail}\n end, type)"),
-        format!("coroutine.resume(coroutine.create(function()\n {fail}\n end))"),
-        "loadstring([[\nredis.call('set', 'n', redis.call('incr', 'n') + 7)]])(\n)".into(),
-    ];
-    for code in codes {
-        let [quick, waiting] = ["type", "pcall"].map(|name| {
-            let text = format!(
-                "redis.call('set', 'n', 1) local _ = {name}\n {code}\n redis.call('incr', 'n')"
-            );
-            let scripts = vec![Script { digest: "a".into(), text: text.into() }];
-            let words = ["EVALSHA", "a", "0"].map(Bytes::from).to_vec();
-            let calls = vec![Call::one(Database::default(), words)];
-            let (batch, mut local) =
-                (Batch { scripts, calls, wants_log: true, ..Batch::default() }, local());
-            let answer = Outcome::decode_with_log(&local.execute(None, &batch).1).unwrap();
-            assert!(!format!("{answer:?}").contains("compiling"), "{answer:?}");
-            (answer, local.call(&["GET", "n"]), eval(&mut local, "return redis.call('get', 'n')"))
-        });
-        assert_eq!(quick, waiting, "{code}");
-    }
+fn a_script_ends_at_a_command_that_fails_even_if_it_drops_the_reply() {
+    let mut local = local();
+    let text = "redis.call('set', 'n', 1)
+        redis.call('lpush', 'n', 1)
+        redis.call('del', 'n')
+        while true do end";
+    let reply = eval(&mut local, text);
+    assert_error(&reply, "WRONGTYPE");
+    assert_error(&reply, "on @user_script:2.");
+    assert_eq!(local.call(&["GET", "n"]), Reply::bulk("1"));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 /// Scripts whose replies must be those of Redis.
 pub(super) const SCRIPTS: &[&str] = &[
-    // Statements, for whose replies a script doesn't wait.
+    // Commands whose replies the script drops.
     "redis.call('incr', 'n')\n redis.call('incr', 'text')\n redis.call('set', 'k', 1)",
     "local function f(key)\n redis.call('incr',\n key)\n end\n f('n')\n f('text')\n error('late')",
     "for i = 1, 3000 do redis.call('incr', 'n') end\n return redis.call('get', 'n')",
