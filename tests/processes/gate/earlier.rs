@@ -233,6 +233,46 @@ fn gates_of_both_versions_serve_collections_and_scripts_throughout_an_upgrade() 
     }
 }
 
+/// Commands in an order in which they have these replies. Many would have another one if they ran twice.
+const NUMBERED: &[(&str, Value)] = &[
+    ("SET a 1 NX EX 900", Value::Okay),
+    ("SETNX b 1", Value::Int(1)),
+    ("SETNX b 2", Value::Int(0)),
+    ("SETEX c 900 1", Value::Okay),
+    ("MSET d 1 e 1", Value::Okay),
+    ("MSETNX f 1 g 1", Value::Int(1)),
+    ("INCRBY a 9", Value::Int(10)),
+    ("DECR a", Value::Int(9)),
+    ("DECRBY a 4", Value::Int(5)),
+    ("EXPIRE b 900", Value::Int(1)),
+    ("PEXPIREAT b 1", Value::Int(1)),
+    ("DELEX c", Value::Int(1)),
+    ("DELEX d IFEQ 1", Value::Int(1)),
+    ("UNLINK e f", Value::Int(2)),
+    ("DEL a g", Value::Int(2)),
+];
+
+#[test]
+#[ignore = "needs the git history"]
+fn a_numbered_command_gets_its_first_reply_through_a_gate_of_either_version() {
+    for programs in Earlier::find_since(Release::V0_8) {
+        programs.build();
+        let cluster = Cluster::elected(&Shape::LONE);
+        wait_for_level(&cluster, FEATURE_LEVEL);
+        let paths = [programs.raft_gate(), tool("raft-gate")];
+        let [old, present] = paths.map(|path| Gate::start_of(&cluster, &path, &PATIENT));
+        for (session, gates) in [("forth", [&old, &present]), ("back", [&present, &old])] {
+            let mut clients = gates.map(Gate::connect);
+            for (number, (command, reply)) in (1..).zip(NUMBERED) {
+                let line = format!("RAFT.ONCE {session} {number} {command}");
+                for client in &mut clients {
+                    assert_eq!(ask::<Value>(client, &line).as_ref(), Ok(reply), "{line}");
+                }
+            }
+        }
+    }
+}
+
 #[test]
 #[ignore = "needs the git history"]
 fn an_old_gate_reads_a_collection_as_an_empty_value() {

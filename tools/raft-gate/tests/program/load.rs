@@ -203,7 +203,8 @@ fn changes_that_no_entry_can_hold_are_refused_and_others_go_on() {
     let value = "v".repeat(1 << 20);
     let pairs = (1..=9).map(|number| format!("$1\r\n{number}\r\n$1048576\r\n{value}\r\n"));
     let pairs: String = pairs.collect();
-    for (start, end) in [("*19\r\n$6\r\nMSETNX", "changed"), ("*19\r\n$5\r\nRPUSH", "done")] {
+    let numbered = "*22\r\n$9\r\nRAFT.ONCE\r\n$1\r\ns\r\n$1\r\n1\r\n$6\r\nMSETNX";
+    for (start, end) in [(numbered, "changed"), ("*19\r\n$6\r\nMSETNX", "done")] {
         client.send(&format!("{start}\r\n{pairs}"));
         let refused = client.line();
         assert!(refused.starts_with("-ERR "), "{refused}");

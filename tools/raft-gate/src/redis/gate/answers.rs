@@ -119,14 +119,11 @@ impl Gate {
             rest = after;
             match &slot.then {
                 Then::Say(reply) => self.finish(slot.client, reply),
-                Then::TellOnce(direct, command)
-                    if answers.len() != direct.steps || !command.can_have(own) =>
-                {
-                    return self.misunderstood(batch, answer, now);
-                }
-                Then::Tell(direct) | Then::TellOnce(direct, _) => {
-                    self.finish(slot.client, &(direct.told)(own));
-                }
+                Then::Steps(steps) => self.finish(slot.client, &(steps.reply)(own)),
+                Then::Numbered(expected) => match expected.reply(&answers) {
+                    Some(reply) => self.finish(slot.client, &reply),
+                    None => return self.misunderstood(batch, answer, now),
+                },
                 Then::Call(..) => unreachable!("a direct batch has no calls"),
             }
         }
@@ -175,7 +172,7 @@ impl Gate {
     /// cluster does nothing and answers what that one has done.
     fn misunderstood(&mut self, batch: Batch, answer: &Bytes, now: Now) {
         if let Ok(Answer::Transacted { answers, .. }) = Answer::decode(answer)
-            && let Some(reply) = earlier_reply(&batch, &answers, now)
+            && let Some(reply) = earlier_reply(&batch, &answers)
         {
             return self.finish(batch.slots[0].client, &reply);
         }

@@ -14,7 +14,7 @@ use raft_node::redis::{self, Reply, Script};
 use super::calls::{After, Job};
 use super::clients::ClientId;
 use super::users::UserId;
-use crate::redis::command::{Command, Direct};
+use crate::redis::command::{Expected, Size, Steps};
 
 /// The most bytes that go together. A single command may be longer.
 const MAX_BYTES: usize = 256 << 10;
@@ -74,9 +74,9 @@ pub(super) enum Then {
     /// It is known, and follows the replies to the client's earlier commands.
     Say(Reply),
     /// From the answers to the next steps.
-    Tell(Direct),
-    /// The same, if they are those of this command: its number may belong to another one.
-    TellOnce(Direct, Box<Command>),
+    Steps(Steps),
+    /// From the answers to all steps, unless the number of `RAFT.ONCE` belongs to another command.
+    Numbered(Expected),
     /// From the outcome of the next call, which needs these scripts.
     Call(After, Vec<Script>),
 }
@@ -92,7 +92,7 @@ impl Slot {
     /// How many of the answers to a transaction belong to it.
     pub(super) const fn steps(&self) -> usize {
         match &self.then {
-            Then::Tell(direct) | Then::TellOnce(direct, _) => direct.steps,
+            Then::Steps(steps) | Then::Numbered(Expected { steps, .. }) => steps.count,
             Then::Say(_) | Then::Call(..) => 0,
         }
     }
@@ -114,7 +114,7 @@ impl Batch {
         parts.flat_map(|part| &part.slots).map(|slot| slot.client)
     }
 
-    /// Whether a command with so many steps, or comparisons if they are more, still fits.
+    /// Whether a command with so many steps and bytes still fits.
     pub(super) const fn has_room(&self, steps: usize, bytes: usize) -> bool {
         let is_small = self.slots.len() < MAX_COMMANDS && self.bytes + bytes <= MAX_BYTES;
         !self.is_closed && self.steps + steps <= MAX_STEPS && is_small
@@ -133,10 +133,10 @@ impl Batch {
     }
 
     /// Adds a command whose steps are in the transaction already.
-    pub(super) fn add_steps(&mut self, client: ClientId, then: Then, size: (usize, usize)) {
+    pub(super) fn add_steps(&mut self, client: ClientId, then: Then, size: Size) {
         self.slots.push(Slot { client, then });
-        self.steps += size.0;
-        self.bytes += size.1;
+        self.steps += size.steps;
+        self.bytes += size.bytes;
     }
 
     pub(super) fn add(&mut self, client: ClientId, part: Part) {
@@ -186,7 +186,7 @@ impl Batch {
                 let call = calls.next().expect("each slot has its call");
                 (client, Part::Job(Job { call, scripts, after }))
             }
-            Then::Tell(_) | Then::TellOnce(..) => unreachable!("a batch of calls has no steps"),
+            Then::Steps(_) | Then::Numbered(_) => unreachable!("a batch of calls has no steps"),
         })
     }
 

@@ -4,37 +4,35 @@ use bytes::Bytes;
 use raft_node::kv::{Answer, MAX_SESSION_NAME_BYTES, TransactionBuilder};
 use raft_node::redis::{Mistake, Reply, Words};
 
-use super::batch::{Batch, Kind, Part, Then};
+use super::batch::{Batch, Kind, Part, Slot, Then};
 use super::calls::{After, Job, NO_SCRIPT, is_call};
 use super::requests::{Handled, Outcome};
 use super::{Gate, Now};
-use crate::redis::command::{Command, find};
+use crate::redis::command::{Expected, Numbered, find};
 
 const UNFIT: Mistake =
     Mistake::Other("RAFT.ONCE takes commands that use keys, scripts, and EXEC after MULTI");
 
 impl Gate {
+    /// Begins `RAFT.ONCE session number command [arg ...]`.
     pub(super) fn once(&mut self, place: usize, words: &mut Words<'_>, now: Now) -> Handled {
-        let (id, database) = (self.clients[place].id, self.clients[place].database);
-        let session = words.next()?;
-        if !(1..=usize::from(MAX_SESSION_NAME_BYTES)).contains(&session.len()) {
-            return Err(Mistake::Other("a session's name has 1 to 64 bytes"));
-        }
-        let number = u64::try_from(words.integer()?).ok().filter(|number| *number > 0);
-        let once = (session, number.ok_or(Mistake::Other("numbers begin with 1"))?);
-        let all = words.rest();
+        let id = self.clients[place].id;
+        let once = session_and_number(words)?;
+        let command = words.rest();
         let entry = find(&words.next()?).ok_or(UNFIT)?;
-        if !entry.takes(all.len()) {
+        if !entry.takes(command.len()) {
             return Err(Mistake::Count(entry.name));
         }
-        if let Some(command) = Command::parse(entry.name, words)?.filter(|it| !it.compares()) {
-            command.check_values(self.settings.max_value_bytes)?;
+        if let Some(numbered) = Numbered::parse(entry.name, words)? {
+            if let Numbered::Direct(direct) = &numbered {
+                direct.check_value(self.settings.max_value_bytes)?;
+            }
             let mut transaction = TransactionBuilder::default();
-            let direct = command.add(now.wall, &mut transaction);
-            let direct = direct.map_err(|error| Mistake::Text(error.to_string()))?;
-            let (batch, size) = (self.batch_once(place, Kind::Direct, once, now), command.size());
+            let added = numbered.add(now.wall, &mut transaction);
+            let expected = added.map_err(|error| Mistake::Text(error.to_string()))?;
+            let batch = self.batch_once(place, Kind::Direct, once, now);
             batch.transaction = transaction;
-            batch.add_steps(id, Then::TellOnce(direct, Box::new(command)), size);
+            batch.slots.push(Slot { client: id, then: Then::Numbered(expected) });
             return Ok(Outcome::Begun);
         }
         let job = if entry.name == "exec" {
@@ -42,8 +40,8 @@ impl Gate {
                 Ok(job) => job,
                 Err(reply) => return Ok(reply.into()),
             }
-        } else if is_call(entry, all) && !matches!(entry.name, "select" | "script") {
-            let mut job = Job::new(database, all.to_vec(), After::Reply);
+        } else if is_call(entry, command) && !matches!(entry.name, "select" | "script") {
+            let mut job = Job::new(words.database(), command.to_vec(), After::Reply);
             if !self.prepare(entry, &mut job.call.commands[0], &mut job.scripts)? {
                 return Ok(NO_SCRIPT.into());
             }
@@ -58,20 +56,30 @@ impl Gate {
     /// A batch for one command, with a session and a number of the client's own choice.
     fn batch_once(&mut self, place: usize, kind: Kind, once: (Bytes, u64), now: Now) -> &mut Batch {
         let batch = self.new_batch(place, kind, now);
-        (batch.once, batch.is_closed) = (Some(once), true);
+        batch.once = Some(once);
+        batch.is_closed = true;
         batch
+    }
+}
+
+fn session_and_number(words: &mut Words<'_>) -> Result<(Bytes, u64), Mistake> {
+    let session = words.next()?;
+    if !(1..=usize::from(MAX_SESSION_NAME_BYTES)).contains(&session.len()) {
+        return Err(Mistake::Other("a session's name has 1 to 64 bytes"));
+    }
+    match u64::try_from(words.integer()?) {
+        Ok(number @ 1..) => Ok((session, number)),
+        _ => Err(Mistake::Other("numbers begin with 1")),
     }
 }
 
 /// The reply to a command that compares a value, if a gate of version 0.5 or earlier has sent it first.
 /// That was a transaction of the store, whose answers the session remembers.
-pub(super) fn earlier_reply(batch: &Batch, answers: &[Answer<'_>], now: Now) -> Option<Reply> {
+pub(super) fn earlier_reply(batch: &Batch, answers: &[Answer<'_>]) -> Option<Reply> {
     let call = batch.calls.calls.first().filter(|call| !call.is_transaction)?;
     let (name, words) = call.commands[0].split_first()?;
-    let command =
-        Command::parse(find(name)?.name, &mut Words::new(words, call.database)).ok()??;
-    let direct = command.add(now.wall, &mut TransactionBuilder::default()).ok()?;
-    (answers.len() == direct.steps && command.can_have(answers)).then(|| (direct.told)(answers))
+    let mut words = Words::new(words, call.database);
+    Expected::of_comparison(find(name)?.name, &mut words)?.reply(answers)
 }
 
 /// The reply if a client has used this number for another command.

@@ -8,7 +8,7 @@ use super::batch::{Batch, Kind, Part, Then};
 use super::calls::is_call;
 use super::rights::depends_on_admin;
 use super::{Gate, NOT_LOGGED_IN, Now};
-use crate::redis::command::{Command, find};
+use crate::redis::command::{Direct, find};
 use crate::redis::resp::{MAX_REQUEST_BYTES, MAX_WORDS, Request};
 
 /// The error is a request that must wait until the commands before it are done.
@@ -146,8 +146,9 @@ impl Gate {
 
     fn dispatch(&mut self, place: usize, entry: &Entry, words: &[Bytes], now: Now) -> Handled {
         let client = &self.clients[place];
-        let (rest, is_free) = (&mut Words::new(&words[1..], client.database), client.is_free());
-        if let Some(command) = Command::parse(entry.name, rest)?.filter(|it| !it.compares())
+        let is_free = client.is_free();
+        let rest = &mut Words::new(&words[1..], client.database);
+        if let Some(command) = Direct::parse(entry.name, rest)?
             && self.kind_for(place, Kind::Direct) == Kind::Direct
         {
             return self.change(place, &command, now);
@@ -169,19 +170,20 @@ impl Gate {
     }
 
     /// Adds a command to a direct batch.
-    fn change(&mut self, place: usize, command: &Command, now: Now) -> Handled {
-        command.check_values(self.settings.max_value_bytes)?;
-        let (id, (steps, bytes)) = (self.clients[place].id, command.size());
-        let fits = |batch: &Batch| batch.has_room(steps, bytes);
+    fn change(&mut self, place: usize, command: &Direct, now: Now) -> Handled {
+        command.check_value(self.settings.max_value_bytes)?;
+        let id = self.clients[place].id;
+        let size = command.size();
+        let fits = |batch: &Batch| batch.has_room(size.steps, size.bytes);
         let Some(batch) = self.join(place, Kind::Direct, fits, now) else {
             return Ok(Outcome::Wait);
         };
         let then = match command.add(now.wall, &mut batch.transaction) {
-            Ok(direct) => Then::Tell(direct),
+            Ok(steps) => Then::Steps(steps),
             // A value that is longer than any entry.
             Err(error) => Then::Say(Reply::error(error)),
         };
-        batch.add_steps(id, then, (steps, bytes));
+        batch.add_steps(id, then, size);
         Ok(Outcome::Begun)
     }
 }

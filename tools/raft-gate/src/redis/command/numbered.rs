@@ -1,0 +1,220 @@
+//! The commands that `RAFT.ONCE` sends as transactions of the store.
+//!
+//! A retry may go through another gate, and gets the answer that the session has stored for the first attempt.
+//! So gates of all versions must send a numbered command in the same form. A gate of version 0.8 sends these as
+//! transactions. If it found the answer of an execution, it would tell its client that nothing was done.
+//!
+//! This is the only reason for the file. Without `RAFT.ONCE`, the leader executes all but the [`Direct`] ones.
+
+use bytes::Bytes;
+use raft_node::kv::{self, Action, Answer, Lifetime, MAX_STEPS, Operation, TransactionBuilder};
+use raft_node::model::Malformed;
+use raft_node::redis::expiry::{Expiry, Left, Unit};
+use raft_node::redis::set_options::{Condition, SetAnswer, parse_set, positive_expiry};
+use raft_node::redis::{Mistake, Reply, Words};
+
+use super::direct::{Direct, Steps, When, count_deleted, is_done, ok_if_done};
+
+/// A command after `RAFT.ONCE` that isn't executed.
+#[derive(Debug)]
+pub(crate) enum Numbered {
+    /// One of those, or another name for it.
+    Direct(Direct),
+    /// `SETNX` and `MSETNX`, which answer 1 or 0.
+    SetIfAbsent(Vec<(Bytes, Bytes)>),
+    SetAll(Vec<(Bytes, Bytes)>),
+    Expire {
+        key: Bytes,
+        expiry: Expiry,
+    },
+}
+
+/// What the cluster can answer to a numbered command. Any other answer belongs to another command, for which
+/// the client has used the same number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Expected {
+    pub(crate) steps: Steps,
+    action: ActionKind,
+    /// Whether its only step is a nested transaction, which has the actions.
+    is_conditional: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ActionKind {
+    Put(Expiry),
+    Increment,
+    Delete,
+    Expire(Expiry),
+}
+
+impl Numbered {
+    /// Reads the words after a command's name. `None` if it must be executed.
+    pub(crate) fn parse(
+        name: &'static str,
+        words: &mut Words<'_>,
+    ) -> Result<Option<Numbered>, Mistake> {
+        let unit = if name.starts_with('p') { Unit::Milliseconds } else { Unit::Seconds };
+        let has_few_pairs = words.len() <= 2 * MAX_STEPS;
+        let command = match name {
+            "setnx" | "msetnx" if has_few_pairs => Numbered::SetIfAbsent(pairs(words, name)?),
+            "mset" if has_few_pairs => Numbered::SetAll(pairs(words, name)?),
+            "setex" | "psetex" => {
+                let key = words.key()?;
+                let is_date = false;
+                let expiry = positive_expiry(words.integer()?, unit, is_date, name)?;
+                let value = words.next()?;
+                Numbered::Direct(Direct::Set { key, value, when: When::Always, expiry })
+            }
+            "decr" => Numbered::Direct(Direct::Increment { key: words.key()?, by: -1 }),
+            "decrby" => {
+                let key = words.key()?;
+                let negated = words.integer()?.checked_neg();
+                let by = negated.ok_or(Mistake::Other("decrement would overflow"))?;
+                Numbered::Direct(Direct::Increment { key, by })
+            }
+            "expire" | "pexpire" | "expireat" | "pexpireat" if words.len() == 2 => {
+                let key = words.key()?;
+                let is_date = name.ends_with("at");
+                let expiry = Expiry::read(words.integer()?, unit, is_date, name)?;
+                Numbered::Expire { key, expiry }
+            }
+            "unlink" => return Numbered::parse("del", words),
+            "delex" if words.len() == 1 => return Numbered::parse("del", words),
+            _ => return Ok(Direct::parse(name, words)?.map(Numbered::Direct)),
+        };
+        Ok(Some(command))
+    }
+
+    /// Adds its steps to an empty transaction. `wall` is the wall clock, in milliseconds since 1970.
+    pub(crate) fn add(
+        &self,
+        wall: i64,
+        out: &mut TransactionBuilder,
+    ) -> Result<Expected, Malformed> {
+        let steps = match self {
+            Numbered::Direct(direct) => direct.add(wall, out)?,
+            Numbered::SetAll(pairs) => {
+                for (key, value) in pairs {
+                    out.then_do(&Action::Change(Operation::Put { key, value }));
+                }
+                Steps { count: pairs.len(), reply: |_| Reply::OK }
+            }
+            Numbered::SetIfAbsent(pairs) => {
+                let mut nested = TransactionBuilder::default();
+                for (key, value) in pairs {
+                    nested.require(&kv::Condition::absent(key));
+                    nested.then_do(&Action::Change(Operation::Put { key, value }));
+                }
+                out.then_do(&Action::Nested(nested.transaction()?));
+                Steps { count: 1, reply: |answers| Reply::Integer(is_done(answers).into()) }
+            }
+            Numbered::Expire { key, expiry } => {
+                let operation = match expiry.left(wall) {
+                    Left::Time(time) => {
+                        Operation::SetLifetime { key, lifetime: Lifetime::TimeToLive(time) }
+                    }
+                    _ => Operation::Delete { key },
+                };
+                out.then_do(&Action::Change(operation));
+                Steps { count: 1, reply: one_if_existed }
+            }
+        };
+        Ok(Expected { steps, action: self.action(), is_conditional: self.is_conditional() })
+    }
+
+    const fn action(&self) -> ActionKind {
+        match self {
+            Numbered::Direct(Direct::Set { expiry, .. }) => ActionKind::Put(*expiry),
+            Numbered::Direct(Direct::Increment { .. }) => ActionKind::Increment,
+            Numbered::Direct(Direct::Delete { .. }) => ActionKind::Delete,
+            Numbered::SetIfAbsent(_) | Numbered::SetAll(_) => ActionKind::Put(Expiry::Never),
+            Numbered::Expire { expiry, .. } => ActionKind::Expire(*expiry),
+        }
+    }
+
+    fn is_conditional(&self) -> bool {
+        match self {
+            Numbered::Direct(Direct::Set { when, .. }) => *when != When::Always,
+            Numbered::SetIfAbsent(_) => true,
+            _ => false,
+        }
+    }
+}
+
+impl Expected {
+    /// For `SET` or `DELEX` with `IFEQ` or `IFNE`, and `None` for other commands. These are executed, but a
+    /// session may have the answer from a gate of version 0.5 or earlier, which sent them as transactions.
+    pub(crate) fn of_comparison(name: &str, words: &mut Words<'_>) -> Option<Expected> {
+        let (action, steps) = match name {
+            "set" => {
+                let set = parse_set(words).ok()?;
+                let compares =
+                    matches!(set.condition, Condition::Equal(_) | Condition::NotEqual(_));
+                if !compares || set.answer == SetAnswer::Old {
+                    return None;
+                }
+                (ActionKind::Put(set.expiry), Steps { count: 1, reply: ok_if_done })
+            }
+            "delex" => {
+                let [_key, option, _value] = words.rest() else { return None };
+                if !option.eq_ignore_ascii_case(b"ifeq") && !option.eq_ignore_ascii_case(b"ifne") {
+                    return None;
+                }
+                (ActionKind::Delete, Steps { count: 1, reply: count_deleted_if_done })
+            }
+            _ => return None,
+        };
+        Some(Expected { steps, action, is_conditional: true })
+    }
+
+    /// The reply for these answers to a whole transaction; `None` if they belong to another command.
+    pub(crate) fn reply(&self, answers: &[Answer<'_>]) -> Option<Reply> {
+        let of_actions = match answers {
+            [Answer::Transacted { answers, .. }] if self.is_conditional => answers,
+            _ if self.is_conditional => return None,
+            answers => answers,
+        };
+        let is_own = answers.len() == self.steps.count
+            && of_actions.iter().all(|answer| self.action.can_have(answer));
+        is_own.then(|| (self.steps.reply)(answers))
+    }
+}
+
+impl ActionKind {
+    const fn can_have(self, answer: &Answer<'_>) -> bool {
+        match (self, answer) {
+            (ActionKind::Put(_), Answer::Put { .. })
+            | (ActionKind::Increment, Answer::Incremented { .. })
+            | (ActionKind::Increment, Answer::Refused(_) | Answer::Found(..))
+            | (ActionKind::Delete, Answer::Deleted { .. })
+            | (ActionKind::Expire(_), Answer::LifetimeSet { .. }) => true,
+            // If the time had passed at the first attempt, that has deleted the key.
+            (ActionKind::Put(expiry) | ActionKind::Expire(expiry), Answer::Deleted { .. }) => {
+                matches!(expiry, Expiry::At(_) | Expiry::After(..=0))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Reads keys with their values.
+fn pairs(words: &mut Words<'_>, name: &'static str) -> Result<Vec<(Bytes, Bytes)>, Mistake> {
+    if !words.len().is_multiple_of(2) {
+        return Err(Mistake::Count(name));
+    }
+    (0..words.len() / 2).map(|_| Ok((words.key()?, words.next()?))).collect()
+}
+
+fn one_if_existed(answers: &[Answer<'_>]) -> Reply {
+    match answers {
+        [Answer::LifetimeSet { existed }] => Reply::Integer((*existed).into()),
+        _ => count_deleted(answers),
+    }
+}
+
+fn count_deleted_if_done(answers: &[Answer<'_>]) -> Reply {
+    match answers {
+        [Answer::Transacted { answers, .. }] => count_deleted(answers),
+        _ => Reply::UNREADABLE,
+    }
+}
