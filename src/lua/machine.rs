@@ -12,7 +12,7 @@ use super::link::Job;
 use super::memory::{UsesCoroutines, convert, limit_memory};
 use super::state::State;
 use super::values::to_reply;
-use crate::redis::Reply;
+use crate::redis::{COMPILE_ERROR, Reply};
 
 #[derive(Debug)]
 pub(super) struct Machine {
@@ -66,8 +66,7 @@ impl Machine {
             let (function, problem): (Option<Function>, Value) =
                 self.compile.call((self.lua.create_string(text)?, SCRIPT))?;
             let Some(function) = function else {
-                let text =
-                    format!("Error compiling script (new function): {}", problem.to_string()?);
+                let text = format!("{COMPILE_ERROR} (new function): {}", problem.to_string()?);
                 return Ok(Some(Reply::error(text)));
             };
             self.compiled.raw_set(&digest, function)?;

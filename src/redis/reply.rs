@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::ErrorCode;
 use super::number::digits;
 
 /// What the encoding adds to a value of up to 100 MB.
@@ -63,7 +64,7 @@ impl Reply {
 
     /// An error with the code that Redis has for most errors.
     pub fn error(text: impl std::fmt::Display) -> Reply {
-        Reply::Error(format!("ERR {text}").into())
+        ErrorCode::General.reply(text)
     }
 
     /// A count, a length or a position.
@@ -82,12 +83,6 @@ impl Reply {
 
     pub fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
         Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
-    }
-
-    /// The code of an error, and the text after it. Clients react to the code alone, also where a script
-    /// has made the error, so no type can stand in for it.
-    pub fn code(&self) -> Option<(&str, &str)> {
-        if let Reply::Error(text) = self { text.split_once(' ') } else { None }
     }
 
     /// How many bytes of texts and values it has.

@@ -111,6 +111,54 @@ pub const MEMORY_FULL: &str = "no memory is left for more data: ";
 /// How the text of an `unsupported` begins if the request is for another state machine.
 pub const OTHER_MACHINE: &str = "this cluster runs ";
 
+/// A cause of a refusal that shares its [`RefusalCode`] with others. On the wire, only the beginning of the text
+/// tells it, because clients of earlier versions can't read new codes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum RefusalCause {
+    /// The client hasn't shown that it is a user, or is no longer one.
+    UnknownUser,
+    /// The request names a session that another user has opened.
+    ForeignSession,
+    /// The client's user lacks a permission.
+    MissingPermission,
+    /// The nodes have no memory for more data.
+    MemoryFull,
+    /// The request is for another state machine.
+    OtherMachine,
+}
+
+impl RefusalCause {
+    /// Decodes a refusal. `None` if its code says all that is known.
+    #[must_use]
+    pub fn of(code: RefusalCode, text: &str) -> Option<RefusalCause> {
+        let beginnings: &[(&str, RefusalCause)] = match code {
+            // The first two also begin like the third, so the order matters.
+            RefusalCode::Unsupported => &[
+                (NOT_A_USER, RefusalCause::UnknownUser),
+                (FOREIGN_SESSION, RefusalCause::ForeignSession),
+                (PERMISSION_DENIED, RefusalCause::MissingPermission),
+                (OTHER_MACHINE, RefusalCause::OtherMachine),
+            ],
+            RefusalCode::DiskFull => &[(MEMORY_FULL, RefusalCause::MemoryFull)],
+            _ => &[],
+        };
+        let found = beginnings.iter().find(|(beginning, _)| text.starts_with(beginning));
+        found.map(|(_, cause)| *cause)
+    }
+
+    /// Whether the client may not make the request.
+    #[must_use]
+    pub const fn is_denial(self) -> bool {
+        match self {
+            RefusalCause::UnknownUser
+            | RefusalCause::ForeignSession
+            | RefusalCause::MissingPermission => true,
+            RefusalCause::MemoryFull | RefusalCause::OtherMachine => false,
+        }
+    }
+}
+
 /// Declares the codes for refused connections: number, name, whether the code protects data,
 /// meaning.
 macro_rules! hello_refusals {
@@ -193,4 +241,33 @@ hello_refusals! {
         "The cluster hasn't formed, and the two sides don't restore the same snapshot."
     WRONG_MACHINE 21 "wrong_machine" false
         "The two nodes run different state machines."
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RefusalCause::{
+        ForeignSession, MemoryFull, MissingPermission, OtherMachine, UnknownUser,
+    };
+    use super::RefusalCode::{BadRequest, DiskFull, Unsupported};
+    use super::*;
+
+    /// The texts are those that released nodes send.
+    #[test]
+    fn the_cause_of_a_refusal_follows_from_its_code_and_the_beginning_of_its_text() {
+        let foreign = "permission denied: the session belongs to another user; nothing was done: \
+                       use a session of another name";
+        let cases = [
+            (Unsupported, "permission denied: a client that isn't a user may", Some(UnknownUser)),
+            (Unsupported, foreign, Some(ForeignSession)),
+            (Unsupported, "permission denied: user bot may not", Some(MissingPermission)),
+            (Unsupported, "this cluster runs ledger, not the store", Some(OtherMachine)),
+            (DiskFull, "no memory is left for more data: node 1", Some(MemoryFull)),
+            (Unsupported, "the key is \"permission denied: \"", None),
+            (BadRequest, "permission denied: user bot may not", None),
+            (Unsupported, "no memory is left for more data: node 1", None),
+        ];
+        for (code, text, cause) in cases {
+            assert_eq!(RefusalCause::of(code, text), cause, "{code:?}: {text}");
+        }
+    }
 }

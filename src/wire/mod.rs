@@ -33,7 +33,7 @@ pub(crate) mod tests;
 
 pub use codes::{
     FOREIGN_SESSION, HelloRefusal, MEMORY_FULL, NOT_A_USER, OTHER_MACHINE, PERMISSION_DENIED,
-    RefusalCode,
+    RefusalCause, RefusalCode,
 };
 pub use error::{FirstBytes, Foreign, WireError};
 pub use event_page::EventPage;

@@ -11,9 +11,7 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use raft_node::client::{Access, Client, Failure, Options, Reason};
-use raft_node::wire::{
-    Consistency, Intent, NodeQuestion, PERMISSION_DENIED, RefusalCode, StatusReply,
-};
+use raft_node::wire::{Consistency, Intent, NodeQuestion, RefusalCause, RefusalCode, StatusReply};
 
 use self::continuity::Continuity;
 pub(crate) use self::health::{Health, Obstacle};
@@ -178,7 +176,7 @@ impl Cluster {
             && let Reason::Node { code, text } = &mut refused.reason
             && [RefusalCode::BadRequest, RefusalCode::Unsupported, RefusalCode::NotYet]
                 .contains(code)
-            && !text.starts_with(PERMISSION_DENIED)
+            && !RefusalCause::of(*code, text).is_some_and(RefusalCause::is_denial)
             && let Some(advice) = self.advice()
         {
             // Trying again doesn't help.
@@ -288,6 +286,7 @@ pub(crate) fn close_sessions(options: Options, sessions: Vec<(Access, Vec<u8>)>)
 #[cfg(test)]
 mod tests {
     use raft_node::client::Refused;
+    use raft_node::wire::PERMISSION_DENIED;
 
     use super::*;
 

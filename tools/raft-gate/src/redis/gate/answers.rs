@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft_node::client::{Failure, Reason};
 use raft_node::kv::Answer;
 use raft_node::model::Index;
-use raft_node::redis::{NOT_PERMITTED, Outcome, Reply};
+use raft_node::redis::{ErrorCode, Outcome, Reply};
 use raft_node::wire::{RefusalCode, ReplyBody};
 
 use super::batch::{Batch, Kind, Part, Then};
@@ -93,11 +93,11 @@ impl Gate {
         let now = self.now.time;
         let Some(client) = self.client(id) else { return };
         // Each later command would wait as long, until the client times out and sends everything again.
-        if let Some(("UNKNOWN", _)) = reply.code() {
+        if reply.error_code() == Some(ErrorCode::Unknown) {
             client.refuse_rest(not_ready());
         }
         (client.stage, client.answered) = (Stage::Free, now);
-        client.was_denied = matches!(reply, Reply::Error(text) if **text == *NOT_PERMITTED);
+        client.was_denied = reply.is_key_denied();
         self.deliver(id.place, reply);
         self.wake(id);
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft_node::model::Time;
 use raft_node::redis::table::{Entry, Mode};
-use raft_node::redis::{Call, Database, Mistake, Reply, Script, Words};
+use raft_node::redis::{Call, Database, ErrorCode, Mistake, Reply, Script, Words};
 
 use super::batch::{Batch, Kind, Part};
 use super::clients::{ClientId, Stage};
@@ -180,11 +180,9 @@ impl Gate {
         for (words, reply) in call.commands.iter().zip(replies) {
             // In a transaction, the other errors may be those of another command.
             let was_only_compiled = words[0] == "raft.compile" && !call.is_transaction;
-            if let (Some(digest), Some(("ERR", text))) = (words.get(1), reply.code())
-                && (was_only_compiled
-                    || text.starts_with("Error compiling script")
-                    || text.contains("shebang"))
-            {
+            let is_broken = reply.is_of_broken_script()
+                || was_only_compiled && reply.error_code() == Some(ErrorCode::General);
+            if is_broken && let Some(digest) = words.get(1) {
                 self.scripts.remove(digest);
             }
         }
@@ -202,9 +200,9 @@ impl Gate {
             error if *cursor == "0" => self.finish(id, &error),
             // The client must not be told that nothing was done.
             error => {
-                let why = error.code().map_or("", |(code, _)| code);
-                let text = format!("UNKNOWN a part of the keys was deleted, and then came {why}");
-                self.finish(id, &Reply::Error(text.into()));
+                let (code, _) = error.split_error().unwrap_or_default();
+                let message = format!("a part of the keys was deleted, and then came {code}");
+                self.finish(id, &ErrorCode::Unknown.reply(message));
             }
         }
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use raft_node::client::{Failure, Reason};
 use raft_node::model::Time;
-use raft_node::redis::Reply;
+use raft_node::redis::ErrorCode;
 use raft_node::wire::RefusalCode;
 
 use super::batch::{Batch, Kind, Part};
@@ -18,8 +18,8 @@ use super::clients::{ClientId, Stage};
 use super::users::UserId;
 use super::{Gate, Now};
 
-/// The reply to a command whose time was used up by those before it in its batch.
-const TOO_LATE: &str = "LOADING timed out behind slow scripts or commands; nothing was done";
+/// The message for a command whose time was used up by those before it in its batch.
+const TOO_LATE: &str = "timed out behind slow scripts or commands; nothing was done";
 
 /// Whether perhaps only one of several commands was refused.
 pub(super) fn is_about_one(failure: &Failure) -> bool {
@@ -75,7 +75,7 @@ impl Gate {
                 // With too little time for a script, the outcome would be unknown.
                 (Part::Job(job), _) if deadline < now.time + timeout / 8 || late.contains(&id) => {
                     late.insert(id);
-                    self.replied(id, job, Reply::Error(TOO_LATE.into()), now);
+                    self.replied(id, job, ErrorCode::Loading.reply(TOO_LATE), now);
                     continue;
                 }
                 (part, Stage::Unread(_, parts)) => parts.push(part),

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 
 use raft_node::model::Time;
-use raft_node::redis::Reply;
+use raft_node::redis::{ErrorCode, Reply};
 
 use super::clients::Client;
 use super::{Gate, not_ready};
@@ -76,11 +76,13 @@ impl Pipeline {
 
 /// The same reply, with a code that no client retries.
 fn without_retry(reply: &Reply) -> Cow<'_, Reply> {
-    match reply.code() {
-        Some(("LOADING", rest)) => Cow::Owned(Reply::Error(format!("NOTREADY {rest}").into())),
-        Some(("NOAUTH", rest)) => Cow::Owned(Reply::Error(format!("NOPERM {rest}").into())),
-        _ => Cow::Borrowed(reply),
-    }
+    let final_code = match reply.error_code() {
+        Some(ErrorCode::Loading) => ErrorCode::NotReady,
+        Some(ErrorCode::NoAuth) => ErrorCode::NoPermission,
+        _ => return Cow::Borrowed(reply),
+    };
+    let (_, message) = reply.split_error().unwrap_or_default();
+    Cow::Owned(final_code.reply(message))
 }
 
 impl Client {
@@ -123,7 +125,8 @@ impl Gate {
     /// Gives a client the reply to a command that went to the cluster.
     pub(super) fn deliver(&mut self, place: usize, reply: &Reply) {
         self.note_refusal(place, reply);
-        if let Some(("LOADING", _)) = reply.code() {
+        let code = reply.error_code();
+        if code == Some(ErrorCode::Loading) {
             let is_safe = self.has_whole_pipeline(place);
             let screen = |reply| if is_safe { Cow::Borrowed(reply) } else { without_retry(reply) };
             let (client, rest) = (&mut self.clients[place], not_ready());
@@ -132,7 +135,7 @@ impl Gate {
         }
         let client = &mut self.clients[place];
         // Another node may know the token already, and carry out the next command.
-        if let Some(("NOAUTH", _)) = reply.code() {
+        if code == Some(ErrorCode::NoAuth) {
             client.refuse_rest(reply.clone());
         }
         client.reply(reply);
