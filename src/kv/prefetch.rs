@@ -17,17 +17,20 @@ impl Store {
         if !self.map.exceed_cache() {
             return usize::MAX;
         }
-        let (mut keys, mut count) = (ArrayVec::<&[u8], KEYS>::new(), 0);
+        let mut keys = ArrayVec::<&[u8], KEYS>::new();
+        let mut count = 0;
+        // Half of the room is left for the last entry, which may have many keys.
         while count < KEYS
             && keys.len() < KEYS / 2
             && let Some(entry) = entries.next()
         {
             count += 1;
+            // It returns false once there is no room, which ends the walk through the entry.
             let mut add = |key| keys.last() == Some(&key) || keys.try_push(key).is_ok();
             match command_of(entry) {
                 Some(Decoded::Plain(Command::Change { operation, .. }, _)) => add(operation.key()),
                 Some(Decoded::Plain(Command::Transact { transaction, .. }, _)) => {
-                    transaction.actions(true).filter_map(|it| it.only_key()).all(add)
+                    transaction.actions(true).filter_map(|action| action.only_key()).all(add)
                 }
                 Some(Decoded::Executed(executed)) => executed.effects().all(|(key, _)| add(key)),
                 _ => true,

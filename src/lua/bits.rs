@@ -41,14 +41,18 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
 
 /// The lowest digits of a number, in upper case if their count is negative.
 fn hexadecimal(_: &Lua, (number, count): (f64, Option<f64>)) -> Result<String> {
-    let count = count.map_or(8, |count| bits(count).cast_signed());
-    let digits = format!("{:08x}", bits(number));
-    let digits = &digits[8 - count.unsigned_abs().min(8) as usize..];
+    const ALL_DIGITS: usize = 8;
+    let count = count.map_or(ALL_DIGITS as i32, |count| bits(count).cast_signed());
+    let shown = ALL_DIGITS.min(count.unsigned_abs() as usize);
+    let digits = format!("{:0ALL_DIGITS$x}", bits(number));
+    let digits = &digits[ALL_DIGITS - shown..];
     Ok(if count < 0 { digits.to_ascii_uppercase() } else { digits.to_owned() })
 }
 
+/// The lowest 32 bits of a number, in two's complement. A cast alone would saturate.
 fn bits(number: f64) -> u32 {
-    number.round_ties_even().rem_euclid(4_294_967_296.0) as u32
+    const MODULUS: f64 = (1_u64 << u32::BITS) as f64;
+    number.round_ties_even().rem_euclid(MODULUS) as u32
 }
 
 fn signed(bits: u32) -> f64 {

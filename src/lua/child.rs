@@ -34,13 +34,16 @@ pub fn serve_if_child() -> Option<ExitCode> {
     if std::env::args_os().nth(1)? != ARGUMENT {
         return None;
     }
-    let served = io::stdin().as_fd().try_clone_to_owned().and_then(|input| {
-        let output = io::stdout().as_fd().try_clone_to_owned()?;
-        confine()?;
-        serve(Pipes(input.into(), output.into()))
-    });
-    let is_closed = served.is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
+    let is_closed = serve_parent().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof);
     Some(if is_closed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn serve_parent() -> io::Result<()> {
+    // The copies have none of the buffers of the standard streams. A confined process couldn't make them.
+    let input = io::stdin().as_fd().try_clone_to_owned()?;
+    let output = io::stdout().as_fd().try_clone_to_owned()?;
+    confine()?;
+    serve(Pipes(input.into(), output.into()))
 }
 
 fn confine() -> io::Result<()> {
@@ -61,6 +64,7 @@ fn confine() -> io::Result<()> {
         (Resource::Nproc, 0),
     ];
     for (resource, most) in limits {
+        // No process may raise its hard limit.
         let most = Some(getrlimit(resource).maximum.map_or(most, |hard| hard.min(most)));
         setrlimit(resource, Rlimit { current: most, maximum: most })?;
     }

@@ -67,6 +67,7 @@ pub(super) fn limit_of_error(lua: &Lua, error: &Error) -> Option<Limit> {
 
 /// Only its text tells that an error of Lua is a lack of memory. Those of scripts begin with their line.
 fn limit_of_text(lua: &Lua, text: &str) -> Option<Limit> {
+    /// Parts of Lua's errors about a stack that can't grow.
     const FULL_STACK: [&str; 3] = ["too many results to", "too many arguments to", "overflow ("];
     let lacks_stack = may_lack_stack(lua) && FULL_STACK.iter().any(|words| text.contains(words));
     (text == "not enough memory" || lacks_stack).then_some(Limit::Memory)
@@ -110,10 +111,12 @@ pub(super) fn caught(lua: &Lua, problem: Value) -> Result<Value> {
 /// occurs. It needs no memory of Lua, since there may be none.
 pub(super) fn fatal(lua: &Lua, problem: &Value) -> (String, Option<String>) {
     let place = place(lua);
-    // Lua's own errors begin with the line.
-    let line = place.as_ref().map(|place| format!("{}: ", place.trim_start_matches('@')));
-    // A tail call leaves none.
-    let line = line.unwrap_or_default();
+    // Lua's own errors begin with the line, so the others get it, too.
+    let line = match &place {
+        Some(place) => format!("{}: ", place.trim_start_matches('@')),
+        // A tail call leaves none.
+        None => String::new(),
+    };
     let text = match problem {
         Value::Error(error) if error.downcast_ref::<Coded>().is_some() => reason(error),
         Value::Error(error) => format!("ERR {line}{}", reason(error)),
@@ -135,6 +138,7 @@ pub(super) fn failed_at(text: &str, digest: &[u8], place: &str) -> Reply {
     Reply::Error(format!("{text} script: {}, on {place}.", quoted(digest)).into())
 }
 
+/// As much of an error as a client gets.
 fn beginning(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(MAX_ERROR_BYTES)]).into_owned()
 }

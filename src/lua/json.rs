@@ -4,6 +4,7 @@
 mod settings;
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
@@ -15,6 +16,10 @@ use super::memory::convert;
 
 /// The field of a metatable that makes an empty table an array.
 const ARRAY_MARK: &str = "__is_cjson_array";
+
+const BACKSPACE: u8 = 0x08;
+const FORM_FEED: u8 = 0x0c;
+const DELETE: u8 = 0x7f;
 
 /// What all copies of the library use.
 struct Shared {
@@ -33,7 +38,9 @@ pub(super) fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> Result<Table>
 /// A copy of the library with these settings.
 fn copy(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result<Table> {
     let library = lua.create_table()?;
-    let (own, chosen) = (Rc::clone(shared), Rc::clone(settings));
+    // Each function of Lua owns its references.
+    let own = Rc::clone(shared);
+    let chosen = Rc::clone(settings);
     let encode = move |lua: &Lua, value| {
         let mut writer = Writer { lua, shared: &own, settings: chosen.get(), text: Vec::new() };
         writer.value(&value, 0)?;
@@ -42,7 +49,8 @@ fn copy(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result
     library.set("encode", lua.create_function(encode)?)?;
     let chosen = Rc::clone(settings);
     let decode = move |lua: &Lua, text: LuaString| {
-        let (text, settings) = (text.as_bytes(), chosen.get());
+        let text = text.as_bytes();
+        let settings = chosen.get();
         let array_mark = match settings.marks_arrays {
             Switch::On => Some(lua.create_table_from([(ARRAY_MARK, true)])?),
             _ => None,
@@ -64,6 +72,7 @@ fn copy(lua: &Lua, shared: &Rc<Shared>, settings: &Rc<Cell<Settings>>) -> Result
     Ok(library)
 }
 
+/// `cjson.encode`.
 struct Writer<'a> {
     lua: &'a Lua,
     shared: &'a Shared,
@@ -98,6 +107,7 @@ impl Writer<'_> {
             return Err(Limit::Nesting.into());
         }
         match self.array_length(table)? {
+            // An empty table is an object, unless it was decoded from an array.
             Some(length) if length > 0 || self.is_marked(table)? => {
                 self.array(table, length, nesting)
             }
@@ -114,7 +124,8 @@ impl Writer<'_> {
 
     /// The length of a table that is an array; `None` for others.
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
-        let (mut last, mut count) = (0, 0);
+        let mut last = 0;
+        let mut count = 0;
         for pair in table.pairs::<Value, Value>() {
             match pair?.0 {
                 Value::Integer(at @ 1..) => last = last.max(at as usize),
@@ -123,7 +134,8 @@ impl Writer<'_> {
             count += 1;
         }
         let Settings { converts_sparse, sparse_ratio, sparse_safe, .. } = self.settings;
-        if sparse_ratio == 0 || last <= sparse_safe.max(sparse_ratio.saturating_mul(count)) {
+        let has_few_holes = last <= sparse_safe.max(sparse_ratio.saturating_mul(count));
+        if sparse_ratio == 0 || has_few_holes {
             return Ok(Some(last));
         }
         match converts_sparse {
@@ -156,19 +168,20 @@ impl Writer<'_> {
     fn string(&mut self, string: &[u8]) -> Result<()> {
         self.check_room(string.len())?;
         self.text.push(b'"');
-        for byte in string {
+        for &byte in string {
             match byte {
-                b'"' | b'\\' | b'/' => self.text.extend_from_slice(&[b'\\', *byte]),
+                b'"' | b'\\' | b'/' => self.text.extend_from_slice(&[b'\\', byte]),
                 b'\n' => self.text.extend_from_slice(b"\\n"),
                 b'\r' => self.text.extend_from_slice(b"\\r"),
                 b'\t' => self.text.extend_from_slice(b"\\t"),
-                0x08 => self.text.extend_from_slice(b"\\b"),
-                0x0c => self.text.extend_from_slice(b"\\f"),
-                0..0x20 | 0x7f => {
+                BACKSPACE => self.text.extend_from_slice(b"\\b"),
+                FORM_FEED => self.text.extend_from_slice(b"\\f"),
+                // The other control characters.
+                0..b' ' | DELETE => {
                     let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
                     self.text.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
                 }
-                _ => self.text.push(*byte),
+                _ => self.text.push(byte),
             }
         }
         self.text.push(b'"');
@@ -217,6 +230,7 @@ fn unsuitable(value: &Value, reason: &str) -> Error {
     Error::runtime(format_args!("Cannot serialise {}: {reason}", value.type_name()))
 }
 
+/// `cjson.decode`.
 struct Reader<'a> {
     lua: &'a Lua,
     settings: Settings,
@@ -341,9 +355,10 @@ impl Reader<'_> {
         let table = self.open(nesting)?;
         let mut is_first = true;
         while !self.takes(b'}') {
-            if !std::mem::take(&mut is_first) && !self.takes(b',') {
+            if !is_first && !self.takes(b',') {
                 return Err(self.expected("comma or object end"));
             }
+            is_first = false;
             if self.next() != Some(b'"') {
                 return Err(self.expected("object key string"));
             }
@@ -357,6 +372,7 @@ impl Reader<'_> {
     }
 
     fn string(&mut self) -> Result<LuaString> {
+        // The opening quotation mark.
         self.at += 1;
         let mut string = Vec::new();
         loop {
@@ -380,8 +396,8 @@ impl Reader<'_> {
             Some(b'n') => b'\n',
             Some(b'r') => b'\r',
             Some(b't') => b'\t',
-            Some(b'b') => 0x08,
-            Some(b'f') => 0x0c,
+            Some(b'b') => BACKSPACE,
+            Some(b'f') => FORM_FEED,
             Some(b'u') => {
                 let letter = self.letter().ok_or_else(|| self.expected("unicode escape code"))?;
                 string.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
@@ -394,20 +410,29 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Reads `uXXXX`, or two of them for a letter beyond U+FFFF.
+    /// Reads `uXXXX`, or `uXXXX\uXXXX` for a letter beyond U+FFFF, which takes two code units of UTF-16.
     fn letter(&mut self) -> Option<char> {
-        let unit = |at: usize| {
-            let digits = self.text.get(at..at + 4)?;
-            let digits = str::from_utf8(digits).ok().filter(|_| !digits.starts_with(b"+"))?;
-            u16::from_str_radix(digits, 16).ok()
-        };
-        let first = unit(self.at + 1)?;
-        let second = match self.text.get(self.at + 5..) {
-            Some([b'\\', b'u', ..]) if (0xd800..0xdc00).contains(&first) => unit(self.at + 7),
-            _ => None,
-        };
+        const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
+        let (first, mut rest) = code_unit(&self.text[self.at..])?;
+        let mut second = None;
+        if HIGH_SURROGATES.contains(&first) {
+            let (unit, after) = code_unit(rest.strip_prefix(b"\\")?)?;
+            second = Some(unit);
+            rest = after;
+        }
         let letter = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
-        self.at += if second.is_some() { 11 } else { 5 };
+        self.at = self.text.len() - rest.len();
         Some(letter)
     }
+}
+
+/// The number in the `uXXXX` with which a text begins, and the rest of the text.
+fn code_unit(text: &[u8]) -> Option<(u16, &[u8])> {
+    let (digits, rest) = text.strip_prefix(b"u")?.split_first_chunk::<4>()?;
+    // `from_str_radix` would also accept a sign.
+    if !digits.iter().all(u8::is_ascii_hexdigit) {
+        return None;
+    }
+    let unit = u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?;
+    Some((unit, rest))
 }

@@ -14,6 +14,7 @@ use super::{bits, calls, json, msgpack, structs};
 use crate::redis::Version;
 use crate::redis::table::{VERSION, VERSION_NUMBER};
 
+/// The table that `prelude.lua` gets as its argument.
 pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     let native = lua.create_table()?;
     native.set("prelude", PRELUDE)?;
@@ -41,11 +42,13 @@ pub(super) fn native(lua: &Lua, state: &Rc<State>) -> Result<Table> {
 
 /// Every error passes `caught` or `fatal` before the script can go on. They end it if a limit is the cause.
 fn add_errors(native: &Table, lua: &Lua, state: &Rc<State>) -> Result<()> {
-    let caught =
-        |lua: &Lua, state: &State, problem: Value| match state.end.get().or(limit(lua, &problem)) {
+    let caught = |lua: &Lua, state: &State, problem: Value| {
+        let passed = state.end.get().or(limit(lua, &problem));
+        match passed {
             Some(limit) => Err(state.end(lua, limit)),
             None => caught(lua, problem),
-        };
+        }
+    };
     native.set("caught", state.function(lua, caught)?)?;
     let fatal = |lua: &Lua, state: &State, problem: Value| {
         state.end.set(state.end.get().or(limit(lua, &problem)));
@@ -104,18 +107,19 @@ fn sha1hex(_: &Lua, texts: Variadic<LuaString>) -> Result<String> {
 
 /// `math.random`: a number from 0 to 1, or a whole one up to a limit, or between two.
 fn random(_: &Lua, state: &State, limits: (Option<f64>, Option<f64>)) -> Result<f64> {
-    let part = state.random();
+    let fraction = state.random();
     let (low, high) = match limits {
-        (None, _) => return Ok(part),
+        (None, _) => return Ok(fraction),
         (Some(high), None) => (1.0, high.trunc()),
         (Some(low), Some(high)) => (low.trunc(), high.trunc()),
     };
     if low > high {
         return Err(Error::runtime("bad argument to 'random' (interval is empty)"));
     }
-    Ok((part * (high - low + 1.0)).floor() + low)
+    Ok((fraction * (high - low + 1.0)).floor() + low)
 }
 
+/// The levels of `redis.log`, in the order of their numbers.
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 
 /// `redis.log`. Whatever the level, the text is only for people who look for a mistake in a script.
@@ -138,5 +142,6 @@ fn log(lua: &Lua, state: &State, (level, texts): (Value, Variadic<Value>)) -> Re
     }
     let mut link = state.link.borrow_mut();
     link.send(LOG, |out| out.extend(line));
+    // Otherwise the line would be lost if the script hangs or crashes.
     link.flush().map_err(|_| state.end(lua, Limit::Command))
 }

@@ -27,6 +27,10 @@ pub(super) const UNKNOWN: u8 = b'?';
 
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// A message begins with the length of its rest, and its kind.
+const LENGTH_BYTES: usize = 4;
+const HEAD_BYTES: usize = LENGTH_BYTES + 1;
+
 /// One end of the two pipes.
 #[derive(Debug)]
 pub(super) struct Link<S>(BufReader<Collecting<S>>);
@@ -54,7 +58,8 @@ impl<S: Read + Write> Read for Collecting<S> {
     }
 }
 
-/// With one socket for both directions, each read would also wake the end that waits for the answer.
+/// A pipe for each direction. With one socket for both, each read would also wake the end that waits for the
+/// answer.
 #[derive(Debug)]
 pub(super) struct Pipes(pub(super) PipeReader, pub(super) PipeWriter);
 
@@ -99,10 +104,15 @@ impl<S: Read + Write> Link<S> {
     ) -> Result<(), E> {
         let out = &mut self.0.get_mut().unsent;
         let start = out.len();
-        out.extend([0, 0, 0, 0, kind]);
-        put(out).inspect_err(|_| out.truncate(start))?;
-        let length = (out.len() - start - 5) as u32;
-        out[start..][..4].copy_from_slice(&length.to_le_bytes());
+        // The length is filled in when it is known.
+        out.extend([0; LENGTH_BYTES]);
+        out.push(kind);
+        if let Err(error) = put(out) {
+            out.truncate(start);
+            return Err(error);
+        }
+        let length = (out.len() - start - HEAD_BYTES) as u32;
+        out[start..][..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
         Ok(())
     }
 
@@ -112,7 +122,7 @@ impl<S: Read + Write> Link<S> {
 
     /// The kind and the rest of the next message.
     pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Bytes)> {
-        let mut head = [0; 5];
+        let mut head = [0; HEAD_BYTES];
         self.0.read_exact(&mut head)?;
         let [length @ .., kind] = head;
         let length = u32::from_le_bytes(length) as usize;
@@ -138,7 +148,8 @@ pub(super) fn read_words(
     reader: &mut ByteReader<'_>,
     message: &Bytes,
 ) -> Result<Vec<Bytes>, Malformed> {
-    let count = reader.count("words", u32::MAX, 4)?;
+    // Even an empty word has its length.
+    let count = reader.count("words", u32::MAX, size_of::<u32>())?;
     let mut words = Vec::with_capacity(count);
     for _ in 0..count {
         words.push(message.slice_ref(reader.long_bytes("word", u32::MAX)?));
@@ -172,17 +183,21 @@ impl Job<'_> {
         put_words(self.arguments, out);
     }
 
+    /// Decodes a job, and lends it to `then`.
     pub(super) fn read<T>(
         message: &Bytes,
         then: impl FnOnce(&Job<'_>) -> T,
     ) -> Result<T, Malformed> {
         let reader = &mut ByteReader::new(message);
-        let (begins_call, only_compiles) = (reader.bool("flag")?, reader.bool("flag")?);
-        let (has_text, seed) = (reader.bool("flag")?, reader.u32("seed")?);
+        let begins_call = reader.bool("flag")?;
+        let only_compiles = reader.bool("flag")?;
+        let has_text = reader.bool("flag")?;
+        let seed = reader.u32("seed")?;
         let max_time = Duration::from_millis(reader.u64("time")?);
         let digest = reader.long_bytes("digest", u32::MAX)?;
         let text = has_text.then_some(reader.long_bytes("text", u32::MAX)?);
-        let (keys, arguments) = (&read_words(reader, message)?, &read_words(reader, message)?);
+        let keys = &read_words(reader, message)?;
+        let arguments = &read_words(reader, message)?;
         Ok(then(&Job { begins_call, only_compiles, seed, max_time, digest, text, keys, arguments }))
     }
 }

@@ -82,12 +82,16 @@ impl Machine {
     fn call(&self, function: Function, job: &Job<'_>) -> Result<Reply> {
         self.state.seed(job.seed);
         self.lua.remove_app_data::<UsesCoroutines>();
-        let (keys, arguments) = (self.strings(job.keys)?, self.strings(job.arguments)?);
+        let keys = self.strings(job.keys)?;
+        let arguments = self.strings(job.arguments)?;
         let (is_done, value): (bool, Value) = self.start.call((function, keys, arguments))?;
         if is_done {
+            // The reply is made in Rust, and takes no memory of Lua.
             return convert(&self.lua, 0, || to_reply(&value, self.state.version.get()));
         }
-        match self.state.failure.take().filter(|_| value.is_nil()) {
+        // The prelude's handler of errors has left the failure in the state, and returned nil.
+        let failure = self.state.failure.take();
+        match failure.filter(|_| value.is_nil()) {
             Some((text, Some(place))) => Ok(failed_at(&text, job.digest, &place)),
             Some((text, None)) => Ok(Reply::Error(text.into())),
             // Lua had no memory, or no stack, to ask what has happened.
@@ -98,8 +102,10 @@ impl Machine {
         }
     }
 
+    /// Makes `KEYS` or `ARGV`.
     fn strings(&self, texts: &[Bytes]) -> Result<Table> {
-        let bytes = texts.iter().map(|text| 4 + text.len()).sum();
+        // As in the message, each counts with its length.
+        let bytes = texts.iter().map(|text| size_of::<u32>() + text.len()).sum();
         let texts = texts.iter().map(|text| mlua::LuaString::wrap(&text[..]));
         convert(&self.lua, bytes, || self.lua.create_sequence_from(texts))
     }

@@ -11,6 +11,9 @@ const MAX_SHORT_BYTES: usize = 64 << 10;
 /// Far fewer than the 200 nested calls of C that Lua allows.
 const MAX_SHALLOW_LEVELS: usize = 64;
 
+/// What `mlua` takes for no limit.
+const NO_LIMIT: usize = 0;
+
 /// Lua's app data has this while a script runs that uses coroutines.
 pub(super) struct UsesCoroutines;
 
@@ -24,9 +27,10 @@ pub(super) fn convert<T>(lua: &Lua, bytes: usize, make: impl FnOnce() -> Result<
     if bytes > MAX_SHORT_BYTES || lua.used_memory() > MAX_MEMORY / 2 || may_be_deep(lua) {
         return make();
     }
-    lua.set_memory_limit(0)?;
+    lua.set_memory_limit(NO_LIMIT)?;
     let made = make();
-    lua.set_memory_limit(MAX_MEMORY).and(made)
+    limit_memory(lua)?;
+    made
 }
 
 /// Whether the call of a finalizer might be one too many. Without a protected call, that error would jump over

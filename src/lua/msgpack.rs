@@ -4,9 +4,39 @@ use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::limits::{Limit, MAX_JSON_NESTING, MAX_MESSAGE_BYTES};
 use super::memory::convert;
+use super::values::extend_sign;
 
 /// A table that lies deeper is packed as nil, so that one which contains itself has an end.
 const MAX_PACKED_NESTING: usize = 16;
+
+/// The most results that Lua's stack takes from a function (`LUAI_MAXCSTACK`).
+const MAX_RESULTS: usize = 8000;
+
+/// The first byte of a value, with the names of MessagePack's specification. Numbers are big-endian.
+mod tag {
+    // These ranges have the number or the length in the byte itself. So do the bytes before and after all tags.
+    pub(super) const FIXMAP: u8 = 0x80;
+    pub(super) const FIXARRAY: u8 = 0x90;
+    pub(super) const FIXSTR: u8 = 0xa0;
+    pub(super) const NIL: u8 = 0xc0;
+    pub(super) const FALSE: u8 = 0xc2;
+    pub(super) const TRUE: u8 = 0xc3;
+    pub(super) const FLOAT_32: u8 = 0xca;
+    pub(super) const FLOAT_64: u8 = 0xcb;
+    // Within each of these families, the next tag is followed by twice as many bytes.
+    pub(super) const UINT_8: u8 = 0xcc;
+    pub(super) const UINT_64: u8 = 0xcf;
+    pub(super) const INT_8: u8 = 0xd0;
+    pub(super) const INT_64: u8 = 0xd3;
+    pub(super) const STR_8: u8 = 0xd9;
+    pub(super) const STR_16: u8 = 0xda;
+    pub(super) const STR_32: u8 = 0xdb;
+    pub(super) const ARRAY_16: u8 = 0xdc;
+    pub(super) const ARRAY_32: u8 = 0xdd;
+    pub(super) const MAP_16: u8 = 0xde;
+    pub(super) const MAP_32: u8 = 0xdf;
+    pub(super) const NEGATIVE_FIXINT: u8 = 0xe0;
+}
 
 pub(super) fn library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
@@ -29,74 +59,94 @@ fn pack(lua: &Lua, values: MultiValue) -> Result<LuaString> {
 
 fn put(value: &Value, nesting: usize, out: &mut Vec<u8>) -> Result<()> {
     match value {
-        Value::Boolean(value) => out.push(0xc2 + u8::from(*value)),
+        Value::Boolean(false) => out.push(tag::FALSE),
+        Value::Boolean(true) => out.push(tag::TRUE),
         Value::Integer(number) => put_integer(*number, out),
-        Value::Number(number) if *number == 0.0 => out.push(0),
+        // Negative zero, which `mlua` doesn't take for an integer.
+        Value::Number(number) if *number == 0.0 => put_integer(0, out),
         Value::Number(number) if f64::from(*number as f32) == *number => {
-            put_tagged(0xca, (*number as f32).to_bits().into(), 4, out);
+            put_tagged(tag::FLOAT_32, (*number as f32).to_bits().into(), size_of::<f32>(), out);
         }
-        Value::Number(number) => put_tagged(0xcb, number.to_bits(), 8, out),
+        Value::Number(number) => put_tagged(tag::FLOAT_64, number.to_bits(), size_of::<f64>(), out),
         Value::String(string) => {
             let bytes = string.as_bytes();
             match bytes.len() as u64 {
-                length @ ..32 => out.push(0xa0 | length as u8),
-                length @ ..256 => put_tagged(0xd9, length, 1, out),
-                length => put_length(0xda, length, out),
+                length @ ..32 => out.push(tag::FIXSTR + length as u8),
+                length @ ..256 => put_tagged(tag::STR_8, length, size_of::<u8>(), out),
+                length => put_length(tag::STR_16, length, out),
             }
             out.extend_from_slice(&bytes);
         }
         Value::Table(table) if nesting < MAX_PACKED_NESTING => put_table(table, nesting + 1, out)?,
-        _ => out.push(0xc0),
+        _ => out.push(tag::NIL),
     }
     if out.len() > MAX_MESSAGE_BYTES { Err(Limit::Text.into()) } else { Ok(()) }
 }
 
-/// A first byte, and the lowest bytes of a number.
-fn put_tagged(tag: u8, number: u64, width: usize, out: &mut Vec<u8>) {
+/// Appends a tag, and the lowest `bytes` of a number.
+fn put_tagged(tag: u8, number: u64, bytes: usize, out: &mut Vec<u8>) {
     out.push(tag);
-    out.extend_from_slice(&number.to_be_bytes()[8 - width..]);
+    out.extend_from_slice(&number.to_be_bytes()[size_of::<u64>() - bytes..]);
 }
 
-/// A length in two bytes after this tag, or in four after the next one.
-fn put_length(tag: u8, length: u64, out: &mut Vec<u8>) {
-    let is_long = length > 0xffff;
-    put_tagged(tag + u8::from(is_long), length, if is_long { 4 } else { 2 }, out);
-}
-
-fn put_integer(number: i64, out: &mut Vec<u8>) {
-    if (-32..128).contains(&number) {
-        return out.push(number as u8);
+/// Appends a length with this tag if it fits into 16 bits, and else with the next one.
+fn put_length(tag_16: u8, length: u64, out: &mut Vec<u8>) {
+    if length <= u16::MAX.into() {
+        put_tagged(tag_16, length, size_of::<u16>(), out);
+    } else {
+        put_tagged(tag_16 + 1, length, size_of::<u32>(), out);
     }
-    let (tag, bits) = match number {
-        ..0 => (0xd0, 65 - number.leading_ones()),
-        _ => (0xcc, 64 - number.leading_zeros()),
+}
+
+/// Appends an integer in its shortest form.
+fn put_integer(number: i64, out: &mut Vec<u8>) {
+    let (tag_8, bits) = match number {
+        // A "fixint" is its own tag.
+        -32..128 => return out.push(number as u8),
+        // One of the leading ones stays as the sign.
+        ..-32 => (tag::INT_8, i64::BITS - number.leading_ones() + 1),
+        128.. => (tag::UINT_8, i64::BITS - number.leading_zeros()),
     };
-    let width = bits.div_ceil(8).next_power_of_two();
-    put_tagged(tag + width.ilog2() as u8, number.cast_unsigned(), width as usize, out);
+    let bytes = bits.div_ceil(u8::BITS).next_power_of_two();
+    put_tagged(tag_8 + bytes.ilog2() as u8, number.cast_unsigned(), bytes as usize, out);
 }
 
 /// A table is an array if its keys are the numbers from 1 to their count.
 fn put_table(table: &Table, nesting: usize, out: &mut Vec<u8>) -> Result<()> {
-    let (mut count, mut last) = (0, 0);
+    let mut count = 0;
+    let mut highest_index = 0;
+    let mut has_other_keys = false;
     table.for_each(|key: Value, _: Value| {
         count += 1;
-        last = last.max(if let Value::Integer(at @ 1..) = key { at as u64 } else { u64::MAX });
+        match key {
+            Value::Integer(index @ 1..) => highest_index = highest_index.max(index as u64),
+            _ => has_other_keys = true,
+        }
         Ok(())
     })?;
-    let (short, long) = if last == count { (0x90, 0xdc) } else { (0x80, 0xde) };
+    if !has_other_keys && highest_index == count {
+        put_count(tag::FIXARRAY, tag::ARRAY_16, count, out);
+        return (1..=count).try_for_each(|index| put(&table.raw_get(index)?, nesting, out));
+    }
+    put_count(tag::FIXMAP, tag::MAP_16, count, out);
+    table.for_each(|key, value| {
+        put(&key, nesting, out)?;
+        put(&value, nesting, out)
+    })
+}
+
+/// Appends the beginning of an array or a map.
+fn put_count(fixed_tag: u8, tag_16: u8, count: u64, out: &mut Vec<u8>) {
     match count {
-        ..16 => out.push(short | count as u8),
-        _ => put_length(long, count, out),
+        ..16 => out.push(fixed_tag + count as u8),
+        _ => put_length(tag_16, count, out),
     }
-    if last == count {
-        return (1..=count).try_for_each(|at| put(&table.raw_get(at)?, nesting, out));
-    }
-    table.for_each(|key, value| put(&key, nesting, out).and_then(|()| put(&value, nesting, out)))
 }
 
 /// All values, or with a limit or an offset, the next offset and at most so many values.
 fn unpack(lua: &Lua, (text, limit, offset): (LuaString, i64, Option<i64>)) -> Result<MultiValue> {
-    let (text, offset) = (text.as_bytes(), offset.unwrap_or(0));
+    let text = text.as_bytes();
+    let offset = offset.unwrap_or(0);
     if limit < 0 || offset < 0 {
         let text =
             format!("Invalid request to unpack with offset of {offset} and limit of {limit}.");
@@ -106,11 +156,11 @@ fn unpack(lua: &Lua, (text, limit, offset): (LuaString, i64, Option<i64>)) -> Re
         let text = format!("Start offset {offset} greater than input length {}.", text.len());
         return Err(Error::runtime(text));
     };
-    let (mut reader, mut values) = (Reader { lua, rest }, MultiValue::new());
+    let mut reader = Reader { lua, rest };
+    let mut values = MultiValue::new();
     let takes_all = limit == 0 && offset == 0;
     while !reader.rest.is_empty() && (takes_all || values.len() < limit as usize) {
-        // More than Lua's stack can take.
-        if values.len() > 8000 {
+        if values.len() > MAX_RESULTS {
             return Err(Limit::Arguments.into());
         }
         values.push_back(convert(lua, reader.rest.len(), || reader.value(0))?);
@@ -134,48 +184,69 @@ impl<'a> Reader<'a> {
         taken.ok_or_else(|| Error::runtime("Missing bytes in input."))
     }
 
-    fn number(&mut self, width: u64) -> Result<u64> {
-        Ok(self.take(width)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    /// Reads an unsigned number of so many bytes.
+    fn number(&mut self, bytes: u64) -> Result<u64> {
+        let append = |number: u64, byte: &u8| number << u8::BITS | u64::from(*byte);
+        Ok(self.take(bytes)?.iter().fold(0, append))
     }
 
     fn value(&mut self, nesting: usize) -> Result<Value> {
         if nesting > MAX_JSON_NESTING {
             return Err(Limit::Nesting.into());
         }
-        let tag = self.number(1)?;
-        // The length or the number that the tag has, or that follows it.
-        let number = match tag {
-            0x80..=0x9f => tag & 0x0f,
-            0xa0..=0xbf => tag & 0x1f,
-            0xca..=0xd3 => self.number(1 << (tag & 3))?,
-            0xd9..=0xdb => self.number(1 << (tag - 0xd9))?,
-            0xdc..=0xdf => self.number(2 << (tag & 1))?,
-            _ => tag,
-        };
+        let tag = self.take(1)?[0];
         Ok(match tag {
-            ..0x80 | 0xe0.. => Value::Integer((tag as i8).into()),
-            0xc0 => Value::Nil,
-            0xc2 | 0xc3 => Value::Boolean(tag == 0xc3),
-            0xca => Value::Number(f32::from_bits(number as u32).into()),
-            0xcb => Value::Number(f64::from_bits(number)),
-            0xcc..=0xcf => Value::Number(number as f64),
-            0xd0..=0xd3 => {
-                let unused = 64 - (8 << (tag & 3));
-                Value::Integer(number.cast_signed() << unused >> unused)
+            ..tag::FIXMAP | tag::NEGATIVE_FIXINT.. => Value::Integer(tag.cast_signed().into()),
+            tag::FIXMAP..tag::FIXARRAY => self.map((tag - tag::FIXMAP).into(), nesting)?,
+            tag::FIXARRAY..tag::FIXSTR => self.array((tag - tag::FIXARRAY).into(), nesting)?,
+            tag::FIXSTR..tag::NIL => self.string((tag - tag::FIXSTR).into())?,
+            tag::NIL => Value::Nil,
+            tag::FALSE => Value::Boolean(false),
+            tag::TRUE => Value::Boolean(true),
+            tag::FLOAT_32 => Value::Number(f32::from_bits(self.number(4)? as u32).into()),
+            tag::FLOAT_64 => Value::Number(f64::from_bits(self.number(8)?)),
+            tag::UINT_8..=tag::UINT_64 => {
+                Value::Number(self.number(1 << (tag - tag::UINT_8))? as f64)
             }
-            0xa0..=0xbf | 0xd9..=0xdb => Value::String(self.lua.create_string(self.take(number)?)?),
-            0x90..=0x9f | 0xdc | 0xdd => self.table(number, false, nesting + 1)?,
-            0x80..=0x8f | 0xde | 0xdf => self.table(number, true, nesting + 1)?,
+            tag::INT_8..=tag::INT_64 => {
+                let bytes = 1 << (tag - tag::INT_8);
+                Value::Integer(extend_sign(self.number(bytes)?, bytes as usize))
+            }
+            tag::STR_8..=tag::STR_32 => {
+                let length = self.number(1 << (tag - tag::STR_8))?;
+                self.string(length)?
+            }
+            tag::ARRAY_16 | tag::ARRAY_32 => {
+                let count = self.number(2 << (tag - tag::ARRAY_16))?;
+                self.array(count, nesting)?
+            }
+            tag::MAP_16 | tag::MAP_32 => {
+                let count = self.number(2 << (tag - tag::MAP_16))?;
+                self.map(count, nesting)?
+            }
             _ => return Err(Error::runtime("Bad data format in input.")),
         })
     }
 
-    fn table(&mut self, count: u64, is_map: bool, nesting: usize) -> Result<Value> {
+    fn string(&mut self, length: u64) -> Result<Value> {
+        self.lua.create_string(self.take(length)?).map(Value::String)
+    }
+
+    fn array(&mut self, count: u64, nesting: usize) -> Result<Value> {
         // Without room in advance, so that `#` of an array with holes is what Redis has.
         let table = self.lua.create_table()?;
-        for at in 1..=count {
-            let key = if is_map { self.value(nesting)? } else { Value::Integer(at as i64) };
-            table.raw_set(key, self.value(nesting)?)?;
+        for index in 1..=count {
+            table.raw_set(Value::Integer(index as i64), self.value(nesting + 1)?)?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn map(&mut self, count: u64, nesting: usize) -> Result<Value> {
+        let table = self.lua.create_table()?;
+        for _ in 0..count {
+            let key = self.value(nesting + 1)?;
+            let value = self.value(nesting + 1)?;
+            table.raw_set(key, value)?;
         }
         Ok(Value::Table(table))
     }

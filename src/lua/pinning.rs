@@ -13,10 +13,15 @@ pub(super) struct Pinned(());
 impl Pinned {
     /// Keeps this thread where it is, and brings the child there. Scripts also run if that fails.
     pub(super) fn with(child: &Child) -> Option<Pinned> {
+        let processor = sched_getcpu();
+        if processor >= CpuSet::MAX_CPU {
+            return None;
+        }
         let mut here = CpuSet::new();
-        here.set(Some(sched_getcpu()).filter(|processor| *processor < CpuSet::MAX_CPU)?);
+        here.set(processor);
         sched_setaffinity(Some(Pid::from_child(child)), &here).ok()?;
-        sched_setaffinity(None, &here).ok().map(|()| Pinned(()))
+        sched_setaffinity(None, &here).ok()?;
+        Some(Pinned(()))
     }
 }
 

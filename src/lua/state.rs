@@ -12,14 +12,27 @@ use super::limits::{INSTRUCTIONS_PER_CHECK, Limit};
 use super::link::{Job, Link, Pipes};
 use crate::redis::Version;
 
+/// The generator of random numbers is that of Redis, `lrand48`. POSIX defines these constants.
+const RANDOM_MULTIPLIER: u64 = 0x5_deec_e66d;
+const RANDOM_INCREMENT: u64 = 0xb;
+const RANDOM_MASK: u64 = (1 << 48) - 1;
+const LOW_BITS_OF_SEED: u64 = 0x330e;
+
+/// A reading of this thread's processor time, and when it was taken.
+#[derive(Clone, Copy, Debug)]
+struct Clocks {
+    processor: Duration,
+    real: Instant,
+}
+
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) link: RefCell<Link<Pipes>>,
-    /// The processor time of this thread when the call began, and when that was read. The scripts of a call
-    /// share their time.
-    worked: Cell<(Duration, Instant)>,
-    /// How long they had run at the last pause, and when they went on.
+    /// The clocks when the call began. The scripts of a call share their time.
+    call_start: Cell<Clocks>,
+    /// How long those scripts had run at the last pause, without their commands.
     ran: Cell<Duration>,
+    /// When the last pause ended.
     resumed: Cell<Instant>,
     max_time: Cell<Duration>,
     /// Why the script was ended, if it was.
@@ -38,7 +51,7 @@ impl State {
     pub(super) fn new(pipes: Pipes) -> State {
         State {
             link: RefCell::new(Link::new(pipes)),
-            worked: Cell::new((processor_time(), Instant::now())),
+            call_start: Cell::new(Clocks { processor: processor_time(), real: Instant::now() }),
             ran: Cell::default(),
             resumed: Cell::new(Instant::now()),
             max_time: Cell::new(Duration::MAX),
@@ -76,17 +89,19 @@ impl State {
         const PRECISION: Duration = Duration::from_micros(200);
         let now = Instant::now();
         if job.begins_call {
-            if now > self.worked.get().1 + PRECISION {
-                self.worked.set((processor_time(), now));
+            if now > self.call_start.get().real + PRECISION {
+                self.call_start.set(Clocks { processor: processor_time(), real: now });
             }
-            self.ran.take();
+            self.ran.set(Duration::ZERO);
         }
         self.resumed.set(now);
         self.max_time.set(job.max_time);
-        self.version.take();
-        self.json.take();
-        self.failure.take();
-        if self.end.take().is_some() { self.watch(lua) } else { Ok(()) }
+        self.version.set(Version::default());
+        self.json.set(Settings::default());
+        self.failure.replace(None);
+        let was_ended = self.end.take().is_some();
+        // Ending a script has replaced the hook with one that always fails.
+        if was_ended { self.watch(lua) } else { Ok(()) }
     }
 
     /// The time until the next script begins isn't counted.
@@ -102,8 +117,10 @@ impl State {
         result
     }
 
-    /// Both clocks show too much: one what else the machine has done, the other the work of sending
-    /// commands. Only the second needs a system call.
+    /// Whether the scripts of this call have used up their time.
+    ///
+    /// Each clock overestimates it: real time includes other processes, and processor time includes the work
+    /// of sending commands. So both must be over the limit. The second costs a system call, and comes last.
     pub(super) fn is_late(&self) -> bool {
         let max_time = self.max_time.get();
         self.ran.get() + self.resumed.get().elapsed() > max_time && self.clock() > max_time
@@ -122,20 +139,22 @@ impl State {
 
     /// The processor time since the call began.
     pub(super) fn clock(&self) -> Duration {
-        processor_time().saturating_sub(self.worked.get().0)
+        processor_time().saturating_sub(self.call_start.get().processor)
     }
 
     pub(super) fn seed(&self, seed: u32) {
-        self.random.set(u64::from(seed) << 16 | 0x330e);
+        self.random.set(u64::from(seed) << 16 | LOW_BITS_OF_SEED);
     }
 
-    /// A random number from 0 to 1, 1 excluded. The generator is that of Redis, `lrand48`.
+    /// A random number from 0 to 1, 1 excluded.
     pub(super) fn random(&self) -> f64 {
-        const BITS: u64 = (1 << 48) - 1;
-        let next = self.random.get().wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & BITS;
+        let product = self.random.get().wrapping_mul(RANDOM_MULTIPLIER);
+        let next = product.wrapping_add(RANDOM_INCREMENT) & RANDOM_MASK;
         self.random.set(next);
+        let highest_31_bits = (next >> 17) as f64;
         let most = f64::from(i32::MAX);
-        (next >> 17) as f64 % most / most
+        // The remainder keeps the result below 1.
+        highest_31_bits % most / most
     }
 }
 
@@ -143,8 +162,10 @@ impl State {
 /// the instructions of each coroutine, so this begins anew in each that the script goes on with.
 fn fail_always(lua: &Lua) -> Error {
     let always = HookTriggers::new().every_nth_instruction(1);
-    let is_set = lua.set_global_hook(always, |lua, _| Err(fail_always(lua)));
-    is_set.err().unwrap_or_else(|| Error::runtime("the script was ended"))
+    match lua.set_global_hook(always, |lua, _| Err(fail_always(lua))) {
+        Ok(()) => Error::runtime("the script was ended"),
+        Err(error) => error,
+    }
 }
 
 fn processor_time() -> Duration {

@@ -1,9 +1,22 @@
 //! The library `struct`: numbers and strings as the fields of a record in C, on a little-endian machine.
+//!
+//! A format has a letter for each field. Lower case is signed, and `n` is a number.
+//!
+//! | Letters | Meaning |
+//! |---|---|
+//! | `b` `B`, `h` `H`, `l` `L` `T` | an integer of 1, 2 or 8 bytes |
+//! | `in` `In` | an integer of `n` bytes, by default 4 |
+//! | `f`, `d` | a float, a double |
+//! | `s` | a string that ends with a zero byte |
+//! | `cn` | `n` bytes, by default 1; `c0` packs the whole string, and unpacks as many as the field before says |
+//! | `x` | a zero byte without a value |
+//! | `<`, `>` | The following fields are little-endian, or big-endian. |
+//! | `!n` | The following numbers are aligned to their size, but to at most `n` bytes, by default 8. |
 
 use mlua::{Error, FromLua, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::limits::{Limit, MAX_TEXT_BYTES};
-use super::values::number;
+use super::values::{extend_sign, number};
 
 const MAX_INTEGER_BYTES: usize = 32;
 
@@ -24,6 +37,15 @@ struct Format<'a> {
     name: &'static str,
 }
 
+/// A field of a record.
+struct Field {
+    letter: u8,
+    /// Its position, after any padding.
+    start: usize,
+    /// Its bytes; 0 if they depend on the value.
+    size: usize,
+}
+
 impl<'a> Format<'a> {
     const fn new(rest: &'a [u8], name: &'static str) -> Format<'a> {
         Format { rest, is_big_endian: false, alignment: 1, name }
@@ -33,12 +55,12 @@ impl<'a> Format<'a> {
         Error::runtime(format_args!("bad argument #{argument} to '{}' ({problem})", self.name))
     }
 
-    /// The letter of the next field, where it begins if the last one ends at `end`, and its size.
-    fn next(&mut self, end: usize) -> Result<Option<(u8, usize, usize)>> {
+    /// The next field, if the last one ends at `end`.
+    fn next(&mut self, end: usize) -> Result<Option<Field>> {
         while let Some(&letter) = self.rest.split_off_first() {
             let size = match letter {
-                b'c' => return Ok(Some((letter, end, self.count(1)?))),
-                b's' => return Ok(Some((letter, end, 0))),
+                b'c' => return Ok(Some(Field { letter, start: end, size: self.count(1)? })),
+                b's' => return Ok(Some(Field { letter, start: end, size: 0 })),
                 b'b' | b'B' | b'x' => 1,
                 b'h' | b'H' => 2,
                 b'f' => 4,
@@ -54,12 +76,16 @@ impl<'a> Format<'a> {
                     format!("integral size {size} is larger than limit of {MAX_INTEGER_BYTES}");
                 return Err(Error::runtime(text));
             }
+            // This is the formula of Redis. It rounds up only for sizes that are powers of two, but `i3` must
+            // get the same padding as there.
             let mask = size.clamp(1, self.alignment) - 1;
-            return Ok(Some((letter, end + ((mask + 1 - (end & mask)) & mask), size)));
+            let padding = (mask + 1 - (end & mask)) & mask;
+            return Ok(Some(Field { letter, start: end + padding, size }));
         }
         Ok(None)
     }
 
+    /// Applies a letter that is no field.
     fn set(&mut self, letter: u8) -> Result<()> {
         match letter {
             b' ' => {}
@@ -79,9 +105,9 @@ impl<'a> Format<'a> {
 
     /// The number after a letter.
     fn count(&mut self, default: usize) -> Result<usize> {
-        let digits;
-        (digits, self.rest) =
-            self.rest.split_at(self.rest.iter().take_while(|it| it.is_ascii_digit()).count());
+        let length = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let (digits, rest) = self.rest.split_at(length);
+        self.rest = rest;
         if digits.is_empty() {
             return Ok(default);
         }
@@ -91,29 +117,32 @@ impl<'a> Format<'a> {
 }
 
 fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaString> {
-    let (format, mut out, count) = (format.as_bytes(), Vec::new(), values.len());
+    let format = format.as_bytes();
     let mut format = Format::new(&format, "pack");
-    while let Some((letter, start, size)) = format.next(out.len())? {
+    let mut out = Vec::new();
+    let count = values.len();
+    while let Some(Field { letter, start, size }) = format.next(out.len())? {
         out.resize(start, 0);
-        let mut next = || values.pop_front().unwrap_or(Value::Nil);
+        let mut next_value = || values.pop_front().unwrap_or(Value::Nil);
         match letter {
             b'x' => out.push(0),
             b'c' | b's' => {
-                let text = LuaString::from_lua(next(), lua)?.as_bytes();
-                let text = if size == 0 { Some(&text[..]) } else { text.get(..size) };
-                out.extend(
-                    text.ok_or_else(|| format.bad(count - values.len() + 2, "string too short"))?,
-                );
-                out.extend((letter == b's').then_some(0));
+                let text = LuaString::from_lua(next_value(), lua)?.as_bytes();
+                let length = if size == 0 { text.len() } else { size };
+                let Some(text) = text.get(..length) else {
+                    // The format is argument 1, and Redis names the argument after the wrong one.
+                    let argument = count - values.len() + 2;
+                    return Err(format.bad(argument, "string too short"));
+                };
+                out.extend(text);
+                if letter == b's' {
+                    out.push(0);
+                }
             }
             _ => {
-                let bits = match (letter, f64::from_lua(next(), lua)?) {
-                    (b'f', number) => (number as f32).to_bits().into(),
-                    (b'd', number) => number.to_bits(),
-                    (_, number @ ..0.0) => (number as i64).cast_unsigned(),
-                    (_, number) => number as u64,
-                };
+                let bits = bits_of(letter, f64::from_lua(next_value(), lua)?);
                 out.extend(bits.to_le_bytes());
+                // This cuts the eight bytes to the field's size, or fills it up.
                 out.resize(start + size, 0);
                 if format.is_big_endian {
                     out[start..].reverse();
@@ -127,18 +156,31 @@ fn pack(lua: &Lua, (format, mut values): (LuaString, MultiValue)) -> Result<LuaS
     lua.create_string(out)
 }
 
+/// A number as the field with this letter has it.
+fn bits_of(letter: u8, number: f64) -> u64 {
+    match letter {
+        b'f' => (number as f32).to_bits().into(),
+        b'd' => number.to_bits(),
+        _ if number < 0.0 => (number as i64).cast_unsigned(),
+        _ => number as u64,
+    }
+}
+
 /// The values, and the position after them.
 fn unpack(
     lua: &Lua,
     (format, data, first): (LuaString, LuaString, Option<i64>),
 ) -> Result<MultiValue> {
-    let (format, data, mut values) = (format.as_bytes(), data.as_bytes(), MultiValue::new());
+    let format = format.as_bytes();
     let mut format = Format::new(&format, "unpack");
+    let data = data.as_bytes();
+    let mut values = MultiValue::new();
+    // Lua counts positions from 1.
     let mut end = match first.unwrap_or(1) {
         ..1 => return Err(format.bad(3, "offset must be 1 or greater")),
         first => first as usize - 1,
     };
-    while let Some((letter, start, mut size)) = format.next(end)? {
+    while let Some(Field { letter, start, mut size }) = format.next(end)? {
         let rest = data.get(start..);
         if letter == b's' {
             let length = rest.and_then(|rest| rest.iter().position(|byte| *byte == 0));
@@ -166,23 +208,23 @@ fn read_number(letter: u8, bytes: &[u8], is_big_endian: bool) -> f64 {
     let append = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
     let bits =
         if is_big_endian { bytes.iter().fold(0, append) } else { bytes.iter().rfold(0, append) };
-    let unused = 64 - 8 * bytes.len().clamp(1, 8);
     match letter {
         b'f' => f32::from_bits(bits as u32).into(),
         b'd' => f64::from_bits(bits),
-        b'a'..=b'z' => (bits.cast_signed() << unused >> unused) as f64,
+        b'a'..=b'z' => extend_sign(bits, bytes.len().clamp(1, size_of::<u64>())) as f64,
         _ => bits as f64,
     }
 }
 
 fn size(_: &Lua, format: LuaString) -> Result<usize> {
-    let (format, mut end) = (format.as_bytes(), 0);
+    let format = format.as_bytes();
     let mut format = Format::new(&format, "size");
+    let mut end = 0;
     while let Some(field) = format.next(end)? {
-        end = match field {
-            (b's', ..) => return Err(format.bad(1, "option 's' has no fixed size")),
-            (b'c', _, 0) => return Err(format.bad(1, "option 'c0' has no fixed size")),
-            (_, start, size) => start + size,
+        end = match (field.letter, field.size) {
+            (b's', _) => return Err(format.bad(1, "option 's' has no fixed size")),
+            (b'c', 0) => return Err(format.bad(1, "option 'c0' has no fixed size")),
+            _ => field.start + field.size,
         };
     }
     Ok(end)

@@ -17,12 +17,15 @@ use super::link::Pipes;
 /// The time between two samples. None counts for more, since the node itself may have been paused.
 const TICK: Duration = Duration::from_millis(100);
 
+/// Pipes with a limit on the time for which they block.
 #[derive(Debug)]
 pub(super) struct Timed {
     pipes: Pipes,
+    /// How long they have blocked so far.
     pub(super) waited: Duration,
     /// How long the interpreter may compute. How long it is waited for follows from that.
     pub(super) max_time: Duration,
+    /// What the watchdog samples; `None` between two calls.
     wait: Arc<Mutex<Option<Wait>>>,
 }
 
@@ -32,7 +35,7 @@ struct Wait {
     waited: Duration,
     max_time: Duration,
     /// The interpreter's processor time at the first sample.
-    first: Option<Duration>,
+    first_processor_time: Option<Duration>,
     /// Why the interpreter was killed, if it was.
     passed: Option<Limit>,
 }
@@ -40,7 +43,8 @@ struct Wait {
 impl Timed {
     /// Also returns the other ends.
     pub(super) fn new(max_time: Duration) -> io::Result<(Timed, Pipes)> {
-        let ((input, other_output), (other_input, output)) = (io::pipe()?, io::pipe()?);
+        let (input, other_output) = io::pipe()?;
+        let (other_input, output) = io::pipe()?;
         let pipes = Pipes(input, output);
         let timed = Timed { pipes, waited: Duration::ZERO, max_time, wait: Arc::default() };
         Ok((timed, Pipes(other_input, other_output)))
@@ -48,23 +52,30 @@ impl Timed {
 
     /// Starts the watchdog for the process at the other ends. The thread exits when this is dropped.
     pub(super) fn watch(&self, child: &Child) -> io::Result<()> {
-        let (wait, child) = (Arc::downgrade(&self.wait), Pid::from_child(child));
+        let shared = Arc::downgrade(&self.wait);
+        let child = Pid::from_child(child);
         let watchdog = move || {
-            while let Some(wait) = wait.upgrade() {
+            while let Some(current) = shared.upgrade() {
                 thread::sleep(TICK);
-                lock(&wait).iter_mut().for_each(|wait| wait.sample(child));
+                if let Some(wait) = &mut *lock(&current) {
+                    wait.sample(child);
+                }
             }
         };
         thread::Builder::new().name("raft-watchdog".into()).spawn(watchdog).map(drop)
     }
 
+    /// Makes a blocking call while the watchdog looks on.
     fn wait<T>(&mut self, call: impl FnOnce(&mut Pipes) -> io::Result<T>) -> io::Result<T> {
         *lock(&self.wait) =
             Some(Wait { waited: self.waited, max_time: self.max_time, ..Wait::default() });
         let result = call(&mut self.pipes);
         let Wait { waited, passed, .. } = lock(&self.wait).take().unwrap_or_default();
         self.waited = waited;
-        passed.map_or(result, |limit| Err(io::Error::new(ErrorKind::TimedOut, limit)))
+        match passed {
+            Some(limit) => Err(io::Error::new(ErrorKind::TimedOut, limit)),
+            None => result,
+        }
     }
 }
 
@@ -72,17 +83,26 @@ impl Wait {
     /// Takes a sample, and kills the interpreter if it has passed a limit.
     fn sample(&mut self, child: Pid) {
         self.waited += TICK;
-        // Lua can't check its time within a function of C.
-        let is_late = |time| time > *self.first.get_or_insert(time) + self.max_time;
+        let computed = self.measure_processor_time(child);
         let max_wait = max_wait(self.max_time);
-        let limit = match processor_time(child).is_some_and(is_late) {
-            true => Limit::Time(self.max_time),
-            false if self.waited > max_wait => Limit::Wait(max_wait),
-            false => return,
+        // Lua ends a late script itself, but can't check the time within a function of C.
+        let limit = if computed > self.max_time {
+            Limit::Time(self.max_time)
+        } else if self.waited > max_wait {
+            Limit::Wait(max_wait)
+        } else {
+            return;
         };
         self.passed.get_or_insert(limit);
         // Nothing reaps the child during a wait, so the number is still its own.
         let _ = kill_process(child, Signal::KILL);
+    }
+
+    /// How long the interpreter has computed since the first sample; zero if Linux doesn't tell.
+    fn measure_processor_time(&mut self, child: Pid) -> Duration {
+        let Some(now) = processor_time(child) else { return Duration::ZERO };
+        let first = *self.first_processor_time.get_or_insert(now);
+        now.saturating_sub(first)
     }
 }
 
@@ -90,11 +110,18 @@ fn lock(wait: &Mutex<Option<Wait>>) -> MutexGuard<'_, Option<Wait>> {
     wait.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The processor time of all threads of a process. Linux counts it in hundredths of a second.
+/// The processor time of all threads of a process.
 fn processor_time(process: Pid) -> Option<Duration> {
-    let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-    times.map(|time| Some(Duration::from_millis(10 * time.parse::<u64>().ok()?))).sum()
+    /// Between the program's name and the fields `utime` and `stime`; see proc_pid_stat(5).
+    const SKIPPED_FIELDS: usize = 11;
+    const MILLISECONDS_PER_TICK: u64 = 10;
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // The name is in parentheses, and may contain spaces.
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(SKIPPED_FIELDS);
+    let user_ticks: u64 = fields.next()?.parse().ok()?;
+    let kernel_ticks: u64 = fields.next()?.parse().ok()?;
+    Some(Duration::from_millis((user_ticks + kernel_ticks) * MILLISECONDS_PER_TICK))
 }
 
 impl Read for Timed {

@@ -25,50 +25,52 @@ impl Room {
 
 /// The reply to a command as a value of Lua, in the types of this version of the protocol.
 pub(super) fn to_lua(lua: &Lua, reply: &Reply, version: Version) -> Result<Value> {
-    Builder { lua, is_three: version == Version::Three, room: Room::new() }.value(reply)
+    Builder { lua, is_resp3: version == Version::Three, room: Room::new() }.value(reply)
 }
 
+/// Makes values of Lua from replies.
 struct Builder<'a> {
     lua: &'a Lua,
-    is_three: bool,
+    is_resp3: bool,
     room: Room,
 }
 
 impl Builder<'_> {
     fn value(&mut self, reply: &Reply) -> Result<Value> {
-        let (lua, is_three) = (self.lua, self.is_three);
+        let Builder { lua, is_resp3, .. } = *self;
+        // Lua has no type for most replies. They become a table with one field, whose name tells the type.
         let field = |name: &str, value| lua.create_table_from([(name, value)]).map(Value::Table);
         match reply {
             Reply::Status(text) => field("ok", self.string(text.as_bytes())?),
             Reply::Error(text) => field("err", self.string(text.as_bytes())?),
             Reply::Integer(number) => Ok(Value::Integer(*number)),
-            Reply::Null | Reply::NullArray if is_three => Ok(Value::Nil),
+            Reply::Null | Reply::NullArray if is_resp3 => Ok(Value::Nil),
             Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
-            Reply::Boolean(value) if is_three => Ok(Value::Boolean(*value)),
+            Reply::Boolean(value) if is_resp3 => Ok(Value::Boolean(*value)),
             Reply::Boolean(value) => Ok(Value::Integer((*value).into())),
-            Reply::Double(number) if is_three => field("double", Value::Number(*number)),
+            Reply::Double(number) if is_resp3 => field("double", Value::Number(*number)),
             Reply::Double(number) if number.to_bits() == (-0_f64).to_bits() => self.string(b"-0"),
             Reply::Double(number) => self.string(digits(*number).as_bytes()),
-            Reply::BigNumber(text) if is_three => {
+            Reply::BigNumber(text) if is_resp3 => {
                 field("big_number", self.string(text.as_bytes())?)
             }
             Reply::BigNumber(text) => self.string(text.as_bytes()),
-            Reply::Text(format, text) if is_three => {
+            Reply::Text(format, text) if is_resp3 => {
                 let fields = [("format", self.string(format)?), ("string", self.string(text)?)];
                 field("verbatim_string", lua.create_table_from(fields)?.into_lua(lua)?)
             }
             Reply::Bulk(bytes) | Reply::Text(_, bytes) => self.string(bytes),
-            Reply::Set(items) if is_three => {
+            Reply::Set(items) if is_resp3 => {
                 field("set", self.map(items.iter().map(|item| (item, &Reply::Boolean(true))))?)
             }
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 self.list(items.iter(), Self::value)
             }
-            Reply::Map(pairs) | Reply::Groups(pairs) if is_three => {
+            Reply::Map(pairs) | Reply::Groups(pairs) if is_resp3 => {
                 field("map", self.map(pairs.iter().map(|(name, value)| (name, value)))?)
             }
             Reply::Groups(pairs) => self.list(pairs.iter(), Self::pair),
-            Reply::Pairs(pairs) if is_three => self.list(pairs.iter(), Self::pair),
+            Reply::Pairs(pairs) if is_resp3 => self.list(pairs.iter(), Self::pair),
             Reply::Map(pairs) | Reply::Pairs(pairs) => {
                 self.list(pairs.iter().flat_map(|(name, value)| [name, value]), Self::value)
             }
@@ -114,11 +116,18 @@ pub(super) const fn number(value: &Value) -> Option<f64> {
     }
 }
 
+/// The signed number in the lowest `bytes` of these bits, which are 1 to 8.
+pub(super) const fn extend_sign(bits: u64, bytes: usize) -> i64 {
+    let unused_bits = u64::BITS - u8::BITS * bytes as u32;
+    bits.cast_signed() << unused_bits >> unused_bits
+}
+
 /// What a script returns, as the reply to its client.
 pub(super) fn to_reply(value: &Value, version: Version) -> Result<Reply> {
     Converter { version, room: Room::new() }.reply(value, 0)
 }
 
+/// Makes replies from values of Lua.
 struct Converter {
     version: Version,
     room: Room,
@@ -126,6 +135,7 @@ struct Converter {
 
 impl Converter {
     fn reply(&mut self, value: &Value, nesting: usize) -> Result<Reply> {
+        // Even a value without a text takes room.
         self.room.take(0)?;
         Ok(match value {
             Value::String(string) => {
@@ -178,6 +188,7 @@ impl Converter {
             let items = table.pairs::<Value, Value>().map(|pair| self.reply(&pair?.0, nesting));
             return items.collect::<Result<_>>().map(Reply::Set);
         }
+        // As in Redis, an array ends at its first nil.
         let mut items = Vec::new();
         loop {
             match table.raw_get(items.len() + 1)? {

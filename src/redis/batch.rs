@@ -14,6 +14,14 @@ use crate::model::{ByteReader, Index, LogTime, Malformed, PutBytes};
 /// The latest wall clock: far from the ends of the numbers, so that no sum of times overflows.
 pub(super) const MAX_WALL: i64 = 1 << 52;
 
+/// The encoding of a length or a count takes so many bytes.
+const COUNT_BYTES: usize = size_of::<u32>();
+
+/// The kinds of calls.
+const COMMAND: u8 = 0;
+const TRANSACTION: u8 = 1;
+const NEWCOMER: u8 = 2;
+
 /// Calls of any number of clients, which are executed in order. The node may stop after any of them, but
 /// executes at least one. Then it answers fewer outcomes, and the gate sends the rest again.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -90,14 +98,22 @@ impl Call {
 
     /// The length of its encoding.
     pub fn bytes(&self) -> usize {
-        let command = |words: &Vec<Bytes>| 4 + words.iter().map(|it| 4 + it.len()).sum::<usize>();
-        let watched: usize = self.watched.iter().map(|it| 4 + it.key.len() + 16).sum();
-        10 + watched + self.commands.iter().map(command).sum::<usize>()
+        /// The database, the kind, and the counts of watched keys and of commands.
+        const HEAD_BYTES: usize = 2 + 2 * COUNT_BYTES;
+        /// The key's length, its index and its time.
+        const WATCHED_BYTES: usize = COUNT_BYTES + 2 * size_of::<u64>();
+        let watched = self.watched.iter().map(|watched| WATCHED_BYTES + watched.key.len());
+        let commands = self.commands.iter().map(|words| COUNT_BYTES + bytes_of_words(words));
+        HEAD_BYTES + watched.sum::<usize>() + commands.sum::<usize>()
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(self.database.number());
-        out.put_u8(if self.is_transaction { 1 } else { 2 * u8::from(self.is_newcomer) });
+        out.put_u8(match self {
+            Call { is_transaction: true, .. } => TRANSACTION,
+            Call { is_newcomer: true, .. } => NEWCOMER,
+            _ => COMMAND,
+        });
         put_list(&self.watched, out, |watched, out| {
             out.put_long_bytes(&watched.key);
             out.put_u64_le(watched.mod_index.0);
@@ -110,14 +126,17 @@ impl Call {
         let number = reader.u8("database")?;
         let invalid = |_| reader.invalid("database", 1, number.into());
         let database = Database::new(number.into()).map_err(invalid)?;
-        let (is_transaction, is_newcomer) = match reader.u8("kind of call")? {
-            kind @ 0..=2 => (kind == 1, kind == 2),
-            other => return Err(reader.invalid("kind of call", 1, other.into())),
-        };
+        let kind = reader.u8("kind of call")?;
+        if !matches!(kind, COMMAND | TRANSACTION | NEWCOMER) {
+            return Err(reader.invalid("kind of call", 1, kind.into()));
+        }
+        let is_transaction = kind == TRANSACTION;
+        let is_newcomer = kind == NEWCOMER;
         let watched = read_list(reader, |reader| {
-            let (key, mod_index) = (read_bytes(reader, source)?, reader.u64("modification index")?);
+            let key = read_bytes(reader, source)?;
+            let mod_index = Index(reader.u64("modification index")?);
             let expires_at = LogTime(reader.u64("log time")?);
-            Ok(Watched { key, mod_index: Index(mod_index), expires_at })
+            Ok(Watched { key, mod_index, expires_at })
         })?;
         let commands = read_list(reader, |reader| read_words(reader, source))?;
         if !is_transaction && commands.len() != 1 {
@@ -130,7 +149,10 @@ impl Call {
 impl Batch {
     /// The bytes that `Ask::execute` and `Ask::execute_read` take.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(24 + self.calls.iter().map(Call::bytes).sum::<usize>());
+        /// The clock, the seed, and the counts of scripts and of calls.
+        const HEAD_BYTES: usize = 2 * size_of::<u64>() + 2 * COUNT_BYTES;
+        let call_bytes: usize = self.calls.iter().map(Call::bytes).sum();
+        let mut out = Vec::with_capacity(HEAD_BYTES + call_bytes);
         out.put_i64_le(self.wall);
         out.put_u64_le(self.seed);
         put_list(&self.scripts, &mut out, |script, out| {
@@ -138,7 +160,9 @@ impl Batch {
             out.put_long_bytes(&script.text);
         });
         put_list(&self.calls, &mut out, Call::encode);
-        out.extend(self.wants_log.then_some(LINE));
+        if self.wants_log {
+            out.put_u8(LINE);
+        }
         out
     }
 
@@ -151,7 +175,9 @@ impl Batch {
         })?;
         let calls = read_list(&mut reader, |reader| Call::decode(reader, source))?;
         let wants_log = source.get(reader.offset()) == Some(&LINE);
-        reader.take("flag", wants_log.into())?;
+        if wants_log {
+            reader.u8("flag")?;
+        }
         reader.finish()?;
         Ok(Batch { wall, seed, scripts, calls, wants_log })
     }
@@ -180,7 +206,8 @@ impl Outcome {
     /// The same, and the lines of `redis.log`. Each is a level, a space and a text.
     pub fn decode_with_log(answer: &Bytes) -> Result<(Vec<Outcome>, Vec<Bytes>), Malformed> {
         let mut reader = reader_after(EXECUTED_ANSWER, "answer", answer)?;
-        let (mut outcomes, mut lines) = (Vec::new(), Vec::new());
+        let mut outcomes = Vec::new();
+        let mut lines = Vec::new();
         while let Some(&first) = answer.get(reader.offset()) {
             if first == LINE {
                 reader.u8("line")?;
@@ -197,9 +224,12 @@ impl Outcome {
             return Reply::read(reader, source).map(Outcome::Reply);
         }
         reader.u8("outcome")?;
-        let (kind, keys) = (MapKind::decode(reader)?, read_words(reader, source)?);
-        let timeout =
-            Some(Duration::from_millis(reader.u64("timeout")?)).filter(|it| !it.is_zero());
+        let kind = MapKind::decode(reader)?;
+        let keys = read_words(reader, source)?;
+        let timeout = match reader.u64("timeout")? {
+            0 => None,
+            milliseconds => Some(Duration::from_millis(milliseconds)),
+        };
         Ok(Outcome::Wait(Wait { kind, keys, timeout, retry: read_words(reader, source)? }))
     }
 }
@@ -218,6 +248,11 @@ pub(super) fn put_line(line: &[u8], answer: &mut Vec<u8>) {
 pub(super) fn put_list<T, O: BufMut>(items: &[T], out: &mut O, put: impl Fn(&T, &mut O)) {
     out.put_u32_le(items.len() as u32);
     items.iter().for_each(|item| put(item, out));
+}
+
+/// What these words take in an encoding, each with its length.
+pub(super) fn bytes_of_words(words: &[Bytes]) -> usize {
+    words.iter().map(|word| COUNT_BYTES + word.len()).sum()
 }
 
 pub(super) fn put_words(words: &[Bytes], out: &mut impl PutBytes) {

@@ -37,7 +37,8 @@ pub(super) fn length(map: Map<'_>) -> usize {
 
 /// Its elements, without the first `skipped` ones.
 pub(super) fn all<'a>(map: Map<'a>, skipped: usize) -> Box<dyn Iterator<Item = Element> + 'a> {
-    let (fields, copy) = (map.range(skipped..usize::MAX), Bytes::copy_from_slice);
+    let fields = map.range(skipped..usize::MAX);
+    let copy = Bytes::copy_from_slice;
     match map.kind() {
         MapKind::Hash => Box::new(
             fields.map(move |(field, value)| vec![copy(unhashed(&[], field)), copy(value)]),
@@ -102,11 +103,13 @@ impl Target {
             MapKind::List => steps.add("RPUSH", &words),
             MapKind::Set => steps.add("SADD", &words),
             MapKind::SortedSet => {
+                // `ZADD` takes the score before the member.
                 let pairs = words.chunks_exact(2).flat_map(|pair| [pair[1], pair[0]]);
                 steps.add("ZADD", &pairs.collect::<Vec<_>>());
             }
             MapKind::Stream => {
                 if is_first {
+                    // This creates the stream without an entry.
                     steps.add("XGROUP CREATE", &[b"", b"0", b"MKSTREAM"]);
                     steps.add("XGROUP DESTROY", &[b""]);
                 }
@@ -117,6 +120,7 @@ impl Target {
     }
 }
 
+/// The commands that restore a collection, as they are gathered.
 struct Steps<'a> {
     target: &'a Target,
     batches: Vec<Batch>,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 pub use self::memory::Spare;
 use super::batch::put_line;
 use super::keyspace::{
-    Budget, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, PATCHES, Removals, Target,
+    Budget, EFFECT_STEPS, Keyspace, MAX_CHANGES, PATCH_BUDGET_BYTES, PATCHES, Removals, Target,
 };
 use super::stop::{Halt, NOT_PERMITTED, Result, Stop};
 use super::table::find;
@@ -50,16 +50,15 @@ pub struct Environment {
 
 impl Default for Environment {
     fn default() -> Environment {
-        let (subscriptions, waiting, has_denied) = Default::default();
         Environment {
             roles: None,
             max_value_bytes: 1 << 20,
             max_script_time: Duration::from_secs(2),
             spare: Spare::UNLIMITED,
-            subscriptions,
-            waiting,
+            subscriptions: Subscriptions::default(),
+            waiting: Counts::default(),
             cursors: super::Cursors::default(),
-            has_denied,
+            has_denied: Cell::new(false),
         }
     }
 }
@@ -95,8 +94,10 @@ pub fn execute(
         keys.put_log(&mut lines);
         (outcomes, is_enough)
     });
-    // No session remembers them.
-    done.answer.iter_mut().for_each(|answer| answer.extend(&lines));
+    // The lines of `redis.log` are added only now, so that no session remembers them.
+    if let Some(answer) = &mut done.answer {
+        answer.extend(&lines);
+    }
     done
 }
 
@@ -163,24 +164,24 @@ impl<'a> Keyspace<'a> {
         before: Option<&Store>,
         room: usize,
     ) -> std::result::Result<Vec<u8>, Unanswered> {
-        let (mut answer, whole) = (vec![EXECUTED_ANSWER], self.budget.get());
+        let mut answer = vec![EXECUTED_ANSWER];
+        let whole = self.budget.get();
+        // Only a read on the event loop may make no changes, and it has another thread to turn to.
+        let is_quick_read = whole.changes == 0;
         for (at, call) in self.batch.calls.iter().enumerate() {
-            let (mark, size) = (self.mark(), self.store().size());
-            let ran = self.run_call(call);
-            let ran = ran.and_then(|outcome| {
-                self.check_memory(size)?;
-                self.count_removals(mark)?;
-                Ok(outcome)
-            });
+            // The first call must get its outcome, or the gate would send the same batch for ever.
+            let may_defer = at > 0;
+            let mark = self.mark();
+            let ran = self.run_within_limits(call, mark);
             if let (Err(_), Some(before)) = (&ran, before) {
                 self.undo(before, mark);
             }
             let outcome = match ran {
                 Ok(outcome) => outcome,
                 // It gets the whole budget in the next batch.
-                Err(Halt::Exhausted(_) | Halt::Expired) if at > 0 => break,
+                Err(Halt::Exhausted(_) | Halt::Expired) if may_defer => break,
                 Err(Halt::Expired) => return Err(Unanswered::Expired),
-                Err(Halt::Exhausted(_)) if whole.changes == 0 => return Err(Unanswered::Slow),
+                Err(Halt::Exhausted(_)) if is_quick_read => return Err(Unanswered::Slow),
                 Err(Halt::Exhausted(why)) => Outcome::Reply(Reply::error(format_args!(
                     "the command {why}; nothing was done"
                 ))),
@@ -192,9 +193,11 @@ impl<'a> Keyspace<'a> {
             };
             let earlier = answer.len();
             outcome.encode(&mut answer);
-            // It goes alone, so that the replies to the others outlive this leader.
-            if let Some(before) =
-                before.filter(|_| at > 0 && !can_remember(answer.len(), self.logged(), room))
+            // A reply that is too long for the session goes alone in the next batch. Otherwise a retry at the
+            // next leader wouldn't get the replies to the earlier calls either.
+            if let Some(before) = before
+                && may_defer
+                && !can_remember(answer.len(), self.logged(), room)
             {
                 self.undo(before, mark);
                 answer.truncate(earlier);
@@ -207,12 +210,30 @@ impl<'a> Keyspace<'a> {
         Ok(answer)
     }
 
-    /// Appends what the scripts have logged, if the gate wants it.
-    fn put_log(&mut self, answer: &mut Vec<u8>) {
-        let lines = self.scripts.as_mut().map(|scripts| scripts.take_log()).unwrap_or_default();
-        lines.iter().filter(|_| self.batch.wants_log).for_each(|line| put_line(line, answer));
+    /// Runs a call whose effects begin at `mark`, and checks the limits that count only at its end.
+    fn run_within_limits(
+        &mut self,
+        call: &Call,
+        mark: usize,
+    ) -> std::result::Result<Outcome, Halt> {
+        let size_before = self.store().size();
+        let outcome = self.run_call(call)?;
+        self.check_memory(size_before)?;
+        self.count_removals(mark)?;
+        Ok(outcome)
     }
 
+    /// Appends what the scripts have logged, if the gate wants it.
+    fn put_log(&mut self, answer: &mut Vec<u8>) {
+        let Some(scripts) = &mut self.scripts else { return };
+        // They are taken in any case, so that the next batch doesn't get them.
+        let lines = scripts.take_log();
+        if self.batch.wants_log {
+            lines.iter().for_each(|line| put_line(line, answer));
+        }
+    }
+
+    /// The bytes of the effects so far.
     fn logged(&self) -> usize {
         if let Target::Write(_, log, _) = &self.target { log.len() } else { 0 }
     }
@@ -223,6 +244,7 @@ impl<'a> Keyspace<'a> {
             || self.scripts.as_ref().is_some_and(|scripts| scripts.has_had_its_turn())
     }
 
+    /// The position in the effects to which [`Keyspace::undo`] can go back.
     fn mark(&mut self) -> usize {
         if let Target::Write(_, log, _) = &mut self.target { log.mark() } else { 0 }
     }
@@ -233,21 +255,37 @@ impl<'a> Keyspace<'a> {
         let Target::Write(store, log, index) = &mut self.target else { return };
         if log.len() > mark {
             store.clone_from(before);
-            let replayed =
-                log.cut(mark).map(|(key, it)| store.apply_effect(key, it, *index)).count();
-            self.budget.update(|it| Budget { steps: it.steps.saturating_sub(8 * replayed), ..it });
+            let mut replayed = 0;
+            for (key, effect) in log.cut(mark) {
+                store.apply_effect(key, effect, *index);
+                replayed += 1;
+            }
+            let budget = self.budget.get();
+            let steps = budget.steps.saturating_sub(EFFECT_STEPS * replayed);
+            self.budget.set(Budget { steps, ..budget });
+        }
+    }
+
+    /// Resets what belongs to a single call.
+    fn begin_call(&mut self, call: &Call) {
+        self.database = call.database;
+        self.may_wait = !call.is_transaction;
+        self.is_newcomer = call.is_newcomer;
+        self.adds_lasting_data = false;
+        self.first_writer = None;
+        self.allows_oom = false;
+        self.removals = Removals::default();
+        if self.patch_bytes.is_some() {
+            let logs_whole_values = self.random_below(PATCHES) == 0;
+            self.patch_bytes = Some(if logs_whole_values { 0 } else { PATCH_BUDGET_BYTES });
+        }
+        if let Some(scripts) = &mut self.scripts {
+            scripts.begin_call();
         }
     }
 
     fn run_call(&mut self, call: &Call) -> std::result::Result<Outcome, Halt> {
-        (self.database, self.may_wait) = (call.database, !call.is_transaction);
-        (self.adds_lasting_data, self.is_newcomer) = (false, call.is_newcomer);
-        self.first_writer = None;
-        self.allows_oom = false;
-        self.removals = Removals::default();
-        let budget = |_| if self.random_below(PATCHES) == 0 { 0 } else { PATCH_BUDGET_BYTES };
-        self.patch_bytes = self.patch_bytes.map(budget);
-        self.scripts.iter_mut().for_each(|scripts| scripts.begin_call());
+        self.begin_call(call);
         let ran = match call.is_transaction {
             true => self.run_transaction(call),
             false => self.run(&call.commands[0]),
@@ -286,9 +324,10 @@ impl<'a> Keyspace<'a> {
     /// What `WATCH` compares of a key: the entry that wrote it, and when it expires.
     pub(super) fn watch(&self, key: &[u8]) -> Result<(Index, LogTime)> {
         self.permit(Right::Read, key)?;
-        Ok(self.peek(key)?.map_or((Index::ZERO, LogTime(0)), |(_, written)| {
-            (written, self.expires_at(key).unwrap_or_default())
-        }))
+        Ok(match self.peek(key)? {
+            Some((_, written)) => (written, self.expires_at(key).unwrap_or_default()),
+            None => (Index::ZERO, LogTime(0)),
+        })
     }
 
     /// Runs one command.

@@ -23,6 +23,10 @@ use crate::model::{Index, LogTime};
 /// The most changes of an entry. Every node applies them in one turn, in less than 0.1 s.
 pub(super) const MAX_CHANGES: usize = 150_000;
 
+/// What finding a key counts for, and what recording and applying an effect does.
+const LOOKUP_STEPS: usize = 4;
+pub(super) const EFFECT_STEPS: usize = 8;
+
 /// Copying or hashing so many bytes counts as a step.
 const STEP_BYTES: usize = 512;
 
@@ -35,8 +39,10 @@ const RANGE_FIELDS_PER_CHANGE: usize = 64;
 /// So many comparisons with a pattern count as a step.
 const STEP_COMPARISONS: usize = 32;
 
-/// What the copy of a map counts for at most: the first change of either copies a path of its tree.
-const COPY_CHANGES: u64 = 64;
+/// The copy of a map counts as a change for so many of its bytes, up to a limit: it shares the tree with the
+/// original, and the first change of either copies only a path.
+const COPY_BYTES_PER_CHANGE: u64 = 256;
+const MAX_COPY_CHANGES: u64 = 64;
 
 /// What a value takes in a reply beside its bytes.
 const ITEM_BYTES: usize = 8;
@@ -70,6 +76,7 @@ pub(super) struct Budget {
     pub(super) changes: usize,
 }
 
+/// The store on which a batch runs.
 pub(super) enum Target<'a> {
     Read(&'a Store),
     /// The store of the entry at this index.
@@ -101,6 +108,7 @@ pub(super) struct Keyspace<'a> {
     pub(super) patch_bytes: Option<usize>,
     pub(super) budget: Cell<Budget>,
     pub(super) removals: Removals,
+    /// The state of [`Keyspace::random_below`].
     pub(super) random: Cell<u64>,
 }
 
@@ -152,7 +160,9 @@ impl Keyspace<'_> {
         self.random.set(mixed);
         mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((u128::from(mixed ^ mixed >> 31) * end as u128) >> 64) as usize
+        mixed ^= mixed >> 31;
+        // This scales it from all 64-bit numbers to those below `end`, without a division.
+        ((u128::from(mixed) * end as u128) >> u64::BITS) as usize
     }
 
     /// Whether a list or sorted set has an element that isn't meant for a client that has waited longer.
@@ -214,7 +224,7 @@ impl Keyspace<'_> {
 
     /// The value of a key and the entry that wrote it last, whatever the user's rights are.
     pub(super) fn peek(&self, key: &[u8]) -> Result<Option<(Typed<'_>, Index)>> {
-        self.spend(4)?;
+        self.spend(LOOKUP_STEPS)?;
         let found = self.store().typed(key);
         Ok(if found.is_some() && self.has_expired(key)? { None } else { found })
     }
@@ -281,7 +291,8 @@ impl Keyspace<'_> {
         }
         self.check_length(value.len(), 0)?;
         self.visit(value.len())?;
-        self.adds_lasting_data |= !self.prepare(key)?;
+        let existed = self.prepare(key)?;
+        self.adds_lasting_data |= !existed;
         self.patch_bytes = left;
         let effect = Effect::Patch { offset: part.start as u32, bytes: &value[part] };
         self.record(key, effect, 1)
@@ -323,8 +334,8 @@ impl Keyspace<'_> {
         let before = self.store().bytes();
         self.record(key, Effect::SetField { kind, field, value }, 1)?;
         // The length of the old value shows without a second lookup.
-        Ok(self
-            .count_changes(before.saturating_sub(self.store().bytes()) as usize / CHANGE_BYTES)?)
+        let freed_bytes = before.saturating_sub(self.store().bytes()) as usize;
+        Ok(self.count_changes(freed_bytes / CHANGE_BYTES)?)
     }
 
     /// Removes a field, and returns whether it existed. A key is deleted with its last field.
@@ -332,7 +343,8 @@ impl Keyspace<'_> {
         self.permit(Right::Write, key)?;
         let Some(old) = self.map(key, kind)?.get(field) else { return Ok(false) };
         let changes = 1 + old.len() / CHANGE_BYTES;
-        self.record(key, Effect::RemoveFields { first: field, last: field }, changes).map(|()| true)
+        self.record(key, Effect::RemoveFields { first: field, last: field }, changes)?;
+        Ok(true)
     }
 
     /// Removes the fields of these ranks, as far as they exist, in logarithmic time.
@@ -366,7 +378,9 @@ impl Keyspace<'_> {
         self.adds_lasting_data = true;
         let before = self.store().bytes();
         self.record(to, Effect::CopyMap(from), 1)?;
-        self.count_changes(((self.store().bytes() - before) / 256).min(COPY_CHANGES) as usize)?;
+        let copied_bytes = self.store().bytes() - before;
+        let changes = (copied_bytes / COPY_BYTES_PER_CHANGE).min(MAX_COPY_CHANGES);
+        self.count_changes(changes as usize)?;
         self.set_left(to, left)
     }
 
@@ -376,6 +390,7 @@ impl Keyspace<'_> {
         self.record(&channel.in_entry(), Effect::Publish(message), 1)
     }
 
+    /// Refuses a value that is more than `slack` bytes longer than `MaxValueSize`.
     fn check_length(&self, bytes: usize, slack: u64) -> Result<()> {
         let most = self.environment.max_value_bytes;
         if bytes as u64 <= most.saturating_add(slack) {
@@ -409,11 +424,12 @@ impl Keyspace<'_> {
         Ok(())
     }
 
+    /// Applies an effect to the store, and adds it to the entry. It counts as so many `changes`.
     fn record(&mut self, key: &[u8], effect: Effect<'_>, changes: usize) -> Result<()> {
         // The first change of a removal is counted when the call ends.
         let is_removal = matches!(effect, Effect::RemoveFields { .. });
         self.count_changes(changes - usize::from(is_removal))?;
-        self.spend(8)?;
+        self.spend(EFFECT_STEPS)?;
         let Target::Write(store, log, index) = &mut self.target else {
             return Err(Stop::error("Write commands are not allowed from read-only scripts."));
         };

@@ -24,6 +24,23 @@ const MAX_TAIL_BYTES: usize = 256;
 /// What a shard channel begins with in an entry.
 const SHARD_MARK: &[u8] = b"\xffshard/";
 
+/// The first byte of each kind of [`Change`].
+const SUBSCRIBERS: u8 = 1;
+const WAIT: u8 = 2;
+const FORGET: u8 = 3;
+
+/// The byte after [`LINK`] for each kind of [`Update`].
+const OPEN: u8 = 1;
+const RESTORE: u8 = 2;
+const CHANGE: u8 = 3;
+
+/// The first byte of each kind of [`Notice`].
+const MESSAGE: u8 = 1;
+const WAKE: u8 = 2;
+const GAP: u8 = 3;
+const TOPIC_REFUSED: u8 = 4;
+const WAIT_REFUSED: u8 = 5;
+
 /// The three namespaces of subscriptions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TopicKind {
@@ -212,12 +229,12 @@ impl Change {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Change::Subscribers(topic, count) => {
-                out.put_u8(1);
+                out.put_u8(SUBSCRIBERS);
                 topic.encode(out);
                 out.put_u32_le(*count);
             }
             Change::Wait(Waiter { ticket, awaited, attempt, keys }) => {
-                out.put_u8(2);
+                out.put_u8(WAIT);
                 ticket.encode(out);
                 out.put_u8(*awaited as u8);
                 out.put_u64_le(attempt.0);
@@ -225,7 +242,7 @@ impl Change {
                 keys.iter().for_each(|key| out.put_long_bytes(key));
             }
             Change::Forget(ticket) => {
-                out.put_u8(3);
+                out.put_u8(FORGET);
                 ticket.encode(out);
             }
         }
@@ -233,17 +250,19 @@ impl Change {
 
     fn decode(reader: &mut ByteReader<'_>) -> Result<Change, Malformed> {
         Ok(match reader.u8("change")? {
-            1 => Change::Subscribers(Topic::decode(reader)?, reader.u32("subscribers")?),
-            2 => {
+            SUBSCRIBERS => Change::Subscribers(Topic::decode(reader)?, reader.u32("subscribers")?),
+            WAIT => {
                 let ticket = Ticket::decode(reader)?;
                 let awaited = one_of(reader, "awaited", &Awaited::ALL)?;
                 let attempt = Index(reader.u64("attempt")?);
+                // More keys would be too heavy even if all were empty.
                 let most = (MAX_UPDATE_WEIGHT / NAME_OVERHEAD_BYTES) as u32;
-                let keys = (0..reader.count("keys", most, 4)?).map(|_| read_name(reader));
+                let keys =
+                    (0..reader.count("keys", most, size_of::<u32>())?).map(|_| read_name(reader));
                 let keys = keys.collect::<Result<_, _>>()?;
                 Change::Wait(Waiter { ticket, awaited, attempt, keys })
             }
-            3 => Change::Forget(Ticket::decode(reader)?),
+            FORGET => Change::Forget(Ticket::decode(reader)?),
             other => return Err(reader.invalid("change", 1, other.into())),
         })
     }
@@ -256,9 +275,9 @@ impl Update {
 
     pub fn encode(&self) -> Vec<u8> {
         let (tag, changes) = match self {
-            Update::Open(after) => return [&[LINK, 1][..], &after.0.to_le_bytes()].concat(),
-            Update::Restore(changes) => (2, changes),
-            Update::Change(changes) => (3, changes),
+            Update::Open(after) => return [&[LINK, OPEN][..], &after.0.to_le_bytes()].concat(),
+            Update::Restore(changes) => (RESTORE, changes),
+            Update::Change(changes) => (CHANGE, changes),
         };
         let mut out = vec![LINK, tag];
         changes.iter().for_each(|change| change.encode(&mut out));
@@ -268,9 +287,9 @@ impl Update {
     pub fn decode(query: &[u8]) -> Result<Update, Malformed> {
         let mut reader = reader_after(LINK, "query", query)?;
         let update = match reader.u8("update")? {
-            1 => Update::Open(Index(reader.u64("last entry")?)),
-            2 => Update::Restore(read_changes(&mut reader)?),
-            3 => Update::Change(read_changes(&mut reader)?),
+            OPEN => Update::Open(Index(reader.u64("last entry")?)),
+            RESTORE => Update::Restore(read_changes(&mut reader)?),
+            CHANGE => Update::Change(read_changes(&mut reader)?),
             other => return Err(reader.invalid("update", 1, other.into())),
         };
         reader.finish().map(|()| update)
@@ -280,7 +299,7 @@ impl Update {
 impl Notice {
     /// Appends a [`Notice::Message`].
     pub fn put_message(channel: &[u8], message: &[u8], out: &mut Vec<u8>) {
-        out.put_u8(1);
+        out.put_u8(MESSAGE);
         out.put_long_bytes(channel);
         out.put_long_bytes(message);
     }
@@ -289,17 +308,17 @@ impl Notice {
         match self {
             Notice::Message(channel, message) => Notice::put_message(channel, message, out),
             Notice::Wake(ticket) => {
-                out.put_u8(2);
+                out.put_u8(WAKE);
                 ticket.encode(out);
             }
-            Notice::Gap => out.put_u8(3),
+            Notice::Gap => out.put_u8(GAP),
             Notice::TopicRefused(topic, refusal) => {
-                out.put_u8(4);
+                out.put_u8(TOPIC_REFUSED);
                 topic.encode(out);
                 out.put_u8(*refusal as u8);
             }
             Notice::WaitRefused(ticket, refusal) => {
-                out.put_u8(5);
+                out.put_u8(WAIT_REFUSED);
                 ticket.encode(out);
                 out.put_u8(*refusal as u8);
             }
@@ -308,16 +327,20 @@ impl Notice {
 
     /// Reads the notices of one reply.
     pub fn decode_all(source: &Bytes) -> Result<Vec<Notice>, Malformed> {
-        let (reader, mut notices) = (&mut ByteReader::new(source), Vec::new());
-        let refusal =
-            |it: &mut ByteReader<'_>| one_of(it, "refusal", &[Refusal::Denied, Refusal::Full]);
+        let reader = &mut ByteReader::new(source);
+        let mut notices = Vec::new();
+        let refusal = |reader: &mut ByteReader<'_>| {
+            one_of(reader, "refusal", &[Refusal::Denied, Refusal::Full])
+        };
         while reader.left() > 0 {
             notices.push(match reader.u8("notice")? {
-                1 => Notice::Message(read_bytes(reader, source)?, read_bytes(reader, source)?),
-                2 => Notice::Wake(Ticket::decode(reader)?),
-                3 => Notice::Gap,
-                4 => Notice::TopicRefused(Topic::decode(reader)?, refusal(reader)?),
-                5 => Notice::WaitRefused(Ticket::decode(reader)?, refusal(reader)?),
+                MESSAGE => {
+                    Notice::Message(read_bytes(reader, source)?, read_bytes(reader, source)?)
+                }
+                WAKE => Notice::Wake(Ticket::decode(reader)?),
+                GAP => Notice::Gap,
+                TOPIC_REFUSED => Notice::TopicRefused(Topic::decode(reader)?, refusal(reader)?),
+                WAIT_REFUSED => Notice::WaitRefused(Ticket::decode(reader)?, refusal(reader)?),
                 other => return Err(reader.invalid("notice", 1, other.into())),
             });
         }
@@ -330,7 +353,8 @@ const fn weight_of(name: &[u8]) -> usize {
 }
 
 fn read_changes(reader: &mut ByteReader<'_>) -> Result<Vec<Change>, Malformed> {
-    let (mut changes, mut weight) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut weight = 0;
     while reader.left() > 0 {
         let change = Change::decode(reader)?;
         weight += change.weight();
@@ -347,6 +371,7 @@ fn read_name(reader: &mut ByteReader<'_>) -> Result<Bytes, Malformed> {
     reader.long_bytes("name", MAX_KEY_BYTES).map(Bytes::copy_from_slice)
 }
 
+/// Reads a byte that is a position in `all`.
 fn one_of<T: Copy>(
     reader: &mut ByteReader<'_>,
     field: &'static str,

@@ -21,7 +21,8 @@ pub struct Local {
 
 impl Local {
     pub fn new(scripts: Box<dyn Scripts>) -> Local {
-        let (machine, environment) = (Machine::new(), Environment::default());
+        let machine = Machine::new();
+        let environment = Environment::default();
         let mut local =
             Local { machine, environment, scripts, log_time: LogTime(1), wall: 1_700_000_000_000 };
         let mut level = Vec::new();
@@ -41,7 +42,9 @@ impl Local {
 
     /// Applies an entry, and returns its id and the answer.
     pub fn apply(&mut self, kind: EntryKind, payload: &[u8]) -> (LogId, Bytes) {
-        let (id, mut entry, mut answer) = (self.next(), BytesMut::new(), BytesMut::new());
+        let id = self.next();
+        let mut entry = BytesMut::new();
+        let mut answer = BytesMut::new();
         EntryHeader { kind, id, time: self.log_time }.encode(payload, &mut entry);
         let entry = EntryRef::read(&entry).expect("it was just encoded");
         self.machine.apply(entry, &mut answer).expect("it is of this version");
@@ -50,7 +53,8 @@ impl Local {
 
     /// Executes a batch and applies its entry, which must give the state that the execution has left.
     pub fn execute(&mut self, session: Option<SessionPart<'_>>, batch: &Batch) -> (LogId, Bytes) {
-        let (mut state, at) = (self.machine.view(), (self.next(), self.log_time));
+        let mut state = self.machine.view();
+        let at = (self.next(), self.log_time);
         let request = Request { session, sent: None, batch };
         let done =
             super::execute(&mut state, at, &request, &self.environment, Some(&mut *self.scripts));
@@ -59,6 +63,7 @@ impl Local {
         (id, done.answer.map_or(answer, Bytes::from))
     }
 
+    /// Answers a batch as a leader does: first as its event loop, and if that gives up, as its executor.
     pub fn read(&mut self, batch: &Batch) -> Bytes {
         let mut is_slow = false;
         loop {
@@ -66,6 +71,7 @@ impl Local {
             match super::read(&self.machine, self.log_time, batch, &self.environment, scripts) {
                 Ok(answer) => return answer.into(),
                 Err(Unanswered::Slow) => is_slow = true,
+                // An entry with the present log time deletes the key.
                 Err(Unanswered::Expired) => drop(self.apply(EntryKind::NOOP, &[])),
             }
         }
@@ -74,7 +80,7 @@ impl Local {
     /// Runs one command in database 0, as a read if it is one.
     pub fn outcome<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Outcome {
         let words: Vec<Bytes> =
-            words.iter().map(|it| Bytes::copy_from_slice(it.as_ref())).collect();
+            words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
         let writes = find(&words[0]).is_none_or(|entry| entry.writes());
         let calls = vec![Call::one(Database::default(), words)];
         let batch = Batch { wall: self.wall, seed: self.next().index.0, calls, ..Batch::default() };

@@ -15,9 +15,13 @@ pub fn digits(number: f64) -> String {
     let exponent: i32 = exponent.parse().expect("it was written as a number");
     // The power of ten of the last digit.
     let last = exponent - count + 1;
+    // The bounds are those of `fpconv_dtoa`, which Redis uses.
     match last {
+        // A whole number with few zeros at its end.
         0.. if exponent < count + 7 => number.to_string(),
+        // A few digits after the point.
         -6..0 => number.to_string(),
+        // More of them, in a number that is neither tiny nor large.
         ..0 if exponent.abs() < 4 => number.to_string(),
         _ if exponent < 0 => short,
         _ => short.replace('e', "e+"),

@@ -130,8 +130,8 @@ impl Reply {
             }
             Reply::Boolean(value) => head(b':', i64::from(*value), out),
             Reply::Double(number) => {
-                let is_below_zero = *number == 0.0 && number.is_sign_negative();
-                let digits = if is_below_zero { "-0".to_owned() } else { digits(*number) };
+                let is_negative_zero = *number == 0.0 && number.is_sign_negative();
+                let digits = if is_negative_zero { "-0".to_owned() } else { digits(*number) };
                 match version {
                     Version::Two => encode_bulk(digits.as_bytes(), out),
                     Version::Three => line(b',', &digits, out),
@@ -142,14 +142,18 @@ impl Reply {
                 Version::Three => line(b'(', digits, out),
             },
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Groups(pairs) => {
-                let (kind, count, nests) = match (self, version) {
-                    (Reply::Pairs(_), Version::Three) | (Reply::Groups(_), Version::Two) => {
-                        (b'*', pairs.len(), true)
-                    }
-                    (_, Version::Two) => (b'*', 2 * pairs.len(), false),
-                    (_, Version::Three) => (b'%', pairs.len(), false),
-                };
-                head(kind, count as i64, out);
+                let nests = matches!(
+                    (self, version),
+                    (Reply::Pairs(_), Version::Three) | (Reply::Groups(_), Version::Two)
+                );
+                let count = pairs.len() as i64;
+                match version {
+                    // An array with an array for each pair.
+                    _ if nests => head(b'*', count, out),
+                    // One array with all names and values.
+                    Version::Two => head(b'*', 2 * count, out),
+                    Version::Three => head(b'%', count, out),
+                }
                 for (name, value) in pairs {
                     if nests {
                         head(b'*', 2, out);
@@ -159,7 +163,7 @@ impl Reply {
                 }
             }
             Reply::Text(format, text) if version == Version::Three => {
-                head(b'=', text.len() as i64 + 4, out);
+                head(b'=', (format.len() + ":".len() + text.len()) as i64, out);
                 out.put_slice(format);
                 out.put_u8(b':');
                 out.put_slice(text);
@@ -179,6 +183,7 @@ fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
     out.put_slice(b"\r\n");
 }
 
+/// A line with a number: an integer, or the length of what follows.
 fn head(kind: u8, number: i64, out: &mut BytesMut) {
     out.put_u8(kind);
     out.put_slice(itoa::Buffer::new().format(number).as_bytes());

@@ -60,15 +60,22 @@ impl Condition {
     }
 }
 
-/// Reads the words after `SET`.
+/// Reads the words after `SET`. The options may come in any order:
+///
+/// ```text
+/// key value [NX | XX | IFEQ value | IFNE value] [GET] [EX time | PX time | EXAT time | PXAT time | KEEPTTL]
+/// ```
 pub fn parse_set(words: &mut Words<'_>) -> Parsed<Set> {
-    let (key, value) = (words.key()?, words.next()?);
-    let (mut condition, mut answer) = (Condition::None, SetAnswer::Done);
+    let key = words.key()?;
+    let value = words.next()?;
+    let mut condition = Condition::None;
+    let mut answer = SetAnswer::Done;
     let mut expiry = ExpiryOption::default();
     while !words.is_empty() {
         if words.takes("GET") {
             answer = SetAnswer::Old;
         } else if let Some(next) = condition_option(words)? {
+            // A condition may be repeated, but not combined with another.
             let is_same = std::mem::discriminant(&condition) == std::mem::discriminant(&next);
             if condition != Condition::None && !is_same {
                 return Err(Mistake::Syntax);
@@ -84,13 +91,18 @@ pub fn parse_set(words: &mut Words<'_>) -> Parsed<Set> {
 
 /// Takes `NX`, `XX`, `IFEQ` or `IFNE`, if the next word is one of them.
 fn condition_option(words: &mut Words<'_>) -> Parsed<Option<Condition>> {
-    Ok(Some(match () {
-        () if words.takes("NX") => Condition::Absent,
-        () if words.takes("XX") => Condition::Present,
-        () if words.takes("IFEQ") => Condition::Equal(words.next()?),
-        () if words.takes("IFNE") => Condition::NotEqual(words.next()?),
-        () => return Ok(None),
-    }))
+    let condition = if words.takes("NX") {
+        Condition::Absent
+    } else if words.takes("XX") {
+        Condition::Present
+    } else if words.takes("IFEQ") {
+        Condition::Equal(words.next()?)
+    } else if words.takes("IFNE") {
+        Condition::NotEqual(words.next()?)
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(condition))
 }
 
 /// The option that says when a key expires. Redis lets clients repeat it, and the last time counts.
@@ -119,19 +131,19 @@ impl ExpiryOption {
     /// When the key expires, if there was an option.
     pub(super) fn read(&self, command: &'static str) -> Parsed<Option<Expiry>> {
         let Some(name) = self.name else { return Ok(None) };
-        let (unit, is_date) = match name {
+        let unit = match name {
             "KEEPTTL" => return Ok(Some(Expiry::Kept)),
             "PERSIST" => return Ok(Some(Expiry::Never)),
-            "EX" => (Unit::Seconds, false),
-            "PX" => (Unit::Milliseconds, false),
-            "EXAT" => (Unit::Seconds, true),
-            _ => (Unit::Milliseconds, true),
+            "EX" | "EXAT" => Unit::Seconds,
+            _ => Unit::Milliseconds,
         };
+        let is_date = matches!(name, "EXAT" | "PXAT");
         let time = integer(&self.time).ok_or(Mistake::NotAnInteger)?;
         positive_expiry(time, unit, is_date, command).map(Some)
     }
 }
 
+/// Like [`Expiry::read`], for the commands that refuse a time of zero or less.
 pub fn positive_expiry(
     time: i64,
     unit: Unit,

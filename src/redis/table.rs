@@ -16,8 +16,6 @@ pub const VERSION: &str = "7.2.4";
 /// The same, with a byte for each part.
 pub const VERSION_NUMBER: u32 = 0x0007_0204;
 
-const MAX_NAME_BYTES: usize = 24;
-
 pub(super) type Run = fn(&mut Keyspace<'_>, &mut Words<'_>) -> Result;
 
 /// A command.
@@ -59,6 +57,7 @@ pub enum Keys {
     Streams(usize),
 }
 
+/// No key, the first word, the first two, and all.
 pub const NO: Keys = Keys::Range(0, 0, 0);
 pub const ONE: Keys = Keys::Range(1, 1, 1);
 pub const TWO: Keys = Keys::Range(1, 2, 1);
@@ -92,22 +91,37 @@ pub fn all() -> impl Iterator<Item = (&'static str, &'static Entry)> {
 
 /// Finds a command that nodes execute by its name, in upper or lower case.
 pub fn find(name: &[u8]) -> Option<&'static Entry> {
-    /// A name as a number and the rest, which compare faster than bytes.
-    fn folded(name: &[u8]) -> Option<(u128, u64, usize)> {
-        let mut lower = [0; MAX_NAME_BYTES];
-        lower.get_mut(..name.len())?.copy_from_slice(name);
-        lower.make_ascii_lowercase();
-        let (first, last) = (*lower.first_chunk()?, *lower.last_chunk()?);
-        Some((u128::from_le_bytes(first), u64::from_le_bytes(last), name.len()))
-    }
-    type Sorted = Vec<(Option<(u128, u64, usize)>, &'static Entry)>;
-    static SORTED: LazyLock<Sorted> = LazyLock::new(|| {
-        let mut sorted: Sorted = all().map(|(_, it)| (folded(it.name.as_bytes()), it)).collect();
+    static SORTED: LazyLock<Vec<(FoldedName, &'static Entry)>> = LazyLock::new(|| {
+        let fold = |entry: &Entry| FoldedName::of(entry.name.as_bytes()).expect("names are short");
+        let mut sorted: Vec<_> = all().map(|(_, entry)| (fold(entry), entry)).collect();
         sorted.sort_by_key(|(name, _)| *name);
         sorted
     });
-    let at = SORTED.binary_search_by_key(&folded(name), |(name, _)| *name).ok()?;
-    Some(SORTED[at].1)
+    let wanted = FoldedName::of(name)?;
+    let at = SORTED.binary_search_by_key(&wanted, |(name, _)| *name).ok()?;
+    let (_, entry) = SORTED[at];
+    Some(entry)
+}
+
+/// A name in lower case, padded with zeros, as numbers. Those compare faster than bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct FoldedName {
+    head: u128,
+    tail: u64,
+    /// It tells a name from the same one with zero bytes at its end.
+    length: usize,
+}
+
+impl FoldedName {
+    /// `None` if no command has such a long name.
+    fn of(name: &[u8]) -> Option<FoldedName> {
+        let mut lower = [0; size_of::<u128>() + size_of::<u64>()];
+        lower.get_mut(..name.len())?.copy_from_slice(name);
+        lower.make_ascii_lowercase();
+        let head = u128::from_le_bytes(*lower.first_chunk()?);
+        let tail = u64::from_le_bytes(*lower.last_chunk()?);
+        Some(FoldedName { head, tail, length: name.len() })
+    }
 }
 
 impl Entry {
@@ -139,7 +153,8 @@ impl Entry {
         match self.keys {
             Keys::Range(0, ..) => Vec::new(),
             Keys::Range(first, last, step) => {
-                let end = if last < 0 { words.len() as i64 } else { 0 } + i64::from(last) + 1;
+                let counted_from = if last < 0 { words.len() as i64 } else { 0 };
+                let end = counted_from + i64::from(last) + 1;
                 let range = words.iter().take(end as usize).skip(first as usize);
                 range.step_by(step as usize).cloned().collect()
             }

@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::batch::{put_list, put_words, read_words};
+use super::batch::{bytes_of_words, put_list, put_words, read_words};
 use super::elements::{self, Element};
 use super::reply_codec::{read_bytes, read_list};
 use crate::kv::living::FEW_HIDDEN;
@@ -128,26 +128,30 @@ impl<'a> TypedScan<'a> {
         max_bytes: u32,
         out: &mut BytesMut,
     ) -> Option<Vec<u8>> {
-        let (scan, store) = (self.scan, &state.0.machine);
+        let scan = self.scan;
         out.put_u8(TYPED_PAGE);
-        let (start, max_bytes) = (out.len(), scan.max_bytes.clamp(1, max_bytes) as usize);
-        let (mut last, mut hidden) = (scan.to, 0);
+        let start = out.len();
+        let max_bytes = scan.max_bytes.clamp(1, max_bytes) as usize;
+        let mut previous_key = scan.to;
+        let mut hidden = 0;
         for (key, item) in state.living().scanned(&scan) {
-            let cursor = if scan.backward { last } else { key };
+            // The next page would begin with this key. A backward scan names the end of its range, which is excluded.
+            let cursor = if scan.backward { previous_key } else { key };
+            // A key without an item has expired. Passing many of those would take too long for one page.
             let Some(item) = item else {
                 if hidden == FEW_HIDDEN {
                     return self.end_page(cursor, out);
                 }
-                (last, hidden) = (key, hidden + 1);
+                previous_key = key;
+                hidden += 1;
                 continue;
             };
-            let map = match item.value.is_empty().then(|| store.typed(key)).flatten() {
-                Some((Typed::Map(map), _)) => Some(map),
-                _ => None,
-            };
-            if (&self.resume.key[..], self.resume.mod_index) != (key, item.mod_index) {
+            let map = collection_of(state, key, item);
+            let is_resumed = self.resume.key == key && self.resume.mod_index == item.mod_index;
+            if !is_resumed {
                 self.resume.offset = 0;
             }
+            // A collection may take many records, and the page may end between them.
             loop {
                 if self.scan.limit == 0 || out.len() - start >= max_bytes {
                     self.resume =
@@ -159,7 +163,8 @@ impl<'a> TypedScan<'a> {
                     break;
                 }
             }
-            (last, self.scan.limit) = (key, self.scan.limit - 1);
+            previous_key = key;
+            self.scan.limit -= 1;
         }
         out.put_u8(LAST);
         None
@@ -192,7 +197,7 @@ impl<'a> TypedScan<'a> {
             return 0;
         };
         let offset = self.resume.offset;
-        let (told, has_more) = match self.detail {
+        let (included, has_more) = match self.detail {
             Detail::Nothing => (Vec::new(), false),
             Detail::First => (one_record(elements::data(map)).0, false),
             Detail::All => one_record(elements::all(map, offset.try_into().unwrap_or(usize::MAX))),
@@ -202,22 +207,35 @@ impl<'a> TypedScan<'a> {
         out.put_u64_le(map.bytes());
         out.put_u64_le(offset);
         out.put_bool(has_more);
-        put_list(&told, out, |words, out| put_words(words, out));
-        if has_more { offset + told.len() as u64 } else { 0 }
+        put_list(&included, out, |words, out| put_words(words, out));
+        if has_more { offset + included.len() as u64 } else { 0 }
+    }
+}
+
+/// The map of a key, if it holds a collection.
+fn collection_of<'a>(state: &'a State, key: &[u8], item: Item<'_>) -> Option<Map<'a>> {
+    // A plain scan shows a collection as an empty value, so other keys need no second look-up.
+    if !item.value.is_empty() {
+        return None;
+    }
+    match state.0.machine.typed(key)? {
+        (Typed::Map(map), _) => Some(map),
+        (Typed::String(_), _) => None,
     }
 }
 
 /// The elements of a record, and whether more follow.
 fn one_record(elements: impl Iterator<Item = Element>) -> (Vec<Element>, bool) {
-    let (mut told, mut bytes) = (Vec::new(), 0);
+    let mut included = Vec::new();
+    let mut bytes = 0;
     for element in elements {
-        bytes += element.iter().map(|word| 4 + word.len()).sum::<usize>();
-        if told.len() == RECORD_ELEMENTS || bytes > RECORD_BYTES && !told.is_empty() {
-            return (told, true);
+        bytes += bytes_of_words(&element);
+        if included.len() == RECORD_ELEMENTS || bytes > RECORD_BYTES && !included.is_empty() {
+            return (included, true);
         }
-        told.push(element);
+        included.push(element);
     }
-    (told, false)
+    (included, false)
 }
 
 impl TypedPage {
@@ -242,7 +260,8 @@ impl TypedRecord {
         reader: &mut ByteReader<'_>,
         page: &Bytes,
     ) -> Result<TypedRecord, Malformed> {
-        let (key, version) = (read_bytes(reader, page)?, reader.u64("version")?);
+        let key = read_bytes(reader, page)?;
+        let version = reader.u64("version")?;
         let mod_index = Index(reader.u64("modification index")?);
         let content = match tag {
             LENGTH => Content::Length(reader.u32("length")?),
@@ -265,7 +284,7 @@ impl TypedRecord {
 
     /// Where its collection continues, if another record of it follows.
     pub fn resume(&self) -> Option<Resume> {
-        let collection = self.collection().filter(|it| it.has_more)?;
+        let collection = self.collection().filter(|collection| collection.has_more)?;
         let offset = collection.offset.saturating_add(collection.elements.len() as u64);
         Some(Resume { key: self.key.to_vec(), mod_index: self.mod_index, offset })
     }

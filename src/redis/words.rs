@@ -71,9 +71,11 @@ impl Database {
 
     /// The database of a key of the cluster; `None` if no Redis client can name that key.
     pub fn of(key: &[u8]) -> Option<Database> {
-        let database = (1..DATABASES).map(Database).find(|it| key.starts_with(&it.prefix()));
-        let database = database.unwrap_or_default();
-        database.key(&Bytes::copy_from_slice(database.name(key))).ok().map(|_| database)
+        let mut prefixed = (1..DATABASES).map(Database);
+        let database =
+            prefixed.find(|database| key.starts_with(&database.prefix())).unwrap_or_default();
+        let name = Bytes::copy_from_slice(database.name(key));
+        database.key(&name).is_ok().then_some(database)
     }
 
     pub const fn number(self) -> u8 {
@@ -176,11 +178,11 @@ impl<'a> Words<'a> {
     /// Takes the next word if it is this option, given in upper case.
     pub fn takes(&mut self, option: &str) -> bool {
         let Some((first, rest)) = self.rest.split_first() else { return false };
-        let is_it = first.eq_ignore_ascii_case(option.as_bytes());
-        if is_it {
+        let is_next = first.eq_ignore_ascii_case(option.as_bytes());
+        if is_next {
             self.rest = rest;
         }
-        is_it
+        is_next
     }
 }
 
@@ -194,6 +196,7 @@ pub fn quoted(word: &[u8]) -> String {
 
 /// Reads a number as Redis does: decimal, without a plus sign, leading zeros or spaces.
 pub fn integer(text: &[u8]) -> Option<i64> {
+    const MAX_DIGITS: usize = i64::MAX.ilog10() as usize + 1;
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let is_canonical = match digits {
         [b'0'] => digits.len() == text.len(),
@@ -201,5 +204,8 @@ pub fn integer(text: &[u8]) -> Option<i64> {
         [] => false,
     };
     // A long value isn't even read.
-    (is_canonical && digits.len() < 20).then(|| str::from_utf8(text).ok()?.parse().ok())?
+    if !is_canonical || digits.len() > MAX_DIGITS {
+        return None;
+    }
+    str::from_utf8(text).ok()?.parse().ok()
 }

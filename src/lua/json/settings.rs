@@ -66,27 +66,31 @@ enum Field {
     Number(fn(&mut Settings) -> &mut usize, RangeInclusive<usize>),
 }
 
+/// The name of each function, and what its arguments set.
 const FUNCTIONS: [(&str, &[Field]); 8] = [
     (
         "encode_sparse_array",
         &[
-            Field::Switch(|it| &mut it.converts_sparse),
-            Field::Number(|it| &mut it.sparse_ratio, 0..=MAX_INT),
-            Field::Number(|it| &mut it.sparse_safe, 0..=MAX_INT),
+            Field::Switch(|settings| &mut settings.converts_sparse),
+            Field::Number(|settings| &mut settings.sparse_ratio, 0..=MAX_INT),
+            Field::Number(|settings| &mut settings.sparse_safe, 0..=MAX_INT),
         ],
     ),
-    ("encode_max_depth", &[Field::Number(|it| &mut it.encode_depth, 1..=MAX_INT)]),
-    ("decode_max_depth", &[Field::Number(|it| &mut it.decode_depth, 1..=MAX_INT)]),
-    ("encode_number_precision", &[Field::Number(|it| &mut it.precision, 1..=MAX_PRECISION)]),
-    ("encode_keep_buffer", &[Field::Switch(|it| &mut it.keeps_buffer)]),
-    ("encode_invalid_numbers", &[Field::SwitchOrNull(|it| &mut it.encodes_invalid)]),
-    ("decode_invalid_numbers", &[Field::Switch(|it| &mut it.decodes_invalid)]),
-    ("decode_array_with_array_mt", &[Field::Switch(|it| &mut it.marks_arrays)]),
+    ("encode_max_depth", &[Field::Number(|settings| &mut settings.encode_depth, 1..=MAX_INT)]),
+    ("decode_max_depth", &[Field::Number(|settings| &mut settings.decode_depth, 1..=MAX_INT)]),
+    (
+        "encode_number_precision",
+        &[Field::Number(|settings| &mut settings.precision, 1..=MAX_PRECISION)],
+    ),
+    ("encode_keep_buffer", &[Field::Switch(|settings| &mut settings.keeps_buffer)]),
+    ("encode_invalid_numbers", &[Field::SwitchOrNull(|settings| &mut settings.encodes_invalid)]),
+    ("decode_invalid_numbers", &[Field::Switch(|settings| &mut settings.decodes_invalid)]),
+    ("decode_array_with_array_mt", &[Field::Switch(|settings| &mut settings.marks_arrays)]),
 ];
 
 pub(super) fn add_to(library: &Table, lua: &Lua, settings: &Rc<Cell<Settings>>) -> Result<()> {
     for (name, fields) in FUNCTIONS {
-        let own = Rc::clone(settings);
+        let shared = Rc::clone(settings);
         let function = move |lua: &Lua, arguments: MultiValue| {
             let bad = |at: usize, problem: &str| {
                 Error::runtime(format_args!("bad argument #{} to '{name}' ({problem})", at + 1))
@@ -94,14 +98,16 @@ pub(super) fn add_to(library: &Table, lua: &Lua, settings: &Rc<Cell<Settings>>) 
             if arguments.len() > fields.len() {
                 return Err(bad(fields.len(), "found too many arguments"));
             }
-            let (mut settings, mut results) = (own.get(), MultiValue::new());
+            // A bad argument leaves all settings as they were.
+            let mut settings = shared.get();
+            let mut results = MultiValue::new();
             for (at, field) in fields.iter().enumerate() {
                 if let Some(value) = arguments.get(at).filter(|value| !value.is_nil()) {
                     field.set(lua, &mut settings, value, |problem| bad(at, problem))?;
                 }
                 results.push_back(field.get(lua, &mut settings)?);
             }
-            own.set(settings);
+            shared.set(settings);
             Ok(results)
         };
         library.set(name, lua.create_function(function)?)?;
@@ -131,10 +137,13 @@ impl Field {
         match (self, value) {
             (Field::Number(field, range), _) => {
                 let number = lua.coerce_number(value.clone())?.ok_or_else(|| expected("number"))?;
-                let (low, high) = (range.start(), range.end());
-                let number = usize::try_from(number as i64).ok().filter(|it| range.contains(it));
-                *field(settings) = number
-                    .ok_or_else(|| bad(&format!("expected integer between {low} and {high}")))?;
+                match usize::try_from(number as i64) {
+                    Ok(number) if range.contains(&number) => *field(settings) = number,
+                    _ => {
+                        let between = format!("between {} and {}", range.start(), range.end());
+                        return Err(bad(&format!("expected integer {between}")));
+                    }
+                }
             }
             (Field::Switch(field) | Field::SwitchOrNull(field), Value::Boolean(is_on)) => {
                 *field(settings) = if *is_on { Switch::On } else { Switch::Off };

@@ -62,6 +62,7 @@ fn merge_removals(log: &mut EffectLog, mark: usize, store: &Store) -> usize {
     let order_matters = keys_in_order(&original, mark);
     let mut removed: BTreeMap<&[u8], Vec<Gap<'_>>> = BTreeMap::new();
     let mut changes = 0;
+    // The effects of the call are written again: first those that stay as they are, then the merged removals.
     drop(log.cut(mark));
     for (key, effect) in original.since(mark) {
         match effect {
@@ -104,6 +105,7 @@ fn keys_in_order(log: &EffectLog, mark: usize) -> BTreeSet<&[u8]> {
 /// Joins the gaps that no field of the `rest` of their map separates.
 fn merge_gaps(gaps: &mut Vec<Gap<'_>>, rest: Option<Map<'_>>) {
     gaps.sort_unstable_by_key(|gap| gap.first);
+    // If the closure returns true, `next` is dropped, so `gap` takes its fields over.
     gaps.dedup_by(|next, gap| {
         let is_adjacent = rest.is_none_or(|map| map.rank(gap.first) == map.rank(next.first));
         if is_adjacent {

@@ -9,7 +9,8 @@ use super::table::{all, find};
 
 pub(crate) fn about_commands(words: &mut Words<'_>) -> Result<Reply, Mistake> {
     let name = if words.is_empty() { "command|info" } else { subcommand("command", words)? };
-    let (entries, wanted) = (all().map(|(_, entry)| entry), words.rest());
+    let entries = all().map(|(_, entry)| entry);
+    let wanted = words.rest();
     Ok(match name {
         "command|count" => Reply::count(entries.count()),
         "command|list" => Reply::Array(entries.map(|entry| Reply::bulk(entry.name)).collect()),
@@ -21,14 +22,16 @@ pub(crate) fn about_commands(words: &mut Words<'_>) -> Result<Reply, Mistake> {
         "command|getkeys" => keys(wanted)?,
         "command|docs" => {
             let named: Vec<_> = wanted.iter().filter_map(|name| Some(find(name)?.name)).collect();
-            let found = all().filter(|(_, it)| wanted.is_empty() || named.contains(&it.name));
-            let found = found.map(|(group, it)| docs(it.name, group, it.usage, it.summary));
+            let found = all().filter(|(_, entry)| wanted.is_empty() || named.contains(&entry.name));
+            let found =
+                found.map(|(group, entry)| docs(entry.name, group, entry.usage, entry.summary));
             Reply::Map(found.collect())
         }
         _ => help("command"),
     })
 }
 
+/// `COMMAND GETKEYS`.
 fn keys(words: &[Bytes]) -> Result<Reply, Mistake> {
     let entry = find(&words[0]).ok_or(Mistake::Other("Invalid command specified"))?;
     if !entry.takes(words.len()) {
@@ -62,6 +65,7 @@ fn describe(entry: &'static Entry) -> Reply {
     ])
 }
 
+/// A command or a subcommand, in the form of `COMMAND DOCS`.
 fn docs(
     name: &'static str,
     group: &'static str,
@@ -74,7 +78,8 @@ fn docs(
         let argument = [("name", Reply::bulk(usage)), ("type", Reply::bulk("string"))];
         fields.push(("arguments", Reply::Array(vec![Reply::map(argument)])));
     }
-    let own = of(name).map(|(_, it)| docs(it.name, group, it.usage.trim_start(), it.summary));
+    let own =
+        of(name).map(|(_, entry)| docs(entry.name, group, entry.usage.trim_start(), entry.summary));
     let own: Vec<(Reply, Reply)> = own.collect();
     if !own.is_empty() {
         fields.push(("subcommands", Reply::Map(own)));

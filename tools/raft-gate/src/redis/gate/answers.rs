@@ -12,7 +12,7 @@ use raft_node::wire::{RefusalCode, ReplyBody};
 use super::batch::{Batch, Kind, Part, Then};
 use super::clients::{ClientId, Stage};
 use super::once::{earlier_reply, other_command};
-use super::parts::is_about_one;
+use super::parts::{Origin, is_about_one};
 use super::{Gate, Now, Work, failed, not_ready};
 
 /// Whether the gate's log takes the lines of `redis.log`.
@@ -52,21 +52,29 @@ impl Gate {
             {
                 self.send_half(batch.halve());
             }
-            (work, result) => {
-                let user = work.user();
-                let needs_operator = result.as_ref().is_err_and(is_by_full_disk);
-                let error = result.map_or_else(|it| failed(&it, user), |_| Reply::UNREADABLE);
-                match work {
-                    Work::Batch(batch) => {
-                        batch.slots.iter().for_each(|it| self.note_unknown_user(it.client, &error));
-                        if needs_operator {
-                            self.forbid_retries(&batch, &error);
-                        }
-                        self.fail(batch, &error, now);
-                    }
-                    Work::Logins(logins) => self.fail_logins(&logins, &error),
+            (work, Err(failure)) => {
+                let error = failed(&failure, work.user());
+                // Only an operator can make room on the disks, so further attempts are useless.
+                if let Work::Batch(batch) = &work
+                    && is_by_full_disk(&failure)
+                {
+                    self.forbid_retries(batch, &error);
                 }
+                self.fail_work(work, &error, now);
             }
+            (work, Ok(_)) => self.fail_work(work, &Reply::UNREADABLE, now),
+        }
+    }
+
+    fn fail_work(&mut self, work: Work, error: &Reply, now: Now) {
+        match work {
+            Work::Batch(batch) => {
+                for slot in &batch.slots {
+                    self.note_unknown_user(slot.client, error);
+                }
+                self.fail(batch, error, now);
+            }
+            Work::Logins(logins) => self.fail_logins(&logins, error),
         }
     }
 
@@ -82,9 +90,14 @@ impl Gate {
             return;
         }
         for slot in &batch.slots {
-            self.finish(slot.client, if let Then::Say(reply) = &slot.then { reply } else { error });
+            match &slot.then {
+                Then::Say(reply) => self.finish(slot.client, reply),
+                _ => self.finish(slot.client, error),
+            }
         }
-        batch.rest.into_iter().for_each(|rest| self.send_half(*rest));
+        if let Some(rest) = batch.rest {
+            self.send_half(*rest);
+        }
     }
 
     /// Replies to the client, and lets its next commands begin.
@@ -96,7 +109,8 @@ impl Gate {
         if reply.error_code() == Some(ErrorCode::Unknown) {
             client.refuse_rest(not_ready());
         }
-        (client.stage, client.answered) = (Stage::Free, now);
+        client.stage = Stage::Free;
+        client.answered = now;
         client.was_denied = reply.is_key_denied();
         self.deliver(id.place, reply);
         self.wake(id);
@@ -109,6 +123,7 @@ impl Gate {
         }
     }
 
+    /// A direct batch was applied. Each command has the answers to as many steps as it has added.
     fn changed(&mut self, batch: Batch, answer: &Bytes, now: Now) {
         let Ok(Answer::Transacted { answers, .. }) = Answer::decode(answer) else {
             return self.misunderstood(batch, answer, now);
@@ -127,7 +142,9 @@ impl Gate {
                 Then::Call(..) => unreachable!("a direct batch has no calls"),
             }
         }
-        batch.rest.into_iter().for_each(|rest| self.send_half(*rest));
+        if let Some(rest) = batch.rest {
+            self.send_half(*rest);
+        }
     }
 
     /// The first calls of a batch were executed as of this entry.
@@ -141,8 +158,11 @@ impl Gate {
             _ => return self.misunderstood(batch, answer, now),
         };
         let total = outcomes.len();
-        let (origin, is_whole) = ((batch.user, batch.kind, batch.deadline), total == count);
-        let (mut parts, mut served) = (batch.into_parts(), BTreeSet::new());
+        let is_whole = total == count;
+        let origin = Origin { user: batch.user, kind: batch.kind, deadline: batch.deadline };
+        let mut parts = batch.into_parts();
+        // Only needed if the rest must be sent again.
+        let mut served = BTreeSet::new();
         while let Some((id, part)) = parts.next() {
             let job = match part {
                 Part::Say(reply) => {
@@ -154,9 +174,13 @@ impl Gate {
             match outcomes.next() {
                 Some(Outcome::Reply(reply)) => self.replied(id, job, reply, now),
                 Some(Outcome::Wait(wait)) if job.waits_since().is_some() => {
-                    self.wait(id, job, wait, (index, (total - outcomes.len()) as u32));
+                    // The entry and the position in it give the client its place among those that wait.
+                    let position = (total - outcomes.len()) as u32;
+                    self.wait(id, job, wait, (index, position));
                 }
+                // After `RAFT.ONCE`, a command never waits.
                 Some(Outcome::Wait(_)) => self.finish(id, &Reply::NullArray),
+                // The leader has left this call and all later ones.
                 None => {
                     let rest = [(id, Part::Job(job))].into_iter().chain(parts).collect();
                     return self.send_rest(origin, rest, &served, now);
@@ -177,7 +201,7 @@ impl Gate {
             return self.finish(batch.slots[0].client, &reply);
         }
         let is_of_other = Outcome::decode_all(answer).is_ok_and(|outcomes| !outcomes.is_empty())
-            || Answer::decode(answer).is_ok_and(|it| !matches!(it, Answer::Refused(_)));
+            || Answer::decode(answer).is_ok_and(|answer| !matches!(answer, Answer::Refused(_)));
         let error = match batch.once {
             Some((_, number)) if is_of_other => other_command(number),
             _ => Reply::UNREADABLE,

@@ -139,6 +139,7 @@ impl Batch {
         self.bytes += size.bytes;
     }
 
+    /// Adds a call, or a reply that must follow those to the client's earlier commands.
     pub(super) fn add(&mut self, client: ClientId, part: Part) {
         let then = match part {
             Part::Say(reply) => {
@@ -148,7 +149,8 @@ impl Batch {
             Part::Job(Job { call, scripts, after }) => {
                 self.bytes += self.bytes_of(call.bytes(), &scripts);
                 for script in &scripts {
-                    if self.digests.insert(script.digest.clone()) {
+                    let is_new = self.digests.insert(script.digest.clone());
+                    if is_new {
                         self.calls.scripts.push(script.clone());
                     }
                 }
@@ -192,25 +194,27 @@ impl Batch {
 
     /// Whether it has the steps of several commands, and none that no entry can hold.
     pub(super) fn can_be_halved(&self) -> bool {
-        self.slots.iter().filter(|slot| slot.steps() > 0).nth(1).is_some()
-            && self.transaction.transaction().is_ok()
+        let with_steps = self.slots.iter().filter(|slot| slot.steps() > 0).count();
+        with_steps > 1 && self.transaction.transaction().is_ok()
     }
 
     /// Cuts a direct batch in two halves. The second one becomes the rest of the first.
     pub(super) fn halve(self) -> Batch {
         let Batch { number, user, kind, deadline, transaction, mut slots, rest, .. } = self;
-        let part = || Batch { is_closed: true, ..Batch::new(number, user, kind, deadline) };
-        let (mut first, mut second) = (part(), part());
-        // Each half has something to do.
-        let busy = slots.iter().enumerate().filter(|(_, slot)| slot.steps() > 0).map(|(at, _)| at);
-        let busy: Vec<usize> = busy.collect();
-        second.slots = slots.split_off(busy[busy.len() / 2]);
+        let empty_half = || Batch { is_closed: true, ..Batch::new(number, user, kind, deadline) };
+        let mut first = empty_half();
+        let mut second = empty_half();
+        // Only commands with steps count, so that each half has something to send.
+        let with_steps: Vec<usize> = (0..slots.len()).filter(|at| slots[*at].steps() > 0).collect();
+        second.slots = slots.split_off(with_steps[with_steps.len() / 2]);
         first.slots = slots;
         let steps: usize = first.slots.iter().map(Slot::steps).sum();
         let all = transaction.transaction().expect("it can be halved");
-        for (at, action) in all.actions(true).enumerate() {
-            let part = if at < steps { &mut first } else { &mut second };
-            part.transaction.then_do(&action);
+        // The transaction has no conditions, so all its steps are among those for success.
+        let has_succeeded = true;
+        for (at, action) in all.actions(has_succeeded).enumerate() {
+            let half = if at < steps { &mut first } else { &mut second };
+            half.transaction.then_do(&action);
         }
         second.rest = rest;
         first.rest = Some(Box::new(second));

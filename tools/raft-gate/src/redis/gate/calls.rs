@@ -74,7 +74,8 @@ impl Gate {
         let mode = mode(entry, words);
         let mut job = Job::new(self.clients[place].database, words.to_vec(), After::Reply);
         let words = &mut job.call.commands[0];
-        if !self.prepare(entry, words, &mut job.scripts)? {
+        let has_script = self.prepare(entry, words, &mut job.scripts)?;
+        if !has_script {
             return Ok(NO_SCRIPT.into());
         }
         match entry.name {
@@ -88,16 +89,18 @@ impl Gate {
                     return Err(Mistake::Syntax);
                 }
                 let scope = if entry.name == "flushall" { "all" } else { "db" };
+                // The last word is a cursor. 0 stands for the beginning, and in the reply for the end.
                 *words = ["raft.flush", scope, "0"].map(Bytes::from).into();
                 job.after = After::Flush;
             }
             _ if mode == Mode::Wait => {
-                (job.after, job.call.is_newcomer) = (After::Wait(now.time), true)
+                job.after = After::Wait(now.time);
+                job.call.is_newcomer = true;
             }
             _ => {}
         }
-        let kind =
-            self.kind_for(place, if mode == Mode::Read { Kind::Read } else { Kind::Executed });
+        let own_kind = if mode == Mode::Read { Kind::Read } else { Kind::Executed };
+        let kind = self.kind_for(place, own_kind);
         Ok(self.submit(place, kind, job, now))
     }
 
@@ -126,7 +129,8 @@ impl Gate {
             _ => return Ok(true),
         };
         let Some(script) = script else { return Ok(false) };
-        (words[0], words[1]) = (name.into(), script.digest.clone());
+        words[0] = name.into();
+        words[1] = script.digest.clone();
         scripts.push(script);
         Ok(true)
     }
@@ -134,7 +138,9 @@ impl Gate {
     /// Adds a call to the batch that has the client's earlier commands, or else to the next one of this kind.
     /// Only a client that has commands in a batch may have to wait.
     pub(super) fn submit(&mut self, place: usize, kind: Kind, job: Job, now: Now) -> Outcome {
-        let (id, bytes, is_last) = (self.clients[place].id, job.call.bytes(), job.is_last());
+        let id = self.clients[place].id;
+        let bytes = job.call.bytes();
+        let is_last = job.is_last();
         let fits = |batch: &Batch| batch.has_room(0, batch.bytes_of(bytes, &job.scripts));
         let Some(batch) = self.join(place, kind, fits, now) else { return Outcome::Wait };
         batch.add(id, Part::Job(job));
@@ -190,6 +196,7 @@ impl Gate {
 
     /// One step of `FLUSHDB` or `FLUSHALL` has ended.
     fn flushed(&mut self, id: ClientId, mut job: Job, reply: Reply, now: Now) {
+        // Its words are `raft.flush scope cursor`.
         let cursor = &mut job.call.commands[0][2];
         match reply {
             Reply::Bulk(next) if next == "0" => self.finish(id, &Reply::OK),
@@ -197,6 +204,7 @@ impl Gate {
                 *cursor = next;
                 self.execute(id.place, job, now);
             }
+            // The first step has failed, so nothing was deleted.
             error if *cursor == "0" => self.finish(id, &error),
             // The client must not be told that nothing was done.
             error => {

@@ -21,6 +21,14 @@ use super::{Gate, Now};
 /// The message for a command whose time was used up by those before it in its batch.
 const TOO_LATE: &str = "timed out behind slow scripts or commands; nothing was done";
 
+/// What the rest of a batch inherits from it.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) user: UserId,
+    pub(super) kind: Kind,
+    pub(super) deadline: Time,
+}
+
 /// Whether perhaps only one of several commands was refused.
 pub(super) fn is_about_one(failure: &Failure) -> bool {
     let Failure::Refused(refused) = failure else { return false };
@@ -34,8 +42,10 @@ impl Gate {
     /// Sends a half of a direct batch next.
     pub(super) fn send_half(&mut self, half: Batch) {
         for id in half.clients() {
-            // Its earlier commands may have been answered.
-            self.client(id).into_iter().for_each(|client| client.stage = Stage::Awaiting);
+            // The replies to its commands in the first half have freed it.
+            if let Some(client) = self.client(id) {
+                client.stage = Stage::Awaiting;
+            }
         }
         if let Some(user) = self.users.get_mut(half.user) {
             user.outbox.changes.push_front(half);
@@ -49,17 +59,24 @@ impl Gate {
     /// Only a reply renews a client's deadline, so none waits for longer than the timeout.
     pub(super) fn send_rest(
         &mut self,
-        (user, kind, deadline): (UserId, Kind, Time),
+        Origin { user, kind, deadline }: Origin,
         mut rest: Vec<(ClientId, Part)>,
         served: &BTreeSet<ClientId>,
         now: Now,
     ) {
+        // The sort is stable, so the calls of each client stay in order.
         rest.sort_by_key(|(id, _)| served.contains(id));
         let mut batch = Batch::new(self.number_batch(), user, kind, now.time + self.timeout());
         // Nobody joins, since that would mean waiting for all of these.
         batch.is_closed = true;
-        let (max_output, mut waiting) = (self.max_output(), BTreeSet::new());
-        let (timeout, mut late) = (self.timeout(), BTreeSet::new());
+        let max_output = self.max_output();
+        let timeout = self.timeout();
+        // With less time than this for a script, its outcome would be unknown.
+        let earliest_deadline = now.time + timeout / 8;
+        // The clients that have a call left, which their later replies must follow.
+        let mut waiting = BTreeSet::new();
+        // Those whose call was refused for lack of time. None of their later ones may run.
+        let mut late = BTreeSet::new();
         for (id, part) in rest {
             let Some(client) = self.client(id) else { continue };
             if let Some(reply) = client.take_last_reply() {
@@ -72,8 +89,7 @@ impl Gate {
                     self.finish(id, &reply);
                     continue;
                 }
-                // With too little time for a script, the outcome would be unknown.
-                (Part::Job(job), _) if deadline < now.time + timeout / 8 || late.contains(&id) => {
+                (Part::Job(job), _) if deadline < earliest_deadline || late.contains(&id) => {
                     late.insert(id);
                     self.replied(id, job, ErrorCode::Loading.reply(TOO_LATE), now);
                     continue;
@@ -100,7 +116,9 @@ impl Gate {
         let has_read = self.clients[place].output.len() < self.max_output();
         let client = &mut self.clients[place];
         if has_read && let Stage::Unread(kind, parts) = &mut client.stage {
-            let (id, kind, parts) = (client.id, *kind, std::mem::take(parts));
+            let id = client.id;
+            let kind = *kind;
+            let parts = std::mem::take(parts);
             let batch = self.new_batch(place, kind, now);
             batch.is_closed = true;
             parts.into_iter().for_each(|part| batch.add(id, part));

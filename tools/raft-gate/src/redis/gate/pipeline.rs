@@ -16,6 +16,12 @@ use super::{Gate, not_ready};
 /// A pipeline that is shorter fits into one packet, so it arrives at once.
 const PACKET_BYTES: usize = 1024;
 
+/// A client that has sent nothing for the gate's timeout divided by this has sent its whole pipeline.
+const SILENCE_DIVISOR: u32 = 4;
+
+/// The same while the gate stops.
+const CLOSING_SILENCE_DIVISOR: u32 = 10;
+
 /// What a client has sent since it last waited for all replies.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
@@ -110,8 +116,10 @@ impl Client {
         self.is_ending |= is_idle && self.dropped.is_some();
         let pipeline = &mut self.pipeline;
         if let Some(refusal) = &mut pipeline.refusal {
+            // All that has arrived by now was sent before the client could see the error.
             refusal.until.get_or_insert(self.input.position() + self.input.buffered() as u64);
         }
+        // The next request begins a new pipeline.
         if is_idle && self.queue.is_none() {
             let has_mixed_changes =
                 pipeline.has_mixed_changes || pipeline.has_change && pipeline.commands > 1;
@@ -129,7 +137,8 @@ impl Gate {
         if code == Some(ErrorCode::Loading) {
             let is_safe = self.has_whole_pipeline(place);
             let screen = |reply| if is_safe { Cow::Borrowed(reply) } else { without_retry(reply) };
-            let (client, rest) = (&mut self.clients[place], not_ready());
+            let rest = not_ready();
+            let client = &mut self.clients[place];
             client.refuse_rest(screen(&rest).into_owned());
             return client.reply(&screen(reply));
         }
@@ -145,7 +154,8 @@ impl Gate {
     /// it would repeat all of it.
     pub(crate) fn may_be_in_pipeline(&self, place: usize, now: Time) -> bool {
         let Client { pipeline, is_ending, .. } = &self.clients[place];
-        let is_recent = |arrived| now.since(arrived) < self.settings.timeout / 10;
+        let is_recent =
+            |arrived| now.since(arrived) < self.settings.timeout / CLOSING_SILENCE_DIVISOR;
         let has_change = pipeline.has_change || pipeline.has_mixed_changes;
         has_change && !is_ending && pipeline.packet_arrived.is_some_and(is_recent)
     }
@@ -156,7 +166,8 @@ impl Gate {
         let client = &self.clients[place];
         let is_single =
             client.pipeline.commands <= 1 && client.held.is_none() && client.input.is_empty();
-        let is_silent = self.now.time.since(client.pipeline.arrived) >= self.settings.timeout / 4;
+        let is_silent =
+            self.now.time.since(client.pipeline.arrived) >= self.settings.timeout / SILENCE_DIVISOR;
         is_single || is_silent && !self.is_ahead(place)
     }
 }

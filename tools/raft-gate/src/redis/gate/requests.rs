@@ -57,6 +57,7 @@ impl Gate {
             }
         };
         let client = &mut self.clients[place];
+        // The client may send `EXEC` without looking at the reply to `WATCH`.
         if matches!(reply, Reply::Error(_)) {
             let is_watch = matches!(&request, Request::Words(words) if is_watch(words));
             client.pipeline.has_failed_watch |= is_watch && client.queue.is_none();
@@ -86,6 +87,7 @@ impl Gate {
         }
     }
 
+    /// Counts the memory of a request that is now under way.
     fn begun(&mut self, place: usize, request: &Request) -> Begun {
         self.clients[place].begun_bytes += request.held_bytes();
         Ok(())
@@ -98,6 +100,7 @@ impl Gate {
         }
     }
 
+    /// Checks whether a command may run now, and if so, begins it.
     fn carry_out(&mut self, place: usize, words: &[Bytes], now: Now) -> Handled {
         let Some(entry) = find(&words[0]) else {
             self.give_up_transaction(place);
@@ -117,11 +120,14 @@ impl Gate {
         if depends_on_admin(entry.name, words) {
             return Ok(self.ask_about_admin(place, words, now));
         }
+        // `RAFT.ONCE session number EXEC` ends a transaction, too.
         let is_exec = entry.name == "exec"
             || entry.name == "raft.once" && words[3].eq_ignore_ascii_case(b"exec");
         if client.queue.is_some() && !is_exec && !is_immediate(entry.name) {
             return self.queue(place, entry, words);
         }
+        // An earlier command of the pipeline has failed, so none may follow it to the cluster. A broken
+        // transaction sends nothing, and gets its own error.
         if let Some(refusal) = client.pipeline.refusal()
             && (is_exec || needs_cluster(entry, words))
             && !client.queue.as_ref().is_some_and(|queue| queue.is_broken)
@@ -132,9 +138,9 @@ impl Gate {
             }
             return Ok(refusal.into());
         }
-        if (is_exec || matches!(entry.name, "discard" | "unwatch" | "reset"))
-            && std::mem::take(&mut client.pipeline.has_failed_watch)
-        {
+        let ends_watches = is_exec || matches!(entry.name, "discard" | "unwatch" | "reset");
+        if ends_watches && client.pipeline.has_failed_watch {
+            client.pipeline.has_failed_watch = false;
             self.give_up_transaction(place);
         }
         let outcome = self.dispatch(place, entry, words, now);
@@ -144,6 +150,7 @@ impl Gate {
         outcome
     }
 
+    /// Chooses who answers a command: the store, the leader's executor, or the gate itself.
     fn dispatch(&mut self, place: usize, entry: &Entry, words: &[Bytes], now: Now) -> Handled {
         let client = &self.clients[place];
         let is_free = client.is_free();
@@ -164,6 +171,7 @@ impl Gate {
             _ if needs_cluster(entry, words) && entry.name != "raft.once" => {
                 self.call(place, entry, words, now)
             }
+            // The gate's other commands may change the connection, so its earlier ones must be done.
             _ if !is_free => Ok(Outcome::Wait),
             name => self.other(place, name, rest, now),
         }
