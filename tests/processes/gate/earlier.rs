@@ -258,7 +258,6 @@ fn a_numbered_command_gets_its_first_reply_through_a_gate_of_either_version() {
     for programs in Earlier::find_since(Release::V0_8) {
         programs.build();
         let cluster = Cluster::elected(&Shape::LONE);
-        wait_for_level(&cluster, FEATURE_LEVEL);
         let paths = [programs.raft_gate(), tool("raft-gate")];
         let [old, present] = paths.map(|path| Gate::start_of(&cluster, &path, &PATIENT));
         for (session, gates) in [("forth", [&old, &present]), ("back", [&present, &old])] {
