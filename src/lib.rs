@@ -34,6 +34,9 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code))]
 
 #[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod allocator;
+#[cfg(feature = "server")]
 pub mod cli;
 pub mod client;
 pub mod config;

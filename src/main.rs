@@ -11,6 +11,7 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
+    raft_node::allocator::return_large_blocks(&ALLOCATOR);
     #[cfg(feature = "lua")]
     if let Some(code) = raft_node::lua::serve_if_child() {
         return code;

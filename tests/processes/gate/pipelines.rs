@@ -3,13 +3,14 @@
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
+use std::process::Command;
 use std::sync::atomic::Ordering;
 
 use redis::Commands;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 
-use super::{Gate, Python, start};
-use crate::bench::{Cluster, PATIENCE, Shape, number_after, wait_for, wait_until};
+use super::{Gate, PATIENT, Python, start};
+use crate::bench::{Cluster, PATIENCE, Shape, number_after, tool, wait_for, wait_until};
 
 fn lone() -> (Cluster, Gate) {
     let cluster = Cluster::elected(&Shape::LONE);
@@ -98,4 +99,38 @@ fn clients_that_ask_for_long_replies_and_never_read_stay_within_the_memory_limit
     let peak_mib = number_after(&fs::read_to_string(status).expect("it runs"), "VmHWM:") >> 10;
     println!("the gate took {peak_mib} MiB");
     assert!(peak_mib < 512 + 128, "the gate took {peak_mib} MiB");
+}
+
+/// How much less memory a process has than at its peak.
+fn returned_mib(process: Pid) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
+    number_after(&status, "VmHWM:").saturating_sub(number_after(&status, "VmRSS:")) >> 10
+}
+
+#[test]
+fn node_and_gate_return_the_memory_of_a_long_reply_to_the_system() {
+    const REPLY_MIB: usize = 60;
+    // What mimalloc keeps, it now keeps for ever. Its limit is the default, whatever it was compiled with.
+    const KEEPING: [&str; 3] =
+        ["env", "MIMALLOC_PURGE_DELAY=-1", "MIMALLOC_ARENA_MAX_OBJECT_SIZE=2GiB"];
+    let mut cluster = Cluster::new(&Shape::LONE);
+    cluster.start_node_under(1, &KEEPING);
+    cluster.wait_for_leader();
+    let (host, _) = cluster.address(1);
+    let port = cluster.another_port();
+    let mut command = Command::new(KEEPING[0]);
+    command.args(&KEEPING[1..]).arg(tool("raft-gate"));
+    command.args(["--config", "raft.ini", "--redis", &format!("{host}:{port}")]).args(PATIENT);
+    let mut process = cluster.launch(command, "raft-gate");
+    process.wait_for_output("serving");
+    let gate = Gate { process, host, port, etcd_port: 0 };
+    let mut connection = gate.connect();
+    wait_until("the value is set", || connection.set("k", vec![b'v'; 1 << 20]) == Ok(()));
+
+    let reply = redis::cmd("MGET").arg(&["k"; REPLY_MIB]).query::<Vec<Vec<u8>>>(&mut connection);
+    assert_eq!(reply.expect("it is read").len(), REPLY_MIB);
+    for (name, process) in [("node", cluster.node(1).pid()), ("gate", gate.process.pid())] {
+        let what = format!("the {name} to return its memory");
+        wait_until(&what, || returned_mib(process) > REPLY_MIB as u64 / 2);
+    }
 }

@@ -6,5 +6,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    raft_node::allocator::return_large_blocks(&ALLOCATOR);
     raft_gate::run()
 }
