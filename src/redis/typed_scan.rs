@@ -138,13 +138,14 @@ impl<'a> TypedScan<'a> {
             // The next page would begin with this key. A backward scan names the end of its range, which is excluded.
             let cursor = if scan.backward { previous_key } else { key };
             // A key without an item has expired. Passing many of those would take too long for one page.
-            let Some(item) = item else {
-                if hidden == FEW_HIDDEN {
-                    return self.end_page(cursor, out);
+            let item = match item {
+                Some(item) => item,
+                None if hidden == FEW_HIDDEN => return self.end_page(cursor, out),
+                None => {
+                    previous_key = key;
+                    hidden += 1;
+                    continue;
                 }
-                previous_key = key;
-                hidden += 1;
-                continue;
             };
             let map = collection_of(state, key, item);
             let is_resumed = self.resume.key == key && self.resume.mod_index == item.mod_index;
