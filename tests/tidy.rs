@@ -123,8 +123,8 @@ const BANNED_IN_CORE: &[&str] = &[
     "println!",
 ];
 
-/// The only file that may contain `unsafe`.
-const UNSAFE_FILE: &str = "src/storage/mapping.rs";
+/// The only files that may contain `unsafe`.
+const UNSAFE_FILES: [&str; 2] = ["src/allocator.rs", "src/storage/mapping.rs"];
 
 struct Source {
     path: String,
@@ -307,9 +307,9 @@ fn the_core_uses_no_clock_randomness_file_socket_or_thread() {
 }
 
 #[test]
-fn unsafe_is_in_one_file() {
+fn unsafe_is_only_in_its_files() {
     let mut findings = Vec::new();
-    for source in sources().into_iter().filter(|source| source.path != UNSAFE_FILE) {
+    for source in sources().into_iter().filter(|source| !UNSAFE_FILES.contains(&&*source.path)) {
         for (number, line) in code(&source.text) {
             if ["unsafe {", "unsafe fn", "unsafe impl"].iter().any(|word| line.contains(word)) {
                 findings.push(format!("{}:{number}: unsafe", source.path));

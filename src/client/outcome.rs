@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Endpoint;
 use crate::kv::{Answer, MAX_COMMAND_BYTES, MAX_SESSION_NAME_BYTES, Refusal};
 use crate::model::{Index, LogId, LogTime, Malformed};
-use crate::wire::{HelloRefusal, MEMORY_FULL, RefusalCode, ReplyBody};
+use crate::wire::{HelloRefusal, RefusalCause, RefusalCode, ReplyBody};
 
 /// The answer belongs to another kind of request.
 pub(super) const UNEXPECTED: Malformed =
@@ -115,12 +115,18 @@ impl Failure {
         }
     }
 
+    /// Why a node has refused the request, if the code of the refusal doesn't tell that.
+    #[must_use]
+    pub fn cause(&self) -> Option<RefusalCause> {
+        let Failure::Refused(refused) = self else { return None };
+        let Reason::Node { code, text } = &refused.reason else { return None };
+        RefusalCause::of(*code, text)
+    }
+
     /// Whether the nodes have no memory for more data. Reads and deletions still work.
     #[must_use]
     pub fn is_by_full_memory(&self) -> bool {
-        let Failure::Refused(refused) = self else { return false };
-        matches!(&refused.reason, Reason::Node { code: RefusalCode::DiskFull, text }
-            if text.starts_with(MEMORY_FULL))
+        self.cause() == Some(RefusalCause::MemoryFull)
     }
 
     /// Whether the session of the request has ended. The keys that lived with it are gone too.

@@ -6,7 +6,7 @@ use super::{Client, Done, Failure, Reason, Seen};
 use crate::kv::{
     KnownUsers, PermissionChange, PermissionRefusal, Permissions, TokenHash, UserQuery,
 };
-use crate::wire::{Intent, NOT_A_USER, NodeQuestion, PERMISSION_DENIED, RefusalCode};
+use crate::wire::{Intent, NodeQuestion, RefusalCause, RefusalCode};
 
 impl Client {
     /// Reads the users and roles. This needs a user with `admin`, if permissions are in force.
@@ -96,19 +96,13 @@ impl Failure {
     /// Whether the client lacks a permission. The text says which one.
     #[must_use]
     pub fn is_permission_denied(&self) -> bool {
-        self.is_denied_with(PERMISSION_DENIED)
+        self.cause().is_some_and(RefusalCause::is_denial)
     }
 
     /// Whether it lacks the permission because it isn't a user: it has shown neither a token nor a
     /// certificate of one, or the cluster no longer has that token or user.
     #[must_use]
     pub fn is_by_unknown_user(&self) -> bool {
-        self.is_denied_with(NOT_A_USER)
-    }
-
-    fn is_denied_with(&self, beginning: &str) -> bool {
-        let Failure::Refused(refused) = self else { return false };
-        matches!(&refused.reason, Reason::Node { code: RefusalCode::Unsupported, text }
-            if text.starts_with(beginning))
+        self.cause() == Some(RefusalCause::UnknownUser)
     }
 }

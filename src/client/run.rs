@@ -13,7 +13,7 @@ use super::outcome::UNEXPECTED;
 use super::{Attempt, AttemptResult, Channel, Doubt, Endpoint, Failure, Options, Reason};
 use crate::kv::{Answer, Refusal};
 use crate::model::{Index, Term, Time};
-use crate::wire::{HelloRefusal, LeaderHint, MEMORY_FULL, RefusalCode, ReplyBody};
+use crate::wire::{HelloRefusal, LeaderHint, RefusalCause, RefusalCode, ReplyBody};
 
 /// The longest time for connecting to a node while there are others to try.
 const MAX_CONNECT_TIME: Duration = Duration::from_secs(1);
@@ -374,7 +374,8 @@ fn is_final(code: RefusalCode, text: &str) -> bool {
         RefusalCode::TransferFailed | RefusalCode::ChangeUnderWay | RefusalCode::NoLiveQuorum
     );
     // Deletions make room, and they may have to wait until this request has ended.
-    !code.retry_safe() || is_for_a_person || text.starts_with(MEMORY_FULL)
+    let lacks_memory = RefusalCause::of(code, text) == Some(RefusalCause::MemoryFull);
+    !code.retry_safe() || is_for_a_person || lacks_memory
 }
 
 /// Whether the node that refuses is the right one and only needs time.

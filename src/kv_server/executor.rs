@@ -17,7 +17,7 @@ use crate::node::driver::{
 };
 use crate::redis::{self, Batch, Environment, Scripts, Spare, Unanswered};
 use crate::wire::{
-    PERMISSION_DENIED, RefusalCode, encode_answer, encode_done, encode_refused, open_part,
+    RefusalCause, RefusalCode, encode_answer, encode_done, encode_refused, open_part,
 };
 
 /// A longer query isn't even decoded on the event loop.
@@ -182,7 +182,8 @@ fn answer(
         }
         Err((code, text)) => {
             encode_refused(request.id, code, None, &text, &mut frames);
-            denial = text.starts_with(PERMISSION_DENIED).then_some(text);
+            denial =
+                RefusalCause::of(code, &text).is_some_and(RefusalCause::is_denial).then_some(text);
         }
     }
     Ok(Answered { frames, denial })

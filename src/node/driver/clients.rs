@@ -11,7 +11,7 @@ use super::authorize::{Identity, Requester};
 use crate::machine::checkpoint::FEATURE_LEVEL;
 use crate::machine::users::Permissions;
 use crate::model::{LogTime, Time};
-use crate::wire::{Consistency, PERMISSION_DENIED, RefusalCode, encode_refused};
+use crate::wire::{Consistency, RefusalCause, RefusalCode, encode_refused};
 
 /// The number of a client's connection. Numbers are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -193,7 +193,7 @@ impl Clients {
     }
 
     pub(crate) fn refuse(&mut self, client: ClientId, request: u64, code: RefusalCode, text: &str) {
-        if text.starts_with(PERMISSION_DENIED) {
+        if RefusalCause::of(code, text).is_some_and(RefusalCause::is_denial) {
             self.note_denial(client, text);
         }
         self.reply(client, |out| encode_refused(request, code, None, text, out));

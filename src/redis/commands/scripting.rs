@@ -42,9 +42,6 @@ pub struct Invocation<'a> {
     pub max_time: Duration,
     /// Then the reply is [`Reply::Null`], or the error of the compiler.
     pub only_compiles: bool,
-    /// The script that will probably be the next call. With it, [`Halt::Exhausted`] leaves this call to the
-    /// next batch.
-    pub next: Option<&'a Invocation<'a>>,
 }
 
 /// Runs Lua. It alone knows how long that takes. `()` stands for a node without it.
@@ -91,19 +88,13 @@ fn evalsha_ro(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
 }
 
 fn evaluate(keys: &mut Keyspace<'_>, words: &mut Words<'_>, may_write: bool) -> Result {
-    let draw = || keys.random_below(u32::MAX as usize) as u32;
-    let (seed, next_seed) = (keys.next_seed.unwrap_or_else(draw), draw());
-    keys.next_seed = Some(next_seed);
+    let seed = keys.random_below(u32::MAX as usize) as u32;
     let (invocation, header) = read_invocation(keys, words.rest(), seed)?;
     let writes = header.map(|header| header.may_write);
     keys.allows_oom |= header.is_some_and(|header| header.allows_oom);
     if writes == Some(true) && !may_write {
         return Err(Stop::error("Can not execute a script with write flag using *_ro command."));
     }
-    let is_script = |name: &[u8]| find(name).is_some_and(|it| it.name.starts_with("evalsha"));
-    let next = keys.next_command.split_first().filter(|(name, _)| is_script(name));
-    let next = next.and_then(|(_, words)| read_invocation(keys, words, next_seed).ok());
-    let invocation = Invocation { next: next.as_ref().map(|(next, _)| next), ..invocation };
     run(keys, &invocation, writes.unwrap_or(may_write))
 }
 

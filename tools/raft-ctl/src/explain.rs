@@ -6,10 +6,7 @@ use raft_node::client::{
     Attempt, AttemptResult, Doubt, Failure, Options, Reason, Refused, Unknown, survey_with,
 };
 use raft_node::kv::Refusal;
-use raft_node::wire::{
-    HelloRefusal, MEMORY_FULL, OTHER_MACHINE, PERMISSION_DENIED, RefusalCode, StatusReply,
-    StatusRole,
-};
+use raft_node::wire::{HelloRefusal, RefusalCause, RefusalCode, StatusReply, StatusRole};
 
 use crate::codes::Code;
 use crate::commands::unreachable_leader;
@@ -169,26 +166,27 @@ pub(crate) fn one_reason(failure: &Failure) -> String {
 
 /// The name of the error if a node has refused a request.
 pub(crate) fn name_of(code: RefusalCode, text: &str) -> &'static str {
-    told_apart(text).map_or(code.name(), |(code, _)| code.name())
+    told_apart(code, text).map_or(code.name(), |(code, _)| code.name())
 }
 
-/// An error that shares its code with another one, with a hint. The text tells them apart.
-fn told_apart(text: &str) -> Option<(Code, &'static str)> {
-    if text.starts_with(PERMISSION_DENIED) {
+/// An error that shares its code with another one, with a hint.
+fn told_apart(code: RefusalCode, text: &str) -> Option<(Code, &'static str)> {
+    let cause = RefusalCause::of(code, text)?;
+    if cause.is_denial() {
         let hint = "an admin sees with `raft-ctl role ls` what is permitted, and can change it";
         return Some((Code::PermissionDenied, hint));
     }
-    if text.starts_with(OTHER_MACHINE) {
+    if cause == RefusalCause::OtherMachine {
         return Some((Code::Unsupported, "use the client of the program that the nodes run"));
     }
     let hint = "delete keys, which still works, or give the nodes more memory (MaxMemory in raft.ini, \
                 or the limit of their cgroup)";
-    text.starts_with(MEMORY_FULL).then_some((Code::MemoryFull, hint))
+    (cause == RefusalCause::MemoryFull).then_some((Code::MemoryFull, hint))
 }
 
 fn by_node(code: RefusalCode, text: &str, context: &Context) -> CliError {
     let made = |code| CliError::new(code, text);
-    if let Some((code, hint)) = told_apart(text) {
+    if let Some((code, hint)) = told_apart(code, text) {
         return made(code).hint(hint);
     }
     match code {

@@ -3,7 +3,7 @@
 use raft_node::client::{Access, Failure};
 use raft_node::model::{Index, Time};
 use raft_node::redis::link::{Notice, Refusal, Topic, TopicKind, Update};
-use raft_node::redis::{NOT_PERMITTED, Reply};
+use raft_node::redis::{ErrorCode, NOT_PERMITTED, Reply};
 use raft_node::wire::Consistency;
 
 use super::clients::ClientId;
@@ -50,7 +50,7 @@ impl Gate {
     /// No leader has accepted the link. Unless one may do so later, nobody waits for that.
     pub(crate) fn link_failed(&mut self, user: UserId, failure: &Failure) {
         let error = failed(failure, user);
-        if matches!(error.code(), Some(("LOADING", _))) {
+        if error.error_code() == Some(ErrorCode::Loading) {
             return;
         }
         let waiting: Vec<ClientId> = self.users[user].registry.waiting().collect();

@@ -41,7 +41,7 @@ pub(crate) use login::Logins;
 use raft_node::client::{Access, Failure, Reason};
 use raft_node::model::Time;
 use raft_node::redis::{Cursors, MEMORY_FULL, NOT_PERMITTED, Reply};
-use raft_node::wire::{FOREIGN_SESSION, HelloRefusal};
+use raft_node::wire::{HelloRefusal, RefusalCause};
 pub(crate) use users::{UserId, Users};
 
 use self::clients::Timer;
@@ -266,19 +266,12 @@ fn not_ready() -> Reply {
 
 /// The reply to a command that the cluster has refused, or whose outcome is unknown.
 fn failed(failure: &Failure, user: UserId) -> Reply {
-    if failure.is_by_unknown_user() {
-        return Reply::Error(NOT_LOGGED_IN.into());
-    }
-    if let Failure::Refused(refused) = failure
-        && matches!(&refused.reason, Reason::Node { text, .. } if text == FOREIGN_SESSION)
-    {
-        return Reply::Error(NOT_OWN_SESSION.into());
-    }
-    if failure.is_permission_denied() {
-        return Reply::Error(NOT_PERMITTED.into());
-    }
-    if failure.is_by_full_memory() {
-        return Reply::Error(MEMORY_FULL.into());
+    match failure.cause() {
+        Some(RefusalCause::UnknownUser) => return Reply::Error(NOT_LOGGED_IN.into()),
+        Some(RefusalCause::ForeignSession) => return Reply::Error(NOT_OWN_SESSION.into()),
+        Some(RefusalCause::MissingPermission) => return Reply::Error(NOT_PERMITTED.into()),
+        Some(RefusalCause::MemoryFull) => return Reply::Error(MEMORY_FULL.into()),
+        _ => {}
     }
     match failure {
         Failure::Refused(refused) => match &refused.reason {

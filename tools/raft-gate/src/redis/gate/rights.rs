@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft_node::model::IncidentKind;
-use raft_node::redis::{DENIAL_REASON, NOT_PERMITTED, Reply, Words};
+use raft_node::redis::{DENIAL_REASON, ErrorCode, NOT_PERMITTED, Reply, Words};
 
 use super::batch::Kind;
 use super::calls::{After, Job};
@@ -93,7 +93,7 @@ impl Gate {
             NO_FLUSH => "SCRIPT FLUSH needs `admin`",
             NOT_OWN_SESSION => "the session belongs to another user",
             // Such a client runs no scripts.
-            _ if client.needs_login && text.starts_with("NOAUTH ") => NO_LOGIN,
+            _ if client.needs_login && reply.error_code() == Some(ErrorCode::NoAuth) => NO_LOGIN,
             _ => return,
         };
         audit::refused(IncidentKind::Request, user.unwrap_or_default(), &client.address, reason);
@@ -102,7 +102,7 @@ impl Gate {
     /// Notes it if the nodes don't know the client's user. `error` must be the gate's own reply to a
     /// failure, since a script can return the same.
     pub(super) fn note_unknown_user(&mut self, id: ClientId, error: &Reply) {
-        if !matches!(error.code(), Some(("NOAUTH", _))) || self.client(id).is_none() {
+        if error.error_code() != Some(ErrorCode::NoAuth) || self.client(id).is_none() {
             return;
         }
         let client = &self.clients[id.place];

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_node::model::{Index, Time};
 use raft_node::redis::link::{Awaited, MAX_UPDATE_WEIGHT, Ticket, Waiter};
-use raft_node::redis::{Mistake, Reply, Wait, Words};
+use raft_node::redis::{ErrorCode, Mistake, Reply, Wait, Words};
 
 use super::Gate;
 use super::batch::{Batch, Part};
@@ -92,7 +92,7 @@ impl Gate {
     /// Takes the reply to a command that may wait, or the error of its batch.
     pub(super) fn attempted(&mut self, id: ClientId, job: Job, reply: &Reply) {
         // If earlier commands of its pipeline were refused, this one mustn't be carried out.
-        let may_retry = matches!(reply.code(), Some(("LOADING", _)))
+        let may_retry = reply.error_code() == Some(ErrorCode::Loading)
             && self.clients[id.place].pipeline.refusal().is_none();
         let Some(timeout) = may_retry.then(|| timeout_of(&job.call.commands[0])).flatten() else {
             return self.end_wait(id, reply);

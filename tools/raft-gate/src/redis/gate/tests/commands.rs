@@ -1,5 +1,7 @@
 //! Commands and their replies, as clients see them.
 
+use raft_node::kv::{Action, Comparand, Condition, Operation, Sign};
+
 use super::*;
 
 #[test]
@@ -247,14 +249,17 @@ fn every_command_of_the_nodes_can_be_repeated_with_its_number() {
 #[test]
 fn each_command_goes_in_the_cheapest_kind_of_batch() {
     let keys = |count: usize| (0..count).map(|number| format!(" k{number}")).collect::<String>();
-    let direct = "SET k v NX EX 5; SETNX k v; SETEX k 5 v; MSET a 1; MSETNX a 1; DECRBY n 2; UNLINK k; \
-                  PEXPIREAT k 5";
+    let direct = "SET k v; SET k v NX EX 5; INCR n; INCRBY n 2; DEL k";
+    let others =
+        "SETNX k v; SETEX k 5 v; MSET a 1; MSETNX a 1; DECRBY n 2; UNLINK k; PEXPIREAT k 5";
     let (mut store, client) = Store::with_client();
     for (commands, kind) in [
         (direct, Kind::Direct),
+        (others, Kind::Executed),
         (&format!("DEL{}", keys(128)), Kind::Direct),
         (&format!("DEL{}", keys(129)), Kind::Executed),
-        (&format!("MSET{}", keys(258)), Kind::Executed),
+        (&format!("RAFT.ONCE s 3 MSET{}", keys(256)), Kind::Direct),
+        (&format!("RAFT.ONCE s 4 MSET{}", keys(258)), Kind::Executed),
         ("SET k v GET", Kind::Executed),
         ("SET k v IFEQ w", Kind::Executed),
         ("EXPIRE k 5 NX", Kind::Executed),
@@ -378,11 +383,11 @@ fn a_numbered_command_that_compares_a_value_leaves_a_collection_alone() {
 fn a_numbered_comparison_gets_the_answer_that_an_earlier_gate_has_left() {
     let (mut store, client) = Store::with_client();
     check(&mut store, client, &[("SET k v", "+OK")]);
-    let words = ["k", "IFEQ", "v"].map(Bytes::from);
-    let words = &mut raft_node::redis::Words::new(&words, Default::default());
-    let command = crate::redis::command::Command::parse("delex", words).unwrap().unwrap();
+    let mut nested = TransactionBuilder::default();
+    nested.require(&Condition { key: b"k", sign: Sign::Equal, operand: Comparand::Value(b"v") });
+    nested.then_do(&Action::Change(Operation::Delete { key: b"k" }));
     let mut transaction = TransactionBuilder::default();
-    command.add(0, &mut transaction).unwrap();
+    transaction.then_do(&Action::Nested(nested.transaction().unwrap()));
     let first = store.transact(&transaction);
     store.once.insert(("s".into(), 1), first);
     check(&mut store, client, &[("RAFT.ONCE s 1 DELEX k IFEQ v", ":1"), ("GET k", "$-1")]);
