@@ -1,8 +1,5 @@
 //! The messages between a node and its interpreter. Each is a four-byte length, a kind, and the rest.
 //! Both ends are the same program, so the format can change at any time.
-//!
-//! A switch between the processes costs more than most commands. So each end collects its messages until it
-//! has to wait for the other, and the node may send the next job while a script still runs.
 
 use std::convert::Infallible;
 use std::io::{self, BufReader, PipeReader, PipeWriter, Read, Write};
@@ -23,15 +20,16 @@ pub(super) const HALT: u8 = b'!';
 pub(super) const READY: u8 = b'+';
 /// To the node: the words of a command.
 pub(super) const CALL: u8 = b'C';
-/// To the node: a line of the script, and the words of a command. It has no answer: an error ends the script
-/// at that line.
-pub(super) const STATEMENT: u8 = b'S';
 /// To the node: the level and the text of `redis.log`. It has no answer.
 pub(super) const LOG: u8 = b'L';
 /// To the node: the job needs the script's text.
 pub(super) const UNKNOWN: u8 = b'?';
 
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// A message begins with the length of its rest, and its kind.
+const LENGTH_BYTES: usize = 4;
+const HEAD_BYTES: usize = LENGTH_BYTES + 1;
 
 /// One end of the two pipes.
 #[derive(Debug)]
@@ -60,7 +58,8 @@ impl<S: Read + Write> Read for Collecting<S> {
     }
 }
 
-/// With one socket for both directions, each read would also wake the end that waits for the answer.
+/// A pipe for each direction. With one socket for both, each read would also wake the end that waits for the
+/// answer.
 #[derive(Debug)]
 pub(super) struct Pipes(pub(super) PipeReader, pub(super) PipeWriter);
 
@@ -89,7 +88,7 @@ impl<S: Read + Write> Link<S> {
         &mut self.0.get_mut().stream
     }
 
-    /// Adds a message to those that are sent together.
+    /// Queues a message. It is written by the next flush, or before this end waits for a message.
     pub(super) fn send(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) {
         let Ok(()) = self.try_send(kind, |out| {
             put(out);
@@ -105,16 +104,16 @@ impl<S: Read + Write> Link<S> {
     ) -> Result<(), E> {
         let out = &mut self.0.get_mut().unsent;
         let start = out.len();
-        out.extend([0, 0, 0, 0, kind]);
-        put(out).inspect_err(|_| out.truncate(start))?;
-        let length = (out.len() - start - 5) as u32;
-        out[start..][..4].copy_from_slice(&length.to_le_bytes());
+        // The length is filled in when it is known.
+        out.extend([0; LENGTH_BYTES]);
+        out.push(kind);
+        if let Err(error) = put(out) {
+            out.truncate(start);
+            return Err(error);
+        }
+        let length = (out.len() - start - HEAD_BYTES) as u32;
+        out[start..][..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
         Ok(())
-    }
-
-    /// Whether more messages may be collected before an answer is awaited.
-    pub(super) fn has_room(&self) -> bool {
-        self.0.get_ref().unsent.len() < BUFFER_BYTES / 2
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
@@ -123,7 +122,7 @@ impl<S: Read + Write> Link<S> {
 
     /// The kind and the rest of the next message.
     pub(super) fn receive(&mut self, max_bytes: usize) -> io::Result<(u8, Bytes)> {
-        let mut head = [0; 5];
+        let mut head = [0; HEAD_BYTES];
         self.0.read_exact(&mut head)?;
         let [length @ .., kind] = head;
         let length = u32::from_le_bytes(length) as usize;
@@ -149,7 +148,8 @@ pub(super) fn read_words(
     reader: &mut ByteReader<'_>,
     message: &Bytes,
 ) -> Result<Vec<Bytes>, Malformed> {
-    let count = reader.count("words", u32::MAX, 4)?;
+    // Even an empty word has its length.
+    let count = reader.count("words", u32::MAX, size_of::<u32>())?;
     let mut words = Vec::with_capacity(count);
     for _ in 0..count {
         words.push(message.slice_ref(reader.long_bytes("word", u32::MAX)?));
@@ -183,17 +183,21 @@ impl Job<'_> {
         put_words(self.arguments, out);
     }
 
+    /// Decodes a job, and lends it to `then`.
     pub(super) fn read<T>(
         message: &Bytes,
         then: impl FnOnce(&Job<'_>) -> T,
     ) -> Result<T, Malformed> {
         let reader = &mut ByteReader::new(message);
-        let (begins_call, only_compiles) = (reader.bool("flag")?, reader.bool("flag")?);
-        let (has_text, seed) = (reader.bool("flag")?, reader.u32("seed")?);
+        let begins_call = reader.bool("flag")?;
+        let only_compiles = reader.bool("flag")?;
+        let has_text = reader.bool("flag")?;
+        let seed = reader.u32("seed")?;
         let max_time = Duration::from_millis(reader.u64("time")?);
         let digest = reader.long_bytes("digest", u32::MAX)?;
         let text = has_text.then_some(reader.long_bytes("text", u32::MAX)?);
-        let (keys, arguments) = (&read_words(reader, message)?, &read_words(reader, message)?);
+        let keys = &read_words(reader, message)?;
+        let arguments = &read_words(reader, message)?;
         Ok(then(&Job { begins_call, only_compiles, seed, max_time, digest, text, keys, arguments }))
     }
 }

@@ -14,7 +14,7 @@ use raft_node::redis::{self, Reply, Script};
 use super::calls::{After, Job};
 use super::clients::ClientId;
 use super::users::UserId;
-use crate::redis::command::{Command, Direct};
+use crate::redis::command::{Expected, Size, Steps};
 
 /// The most bytes that go together. A single command may be longer.
 const MAX_BYTES: usize = 256 << 10;
@@ -74,9 +74,9 @@ pub(super) enum Then {
     /// It is known, and follows the replies to the client's earlier commands.
     Say(Reply),
     /// From the answers to the next steps.
-    Tell(Direct),
-    /// The same, if they are those of this command: its number may belong to another one.
-    TellOnce(Direct, Box<Command>),
+    Steps(Steps),
+    /// From the answers to all steps, unless the number of `RAFT.ONCE` belongs to another command.
+    Numbered(Expected),
     /// From the outcome of the next call, which needs these scripts.
     Call(After, Vec<Script>),
 }
@@ -92,7 +92,7 @@ impl Slot {
     /// How many of the answers to a transaction belong to it.
     pub(super) const fn steps(&self) -> usize {
         match &self.then {
-            Then::Tell(direct) | Then::TellOnce(direct, _) => direct.steps,
+            Then::Steps(steps) | Then::Numbered(Expected { steps, .. }) => steps.count,
             Then::Say(_) | Then::Call(..) => 0,
         }
     }
@@ -114,7 +114,7 @@ impl Batch {
         parts.flat_map(|part| &part.slots).map(|slot| slot.client)
     }
 
-    /// Whether a command with so many steps, or comparisons if they are more, still fits.
+    /// Whether a command with so many steps and bytes still fits.
     pub(super) const fn has_room(&self, steps: usize, bytes: usize) -> bool {
         let is_small = self.slots.len() < MAX_COMMANDS && self.bytes + bytes <= MAX_BYTES;
         !self.is_closed && self.steps + steps <= MAX_STEPS && is_small
@@ -133,12 +133,13 @@ impl Batch {
     }
 
     /// Adds a command whose steps are in the transaction already.
-    pub(super) fn add_steps(&mut self, client: ClientId, then: Then, size: (usize, usize)) {
+    pub(super) fn add_steps(&mut self, client: ClientId, then: Then, size: Size) {
         self.slots.push(Slot { client, then });
-        self.steps += size.0;
-        self.bytes += size.1;
+        self.steps += size.steps;
+        self.bytes += size.bytes;
     }
 
+    /// Adds a call, or a reply that must follow those to the client's earlier commands.
     pub(super) fn add(&mut self, client: ClientId, part: Part) {
         let then = match part {
             Part::Say(reply) => {
@@ -148,7 +149,8 @@ impl Batch {
             Part::Job(Job { call, scripts, after }) => {
                 self.bytes += self.bytes_of(call.bytes(), &scripts);
                 for script in &scripts {
-                    if self.digests.insert(script.digest.clone()) {
+                    let is_new = self.digests.insert(script.digest.clone());
+                    if is_new {
                         self.calls.scripts.push(script.clone());
                     }
                 }
@@ -186,31 +188,33 @@ impl Batch {
                 let call = calls.next().expect("each slot has its call");
                 (client, Part::Job(Job { call, scripts, after }))
             }
-            Then::Tell(_) | Then::TellOnce(..) => unreachable!("a batch of calls has no steps"),
+            Then::Steps(_) | Then::Numbered(_) => unreachable!("a batch of calls has no steps"),
         })
     }
 
     /// Whether it has the steps of several commands, and none that no entry can hold.
     pub(super) fn can_be_halved(&self) -> bool {
-        self.slots.iter().filter(|slot| slot.steps() > 0).nth(1).is_some()
-            && self.transaction.transaction().is_ok()
+        let with_steps = self.slots.iter().filter(|slot| slot.steps() > 0).count();
+        with_steps > 1 && self.transaction.transaction().is_ok()
     }
 
     /// Cuts a direct batch in two halves. The second one becomes the rest of the first.
     pub(super) fn halve(self) -> Batch {
         let Batch { number, user, kind, deadline, transaction, mut slots, rest, .. } = self;
-        let part = || Batch { is_closed: true, ..Batch::new(number, user, kind, deadline) };
-        let (mut first, mut second) = (part(), part());
-        // Each half has something to do.
-        let busy = slots.iter().enumerate().filter(|(_, slot)| slot.steps() > 0).map(|(at, _)| at);
-        let busy: Vec<usize> = busy.collect();
-        second.slots = slots.split_off(busy[busy.len() / 2]);
+        let empty_half = || Batch { is_closed: true, ..Batch::new(number, user, kind, deadline) };
+        let mut first = empty_half();
+        let mut second = empty_half();
+        // Only commands with steps count, so that each half has something to send.
+        let with_steps: Vec<usize> = (0..slots.len()).filter(|at| slots[*at].steps() > 0).collect();
+        second.slots = slots.split_off(with_steps[with_steps.len() / 2]);
         first.slots = slots;
         let steps: usize = first.slots.iter().map(Slot::steps).sum();
         let all = transaction.transaction().expect("it can be halved");
-        for (at, action) in all.actions(true).enumerate() {
-            let part = if at < steps { &mut first } else { &mut second };
-            part.transaction.then_do(&action);
+        // The transaction has no conditions, so all its steps are among those for success.
+        let has_succeeded = true;
+        for (at, action) in all.actions(has_succeeded).enumerate() {
+            let half = if at < steps { &mut first } else { &mut second };
+            half.transaction.then_do(&action);
         }
         second.rest = rest;
         first.rest = Some(Box::new(second));
