@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_node::client::{Access, Client, Endpoint, Failure, Options};
+use raft_node::client::{Access, Client, Endpoint, Failure, Options, Setup};
 use raft_node::config::{self, Config, Loaded, Overrides, USUAL_FILES};
 use raft_node::wire;
 
@@ -86,6 +86,11 @@ impl Context {
             consistency: self.consistency(),
             ..Options::new(self.endpoints.clone())
         }
+    }
+
+    /// All that a new connection needs: the options and the credentials.
+    pub(crate) fn setup(&self) -> Setup {
+        self.options().with(&self.access)
     }
 
     /// A client with these options.

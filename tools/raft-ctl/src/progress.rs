@@ -16,23 +16,25 @@ const DRAWS_PER_SECOND: u8 = 10;
 impl Progress {
     /// Shows progress through a known number of bytes.
     pub(crate) fn bytes(total: u64) -> Progress {
-        Progress::new(
-            ProgressBar::new(total),
-            "{wide_bar} {bytes}/{total_bytes}  {bytes_per_sec}  {msg}",
-            true,
-        )
+        let template = "{wide_bar} {bytes}/{total_bytes}  {bytes_per_sec}  {msg}";
+        Progress::new(ProgressBar::new(total), template)
     }
 
     /// Counts things whose total is unknown.
-    pub(crate) fn counting(what: &str, shown: bool) -> Progress {
+    pub(crate) fn counting(what: &str) -> Progress {
         let template = format!("{{spinner}} {{human_pos}} {what}  {{per_sec}}  {{msg}}");
-        Progress::new(ProgressBar::no_length(), &template, shown)
+        Progress::new(ProgressBar::no_length(), &template)
+    }
+
+    /// Shows nothing.
+    pub(crate) fn hidden() -> Progress {
+        Progress { bar: ProgressBar::hidden() }
     }
 
     /// Shows progress through a known time.
     pub(crate) fn time(total: Duration) -> Progress {
         let bar = ProgressBar::new(total.as_millis() as u64);
-        Progress::new(bar, "{wide_bar} {msg}", true)
+        Progress::new(bar, "{wide_bar} {msg}")
     }
 
     /// Shows how long a task has taken whose progress is unknown.
@@ -46,7 +48,7 @@ impl Progress {
     }
 
     fn ticking(template: &str) -> Progress {
-        let progress = Progress::new(ProgressBar::no_length(), template, true);
+        let progress = Progress::new(ProgressBar::no_length(), template);
         if !progress.bar.is_hidden() {
             progress.bar.enable_steady_tick(Duration::from_secs(1) / u32::from(DRAWS_PER_SECOND));
         }
@@ -56,24 +58,24 @@ impl Progress {
     /// Shows how many of the keys are written.
     pub(crate) fn filling(total: u64) -> Progress {
         let template = "{wide_bar} {human_pos}/{human_len} keys written before they are read";
-        Progress::new(ProgressBar::new(total), template, true)
+        Progress::new(ProgressBar::new(total), template)
     }
 
     /// Shows progress in percent.
     pub(crate) fn percent(doing: &str) -> Progress {
         let template = format!("{doing} {{wide_bar}} {{percent}}%  {{elapsed}}");
-        Progress::new(ProgressBar::no_length(), &template, true)
+        Progress::new(ProgressBar::no_length(), &template)
     }
 
     /// Shows progress through a known number of keys.
     pub(crate) fn keys(doing: &str, total: u64) -> Progress {
         let template =
             format!("{doing} {{wide_bar}} {{human_pos}}/{{human_len}} keys  {{eta}} left");
-        Progress::new(ProgressBar::new(total), &template, true)
+        Progress::new(ProgressBar::new(total), &template)
     }
 
-    fn new(bar: ProgressBar, template: &str, shown: bool) -> Progress {
-        let target = match shown && io::stderr().is_terminal() {
+    fn new(bar: ProgressBar, template: &str) -> Progress {
+        let target = match io::stderr().is_terminal() {
             true => ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND),
             false => ProgressDrawTarget::hidden(),
         };
@@ -87,6 +89,7 @@ impl Progress {
         self.bar.set_position(position);
     }
 
+    /// Sets the position, and the total that it is a part of.
     pub(crate) fn set_part(&mut self, position: u64, total: u64) {
         if self.bar.length() != Some(total) {
             self.bar.set_length(total);
@@ -108,6 +111,7 @@ impl Progress {
         self.suspend(|| crate::output::note(text));
     }
 
+    /// Sets the message in the line.
     pub(crate) fn say(&mut self, message: String) {
         self.bar.set_message(crate::output::printable(&message));
     }

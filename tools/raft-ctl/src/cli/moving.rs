@@ -1,6 +1,7 @@
 //! The options of `import` and `export`.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, ValueEnum};
@@ -65,6 +66,11 @@ impl ImportArgs {
     /// The file or the URL. A URL may contain a password.
     pub(crate) fn input(&self) -> &Path {
         self.from.as_ref().or(self.file.as_ref()).expect("the parser requires one of them")
+    }
+
+    /// The bytes of `--prefix`. Without that option they are empty, so that every key matches.
+    pub(crate) fn prefix_bytes(&self) -> Vec<u8> {
+        self.prefix.as_ref().map_or(Vec::new(), |prefix| prefix.as_bytes().to_vec())
     }
 
     /// Whether JSON lines are written as they arrive, without a check before and a comparison after.

@@ -34,7 +34,9 @@ pub(crate) fn run(
     }
     let has_ttl = args.ttl || pipe.is_some();
     let mut reading = Reading::new(context, scan_of(&args.keys)?, Detail::All);
-    let mut progress = Progress::counting("exported", !out.is_terminal());
+    // On a terminal, the line of progress would mix with the keys.
+    let mut progress =
+        if out.is_terminal() { Progress::hidden() } else { Progress::counting("exported") };
     let mut unfinished: Option<Unfinished> = None;
     let result = reading.each_page(|page, keys_read| {
         let keys: Vec<_> = page.answer.records.iter().map(|record| &record.key[..]).collect();

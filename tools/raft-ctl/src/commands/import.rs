@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::explain;
-use crate::import::{self, Imported, Input, Stopped, Why};
+use crate::import::{self, Imported, Input, StopReason, Stopped};
 use crate::output::{self, GOOD, Output, Seconds, VERSION, styled};
 use crate::progress::Progress;
 
@@ -38,36 +38,38 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let mut patient = context.clone();
-    patient.global.timeout = Some(context.timeout_or(USUAL_TIMEOUT));
-    patient.global.consistency = None;
-    let (input, size) = match import::open(args, &patient)? {
-        Input::Lines(input, size) => (input, size),
+    let mut import_context = context.clone();
+    import_context.global.timeout = Some(context.timeout_or(USUAL_TIMEOUT));
+    // The comparison must see what was just written, whatever --consistency says.
+    import_context.global.consistency = None;
+    let (reader, file_bytes) = match import::open(args, &import_context)? {
+        Input::Lines { reader, file_bytes } => (reader, file_bytes),
         Input::Source(mut source) => {
-            return import::run(&mut *source, args, &patient, out).map(|()| Exit::Done);
+            import::run(&mut *source, args, &import_context, out)?;
+            return Ok(Exit::Done);
         }
     };
-    let mut progress = match size {
-        Some(size) => Progress::bytes(size),
-        None => Progress::counting("imported", true),
+    // The progress through a file is shown in bytes, and that through a pipe in lines.
+    let is_file = file_bytes.is_some();
+    let mut progress = match file_bytes {
+        Some(file_bytes) => Progress::bytes(file_bytes),
+        None => Progress::counting("imported"),
     };
-    let known = size.is_some();
     let begun = Instant::now();
     let result = if context.global.dry_run {
-        import::check(input, Some(context), |bytes| progress.set(if known { bytes } else { 0 }))
+        let show_progress = |bytes_read| progress.set(if is_file { bytes_read } else { 0 });
+        import::check(reader, Some(context), show_progress)
     } else {
-        import::import(
-            input,
-            &patient.options().with(&context.access),
-            args.clients,
-            |bytes, done| {
-                progress.set(if known { bytes } else { done });
-                if known {
-                    progress.say(format!("{} done", output::count(done)));
-                }
-            },
-        )
-        .map_err(|failure| explain::failed(&failure, context))
+        let show_progress = |bytes_read, lines_done| {
+            if is_file {
+                progress.set(bytes_read);
+                progress.say(format!("{} done", output::count(lines_done)));
+            } else {
+                progress.set(lines_done);
+            }
+        };
+        import::import(reader, &import_context.setup(), args.clients, show_progress)
+            .map_err(|failure| explain::failed(&failure, context))
     };
     progress.clear();
     let imported = result?;
@@ -124,8 +126,8 @@ fn shown_wrong(imported: &Imported) -> Vec<String> {
 }
 
 fn some_wrong(imported: &Imported, dry_run: bool) -> CliError {
-    let [wrong, lines] =
-        [imported.wrong.len() as u64 + imported.more_wrong, imported.lines].map(output::count);
+    let wrong = output::count(imported.wrong.len() as u64 + imported.more_wrong);
+    let lines = output::count(imported.lines);
     let others = match dry_run {
         true => "nothing was sent".to_owned(),
         false => format!("the other {} are done", output::count(imported.done)),
@@ -143,21 +145,21 @@ fn ended_early(
 ) -> CliError {
     let done = output::count(imported.done);
     let first = stopped.first_undone;
-    let made = match &stopped.why {
-        Why::Input(error) => CliError::file(args.input(), "read", error),
-        Why::Wrong => {
+    let error = match &stopped.why {
+        StopReason::Input(error) => CliError::file(args.input(), "read", error),
+        StopReason::TooManyWrong => {
             CliError::new(Code::BadInput, "too many lines are wrong: the import has stopped")
         }
-        Why::Cluster(failure) => {
+        StopReason::Cluster(failure) => {
             let code = explain::failed(failure, context).code();
             CliError::new(code, format!("the import stopped: {failure}"))
         }
     };
-    let mut made =
-        made.detail(format!("{done} lines are done, all before line {first} among them"));
+    let mut error =
+        error.detail(format!("{done} lines are done, all before line {first} among them"));
     if stopped.unsure > 0 {
         let unsure = output::count(stopped.unsure);
-        made = made.detail(format!("{unsure} lines were in flight and may be done"));
+        error = error.detail(format!("{unsure} lines were in flight and may be done"));
     }
     let again = match args.input().to_str() {
         Some("-") => format!("run it again from the start, or from line {first} on"),
@@ -170,5 +172,5 @@ fn ended_early(
             )
         }
     };
-    made.details(shown_wrong(imported)).hint(again)
+    error.details(shown_wrong(imported)).hint(again)
 }

@@ -88,7 +88,7 @@ fn hold(
         false => explain::failed(&failure, context),
     };
     let stopped = stopped_by_signal()?;
-    let setup = context.options().with(&context.access);
+    let setup = context.setup();
     let mut lock = Lock::queue_up_with(setup, name, value, holding.ttl).map_err(failed)?;
     let waited = wait(&mut lock, holding.wait, &stopped);
     if !matches!(waited, Ok(true)) {

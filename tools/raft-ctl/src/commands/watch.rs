@@ -58,7 +58,7 @@ pub(crate) fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Resu
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stopped)))
             .map_err(|error| CliError::local("signals", error))?;
     }
-    let setup = context.options().with(&context.access);
+    let setup = context.setup();
     let watch = Watch::open_with(setup, keys(args)?, args.since.map(Index));
     opening.store(false, Ordering::Relaxed);
     let mut watch = watch.map_err(|end| ended(end, None, context))?;

@@ -2,119 +2,160 @@
 
 use std::collections::HashSet;
 
-use super::probe::Probe;
+use super::probe::{Permission, Probe};
 use super::source::{Item, Record, Source};
 use crate::codes::Code;
 use crate::error::CliError;
-use crate::output;
 use crate::progress::Progress;
+use crate::{input, output};
 
-/// How many keys and warnings a message names. `--dry-run` names all that is unsupported.
-pub(super) const SHOWN: u64 = 20;
+/// How many keys or warnings of one kind are printed, unless all are.
+pub(super) const MAX_LISTED: u64 = 20;
 
-/// The most keys that the cluster can't hold and an import leaves out.
+/// The most keys that an import leaves out because the cluster can't hold them. It keeps their names.
 const MAX_LEFT_OUT: usize = 100_000;
 
+/// How many warnings and unsupported items the check prints.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Listing {
+    /// The first [`MAX_LISTED`] of each.
+    Short,
+    /// All of them, for `--dry-run`.
+    Complete,
+}
+
+impl Listing {
+    /// Whether the item with this number, counted from 1, is printed.
+    fn includes(self, number: u64) -> bool {
+        self == Listing::Complete || number <= MAX_LISTED
+    }
+}
+
+/// The result of the first pass.
 #[derive(Default)]
 pub(super) struct Checked {
-    /// The keys that can be imported, and the bytes of their values.
+    /// How many keys can be imported.
     pub(super) keys: u64,
+    /// The size of their values.
     pub(super) value_bytes: u64,
-    /// The keys whose time has passed.
+    /// How many other keys have expired.
     pub(super) expired: u64,
+    /// How many keys and other items can't be imported.
     pub(super) unsupported: u64,
-    /// The keys that the cluster can't hold.
+    /// The keys that are too long, or have too long a value. Later passes skip them.
     left_out: HashSet<Vec<u8>>,
+    /// The size of the current key's records so far. It is counted at the key's last record.
+    current_key_bytes: u64,
 }
 
 impl Checked {
-    /// Prints what can't be imported as it finds it. Without a `probe` it only counts.
+    /// Reads the source, and prints what can't be imported as it finds it. Without a `probe`, the
+    /// cluster isn't asked, and only the length of keys is checked.
     pub(super) fn new(
         source: &mut dyn Source,
         mut probe: Option<Probe<'_>>,
-        names_all: bool,
+        listing: Listing,
     ) -> Result<Checked, CliError> {
-        let (mut checked, mut warnings, mut bytes) = (Checked::default(), 0, 0);
+        let mut checked = Checked::default();
+        let mut warning_count = 0;
         let mut progress = Progress::percent("checking");
         let result = source.read(&mut |item| {
-            let unsupported = match item {
-                Item::Record(record) => checked.count(&record, &mut bytes, probe.as_mut())?,
-                Item::Unsupported(what) => Some(what),
+            match item {
+                Item::Record(record) => {
+                    if let Some(what) = checked.add(&record, probe.as_mut())? {
+                        checked.add_unsupported(&what, listing, &progress);
+                    }
+                }
+                Item::Unsupported(what) => checked.add_unsupported(&what, listing, &progress),
                 Item::Warning(text) => {
-                    warnings += 1;
-                    if names_all || warnings <= SHOWN {
+                    warning_count += 1;
+                    if listing.includes(warning_count) {
                         progress.note(&format!("warning: {text}"));
                     }
-                    None
                 }
-                Item::Progress { done, total } => {
-                    progress.set_part(done, total);
-                    None
-                }
-            };
-            checked.unsupported += u64::from(unsupported.is_some());
-            if let Some(what) = unsupported.filter(|_| names_all || checked.unsupported <= SHOWN) {
-                progress.note(&format!("unsupported: {what}"));
+                Item::Progress { done, total } => progress.set_part(done, total),
             }
             Ok(())
         });
         progress.clear();
-        if !names_all && checked.unsupported > SHOWN {
-            let more = output::count(checked.unsupported - SHOWN);
+        if !listing.includes(checked.unsupported) {
+            let more = output::count(checked.unsupported - MAX_LISTED);
             output::note(&format!("unsupported: {more} more; --dry-run names all"));
         }
-        result.map(|()| checked)
+        result?;
+        Ok(checked)
     }
 
-    /// `bytes` are those of the key's records so far. Returns why the key can't be imported.
-    fn count(
+    fn add_unsupported(&mut self, what: &str, listing: Listing, progress: &Progress) {
+        self.unsupported += 1;
+        if listing.includes(self.unsupported) {
+            progress.note(&format!("unsupported: {what}"));
+        }
+    }
+
+    /// Counts a record. If the cluster can't hold it, this leaves its key out, and returns why.
+    fn add(
         &mut self,
         record: &Record,
-        bytes: &mut u64,
         probe: Option<&mut Probe<'_>>,
     ) -> Result<Option<String>, CliError> {
-        if !self.takes(record) {
+        if self.is_left_out(record) {
             return Ok(None);
         }
-        let obstacle = match probe {
-            Some(probe) => probe.obstacle(record, true)?,
-            None => crate::input::check_key(&record.key).err(),
+        let why_unfit = match probe {
+            // The comparison at the end reads each key.
+            Some(probe) => probe.why_unfit(record, Permission::ReadWrite)?,
+            None => input::check_key(&record.key).err(),
         };
-        if let Some(why) = obstacle {
-            if self.left_out.len() == MAX_LEFT_OUT {
-                let text = format!("more than {MAX_LEFT_OUT} keys or values are too long");
-                return Err(CliError::new(Code::NotImportable, text).hint("nothing was written"));
-            }
-            self.left_out.insert(record.key.clone());
-            return Ok(Some(format!("{}: {why}", output::quoted_within(&record.key, 60))));
+        if let Some(why) = why_unfit {
+            self.leave_out(record)?;
+            return Ok(Some(format!("{}: {why}", output::quoted_briefly(&record.key))));
         }
-        *bytes = record.bytes() + if record.is_first() { 0 } else { *bytes };
-        if record.is_last() && record.life.is_over() {
-            self.expired += 1;
-        } else if record.is_last() {
-            self.keys += 1;
-            self.value_bytes += *bytes;
+        if record.is_first() {
+            self.current_key_bytes = 0;
+        }
+        self.current_key_bytes += record.bytes();
+        if record.is_last() {
+            if record.life.is_over() {
+                self.expired += 1;
+            } else {
+                self.keys += 1;
+                self.value_bytes += self.current_key_bytes;
+            }
         }
         Ok(None)
     }
 
-    fn takes(&self, record: &Record) -> bool {
-        !self.left_out.contains(&record.key)
+    fn leave_out(&mut self, record: &Record) -> Result<(), CliError> {
+        if self.left_out.len() == MAX_LEFT_OUT {
+            let text = format!("more than {MAX_LEFT_OUT} keys or values are too long");
+            return Err(CliError::new(Code::NotImportable, text).hint("nothing was written"));
+        }
+        self.left_out.insert(record.key.clone());
+        Ok(())
     }
 
-    /// A later pass: gives `each` the records that can be imported.
-    pub(super) fn pass(
+    fn is_left_out(&self, record: &Record) -> bool {
+        self.left_out.contains(&record.key)
+    }
+
+    /// Makes a later pass over the source, with the records that can be imported. `activity` labels the
+    /// line of progress.
+    pub(super) fn for_each_record(
         &self,
         source: &mut dyn Source,
-        doing: &str,
-        mut each: impl FnMut(Record) -> Result<(), CliError>,
+        activity: &str,
+        mut on_record: impl FnMut(Record) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let (mut progress, mut keys) = (Progress::keys(doing, self.keys + self.expired), 0);
+        let mut progress = Progress::keys(activity, self.keys + self.expired);
+        let mut keys_done = 0;
         let result = source.read(&mut |item| match item {
-            Item::Record(record) if self.takes(&record) => {
-                keys += u64::from(record.is_last());
-                progress.set(keys);
-                each(record)
+            Item::Record(record) if !self.is_left_out(&record) => {
+                if record.is_last() {
+                    keys_done += 1;
+                }
+                progress.set(keys_done);
+                on_record(record)
             }
             _ => Ok(()),
         });
@@ -122,10 +163,13 @@ impl Checked {
         result
     }
 
-    /// Counts a new snapshot of the same source, of which the same keys are left out.
-    pub(super) fn again(&self, source: &mut dyn Source) -> Result<Checked, CliError> {
-        let mut checked = Checked { left_out: self.left_out.clone(), ..Checked::default() };
-        self.pass(source, "reading", |record| checked.count(&record, &mut 0, None).map(drop))?;
-        Ok(checked)
+    /// Counts a new snapshot of the same source. The same keys are left out.
+    pub(super) fn recount(&self, source: &mut dyn Source) -> Result<Checked, CliError> {
+        let mut recounted = Checked { left_out: self.left_out.clone(), ..Checked::default() };
+        self.for_each_record(source, "reading", |record| {
+            recounted.add(&record, None)?;
+            Ok(())
+        })?;
+        Ok(recounted)
     }
 }

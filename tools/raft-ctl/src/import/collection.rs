@@ -1,4 +1,11 @@
-//! Lines with elements of a hash, list, set, sorted set or stream.
+//! JSON lines with the elements of a hash, list, set, sorted set or stream.
+//!
+//! A large collection has several lines, which must follow each other:
+//!
+//! ```text
+//! {"key":"todo","type":"list","elements":["a","b"],"more":true}
+//! {"key":"todo","type":"list","elements":["c"],"offset":2}
+//! ```
 
 use bytes::Bytes;
 use raft_node::kv::MapKind;
@@ -8,10 +15,11 @@ use serde::Deserialize;
 use serde::de::{Error as _, IgnoredAny};
 use serde_json::Error;
 
-use super::lines::{Line, WrongLine, life};
-use super::source::{Part, Record, Value};
+use super::lines::{Line, WrongLine};
+use super::source::{Life, Part, Record, Value};
 use crate::output::{self, OwnedBlob};
 
+/// The fields of such a line.
 #[derive(Deserialize)]
 struct Object {
     #[serde(deserialize_with = "super::lines::key")]
@@ -26,101 +34,106 @@ struct Object {
     expires_at_ms: Option<i64>,
 }
 
-impl Part {
-    /// Whether an object has a type in place of a value.
-    pub(super) fn is_kind_of(object: &[u8]) -> bool {
-        #[derive(Deserialize)]
-        struct Marks {
-            #[serde(rename = "type")]
-            _kind: IgnoredAny,
-            value: Option<IgnoredAny>,
-        }
-        serde_json::from_slice::<Marks>(object).is_ok_and(|marks| marks.value.is_none())
+/// Whether a line has the field `type`, and no `value`.
+pub(super) fn is_collection(line: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Marks {
+        #[serde(rename = "type")]
+        _kind: IgnoredAny,
+        value: Option<IgnoredAny>,
     }
-
-    pub(super) fn parse(object: &[u8]) -> Result<Record, Error> {
-        let Object { key: OwnedBlob(key), kind, elements, offset, more, expires_at_ms } =
-            serde_json::from_slice(object)?;
-        let kind = MapKind::ALL.into_iter().find(|it| it.name() == kind);
-        let kind =
-            kind.ok_or_else(|| Error::custom("\"type\" must be hash, list, set, zset or stream"))?;
-        let database = Database::of(&key).ok_or_else(|| {
-            Error::custom("the key of a collection begins with the byte 0xff only as in a database")
-        })?;
-        let element = |(at, element): (usize, serde_json::Value)| {
-            let words = match elements::has_single_words(kind) {
-                true => OwnedBlob::deserialize(element).map(|word| vec![word]),
-                false => Vec::deserialize(element),
-            };
-            let words = words.map(|it| it.into_iter().map(|word| Bytes::from(word.0)).collect());
-            let checked = words.map_err(|error| error.to_string()).and_then(|words: Element| {
-                elements::check(kind, &words).map(|()| words).map_err(str::to_owned)
-            });
-            checked.map_err(|why| Error::custom(format!("element {}: {why}", at + 1)))
-        };
-        let elements: Vec<_> =
-            elements.into_iter().enumerate().map(element).collect::<Result<_, _>>()?;
-        if more && elements.is_empty() {
-            return Err(Error::custom("a line with \"more\" must have elements"));
-        }
-        let value = Value::Part(Part { kind, database, elements, offset, more });
-        Ok(Record { key, value, life: life(expires_at_ms) })
-    }
+    serde_json::from_slice::<Marks>(line).is_ok_and(|marks| marks.value.is_none())
 }
 
-/// Checks that the lines of a collection follow each other, so that none is imported with a gap or
-/// twice without an error.
+pub(super) fn parse(line: &[u8]) -> Result<Record, Error> {
+    let object: Object = serde_json::from_slice(line)?;
+    let OwnedBlob(key) = object.key;
+    let Some(kind) = MapKind::ALL.into_iter().find(|kind| kind.name() == object.kind) else {
+        return Err(Error::custom("\"type\" must be hash, list, set, zset or stream"));
+    };
+    let database = Database::of(&key).ok_or_else(|| {
+        Error::custom("the key of a collection begins with the byte 0xff only as in a database")
+    })?;
+    let mut elements = Vec::new();
+    for (json, number) in object.elements.into_iter().zip(1_usize..) {
+        let element = parse_element(kind, json)
+            .map_err(|why| Error::custom(format!("element {number}: {why}")))?;
+        elements.push(element);
+    }
+    if object.more && elements.is_empty() {
+        return Err(Error::custom("a line with \"more\" must have elements"));
+    }
+    let part = Part { kind, database, elements, offset: object.offset, more: object.more };
+    Ok(Record { key, value: Value::Part(part), life: Life::from_deadline(object.expires_at_ms) })
+}
+
+/// An element of a list or set is one word. Any other is an array of words.
+fn parse_element(kind: MapKind, json: serde_json::Value) -> Result<Element, String> {
+    let words = match elements::has_single_words(kind) {
+        true => OwnedBlob::deserialize(json).map(|word| vec![word]),
+        false => Vec::deserialize(json),
+    };
+    let words = words.map_err(|error| error.to_string())?;
+    let element: Element = words.into_iter().map(|OwnedBlob(word)| Bytes::from(word)).collect();
+    elements::check(kind, &element)?;
+    Ok(element)
+}
+
+/// Checks that the lines of a collection follow each other, so that none is imported with a gap, or
+/// with a part twice.
 #[derive(Default)]
 pub(super) struct Sequence {
-    open: Option<Open>,
+    open: Option<OpenCollection>,
 }
 
 /// A collection whose last line is still to come.
-struct Open {
+struct OpenCollection {
     key: Vec<u8>,
     kind: MapKind,
-    /// The offset of its next line.
-    offset: u64,
-    start: u64,
+    /// The offset that its next line must have.
+    next_offset: u64,
+    first_line: u64,
 }
-
-type Read = Option<Result<Line, WrongLine>>;
 
 impl Sequence {
     /// The first line of the collection that isn't complete yet.
-    pub(super) fn start(&self) -> Option<u64> {
-        self.open.as_ref().map(|open| open.start)
+    pub(super) fn open_since(&self) -> Option<u64> {
+        self.open.as_ref().map(|open| open.first_line)
     }
 
-    /// Takes the next line, or the end of the input. Also returns the collection that it leaves incomplete.
-    pub(super) fn check(&mut self, mut read: Read) -> (Option<WrongLine>, Read) {
-        let mut open = self.open.take();
-        if let Some(Ok(Line { number, start, record: Record { key, value, .. } })) = &mut read {
-            let before = open.take_if(|open| open.key == *key);
-            if let Value::Part(part) = value {
-                if part.offset > 0 {
-                    match before.filter(|it| (it.kind, it.offset) == (part.kind, part.offset)) {
-                        Some(before) => *start = before.start,
-                        None => {
-                            let reason = "it continues a collection, but not the line before it";
-                            let wrong = WrongLine { number: *number, reason: reason.to_owned() };
-                            return (open.map(Open::incomplete), Some(Err(wrong)));
-                        }
-                    }
-                }
-                let (kind, start) = (part.kind, *start);
-                let offset = part.offset + part.elements.len() as u64;
-                self.open = part.more.then(|| Open { key: key.clone(), kind, offset, start });
-            }
-        }
-        (open.map(Open::incomplete), read)
-    }
-}
-
-impl Open {
-    fn incomplete(self) -> WrongLine {
-        let (kind, key) = (self.kind.name(), output::quoted_within(&self.key, 60));
+    /// Call this before [`Sequence::add`], with the key of the next line; with `None` if that line is
+    /// wrong, or the input has ended. It returns an error if this leaves a collection incomplete.
+    ///
+    /// A line with the same key never does: it continues the collection, replaces it, or is itself wrong.
+    pub(super) fn end_unless_key_is(&mut self, next_key: Option<&[u8]>) -> Option<WrongLine> {
+        let incomplete = self.open.take_if(|open| next_key != Some(&open.key))?;
+        let kind = incomplete.kind.name();
+        let key = output::quoted_briefly(&incomplete.key);
         let reason = format!("the {kind} {key} is incomplete: its last line is missing");
-        WrongLine { number: self.start, reason }
+        Some(WrongLine { number: incomplete.first_line, reason })
+    }
+
+    /// Takes the next line. If that continues a collection, its `key_start` is set accordingly.
+    pub(super) fn add(&mut self, mut line: Line) -> Result<Line, WrongLine> {
+        let previous = self.open.take();
+        let Value::Part(part) = &line.record.value else { return Ok(line) };
+        if part.offset > 0 {
+            let continued =
+                previous.filter(|open| open.kind == part.kind && open.next_offset == part.offset);
+            let Some(continued) = continued else {
+                let reason = "it continues a collection, but not the line before it".to_owned();
+                return Err(WrongLine { number: line.number, reason });
+            };
+            line.key_start = continued.first_line;
+        }
+        if part.more {
+            self.open = Some(OpenCollection {
+                key: line.record.key.clone(),
+                kind: part.kind,
+                next_offset: part.offset + part.elements.len() as u64,
+                first_line: line.key_start,
+            });
+        }
+        Ok(line)
     }
 }

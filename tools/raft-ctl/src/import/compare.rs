@@ -1,122 +1,145 @@
 //! The last pass over a source: reads each of its keys from the cluster, and compares type, value and
 //! time to live.
+//!
+//! The calling thread reads the source, and sends the [`Expected`] keys through a channel in batches.
+//! Several threads take them from there, and look them up in the cluster.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{mem, thread};
 
 use raft_node::client::{Client, InspectedKey, KeyLife};
 use raft_node::etcd::session_name;
-use raft_node::kv::{MAX_TIME_TO_LIVE, MapKind, Scan};
+use raft_node::kv::{MAX_TIME_TO_LIVE, Scan};
 use raft_node::model::{Index, LogTime};
-use raft_node::redis::elements::Element;
-use raft_node::redis::typed_scan::{Detail, Resume, TypedPage, TypedScan};
+use raft_node::redis::typed_scan::{Detail, Resume, TypedPage, TypedRecord, TypedScan};
 
-use super::check::{Checked, SHOWN};
-use super::lookup;
+use super::check::{Checked, MAX_LISTED};
+use super::fingerprint::Fingerprint;
+use super::lookup::{self, Wanted};
 use super::source::{Life, Record, Source, Value, now_ms};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::{explain, output};
 
-/// How much a key's end may differ: the cluster counts the time to live from when it gets the write.
-const TOLERANCE_MS: u64 = 60_000;
+/// How much two deadlines may differ: the cluster counts a time to live from when it gets the write.
+const DEADLINE_TOLERANCE_MS: u64 = 60_000;
 
-/// A key that is about to expire may be missing already.
-const LAST_MOMENT: Duration = Duration::from_secs(1);
+/// A key that expires within this time isn't compared, since it may be missing already.
+const ABOUT_TO_EXPIRE: Duration = Duration::from_secs(1);
 
-/// A lookup ends with the key that gives it this many bytes of values.
-const LOOKUP_BYTES: u64 = 1 << 20;
+/// A batch ends with the key that brings its values to this size.
+const BATCH_VALUE_BYTES: u64 = 1 << 20;
 
-/// The most differences that are remembered by their keys.
+/// The most differences that are remembered with their keys. Further ones are only counted.
 const MAX_DIFFERENCES: usize = 100_000;
 
-/// How often a collection is read if nodes fail in its middle.
-const ATTEMPTS: usize = 3;
+/// How often the reading of a collection starts, if nodes fail during it.
+const COLLECTION_ATTEMPTS: usize = 3;
 
+/// What the cluster should have for one key.
+struct Expected {
+    /// The number of the key's last record in the source.
+    record_number: u64,
+    key: Vec<u8>,
+    life: Life,
+    fingerprint: Fingerprint,
+}
+
+/// What the cluster has for one key.
+struct Found {
+    key: InspectedKey,
+    /// In milliseconds since 1970. `None` if the key has no time to live.
+    deadline_ms: Option<i64>,
+}
+
+#[derive(Clone, Copy)]
+enum Mismatch {
+    Missing,
+    Value,
+    TimeToLive,
+}
+
+struct Difference {
+    /// As in [`Expected`].
+    record_number: u64,
+    mismatch: Mismatch,
+}
+
+/// The result of a comparison.
 #[derive(Default)]
 pub(super) struct Compared {
     /// How many of the source's keys the cluster has.
     pub(super) found: u64,
-    /// For each key, its place in the source and how it differs.
-    differences: BTreeMap<Vec<u8>, (u64, &'static str)>,
+    differences: BTreeMap<Vec<u8>, Difference>,
+    /// How many differences there are beyond [`MAX_DIFFERENCES`].
     more_differences: u64,
 }
 
+/// The result so far, or the first failure of a thread.
+type SharedResult = Mutex<Result<Compared, CliError>>;
+
 impl Compared {
-    /// An error if there is a difference.
-    pub(super) fn verdict(&self, source: &str) -> Result<(), CliError> {
+    /// Fails if there is a difference.
+    pub(super) fn check(&self, source_name: &str) -> Result<(), CliError> {
         let count = self.differences.len() as u64 + self.more_differences;
-        let line =
-            |(key, (_, how)): (&Vec<u8>, _)| format!("{}: {how}", output::quoted_within(key, 60));
-        let shown = self.differences.iter().take(SHOWN as usize).map(|(key, it)| line((key, *it)));
-        let keys = output::counted(count, "key differs", "keys differ");
-        let error =
-            CliError::new(Code::Differs, format!("{keys} between {source} and the cluster"))
-                .details(shown)
-                .hint("if clients have changed neither of them, run the import again");
-        if count == 0 { Ok(()) } else { Err(error) }
-    }
-}
-
-/// What the cluster should have.
-struct Expected {
-    place: u64,
-    key: Vec<u8>,
-    life: Life,
-    content: Content,
-}
-
-/// A value in a few bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Content {
-    Absent,
-    String(u64),
-    /// The sum of the elements' hashes, which doesn't depend on their order.
-    Collection(MapKind, u64),
-}
-
-impl Content {
-    /// The content of a collection with more elements. `self` has the first `offset` ones.
-    fn with(self, kind: MapKind, offset: u64, elements: &[Element]) -> Content {
-        let before = match self {
-            Content::Collection(_, sum) if offset > 0 => sum,
-            _ if elements.is_empty() && kind != MapKind::Stream => return Content::Absent,
-            _ => 0,
-        };
-        let hashes = elements.iter().zip(offset..).map(|(words, at)| match (kind, &words[..]) {
-            (MapKind::List, _) => hash((at, words)),
-            (MapKind::SortedSet, [member, score]) => {
-                let score = str::from_utf8(score).ok().and_then(|it| it.parse::<f64>().ok());
-                // The sum makes 0 of -0.
-                hash((member, score.map(|it| (it + 0.0).to_bits())))
-            }
-            // Redis tells its replicas only some changes of consumers, times and counters.
-            (MapKind::Stream, [what, ..]) if what == "consumer" => 0,
-            (MapKind::Stream, [what, ..]) if what == "end" => hash(words.get(..2)),
-            (MapKind::Stream, [what, ..]) if what == "group" => hash(words.get(..3)),
-            (MapKind::Stream, [what, ..]) if what == "pending" => hash(words.get(..4)),
-            _ => hash(words),
+        if count == 0 {
+            return Ok(());
+        }
+        let listed = self.differences.iter().take(MAX_LISTED as usize).map(|(key, difference)| {
+            let how = match difference.mismatch {
+                Mismatch::Missing => "the cluster lacks it",
+                Mismatch::Value => "its value differs",
+                Mismatch::TimeToLive => "its time to live differs",
+            };
+            format!("{}: {how}", output::quoted_briefly(key))
         });
-        Content::Collection(kind, hashes.fold(before, u64::wrapping_add))
+        let keys_differ = output::counted(count, "key differs", "keys differ");
+        let text = format!("{keys_differ} between {source_name} and the cluster");
+        Err(CliError::new(Code::Differs, text)
+            .details(listed)
+            .hint("if clients have changed neither of them, run the import again"))
     }
-}
 
-fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
+    fn add_difference(&mut self, key: Vec<u8>, difference: Difference) {
+        if self.differences.len() >= MAX_DIFFERENCES {
+            self.more_differences += 1;
+            return;
+        }
+        // A file may have a key twice, and the threads finish in any order. The later record counts.
+        let known = self.differences.get(&key);
+        if known.is_none_or(|known| known.record_number < difference.record_number) {
+            self.differences.insert(key, difference);
+        }
+    }
+
+    /// Forgets each difference whose record is overwritten by a later one with the same key.
+    fn forget_overwritten(
+        &mut self,
+        source: &mut dyn Source,
+        checked: &Checked,
+    ) -> Result<(), CliError> {
+        let mut record_number = 0;
+        checked.for_each_record(source, "comparing", |record| {
+            record_number += 1;
+            let known = self.differences.get(&record.key);
+            if known.is_some_and(|known| known.record_number < record_number) {
+                self.differences.remove(&record.key);
+            }
+            Ok(())
+        })
+    }
 }
 
 pub(super) struct Comparison<'a> {
     pub(super) context: &'a Context,
-    pub(super) clients: u16,
-    /// The entry after which clients have used the cluster. What they have written isn't compared.
-    pub(super) handed_over: Option<Index>,
+    pub(super) connections: u16,
+    /// After `--follow`: the last entry before clients began to use the cluster. The keys that they have
+    /// written since aren't compared.
+    pub(super) switched_at: Option<Index>,
 }
 
 impl Comparison<'_> {
@@ -125,207 +148,200 @@ impl Comparison<'_> {
         source: &mut dyn Source,
         checked: &Checked,
     ) -> Result<Compared, CliError> {
-        let (sender, lookups) = sync_channel(self.clients.into());
-        let (lookups, result) = (Mutex::new(lookups), Mutex::new(Ok(Compared::default())));
+        let (sender, receiver) = sync_channel(self.connections.into());
+        let receiver = Mutex::new(receiver);
+        let result = Mutex::new(Ok(Compared::default()));
         thread::scope(|scope| {
-            for _ in 0..self.clients {
-                scope.spawn(|| self.work(&lookups, &result));
+            for _ in 0..self.connections {
+                scope.spawn(|| self.compare_batches(&receiver, &result));
             }
-            expect(
-                source,
-                checked,
-                move |lookup| {
-                    sender.send(lookup).expect("the receiver outlives the sender");
-                },
-                || locked(&result).as_ref().map(drop).map_err(CliError::clone),
-            )
+            send_expected(source, checked, sender, &result)
         })?;
         let mut compared = result.into_inner().unwrap_or_else(PoisonError::into_inner)?;
         if !compared.differences.is_empty() {
-            // A file may have a key twice. Only the later one counts.
-            let mut place = 0;
-            checked.pass(source, "comparing", |record| {
-                place += 1;
-                if compared.differences.get(&record.key).is_some_and(|it| it.0 < place) {
-                    compared.differences.remove(&record.key);
-                }
-                Ok(())
-            })?;
+            compared.forget_overwritten(source, checked)?;
         }
         Ok(compared)
     }
 
-    /// After a failure it only empties the channel.
-    fn work(
-        &self,
-        lookups: &Mutex<Receiver<Vec<Expected>>>,
-        result: &Mutex<Result<Compared, CliError>>,
-    ) {
-        let mut client = Client::with(self.context.options().with(&self.context.access));
-        for lookup in std::iter::from_fn(|| locked(lookups).recv().ok()) {
-            if locked(result).is_ok()
-                && let Err(error) = self.look_up(&mut client, lookup, result)
-            {
-                *locked(result) = Err(error);
+    /// The body of a thread. It ends when the sender is dropped.
+    fn compare_batches(&self, batches: &Mutex<Receiver<Vec<Expected>>>, result: &SharedResult) {
+        let mut client = Client::with(self.context.setup());
+        loop {
+            let Ok(batch) = lock(batches).recv() else { return };
+            // After a failure it still empties the channel, so that the sender doesn't block.
+            if lock(result).is_err() {
+                continue;
+            }
+            if let Err(error) = self.compare_batch(&mut client, batch, result) {
+                *lock(result) = Err(error);
             }
         }
     }
 
-    fn look_up(
+    fn compare_batch(
         &self,
         client: &mut Client,
-        lookup: Vec<Expected>,
-        result: &Mutex<Result<Compared, CliError>>,
+        batch: Vec<Expected>,
+        result: &SharedResult,
     ) -> Result<(), CliError> {
-        let seen = lookup::keys(client, lookup.iter().map(|it| &it.key[..]), false);
-        let (seen, _) = seen.map_err(|failure| explain::failed(&failure, self.context))?;
-        // Collections take time, so the ends are put on the wall clock first.
-        let ends: Vec<_> =
-            seen.answer.iter().map(|it| end_ms(it.as_ref(), seen.log_time)).collect();
-        for ((expected, found), end_ms) in lookup.into_iter().zip(seen.answer).zip(ends) {
-            let difference = self.difference(client, &expected, found.as_ref(), end_ms)?;
-            let mut result = locked(result);
+        let keys = batch.iter().map(|expected| &expected.key[..]);
+        let lookup = lookup::keys(client, keys, Wanted::Values)
+            .map_err(|failure| explain::failed(&failure, self.context))?;
+        // All deadlines are converted now, while the log time is fresh: reading collections takes long.
+        let with_deadline = |key| Found::new(key, lookup.log_time);
+        let all_found: Vec<_> = lookup.keys.into_iter().map(|key| key.map(with_deadline)).collect();
+
+        for (expected, found) in batch.into_iter().zip(all_found) {
+            let mismatch = self.compare_key(client, &expected, found.as_ref())?;
+            let mut result = lock(result);
             let Ok(compared) = &mut *result else { break };
-            compared.found += u64::from(found.is_some());
-            let Some(how) = difference else { continue };
-            if compared.differences.len() < MAX_DIFFERENCES {
-                let latest = compared.differences.entry(expected.key).or_default();
-                *latest = (expected.place, how).max(*latest);
-            } else {
-                compared.more_differences += 1;
+            if found.is_some() {
+                compared.found += 1;
+            }
+            if let Some(mismatch) = mismatch {
+                let difference = Difference { record_number: expected.record_number, mismatch };
+                compared.add_difference(expected.key, difference);
             }
         }
         Ok(())
     }
 
-    fn difference(
+    fn compare_key(
         &self,
         client: &mut Client,
         expected: &Expected,
-        found: Option<&InspectedKey>,
-        end_ms: Option<i64>,
-    ) -> Result<Option<&'static str>, CliError> {
-        let content = match (found, expected.content) {
-            (None, _) => Content::Absent,
-            (Some(it), _) if self.handed_over.is_some_and(|last| it.mod_index > last) => {
-                return Ok(None);
+        found: Option<&Found>,
+    ) -> Result<Option<Mismatch>, CliError> {
+        let fingerprint = match (found, expected.fingerprint) {
+            (None, _) => Fingerprint::Absent,
+            (Some(found), _) if self.is_written_by_client(found) => return Ok(None),
+            (Some(_), Fingerprint::Collection(..)) => {
+                self.read_collection(client, &expected.key)?
             }
-            (Some(_), Content::Collection(..)) => self.collection(client, &expected.key)?,
-            (Some(it), _) => Content::String(hash(it.value.as_deref().unwrap_or_default())),
-        };
-        let has_same_life = match (expected.life, found.map(|it| &it.life)) {
-            (_, None) | (Life::Permanent, Some(KeyLife::Permanent)) => true,
-            (Life::Lease(id), Some(KeyLife::WithSession(name))) => *name == session_name(id),
-            (life, _) => life.left().zip(end_ms).is_some_and(|(left, end_ms)| {
-                let distance_ms = (now_ms() + left.as_millis() as i64).abs_diff(end_ms);
-                distance_ms <= TOLERANCE_MS || left == MAX_TIME_TO_LIVE
-            }),
-        };
-        let is_expiring = expected.life.left().is_some_and(|left| left <= LAST_MOMENT);
-        let lease_runs = self.handed_over.is_some() && matches!(expected.life, Life::Lease(_));
-        Ok(match content {
-            _ if is_expiring => None,
-            same if same == expected.content => {
-                (!has_same_life).then_some("its time to live differs")
+            (Some(found), _) => {
+                Fingerprint::of_string(found.key.value.as_deref().unwrap_or_default())
             }
-            Content::Absent => (!lease_runs).then_some("the cluster lacks it"),
-            _ => Some("its value differs"),
-        })
+        };
+        if expected.life.time_to_live().is_some_and(|time| time <= ABOUT_TO_EXPIRE) {
+            return Ok(None);
+        }
+        if fingerprint == expected.fingerprint {
+            let has_other_life = found.is_some_and(|found| !found.has_life(expected.life));
+            return Ok(has_other_life.then_some(Mismatch::TimeToLive));
+        }
+        if fingerprint != Fingerprint::Absent {
+            return Ok(Some(Mismatch::Value));
+        }
+        // Since the switch, leases run in the cluster, and may have ended there.
+        let lease_may_have_ended =
+            self.switched_at.is_some() && matches!(expected.life, Life::Lease(_));
+        Ok(if lease_may_have_ended { None } else { Some(Mismatch::Missing) })
     }
 
-    fn collection(&self, client: &mut Client, key: &[u8]) -> Result<Content, CliError> {
+    fn is_written_by_client(&self, found: &Found) -> bool {
+        self.switched_at.is_some_and(|switched_at| found.key.mod_index > switched_at)
+    }
+
+    /// Reads all elements of a collection from the cluster.
+    fn read_collection(&self, client: &mut Client, key: &[u8]) -> Result<Fingerprint, CliError> {
+        // The first key with this prefix is the key itself, unless it was deleted meanwhile.
         let scan = Scan { prefix: key, limit: 1, ..Scan::ALL };
         let query = TypedScan { scan, detail: Detail::All, resume: Resume::default() }.encode();
-        for _ in 0..ATTEMPTS {
-            let pages = client.encoded_pages(query.clone(), TypedPage::decode);
-            let mut pages = pages.map_err(|failure| explain::failed(&failure, self.context))?;
-            let content = pages.try_fold(Content::Absent, |content, page| {
-                let records = page.ok()?.answer.records;
-                Some(records.iter().filter(|it| it.key == key).fold(content, |content, it| {
-                    match it.collection() {
-                        Some(part) => content.with(part.kind, part.offset, &part.elements),
-                        None => Content::String(0),
-                    }
-                }))
-            });
-            if let Some(content) = content {
-                return Ok(content);
+        'attempts: for _ in 0..COLLECTION_ATTEMPTS {
+            let pages = client
+                .encoded_pages(query.clone(), TypedPage::decode)
+                .map_err(|failure| explain::failed(&failure, self.context))?;
+            let mut fingerprint = Fingerprint::Absent;
+            for page in pages {
+                let Ok(page) = page else { continue 'attempts };
+                let records = page.answer.records.iter().filter(|record| record.key == key);
+                fingerprint = records.fold(fingerprint, with_record);
             }
+            return Ok(fingerprint);
         }
-        let text = format!("{} can't be read to its end", output::quoted_within(key, 60));
+        let text = format!("{} can't be read to its end", output::quoted_briefly(key));
         Err(CliError::new(Code::TimedOut, text).hint("--compare repeats the comparison"))
     }
 }
 
-fn end_ms(key: Option<&InspectedKey>, now: LogTime) -> Option<i64> {
-    if let KeyLife::Until(end) = key?.life { Some(lookup::wall_ms(end, now)) } else { None }
+/// Adds a record of the cluster to the fingerprint of what should be a collection.
+fn with_record(fingerprint: Fingerprint, record: &TypedRecord) -> Fingerprint {
+    match record.collection() {
+        Some(part) => fingerprint.with_part(part.kind, part.offset, &part.elements),
+        // Any string differs from the collection, so its content doesn't matter.
+        None => Fingerprint::String(0),
+    }
 }
 
-/// Reads the source, and passes on its keys in lookups, as long as `goes_on` has no error.
-fn expect(
+impl Found {
+    fn new(key: InspectedKey, now: LogTime) -> Found {
+        let deadline_ms = match key.life {
+            KeyLife::Until(deadline) => Some(lookup::wall_ms(deadline, now)),
+            _ => None,
+        };
+        Found { key, deadline_ms }
+    }
+
+    fn has_life(&self, expected: Life) -> bool {
+        match (expected, &self.key.life) {
+            (Life::Permanent, KeyLife::Permanent) => true,
+            (Life::Lease(id), KeyLife::WithSession(name)) => *name == session_name(id),
+            _ => self.has_deadline_of(expected),
+        }
+    }
+
+    fn has_deadline_of(&self, expected: Life) -> bool {
+        let Some(time_to_live) = expected.time_to_live() else { return false };
+        let Some(found_ms) = self.deadline_ms else { return false };
+        // A longer time was cut to this one when the key was written, so any deadline may be right.
+        if time_to_live == MAX_TIME_TO_LIVE {
+            return true;
+        }
+        let expected_ms = now_ms() + time_to_live.as_millis() as i64;
+        expected_ms.abs_diff(found_ms) <= DEADLINE_TOLERANCE_MS
+    }
+}
+
+/// Reads the source, and sends its keys in batches. It stops when `result` shows a failure.
+fn send_expected(
     source: &mut dyn Source,
     checked: &Checked,
-    send: impl Fn(Vec<Expected>),
-    goes_on: impl Fn() -> Result<(), CliError>,
+    sender: SyncSender<Vec<Expected>>,
+    result: &SharedResult,
 ) -> Result<(), CliError> {
-    let (mut lookup, mut bytes) = (Vec::new(), 0);
-    let (mut content, mut place) = (Content::Absent, 0);
-    checked.pass(source, "comparing", |record| {
-        (place, bytes) = (place + 1, bytes + record.bytes());
-        content = match &record.value {
-            Value::Absent => Content::Absent,
-            Value::String(value) => Content::String(hash(&value[..])),
-            Value::Part(part) => content.with(part.kind, part.offset, &part.elements),
+    let send = |batch| sender.send(batch).expect("the receiver outlives the sender");
+    let mut batch = Vec::new();
+    let mut batch_bytes = 0;
+    let mut record_number = 0;
+    // The fingerprint of the current key's records so far.
+    let mut fingerprint = Fingerprint::Absent;
+    checked.for_each_record(source, "comparing", |record| {
+        record_number += 1;
+        batch_bytes += record.bytes();
+        fingerprint = match &record.value {
+            Value::Absent => Fingerprint::Absent,
+            Value::String(value) => Fingerprint::of_string(value),
+            Value::Part(part) => fingerprint.with_part(part.kind, part.offset, &part.elements),
         };
         if record.is_last() {
             let Record { key, life, .. } = record;
-            lookup.push(Expected { place, key, life, content });
+            batch.push(Expected { record_number, key, life, fingerprint });
         }
-        if lookup.len() == lookup::MAX_KEYS || bytes >= LOOKUP_BYTES && !lookup.is_empty() {
-            bytes = 0;
-            send(std::mem::take(&mut lookup));
-            goes_on()?;
+        let is_full = batch.len() == lookup::MAX_KEYS || batch_bytes >= BATCH_VALUE_BYTES;
+        if is_full && !batch.is_empty() {
+            send(mem::take(&mut batch));
+            batch_bytes = 0;
+            if let Err(error) = &*lock(result) {
+                return Err(error.clone());
+            }
         }
         Ok(())
     })?;
-    send(lookup);
+    send(batch);
     Ok(())
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn content(kind: MapKind, parts: &[&[&'static str]]) -> Content {
-        let (mut content, mut offset) = (Content::Absent, 0);
-        for part in parts {
-            let words = |it: &&'static str| it.split(' ').map(Into::into).collect();
-            content = content.with(kind, offset, &part.iter().map(words).collect::<Vec<_>>());
-            offset += part.len() as u64;
-        }
-        content
-    }
-
-    #[test]
-    fn only_a_list_depends_on_its_order_and_nothing_on_its_parts() {
-        let of = |kind| {
-            [
-                content(kind, &[&["a"], &["b"]]),
-                content(kind, &[&["a", "b"]]),
-                content(kind, &[&["b", "a"]]),
-            ]
-        };
-        let ([set, whole_set, turned_set], [list, whole_list, turned_list]) =
-            (of(MapKind::Set), of(MapKind::List));
-        assert_eq!((set, set, list), (whole_set, turned_set, whole_list));
-        assert_ne!(list, turned_list);
-        assert_ne!(set, content(MapKind::Set, &[&["a", "c"]]));
-        let scored = |element| content(MapKind::SortedSet, &[&[element]]);
-        assert_eq!(scored("a 1e2"), scored("a 100"));
-        assert_ne!(scored("a 1"), scored("a 100"));
-    }
 }

@@ -1,4 +1,5 @@
-//! What the operator sees of `--follow`, and how they end it.
+//! The operator's side of `--follow`: it prints the lag, says when it is safe to switch the clients to
+//! the cluster, and stops at Ctrl-C.
 
 use std::process;
 use std::sync::Arc;
@@ -16,8 +17,11 @@ use crate::signals;
 /// A source without a change for this long is taken to have no writers.
 const QUIET_TIME: Duration = Duration::from_secs(3);
 
-/// How often the lag is printed where there is no line of progress.
+/// How often the lag is printed as a line, where no line of progress shows it.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// By the convention of shells, a process that a signal ends has this exit code plus the signal's number.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
 const UNFINISHED: &str = "the switch is unfinished: the cluster may lack the last changes, and times \
     to live are still too long; keep the clients at the source, and import again with --follow --replace";
@@ -25,34 +29,61 @@ const UNFINISHED: &str = "the switch is unfinished: the cluster may lack the las
 pub(super) struct Operator<'a> {
     out: &'a mut Output,
     progress: Progress,
+    /// Set by the first signal.
     is_stopped: Arc<AtomicBool>,
+    /// How many changes were applied so far.
     pub(super) changes: u64,
-    changed_at: Instant,
-    /// When the last line was printed, and whether it said that the switch is safe.
-    printed: Option<(Instant, bool)>,
+    /// When the cluster last lagged, or got a change.
+    last_activity: Instant,
+    last_line: Option<PrintedLine>,
+}
+
+#[derive(Clone, Copy)]
+struct PrintedLine {
+    printed_at: Instant,
+    /// Whether it said that the switch is safe.
+    was_safe: bool,
 }
 
 impl Operator<'_> {
-    /// From now on the first signal ends the following, and the second one the process.
+    /// From now on, the first signal stops following, and the second one ends the process. The caller
+    /// sets `is_switched` once the cluster is ready for clients; until then, the second signal warns.
     pub(super) fn new(
         out: &mut Output,
         is_switched: Arc<AtomicBool>,
     ) -> Result<Operator<'_>, CliError> {
-        let is_stopped = Arc::<AtomicBool>::default();
-        let flag = Arc::clone(&is_stopped);
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let stop_flag = Arc::clone(&is_stopped);
         signals::before_end(move |signal| {
-            if flag.swap(true, Ordering::Relaxed) {
+            let is_second_signal = stop_flag.swap(true, Ordering::Relaxed);
+            if is_second_signal {
                 if !is_switched.load(Ordering::Relaxed) {
                     output::note(UNFINISHED);
                 }
-                process::exit(128 + signal);
+                process::exit(SIGNAL_EXIT_BASE + signal);
             }
         })?;
         output::note(
             "following: stop the clients that write to the source, and wait for \"safe to switch\"",
         );
-        let (progress, changed_at) = (Progress::waiting_for(), Instant::now());
-        Ok(Operator { out, progress, is_stopped, changes: 0, changed_at, printed: None })
+        Ok(Operator {
+            out,
+            progress: Progress::waiting_for(),
+            is_stopped,
+            changes: 0,
+            last_activity: Instant::now(),
+            last_line: None,
+        })
+    }
+
+    fn is_line_due(&self, is_safe: bool) -> bool {
+        let Some(last_line) = self.last_line else { return true };
+        if last_line.was_safe != is_safe {
+            return true;
+        }
+        // A person needs the lag repeated only while there is one, and no line of progress shows it.
+        let needs_repeating = self.out.is_json() || (!is_safe && !self.progress.is_shown());
+        needs_repeating && last_line.printed_at.elapsed() >= PRINT_INTERVAL
     }
 }
 
@@ -69,44 +100,48 @@ impl Follower for Operator<'_> {
 
     fn report(&mut self, Lag { behind, unit, changes }: Lag) {
         if behind > 0 || changes != self.changes {
-            (self.changes, self.changed_at) = (changes, Instant::now());
+            self.changes = changes;
+            self.last_activity = Instant::now();
         }
-        let is_safe = self.changed_at.elapsed() >= QUIET_TIME;
+        let is_safe = self.last_activity.elapsed() >= QUIET_TIME;
         let applied = output::counted(changes, "change", "changes");
         let lag = format!("{} {unit} behind, {applied} applied", output::count(behind));
         self.progress.say(lag.clone());
-        let repeats = self.out.is_json() || !(is_safe || self.progress.is_shown());
-        let is_due = |(at, was_safe): (Instant, bool)| {
-            was_safe != is_safe || repeats && at.elapsed() >= PRINT_INTERVAL
-        };
-        if !self.printed.is_none_or(is_due) {
+        if !self.is_line_due(is_safe) {
             return;
         }
-        let was_safe = self.printed.replace((Instant::now(), is_safe)).is_some_and(|it| it.1);
+
+        let was_safe = self.last_line.is_some_and(|line| line.was_safe);
+        self.last_line = Some(PrintedLine { printed_at: Instant::now(), was_safe: is_safe });
         let text = if is_safe {
-            let (safe, quiet) = (styled(GOOD, "safe to switch"), output::duration(QUIET_TIME));
+            let safe = styled(GOOD, "safe to switch");
+            let quiet_time = output::duration(QUIET_TIME);
             format!(
-                "{safe}: the cluster has all changes, and there was none for {quiet}; press Ctrl-C"
+                "{safe}: the cluster has all changes, and there was none for {quiet_time}; press Ctrl-C"
             )
+        } else if was_safe {
+            format!("don't switch yet: {lag}")
         } else {
-            format!("{}{lag}", if was_safe { "don't switch yet: " } else { "" })
+            lag
         };
         let object = json!({
             "v": VERSION, "state": "following", "behind": behind, "unit": unit,
             "changes": changes, "safe_to_switch": is_safe,
         });
-        self.progress.suspend(|| tell(self.out, &text, Some(object)));
+        self.progress.suspend(|| print_status(self.out, &text, Some(object)));
     }
 }
 
-/// Prints a line of an import that is under way, or with `--json` its object. If that fails, as when
-/// Ctrl-C has ended `tee`, the import must go on, so the line goes to standard error.
-pub(super) fn tell(out: &mut Output, text: &str, object: Option<Value>) {
-    let printed = match out.is_json() {
-        true => object.map_or(Ok(()), |object| out.json(&object)),
-        false => out.line(text),
+/// Prints a line about an import that is under way, or with `--json` its object, if it has one.
+pub(super) fn print_status(out: &mut Output, text: &str, object: Option<Value>) {
+    let printed = match (out.is_json(), object) {
+        (true, Some(object)) => out.json(&object),
+        (true, None) => Ok(()),
+        (false, _) => out.line(text),
     };
-    if printed.and_then(|()| out.flush()).is_err() {
+    let flushed = printed.and_then(|()| out.flush());
+    // Ctrl-C also ends a `tee` that reads the output. The import must go on all the same.
+    if flushed.is_err() {
         output::note(text);
     }
 }

@@ -19,33 +19,52 @@ const ETCD: &str = "a key of etcd, in base64: convert these lines with \
 const ETCD_ANSWER: &str = "an answer of etcd: convert it with \
     `jq -c '.kvs[] | {key: {b64: .key}, value: {b64: (.value // \"\")}}'`";
 
-/// Binary files: at which offset they have which bytes, and what they are.
-const BINARY_FILES: &[(usize, &[u8], &str)] = &[
-    (0, b"RAFTSNAP", "a snapshot: `raft --restore FILE` makes a new cluster from it"),
-    (0, b"RAFTSEGM", "a segment of a node's log: `raft-ctl log dump` shows its entries"),
-    (
-        16,
-        b"\xed\xda\x0c\xed",
-        "a database of etcd (bbolt): start etcd with it, and use `--from etcd://HOST:PORT`",
+/// A kind of binary file, which is recognized by its magic bytes.
+struct BinaryFormat {
+    /// Where in the file the magic bytes are.
+    offset: usize,
+    magic: &'static [u8],
+    /// What the file is, and what to do with it. It completes the sentence "the input is ...".
+    description: &'static str,
+}
+
+const fn starts_with(magic: &'static [u8], description: &'static str) -> BinaryFormat {
+    BinaryFormat { offset: 0, magic, description }
+}
+
+const BINARY_FORMATS: &[BinaryFormat] = &[
+    starts_with(b"RAFTSNAP", "a snapshot: `raft --restore FILE` makes a new cluster from it"),
+    starts_with(b"RAFTSEGM", "a segment of a node's log: `raft-ctl log dump` shows its entries"),
+    BinaryFormat {
+        offset: 16,
+        magic: b"\xed\xda\x0c\xed",
+        description: "a database of etcd (bbolt): start etcd with it, and use `--from etcd://HOST:PORT`",
+    },
+    starts_with(b"SQLite format 3\0", "a database of SQLite, not JSON lines"),
+    starts_with(b"\x1f\x8b", "compressed with gzip: use `gzip -dc FILE | raft-ctl import -`"),
+    starts_with(
+        b"\x28\xb5\x2f\xfd",
+        "compressed with zstd: use `zstd -dc FILE | raft-ctl import -`",
     ),
-    (0, b"SQLite format 3\0", "a database of SQLite, not JSON lines"),
-    (0, b"\x1f\x8b", "compressed with gzip: use `gzip -dc FILE | raft-ctl import -`"),
-    (0, b"\x28\xb5\x2f\xfd", "compressed with zstd: use `zstd -dc FILE | raft-ctl import -`"),
-    (0, b"\xfd7zXZ\0", "compressed with xz: use `xz -dc FILE | raft-ctl import -`"),
-    (0, b"BZh", "compressed with bzip2: use `bzip2 -dc FILE | raft-ctl import -`"),
-    (0, b"PK\x03\x04", "a zip archive: unpack it first"),
-    (256, b"\0ustar", "a tar archive: unpack it first"),
+    starts_with(b"\xfd7zXZ\0", "compressed with xz: use `xz -dc FILE | raft-ctl import -`"),
+    starts_with(b"BZh", "compressed with bzip2: use `bzip2 -dc FILE | raft-ctl import -`"),
+    starts_with(b"PK\x03\x04", "a zip archive: unpack it first"),
+    BinaryFormat { offset: 256, magic: b"\0ustar", description: "a tar archive: unpack it first" },
 ];
 
 /// The fields by which the exports of other stores are recognized.
 #[derive(Deserialize)]
 struct Marks {
+    /// A key from `consul kv export` has this.
     flags: Option<IgnoredAny>,
+    /// A key from Consul's HTTP API has this.
     #[serde(rename = "Flags")]
     api_flags: Option<IgnoredAny>,
+    /// A key of etcd has one of these two.
     create_revision: Option<IgnoredAny>,
     #[serde(alias = "modRevision")]
     mod_revision: Option<IgnoredAny>,
+    /// A whole answer of etcd has this.
     kvs: Option<IgnoredAny>,
 }
 
@@ -57,21 +76,29 @@ struct Pair {
     value: Value,
 }
 
-/// What to do if this object is from Consul or etcd. Their base64 would pass for text.
+/// Advice for a line that is a key of Consul or etcd. Their base64 would otherwise be imported as text.
 ///
-/// It isn't decoded: a user may have done that already, and text such as `true` is base64, too.
+/// The import doesn't decode it: the user may have done that already, and text such as `true` is valid
+/// base64, too.
 pub(super) fn other_store(object: &[u8]) -> Option<&'static str> {
-    let Marks { flags, api_flags, create_revision, mod_revision, kvs } =
-        serde_json::from_slice(object).ok()?;
-    let is_etcd = create_revision.or(mod_revision).is_some();
-    if !is_etcd && flags.or(api_flags).or(kvs).is_none() {
+    let marks: Marks = serde_json::from_slice(object).ok()?;
+    let is_key_of_etcd = marks.create_revision.is_some() || marks.mod_revision.is_some();
+    let is_answer_of_etcd = marks.kvs.is_some();
+    let is_key_of_consul = marks.flags.is_some();
+    let is_key_of_consul_api = marks.api_flags.is_some();
+    // An ordinary line ends here, without a copy of its key and value.
+    if !(is_key_of_etcd || is_answer_of_etcd || is_key_of_consul || is_key_of_consul_api) {
         return None;
     }
     let Pair { key, value } = serde_json::from_slice(object).ok()?;
     match key {
-        Value::Null => kvs.and(Some(ETCD_ANSWER)).or(api_flags.and(Some(CONSUL_API))),
-        _ if is_etcd => (is_base64(&key) || is_base64(&value)).then_some(ETCD),
-        _ => (flags.is_some() && is_base64(&value)).then_some(CONSUL),
+        Value::Null if is_answer_of_etcd => Some(ETCD_ANSWER),
+        // That API spells the field "Key".
+        Value::Null if is_key_of_consul_api => Some(CONSUL_API),
+        Value::Null => None,
+        _ if is_key_of_etcd => (is_base64(&key) || is_base64(&value)).then_some(ETCD),
+        _ if is_key_of_consul => is_base64(&value).then_some(CONSUL),
+        _ => None,
     }
 }
 
@@ -81,12 +108,16 @@ fn is_base64(field: &Value) -> bool {
 
 /// What a file with this first line is, if it is a binary one of a known kind.
 pub(super) fn binary_file(line: &[u8]) -> Option<String> {
-    let has = |offset: usize, magic| line.get(offset..).is_some_and(|it| it.starts_with(magic));
-    let (_, _, what) = BINARY_FILES.iter().find(|(offset, magic, _)| has(*offset, *magic))?;
-    Some(format!("the input is {what}"))
+    let format = BINARY_FORMATS.iter().find(|format| {
+        let from_offset = line.get(format.offset..).unwrap_or_default();
+        from_offset.starts_with(format.magic)
+    })?;
+    Some(format!("the input is {}", format.description))
 }
 
 /// Whether a line begins like ASCII in UTF-16: every other byte is 0.
 pub(super) fn is_utf16(line: &[u8]) -> bool {
-    line.windows(2).take(8).all(|pair| (pair[0] == 0) != (pair[1] == 0))
+    const CHECKED_PAIRS: usize = 8;
+    let has_one_zero = |pair: &[u8]| (pair[0] == 0) != (pair[1] == 0);
+    line.windows(2).take(CHECKED_PAIRS).all(has_one_zero)
 }

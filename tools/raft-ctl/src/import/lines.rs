@@ -5,9 +5,9 @@ use std::io::{self, BufRead};
 use raft_node::kv::MAX_COMMAND_BYTES;
 use serde::de::{Deserialize, Deserializer, Error as _};
 
-use super::collection::Sequence;
+use super::collection::{self, Sequence};
 use super::foreign;
-use super::source::{Life, Part, Record, Value};
+use super::source::{Life, Record, Value};
 use crate::input;
 use crate::output::OwnedBlob;
 use crate::text::{BYTE_ORDER_MARK, Text};
@@ -18,17 +18,18 @@ pub(super) const MAX_LINE_BYTES: usize = 6 * MAX_COMMAND_BYTES + (64 << 10);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Line {
-    /// From 1.
+    /// Counted from 1.
     pub(crate) number: u64,
-    /// The line at which its key begins. An import can only be continued at such a line.
-    pub(crate) start: u64,
+    /// The number of the first line of its key; an earlier one if this line continues a collection. An
+    /// import can be resumed only at such a line.
+    pub(crate) key_start: u64,
     pub(crate) record: Record,
 }
 
 /// A line that can't be imported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WrongLine {
-    /// From 1.
+    /// Counted from 1.
     pub(crate) number: u64,
     pub(crate) reason: String,
 }
@@ -46,10 +47,12 @@ pub(crate) struct Lines<R> {
     /// Whether everything was read.
     pub(super) ended: bool,
     sequence: Sequence,
-    /// A line that was read and not returned yet.
+    /// A line that was read and not returned yet, because an error about the collection before it came
+    /// first.
     held: Option<Result<Line, WrongLine>>,
 }
 
+/// The fields of a line with a string.
 #[derive(serde::Deserialize)]
 struct Object {
     #[serde(deserialize_with = "key")]
@@ -57,10 +60,6 @@ struct Object {
     #[serde(deserialize_with = "value")]
     value: OwnedBlob,
     expires_at_ms: Option<i64>,
-}
-
-pub(super) fn life(expires_at_ms: Option<i64>) -> Life {
-    expires_at_ms.map_or(Life::Permanent, Life::Until)
 }
 
 pub(super) fn key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OwnedBlob, D::Error> {
@@ -106,27 +105,42 @@ impl<R: BufRead> Lines<R> {
         if self.held.is_some() {
             return Ok(self.held.take());
         }
-        let line = self.read()?;
-        let (unfinished, line) = self.sequence.check(line);
-        let Some(unfinished) = unfinished else { return Ok(line) };
-        self.held = line;
-        Ok(Some(Err(unfinished)))
+        let parsed = self.read()?;
+        let key = match &parsed {
+            Some(Ok(line)) => Some(&line.record.key[..]),
+            Some(Err(_)) | None => None,
+        };
+        let incomplete_collection = self.sequence.end_unless_key_is(key);
+        let checked = match parsed {
+            Some(Ok(line)) => Some(self.sequence.add(line)),
+            wrong_or_end => wrong_or_end,
+        };
+        let Some(incomplete_collection) = incomplete_collection else { return Ok(checked) };
+        self.held = checked;
+        Ok(Some(Err(incomplete_collection)))
     }
 
-    /// The line at which an import continues that has done all lines so far.
+    /// The line at which to resume an import that has written all lines returned so far.
     pub(crate) fn first_unread(&self) -> u64 {
-        let held = self.held.as_ref().map(|_| self.number);
-        self.sequence.start().or(held).unwrap_or(self.number + 1)
+        match self.sequence.open_since() {
+            Some(first_line) => first_line,
+            None if self.held.is_some() => self.number,
+            None => self.number + 1,
+        }
     }
 
     fn read(&mut self) -> io::Result<Option<Result<Line, WrongLine>>> {
         loop {
             let after_return = std::mem::take(&mut self.after_return);
             self.buffer.clear();
-            if self.ended || !self.fill()? {
+            if !self.ended {
+                self.fill_buffer()?;
+            }
+            if self.buffer.is_empty() {
                 self.ended = true;
                 return Ok(None);
             }
+            // This is only the second half of "\r\n".
             if after_return && self.buffer == b"\n" {
                 continue;
             }
@@ -152,8 +166,9 @@ impl<R: BufRead> Lines<R> {
         }
     }
 
-    /// Reads up to the end of the line; of a line that is too long, only the beginning is kept.
-    fn fill(&mut self) -> io::Result<bool> {
+    /// Reads the next line into the buffer, with its end. Of a line that is too long, only the beginning
+    /// is kept. At the end of the input, the buffer stays empty.
+    fn fill_buffer(&mut self) -> io::Result<()> {
         loop {
             let available = match self.from.fill_buf() {
                 Ok(available) => available,
@@ -161,7 +176,7 @@ impl<R: BufRead> Lines<R> {
                 Err(error) => return Err(error),
             };
             if available.is_empty() {
-                return Ok(!self.buffer.is_empty());
+                return Ok(());
             }
             let end = available.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
             let taken = end.map_or(available.len(), |end| end + 1);
@@ -171,7 +186,7 @@ impl<R: BufRead> Lines<R> {
             }
             self.from.consume(taken);
             if end.is_some() {
-                return Ok(true);
+                return Ok(());
             }
         }
     }
@@ -195,25 +210,27 @@ fn parse(text: &[u8], number: u64) -> Result<Line, WrongLine> {
     let unreadable = |error| wrong(explain(text, &error));
     let record = match serde_json::from_slice(text) {
         Ok(Object { key, value, expires_at_ms }) => {
-            Record { key: key.0, value: Value::String(value.0), life: life(expires_at_ms) }
+            let life = Life::from_deadline(expires_at_ms);
+            Record { key: key.0, value: Value::String(value.0), life }
         }
-        Err(_) if Part::is_kind_of(text) => Part::parse(text).map_err(unreadable)?,
+        Err(_) if collection::is_collection(text) => collection::parse(text).map_err(unreadable)?,
         Err(error) => return Err(unreadable(error)),
     };
     input::check_key(&record.key).map_err(wrong)?;
-    Ok(Line { number, start: number, record })
+    Ok(Line { number, key_start: number, record })
 }
 
 /// What a line is, if it isn't text in UTF-8.
 fn not_text(text: &[u8]) -> Option<&'static str> {
-    match text.contains(&0) {
-        true if foreign::is_utf16(text) => {
-            Some("UTF-16 without a byte order mark: save the file as UTF-8")
-        }
-        true => Some("binary data, but import takes one JSON object per line"),
-        false => std::str::from_utf8(text)
-            .is_err()
-            .then_some("not UTF-8: save the file as that, or write bytes as {\"b64\":\"...\"}"),
+    let has_zero = text.contains(&0);
+    if has_zero && foreign::is_utf16(text) {
+        Some("UTF-16 without a byte order mark: save the file as UTF-8")
+    } else if has_zero {
+        Some("binary data, but import takes one JSON object per line")
+    } else if std::str::from_utf8(text).is_err() {
+        Some("not UTF-8: save the file as that, or write bytes as {\"b64\":\"...\"}")
+    } else {
+        None
     }
 }
 
@@ -243,7 +260,7 @@ mod tests {
 
     fn line(number: u64, key: Vec<u8>, value: &[u8]) -> Line {
         let record = Record { key, value: string(value), life: Life::Permanent };
-        Line { number, start: number, record }
+        Line { number, key_start: number, record }
     }
 
     fn all(text: &[u8]) -> Vec<Result<Line, WrongLine>> {

@@ -1,9 +1,10 @@
-//! Reads given keys of the cluster with the time that they have left.
+//! Looks up given keys in the cluster, together with the time at which they expire.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::time::Duration;
 
-use raft_node::client::{Client, Failure, InspectedKey, KeyLife, Seen};
+use raft_node::client::{Client, Failure, InspectedKey, KeyLife};
 use raft_node::kv::{Inspection, KeyRange, RangeQuery};
 use raft_node::model::LogTime;
 
@@ -12,76 +13,104 @@ use super::source::now_ms;
 /// The most keys of a lookup. The request fits even if all have the greatest length.
 pub(super) const MAX_KEYS: usize = 256;
 
-/// Each key that was asked for, if it exists.
-type Found = Seen<Vec<Option<InspectedKey>>>;
+const NANOS_PER_MILLISECOND: u64 = 1_000_000;
 
-/// Also returns the timeout of a session that has none of its own.
+/// What a lookup returns in addition to the versions and lives of keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    Values,
+    NoValues,
+}
+
+pub(super) struct Lookup {
+    /// An element for each key that was asked for; `None` if it doesn't exist.
+    pub(super) keys: Vec<Option<InspectedKey>>,
+    /// The cluster's time when it answered.
+    pub(super) log_time: LogTime,
+    /// The timeout of a session that has none of its own.
+    default_session_timeout: Duration,
+}
+
+/// Looks up at most [`MAX_KEYS`] keys with one request.
 pub(super) fn keys<'a>(
     client: &mut Client,
     keys: impl Iterator<Item = &'a [u8]>,
-    keys_only: bool,
-) -> Result<(Found, Duration), Failure> {
-    let keys: Vec<_> = keys.map(KeyRange::key).collect();
-    let ranges = keys.iter().map(|it| RangeQuery { keys_only, ..query(it) }).collect();
-    let Seen { read_index, log_time, heard_ago, answer } =
-        client.inspect(&Inspection { ranges, sessions: Vec::new() })?;
-    let found = answer.ranges.into_iter().map(|mut range| range.keys.pop()).collect();
-    Ok((Seen { read_index, log_time, heard_ago, answer: found }, answer.session_timeout))
-}
-
-fn query(keys: &KeyRange) -> RangeQuery<'_> {
-    RangeQuery::new(keys.from(), keys.to().unwrap_or_default())
+    wanted: Wanted,
+) -> Result<Lookup, Failure> {
+    let keys_only = wanted == Wanted::NoValues;
+    let single_keys: Vec<_> = keys.map(KeyRange::key).collect();
+    let ranges = single_keys.iter().map(|key| RangeQuery { keys_only, ..query_of(key) }).collect();
+    let seen = client.inspect(&Inspection { ranges, sessions: Vec::new() })?;
+    Ok(Lookup {
+        keys: seen.answer.ranges.into_iter().map(|mut range| range.keys.pop()).collect(),
+        log_time: seen.log_time,
+        default_session_timeout: seen.answer.session_timeout,
+    })
 }
 
 /// How many keys the cluster has in these ranges.
 pub(super) fn count(client: &mut Client, ranges: &[KeyRange]) -> Result<u64, Failure> {
-    let counted = |it| RangeQuery { limit: 1, keys_only: true, is_counted: true, ..query(it) };
-    let ranges = ranges.iter().map(counted).collect();
-    let found = client.inspect(&Inspection { ranges, sessions: Vec::new() })?;
-    Ok(found.answer.ranges.iter().map(|range| range.count).sum())
+    let counting =
+        |range| RangeQuery { limit: 1, keys_only: true, is_counted: true, ..query_of(range) };
+    let ranges = ranges.iter().map(counting).collect();
+    let seen = client.inspect(&Inspection { ranges, sessions: Vec::new() })?;
+    Ok(seen.answer.ranges.iter().map(|range| range.count).sum())
 }
 
-/// A log time on the wall clock, in milliseconds since 1970. The log time is `now`.
+fn query_of(keys: &KeyRange) -> RangeQuery<'_> {
+    RangeQuery::new(keys.from(), keys.to().unwrap_or_default())
+}
+
+/// Converts a log time to this machine's clock, in milliseconds since 1970. `now` is the current log
+/// time. A time in the past becomes the present.
 pub(super) fn wall_ms(time: LogTime, now: LogTime) -> i64 {
-    now_ms() + (time.0.saturating_sub(now.0) / 1_000_000).cast_signed()
+    let from_now_ms = time.0.saturating_sub(now.0) / NANOS_PER_MILLISECOND;
+    now_ms() + from_now_ms.cast_signed()
 }
 
-/// When those of these keys that exist expire, in milliseconds since 1970. A key of a session does
-/// when the session would without another request.
+/// When each of these keys expires, in milliseconds since 1970, or `None` if it is permanent. Keys that
+/// don't exist are left out. A key of a session expires when its session would without another request.
 pub(crate) fn deadlines(
     client: &mut Client,
-    all: &[&[u8]],
+    all_keys: &[&[u8]],
 ) -> Result<HashMap<Vec<u8>, Option<i64>>, Failure> {
-    let (mut deadlines, mut sessions) = (HashMap::new(), HashMap::new());
-    for some in all.chunks(MAX_KEYS) {
-        let (seen, usual_timeout) = keys(client, some.iter().copied(), true)?;
-        for InspectedKey { key, life, .. } in seen.answer.into_iter().flatten() {
-            let deadline = match life {
+    let mut deadlines = HashMap::new();
+    // Many keys share a session, which is looked up only once.
+    let mut session_deadlines = HashMap::new();
+    for chunk in all_keys.chunks(MAX_KEYS) {
+        let lookup = keys(client, chunk.iter().copied(), Wanted::NoValues)?;
+        for InspectedKey { key, life, .. } in lookup.keys.into_iter().flatten() {
+            let deadline_ms = match life {
                 KeyLife::Permanent => None,
-                KeyLife::Until(end) => Some(wall_ms(end, seen.log_time)),
-                KeyLife::WithSession(name) => Some(match sessions.get(&name) {
-                    Some(&end) => end,
-                    None => {
-                        let end = end_of_session(client, &name, usual_timeout)?;
-                        *sessions.entry(name).or_insert(end)
+                KeyLife::Until(deadline) => Some(wall_ms(deadline, lookup.log_time)),
+                KeyLife::WithSession(name) => Some(match session_deadlines.entry(name) {
+                    Entry::Occupied(known) => *known.get(),
+                    Entry::Vacant(unknown) => {
+                        let default_timeout = lookup.default_session_timeout;
+                        let deadline_ms =
+                            session_deadline_ms(client, unknown.key(), default_timeout)?;
+                        *unknown.insert(deadline_ms)
                     }
                 }),
             };
-            deadlines.insert(key, deadline);
+            deadlines.insert(key, deadline_ms);
         }
     }
     Ok(deadlines)
 }
 
-fn end_of_session(
+/// When a session expires if it gets no further request. For one that has ended, that is now.
+fn session_deadline_ms(
     client: &mut Client,
     name: &[u8],
-    usual_timeout: Duration,
+    default_timeout: Duration,
 ) -> Result<i64, Failure> {
     let seen = client.session_state(name)?;
-    let end = seen.answer.filter(|state| !state.is_closed()).map_or(0, |state| {
-        let timeout = state.timeout.unwrap_or(usual_timeout).as_nanos();
-        state.active_at.0.saturating_add(timeout.try_into().unwrap_or(u64::MAX))
-    });
-    Ok(wall_ms(LogTime(end), seen.log_time))
+    let Some(session) = seen.answer.filter(|session| !session.is_closed()) else {
+        return Ok(now_ms());
+    };
+    let timeout = session.timeout.unwrap_or(default_timeout);
+    let timeout_nanos = timeout.as_nanos().try_into().unwrap_or(u64::MAX);
+    let deadline = LogTime(session.active_at.0.saturating_add(timeout_nanos));
+    Ok(wall_ms(deadline, seen.log_time))
 }

@@ -1,25 +1,36 @@
-//! Imports keys: JSON lines as they arrive, and the snapshot of any other source in three passes.
+//! Imports keys into the cluster. `open.rs` recognizes the input, and chooses one of two ways:
+//!
+//! - `plain.rs` writes JSON lines as they arrive.
+//! - `moving.rs` reads any other [source](source::Source) three times: to check it (`check.rs`), to write
+//!   it (`writer.rs`), and to compare it with the cluster (`compare.rs`).
+//!
+//! Both write through a pool of connections (`pool.rs`, `worker.rs`).
 
 mod check;
 mod collection;
 mod compare;
-mod crew;
 mod etcd;
 mod exports;
+mod fingerprint;
 mod following;
 mod foreign;
 mod lines;
+mod lines_file;
 mod lookup;
 mod moving;
 mod open;
 mod plain;
+mod pool;
 mod probe;
 pub(crate) mod redis;
 mod remote;
+mod rereadable;
+mod session;
 mod source;
 mod worker;
+mod writer;
 
 pub(crate) use lookup::deadlines;
 pub(crate) use moving::run;
 pub(crate) use open::{Input, open};
-pub(crate) use plain::{Imported, Stopped, Why, check, import};
+pub(crate) use plain::{Imported, StopReason, Stopped, check, import};

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use raft_node::client::Client;
-use raft_node::kv::{Inspection, KeyRange, MAX_RANGE_KEYS, Scan, TransactionBuilder};
+use raft_node::client::{Client, Failure};
+use raft_node::kv::{Inspection, KeyRange, MAX_RANGE_KEYS, TransactionBuilder};
 use raft_node::model::Index;
 use serde::Serialize;
 use serde_json::json;
 
-use super::check::Checked;
+use super::check::{Checked, Listing};
 use super::compare::Comparison;
-use super::crew::Writer;
-use super::following::{Operator, tell};
-use super::lookup;
-use super::probe::{Probe, deletion};
+use super::following::{Operator, print_status};
+use super::probe::{Permission, Probe, delete_first_keys, scan_first_key};
 use super::source::Source;
+use super::writer::Writer;
+use super::{lookup, session};
 use crate::cli::ImportArgs;
 use crate::codes::Code;
 use crate::context::Context;
@@ -38,6 +38,7 @@ struct Summary {
     /// Keys that `--replace` has deleted.
     deleted: u64,
     imported: u64,
+    /// Changes that `--follow` has applied.
     changes: u64,
     compared: u64,
     /// Keys of the cluster that the source lacks; `None` if the user may not count them.
@@ -45,11 +46,13 @@ struct Summary {
     seconds: Option<Seconds>,
 }
 
-struct Move<'a> {
+/// One run of the command.
+struct Migration<'a> {
     source: &'a mut dyn Source,
     args: &'a ImportArgs,
     context: &'a Context,
     out: &'a mut Output,
+    started_at: Instant,
     summary: Summary,
 }
 
@@ -59,171 +62,220 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let (begun, dry_run) = (Instant::now(), context.global.dry_run);
+    let started_at = Instant::now();
+    let dry_run = context.global.dry_run;
     let summary = Summary { v: VERSION, outcome: "ok", dry_run, ..Summary::default() };
-    let mut it = Move { source, args, context, out, summary };
-    it.check_range()?;
-    let checked = it.check()?;
-    if args.compare {
-        it.compare(&checked, None)?;
-    } else if dry_run {
-        it.say("would import", &it.amount(&checked));
-    } else {
-        it.import(&checked, begun)?;
+    let mut migration = Migration { source, args, context, out, started_at, summary };
+    if args.replace || args.follow {
+        migration.check_existing_keys()?;
     }
-    it.summary.seconds = Some(Seconds(begun.elapsed()));
-    if it.out.is_json() { it.out.json(&it.summary) } else { Ok(()) }
+    let checked = migration.check_source()?;
+    if args.compare {
+        migration.compare(&checked, None)?;
+    } else if dry_run {
+        migration.print_step("would import", &migration.describe_amount(&checked));
+    } else {
+        migration.import(&checked)?;
+    }
+    migration.print_summary()
 }
 
-impl Move<'_> {
-    /// Looks at the keys that the cluster has in the source's place.
-    fn check_range(&mut self) -> Result<(), CliError> {
-        if !self.args.replace && !self.args.follow {
+impl Migration<'_> {
+    /// Counts the keys that the cluster already has in the source's ranges. If there are any, it needs
+    /// `--replace`, and the operator's consent.
+    fn check_existing_keys(&mut self) -> Result<(), CliError> {
+        let ranges = self.source.ranges();
+        let probe = Probe::new(self.context);
+        for range in &ranges {
+            probe
+                .check_permission(range, Permission::ReadWrite)
+                .map_err(|failure| explain::failed(&failure, self.context))?;
+        }
+        let existing = self.context.request(|client| lookup::count(client, &ranges))?;
+        self.summary.deleted = existing;
+        if existing == 0 {
             return Ok(());
         }
-        let (ranges, probe) = (self.source.ranges(), Probe::new(self.context));
-        let permitted = ranges.iter().try_for_each(|range| probe.ask_for(range, true));
-        permitted.map_err(|failure| explain::failed(&failure, self.context))?;
-        self.summary.deleted = self.context.request(|client| lookup::count(client, &ranges))?;
-        let keys = output::counted(self.summary.deleted, "key", "keys");
-        match self.summary.deleted {
-            0 => Ok(()),
-            _ if !self.args.replace => {
-                let text = format!("the cluster has {keys} already where the source has its own");
-                Err(CliError::new(Code::NotImportable, text)
-                    .detail("--follow would keep those that the source has deleted before")
-                    .hint("nothing was written; --replace deletes them first"))
-            }
-            _ if self.context.global.dry_run => {
-                self.say("would delete", &format!("{keys} of the cluster"));
-                Ok(())
-            }
-            _ => input::confirm(&format!("--replace deletes {keys} of the cluster"), self.context),
+        let keys = counted_keys(existing);
+        if !self.args.replace {
+            let text = format!("the cluster has {keys} already where the source has its own");
+            return Err(CliError::new(Code::NotImportable, text)
+                .detail("--follow would keep those that the source has deleted before")
+                .hint("nothing was written; --replace deletes them first"));
         }
+        if self.context.global.dry_run {
+            self.print_step("would delete", &format!("{keys} of the cluster"));
+            return Ok(());
+        }
+        input::confirm(&format!("--replace deletes {keys} of the cluster"), self.context)
     }
 
-    fn check(&mut self) -> Result<Checked, CliError> {
-        let probe = (!self.args.compare).then(|| Probe::new(self.context));
-        let checked = Checked::new(self.source, probe, self.context.global.dry_run)?;
-        let Checked { keys, value_bytes, expired, unsupported, .. } = checked;
-        self.summary =
-            Summary { keys, value_bytes, expired, unsupported, seconds: None, ..self.summary };
-        // Of a file that is no export at all, there is no rest.
-        let has_rest = keys + expired > 0 || self.args.follow;
-        if unsupported == 0 || self.args.skip_unsupported && has_rest {
+    /// The first pass. It fails if something can't be imported, unless the operator allows that.
+    fn check_source(&mut self) -> Result<Checked, CliError> {
+        // A comparison writes nothing, so the cluster's limits and write permissions don't matter.
+        let probe = if self.args.compare { None } else { Some(Probe::new(self.context)) };
+        let listing = if self.context.global.dry_run { Listing::Complete } else { Listing::Short };
+        let checked = Checked::new(self.source, probe, listing)?;
+        self.summary.keys = checked.keys;
+        self.summary.value_bytes = checked.value_bytes;
+        self.summary.expired = checked.expired;
+        self.summary.unsupported = checked.unsupported;
+        if checked.unsupported == 0 {
             return Ok(checked);
         }
-        let (done, does) =
-            if self.args.compare { ("compared", "compares") } else { ("imported", "imports") };
-        let things = output::counted(unsupported, "item", "items");
-        let text = format!("{things} of {} can't be {done}", self.source.name());
-        Err(CliError::new(Code::NotImportable, text).hint(match has_rest {
-            true => format!("nothing was written; --skip-unsupported {does} the rest"),
+
+        // If nothing is left, the file is probably no export at all. Skipping would hide that.
+        let has_other_keys = checked.keys + checked.expired > 0 || self.args.follow;
+        if self.args.skip_unsupported && has_other_keys {
+            return Ok(checked);
+        }
+        let imported = if self.args.compare { "compared" } else { "imported" };
+        let imports = if self.args.compare { "compares" } else { "imports" };
+        let items = output::counted(checked.unsupported, "item", "items");
+        let text = format!("{items} of {} can't be {imported}", self.source.name());
+        let hint = match has_other_keys {
+            true => format!("nothing was written; --skip-unsupported {imports} the rest"),
             false => "nothing was written; the source has no other keys".to_owned(),
-        }))
+        };
+        Err(CliError::new(Code::NotImportable, text).hint(hint))
     }
 
-    fn import(&mut self, checked: &Checked, begun: Instant) -> Result<(), CliError> {
+    fn import(&mut self, checked: &Checked) -> Result<(), CliError> {
         if self.args.replace {
-            self.clear()?;
+            self.delete_existing_keys()?;
         }
-        let is_switched = Arc::<AtomicBool>::default();
-        let done = self.source.prepare(self.context).and_then(|()| {
-            self.write(checked, begun)?;
-            self.compare(checked, None)?;
-            if self.args.follow {
-                let mut operator = Operator::new(self.out, Arc::clone(&is_switched))?;
-                self.source.follow(self.context, &mut operator)?;
-                self.summary.changes = operator.changes;
-            }
-            Ok(())
-        });
-        done.and(self.source.finish(self.context))?;
-        if !self.args.follow {
-            return Ok(());
+        let is_switched = Arc::new(AtomicBool::new(false));
+        let copied = self.copy_and_follow(checked, &is_switched);
+        // This runs after a failure, too: it gives keys and leases their true times to live.
+        let finished = self.source.finish(self.context);
+        copied.and(finished)?;
+        if self.args.follow {
+            self.switch(checked, &is_switched)?;
         }
-        let last =
-            self.context.request(|client| client.inspect(&Inspection::default()))?.read_index;
+        Ok(())
+    }
+
+    fn copy_and_follow(
+        &mut self,
+        checked: &Checked,
+        is_switched: &Arc<AtomicBool>,
+    ) -> Result<(), CliError> {
+        self.source.prepare(self.context)?;
+        self.write(checked)?;
+        self.compare(checked, None)?;
+        if self.args.follow {
+            let mut operator = Operator::new(self.out, Arc::clone(is_switched))?;
+            self.source.follow(self.context, &mut operator)?;
+            self.summary.changes = operator.changes;
+        }
+        Ok(())
+    }
+
+    /// Tells the operator to start the clients, and meanwhile compares a new snapshot with the cluster.
+    fn switch(&mut self, checked: &Checked, is_switched: &AtomicBool) -> Result<(), CliError> {
+        // An empty read returns the index of the cluster's last entry.
+        let seen = self.context.request(|client| client.inspect(&Inspection::default()))?;
+        let switched_at = seen.read_index;
         is_switched.store(true, Ordering::Relaxed);
         let step = styled(GOOD, "start the clients now:");
         let text = format!("{step} the source is no longer followed, only compared once more");
-        tell(self.out, &text, Some(json!({ "v": VERSION, "state": "switched", "index": last.0 })));
+        let object = json!({ "v": VERSION, "state": "switched", "index": switched_at.0 });
+        print_status(self.out, &text, Some(object));
+
         self.source.refresh()?;
-        let checked = checked.again(self.source)?;
-        self.compare(&checked, Some(last))
+        let recounted = checked.recount(self.source)?;
+        self.compare(&recounted, Some(switched_at))
     }
 
-    /// Deletes the keys of the source's ranges.
-    fn clear(&mut self) -> Result<(), CliError> {
+    fn delete_existing_keys(&mut self) -> Result<(), CliError> {
         let mut progress = Progress::waiting("deleting");
-        let mut client = Client::with(self.context.options().with(&self.context.access));
-        let name = format!("import-{:016x}", rand::random::<u64>());
-        let cleared = client.open_session(name.as_bytes()).and_then(|()| {
-            self.source.ranges().iter().try_for_each(|range| delete(&mut client, range))?;
-            client.close_session()
-        });
+        let mut client = Client::with(self.context.setup());
+        let deleted = delete_ranges(&mut client, &self.source.ranges());
         progress.clear();
-        cleared.map_err(|failure| explain::failed(&failure, self.context))?;
-        self.say("deleted", &output::counted(self.summary.deleted, "key", "keys"));
+        deleted.map_err(|failure| explain::failed(&failure, self.context))?;
+        self.print_step("deleted", &counted_keys(self.summary.deleted));
         Ok(())
     }
 
-    fn write(&mut self, checked: &Checked, begun: Instant) -> Result<(), CliError> {
+    /// The second pass.
+    fn write(&mut self, checked: &Checked) -> Result<(), CliError> {
         let mut writer = Writer::start(self.context, self.args.clients)?;
-        let read = checked.pass(self.source, "writing", |record| writer.write(record));
-        read.and(writer.finish())?;
+        let queued = checked.for_each_record(self.source, "writing", |record| writer.write(record));
+        let finished = writer.finish();
+        queued.and(finished)?;
         self.summary.imported = checked.keys;
-        let took = begun.elapsed().max(Duration::from_millis(1));
-        let rate = output::count((checked.keys as f64 / took.as_secs_f64()) as u64);
-        self.say(
-            "imported",
-            &format!("{}, in {} ({rate}/s)", self.amount(checked), output::duration(took)),
-        );
+
+        // The rate needs a time above zero.
+        let elapsed = self.started_at.elapsed().max(Duration::from_millis(1));
+        let rate = output::count((checked.keys as f64 / elapsed.as_secs_f64()) as u64);
+        let amount = self.describe_amount(checked);
+        let text = format!("{amount}, in {} ({rate}/s)", output::duration(elapsed));
+        self.print_step("imported", &text);
         Ok(())
     }
 
-    fn compare(&mut self, checked: &Checked, handed_over: Option<Index>) -> Result<(), CliError> {
+    /// The third pass. `switched_at` is as in [`Comparison`].
+    fn compare(&mut self, checked: &Checked, switched_at: Option<Index>) -> Result<(), CliError> {
         let comparison =
-            Comparison { context: self.context, clients: self.args.clients, handed_over };
+            Comparison { context: self.context, connections: self.args.clients, switched_at };
         let compared = comparison.run(self.source, checked)?;
-        compared.verdict(&self.source.name())?;
-        let all = lookup::count(&mut self.context.client(), &self.source.ranges());
+        compared.check(&self.source.name())?;
+        // This may fail: a user can be allowed to read the source's keys, but not their whole range.
+        let cluster_keys = lookup::count(&mut self.context.client(), &self.source.ranges()).ok();
         self.summary.compared = checked.keys;
-        self.summary.other_keys = all.ok().map(|all| all.saturating_sub(compared.found));
-        let others = self.summary.other_keys.filter(|others| *others > 0).map(|others| {
-            format!("; the cluster also has {}", output::counted(others, "other key", "other keys"))
-        });
-        let keys = output::counted(checked.keys, "key", "keys");
-        self.say("compared", &format!("{keys}: no difference{}", others.unwrap_or_default()));
+        self.summary.other_keys = cluster_keys.map(|all| all.saturating_sub(compared.found));
+
+        let mut text = format!("{}: no difference", counted_keys(checked.keys));
+        if let Some(count @ 1..) = self.summary.other_keys {
+            let other_keys = output::counted(count, "other key", "other keys");
+            text += &format!("; the cluster also has {other_keys}");
+        }
+        self.print_step("compared", &text);
         Ok(())
     }
 
-    fn amount(&self, checked: &Checked) -> String {
-        let (keys, bytes) =
-            (output::counted(checked.keys, "key", "keys"), output::bytes(checked.value_bytes));
+    /// For example: "3 keys, 12 B of values, from dump.rdb, without 1 expired".
+    fn describe_amount(&self, checked: &Checked) -> String {
+        let keys = counted_keys(checked.keys);
+        let bytes = output::bytes(checked.value_bytes);
         let mut text = format!("{keys}, {bytes} of values, from {}", self.source.name());
-        for (count, what) in [(checked.expired, "expired"), (checked.unsupported, "unsupported")] {
+        for (count, kind) in [(checked.expired, "expired"), (checked.unsupported, "unsupported")] {
             if count > 0 {
-                text += &format!(", without {} {what}", output::count(count));
+                text += &format!(", without {} {kind}", output::count(count));
             }
         }
         text
     }
 
-    /// Prints a step that is done, for people.
-    fn say(&mut self, step: &str, text: &str) {
-        tell(self.out, &format!("{} {text}", styled(GOOD, step)), None);
+    /// Prints a line for people about a step that is done. `--json` has only the summary.
+    fn print_step(&mut self, step: &str, text: &str) {
+        print_status(self.out, &format!("{} {text}", styled(GOOD, step)), None);
+    }
+
+    fn print_summary(mut self) -> Result<(), CliError> {
+        self.summary.seconds = Some(Seconds(self.started_at.elapsed()));
+        if self.out.is_json() { self.out.json(&self.summary) } else { Ok(()) }
     }
 }
 
-fn delete(client: &mut Client, keys: &KeyRange) -> Result<(), raft_node::client::Failure> {
-    let (from, to) = (keys.from(), keys.to().unwrap_or_default());
-    let first = Scan { from, to, limit: 1, keys_only: true, ..Scan::ALL };
-    let mut builder = TransactionBuilder::default();
-    builder.then_do(&deletion(keys, MAX_RANGE_KEYS as u32));
-    let transaction = builder.transaction().expect("it is within the limits");
-    while !client.scan(&first)?.answer.records.is_empty() {
-        client.transact(&transaction)?;
+fn counted_keys(count: u64) -> String {
+    output::counted(count, "key", "keys")
+}
+
+fn delete_ranges(client: &mut Client, ranges: &[KeyRange]) -> Result<(), Failure> {
+    // In a session, the client retries a write at the next leader.
+    client.open_session(session::random_name().as_bytes())?;
+    for range in ranges {
+        let mut builder = TransactionBuilder::default();
+        builder.then_do(&delete_first_keys(range, MAX_RANGE_KEYS as u32));
+        let delete_page = builder.transaction().expect("it is within the limits");
+        loop {
+            let remaining = client.scan(&scan_first_key(range))?;
+            if remaining.answer.records.is_empty() {
+                break;
+            }
+            client.transact(&delete_page)?;
+        }
     }
-    Ok(())
+    client.close_session()
 }

@@ -2,13 +2,12 @@
 
 use std::io::{self, BufRead};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use raft_node::client::{Failure, Setup};
 
-use super::crew::Crew;
 use super::lines::{Line, Lines, WrongLine};
-use super::probe::Probe;
+use super::pool::Pool;
+use super::probe::{Permission, Probe};
 use super::source::Value;
 use crate::codes::Code;
 use crate::context::Context;
@@ -17,6 +16,7 @@ use crate::error::CliError;
 /// The import gives up after this many wrong lines.
 const MAX_WRONG: usize = 1000;
 
+/// The result of an import, or of its dry run.
 #[derive(Default)]
 pub(crate) struct Imported {
     /// Lines that were read, without empty ones.
@@ -37,7 +37,7 @@ pub(crate) struct Imported {
 
 /// An import that ended early.
 pub(crate) struct Stopped {
-    pub(crate) why: Why,
+    pub(crate) why: StopReason,
     /// Every line before this one is done or wrong.
     pub(crate) first_undone: u64,
     /// How many lines were in flight: they may be done.
@@ -45,18 +45,18 @@ pub(crate) struct Stopped {
 }
 
 /// Why an import ended early.
-pub(crate) enum Why {
+pub(crate) enum StopReason {
     /// The input can't be read.
     Input(io::Error),
     /// The cluster didn't answer.
     Cluster(Failure),
     /// Too many lines were wrong.
-    Wrong,
+    TooManyWrong,
 }
 
 impl Imported {
     /// Counts a line that was read. Returns it unless it is wrong.
-    fn count(&mut self, line: Result<Line, WrongLine>) -> Option<Line> {
+    fn add_line(&mut self, line: Result<Line, WrongLine>) -> Option<Line> {
         self.lines += 1;
         match line {
             Ok(line) => return Some(line),
@@ -67,77 +67,102 @@ impl Imported {
     }
 }
 
-/// Reads and checks all lines, and writes nothing. With a `context`, it asks whether the cluster would
-/// take them, as long as that answers.
+/// The dry run: reads and checks all lines, and writes nothing. With a `context`, it also asks whether
+/// the cluster would accept them. `progress` gets the number of bytes read.
 pub(crate) fn check<R: BufRead>(
-    from: R,
+    input: R,
     context: Option<&Context>,
     mut progress: impl FnMut(u64),
 ) -> Result<Imported, CliError> {
-    let (mut lines, mut probe) = (Lines::new(from), context.map(Probe::new));
+    let mut lines = Lines::new(input);
+    let mut probe = context.map(Probe::new);
     let mut imported = Imported { can_be_cut: true, ..Imported::default() };
-    let why = loop {
-        let mut line = match lines.next() {
-            Ok(Some(line)) => line,
+    let read_error = loop {
+        let mut parsed = match lines.next() {
+            Ok(Some(parsed)) => parsed,
             Ok(None) => return Ok(imported),
-            Err(error) => break Why::Input(error),
+            Err(error) => break error,
         };
-        if let (Ok(Line { number, record, .. }), Some(asked)) = (&line, &mut probe) {
-            match asked.obstacle(record, matches!(record.value, Value::Part(_))) {
-                Ok(None) => {}
-                Ok(Some(reason)) => line = Err(WrongLine { number: *number, reason }),
-                Err(error) if error.code() == Code::PermissionDenied => return Err(error),
-                Err(error) => {
-                    log::warn!("permissions and limits aren't checked: {}", error.message());
-                    probe = None;
-                }
-            }
+        if let Ok(line) = &parsed
+            && let Some(reason) = ask_cluster(&mut probe, line)?
+        {
+            parsed = Err(WrongLine { number: line.number, reason });
         }
-        let bytes = imported.count(line).map_or(0, |line| line.record.bytes());
-        imported.value_bytes += bytes;
+        if let Some(line) = imported.add_line(parsed) {
+            imported.value_bytes += line.record.bytes();
+        }
         progress(lines.bytes());
     };
+    let why = StopReason::Input(read_error);
     imported.stopped = Some(Stopped { why, first_undone: lines.first_unread(), unsure: 0 });
     Ok(imported)
 }
 
-/// Puts every line. `progress` gets the number of bytes read and of lines done.
+/// Returns why the cluster would refuse a line. If the cluster doesn't answer, this drops the probe, and
+/// the dry run goes on without it.
+fn ask_cluster(probe: &mut Option<Probe<'_>>, line: &Line) -> Result<Option<String>, CliError> {
+    let Some(active_probe) = probe else { return Ok(None) };
+    let needed = match line.record.value {
+        // Collections are written with commands of Redis, which also read the key.
+        Value::Part(_) => Permission::ReadWrite,
+        Value::String(_) | Value::Absent => Permission::Write,
+    };
+    match active_probe.why_unfit(&line.record, needed) {
+        Err(error) if error.code() != Code::PermissionDenied => {
+            log::warn!("permissions and limits aren't checked: {}", error.message());
+            *probe = None;
+            Ok(None)
+        }
+        answer => answer,
+    }
+}
+
+/// Writes every line. `progress` gets the number of bytes read, and of lines done.
 pub(crate) fn import<R: BufRead>(
-    from: R,
+    input: R,
     setup: &Setup,
-    clients: u16,
+    connections: u16,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Imported, Failure> {
-    let mut crew = Crew::start(setup, clients)?;
-    let shared = Arc::clone(&crew.shared);
-    let done = || shared.done.load(Ordering::Relaxed);
-    let mut lines = Lines::new(from);
+    let mut pool = Pool::start(setup, connections)?;
+    let tally = Arc::clone(&pool.tally);
+    let mut lines = Lines::new(input);
     let mut imported = Imported::default();
-    let why = loop {
-        let line = match lines.next() {
-            Ok(Some(line)) => imported.count(line),
+    let input_problem = loop {
+        let parsed = match lines.next() {
+            Ok(Some(parsed)) => parsed,
             Ok(None) => break None,
-            Err(error) => break Some(Why::Input(error)),
+            Err(error) => break Some(StopReason::Input(error)),
         };
-        if line.is_some_and(|line| !crew.hand_out(line)) {
-            break None;
+        if let Some(line) = imported.add_line(parsed) {
+            // If a worker has ended, `finish` returns the reason.
+            let Ok(()) = pool.add(line) else { break None };
         }
-        if imported.wrong.len() + shared.refused().len() >= MAX_WRONG {
-            break Some(Why::Wrong);
+        if imported.wrong.len() + tally.refused().len() >= MAX_WRONG {
+            break Some(StopReason::TooManyWrong);
         }
-        progress(lines.bytes(), done());
+        progress(lines.bytes(), tally.lines_done());
     };
-    let failed = crew.finish(|| progress(lines.bytes(), done()));
+    let failures = pool.finish(|| progress(lines.bytes(), tally.lines_done()));
+
     imported.can_be_cut = lines.can_be_cut();
-    imported.done = done();
-    imported.value_bytes = shared.value_bytes.load(Ordering::Relaxed);
-    imported.wrong.extend(shared.refused().drain(..).map(|(_, wrong)| wrong));
+    imported.done = tally.lines_done();
+    imported.value_bytes = tally.value_bytes();
+    imported.wrong.extend(tally.refused().drain(..).map(|refused| refused.line));
     imported.wrong.sort_by_key(|wrong| wrong.number);
-    let first_unread = (why.is_some() || !lines.ended).then_some(lines.first_unread());
-    let undone = failed.iter().map(|one| one.first_undone).chain([first_unread, crew.first_unsent]);
-    let first_undone = undone.flatten().min().unwrap_or(u64::MAX);
-    let unsure = failed.iter().map(|one| one.unsure).sum();
-    let why = failed.into_iter().next().map(|one| Why::Cluster(one.failure)).or(why);
+
+    // A line may be undone because it wasn't read, wasn't sent to its worker, or wasn't written by it.
+    let has_unread_lines = input_problem.is_some() || !lines.ended;
+    let first_unread = has_unread_lines.then_some(lines.first_unread());
+    let first_unwritten = failures.iter().filter_map(|failed| failed.first_undone).min();
+    let candidates = [first_unread, pool.first_unsent, first_unwritten];
+    let first_undone = candidates.into_iter().flatten().min().unwrap_or(u64::MAX);
+
+    let unsure = failures.iter().map(|failed| failed.unsure).sum();
+    let why = match failures.into_iter().next() {
+        Some(failed) => Some(StopReason::Cluster(failed.failure)),
+        None => input_problem,
+    };
     imported.stopped = why.map(|why| Stopped { why, first_undone, unsure });
     Ok(imported)
 }

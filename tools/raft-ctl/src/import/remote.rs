@@ -25,15 +25,31 @@ pub(crate) enum Store {
     Etcd,
 }
 
-/// Each scheme with its store, whether it has TLS, and the usual port.
-const SCHEMES: [(&str, Store, bool, u16); 4] = [
-    ("redis", Store::Redis, false, 6379),
-    ("rediss", Store::Redis, true, 6379),
-    ("etcd", Store::Etcd, false, 2379),
-    ("etcds", Store::Etcd, true, 2379),
+impl Store {
+    fn default_port(self) -> u16 {
+        match self {
+            Store::Redis => 6379,
+            Store::Etcd => 2379,
+        }
+    }
+}
+
+/// The part of a URL before `://`.
+#[derive(Clone, Copy)]
+struct Scheme {
+    name: &'static str,
+    store: Store,
+    has_tls: bool,
+}
+
+const SCHEMES: [Scheme; 4] = [
+    Scheme { name: "redis", store: Store::Redis, has_tls: false },
+    Scheme { name: "rediss", store: Store::Redis, has_tls: true },
+    Scheme { name: "etcd", store: Store::Etcd, has_tls: false },
+    Scheme { name: "etcds", store: Store::Etcd, has_tls: true },
 ];
 
-/// It has no `Debug`, and `Display` leaves out the login.
+/// So that no message shows the password, this has no `Debug`, and `Display` leaves out the login.
 #[derive(Clone)]
 pub(crate) struct Remote {
     pub(crate) store: Store,
@@ -44,28 +60,33 @@ pub(crate) struct Remote {
     pub(crate) path: String,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
+    /// The settings for TLS, and the name that the server's certificate must have.
     pub(crate) tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 
 impl Remote {
     /// The server that the options name; `None` if they name a file.
-    pub(crate) fn of(args: &ImportArgs) -> Result<Option<Remote>, CliError> {
+    pub(crate) fn from_args(args: &ImportArgs) -> Result<Option<Remote>, CliError> {
         let input = args.input().to_string_lossy();
-        let url = input.split_once("://").filter(|_| !args.input().exists());
-        let Some((scheme, rest)) = url else { return Ok(None) };
-        let (mut remote, is_secure) = parse(scheme, rest).map_err(|why| {
+        let Some((scheme, rest)) = input.split_once("://") else { return Ok(None) };
+        if args.input().exists() {
+            return Ok(None);
+        }
+        let (mut remote, scheme) = parse_url(scheme, rest).map_err(|why| {
             CliError::usage(format!("the URL {why}")).hint(
                 "write redis://HOST:PORT or etcd://HOST:PORT, with rediss:// or etcds:// for TLS; \
                  for Consul, import the output of `consul kv export`",
             )
         })?;
+        // The file overrides the URL, and the URL overrides the environment.
         if let Some(file) = &args.from_password_file {
-            remote.password =
-                Some(password_in(file).map_err(|it| CliError::file(file, "read", &it))?);
+            let password =
+                read_password(file).map_err(|error| CliError::file(file, "read", &error))?;
+            remote.password = Some(password);
         } else if remote.password.is_none() {
-            remote.password = std::env::var(PASSWORD_VARIABLE).ok().filter(|it| !it.is_empty());
+            remote.password = std::env::var(PASSWORD_VARIABLE).ok().and_then(unless_empty);
         }
-        if is_secure || args.from_ca.is_some() || args.from_cert.is_some() {
+        if scheme.has_tls || args.from_ca.is_some() || args.from_cert.is_some() {
             let name = ServerName::try_from(remote.host.clone())
                 .map_err(|_| CliError::usage("no certificate can name the host of the URL"))?;
             remote.tls = Some((Arc::new(tls_config(args)?), name));
@@ -73,7 +94,7 @@ impl Remote {
         Ok(Some(remote))
     }
 
-    /// `HOST:PORT`.
+    /// `HOST:PORT`, with brackets around an IPv6 address.
     pub(crate) fn address(&self) -> String {
         match self.host.contains(':') {
             true => format!("[{}]:{}", self.host, self.port),
@@ -89,65 +110,95 @@ impl fmt::Display for Remote {
     }
 }
 
-/// Also returns whether the scheme has TLS. An error quotes nothing, which might be the password.
-fn parse(scheme: &str, rest: &str) -> Result<(Remote, bool), &'static str> {
-    let known = SCHEMES.iter().find(|it| it.0.eq_ignore_ascii_case(scheme));
-    let &(_, store, is_secure, usual_port) = known.ok_or("has an unknown scheme")?;
-    let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+/// Parses `SCHEME://[USER[:PASSWORD]@]HOST[:PORT][/PATH]`; `rest` is what follows the two slashes.
+///
+/// An error completes the sentence "the URL ...". It quotes nothing, since any part might be a password.
+fn parse_url(scheme: &str, rest: &str) -> Result<(Remote, Scheme), &'static str> {
+    let scheme = SCHEMES.into_iter().find(|known| known.name.eq_ignore_ascii_case(scheme));
+    let scheme = scheme.ok_or("has an unknown scheme")?;
+    // The login ends at the last @, so a password may contain @ and / as they are.
+    let (login, location) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let decoded = |text| match percent_decode_str(text).decode_utf8() {
-        Ok(text) => Ok(Some(text.into_owned()).filter(|it| !it.is_empty())),
-        Err(_) => Err("has a login that isn't UTF-8"),
+    let (address, path) = location.split_once('/').unwrap_or((location, ""));
+    let (host, port) = parse_address(address)?;
+    let remote = Remote {
+        store: scheme.store,
+        host: host.to_owned(),
+        port: port.unwrap_or(scheme.store.default_port()),
+        path: path.to_owned(),
+        user: decode_login(user)?,
+        password: decode_login(password)?,
+        tls: None,
     };
-    let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
+    Ok((remote, scheme))
+}
+
+/// Splits `HOST[:PORT]`.
+fn parse_address(address: &str) -> Result<(&str, Option<u16>), &'static str> {
     if address.contains(',') {
         return Err("has several hosts, but one member is enough");
     }
-    let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
-        Some((host, port)) => (host, port.parse().map_err(|_| "has an invalid port")?),
-        None => (address, usual_port),
+    let (host, port) = match address.rsplit_once(':') {
+        // The colons of "[::1]" belong to the host.
+        Some((host, port)) if !address.ends_with(']') => {
+            (host, Some(port.parse().map_err(|_| "has an invalid port")?))
+        }
+        _ => (address, None),
     };
-    let host = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
-    if host.is_empty() || !host.chars().all(|it| it.is_ascii_alphanumeric() || "-._:".contains(it))
-    {
+    let within_brackets = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let host = within_brackets.unwrap_or(host);
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-._:".contains(letter);
+    if host.is_empty() || !host.chars().all(is_allowed) {
         return Err("has no valid host");
     }
-    let (user, password) = (decoded(user)?, decoded(password)?);
-    let (host, path) = (host.to_owned(), path.to_owned());
-    Ok((Remote { store, host, port, path, user, password, tls: None }, is_secure))
+    Ok((host, port))
 }
 
-fn password_in(file: &Path) -> io::Result<String> {
+/// Decodes the percent escapes of a user or password.
+fn decode_login(text: &str) -> Result<Option<String>, &'static str> {
+    let decoded = percent_decode_str(text).decode_utf8();
+    let decoded = decoded.map_err(|_| "has a login that isn't UTF-8")?;
+    Ok(unless_empty(decoded.into_owned()))
+}
+
+fn unless_empty(text: String) -> Option<String> {
+    if text.is_empty() { None } else { Some(text) }
+}
+
+fn read_password(file: &Path) -> io::Result<String> {
     let text = io::read_to_string(File::open(file)?.take(MAX_PASSWORD_BYTES))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, as for the nodes")]
 fn tls_config(args: &ImportArgs) -> Result<ClientConfig, CliError> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(match &args.from_ca {
-        Some(file) => certificates(file)?,
+    let authorities = match &args.from_ca {
+        Some(file) => read_certificates(file)?,
         None => rustls_native_certs::load_native_certs().certs,
-    });
-    let config =
-        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .expect("ring has them")
-            .with_root_certificates(roots);
-    let (Some(certificate), Some(key)) = (&args.from_cert, &args.from_key) else {
-        return Ok(config.with_no_client_auth());
     };
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
-    config
-        .with_client_auth_cert(certificates(certificate)?, private)
-        .map_err(|it| unusable(key, it))
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(authorities);
+    let provider = rustls::crypto::ring::default_provider();
+    let builder = ClientConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_root_certificates(roots);
+    let (Some(certificate_file), Some(key_file)) = (&args.from_cert, &args.from_key) else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| unusable(key_file, error))?;
+    let chain = read_certificates(certificate_file)?;
+    builder.with_client_auth_cert(chain, key).map_err(|error| unusable(key_file, error))
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
-    match CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
-        Ok(all) if all.is_empty() => Err(unusable(file, "it has no certificate in PEM")),
-        all => all.map_err(|error| unusable(file, error)),
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
+    let sections = CertificateDer::pem_file_iter(file).map_err(|error| unusable(file, error))?;
+    let certificates: Vec<_> =
+        sections.collect::<Result<_, _>>().map_err(|error| unusable(file, error))?;
+    if certificates.is_empty() {
+        return Err(unusable(file, "it has no certificate in PEM"));
     }
+    Ok(certificates)
 }
 
 fn unusable(file: &Path, why: impl fmt::Display) -> CliError {
@@ -160,17 +211,16 @@ mod tests {
 
     #[test]
     fn a_url_is_split_and_shown_without_its_login() {
-        let (remote, is_secure) = parse("etcds", "ann:p@ss/w%3Ard@[::1]:7/x").unwrap();
+        let (remote, scheme) = parse_url("etcds", "ann:p@ss/w%3Ard@[::1]:7/x").unwrap();
         assert_eq!(remote.user.as_deref(), Some("ann"));
         assert_eq!(remote.password.as_deref(), Some("p@ss/w:rd"));
-        assert_eq!(
-            (&*remote.to_string(), &*remote.path, is_secure),
-            ("etcd at [::1]:7", "x", true)
-        );
-        let (remote, _) = parse("redis", ":secret@cache").unwrap();
+        assert_eq!(remote.to_string(), "etcd at [::1]:7");
+        assert_eq!(remote.path, "x");
+        assert!(scheme.has_tls);
+        let (remote, _) = parse_url("redis", ":secret@cache").unwrap();
         assert_eq!((remote.user, &*remote.host, remote.port), (None, "cache", 6379));
         for wrong in ["", "a:1,b:2", "ann:secret", "a:70000", "a b", "%ff@a"] {
-            assert!(parse("etcd", wrong).is_err(), "{wrong}");
+            assert!(parse_url("etcd", wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -9,15 +9,20 @@ use raft_node::redis::elements::Element;
 use crate::context::Context;
 use crate::error::CliError;
 
-/// A snapshot of another store. An import reads it to check it, to write it, and to compare it.
+/// A snapshot of another store. An import reads it three times: to check it, to write it, and to compare
+/// it. It calls the methods in this order, and the ones in brackets only with `--follow`:
+///
+/// ```text
+/// read, prepare, read, read, [follow], finish, [refresh, read, read]
+/// ```
 pub(crate) trait Source {
-    /// What messages call it. It has no password.
+    /// What messages call the source. This contains no password.
     fn name(&self) -> String;
 
-    /// Passes on all items, the same ones each time. Returns at once with an error of `sink`.
+    /// Passes all items to `sink`, the same ones each time. An error of `sink` ends it at once.
     fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError>;
 
-    /// Where in the cluster its keys may be.
+    /// The ranges of the cluster in which the source's keys may lie.
     fn ranges(&self) -> Vec<KeyRange> {
         vec![KeyRange::prefix(b"")]
     }
@@ -38,14 +43,16 @@ pub(crate) trait Source {
         Ok(())
     }
 
-    /// Has `read` take a new snapshot, for the comparison after `follow`.
+    /// Makes `read` return a new snapshot, for the comparison after `follow`.
     fn refresh(&mut self) -> Result<(), CliError> {
         Ok(())
     }
 }
 
+/// The callback that gets the items of a source.
 pub(crate) type Sink<'a> = dyn FnMut(Item) -> Result<(), CliError> + 'a;
 
+/// Something that a source has found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Item {
     Record(Record),
@@ -63,10 +70,10 @@ pub(crate) enum Item {
 /// A key with its value, or with some of its elements.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Record {
-    /// As in the cluster: with the prefix of its database.
+    /// The key as the cluster stores it: with the prefix of its Redis database, if it has one.
     pub(crate) key: Vec<u8>,
     pub(crate) value: Value,
-    /// Of a collection, that of its last part counts.
+    /// For a collection, only the life in its last part counts.
     pub(crate) life: Life,
 }
 
@@ -91,6 +98,7 @@ pub(crate) struct Part {
     pub(crate) more: bool,
 }
 
+/// How long a key lives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Life {
     Permanent,
@@ -105,7 +113,7 @@ pub(crate) trait Follower {
     /// Whether the operator has asked for the end.
     fn is_stopped(&self) -> bool;
 
-    /// Takes the present lag, about once a second or more often.
+    /// Reports the current lag. A source calls this at least about once a second.
     fn report(&mut self, lag: Lag);
 }
 
@@ -124,7 +132,7 @@ impl Record {
     pub(crate) fn bytes(&self) -> u64 {
         match &self.value {
             Value::String(value) => value.len() as u64,
-            Value::Part(part) => part.elements.iter().flatten().map(|it| it.len() as u64).sum(),
+            Value::Part(part) => part.words().map(|word| word.len() as u64).sum(),
             Value::Absent => 0,
         }
     }
@@ -140,25 +148,44 @@ impl Record {
     }
 }
 
+impl Part {
+    /// The words of all its elements.
+    pub(crate) fn words(&self) -> impl Iterator<Item = &[u8]> {
+        self.elements.iter().flatten().map(|word| &word[..])
+    }
+}
+
 impl Life {
-    /// The life that ends after this time.
-    pub(crate) fn after(time: Duration) -> Life {
-        Life::Until(now_ms().saturating_add(time.as_millis().try_into().unwrap_or(i64::MAX)))
+    /// The life of a key that has expired long ago.
+    pub(crate) const EXPIRED: Life = Life::Until(0);
+
+    /// `deadline_ms` is in milliseconds since 1970. Without one, the key is permanent.
+    pub(crate) fn from_deadline(deadline_ms: Option<i64>) -> Life {
+        deadline_ms.map_or(Life::Permanent, Life::Until)
     }
 
-    /// The time to live from now on, if it has one: at most what the cluster allows.
-    pub(crate) fn left(self) -> Option<Duration> {
-        let Life::Until(end) = self else { return None };
-        let left = end.saturating_sub(now_ms()).try_into().unwrap_or(0);
-        Some(Duration::from_millis(left).min(MAX_TIME_TO_LIVE))
+    /// The life that ends after this time from now.
+    pub(crate) fn after(time: Duration) -> Life {
+        Life::Until(now_ms().saturating_add(milliseconds(time)))
+    }
+
+    /// The time until the deadline, if there is one. It is cut to the longest that the cluster allows.
+    pub(crate) fn time_to_live(self) -> Option<Duration> {
+        let Life::Until(deadline_ms) = self else { return None };
+        let left_ms = deadline_ms.saturating_sub(now_ms()).max(0);
+        Some(Duration::from_millis(left_ms.cast_unsigned()).min(MAX_TIME_TO_LIVE))
     }
 
     pub(crate) fn is_over(self) -> bool {
-        self.left() == Some(Duration::ZERO)
+        self.time_to_live() == Some(Duration::ZERO)
     }
 }
 
 /// The wall clock, in milliseconds since 1970.
 pub(crate) fn now_ms() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis().try_into().unwrap_or(i64::MAX))
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, milliseconds)
+}
+
+fn milliseconds(time: Duration) -> i64 {
+    time.as_millis().try_into().unwrap_or(i64::MAX)
 }

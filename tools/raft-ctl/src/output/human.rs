@@ -136,6 +136,12 @@ pub(crate) fn escaped(bytes: &[u8]) -> String {
     letters(bytes).collect()
 }
 
+/// Like [`quoted`], but short enough to name a key in a message.
+pub(crate) fn quoted_briefly(bytes: &[u8]) -> String {
+    const COLUMNS: usize = 60;
+    quoted_within(bytes, COLUMNS)
+}
+
 /// Like [`quoted`], in about `width` columns: a longer value is cut, and its size is added.
 pub(crate) fn quoted_within(bytes: &[u8], width: usize) -> String {
     let size = format!("... ({} bytes)", count(bytes.len() as u64));

@@ -14,8 +14,8 @@ mod unescape;
 pub(crate) use blob::{Blob, OwnedBlob};
 pub(crate) use escape::{is_harmless, printable, printable_json, styled};
 pub(crate) use human::{
-    ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_within, seconds,
-    shell_quoted, since, wall_time, wrapped,
+    ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_briefly,
+    quoted_within, seconds, shell_quoted, since, wall_time, wrapped,
 };
 pub(crate) use json::{Seconds, VERSION};
 pub(crate) use svg::Svg;

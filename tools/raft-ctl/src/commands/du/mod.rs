@@ -50,7 +50,8 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
     let mut reading = Reading::new(context, scan, Detail::Nothing);
     reading.needs_lengths = true;
     let mut usage = Usage::new(prefix.len(), args.depth, args.delimiter.as_bytes(), args.limit);
-    let (mut progress, mut age) = (Progress::counting("keys read", true), None);
+    let mut progress = Progress::counting("keys read");
+    let mut age = None;
     reading.each_page(|page, keys_read| {
         for record in &page.answer.records {
             usage.add(&record.key, value_bytes(&record.content));

@@ -1,257 +1,168 @@
-//! A blocking client for etcd's gRPC, which logs in and connects again by itself.
+//! One gRPC call on an HTTP/2 connection: the framing of its messages, and its status.
+//!
+//! Each message follows a prefix: one byte that says whether it is compressed, and its length in four
+//! bytes, big-endian. The status is in the trailers, or in the headers if the call has no messages.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use std::{fmt, thread};
+use std::fmt;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, Request};
+use http::{HeaderMap, HeaderValue, Request};
 use percent_encoding::percent_decode;
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::runtime::{Handle, Runtime};
-use tokio_rustls::TlsConnector;
-
-use super::messages::{AuthenticateRequest, AuthenticateResponse};
-use crate::codes::Code;
-use crate::error::CliError;
-use crate::import::remote::Remote;
+use tokio::runtime::Handle;
 
 /// The longest message that is read.
-const MAX_MESSAGE_BYTES: usize = 32 << 20;
+pub(super) const MAX_MESSAGE_BYTES: usize = 32 << 20;
 
-/// Whether a message is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
+const NOT_COMPRESSED: u8 = 0;
 
-/// How much etcd may send ahead in one call. A watch that isn't read leaves room for other calls.
-const WINDOW_BYTES: u32 = 4 << 20;
+// Values of the header `grpc-status`.
+const OK: &[u8] = b"0";
+const DEADLINE_EXCEEDED: &[u8] = b"4";
+const UNAVAILABLE: &[u8] = b"14";
+const UNAUTHENTICATED: &[u8] = b"16";
 
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// gRPC's codes DEADLINE_EXCEEDED, UNAVAILABLE and UNAUTHENTICATED, which an expired token gets.
-const PASSING_CODES: [&[u8]; 3] = [b"4", b"14", b"16"];
-
+/// Why a call has failed.
 #[derive(Debug)]
-pub(super) enum Problem {
-    /// Another connection may help.
-    Passing(String),
+pub(super) enum CallError {
+    /// A retry on a new connection, with a new login, may succeed.
+    Transient(String),
+    /// A retry would fail again.
     Refused(String),
+    /// A message is longer than [`MAX_MESSAGE_BYTES`].
     TooLarge,
 }
 
-fn passing(error: impl fmt::Display) -> Problem {
-    Problem::Passing(error.to_string())
+pub(super) fn transient(error: impl fmt::Display) -> CallError {
+    CallError::Transient(error.to_string())
 }
 
-pub(super) struct Client {
-    pub(super) remote: Remote,
-    /// How long a call may take, and how long it is retried.
-    pub(super) timeout: Duration,
-    runtime: Runtime,
-    connection: Option<SendRequest<Bytes>>,
-    token: Option<String>,
-}
-
-impl Client {
-    pub(super) fn connect(remote: Remote, timeout: Duration) -> Result<Client, CliError> {
-        // Its thread answers pings while the import does something else.
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let runtime = runtime.map_err(|error| CliError::local("can't start a thread", error))?;
-        Ok(Client { remote, timeout, runtime, connection: None, token: None })
-    }
-
-    pub(super) fn explain(&self, problem: Problem) -> CliError {
-        let (why, hint) = match problem {
-            Problem::Passing(why) => (
-                why,
-                "check the address, and whether etcd needs etcds://, --from-ca or --from-cert",
-            ),
-            Problem::Refused(why) if why.contains("compacted") => (
-                why,
-                "turn off etcd's compaction during the move, and run the import again with --replace",
-            ),
-            Problem::Refused(why) => {
-                (why, "USER@ in the URL and RAFT_FROM_PASSWORD log in; --prefix reads fewer keys")
-            }
-            Problem::TooLarge => {
-                (format!("a message has more than {MAX_MESSAGE_BYTES} bytes"), "is it etcd?")
-            }
-        };
-        CliError::new(Code::SourceFailed, format!("{} can't be read: {why}", self.remote))
-            .hint(hint)
-    }
-
-    /// Repeats `attempt` with a new connection while its problem may pass.
-    pub(super) fn patiently<T>(
-        &mut self,
-        mut attempt: impl FnMut(&mut Client) -> Result<T, Problem>,
-    ) -> Result<T, Problem> {
-        let begun = Instant::now();
-        loop {
-            match attempt(self) {
-                Err(Problem::Passing(_)) if begun.elapsed() < self.timeout => self.disconnect(),
-                result => return result,
-            }
-            thread::sleep(RETRY_PAUSE);
-        }
-    }
-
-    pub(super) fn disconnect(&mut self) {
-        (self.connection, self.token) = (None, None);
-    }
-
-    /// Makes a call with one request and one answer, once.
-    pub(super) fn call<A: Message + Default>(
-        &mut self,
-        method: &str,
-        request: &impl Message,
-    ) -> Result<A, Problem> {
-        let mut stream = self.open(method)?;
-        // If etcd has answered already, that tells more than the failure to send.
-        let _ = stream.requests.send_data(framed(request), true);
-        stream.receive(self.timeout)?.ok_or_else(|| passing("it doesn't answer"))
-    }
-
-    pub(super) fn open(&mut self, method: &str) -> Result<Stream, Problem> {
-        let connection = match self.connection.clone() {
-            Some(connection) => connection,
-            None => self.log_in()?,
-        };
-        let scheme = if self.remote.tls.is_some() { "https" } else { "http" };
-        let uri = format!("{scheme}://{}/etcdserverpb.{method}", self.remote.address());
-        let request =
-            Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");
-        // A member without a leader would leave a watch silent.
-        let request = request.header("hasleader", "true");
-        let request = self.token.iter().fold(request, |it, token| it.header("token", token));
-        let request = request.body(()).map_err(|error| Problem::Refused(error.to_string()))?;
-        let mut connection = self.in_time(async { connection.ready().await.map_err(passing) })?;
-        let (response, requests) = connection.send_request(request, false).map_err(passing)?;
-        let runtime = self.runtime.handle().clone();
-        Ok(Stream { runtime, requests, response, body: None, buffer: BytesMut::new() })
-    }
-
-    fn log_in(&mut self) -> Result<SendRequest<Bytes>, Problem> {
-        let connection = self.in_time(dial(&self.remote))?;
-        self.connection = Some(connection.clone());
-        if let Some(name) = self.remote.user.clone() {
-            let request = AuthenticateRequest {
-                name,
-                password: self.remote.password.clone().unwrap_or_default(),
-            };
-            match self.call("Auth/Authenticate", &request) {
-                Ok(AuthenticateResponse { token }) => self.token = Some(token),
-                Err(Problem::Refused(why)) if why.contains("authentication is not enabled") => {}
-                Err(problem) => return Err(problem),
-            }
-        }
-        Ok(connection)
-    }
-
-    fn in_time<T>(&self, task: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
-        within(self.runtime.handle(), self.timeout, task)
-            .unwrap_or_else(|| Err(passing("it doesn't answer")))
-    }
-}
-
-fn within<T>(runtime: &Handle, time: Duration, task: impl Future<Output = T>) -> Option<T> {
-    runtime.block_on(async { tokio::time::timeout(time, task).await.ok() })
-}
-
-async fn dial(remote: &Remote) -> Result<SendRequest<Bytes>, Problem> {
-    let socket = TcpStream::connect((&*remote.host, remote.port)).await.map_err(passing)?;
-    socket.set_nodelay(true).map_err(passing)?;
-    let Some((config, name)) = remote.tls.clone() else { return handshake(socket).await };
-    let mut config = Arc::unwrap_or_clone(config);
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    handshake(TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(passing)?)
-        .await
-}
-
-async fn handshake(
-    socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<SendRequest<Bytes>, Problem> {
-    let mut builder = h2::client::Builder::new();
-    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(2 * WINDOW_BYTES);
-    let (requests, connection) = builder.handshake(socket).await.map_err(passing)?;
-    tokio::spawn(connection);
-    Ok(requests)
+/// Runs a task, and returns `None` if it isn't done within `timeout`.
+pub(super) fn block_on_for<T>(
+    runtime: &Handle,
+    timeout: Duration,
+    task: impl Future<Output = T>,
+) -> Option<T> {
+    runtime.block_on(async { tokio::time::timeout(timeout, task).await.ok() })
 }
 
 /// A call in progress.
 pub(super) struct Stream {
     runtime: Handle,
-    requests: SendStream<Bytes>,
+    request_body: SendStream<Bytes>,
     response: ResponseFuture,
-    body: Option<RecvStream>,
+    /// `None` until the headers of the response have arrived.
+    response_body: Option<RecvStream>,
+    /// The bytes that have arrived of the next messages.
     buffer: BytesMut,
 }
 
 impl Stream {
-    pub(super) fn send(&mut self, request: &impl Message) -> Result<(), Problem> {
-        self.requests.send_data(framed(request), false).map_err(passing)
+    /// Sends the headers of the call.
+    pub(super) fn open(
+        mut connection: SendRequest<Bytes>,
+        headers: Request<()>,
+        runtime: Handle,
+    ) -> Result<Stream, CallError> {
+        let ends_request = false;
+        let (response, request_body) =
+            connection.send_request(headers, ends_request).map_err(transient)?;
+        Ok(Stream { runtime, request_body, response, response_body: None, buffer: BytesMut::new() })
     }
 
-    /// The next message; `None` if it hasn't arrived within `time`.
-    pub(super) fn receive<A: Message + Default>(
+    /// Sends a message. More may follow.
+    pub(super) fn send(&mut self, message: &impl Message) -> Result<(), CallError> {
+        let ends_request = false;
+        self.request_body.send_data(framed(message), ends_request).map_err(transient)
+    }
+
+    /// Sends a message, and tells the server that it is the last.
+    pub(super) fn send_last(&mut self, message: &impl Message) -> Result<(), CallError> {
+        let ends_request = true;
+        self.request_body.send_data(framed(message), ends_request).map_err(transient)
+    }
+
+    /// Returns the next message, or `None` if it hasn't arrived within `timeout`.
+    pub(super) fn receive<Answer: Message + Default>(
         &mut self,
-        time: Duration,
-    ) -> Result<Option<A>, Problem> {
-        let Some(message) = within(&self.runtime.clone(), time, self.next()) else {
+        timeout: Duration,
+    ) -> Result<Option<Answer>, CallError> {
+        let runtime = self.runtime.clone();
+        let Some(result) = block_on_for(&runtime, timeout, self.next_message()) else {
             return Ok(None);
         };
-        A::decode(message?).map(Some).map_err(|error| Problem::Refused(error.to_string()))
+        let answer =
+            Answer::decode(result?).map_err(|error| CallError::Refused(error.to_string()))?;
+        Ok(Some(answer))
     }
 
-    async fn next(&mut self) -> Result<Bytes, Problem> {
-        let body = match &mut self.body {
+    /// A timeout may cancel this at any `await`. That loses nothing, since all state is in `self`.
+    async fn next_message(&mut self) -> Result<Bytes, CallError> {
+        let body = match &mut self.response_body {
             Some(body) => body,
-            none => {
-                let response = (&mut self.response).await.map_err(passing)?;
-                status(response.headers())?;
-                none.insert(response.into_body())
+            None => {
+                let response = (&mut self.response).await.map_err(transient)?;
+                check_status(response.headers())?;
+                self.response_body.insert(response.into_body())
             }
         };
         loop {
-            if let Some(&[_, ref length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() {
-                let length = u32::from_be_bytes(*length) as usize;
-                if length > MAX_MESSAGE_BYTES {
-                    return Err(Problem::TooLarge);
-                } else if self.buffer.len() >= PREFIX_BYTES + length {
-                    self.buffer.advance(PREFIX_BYTES);
-                    return Ok(self.buffer.split_to(length).freeze());
-                }
+            if let Some(message) = take_message(&mut self.buffer)? {
+                return Ok(message);
             }
-            let Some(data) = body.data().await.transpose().map_err(passing)? else {
-                status(&body.trailers().await.map_err(passing)?.unwrap_or_default())?;
-                return Err(passing("it has ended the call"));
+            let Some(chunk) = body.data().await else {
+                let trailers = body.trailers().await.map_err(transient)?;
+                check_status(&trailers.unwrap_or_default())?;
+                return Err(transient("it has ended the call"));
             };
-            body.flow_control().release_capacity(data.len()).map_err(passing)?;
-            self.buffer.extend_from_slice(&data);
+            let chunk = chunk.map_err(transient)?;
+            // This lets the server send as many further bytes.
+            body.flow_control().release_capacity(chunk.len()).map_err(transient)?;
+            self.buffer.extend_from_slice(&chunk);
         }
     }
 }
 
+/// A message with its prefix.
 fn framed(message: &impl Message) -> Bytes {
-    let message = message.encode_to_vec();
-    [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into()
+    let encoded = message.encode_to_vec();
+    let length = (encoded.len() as u32).to_be_bytes();
+    [&[NOT_COMPRESSED][..], &length, &encoded].concat().into()
 }
 
-fn status(headers: &HeaderMap) -> Result<(), Problem> {
-    let field = |name| headers.get(name).map(|it| it.as_bytes());
-    let text =
-        percent_decode(field("grpc-message").unwrap_or_default()).decode_utf8_lossy().into_owned();
+/// Removes the first message from the buffer, if all of it has arrived.
+fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, CallError> {
+    let Some(&[_is_compressed, length @ ..]) = buffer.first_chunk::<PREFIX_BYTES>() else {
+        return Ok(None);
+    };
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MAX_MESSAGE_BYTES {
+        return Err(CallError::TooLarge);
+    }
+    if buffer.len() < PREFIX_BYTES + length {
+        return Ok(None);
+    }
+    buffer.advance(PREFIX_BYTES);
+    Ok(Some(buffer.split_to(length).freeze()))
+}
+
+/// Fails if these headers or trailers have a status other than OK.
+fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
+    let field = |name| headers.get(name).map(HeaderValue::as_bytes);
+    let encoded_message = field("grpc-message").unwrap_or_default();
+    let message = percent_decode(encoded_message).decode_utf8_lossy().into_owned();
     match field("grpc-status") {
-        None | Some(b"0") => Ok(()),
-        Some(code)
-            if PASSING_CODES.contains(&code) || text.contains("revision of auth store is old") =>
-        {
-            Err(Problem::Passing(text))
+        None | Some(OK) => Ok(()),
+        Some(DEADLINE_EXCEEDED | UNAVAILABLE) => Err(CallError::Transient(message)),
+        // The token has expired, or is older than a change of etcd's users. A new login helps.
+        Some(UNAUTHENTICATED) => Err(CallError::Transient(message)),
+        Some(_) if message.contains("revision of auth store is old") => {
+            Err(CallError::Transient(message))
         }
-        Some(_) => Err(Problem::Refused(text)),
+        Some(_) => Err(CallError::Refused(message)),
     }
 }

@@ -1,145 +1,213 @@
-//! etcd's leases become leases of the cluster, with the same ids. While the import runs, only etcd
-//! decides when they end: in the cluster they are *held*, with a time that won't pass.
+//! Copies etcd's leases to the cluster, with the same ids. There, a lease is a session.
+//!
+//! While the import runs, only etcd decides when a lease ends. So the cluster *holds* each one: it gives
+//! it a day to live. When the import ends, it *releases* them: each gets its true time to live.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{mem, thread};
 
 use raft_node::client::{Client, Failure};
 use raft_node::etcd::session_name;
 
-use super::grpc::{self, Problem};
+use super::client::EtcdClient;
+use super::grpc::CallError;
 use super::messages::{LeaseRequest, LeaseTimeToLiveResponse};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::explain;
 use crate::import::source::Life;
 
-/// A held lease ends after this time if the import was killed.
+/// The lease id of a key that has none.
+const NO_LEASE: i64 = 0;
+
+/// The time to live of a held lease. It expires only if the import was killed.
 const HOLD_TIME: Duration = Duration::from_secs(24 * 3600);
 
-/// The shortest time that a session can have.
-const MIN_TIME: Duration = Duration::from_secs(1);
+/// The shortest timeout that a session can have.
+const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many leases a sweep looks at.
-const SWEPT_LEASES: usize = 100;
+/// How many leases one sweep checks.
+const LEASES_PER_SWEEP: usize = 100;
 
-/// How many connections change leases at a time.
-const CONNECTIONS: usize = 32;
+/// Many leases are changed over several connections at once.
+const MAX_CONNECTIONS: usize = 32;
+const MIN_CHANGES_PER_CONNECTION: usize = 32;
 
 struct Lease {
+    /// The time to live with which etcd has granted it.
     granted: Duration,
-    /// The time that it had left when etcd was asked.
-    left: Duration,
+    /// The time that it had left when etcd was first asked.
+    remaining: Duration,
+    /// When it last got [`HOLD_TIME`] in the cluster. `None` if the cluster doesn't have it yet.
     held_at: Option<Instant>,
 }
 
+/// The leases of the keys that were read so far.
 #[derive(Default)]
 pub(super) struct Leases {
-    /// `None` if etcd has ended the lease before the import asked for it.
-    all: BTreeMap<i64, Option<Lease>>,
-    /// The last one that was swept.
-    swept: Option<i64>,
+    /// `None` if the lease had already ended when etcd was asked about it.
+    by_id: BTreeMap<i64, Option<Lease>>,
+    /// The next sweep begins after this id, or else at the first.
+    last_swept: Option<i64>,
+}
+
+/// The time to live with which a released lease starts.
+#[derive(Clone, Copy)]
+pub(super) enum Restart {
+    /// All that was granted, as after an election in etcd. This is for clients that go on renewing it.
+    FullTime,
+    /// What it had left in the snapshot.
+    RemainingTime,
+}
+
+/// A change of a lease in the cluster.
+#[derive(Clone, Copy)]
+enum Change {
+    /// Create the lease, or renew it, with this time to live.
+    Extend(Duration),
+    /// Give it this time to live, although it has a longer one.
+    Shorten(Duration),
+    /// End it, and delete its keys.
+    Revoke,
 }
 
 impl Leases {
-    /// The life of a key with this lease. etcd is asked about each lease once.
-    pub(super) fn life(&mut self, id: i64, etcd: &mut grpc::Client) -> Result<Life, Problem> {
-        if id == 0 {
+    /// The life of a key with this lease. etcd is asked about each lease only once.
+    pub(super) fn life_of_key(
+        &mut self,
+        id: i64,
+        etcd: &mut EtcdClient,
+    ) -> Result<Life, CallError> {
+        if id == NO_LEASE {
             return Ok(Life::Permanent);
         }
-        if let Entry::Vacant(entry) = self.all.entry(id) {
-            entry.insert(ask(id, etcd)?);
+        let lease = match self.by_id.entry(id) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => unknown.insert(fetch(id, etcd)?),
+        };
+        match lease {
+            Some(_) => Ok(Life::Lease(id)),
+            None => Ok(Life::EXPIRED),
         }
-        Ok(if self.all[&id].is_some() { Life::Lease(id) } else { Life::Until(0) })
-    }
-
-    /// Opens those of these leases in the cluster that aren't held, or not for much longer.
-    pub(super) fn hold(&mut self, ids: Vec<i64>, context: &Context) -> Result<(), CliError> {
-        let mut due = Vec::new();
-        for id in ids {
-            if let Some(Some(lease)) = self.all.get_mut(&id)
-                && lease.held_at.is_none_or(|at| at.elapsed() > HOLD_TIME / 2)
-            {
-                lease.held_at = Some(Instant::now());
-                due.push((id, lease.granted.max(HOLD_TIME)));
-            }
-        }
-        set(&due, false, context)
     }
 
     pub(super) fn ids(&self) -> Vec<i64> {
-        self.all.keys().copied().collect()
+        self.by_id.keys().copied().collect()
     }
 
-    /// Ends some of the leases that etcd has ended, and holds on to others. Each has its turn.
-    pub(super) fn sweep(
-        &mut self,
-        etcd: &mut grpc::Client,
-        context: &Context,
-    ) -> Result<(), CliError> {
-        let next = self
-            .all
-            .range((self.swept.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        let ids: Vec<i64> = next.take(SWEPT_LEASES).map(|(id, _)| *id).collect();
-        self.swept = ids.get(SWEPT_LEASES - 1).copied();
-        let mut ended = Vec::new();
-        for &id in &ids {
-            if ask(id, etcd).map_err(|problem| etcd.explain(problem))?.is_none() {
-                ended.extend(self.all.remove(&id).flatten().map(|_| (id, Duration::ZERO)));
+    /// Holds these leases in the cluster. It skips unknown ones, and those that were held recently.
+    pub(super) fn hold(&mut self, ids: Vec<i64>, context: &Context) -> Result<(), CliError> {
+        let mut changes = Vec::new();
+        for id in ids {
+            let Some(Some(lease)) = self.by_id.get_mut(&id) else { continue };
+            let is_due = lease.held_at.is_none_or(|held_at| held_at.elapsed() > HOLD_TIME / 2);
+            if is_due {
+                lease.held_at = Some(Instant::now());
+                changes.push((id, Change::Extend(lease.granted.max(HOLD_TIME))));
             }
         }
-        set(&ended, false, context)?;
+        apply_all(&changes, context)
+    }
+
+    /// Asks etcd about the next few leases. It revokes those that have ended there, and keeps holding
+    /// the others. Repeated sweeps go through all leases in turn.
+    pub(super) fn sweep(
+        &mut self,
+        etcd: &mut EtcdClient,
+        context: &Context,
+    ) -> Result<(), CliError> {
+        let start = self.last_swept.map_or(Bound::Unbounded, Bound::Excluded);
+        let unswept = self.by_id.range((start, Bound::Unbounded)).map(|(id, _lease)| *id);
+        let ids: Vec<i64> = unswept.take(LEASES_PER_SWEEP).collect();
+        let has_reached_end = ids.len() < LEASES_PER_SWEEP;
+        self.last_swept = if has_reached_end { None } else { ids.last().copied() };
+
+        let mut revocations = Vec::new();
+        for &id in &ids {
+            let in_etcd = fetch(id, etcd).map_err(|error| etcd.explain(error))?;
+            if in_etcd.is_some() {
+                continue;
+            }
+            let known = self.by_id.remove(&id).flatten();
+            if known.is_some() {
+                revocations.push((id, Change::Revoke));
+            }
+        }
+        apply_all(&revocations, context)?;
         self.hold(ids, context)
     }
 
-    /// Lets the leases run. If clients go on renewing them, they get their whole time, as after an
-    /// election in etcd. Otherwise they get what was left.
-    pub(super) fn release(&mut self, are_renewed: bool, context: &Context) -> Result<(), CliError> {
-        let held = std::mem::take(&mut self.all).into_iter().filter_map(|(id, lease)| {
-            let lease = lease.filter(|it| it.held_at.is_some())?;
-            Some((id, if are_renewed { lease.granted } else { lease.left }))
-        });
-        set(&held.collect::<Vec<_>>(), true, context)
+    /// Gives the held leases their true times to live, so that they expire unless clients renew them.
+    pub(super) fn release(&mut self, restart: Restart, context: &Context) -> Result<(), CliError> {
+        let mut changes = Vec::new();
+        for (id, lease) in mem::take(&mut self.by_id) {
+            let Some(lease) = lease.filter(|lease| lease.held_at.is_some()) else { continue };
+            let time_to_live = match restart {
+                Restart::FullTime => lease.granted,
+                Restart::RemainingTime => lease.remaining,
+            };
+            changes.push((id, Change::Shorten(time_to_live)));
+        }
+        apply_all(&changes, context)
     }
 }
 
-fn ask(id: i64, etcd: &mut grpc::Client) -> Result<Option<Lease>, Problem> {
+/// Asks etcd about a lease. Returns `None` if it has ended.
+fn fetch(id: i64, etcd: &mut EtcdClient) -> Result<Option<Lease>, CallError> {
     let LeaseTimeToLiveResponse { ttl, granted_ttl } =
-        etcd.patiently(|etcd| etcd.call("Lease/LeaseTimeToLive", &LeaseRequest { id }))?;
-    let granted = Duration::from_secs(granted_ttl.max(1).cast_unsigned());
-    // etcd rounds down. While it is late in revoking a lease, the time is negative.
-    let left = Duration::from_secs(ttl.max(0).cast_unsigned() + 1).min(granted);
-    Ok((granted_ttl > 0).then_some(Lease { granted, left, held_at: None }))
+        etcd.with_retries(|etcd| etcd.call("Lease/LeaseTimeToLive", &LeaseRequest { id }))?;
+    // Only `granted_ttl` shows the end: `ttl` is also negative while etcd is late in revoking a lease.
+    if granted_ttl <= 0 {
+        return Ok(None);
+    }
+    let granted = Duration::from_secs(granted_ttl.cast_unsigned());
+    // etcd rounds down, and a lease must not end early.
+    let rounded_up = Duration::from_secs(ttl.max(0).cast_unsigned() + 1);
+    Ok(Some(Lease { granted, remaining: rounded_up.min(granted), held_at: None }))
 }
 
-/// Gives each lease its time in the cluster. No time ends it.
-fn set(leases: &[(i64, Duration)], shortens: bool, context: &Context) -> Result<(), CliError> {
-    let set_some = |some: &[(i64, Duration)]| {
-        let mut client = Client::with(context.options().with(&context.access));
-        some.iter().try_for_each(|&(id, time)| {
-            let name = session_name(id);
-            let mut attempt = || {
-                if time.is_zero() {
-                    return client.end_session(&name);
-                } else if shortens {
-                    // The cluster only shortens the time of a lease by taking it away.
-                    client.ensure_session(&name, None)?;
-                }
-                client.ensure_session(&name, Some(time.max(MIN_TIME)))
-            };
-            match attempt() {
-                Err(Failure::Unknown(_)) => attempt().map(drop),
-                result => result.map(drop),
-            }
-        })
-    };
+/// Applies each change to the lease with its id, on several threads.
+fn apply_all(changes: &[(i64, Change)], context: &Context) -> Result<(), CliError> {
+    let share_size = changes.len().div_ceil(MAX_CONNECTIONS).max(MIN_CHANGES_PER_CONNECTION);
     let result = thread::scope(|scope| {
-        let shares = leases.chunks(leases.len().div_ceil(CONNECTIONS).max(CONNECTIONS));
-        let threads: Vec<_> = shares.map(|some| scope.spawn(|| set_some(some))).collect();
-        threads.into_iter().try_for_each(|it| it.join().expect("it doesn't panic"))
+        let mut threads = Vec::new();
+        for share in changes.chunks(share_size) {
+            threads.push(scope.spawn(move || apply_share(share, context)));
+        }
+        threads.into_iter().try_for_each(|thread| thread.join().expect("a client doesn't panic"))
     });
     result.map_err(|failure| explain::failed(&failure, context))
+}
+
+fn apply_share(changes: &[(i64, Change)], context: &Context) -> Result<(), Failure> {
+    let mut client = Client::with(context.setup());
+    for &(id, change) in changes {
+        let session = session_name(id);
+        match apply(change, &session, &mut client) {
+            // The leader may have changed. A change does no harm if it takes effect twice.
+            Err(Failure::Unknown(_)) => apply(change, &session, &mut client)?,
+            result => result?,
+        }
+    }
+    Ok(())
+}
+
+fn apply(change: Change, session: &[u8], client: &mut Client) -> Result<(), Failure> {
+    match change {
+        Change::Extend(time_to_live) => {
+            client.ensure_session(session, Some(time_to_live.max(MIN_SESSION_TIMEOUT)))?;
+        }
+        Change::Shorten(time_to_live) => {
+            // The cluster shortens the timeout of a lease only if the old one is removed first.
+            client.ensure_session(session, None)?;
+            client.ensure_session(session, Some(time_to_live.max(MIN_SESSION_TIMEOUT)))?;
+        }
+        Change::Revoke => {
+            client.end_session(session)?;
+        }
+    }
+    Ok(())
 }

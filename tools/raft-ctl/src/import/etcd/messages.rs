@@ -1,4 +1,6 @@
 //! The messages of etcd's API that an import uses, with the fields that it needs.
+//!
+//! Each field has its number and name from etcd's rpc.proto, its Rust type, and its protobuf type.
 
 use bytes::Bytes;
 pub(super) use raft_node::etcd::messages::{
@@ -24,6 +26,7 @@ raft_node::messages! {
     LeaseTimeToLiveResponse {
         /// In seconds; -1 if the lease has ended.
         3 ttl: i64 [int64],
+        /// In seconds; 0 if the lease has ended.
         4 granted_ttl: i64 [int64],
     }
 
@@ -36,6 +39,7 @@ raft_node::messages! {
         1 key: Bytes [bytes = "bytes"],
         2 range_end: Bytes [bytes = "bytes"],
         3 start_revision: i64 [int64],
+        /// Whether etcd may split a large response.
         8 fragment: bool [bool],
     }
 
@@ -43,6 +47,7 @@ raft_node::messages! {
         1 header: Option<ResponseHeader> [message, optional],
         3 created: bool [bool],
         4 canceled: bool [bool],
+        /// Set if the watch was cancelled because etcd has compacted revisions that it needs.
         5 compact_revision: i64 [int64],
         6 cancel_reason: String [string],
         /// Whether the next response continues this one.

@@ -1,5 +1,6 @@
 //! A running etcd as the source of an import.
 
+mod client;
 mod grpc;
 mod leases;
 mod messages;
@@ -8,33 +9,41 @@ mod watch;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
-use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use prost::Message;
 use raft_node::kv::KeyRange;
 
-use super::open::no_spool;
+use self::client::EtcdClient;
+use self::grpc::CallError;
+use self::leases::{Leases, Restart};
+use self::messages::{KeyValue, RangeRequest, RangeResponse};
+use self::pages::Pages;
 use super::remote::Remote;
+use super::rereadable::spool_failed;
 use super::source::{Follower, Item, Record, Sink, Source, Value};
 use crate::cli::ImportArgs;
 use crate::context::Context;
 use crate::error::CliError;
-use grpc::Problem;
-use leases::Leases;
-use messages::{KeyValue, RangeRequest, RangeResponse};
-use pages::Pages;
+
+const RANGE_METHOD: &str = "KV/Range";
+
+/// In a request, this revision stands for the newest one.
+const NEWEST_REVISION: i64 = 0;
 
 pub(super) struct Etcd {
-    client: grpc::Client,
+    client: EtcdClient,
+    /// Only the keys with this prefix are imported.
     prefix: Vec<u8>,
     leases: Leases,
-    /// The pages, each after its length. etcd may compact their revision before the next pass.
+    /// The pages that the first pass has read. Later passes read this file, because etcd may compact
+    /// their revision meanwhile.
     snapshot: Option<File>,
     /// The revision of the snapshot, and later the one up to which the cluster has all changes.
     revision: i64,
     /// How many connections write to the cluster.
     connections: u16,
+    /// Whether the import has `--follow`.
     is_followed: bool,
 }
 
@@ -45,58 +54,70 @@ impl Etcd {
         context: &Context,
     ) -> Result<Etcd, CliError> {
         if !remote.path.is_empty() {
-            return Err(
-                CliError::usage("the URL of etcd has no path").hint("--prefix selects keys")
-            );
+            let error = CliError::usage("the URL of etcd has no path");
+            return Err(error.hint("--prefix selects keys"));
         }
-        let mut etcd = Etcd {
-            client: grpc::Client::connect(remote, context.timeout())?,
-            prefix: args.prefix.as_ref().map_or(Vec::new(), |it| it.as_bytes().to_vec()),
+        let mut client = EtcdClient::new(remote, context.timeout())?;
+        let prefix = args.prefix_bytes();
+        // This first call isn't retried, so a wrong address or certificate is reported at once.
+        newest_revision(&mut client, &prefix).map_err(|error| client.explain(error))?;
+        Ok(Etcd {
+            client,
+            prefix,
             leases: Leases::default(),
             snapshot: None,
-            revision: 0,
+            revision: NEWEST_REVISION,
             connections: args.clients,
             is_followed: args.follow,
-        };
-        // A wrong address or certificate is reported at once.
-        newest_revision(&mut etcd.client, &etcd.prefix).map_err(|it| etcd.client.explain(it))?;
-        Ok(etcd)
+        })
     }
 
-    /// Reads all keys at the newest revision into a temporary file.
+    /// The first pass: reads all keys at the newest revision, passes them on, and returns a copy of the
+    /// pages in a temporary file.
     fn download(&mut self, sink: &mut Sink<'_>) -> Result<File, CliError> {
-        let (mut file, mut pages) =
-            (tempfile::tempfile().map_err(no_spool)?, Pages::new(&self.prefix));
-        let (mut done, mut total) = (0, None);
-        self.revision = 0;
-        while let Some(request) = pages.request(self.revision) {
-            let page: RangeResponse =
-                match self.client.patiently(|it| it.call("KV/Range", &request)) {
-                    Err(Problem::TooLarge) if pages.shrink() => continue,
-                    page => page.map_err(|problem| self.client.explain(problem))?,
-                };
-            if self.revision == 0 {
-                self.revision = page.header.as_ref().map_or(0, |header| header.revision);
+        let mut file = tempfile::tempfile().map_err(spool_failed)?;
+        let mut pages = Pages::new(&self.prefix);
+        let mut keys_read = 0;
+        let mut total_keys = None;
+        self.revision = NEWEST_REVISION;
+        while let Some(request) = pages.next_request(self.revision) {
+            let answer = self.client.with_retries(|client| client.call(RANGE_METHOD, &request));
+            let page: RangeResponse = match answer {
+                Ok(page) => page,
+                Err(CallError::TooLarge) if pages.can_shrink() => {
+                    pages.shrink();
+                    continue;
+                }
+                Err(error) => return Err(self.client.explain(error)),
+            };
+            // All later pages are read at the revision of the first.
+            if self.revision == NEWEST_REVISION {
+                self.revision = revision_of(&page);
             }
             pages.advance(&page);
-            let encoded = page.encode_to_vec();
-            file.write_all(&(encoded.len() as u32).to_le_bytes()).map_err(no_spool)?;
-            file.write_all(&encoded).map_err(no_spool)?;
-            done += page.kvs.len() as u64;
-            sink(Item::Progress { done, total: *total.get_or_insert(page.count.cast_unsigned()) })?;
+            write_page(&page, &mut file).map_err(spool_failed)?;
+            keys_read += page.kvs.len() as u64;
+            // Only the first request spans all keys, so only its count is the total.
+            let total = *total_keys.get_or_insert(page.count.cast_unsigned());
+            sink(Item::Progress { done: keys_read, total })?;
             self.pass_on(page, sink)?;
         }
         Ok(file)
     }
 
     fn pass_on(&mut self, page: RangeResponse, sink: &mut Sink<'_>) -> Result<(), CliError> {
-        page.kvs.into_iter().try_for_each(|pair| sink(Item::Record(self.record(pair)?)))
+        for pair in page.kvs {
+            let record = self.record_of(pair)?;
+            sink(Item::Record(record))?;
+        }
+        Ok(())
     }
 
-    fn record(&mut self, KeyValue { key, value, lease, .. }: KeyValue) -> Result<Record, CliError> {
-        let life =
-            self.leases.life(lease, &mut self.client).map_err(|it| self.client.explain(it))?;
-        Ok(Record { key: key.to_vec(), value: Value::String(value.to_vec()), life })
+    /// It asks etcd about the key's lease, if that is a new one.
+    fn record_of(&mut self, pair: KeyValue) -> Result<Record, CliError> {
+        let life = self.leases.life_of_key(pair.lease, &mut self.client);
+        let life = life.map_err(|error| self.client.explain(error))?;
+        Ok(Record { key: pair.key.to_vec(), value: Value::String(pair.value.to_vec()), life })
     }
 }
 
@@ -106,13 +127,13 @@ impl Source for Etcd {
     }
 
     fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
-        let Some(file) = &self.snapshot else {
+        let Some(snapshot) = &self.snapshot else {
             self.snapshot = Some(self.download(sink)?);
             return Ok(());
         };
-        let mut pages = BufReader::new(file.try_clone().map_err(no_spool)?);
-        pages.rewind().map_err(no_spool)?;
-        while let Some(page) = next_page(&mut pages).map_err(no_spool)? {
+        let mut file = BufReader::new(snapshot.try_clone().map_err(spool_failed)?);
+        file.rewind().map_err(spool_failed)?;
+        while let Some(page) = read_page(&mut file).map_err(spool_failed)? {
             self.pass_on(page, sink)?;
         }
         Ok(())
@@ -127,33 +148,46 @@ impl Source for Etcd {
     }
 
     fn follow(&mut self, context: &Context, follower: &mut dyn Follower) -> Result<(), CliError> {
+        // The snapshot is outdated from now on. The next pass downloads a new one.
         self.snapshot = None;
         watch::follow(self, context, follower)
     }
 
     fn finish(&mut self, context: &Context) -> Result<(), CliError> {
-        self.leases.release(self.is_followed, context)
+        let restart = if self.is_followed { Restart::FullTime } else { Restart::RemainingTime };
+        self.leases.release(restart, context)
     }
 }
 
-fn next_page(from: &mut BufReader<File>) -> io::Result<Option<RangeResponse>> {
-    if from.fill_buf()?.is_empty() {
+/// Appends a page to the temporary file: its length in four bytes, and its encoding.
+fn write_page(page: &RangeResponse, file: &mut File) -> io::Result<()> {
+    let encoded = page.encode_to_vec();
+    file.write_all(&(encoded.len() as u32).to_le_bytes())?;
+    file.write_all(&encoded)
+}
+
+/// Reads what [`write_page`] has written. Returns `None` at the end of the file.
+fn read_page(file: &mut BufReader<File>) -> io::Result<Option<RangeResponse>> {
+    if file.fill_buf()?.is_empty() {
         return Ok(None);
     }
-    let mut length = [0; 4];
-    from.read_exact(&mut length)?;
-    let mut page = vec![0; u32::from_le_bytes(length) as usize];
-    from.read_exact(&mut page)?;
-    RangeResponse::decode(Bytes::from(page)).map(Some).map_err(io::Error::other)
+    let mut length = [0; size_of::<u32>()];
+    file.read_exact(&mut length)?;
+    let mut encoded = vec![0; u32::from_le_bytes(length) as usize];
+    file.read_exact(&mut encoded)?;
+    let page = RangeResponse::decode(Bytes::from(encoded)).map_err(io::Error::other)?;
+    Ok(Some(page))
 }
 
-/// By a linearizable read of one key that the user may read.
-fn newest_revision(client: &mut grpc::Client, prefix: &[u8]) -> Result<i64, Problem> {
-    let request = RangeRequest {
-        key: pages::bounds(prefix, None).0,
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    let answer: RangeResponse = client.call("KV/Range", &request)?;
-    Ok(answer.header.map_or(0, |header| header.revision))
+/// Learns etcd's revision from a linearizable read. It reads the prefix as a key, since the user may
+/// have no permission outside it.
+fn newest_revision(client: &mut EtcdClient, prefix: &[u8]) -> Result<i64, CallError> {
+    let key = pages::range_start(prefix);
+    let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
+    let answer = client.call(RANGE_METHOD, &request)?;
+    Ok(revision_of(&answer))
+}
+
+fn revision_of(answer: &RangeResponse) -> i64 {
+    answer.header.as_ref().map_or(0, |header| header.revision)
 }

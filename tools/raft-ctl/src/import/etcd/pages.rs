@@ -1,135 +1,204 @@
 //! Divides a range of etcd's keys into requests.
 //!
 //! etcd counts all keys up to the end of a request's range, whatever its limit. So asking for "the
-//! next 1,000 of all" would take quadratic time. Requests end with a prefix of their first key
-//! instead, which gets longer if it has many keys, and shorter when it has no more.
+//! next 1,000 of all" again and again would take quadratic time. Instead, each request has a *scope*: it
+//! ends with the keys that share a prefix with its first key. That prefix gets longer if it has many keys,
+//! and shorter when all of them are read. For example:
+//!
+//! ```text
+//! from            scope      answer
+//! ""              ""         /pods/a1 to /pods/a9, and very many more: narrow the scope
+//! /pods/a9\0      /pods/a    the rest of these: widen the scope
+//! /pods/b         /pods/     ...
+//! ```
 
 use bytes::Bytes;
 use raft_node::kv::KeyRange;
 
-use super::messages::{RangeRequest, RangeResponse};
+use super::messages::{KeyValue, RangeRequest, RangeResponse};
 
+/// The most keys of a page. It starts low, since the size of the values is unknown.
 const FIRST_LIMIT: i64 = 16;
 const MAX_LIMIT: i64 = 8192;
+
+/// The limit grows by at most this factor from page to page.
+const GROWTH_FACTOR: i64 = 4;
+
+/// After an answer that was too large, the limit is divided by this.
+const SHRINK_FACTOR: i64 = 8;
 
 /// The size of a page that the limit aims at.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// A prefix with more pages than this is divided.
-const MAX_PAGES: i64 = 8;
+/// About what a key takes in a page apart from its name and value.
+const KEY_OVERHEAD_BYTES: usize = 32;
+
+/// A scope with more pages than this is narrowed.
+const MAX_PAGES_IN_SCOPE: i64 = 8;
+
+/// How etcd writes a range without a lower or an upper bound.
+const UNBOUNDED: &[u8] = b"\0";
 
 pub(super) struct Pages {
     /// The lowest key that wasn't read yet; `None` after the last page.
-    next: Option<Vec<u8>>,
-    /// The length of the prefix of all keys, and of the one in which the next request stays.
-    least_depth: usize,
-    depth: usize,
+    next_key: Option<Vec<u8>>,
+    /// The scope of the next request is this many of the first bytes of `next_key`.
+    scope_bytes: usize,
+    /// The length of the prefix that all wanted keys have. No scope is shorter.
+    prefix_bytes: usize,
     limit: i64,
 }
 
-/// `key` and `range_end` of etcd, which writes a missing bound as a zero byte.
-pub(super) fn bounds(from: &[u8], to: Option<&[u8]>) -> (Bytes, Bytes) {
-    (Bytes::copy_from_slice(from.max(b"\0")), Bytes::copy_from_slice(to.unwrap_or(b"\0")))
+/// The field `key` of a request for the keys from `from` on.
+pub(super) fn range_start(from: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(if from.is_empty() { UNBOUNDED } else { from })
+}
+
+/// The field `range_end` of a request for the keys below `to`.
+pub(super) fn range_end(to: Option<&[u8]>) -> Bytes {
+    Bytes::copy_from_slice(to.unwrap_or(UNBOUNDED))
 }
 
 impl Pages {
     pub(super) fn new(prefix: &[u8]) -> Pages {
-        let depth = prefix.len();
-        Pages { next: Some(prefix.to_vec()), least_depth: depth, depth, limit: FIRST_LIMIT }
+        Pages {
+            next_key: Some(prefix.to_vec()),
+            scope_bytes: prefix.len(),
+            prefix_bytes: prefix.len(),
+            limit: FIRST_LIMIT,
+        }
     }
 
-    pub(super) fn request(&self, revision: i64) -> Option<RangeRequest> {
-        let next = self.next.as_ref()?;
-        let (key, range_end) = bounds(next, KeyRange::prefix(&next[..self.depth]).to());
+    /// Returns `None` if all keys were read.
+    pub(super) fn next_request(&self, revision: i64) -> Option<RangeRequest> {
+        let next_key = self.next_key.as_ref()?;
+        let scope = KeyRange::prefix(&next_key[..self.scope_bytes]);
         Some(RangeRequest {
-            key,
-            range_end,
+            key: range_start(next_key),
+            range_end: range_end(scope.to()),
             limit: self.limit,
             revision,
             ..RangeRequest::default()
         })
     }
 
-    /// Makes the next request smaller. Returns false if that is impossible.
-    pub(super) fn shrink(&mut self) -> bool {
-        let smaller = (self.limit / 8).max(1);
-        std::mem::replace(&mut self.limit, smaller) > 1
+    pub(super) fn can_shrink(&self) -> bool {
+        self.limit > 1
+    }
+
+    /// Makes the next request ask for fewer keys.
+    pub(super) fn shrink(&mut self) {
+        self.limit = (self.limit / SHRINK_FACTOR).max(1);
     }
 
     /// Moves past the answer to the last request.
     pub(super) fn advance(&mut self, page: &RangeResponse) {
-        let Some(next) = self.next.take() else { return };
-        if let (true, Some(first), Some(last)) = (page.more, page.kvs.first(), page.kvs.last()) {
-            if page.count > MAX_PAGES * self.limit {
-                let common = first.key.iter().zip(&last.key).take_while(|(a, b)| a == b).count();
-                self.depth = common.max(self.depth + 1);
+        let Some(requested_key) = self.next_key.take() else { return };
+        match (page.kvs.first(), page.kvs.last()) {
+            (Some(first), Some(last)) if page.more => {
+                // `count` is the number of keys from the first one to the end of the scope.
+                if page.count > MAX_PAGES_IN_SCOPE * self.limit {
+                    let common_bytes = common_prefix_bytes(&first.key, &last.key);
+                    self.scope_bytes = common_bytes.max(self.scope_bytes + 1);
+                }
+                self.scope_bytes = self.scope_bytes.min(last.key.len());
+                // This is the lowest key above the last one.
+                self.next_key = Some([&last.key[..], b"\0"].concat());
+                self.adapt_limit(&page.kvs);
             }
-            self.depth = self.depth.min(last.key.len());
-            self.next = Some([&last.key[..], b"\0"].concat());
-            let bytes: usize = page.kvs.iter().map(|it| 32 + it.key.len() + it.value.len()).sum();
-            let fitting = (PAGE_BYTES * page.kvs.len() / bytes) as i64;
-            self.limit = fitting.clamp(1, MAX_LIMIT.min(4 * self.limit));
-        } else if let Some(end) = KeyRange::prefix(&next[..self.depth]).to() {
-            // The end of a prefix differs from it in its own last byte.
-            self.depth = end.len() - 1;
-            self.next = (self.depth >= self.least_depth).then(|| end.to_vec());
+            _ => self.leave_scope(&requested_key[..self.scope_bytes]),
         }
     }
+
+    /// Continues after a scope whose keys are all read, with a wider one.
+    fn leave_scope(&mut self, scope: &[u8]) {
+        let keys = KeyRange::prefix(scope);
+        let Some(end) = keys.to() else { return };
+        // The end of "/pods/a" is "/pods/b": all but its last byte is what the two have in common.
+        self.scope_bytes = end.len() - 1;
+        let is_within_prefix = self.scope_bytes >= self.prefix_bytes;
+        self.next_key = is_within_prefix.then(|| end.to_vec());
+    }
+
+    /// Sets the limit so that a page of keys like these has about [`PAGE_BYTES`].
+    fn adapt_limit(&mut self, pairs: &[KeyValue]) {
+        let size = |pair: &KeyValue| KEY_OVERHEAD_BYTES + pair.key.len() + pair.value.len();
+        let total_bytes: usize = pairs.iter().map(size).sum();
+        let fitting_keys = (PAGE_BYTES * pairs.len() / total_bytes) as i64;
+        let highest_limit = MAX_LIMIT.min(GROWTH_FACTOR * self.limit);
+        self.limit = fitting_keys.clamp(1, highest_limit);
+    }
+}
+
+fn common_prefix_bytes(left: &[u8], right: &[u8]) -> usize {
+    left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::ops::Range;
 
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
-    use super::super::messages::KeyValue;
     use super::*;
 
-    /// The keys that are read, and how many etcd has counted for that. Each has a long value.
+    /// Answers a request as etcd would, if it had these sorted keys, all with the same value.
+    fn answer(request: &RangeRequest, keys: &[Bytes], value: &Bytes) -> RangeResponse {
+        let is_unbounded = request.range_end == UNBOUNDED;
+        let start = keys.partition_point(|key| *key < request.key);
+        let end = keys.partition_point(|key| is_unbounded || *key < request.range_end);
+        let in_range = &keys[start..end];
+        let pair = |key: &Bytes| KeyValue {
+            key: key.clone(),
+            value: value.clone(),
+            ..KeyValue::default()
+        };
+        let kvs = in_range.iter().take(request.limit as usize).map(pair).collect();
+        let count = in_range.len() as i64;
+        RangeResponse { header: None, kvs, more: count > request.limit, count }
+    }
+
+    /// Reads all pages. Returns their keys, and how many keys etcd has counted for that.
     fn read(keys: &BTreeSet<Vec<u8>>, prefix: &[u8], value_bytes: usize) -> (Vec<Bytes>, i64) {
         let keys: Vec<Bytes> = keys.iter().cloned().map(Bytes::from).collect();
-        let (mut pages, mut found, mut counted) = (Pages::new(prefix), Vec::new(), 0);
         let value = Bytes::from(vec![0; value_bytes]);
-        while let Some(RangeRequest { key, range_end, limit, .. }) = pages.request(1) {
-            let end = keys.partition_point(|it| range_end == "\0" || *it < range_end);
-            let range = &keys[keys.partition_point(|it| *it < key)..end];
-            let pair = |key: &Bytes| KeyValue {
-                key: key.clone(),
-                value: value.clone(),
-                ..KeyValue::default()
-            };
-            let (kvs, count) =
-                (range.iter().take(limit as usize).map(pair).collect(), range.len() as i64);
-            let page = RangeResponse { header: None, kvs, more: count > limit, count };
+        let mut pages = Pages::new(prefix);
+        let mut found = Vec::new();
+        let mut counted = 0;
+        while let Some(request) = pages.next_request(1) {
+            let page = answer(&request, &keys, &value);
             pages.advance(&page);
-            found.extend(page.kvs.into_iter().map(|it| it.key));
-            counted += count;
+            counted += page.count;
+            found.extend(page.kvs.into_iter().map(|pair| pair.key));
         }
         (found, counted)
+    }
+
+    /// A key of the lowest and highest bytes, at which the ends of prefixes are special.
+    fn random_key(random: &mut StdRng, lengths: Range<i32>) -> Vec<u8> {
+        let length = random.random_range(lengths);
+        (0..length).map(|_| [0, 1, 254, 255][random.random_range(0..4)]).collect()
     }
 
     #[test]
     fn each_key_of_the_prefix_is_read_once() {
         for seed in 0..200 {
             let random = &mut StdRng::seed_from_u64(seed);
-            let mut key = |lengths| -> Vec<u8> {
-                (0..random.random_range(lengths))
-                    .map(|_| [0, 1, 254, 255][random.random_range(0..4)])
-                    .collect()
-            };
-            let (prefix, keys): (_, BTreeSet<_>) =
-                (key(0..3), (0..600).map(|_| key(1..7)).collect());
+            let prefix = random_key(random, 0..3);
+            let keys: BTreeSet<_> = (0..600).map(|_| random_key(random, 1..7)).collect();
             let expected: Vec<_> =
-                keys.iter().filter(|it| it.starts_with(&prefix)).cloned().collect();
-            assert_eq!(read(&keys, &prefix, PAGE_BYTES >> (seed % 4)).0, expected, "seed {seed}");
+                keys.iter().filter(|key| key.starts_with(&prefix)).cloned().collect();
+            let (found, _) = read(&keys, &prefix, PAGE_BYTES >> (seed % 4));
+            assert_eq!(found, expected, "seed {seed}");
         }
     }
 
     #[test]
     fn etcd_counts_each_key_only_a_few_times() {
-        let keys = (0..50_000).map(|it| format!("/registry/pods/default/{it:07}").into()).collect();
+        let key = |number| format!("/registry/pods/default/{number:07}").into();
+        let keys = (0..50_000).map(key).collect();
         // With 1,000 pages to the end of the range, it would count each 500 times.
         let (found, counted) = read(&keys, b"", PAGE_BYTES / 50);
         assert!(found.len() == 50_000 && counted < 25 * 50_000, "{counted}");

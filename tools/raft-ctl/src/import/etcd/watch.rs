@@ -1,25 +1,30 @@
 //! Follows etcd with a watch that begins after the snapshot's revision.
+//!
+//! It works in rounds: ask etcd for its newest revision, apply events for a while, and report the lag.
+//! A revision that changes only keys outside the prefix causes no event. So the watch also asks etcd for
+//! *progress reports*, which say up to which revision all events were sent.
 
+use std::thread;
 use std::time::{Duration, Instant};
 
 use raft_node::kv::KeyRange;
 
-use super::grpc::{Problem, Stream};
+use super::grpc::{CallError, Stream};
 use super::messages::{Empty, EventType, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::{Etcd, newest_revision, pages};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::import::crew::Writer;
-use crate::import::probe::Probe;
+use crate::import::probe::{Permission, Probe};
 use crate::import::source::{Follower, Lag, Life, Record, Value};
+use crate::import::writer::Writer;
 use crate::output;
 
-/// How long changes are applied before the lag is measured again.
+/// How long events are applied before the lag is measured again.
 const ROUND_TIME: Duration = Duration::from_millis(250);
 
-/// Before 3.4.25, etcd may report progress ahead of changes that it hasn't sent yet. It sends such
-/// changes every 100 ms, so a report only counts if none has followed for this long.
+/// Before 3.4.25, etcd may report progress ahead of events that it hasn't sent yet. It sends such
+/// events every 100 ms, so a report is trusted only if none has followed for this long.
 const SETTLING_TIME: Duration = Duration::from_millis(500);
 
 struct Watch<'a> {
@@ -27,10 +32,26 @@ struct Watch<'a> {
     context: &'a Context,
     writer: Writer<'a>,
     probe: Probe<'a>,
+    /// `None` until the watch is opened, and after it has failed.
     stream: Option<Stream>,
-    /// The revision that etcd says it has sent everything up to, and when it said so.
-    progress: Option<(i64, Instant)>,
+    /// etcd's last message, if that was a progress report.
+    progress: Option<ProgressReport>,
+    /// How many events were applied.
     changes: u64,
+}
+
+#[derive(Clone, Copy)]
+struct ProgressReport {
+    revision: i64,
+    received_at: Instant,
+}
+
+/// Why a round has ended early.
+enum RoundError {
+    /// The watch has failed. A new one may succeed.
+    Etcd(CallError),
+    /// An event can't be applied. That ends the import.
+    Apply(CliError),
 }
 
 pub(super) fn follow(
@@ -38,133 +59,176 @@ pub(super) fn follow(
     context: &Context,
     follower: &mut dyn Follower,
 ) -> Result<(), CliError> {
-    let (writer, probe) = (Writer::start(context, etcd.connections)?, Probe::new(context));
+    let writer = Writer::start(context, etcd.connections)?;
+    let probe = Probe::new(context);
     let mut watch =
         Watch { etcd, context, writer, probe, stream: None, progress: None, changes: 0 };
     let followed = watch.run(follower);
-    followed.and(watch.writer.finish())
+    // Also after a failure, the cluster gets all that came before it.
+    let finished = watch.writer.finish();
+    followed.and(finished)
 }
 
 impl Watch<'_> {
+    /// Runs until `follower` is stopped, and the cluster has all that etcd had at that moment.
     fn run(&mut self, follower: &mut dyn Follower) -> Result<(), CliError> {
-        let (mut last, mut working_at) = (None, Instant::now());
-        while last.is_none_or(|last| self.etcd.revision < last) {
+        // etcd's revision when the operator stopped the import.
+        let mut final_revision = None;
+        let mut last_success = Instant::now();
+        while final_revision.is_none_or(|end| self.etcd.revision < end) {
+            // This is read before etcd is asked, so the answer covers all writes before the stop.
             let is_stopped = follower.is_stopped();
-            let Etcd { client, prefix, .. } = &mut *self.etcd;
-            let newest = client.patiently(|client| newest_revision(client, prefix));
-            let newest = newest.map_err(|problem| client.explain(problem))?;
-            last = last.or(is_stopped.then_some(newest));
+            let newest = self.ask_for_newest_revision()?;
+            if is_stopped && final_revision.is_none() {
+                final_revision = Some(newest);
+            }
             let changes_before = self.changes;
-            match self.round(newest)? {
-                Ok(()) => working_at = Instant::now(),
-                Err(Problem::Passing(_)) if working_at.elapsed() < self.etcd.client.timeout => {
-                    (self.stream, self.progress) = (None, None);
-                    self.etcd.client.disconnect();
-                    std::thread::sleep(ROUND_TIME);
+            match self.round(newest) {
+                Ok(()) => last_success = Instant::now(),
+                Err(RoundError::Etcd(CallError::Transient(_)))
+                    if last_success.elapsed() < self.etcd.client.timeout =>
+                {
+                    self.disconnect();
+                    thread::sleep(ROUND_TIME);
                     continue;
                 }
-                Err(problem) => return Err(self.etcd.client.explain(problem)),
+                Err(RoundError::Etcd(error)) => return Err(self.etcd.client.explain(error)),
+                Err(RoundError::Apply(error)) => return Err(error),
             }
             self.writer.flush()?;
-            // Revisions of other keys don't count, once etcd has said that it has no more to send.
+
+            // If etcd has only reported progress, its later revisions concern other keys, and are no lag.
             let is_idle = self.changes == changes_before && self.progress.is_some();
-            let behind = if is_idle { 0 } else { newest.saturating_sub(self.etcd.revision).max(0) };
-            follower.report(Lag {
-                behind: behind.cast_unsigned(),
-                unit: "revisions",
-                changes: self.changes,
-            });
+            let missing_revisions = newest.saturating_sub(self.etcd.revision).max(0);
+            let behind = if is_idle { 0 } else { missing_revisions.cast_unsigned() };
+            follower.report(Lag { behind, unit: "revisions", changes: self.changes });
             self.etcd.leases.sweep(&mut self.etcd.client, self.context)?;
         }
         Ok(())
     }
 
-    /// Applies what arrives for a while. The inner error is etcd's.
-    fn round(&mut self, newest: i64) -> Result<Result<(), Problem>, CliError> {
+    fn ask_for_newest_revision(&mut self) -> Result<i64, CliError> {
+        let Etcd { client, prefix, .. } = &mut *self.etcd;
+        let newest = client.with_retries(|client| newest_revision(client, prefix));
+        newest.map_err(|error| client.explain(error))
+    }
+
+    fn disconnect(&mut self) {
+        self.stream = None;
+        self.progress = None;
+        self.etcd.client.disconnect();
+    }
+
+    /// Applies what arrives during [`ROUND_TIME`].
+    fn round(&mut self, newest: i64) -> Result<(), RoundError> {
         let end = Instant::now() + ROUND_TIME;
-        if let Err(problem) = self.ask(newest) {
-            return Ok(Err(problem));
-        }
-        while let Some(left) = end.checked_duration_since(Instant::now()) {
-            match self.receive(left) {
-                Ok(Some(response)) => self.apply(response)?,
-                Ok(None) => {
-                    let settled = self.progress.filter(|(_, at)| at.elapsed() >= SETTLING_TIME);
-                    self.etcd.revision = self.etcd.revision.max(settled.map_or(0, |it| it.0));
-                }
-                Err(problem) => return Ok(Err(problem)),
+        let sent = if self.stream.is_none() { self.open() } else { self.request_progress(newest) };
+        sent.map_err(RoundError::Etcd)?;
+        while let Some(time_left) = end.checked_duration_since(Instant::now()) {
+            match self.receive(time_left).map_err(RoundError::Etcd)? {
+                Some(response) => self.apply(response).map_err(RoundError::Apply)?,
+                None => self.accept_settled_progress(),
             }
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
-    /// Opens the watch, or asks how far it is if etcd has revisions that it hasn't shown.
-    fn ask(&mut self, newest: i64) -> Result<(), Problem> {
-        let Some(stream) = &mut self.stream else {
-            let keys = KeyRange::prefix(&self.etcd.prefix);
-            let (key, range_end) = pages::bounds(keys.from(), keys.to());
-            let start_revision = self.etcd.revision.saturating_add(1);
-            let create_request =
-                Some(WatchCreateRequest { key, range_end, start_revision, fragment: true });
-            let stream = self.stream.insert(self.etcd.client.open("Watch/Watch")?);
-            return stream.send(&WatchRequest { create_request, progress_request: None });
+    /// Opens a watch that begins with the first revision that the cluster lacks.
+    fn open(&mut self) -> Result<(), CallError> {
+        let keys = KeyRange::prefix(&self.etcd.prefix);
+        let create = WatchCreateRequest {
+            key: pages::range_start(keys.from()),
+            range_end: pages::range_end(keys.to()),
+            start_revision: self.etcd.revision.saturating_add(1),
+            // etcd may then split a response that would be too large.
+            fragment: true,
         };
-        let is_settled = self.progress.is_none_or(|(revision, _)| revision <= self.etcd.revision);
-        match is_settled && self.etcd.revision < newest {
-            true => stream
+        let stream = self.etcd.client.open("Watch/Watch")?;
+        let stream = self.stream.insert(stream);
+        stream.send(&WatchRequest { create_request: Some(create), progress_request: None })
+    }
+
+    /// Asks for a progress report if etcd has revisions that the watch hasn't shown.
+    fn request_progress(&mut self, newest: i64) -> Result<(), CallError> {
+        let is_behind = self.etcd.revision < newest;
+        // A new report would start the settling time again.
+        let is_settling = self.progress.is_some_and(|report| report.revision > self.etcd.revision);
+        match &mut self.stream {
+            Some(stream) if is_behind && !is_settling => stream
                 .send(&WatchRequest { create_request: None, progress_request: Some(Empty {}) }),
-            false => Ok(()),
+            _ => Ok(()),
         }
     }
 
-    fn receive(&mut self, time: Duration) -> Result<Option<WatchResponse>, Problem> {
-        match self.stream.as_mut().map_or(Ok(None), |stream| stream.receive(time))? {
-            Some(WatchResponse { compact_revision: 1.., .. }) => Err(Problem::Refused(
-                "changes that the cluster lacks have been compacted".to_owned(),
-            )),
-            Some(WatchResponse { canceled: true, cancel_reason, .. }) => {
-                Err(Problem::Passing(cancel_reason))
-            }
-            response => Ok(response),
+    fn accept_settled_progress(&mut self) {
+        if let Some(report) = self.progress
+            && report.received_at.elapsed() >= SETTLING_TIME
+        {
+            self.etcd.revision = self.etcd.revision.max(report.revision);
         }
+    }
+
+    /// Returns `None` if nothing arrives within `timeout`.
+    fn receive(&mut self, timeout: Duration) -> Result<Option<WatchResponse>, CallError> {
+        let Some(stream) = &mut self.stream else { return Ok(None) };
+        let Some(response) = stream.receive::<WatchResponse>(timeout)? else { return Ok(None) };
+        if response.compact_revision > 0 {
+            let why = "changes that the cluster lacks have been compacted";
+            return Err(CallError::Refused(why.to_owned()));
+        }
+        if response.canceled {
+            return Err(CallError::Transient(response.cancel_reason));
+        }
+        Ok(Some(response))
     }
 
     fn apply(&mut self, response: WatchResponse) -> Result<(), CliError> {
-        let WatchResponse { header, created, fragment, events, .. } = response;
-        let is_progress = events.is_empty() && !created;
-        self.progress = header.filter(|_| is_progress).map(|it| (it.revision, Instant::now()));
-        let (mut records, mut leases) = (Vec::new(), Vec::new());
-        let mut revision = self.etcd.revision;
-        for (kind, pair) in events.into_iter().filter_map(|it| Some((it.r#type, it.kv?))) {
-            // The last revision of a fragment may go on in the next one.
-            revision = pair.mod_revision.saturating_sub(fragment.into());
-            leases.push(pair.lease);
-            records.push(match kind == EventType::Delete as i32 {
-                true => {
-                    Record { key: pair.key.to_vec(), value: Value::Absent, life: Life::Permanent }
-                }
-                false => self.etcd.record(pair)?,
-            });
+        let WatchResponse { header, created, fragment: is_continued, events, .. } = response;
+        let is_progress_report = events.is_empty() && !created;
+        self.progress = match header {
+            Some(header) if is_progress_report => {
+                Some(ProgressReport { revision: header.revision, received_at: Instant::now() })
+            }
+            _ => None,
+        };
+
+        let mut records = Vec::new();
+        let mut lease_ids = Vec::new();
+        let mut complete_revision = self.etcd.revision;
+        for event in events {
+            let Some(pair) = event.kv else { continue };
+            // The events of a fragment's last revision may continue in the next fragment.
+            complete_revision =
+                if is_continued { pair.mod_revision.saturating_sub(1) } else { pair.mod_revision };
+            lease_ids.push(pair.lease);
+            let record = if event.r#type == EventType::Delete as i32 {
+                Record { key: pair.key.to_vec(), value: Value::Absent, life: Life::Permanent }
+            } else {
+                self.etcd.record_of(pair)?
+            };
+            records.push(record);
         }
-        self.etcd.leases.hold(leases, self.context)?;
-        records.into_iter().try_for_each(|record| self.write(record))?;
-        self.etcd.revision = self.etcd.revision.max(revision);
+        // A lease must exist in the cluster before a key can be attached to it.
+        self.etcd.leases.hold(lease_ids, self.context)?;
+        for record in records {
+            self.write(record)?;
+        }
+        self.etcd.revision = self.etcd.revision.max(complete_revision);
         Ok(())
     }
 
     fn write(&mut self, record: Record) -> Result<(), CliError> {
         self.changes += 1;
-        let Some(why) = self.probe.obstacle(&record, true)? else {
+        let Some(why) = self.probe.why_unfit(&record, Permission::ReadWrite)? else {
             return self.writer.write(record);
         };
+        // The cluster can't have a key that is unfit for it, so there is nothing to delete.
         if record.value == Value::Absent {
             return Ok(());
         }
-        let key = output::quoted_within(&record.key, 60);
-        Err(CliError::new(
-            Code::TooLarge,
-            format!("the import stopped at a change of {key}: {why}"),
-        )
-        .hint("the cluster lacks later changes; run the command again with --replace"))
+        let key = output::quoted_briefly(&record.key);
+        let text = format!("the import stopped at a change of {key}: {why}");
+        let hint = "the cluster lacks later changes; run the command again with --replace";
+        Err(CliError::new(Code::TooLarge, text).hint(hint))
     }
 }

@@ -1,18 +1,23 @@
-use std::io::Write;
+use std::io::{Read, Write};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use super::*;
+use crate::text::BYTE_ORDER_MARK;
 
+/// Reads an export, and returns its items without those about progress.
 fn read(bytes: &[u8]) -> Result<Vec<Item>, CliError> {
     let mut file = tempfile::tempfile().expect("a file can be made");
     file.write_all(bytes).expect("it can be written");
     let file = Rereadable { file, name: "keys.json".to_owned() };
     let mut items = Vec::new();
-    Export { file, prefix: Vec::new(), leased: None }.read(&mut |item| {
-        items.extend(Some(item).filter(|it| !matches!(it, Item::Progress { .. })));
+    let mut export = Export { file, prefix: Vec::new(), life_of_leased_keys: None };
+    export.read(&mut |item| {
+        if !matches!(item, Item::Progress { .. }) {
+            items.push(item);
+        }
         Ok(())
     })?;
     Ok(items)
@@ -20,7 +25,9 @@ fn read(bytes: &[u8]) -> Result<Vec<Item>, CliError> {
 
 /// An export of etcd or Consul as some program may have saved it, and its items.
 fn sample(random: &mut StdRng) -> (Vec<u8>, Vec<Item>) {
-    let (is_etcd, mut entries, mut items) = (random.random(), Vec::new(), Vec::new());
+    let is_etcd = random.random();
+    let mut entries = Vec::new();
+    let mut items = Vec::new();
     for _ in 0..random.random_range(0..5) {
         let key: String = (0..random.random_range(1..9)).map(|_| random.random::<char>()).collect();
         let value: Vec<u8> = (0..random.random_range(1..40)).map(|_| random.random()).collect();
@@ -29,7 +36,8 @@ fn sample(random: &mut StdRng) -> (Vec<u8>, Vec<Item>) {
             true => json!({ "key": STANDARD.encode(&key), "mod_revision": 2, "value": encoded }),
             false => json!({ "key": key, "flags": 0, "value": encoded }),
         });
-        let (key, value) = (key.into_bytes(), Value::String(value));
+        let key = key.into_bytes();
+        let value = Value::String(value);
         items.push(Item::Record(Record { key, value, life: Life::Permanent }));
     }
     let all =
@@ -55,7 +63,9 @@ fn random_exports_are_read_whole_and_refused_if_cut() {
         let at = random.random_range(0..bytes.len());
         assert_eq!(read(&bytes[..at]).unwrap_err().code(), Code::BadInput, "seed {seed}");
         bytes[at] = random.random();
-        assert!(read(&bytes).err().is_none_or(|it| it.code() == Code::BadInput), "seed {seed}");
+        if let Err(error) = read(&bytes) {
+            assert_eq!(error.code(), Code::BadInput, "seed {seed}");
+        }
     }
 }
 
@@ -87,7 +97,7 @@ fn what_a_file_lacks_or_the_cluster_cannot_hold_is_named() {
         (r#"[{"key":"a","flags":0,"value":"","namespace":"team"}]"#, "namespace"),
     ] {
         let items = read(text.as_bytes()).unwrap();
-        let is_named = |it: &Item| matches!(it, Item::Unsupported(what) if what.contains(why));
+        let is_named = |item: &Item| matches!(item, Item::Unsupported(what) if what.contains(why));
         assert!(items.iter().any(is_named), "{text}: {items:?}");
     }
 }

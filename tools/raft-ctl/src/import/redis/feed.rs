@@ -1,5 +1,7 @@
-//! Receives the replication stream. Redis drops a replica that reads too slowly, so a thread reads at
-//! once, into temporary files, however far the cluster is behind.
+//! Receives the replication stream of Redis, and buffers it on the disk.
+//!
+//! Redis drops a replica that reads too slowly. So a thread reads the stream as it arrives, and appends
+//! it to temporary files, however far the cluster lags. If the link breaks, the thread reconnects.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -10,125 +12,169 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::link::{Link, Server};
+use super::replication::{self, Position};
 use super::resp::closed;
-use super::snapshot::{Position, psync, unwritable};
+use super::spool::{UNWRITABLE, unwritable};
 
-/// A file is removed when all of it is read.
-const FILE_BYTES: u64 = 256 << 20;
+/// A segment takes no more bytes once it has this size. It is deleted when all of it was read.
+const SEGMENT_BYTES: u64 = 256 << 20;
 
-/// How often Redis is told how far the cluster is, and how often a lost link is tried again.
-const INTERVAL: Duration = Duration::from_millis(250);
+/// How often Redis is told how far the cluster is.
+const ACK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Redis' default for `repl-timeout`; it sends a ping every 10 s. A lost link is tried for as long.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A link that is silent for this long counts as lost. It is Redis' default for `repl-timeout`; Redis
+/// sends a ping every 10 s.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long, and how often, the thread tries to reconnect.
+const RECONNECT_TIMEOUT: Duration = SILENCE_TIMEOUT;
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 
 const GAP: &str = "the link was lost, and Redis no longer has the changes since: it was restarted, \
     or its repl-backlog-size is too small";
 
-/// The stream, from the snapshot on. A read waits for bytes, or fails after the last one of a lost link.
+/// The reading end of the stream, from the snapshot on. A read blocks until there are bytes. If the
+/// thread has given up, it fails after the last byte that was received.
 pub(super) struct Feed {
     shared: Arc<Shared>,
     /// The offset of the next byte to read.
     pub(super) offset: u64,
 }
 
+/// What the reader and the receiving thread share.
 struct Shared {
-    state: Mutex<State>,
+    backlog: Mutex<Backlog>,
+    /// Notified when bytes arrive, and when the thread ends.
     changed: Condvar,
 }
 
-struct State {
+struct Backlog {
+    /// The end of what has arrived.
     received: Position,
     /// The offset up to which the cluster has the changes.
-    applied: u64,
-    /// Each file with the offset of its first byte.
-    files: VecDeque<(u64, File)>,
+    applied_offset: u64,
+    /// The bytes that weren't read yet, oldest first.
+    segments: VecDeque<Segment>,
+    /// Why the thread has given up.
     failure: Option<io::Error>,
-    is_dropped: bool,
+    /// Whether the [`Feed`] was dropped. The thread then exits.
+    is_abandoned: bool,
+}
+
+/// A temporary file with a part of the stream.
+struct Segment {
+    /// The offset of its first byte in the stream.
+    start: u64,
+    file: File,
 }
 
 impl Feed {
-    pub(super) fn start(server: Server, link: Link, received: Position) -> Feed {
-        let (offset, files) = (received.offset, VecDeque::new());
-        let state = State { received, applied: offset, files, failure: None, is_dropped: false };
-        let shared = Arc::new(Shared { state: Mutex::new(state), changed: Condvar::new() });
+    /// Starts the thread. `link` has just delivered a snapshot that was taken at `start`.
+    pub(super) fn start(server: Server, link: Link, start: Position) -> Feed {
+        let offset = start.offset;
+        let backlog = Backlog {
+            received: start,
+            applied_offset: offset,
+            segments: VecDeque::new(),
+            failure: None,
+            is_abandoned: false,
+        };
+        let shared = Arc::new(Shared { backlog: Mutex::new(backlog), changed: Condvar::new() });
         let receiver = Arc::clone(&shared);
         thread::spawn(move || {
-            let failure = receiver.receive(&server, link).err();
-            receiver.lock().failure = failure;
+            let result = receiver.receive(&server, link);
+            receiver.lock().failure = result.err();
             receiver.changed.notify_all();
         });
         Feed { shared, offset }
     }
 
+    /// The end of what has arrived.
     pub(super) fn received(&self) -> Position {
         self.shared.lock().received.clone()
     }
 
+    /// Sets the offset that is acknowledged to Redis.
     pub(super) fn set_applied(&self, offset: u64) {
-        self.shared.lock().applied = offset;
+        self.shared.lock().applied_offset = offset;
     }
 
-    /// Waits up to this time until a read would return, and tells whether it would.
-    pub(super) fn wait(&self, time: Duration) -> bool {
-        let is_idle = |it: &mut State| it.received.offset == self.offset && it.failure.is_none();
-        let waited = self.shared.changed.wait_timeout_while(self.shared.lock(), time, is_idle);
-        !is_idle(&mut waited.unwrap_or_else(PoisonError::into_inner).0)
+    /// Whether a read would return at once, with bytes or with an error.
+    pub(super) fn is_readable(&self) -> bool {
+        self.shared.lock().has_news_after(self.offset)
+    }
+
+    /// Waits until the feed [is readable](Feed::is_readable), at most for `timeout`.
+    pub(super) fn wait(&self, timeout: Duration) {
+        let backlog = self.shared.lock();
+        let is_idle = |backlog: &mut Backlog| !backlog.has_news_after(self.offset);
+        let _unlocked_on_return = self.shared.changed.wait_timeout_while(backlog, timeout, is_idle);
     }
 }
 
 impl Read for Feed {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while !self.wait(PATIENCE) {}
-        let mut state = self.shared.lock();
-        if state.received.offset == self.offset {
-            return Err(state.failure.replace(closed()).unwrap_or_else(closed));
+        while !self.is_readable() {
+            self.wait(SILENCE_TIMEOUT);
         }
-        if state.files.get(1).is_some_and(|(start, _)| *start == self.offset) {
-            state.files.pop_front();
+        let mut backlog = self.shared.lock();
+        let unread_bytes = backlog.received.offset - self.offset;
+        if unread_bytes == 0 {
+            // An error can't be cloned, so later reads get a general one.
+            let failure = backlog.failure.replace(closed());
+            return Err(failure.unwrap_or_else(closed));
         }
-        // A write that failed may have left more in the file.
-        let most = (state.received.offset - self.offset).min(buffer.len() as u64) as usize;
-        let (start, file) = &state.files[0];
-        let bytes = file.read_at(&mut buffer[..most], self.offset - start)?;
-        self.offset += bytes as u64;
-        Ok(bytes)
+        let has_reached_next_segment =
+            backlog.segments.get(1).is_some_and(|next| next.start == self.offset);
+        if has_reached_next_segment {
+            backlog.segments.pop_front();
+        }
+        // The file's length is no limit: a write that failed may have left more bytes in it.
+        let wanted_bytes = unread_bytes.min(buffer.len() as u64) as usize;
+        let Segment { start, file } = &backlog.segments[0];
+        let read_bytes = file.read_at(&mut buffer[..wanted_bytes], self.offset - start)?;
+        self.offset += read_bytes as u64;
+        Ok(read_bytes)
     }
 }
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        self.shared.lock().is_dropped = true;
+        self.shared.lock().is_abandoned = true;
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Backlog> {
+        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The body of the thread. It succeeds when the [`Feed`] is dropped.
     fn receive(&self, server: &Server, mut link: Link) -> io::Result<()> {
         loop {
-            match self.receive_from(&mut link) {
-                Err(error) if error.kind() != ErrorKind::StorageFull => {
-                    log::warn!("the link to {} is lost ({error}); trying again", server.remote);
-                    drop(link);
-                    link = self.resume(server)?;
-                    log::info!("the link to {} goes on without a gap", server.remote);
-                }
-                end => return end,
-            }
+            let error = match self.receive_from(&mut link) {
+                Ok(()) => return Ok(()),
+                // A new link doesn't help against a full disk.
+                Err(error) if error.kind() == UNWRITABLE => return Err(error),
+                Err(error) => error,
+            };
+            log::warn!("the link to {} is lost ({error}); trying again", server.remote);
+            drop(link);
+            link = self.reconnect(server)?;
+            log::info!("the link to {} goes on without a gap", server.remote);
         }
     }
 
     fn receive_from(&self, link: &mut Link) -> io::Result<()> {
-        link.socket.set_read_timeout(Some(INTERVAL))?;
-        let (mut heard, mut next_ack) = (Instant::now(), Instant::now());
-        while !self.lock().is_dropped {
+        // A read must time out when the next acknowledgement is due.
+        link.socket.set_read_timeout(Some(ACK_INTERVAL))?;
+        let mut last_arrival = Instant::now();
+        let mut next_ack = Instant::now();
+        while !self.lock().is_abandoned {
             if next_ack <= Instant::now() {
-                let applied = self.lock().applied.to_string();
-                link.send(&["REPLCONF", "ACK", &applied])?;
-                next_ack = Instant::now() + INTERVAL;
+                let applied_offset = self.lock().applied_offset.to_string();
+                link.send(&["REPLCONF", "ACK", &applied_offset])?;
+                next_ack = Instant::now() + ACK_INTERVAL;
             }
             match link.replies.fill_buf() {
                 Ok([]) => return Err(closed()),
@@ -137,49 +183,61 @@ impl Shared {
                     self.changed.notify_all();
                     let count = bytes.len();
                     link.replies.consume(count);
-                    heard = Instant::now();
+                    last_arrival = Instant::now();
                 }
-                Err(it)
-                    if ![ErrorKind::WouldBlock, ErrorKind::Interrupted].contains(&it.kind()) =>
-                {
-                    return Err(it);
+                Err(error) if is_only_silence(&error) => {
+                    if last_arrival.elapsed() > SILENCE_TIMEOUT {
+                        return Err(ErrorKind::TimedOut.into());
+                    }
                 }
-                Err(_) if heard.elapsed() > PATIENCE => return Err(ErrorKind::TimedOut.into()),
-                Err(_) => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(())
     }
 
-    /// Gets a new link that goes on after the last byte that has arrived.
-    fn resume(&self, server: &Server) -> io::Result<Link> {
-        let (lost, from) = (Instant::now(), self.lock().received.clone());
+    /// Opens a new link that continues after the last byte that has arrived.
+    fn reconnect(&self, server: &Server) -> io::Result<Link> {
+        let lost_at = Instant::now();
+        let position = self.lock().received.clone();
         loop {
-            let attempt =
-                server.connect().and_then(|mut it| Ok((psync(&mut it, Some(&from))?, it)));
+            let attempt = server.connect().and_then(|mut link| {
+                let stream_id = replication::continue_at(&mut link, &position)?;
+                Ok((link, stream_id))
+            });
             match attempt {
-                Ok((mut answer, link)) if answer[0] == "+CONTINUE" => {
-                    // After a fail-over, the stream has a new id.
-                    self.lock().received.id = answer.drain(1..).next().unwrap_or(from.id);
+                Ok((link, Some(stream_id))) => {
+                    self.lock().received.id = stream_id;
                     return Ok(link);
                 }
-                Ok(_) => return Err(io::Error::other(GAP)),
-                Err(error) if lost.elapsed() > PATIENCE || self.lock().is_dropped => {
+                Ok((_, None)) => return Err(io::Error::other(GAP)),
+                Err(error) if lost_at.elapsed() > RECONNECT_TIMEOUT || self.lock().is_abandoned => {
                     return Err(error);
                 }
-                Err(_) => thread::sleep(INTERVAL),
+                Err(_) => thread::sleep(RECONNECT_PAUSE),
             }
         }
     }
 }
 
-impl State {
+/// Whether a read has merely timed out, or was interrupted by a signal.
+fn is_only_silence(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
+}
+
+impl Backlog {
+    /// Whether there are bytes or a failure for a reader at `offset`.
+    fn has_news_after(&self, offset: u64) -> bool {
+        self.received.offset != offset || self.failure.is_some()
+    }
+
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.received.offset;
-        if self.files.back().is_none_or(|(start, _)| end - start >= FILE_BYTES) {
-            self.files.push_back((end, tempfile::tempfile()?));
+        let has_room = self.segments.back().is_some_and(|last| end - last.start < SEGMENT_BYTES);
+        if !has_room {
+            self.segments.push_back(Segment { start: end, file: tempfile::tempfile()? });
         }
-        let (start, file) = self.files.back().expect("one was just added");
+        let Segment { start, file } = self.segments.back().expect("one has room, or was added");
         file.write_all_at(bytes, end - start)?;
         self.received.offset += bytes.len() as u64;
         Ok(())

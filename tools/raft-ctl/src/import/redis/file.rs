@@ -1,168 +1,271 @@
-//! The keys of an RDB file as the items of an import.
+//! Turns the keys of an RDB file into the items of an import.
 
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::BufReader;
-use std::mem::take;
+use std::mem;
 
 use raft_node::kv::MapKind;
 use raft_node::redis::Database;
 use raft_node::redis::elements::{self, Element};
 
-use super::hold::held;
+use super::Mode;
+use super::databases::{Databases, no_such_database};
+use super::deadlines::postponed;
 use super::rdb::{self, Dump, Key, Next};
 use crate::error::CliError;
 use crate::import::source::{Item, Life, Part, Record, Sink, Value};
 use crate::{input, output};
 
-/// A part ends after so many elements or bytes.
+/// A collection is passed on in parts, each with at most so many elements or bytes.
 const PART_ELEMENTS: usize = 1000;
 const PART_BYTES: usize = 64 << 10;
 
-/// Progress is reported after so many bytes.
-const PROGRESS_BYTES: u64 = 64 << 10;
+/// What a word adds to the size of a part, apart from its bytes.
+const WORD_OVERHEAD_BYTES: usize = 4;
 
-const HYPERLOGLOG: &str = "HyperLogLogs are imported as strings, but the cluster has no PFCOUNT";
+/// Progress is reported after so many bytes of the file.
+const PROGRESS_STEP_BYTES: u64 = 64 << 10;
+
+const READ_BUFFER_BYTES: usize = 64 << 10;
+
+const HYPERLOGLOG_WARNING: &str =
+    "HyperLogLogs are imported as strings, but the cluster has no PFCOUNT";
 
 pub(super) struct DumpFile {
-    pub(super) dump: Dump<BufReader<File>>,
-    /// The one database that is imported, if not all are.
-    only: Option<Database>,
-    holds_deadlines: bool,
-    /// Whether keys of the cluster may have held deadlines.
-    pub(super) has_held: bool,
-    /// Where the collections begin that proved unfit after their first part. The next reading omits them.
-    unfit: HashSet<u64>,
+    dump: Dump<BufReader<File>>,
+    databases: Databases,
+    mode: Mode,
+    /// Whether keys of the cluster may have [`postponed`] deadlines.
+    pub(super) has_postponed: bool,
+    /// The file offsets of the collections that turned out to be unfit after their first part was
+    /// passed on. Later passes, such as the one that writes, pass on none of their parts.
+    unfit_collections: HashSet<u64>,
 }
 
-/// The parts of a collection.
-struct Parts<'a> {
-    key: &'a [u8],
+/// Where a key goes in the cluster, and for how long.
+struct Destination {
+    database: Database,
+    /// The name with the prefix of the database.
+    key: Vec<u8>,
     life: Life,
-    part: Part,
-    bytes: usize,
-    /// What is wrong with an element.
-    mistake: Option<&'static str>,
+}
+
+/// What became of a key's value.
+enum Outcome {
+    Accepted,
+    /// The cluster can't hold it, for this reason.
+    Unfit(String),
 }
 
 impl DumpFile {
-    pub(super) fn open(
-        file: File,
-        only: Option<Database>,
-        holds_deadlines: bool,
-    ) -> Result<DumpFile, CliError> {
-        let dump = Dump::open(BufReader::with_capacity(64 << 10, file))?;
-        Ok(DumpFile { dump, only, holds_deadlines, has_held: false, unfit: HashSet::new() })
+    pub(super) fn open(file: File, databases: Databases, mode: Mode) -> Result<DumpFile, CliError> {
+        let dump = Dump::open(BufReader::with_capacity(READ_BUFFER_BYTES, file))?;
+        let unfit_collections = HashSet::new();
+        Ok(DumpFile { dump, databases, mode, has_postponed: false, unfit_collections })
     }
 
+    /// The database that is selected when the replication stream begins.
+    pub(super) fn stream_database(&self) -> i64 {
+        self.dump.stream_database
+    }
+
+    /// Makes one pass over the file, from its beginning.
     pub(super) fn read(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
         self.dump.rewind()?;
-        let (mut reported, mut has_warned) = (0, false);
+        let mut has_warned = false;
         let sink = &mut |item: Item| {
-            let is_counter = matches!(&item, Item::Record(Record { value: Value::String(it), .. })
-                if it.len() >= 16 && it.starts_with(b"HYLL"));
-            if is_counter && !std::mem::replace(&mut has_warned, true) {
-                sink(Item::Warning(HYPERLOGLOG.to_owned()))?;
+            if !has_warned && is_hyperloglog(&item) {
+                has_warned = true;
+                sink(Item::Warning(HYPERLOGLOG_WARNING.to_owned()))?;
             }
             sink(item)
         };
+        let mut reported_position = 0;
         loop {
             match self.dump.next()? {
                 Next::Key(key) => self.read_key(&key, sink)?,
                 Next::Other(what) => sink(Item::Unsupported(what))?,
                 Next::End => return Ok(()),
             }
-            if self.dump.position() >= reported + PROGRESS_BYTES {
-                reported = self.dump.position();
-                sink(Item::Progress { done: reported, total: self.dump.size() })?;
+            if self.dump.position() >= reported_position + PROGRESS_STEP_BYTES {
+                reported_position = self.dump.position();
+                sink(Item::Progress { done: reported_position, total: self.dump.size() })?;
             }
         }
     }
 
     fn read_key(&mut self, key: &Key, sink: &mut Sink<'_>) -> Result<(), CliError> {
-        let number = key.database.cast_signed();
-        let database = Database::new(number).map_err(|_| super::no_database(number));
-        let hold = |deadline| if self.holds_deadlines { held(deadline) } else { deadline };
-        let life = key.deadline_ms.map(hold).map_or(Life::Permanent, Life::Until);
-        if self.only.is_some_and(|only| database != Ok(only)) {
-            return self.dump.value(key, &mut |_, _| Ok(())).map(drop);
+        let is_left_out = self.databases != Databases::All
+            && self.databases.get(key.database.cast_signed()).is_none();
+        if is_left_out {
+            return self.skip_value(key);
         }
-        self.has_held |= self.holds_deadlines && key.deadline_ms.is_some();
-        let place =
-            database.and_then(|it| Ok((it, it.key(&key.name).map_err(|it| it.to_string())?)));
-        if life.is_over() {
-            self.dump.value(key, &mut |_, _| Ok(()))?;
-            // An interrupted import may have left its first parts, which have no deadline yet.
-            let Some((_, key)) = place.ok().filter(|it| input::check_key(&it.1).is_ok()) else {
-                return Ok(());
-            };
-            return sink(Item::Record(Record { key: key.to_vec(), value: Value::Absent, life }));
-        }
-        let why = match place {
-            Ok((database, name)) => self.read_value(key, (database, &name, life), sink)?,
-            Err(why) => self.dump.value(key, &mut |_, _| Ok(())).map(|_| Some(why))?,
+        let life = match key.deadline_ms {
+            None => Life::Permanent,
+            Some(deadline_ms) if self.mode == Mode::Follow => {
+                self.has_postponed = true;
+                Life::Until(postponed(deadline_ms))
+            }
+            Some(deadline_ms) => Life::Until(deadline_ms),
         };
-        let Some(why) = why else { return Ok(()) };
-        let name = output::quoted_within(&key.name, 60);
-        let place = if number == 0 { String::new() } else { format!(" of database {number}") };
-        sink(Item::Unsupported(format!("the key {name}{place}: {why}")))
+        let destination = Destination::of(key, life);
+        if life.is_over() {
+            self.skip_value(key)?;
+            // An expired key is deleted, not just skipped: an interrupted import may have left its
+            // first parts, which have no deadline yet.
+            if let Ok(destination) = destination
+                && input::check_key(&destination.key).is_ok()
+            {
+                sink(destination.record(Value::Absent))?;
+            }
+            return Ok(());
+        }
+        let outcome = match destination {
+            Ok(destination) => self.read_value(key, &destination, sink)?,
+            Err(why) => {
+                self.skip_value(key)?;
+                Outcome::Unfit(why)
+            }
+        };
+        match outcome {
+            Outcome::Accepted => Ok(()),
+            Outcome::Unfit(why) => sink(Item::Unsupported(format!("{}: {why}", describe(key)))),
+        }
     }
 
-    /// Passes on the records of a key, or returns why it is unfit.
+    fn skip_value(&mut self, key: &Key) -> Result<(), CliError> {
+        self.dump.value(key, &mut |_kind, _element| Ok(()))?;
+        Ok(())
+    }
+
+    /// Passes on the records of a key.
     fn read_value(
         &mut self,
         key: &Key,
-        (database, name, life): (Database, &[u8], Life),
+        destination: &Destination,
         sink: &mut Sink<'_>,
-    ) -> Result<Option<String>, CliError> {
+    ) -> Result<Outcome, CliError> {
         let start = self.dump.position();
-        let omit = &mut |_| Ok(());
-        let sink: &mut Sink<'_> = if self.unfit.contains(&start) { omit } else { sink };
-        let part = Part { kind: MapKind::Set, database, elements: vec![], offset: 0, more: true };
-        let mut parts = Parts { key: name, life, part, bytes: 0, mistake: None };
+        let discard = &mut |_item| Ok(());
+        let is_known_unfit = self.unfit_collections.contains(&start);
+        let sink: &mut Sink<'_> = if is_known_unfit { discard } else { sink };
+
+        let mut parts = PartBuilder::new(destination);
         let value = self.dump.value(key, &mut |kind, element| parts.add(kind, element, sink))?;
-        let why = match (value, parts.mistake) {
+        let why_unfit = match (value, parts.first_error) {
             (rdb::Value::Unfit(why), _) => why,
             (_, Some(why)) => why.to_owned(),
-            (rdb::Value::String(value), _) => {
-                let value = Value::String(value.into());
-                return sink(Item::Record(Record { key: name.to_vec(), value, life }))
-                    .map(|()| None);
+            (rdb::Value::String(string), None) => {
+                sink(destination.record(Value::String(string.into())))?;
+                return Ok(Outcome::Accepted);
             }
-            // Some versions of Redis wrote empty collections, and ignore them.
-            _ if parts.part.elements.is_empty() => return Ok(None),
-            _ => return sink(parts.take(false)).map(|()| None),
+            (rdb::Value::Collection, None) => {
+                parts.finish(sink)?;
+                return Ok(Outcome::Accepted);
+            }
         };
-        if parts.part.offset > 0 {
-            self.unfit.insert(start);
+        let has_passed_on_parts = parts.part.offset > 0;
+        if has_passed_on_parts {
+            self.unfit_collections.insert(start);
         }
-        Ok(Some(why))
+        Ok(Outcome::Unfit(why_unfit))
     }
 }
 
-impl Parts<'_> {
+/// Redis stores a HyperLogLog as a string with a header of its own.
+fn is_hyperloglog(item: &Item) -> bool {
+    const HEADER_BYTES: usize = 16;
+    let Item::Record(Record { value: Value::String(string), .. }) = item else { return false };
+    string.len() >= HEADER_BYTES && string.starts_with(b"HYLL")
+}
+
+/// Names a key in a message.
+fn describe(key: &Key) -> String {
+    let name = output::quoted_briefly(&key.name);
+    match key.database.cast_signed() {
+        0 => format!("the key {name}"),
+        number => format!("the key {name} of database {number}"),
+    }
+}
+
+impl Destination {
+    /// The error says why the cluster has no place for the key.
+    fn of(key: &Key, life: Life) -> Result<Destination, String> {
+        let number = key.database.cast_signed();
+        let database = Database::new(number).map_err(|_| no_such_database(number))?;
+        let prefixed = database.key(&key.name).map_err(|error| error.to_string())?;
+        Ok(Destination { database, key: prefixed.to_vec(), life })
+    }
+
+    fn record(&self, value: Value) -> Item {
+        Item::Record(Record { key: self.key.clone(), value, life: self.life })
+    }
+}
+
+/// Gathers the elements of a collection into parts.
+struct PartBuilder<'a> {
+    destination: &'a Destination,
+    /// The part that is being filled, and its size.
+    part: Part,
+    part_bytes: usize,
+    /// What is wrong with the first invalid element. No element is added from then on.
+    first_error: Option<&'static str>,
+}
+
+impl PartBuilder<'_> {
+    fn new(destination: &Destination) -> PartBuilder<'_> {
+        let part = Part {
+            kind: MapKind::Set, // a placeholder until the first element
+            database: destination.database,
+            elements: Vec::new(),
+            offset: 0,
+            more: true,
+        };
+        PartBuilder { destination, part, part_bytes: 0, first_error: None }
+    }
+
+    /// A full part is passed on only when the next element arrives, so the last part is never empty.
     fn add(
         &mut self,
         kind: MapKind,
         element: Element,
         sink: &mut Sink<'_>,
     ) -> Result<(), CliError> {
-        self.mistake = self.mistake.or(elements::check(kind, &element).err());
-        let bytes: usize = element.iter().map(|word| 4 + word.len()).sum();
-        let count = self.part.elements.len();
-        if count == PART_ELEMENTS || count > 0 && self.bytes + bytes > PART_BYTES {
-            sink(self.take(true))?;
+        if self.first_error.is_none() {
+            self.first_error = elements::check(kind, &element).err();
         }
-        if self.mistake.is_none() {
-            (self.part.kind, self.bytes) = (kind, self.bytes + bytes);
+        let element_bytes: usize =
+            element.iter().map(|word| WORD_OVERHEAD_BYTES + word.len()).sum();
+        let count = self.part.elements.len();
+        let would_be_too_long = count > 0 && self.part_bytes + element_bytes > PART_BYTES;
+        if count == PART_ELEMENTS || would_be_too_long {
+            self.pass_on(sink)?;
+        }
+        if self.first_error.is_none() {
+            self.part.kind = kind;
             self.part.elements.push(element);
+            self.part_bytes += element_bytes;
         }
         Ok(())
     }
 
-    fn take(&mut self, more: bool) -> Item {
-        let part = Part { elements: take(&mut self.part.elements), more, ..self.part };
-        (self.part.offset, self.bytes) = (part.offset + part.elements.len() as u64, 0);
-        Item::Record(Record { key: self.key.to_vec(), value: Value::Part(part), life: self.life })
+    /// Passes on the last part.
+    fn finish(mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
+        // Some versions of Redis wrote empty collections, which Redis ignores.
+        if self.part.elements.is_empty() {
+            return Ok(());
+        }
+        self.part.more = false;
+        self.pass_on(sink)
+    }
+
+    /// Passes on the current part, and begins the next.
+    fn pass_on(&mut self, sink: &mut Sink<'_>) -> Result<(), CliError> {
+        let elements = mem::take(&mut self.part.elements);
+        let full_part = Part { elements, ..self.part };
+        self.part.offset += full_part.elements.len() as u64;
+        self.part_bytes = 0;
+        sink(self.destination.record(Value::Part(full_part)))
     }
 }

@@ -1,25 +1,26 @@
-//! Applies the replication stream to the cluster, and tells the lag.
+//! Applies the replication stream of Redis to the cluster, and reports the lag.
 
 use std::io::{self, BufReader};
 use std::time::{Duration, Instant};
 
 use super::feed::Feed;
 use super::link::{Link, Server};
-use super::resp::{Replies, unexpected};
+use super::resp::{ReadResp, unexpected};
 use super::runner::Runner;
 use super::translate::{Step, Translator};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::import::source::{Follower, Lag};
 
-/// How often Redis is asked how far it is.
+/// How often the lag is measured and reported.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
-const READ_BYTES: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
+/// The import in the role of a replica of Redis. All offsets here count bytes of the stream.
 pub(super) struct Replica<'a> {
     server: &'a Server,
-    /// A second connection, since that of the stream answers nothing.
+    /// A second connection, for `INFO`: that of the stream answers no commands.
     control: Option<Link>,
     stream: BufReader<Feed>,
     translator: &'a mut Translator,
@@ -33,79 +34,101 @@ impl<'a> Replica<'a> {
         translator: &'a mut Translator,
         context: &'a Context,
     ) -> Replica<'a> {
-        let stream = BufReader::with_capacity(READ_BYTES, feed);
+        let stream = BufReader::with_capacity(READ_BUFFER_BYTES, feed);
         Replica { server, control: None, stream, translator, runner: Runner::new(context) }
     }
 
-    /// Returns when the cluster has all that Redis had when `follower` was stopped.
+    /// Runs until `follower` is stopped, and the cluster has all that Redis had at that moment.
     pub(super) fn run(mut self, follower: &mut dyn Follower) -> Result<(), CliError> {
-        let (mut end, mut has_warned) = (None, false);
-        while end.is_none_or(|end| self.offset() < end) {
-            let is_last = end.is_none() && follower.is_stopped();
-            match self.offset_of_redis() {
-                Ok(offset) => {
+        // How far Redis was when the operator stopped the import.
+        let mut final_offset = None;
+        let mut has_warned = false;
+        while final_offset.is_none_or(|end| self.offset() < end) {
+            // This is read before Redis is asked, so the answer covers all writes before the stop.
+            let was_just_stopped = final_offset.is_none() && follower.is_stopped();
+            match self.ask_redis_for_offset() {
+                Ok(redis_offset) => {
                     has_warned = false;
-                    end = end.or(Some(offset).filter(|_| is_last));
-                    self.report(end.unwrap_or(offset), follower);
-                }
-                Err(error) if is_last => {
-                    let received = self.stream.get_ref().received().offset;
-                    while self.offset() < received {
-                        self.apply(received)?;
+                    if was_just_stopped {
+                        final_offset = Some(redis_offset);
                     }
-                    return Err(self.server.failed(&error).detail(
+                    self.report_lag(final_offset.unwrap_or(redis_offset), follower);
+                }
+                Err(error) if was_just_stopped => {
+                    self.apply_all_received()?;
+                    return Err(self.server.explain(&error).detail(
                         "all that has arrived from it is applied, but it may have had later writes",
                     ));
                 }
                 Err(error) => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        log::warn!("{}", self.server.failed(&error).message());
+                    if !has_warned {
+                        log::warn!("{}", self.server.explain(&error).message());
+                        has_warned = true;
                     }
                     // An unknown lag counts as a byte, so that the switch isn't called safe.
-                    self.report(self.stream.get_ref().received().offset + 1, follower);
+                    self.report_lag(self.feed().received().offset + 1, follower);
                 }
             }
-            self.apply(end.unwrap_or(u64::MAX))?;
+            self.apply_for_a_while(final_offset.unwrap_or(u64::MAX))?;
         }
-        self.report(0, follower);
+        self.report_lag(self.offset(), follower);
         self.runner.close()
     }
 
-    fn report(&self, goal: u64, follower: &mut dyn Follower) {
-        let behind = goal.saturating_sub(self.offset());
-        follower.report(Lag { behind, unit: "bytes", changes: self.translator.writes });
+    fn feed(&self) -> &Feed {
+        self.stream.get_ref()
     }
 
     /// The offset of the next command.
     fn offset(&self) -> u64 {
-        self.stream.get_ref().offset - self.stream.buffer().len() as u64
+        self.feed().offset - self.stream.buffer().len() as u64
     }
 
-    fn offset_of_redis(&mut self) -> io::Result<u64> {
-        let mut link = self.control.take().map_or_else(|| self.server.connect(), Ok)?;
+    fn report_lag(&self, redis_offset: u64, follower: &mut dyn Follower) {
+        let behind = redis_offset.saturating_sub(self.offset());
+        follower.report(Lag { behind, unit: "bytes", changes: self.translator.client_writes });
+    }
+
+    /// How much of the stream Redis has produced.
+    fn ask_redis_for_offset(&mut self) -> io::Result<u64> {
+        let mut link = match self.control.take() {
+            Some(link) => link,
+            None => self.server.connect()?,
+        };
         let info = link.info("replication")?;
+        // Only a link that has answered is kept.
         self.control = Some(link);
-        info.check_primary()?;
-        if info.get("master_replid") != Some(&self.stream.get_ref().received().id) {
+        info.check_link_to_primary()?;
+        let stream_id = self.feed().received().id;
+        if info.get("master_replid") != Some(&stream_id) {
             return Err(io::Error::other("it has been restarted or replaced"));
         }
         let offset = info.get("master_repl_offset").unwrap_or_default();
         offset.parse().map_err(|_| unexpected(offset))
     }
 
-    /// Applies commands as they arrive, up to an offset or until a report is due.
-    fn apply(&mut self, end: u64) -> Result<(), CliError> {
-        let due = Instant::now() + REPORT_INTERVAL;
-        while self.offset() < end && Instant::now() < due {
-            if self.stream.buffer().is_empty() && !self.stream.get_ref().wait(Duration::ZERO) {
-                self.send()?;
-                self.stream.get_ref().wait(due.saturating_duration_since(Instant::now()));
+    fn apply_all_received(&mut self) -> Result<(), CliError> {
+        let received_offset = self.feed().received().offset;
+        while self.offset() < received_offset {
+            self.apply_for_a_while(received_offset)?;
+        }
+        Ok(())
+    }
+
+    /// Applies commands as they arrive, up to the offset `end` or until the next report is due.
+    fn apply_for_a_while(&mut self, end: u64) -> Result<(), CliError> {
+        let report_due = Instant::now() + REPORT_INTERVAL;
+        while self.offset() < end && Instant::now() < report_due {
+            let has_input = !self.stream.buffer().is_empty() || self.feed().is_readable();
+            if !has_input {
+                self.flush()?;
+                self.feed().wait(report_due.saturating_duration_since(Instant::now()));
                 continue;
             }
-            let words = self.stream.words().map_err(|error| self.server.failed(&error));
-            // The cluster gets all that came before a failure.
-            if let Err(error) = words.and_then(|words| self.translator.take(words)) {
-                return self.send().and(Err(error));
+            if let Err(error) = self.translate_next_command() {
+                // The cluster still gets all that came before the failure.
+                self.flush()?;
+                return Err(error);
             }
             for step in self.translator.steps.drain(..) {
                 match step {
@@ -114,12 +137,18 @@ impl<'a> Replica<'a> {
                 }
             }
         }
-        self.send()
+        self.flush()
     }
 
-    fn send(&mut self) -> Result<(), CliError> {
-        self.runner.send()?;
-        self.stream.get_ref().set_applied(self.offset());
+    fn translate_next_command(&mut self) -> Result<(), CliError> {
+        let command = self.stream.read_words().map_err(|error| self.server.explain(&error))?;
+        self.translator.translate(command)
+    }
+
+    /// Has the cluster execute the queued calls, so that their offset can be acknowledged to Redis.
+    fn flush(&mut self) -> Result<(), CliError> {
+        self.runner.flush()?;
+        self.feed().set_applied(self.offset());
         Ok(())
     }
 }

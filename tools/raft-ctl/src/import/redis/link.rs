@@ -6,115 +6,134 @@ use std::time::Duration;
 
 use rustls::{ClientConnection, StreamOwned};
 
-use super::resp::{Replies, put_command};
+use super::resp::{ReadResp, put_command};
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::import::remote::Remote;
 
-const READ_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
+/// Where Redis is, and how to connect to it.
 #[derive(Clone)]
 pub(super) struct Server {
     pub(super) remote: Remote,
-    /// How long it may be silent when an answer is due.
+    /// How long to wait for a connection, or for an answer.
     pub(super) timeout: Duration,
 }
 
-pub(super) trait Stream: Read + Write + Send {}
+/// A socket, with or without TLS.
+pub(super) trait Transport: Read + Write + Send {}
 
-impl<T: Read + Write + Send> Stream for T {}
+impl<T: Read + Write + Send> Transport for T {}
 
+/// An open connection that is logged in.
 pub(super) struct Link {
-    pub(super) replies: BufReader<Box<dyn Stream>>,
+    /// Requests are written to the transport inside this reader.
+    pub(super) replies: BufReader<Box<dyn Transport>>,
+    /// A second handle of the transport's socket, to change its timeouts.
     pub(super) socket: TcpStream,
 }
 
-/// The answer to `INFO`.
+/// The answer to `INFO`: lines of the form `name:value`.
 pub(super) struct Info(String);
 
 impl Server {
     /// Connects, and logs in.
     pub(super) fn connect(&self) -> io::Result<Link> {
-        let Remote { host, port, user, password, tls, .. } = &self.remote;
-        let mut socket = Err(ErrorKind::AddrNotAvailable.into());
-        for address in (&host[..], *port).to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, self.timeout));
-        }
-        let socket = socket?;
+        let socket = self.open_socket()?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(self.timeout))?;
         socket.set_write_timeout(Some(self.timeout))?;
-        let stream: Box<dyn Stream> = match tls.clone() {
+        let transport: Box<dyn Transport> = match self.remote.tls.clone() {
             None => Box::new(socket.try_clone()?),
             Some((config, name)) => {
                 let session = ClientConnection::new(config, name).map_err(io::Error::other)?;
                 Box::new(StreamOwned::new(session, socket.try_clone()?))
             }
         };
-        let mut link = Link { replies: BufReader::with_capacity(READ_BYTES, stream), socket };
-        match (user, password) {
-            (None, None) => {}
-            (None, Some(password)) => drop(link.ask(&["AUTH", password])?),
-            (Some(user), _) => {
-                drop(link.ask(&["AUTH", user, password.as_deref().unwrap_or("")])?)
-            }
+        let replies = BufReader::with_capacity(READ_BUFFER_BYTES, transport);
+        let mut link = Link { replies, socket };
+        let password = self.remote.password.as_deref();
+        if let Some(user) = &self.remote.user {
+            link.ask(&["AUTH", user, password.unwrap_or("")])?;
+        } else if let Some(password) = password {
+            link.ask(&["AUTH", password])?;
         }
         Ok(link)
     }
 
-    pub(super) fn failed(&self, error: &io::Error) -> CliError {
-        let text = match error.kind() {
+    /// Tries each address of the host in turn. If none works, it returns the last error.
+    fn open_socket(&self) -> io::Result<TcpStream> {
+        let mut last_error = ErrorKind::AddrNotAvailable.into();
+        for address in (self.remote.host.as_str(), self.remote.port).to_socket_addrs()? {
+            match TcpStream::connect_timeout(&address, self.timeout) {
+                Ok(socket) => return Ok(socket),
+                Err(error) => last_error = error,
+            }
+        }
+        Err(last_error)
+    }
+
+    /// Turns an error of a connection into one for the operator.
+    pub(super) fn explain(&self, error: &io::Error) -> CliError {
+        let cause = match error.kind() {
+            // This is how a blocking socket reports its timeout.
             ErrorKind::WouldBlock => "it doesn't answer".to_owned(),
             _ => error.to_string(),
         };
-        let made = CliError::new(Code::SourceFailed, format!("{}: {text}", self.remote));
-        match ["NOAUTH", "WRONGPASS"].iter().any(|code| text.contains(code)) {
-            true => made.hint("log in with redis://USER@HOST:PORT and --from-password-file"),
-            false => made,
+        let explained = CliError::new(Code::SourceFailed, format!("{}: {cause}", self.remote));
+        if cause.contains("NOAUTH") || cause.contains("WRONGPASS") {
+            return explained.hint("log in with redis://USER@HOST:PORT and --from-password-file");
         }
+        explained
     }
 }
 
 impl Link {
+    /// Sends commands that are already encoded.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let stream = self.replies.get_mut();
-        stream.write_all(bytes).and_then(|()| stream.flush())
+        let transport = self.replies.get_mut();
+        transport.write_all(bytes)?;
+        transport.flush()
     }
 
+    /// Sends a command, and doesn't wait for its reply.
     pub(super) fn send(&mut self, words: &[&str]) -> io::Result<()> {
         let mut request = Vec::new();
         put_command(words, &mut request);
         self.write(&request)
     }
 
-    /// Sends a command whose reply is one line.
+    /// Sends a command whose reply is one line, and returns that line.
     pub(super) fn ask(&mut self, words: &[&str]) -> io::Result<String> {
         self.send(words)?;
-        self.replies.line()
+        self.replies.read_text_line()
     }
 
     pub(super) fn info(&mut self, section: &str) -> io::Result<Info> {
         self.send(&["INFO", section])?;
-        Ok(Info(String::from_utf8_lossy(&self.replies.word()?).into_owned()))
+        let text = self.replies.read_word()?;
+        Ok(Info(String::from_utf8_lossy(&text).into_owned()))
     }
 }
 
 impl Info {
     /// Fails for a replica that no longer gets the writes of its primary.
-    pub(super) fn check_primary(&self) -> io::Result<()> {
+    pub(super) fn check_link_to_primary(&self) -> io::Result<()> {
         match self.get("master_link_status") {
+            // A primary has no such field.
             None | Some("up") => Ok(()),
             Some(_) => Err(io::Error::other("it is a replica without a link to its primary")),
         }
     }
 
-    /// The databases that have keys, as far as it tells them.
+    /// The numbers of the databases that have keys, from lines such as `db3:keys=10`.
     pub(super) fn databases(&self) -> Vec<u64> {
         self.names().filter_map(|name| name.strip_prefix("db")?.parse().ok()).collect()
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.lines().filter_map(|line| Some(line.split_once(':')?.0))
+        self.0.lines().filter_map(|line| line.split_once(':')).map(|(name, _value)| name)
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {

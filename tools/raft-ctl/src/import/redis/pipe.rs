@@ -1,4 +1,6 @@
-//! Writes keys as the commands that `redis-cli --pipe` sends to a Redis.
+//! Encodes keys of the cluster as the commands that `redis-cli --pipe` sends to a Redis.
+
+use std::mem;
 
 use bytes::Bytes;
 use raft_node::kv::MapKind;
@@ -8,72 +10,96 @@ use raft_node::redis::typed_scan::{Collection, Content, TypedRecord};
 
 use super::resp::put_command;
 
+/// Encodes the records of a scan in their order.
 #[derive(Default)]
 pub(crate) struct Pipe {
+    /// The database of the last `SELECT`.
     selected: Option<Database>,
-    /// The groups of the stream that is being written.
+    /// The consumer groups of the stream that is being written.
     groups: Vec<Element>,
+    /// The commands for the current record.
     out: Vec<u8>,
 }
 
 impl Pipe {
-    /// The commands for a record. The first one of a key replaces what Redis has.
+    /// Returns the commands for a record. The first record of a key replaces what Redis has.
     pub(crate) fn record(&mut self, record: &TypedRecord, expires_at_ms: Option<i64>) -> Vec<u8> {
-        let (database, name) = self.select(&record.key);
+        let (database, name) = self.select_database_of(&record.key);
         match &record.content {
             Content::Value(value) => self.put(&[b"SET", &name, value]),
             Content::Collection(part) => {
-                self.put_part(&Target { database, name: name.clone(), kind: part.kind }, part);
+                let target = Target { database, name: name.clone(), kind: part.kind };
+                self.put_part(&target, part);
             }
+            // An export asks for contents, so it gets no lengths.
             Content::Length(_) => {}
         }
-        // Earlier, the key could expire between its parts, and the later ones would stay.
-        if let Some(time) = expires_at_ms.filter(|_| record.resume().is_none()) {
-            self.put(&[b"PEXPIREAT", &name, time.to_string().as_bytes()]);
+        // The deadline comes last. If a collection expired between two parts, the later parts would
+        // create it again, and stay for ever.
+        let is_last_record_of_key = record.resume().is_none();
+        if is_last_record_of_key && let Some(deadline_ms) = expires_at_ms {
+            self.put(&[b"PEXPIREAT", &name, deadline_ms.to_string().as_bytes()]);
         }
-        std::mem::take(&mut self.out)
+        mem::take(&mut self.out)
     }
 
-    /// The commands that take back the parts of a collection.
+    /// Returns the commands that delete a collection of which only some parts were written.
     pub(crate) fn delete(&mut self, key: &Bytes) -> Vec<u8> {
-        let (_, name) = self.select(key);
+        let (_, name) = self.select_database_of(key);
         self.put(&[b"DEL", &name]);
-        std::mem::take(&mut self.out)
+        mem::take(&mut self.out)
     }
 
     fn put(&mut self, words: &[&[u8]]) {
         put_command(words, &mut self.out);
     }
 
-    /// A key that belongs to no database goes to the first one as it is.
-    fn select(&mut self, key: &Bytes) -> (Database, Bytes) {
+    /// Adds a `SELECT` if necessary. Returns the key's database, and its name there.
+    fn select_database_of(&mut self, key: &Bytes) -> (Database, Bytes) {
+        // A key that belongs to no database goes to database 0 as it is.
         let database = Database::of(key).unwrap_or_default();
-        if self.selected.replace(database) != Some(database) {
+        if self.selected != Some(database) {
             self.put(&[b"SELECT", database.number().to_string().as_bytes()]);
+            self.selected = Some(database);
         }
         (database, key.slice_ref(database.name(key)))
     }
 
     fn put_part(&mut self, target: &Target, part: &Collection) {
-        let is = |element: &Element, what: &str| {
-            part.kind == MapKind::Stream && element.first().is_some_and(|first| first == what)
+        // The first word of a stream's element says what it is.
+        let has_tag = |element: &Element, tag: &str| {
+            part.kind == MapKind::Stream && element.first().is_some_and(|first| first == tag)
         };
-        // Redis has no command that sets the times of a consumer.
+        let is_first_part = part.offset == 0;
+        // Redis has no command that sets the times of a consumer, so consumers are only created.
         let (consumers, others): (Vec<_>, Vec<_>) =
-            part.elements.iter().cloned().partition(|it| is(it, "consumer"));
-        let calls = target.restore(&others, part.offset == 0).into_iter().flat_map(|it| it.calls);
-        calls.flat_map(|it| it.commands).for_each(|words| put_command(&words, &mut self.out));
+            part.elements.iter().cloned().partition(|element| has_tag(element, "consumer"));
+        for batch in target.restore(&others, is_first_part) {
+            for command in batch.calls.iter().flat_map(|call| &call.commands) {
+                put_command(command, &mut self.out);
+            }
+        }
         for consumer in consumers {
-            if let [_, group, name, ..] = &consumer[..] {
+            if let [_tag, group, name, ..] = &consumer[..] {
                 self.put(&[b"XGROUP", b"CREATECONSUMER", &target.name, group, name]);
             }
         }
-        self.groups.truncate(if part.offset == 0 { 0 } else { usize::MAX });
-        self.groups.extend(others.into_iter().filter(|it| is(it, "group")));
-        // Newer versions cut a group's count to the entries that its stream has had so far.
-        for group in if part.has_more { Vec::new() } else { std::mem::take(&mut self.groups) } {
-            if let [_, name, last, read] = &group[..] {
-                self.put(&[b"XGROUP", b"SETID", &target.name, name, last, b"ENTRIESREAD", read]);
+
+        if is_first_part {
+            self.groups.clear();
+        }
+        self.groups.extend(others.into_iter().filter(|element| has_tag(element, "group")));
+        if !part.has_more {
+            self.put_counters_of_groups(&target.name);
+        }
+    }
+
+    /// Sets how many entries each group has read. This must follow the last entry: newer versions of
+    /// Redis limit that count to the entries that the stream has had so far.
+    fn put_counters_of_groups(&mut self, stream: &[u8]) {
+        for group in mem::take(&mut self.groups) {
+            if let [_tag, name, last_id, read_count] = &group[..] {
+                self.put(&[b"XGROUP", b"SETID", stream, name, last_id, b"ENTRIESREAD", read_count]);
             }
         }
     }

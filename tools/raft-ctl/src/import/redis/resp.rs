@@ -1,4 +1,12 @@
-//! The part of Redis' protocol that an import reads, and the requests that it and an export write.
+//! The part of Redis' protocol, RESP2, that imports and exports need.
+//!
+//! ```text
+//! +OK\r\n          a status
+//! -ERR why\r\n     an error
+//! :42\r\n          an integer
+//! $3\r\nabc\r\n    a string of 3 bytes, here called a word; $-1 stands for none
+//! *2\r\n           an array: 2 values follow. A command is an array of words.
+//! ```
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
@@ -6,30 +14,46 @@ use bytes::Bytes;
 
 use crate::output;
 
+// The first character of a value.
+const ERROR: char = '-';
+pub(super) const INTEGER: char = ':';
+pub(super) const STRING: char = '$';
+pub(super) const ARRAY: char = '*';
+
+pub(super) const LINE_END: &[u8] = b"\r\n";
+
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
 /// The most memory for a reply, or for a command of the replication stream.
-const MAX_BYTES: u64 = 128 << 20;
+const MAX_MESSAGE_BYTES: u64 = 128 << 20;
 
-/// The memory of a word beside its bytes.
-const WORD_BYTES: u64 = 64;
+/// The memory that a word takes in addition to its bytes.
+const WORD_OVERHEAD_BYTES: u64 = 64;
 
+/// The most columns that an error of Redis takes in a message.
+const ERROR_COLUMNS: usize = 200;
+
+/// The kind of the `io::Error` that stands for an error reply. A socket never fails with it.
+const REFUSAL: ErrorKind = ErrorKind::Unsupported;
+
+/// Appends the encoding of a command to `out`.
 pub(super) fn put_command(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
-    out.extend(format!("*{}\r\n", words.len()).bytes());
+    out.extend(format!("{ARRAY}{}\r\n", words.len()).bytes());
     for word in words.iter().map(AsRef::as_ref) {
-        out.extend(format!("${}\r\n", word.len()).bytes());
+        out.extend(format!("{STRING}{}\r\n", word.len()).bytes());
         out.extend(word);
-        out.extend(b"\r\n");
+        out.extend(LINE_END);
     }
 }
 
 /// Whether Redis has answered with an error. The connection can still be used.
 pub(super) fn is_refusal(error: &io::Error) -> bool {
-    error.kind() == ErrorKind::Unsupported
+    error.kind() == REFUSAL
 }
 
+/// The error for a line that the protocol doesn't allow here.
 pub(super) fn unexpected(line: &str) -> io::Error {
-    let line = output::quoted_within(line.as_bytes(), 60);
+    let line = output::quoted_briefly(line.as_bytes());
     io::Error::new(ErrorKind::InvalidData, format!("the answer {line} isn't one of Redis"))
 }
 
@@ -37,57 +61,74 @@ pub(super) fn closed() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed")
 }
 
-pub(super) trait Replies: BufRead + Sized {
-    /// The next line. Empty ones only keep the connection alive.
-    fn line(&mut self) -> io::Result<String> {
+/// Reads the values of the protocol from any buffered reader. An error reply becomes an error for which
+/// [`is_refusal`] holds.
+pub(super) trait ReadResp: BufRead + Sized {
+    /// Reads the next line that isn't empty, without its end.
+    fn read_text_line(&mut self) -> io::Result<String> {
         loop {
             let mut line = Vec::new();
-            let bytes = self.take(MAX_LINE_BYTES).read_until(b'\n', &mut line)?;
+            let length = self.take(MAX_LINE_BYTES).read_until(b'\n', &mut line)?;
             let text = String::from_utf8_lossy(line.trim_ascii_end());
-            match line.first() {
-                _ if bytes as u64 == MAX_LINE_BYTES => return Err(unexpected(&text)),
-                _ if !line.ends_with(b"\n") => return Err(closed()),
-                Some(b'-') => {
-                    let text = output::quoted_within(text[1..].as_bytes(), 200);
-                    return Err(io::Error::new(ErrorKind::Unsupported, format!("it says {text}")));
-                }
-                _ if text.is_empty() => {}
-                _ => return Ok(text.into_owned()),
+            if length as u64 == MAX_LINE_BYTES {
+                return Err(unexpected(&text));
+            }
+            if !line.ends_with(b"\n") {
+                return Err(closed());
+            }
+            if let Some(message) = text.strip_prefix(ERROR) {
+                let message = output::quoted_within(message.as_bytes(), ERROR_COLUMNS);
+                return Err(io::Error::new(REFUSAL, format!("it says {message}")));
+            }
+            // Redis sends empty lines to keep the connection alive while it makes a snapshot.
+            if !text.is_empty() {
+                return Ok(text.into_owned());
             }
         }
     }
 
-    /// The number in a line that begins with this mark.
-    fn number(&mut self, mark: char) -> io::Result<i64> {
-        let line = self.line()?;
-        line.strip_prefix(mark).and_then(|it| it.parse().ok()).ok_or_else(|| unexpected(&line))
+    /// Reads a line that consists of `marker` and a number: an integer, or the length of a string or
+    /// array.
+    fn read_number(&mut self, marker: char) -> io::Result<i64> {
+        let line = self.read_text_line()?;
+        let number = line.strip_prefix(marker).and_then(|digits| digits.parse().ok());
+        number.ok_or_else(|| unexpected(&line))
     }
 
-    fn copy(&mut self, bytes: u64, to: &mut impl io::Write) -> io::Result<()> {
-        if io::copy(&mut self.take(bytes), to)? == bytes { Ok(()) } else { Err(closed()) }
+    /// Copies exactly `count` bytes.
+    fn copy_to(&mut self, count: u64, target: &mut impl io::Write) -> io::Result<()> {
+        let copied = io::copy(&mut self.take(count), target)?;
+        if copied == count { Ok(()) } else { Err(closed()) }
     }
 
-    fn word(&mut self) -> io::Result<Bytes> {
-        self.word_within(&mut { MAX_BYTES })
+    fn read_word(&mut self) -> io::Result<Bytes> {
+        let mut budget_bytes = MAX_MESSAGE_BYTES;
+        self.read_word_within(&mut budget_bytes)
     }
 
-    fn word_within(&mut self, room: &mut u64) -> io::Result<Bytes> {
-        let bytes = self.number('$')?.unsigned_abs();
-        *room = room.checked_sub(bytes + WORD_BYTES).ok_or_else(|| {
-            io::Error::other(format!("a message has more than {}", output::bytes(MAX_BYTES)))
-        })?;
-        let mut word = vec![0; bytes as usize + 2];
-        self.read_exact(&mut word)?;
-        Ok(Bytes::from(word).slice(..bytes as usize))
+    /// Reads an array of words.
+    fn read_words(&mut self) -> io::Result<Vec<Bytes>> {
+        let mut budget_bytes = MAX_MESSAGE_BYTES;
+        let count = self.read_number(ARRAY)?;
+        (0..count).map(|_| self.read_word_within(&mut budget_bytes)).collect()
     }
 
-    fn words(&mut self) -> io::Result<Vec<Bytes>> {
-        let mut room = MAX_BYTES;
-        (0..self.number('*')?).map(|_| self.word_within(&mut room)).collect()
+    /// Reads a word, and subtracts its memory from the budget.
+    fn read_word_within(&mut self, budget_bytes: &mut u64) -> io::Result<Bytes> {
+        let length = self.read_number(STRING)?.unsigned_abs();
+        let needed_bytes = length + WORD_OVERHEAD_BYTES;
+        if needed_bytes > *budget_bytes {
+            let limit = output::bytes(MAX_MESSAGE_BYTES);
+            return Err(io::Error::other(format!("a message has more than {limit}")));
+        }
+        *budget_bytes -= needed_bytes;
+        let mut line = vec![0; length as usize + LINE_END.len()];
+        self.read_exact(&mut line)?;
+        Ok(Bytes::from(line).slice(..length as usize))
     }
 }
 
-impl<R: BufRead> Replies for R {}
+impl<R: BufRead> ReadResp for R {}
 
 #[cfg(test)]
 mod tests {
@@ -95,13 +136,14 @@ mod tests {
 
     #[test]
     fn a_command_is_read_as_written_and_no_part_of_it_is() {
-        let (words, mut bytes) = (["SET", "", "a\r\n-b"], Vec::new());
+        let words = ["SET", "", "a\r\n-b"];
+        let mut bytes = Vec::new();
         put_command(&words, &mut bytes);
-        assert_eq!((&bytes[..]).words().unwrap(), words);
-        assert!((0..bytes.len()).all(|end| (&bytes[..end]).words().is_err()));
+        assert_eq!((&bytes[..]).read_words().unwrap(), words);
+        assert!((0..bytes.len()).all(|end| (&bytes[..end]).read_words().is_err()));
         for wrong in ["*1\r\n$-9223372036854775808\r\n", "*9999999999999\r\n", "HTTP/1.1 400\r\n"] {
-            assert!(!is_refusal(&wrong.as_bytes().words().unwrap_err()));
+            assert!(!is_refusal(&wrong.as_bytes().read_words().unwrap_err()));
         }
-        assert!(is_refusal(&"\n-NOPERM no\r\n".as_bytes().line().unwrap_err()));
+        assert!(is_refusal(&"\n-NOPERM no\r\n".as_bytes().read_text_line().unwrap_err()));
     }
 }

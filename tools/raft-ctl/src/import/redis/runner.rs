@@ -1,6 +1,6 @@
 //! Has the cluster execute commands of Redis in order, each exactly once.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use raft_node::client::{Failure, Pipeline};
@@ -9,112 +9,129 @@ use raft_node::redis::{Batch, Call, Database, Outcome, Reply};
 use crate::codes::Code;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::import::session::{self, MAX_IDLE_TIME};
 use crate::import::source::now_ms;
 use crate::{explain, output};
 
-/// About what a leader executes at once.
+/// The limits of a batch: about what a leader executes at once.
 const BATCH_CALLS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 
-/// A cluster may remove a session after an hour without requests.
-const MAX_IDLE_TIME: Duration = Duration::from_secs(600);
-
-/// Batches that are in flight together may take effect in any order, so only one is.
+/// Gathers calls into batches. Only one batch is in flight at a time, because several could take effect
+/// in any order.
 pub(super) struct Runner<'a> {
     context: &'a Context,
-    /// With the time of its last use.
-    pipeline: Option<(Pipeline, Instant)>,
-    waiting: Batch,
-    waiting_bytes: usize,
+    /// It is opened for the first batch.
+    connection: Option<Connection>,
+    /// The calls that weren't sent yet, and their size.
+    queued: Batch,
+    queued_bytes: usize,
+}
+
+/// A connection with a session of its own, which makes a retried batch take effect once.
+struct Connection {
+    pipeline: Pipeline,
+    last_used: Instant,
 }
 
 impl Runner<'_> {
     pub(super) fn new(context: &Context) -> Runner<'_> {
-        Runner { context, pipeline: None, waiting: Batch::default(), waiting_bytes: 0 }
+        Runner { context, connection: None, queued: Batch::default(), queued_bytes: 0 }
     }
 
+    /// Queues a call. If the batch is full, it executes that first.
     pub(super) fn add(&mut self, call: Call) -> Result<(), CliError> {
-        let bytes = call.bytes();
-        if self.waiting.calls.len() == BATCH_CALLS || self.waiting_bytes + bytes > BATCH_BYTES {
-            self.send()?;
+        let call_bytes = call.bytes();
+        if self.queued.calls.len() == BATCH_CALLS || self.queued_bytes + call_bytes > BATCH_BYTES {
+            self.flush()?;
         }
-        self.waiting.calls.push(call);
-        self.waiting_bytes += bytes;
+        self.queued.calls.push(call);
+        self.queued_bytes += call_bytes;
         Ok(())
     }
 
-    /// Deletes all keys of a database, a page at a time.
+    /// Deletes all keys of a database.
     pub(super) fn clear(&mut self, database: Database) -> Result<(), CliError> {
+        // RAFT.FLUSH deletes a page of keys. As with SCAN, the first and the last cursor are 0.
         let mut cursor = Bytes::from("0");
         loop {
             self.add(Call::one(database, vec!["RAFT.FLUSH".into(), "DB".into(), cursor]))?;
-            match self.send()? {
-                Some(Reply::Bulk(next)) if next != "0" => cursor = next,
+            match self.flush()? {
+                Some(Reply::Bulk(next_cursor)) if next_cursor != "0" => cursor = next_cursor,
                 _ => return Ok(()),
             }
         }
     }
 
-    /// Executes the calls that wait, and returns the last reply. An error as a reply is a failure.
-    pub(super) fn send(&mut self) -> Result<Option<Reply>, CliError> {
-        let mut last = None;
-        while !self.waiting.calls.is_empty() {
-            let answer = self.execute().map_err(|it| explain::failed(&it, self.context))?;
+    /// Executes the queued calls, and returns the reply to the last. Fails if a reply is an error.
+    pub(super) fn flush(&mut self) -> Result<Option<Reply>, CliError> {
+        let mut last_reply = None;
+        // The leader may execute only the first calls of a batch. The rest is sent again.
+        while !self.queued.calls.is_empty() {
+            let answer =
+                self.send_queued().map_err(|failure| explain::failed(&failure, self.context))?;
             let outcomes = Outcome::decode_all(&answer).unwrap_or_default();
-            if !(1..=self.waiting.calls.len()).contains(&outcomes.len()) {
+            if outcomes.is_empty() || outcomes.len() > self.queued.calls.len() {
                 return Err(CliError::new(Code::Differs, "the leader's answer can't be read"));
             }
-            for (call, outcome) in self.waiting.calls.drain(..outcomes.len()).zip(outcomes) {
-                let reply = if let Outcome::Reply(reply) = outcome { reply } else { Reply::Null };
-                check(&call, &reply)?;
-                last = Some(reply);
+            let executed = self.queued.calls.drain(..outcomes.len());
+            for (call, outcome) in executed.zip(outcomes) {
+                let reply = match outcome {
+                    Outcome::Reply(reply) => reply,
+                    _ => Reply::Null,
+                };
+                check_reply(&call, &reply)?;
+                last_reply = Some(reply);
             }
         }
-        self.waiting_bytes = 0;
-        Ok(last)
+        self.queued_bytes = 0;
+        Ok(last_reply)
     }
 
     pub(super) fn close(mut self) -> Result<(), CliError> {
-        self.send()?;
-        // A session that isn't closed expires.
-        let _ = self.pipeline.map(|(pipeline, _)| pipeline.close());
+        self.flush()?;
+        if let Some(connection) = self.connection {
+            // A failure does no harm: a session that isn't closed expires.
+            let _ = connection.pipeline.close();
+        }
         Ok(())
     }
 
-    fn execute(&mut self) -> Result<Bytes, Failure> {
-        let mut pipeline = match self.pipeline.take() {
-            Some((pipeline, used)) if used.elapsed() < MAX_IDLE_TIME => pipeline,
-            _ => {
-                let name = format!("import-{:016x}", rand::random::<u64>());
-                let setup = self.context.options().with(&self.context.access);
-                Pipeline::open_with(setup, name.as_bytes())?
+    /// Sends the queued calls as one batch, and returns the encoded outcomes.
+    fn send_queued(&mut self) -> Result<Bytes, Failure> {
+        let mut pipeline = match self.connection.take() {
+            Some(connection) if connection.last_used.elapsed() < MAX_IDLE_TIME => {
+                connection.pipeline
             }
+            _ => Pipeline::open_with(self.context.setup(), session::random_name().as_bytes())?,
         };
-        self.waiting.wall = now_ms();
-        pipeline.execute(&self.waiting.encode()).expect("nothing is in flight");
-        let (_, result) = pipeline.receive_encoded()?.pop().expect("one is in flight");
-        self.pipeline = Some((pipeline, Instant::now()));
+        self.queued.wall = now_ms();
+        pipeline.execute(&self.queued.encode()).expect("nothing else is in flight");
+        let (_ticket, result) = pipeline.receive_encoded()?.pop().expect("one batch is in flight");
+        self.connection = Some(Connection { pipeline, last_used: Instant::now() });
         Ok(result?.answer.into())
     }
 }
 
-/// Redis passes on only commands that have succeeded, so an error means that the cluster differs.
-fn check(call: &Call, reply: &Reply) -> Result<(), CliError> {
+/// Redis replicates only commands that have succeeded, so an error means that the cluster differs.
+fn check_reply(call: &Call, reply: &Reply) -> Result<(), CliError> {
     let replies = match reply {
         Reply::Array(replies) if call.is_transaction => replies,
         _ => std::slice::from_ref(reply),
     };
-    for (words, reply) in call.commands.iter().zip(replies) {
+    for (command, reply) in call.commands.iter().zip(replies) {
         if let Reply::Error(error) = reply {
-            return Err(unfit(words, format!("the cluster answers {error}")));
+            return Err(cannot_apply(command, &format!("the cluster answers {error}")));
         }
     }
     Ok(())
 }
 
-/// The error for a command that the cluster can't follow. It shows no value.
-pub(super) fn unfit(words: &[Bytes], why: impl AsRef<str>) -> CliError {
-    let head: Vec<_> = words.iter().take(2).map(|word| output::quoted_within(word, 60)).collect();
-    let text = format!("the command {} can't be applied: {}", head.join(" "), why.as_ref());
+/// The error for a command of the stream that the cluster can't apply.
+pub(super) fn cannot_apply(command: &[Bytes], why: &str) -> CliError {
+    // Only the name and the key are shown, since a value may be secret.
+    let name_and_key: Vec<_> =
+        command.iter().take(2).map(|word| output::quoted_briefly(word)).collect();
+    let text = format!("the command {} can't be applied: {why}", name_and_key.join(" "));
     CliError::new(Code::Differs, text)
 }

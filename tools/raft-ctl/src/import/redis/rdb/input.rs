@@ -1,4 +1,15 @@
-//! The numbers and strings of an RDB file.
+//! Reads the numbers and strings of an RDB file.
+//!
+//! The first byte says how a number, or the length of a string, is stored:
+//!
+//! ```text
+//! 00nnnnnn            a number of 6 bits
+//! 01nnnnnn nnnnnnnn   a number of 14 bits
+//! 10000000            a number of 32 bits follows, big-endian
+//! 10000001            a number of 64 bits follows, big-endian
+//! 11000000 to ..10    a string that is an integer: 1, 2 or 4 bytes follow, little-endian
+//! 11000011            a compressed string: its stored length, its length, and the data follow
+//! ```
 
 use std::fmt::Display;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -9,173 +20,261 @@ use crc::{CRC_64_REDIS, Crc, Table};
 use crate::codes::Code;
 use crate::error::CliError;
 
+// The first bytes of the table above.
+const NUMBER_14_BITS: u8 = 0x40;
+const NUMBER_32_BITS: u8 = 0x80;
+const NUMBER_64_BITS: u8 = 0x81;
+const STRING_AS_I8: u8 = 0xc0;
+const STRING_AS_I16: u8 = 0xc1;
+const STRING_AS_I32: u8 = 0xc2;
+const STRING_COMPRESSED: u8 = 0xc3;
+
 /// A longer string is skipped. That is more than any value of the cluster, or any packed collection
 /// with usual settings.
 const MAX_STRING_BYTES: u64 = 16 << 20;
 
-static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+/// The file ends with a checksum of all that precedes it.
+pub(crate) const CHECKSUM_BYTES: u64 = 8;
+
+/// What Redis writes in place of the checksum with `rdbchecksum no`.
+const NO_CHECKSUM: u64 = 0;
+
+/// How much of the file is read at once to compute the checksum.
+const CHUNK_BYTES: u64 = 64 << 10;
+
+static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 pub(super) type Result<T> = std::result::Result<T, CliError>;
 
+/// A cursor in an RDB file. It never moves beyond the end.
 pub(super) struct Input<R> {
-    from: R,
+    file: R,
+    /// The offset of the next byte to read.
     pub(super) position: u64,
     pub(super) size: u64,
-    /// The length of a string that was skipped, and read as an empty one.
-    pub(super) skipped_bytes: Option<u64>,
+    /// The length of the last string above [`MAX_STRING_BYTES`]. Such a string reads as empty, so that
+    /// parsing can go on. The caller checks this after each value, and resets it.
+    pub(super) overlong_bytes: Option<u64>,
 }
 
 /// How a string is stored.
-enum Stored {
+enum StringHeader {
+    /// The string is the decimal form of this number. No data follows.
     Integer(i64),
-    Plain(u64),
-    Compressed { stored_bytes: u64, bytes: u64 },
+    Plain {
+        length: u64,
+    },
+    Compressed {
+        stored_length: u64,
+        length: u64,
+    },
 }
 
-pub(super) fn unreadable(error: io::Error) -> CliError {
+/// Encodes a number or a length. It uses only the shortest and the longest form.
+pub(crate) fn number(number: u64) -> Vec<u8> {
+    match u8::try_from(number) {
+        Ok(small) if small < NUMBER_14_BITS => vec![small],
+        _ => [&[NUMBER_64_BITS], &number.to_be_bytes()[..]].concat(),
+    }
+}
+
+fn unreadable(error: io::Error) -> CliError {
     CliError::local("the dump of Redis can't be read", error)
 }
 
 impl<R: Read + Seek> Input<R> {
-    pub(super) fn new(mut from: R) -> Result<Input<R>> {
-        let size = from.seek(SeekFrom::End(0)).map_err(unreadable)?;
-        from.rewind().map_err(unreadable)?;
-        Ok(Input { from, position: 0, size, skipped_bytes: None })
+    pub(super) fn new(mut file: R) -> Result<Input<R>> {
+        let size = file.seek(SeekFrom::End(0)).map_err(unreadable)?;
+        file.rewind().map_err(unreadable)?;
+        Ok(Input { file, position: 0, size, overlong_bytes: None })
     }
 
+    /// The error for damage that was noticed at the current position.
     pub(super) fn damaged(&self, what: impl Display) -> CliError {
         let text = format!("the dump of Redis is damaged before byte {}: {what}", self.position);
         CliError::new(Code::BadInput, text).hint("`redis-check-rdb` may tell more")
     }
 
-    /// Whether the file ends with its checksum, or with the 0 of `rdbchecksum no`.
-    pub(super) fn has_right_checksum(&mut self) -> Result<bool> {
-        let (mut sum, mut buffer) = (CHECKSUM.digest(), vec![0; 64 << 10]);
-        self.go_to(0)?;
-        while let left @ 1.. = (self.size - self.position).saturating_sub(8) {
-            let chunk = &mut buffer[..left.min(64 << 10) as usize];
-            self.fill(chunk)?;
-            sum.update(chunk);
-        }
-        Ok([0, sum.finalize()].contains(&u64::from_le_bytes(self.array()?)))
+    pub(super) fn remaining_bytes(&self) -> u64 {
+        self.size - self.position
     }
 
-    /// Goes to a position within the file.
-    pub(super) fn go_to(&mut self, position: u64) -> Result<()> {
+    /// Reads the whole file, and returns whether its checksum is right or turned off.
+    pub(super) fn verify_checksum(&mut self) -> Result<bool> {
+        let mut digest = CRC.digest();
+        let mut buffer = vec![0; CHUNK_BYTES as usize];
+        self.seek_to(0)?;
+        while self.remaining_bytes() > CHECKSUM_BYTES {
+            let chunk_bytes = CHUNK_BYTES.min(self.remaining_bytes() - CHECKSUM_BYTES);
+            let chunk = &mut buffer[..chunk_bytes as usize];
+            self.read_exact(chunk)?;
+            digest.update(chunk);
+        }
+        let stored = u64::from_le_bytes(self.read_array()?);
+        Ok(stored == NO_CHECKSUM || stored == digest.finalize())
+    }
+
+    /// `position` must be within the file.
+    pub(super) fn seek_to(&mut self, position: u64) -> Result<()> {
         let distance = position.cast_signed() - self.position.cast_signed();
         self.position = position;
-        self.from.seek_relative(distance).map_err(unreadable)
+        // Unlike an absolute seek, a relative one keeps the buffer of a `BufReader`.
+        self.file.seek_relative(distance).map_err(unreadable)
     }
 
-    /// The position after so many more bytes.
-    fn after(&self, bytes: u64) -> Result<u64> {
-        let end = self.position.checked_add(bytes).filter(|end| *end <= self.size);
-        end.ok_or_else(|| self.damaged("it ends too early"))
+    /// The position after `count` more bytes. Fails if the file has fewer.
+    fn position_after(&self, count: u64) -> Result<u64> {
+        match self.position.checked_add(count) {
+            Some(end) if end <= self.size => Ok(end),
+            _ => Err(self.damaged("it ends too early")),
+        }
     }
 
-    pub(super) fn skip(&mut self, bytes: u64) -> Result<()> {
-        self.go_to(self.after(bytes)?)
+    pub(super) fn skip_bytes(&mut self, count: u64) -> Result<()> {
+        let end = self.position_after(count)?;
+        self.seek_to(end)
     }
 
-    fn fill(&mut self, buffer: &mut [u8]) -> Result<()> {
-        self.position = self.after(buffer.len() as u64)?;
-        self.from.read_exact(buffer).map_err(unreadable)
+    fn read_exact(&mut self, buffer: &mut [u8]) -> Result<()> {
+        self.position = self.position_after(buffer.len() as u64)?;
+        self.file.read_exact(buffer).map_err(unreadable)
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+    pub(super) fn read_array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let mut array = [0; N];
-        self.fill(&mut array).map(|()| array)
+        self.read_exact(&mut array)?;
+        Ok(array)
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8> {
-        self.array().map(|[byte]| byte)
+    pub(super) fn read_byte(&mut self) -> Result<u8> {
+        let [byte] = self.read_array()?;
+        Ok(byte)
     }
 
-    /// Milliseconds since 1970.
-    pub(super) fn time(&mut self) -> Result<i64> {
-        self.array().map(i64::from_le_bytes)
+    /// Reads a time in milliseconds since 1970.
+    pub(super) fn read_time_ms(&mut self) -> Result<i64> {
+        self.read_array().map(i64::from_le_bytes)
     }
 
-    pub(super) fn number(&mut self) -> Result<u64> {
-        let first = self.byte()?;
-        self.number_after(first)
+    pub(super) fn read_number(&mut self) -> Result<u64> {
+        let first_byte = self.read_byte()?;
+        self.read_rest_of_number(first_byte)
     }
 
     pub(super) fn skip_numbers(&mut self, count: usize) -> Result<()> {
-        (0..count).try_for_each(|_| self.number().map(drop))
+        for _ in 0..count {
+            self.read_number()?;
+        }
+        Ok(())
     }
 
-    fn number_after(&mut self, first: u8) -> Result<u64> {
-        match first {
-            ..0x40 => Ok(first.into()),
-            0x40..0x80 => Ok(u16::from_be_bytes([first & 0x3f, self.byte()?]).into()),
-            0x80 => Ok(u32::from_be_bytes(self.array()?).into()),
-            0x81 => Ok(u64::from_be_bytes(self.array()?)),
+    fn read_rest_of_number(&mut self, first_byte: u8) -> Result<u64> {
+        match first_byte {
+            ..NUMBER_14_BITS => Ok(first_byte.into()),
+            NUMBER_14_BITS..NUMBER_32_BITS => {
+                let high_byte = first_byte - NUMBER_14_BITS;
+                let low_byte = self.read_byte()?;
+                Ok(u16::from_be_bytes([high_byte, low_byte]).into())
+            }
+            NUMBER_32_BITS => Ok(u32::from_be_bytes(self.read_array()?).into()),
+            NUMBER_64_BITS => Ok(u64::from_be_bytes(self.read_array()?)),
             _ => Err(self.damaged("expected a length")),
         }
     }
 
-    fn stored(&mut self) -> Result<Stored> {
-        Ok(match self.byte()? {
-            0xc0 => Stored::Integer(i8::from_le_bytes(self.array()?).into()),
-            0xc1 => Stored::Integer(i16::from_le_bytes(self.array()?).into()),
-            0xc2 => Stored::Integer(i32::from_le_bytes(self.array()?).into()),
-            0xc3 => Stored::Compressed { stored_bytes: self.number()?, bytes: self.number()? },
-            first => Stored::Plain(self.number_after(first)?),
+    fn read_string_header(&mut self) -> Result<StringHeader> {
+        Ok(match self.read_byte()? {
+            STRING_AS_I8 => StringHeader::Integer(i8::from_le_bytes(self.read_array()?).into()),
+            STRING_AS_I16 => StringHeader::Integer(i16::from_le_bytes(self.read_array()?).into()),
+            STRING_AS_I32 => StringHeader::Integer(i32::from_le_bytes(self.read_array()?).into()),
+            STRING_COMPRESSED => {
+                let stored_length = self.read_number()?;
+                let length = self.read_number()?;
+                StringHeader::Compressed { stored_length, length }
+            }
+            first_byte => StringHeader::Plain { length: self.read_rest_of_number(first_byte)? },
         })
     }
 
     pub(super) fn skip_string(&mut self) -> Result<()> {
-        match self.stored()? {
-            Stored::Integer(_) => Ok(()),
-            Stored::Plain(stored_bytes) | Stored::Compressed { stored_bytes, .. } => {
-                self.skip(stored_bytes)
-            }
+        match self.read_string_header()? {
+            StringHeader::Integer(_) => Ok(()),
+            StringHeader::Plain { length } => self.skip_bytes(length),
+            StringHeader::Compressed { stored_length, .. } => self.skip_bytes(stored_length),
         }
     }
 
-    pub(super) fn string(&mut self) -> Result<Bytes> {
-        match self.stored()? {
-            Stored::Integer(number) => Ok(number.to_string().into()),
-            Stored::Plain(bytes) => self.bytes(bytes),
-            Stored::Compressed { stored_bytes, bytes } => {
-                if bytes.max(stored_bytes) > MAX_STRING_BYTES {
-                    self.skipped_bytes = Some(bytes);
-                    return self.skip(stored_bytes).map(|()| Bytes::new());
+    pub(super) fn read_string(&mut self) -> Result<Bytes> {
+        match self.read_string_header()? {
+            StringHeader::Integer(number) => Ok(number.to_string().into()),
+            StringHeader::Plain { length } => self.read_bytes(length),
+            StringHeader::Compressed { stored_length, length } => {
+                if length.max(stored_length) > MAX_STRING_BYTES {
+                    return self.skip_overlong(stored_length, length);
                 }
-                let string = decompress(&self.bytes(stored_bytes)?, bytes as usize);
-                string.map(Bytes::from).ok_or_else(|| self.damaged("a compressed string is wrong"))
+                let compressed = self.read_bytes(stored_length)?;
+                match decompress(&compressed, length as usize) {
+                    Some(string) => Ok(string.into()),
+                    None => Err(self.damaged("a compressed string is wrong")),
+                }
             }
         }
     }
 
-    pub(super) fn bytes(&mut self, count: u64) -> Result<Bytes> {
+    pub(super) fn read_bytes(&mut self, count: u64) -> Result<Bytes> {
         if count > MAX_STRING_BYTES {
-            self.skipped_bytes = Some(count);
-            return self.skip(count).map(|()| Bytes::new());
+            return self.skip_overlong(count, count);
         }
         let mut bytes = vec![0; count as usize];
-        self.fill(&mut bytes).map(|()| bytes.into())
+        self.read_exact(&mut bytes)?;
+        Ok(bytes.into())
+    }
+
+    /// Notes and skips a string that is too long, and returns an empty one in its place.
+    fn skip_overlong(&mut self, stored_length: u64, length: u64) -> Result<Bytes> {
+        self.overlong_bytes = Some(length);
+        self.skip_bytes(stored_length)?;
+        Ok(Bytes::new())
     }
 }
 
-/// LZF: each step is a run of literal bytes, or repeats some of the output.
-fn decompress(mut from: &[u8], bytes: usize) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(bytes);
-    while let Some(&control) = from.split_off_first().filter(|_| out.len() <= bytes) {
-        let mut next = || from.split_off_first().map(|byte| usize::from(*byte));
-        let low = usize::from(control & 0x1f);
-        let count = match control >> 5 {
-            0 => {
-                out.extend(from.split_off(..=low)?);
-                continue;
-            }
-            7 => 9 + next()?,
-            short => 2 + usize::from(short),
-        };
-        let start = out.len().checked_sub((low << 8) + next()? + 1)?;
-        // The copy may overlap what it adds.
-        (start..start + count).for_each(|at| out.push(out[at]));
+/// Decompresses LZF. Returns `None` unless that gives exactly `length` bytes.
+///
+/// The data is a series of instructions. Each appends bytes to the output:
+///
+/// ```text
+/// 000nnnnn                     the next n + 1 bytes of the input
+/// nnnddddd dddddddd            n + 2 bytes of the output, from d + 1 bytes before its end
+/// 111ddddd nnnnnnnn dddddddd   the same with n + 9 bytes
+/// ```
+fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
+    const LITERAL: usize = 0b000;
+    const LONG_COPY: usize = 0b111;
+    const MIN_COPY_BYTES: usize = 2;
+
+    let next_byte = |input: &mut &[u8]| input.split_off_first().map(|byte| usize::from(*byte));
+    let mut output = Vec::with_capacity(length);
+    while let Some(control) = next_byte(&mut input) {
+        if output.len() > length {
+            return None;
+        }
+        let high_bits = control >> 5;
+        let low_bits = control & 0b1_1111;
+        if high_bits == LITERAL {
+            let literal = input.split_off(..low_bits + 1)?;
+            output.extend(literal);
+            continue;
+        }
+        let mut count = MIN_COPY_BYTES + high_bits;
+        if high_bits == LONG_COPY {
+            count += next_byte(&mut input)?;
+        }
+        let distance = (low_bits << 8) + next_byte(&mut input)? + 1;
+        let start = output.len().checked_sub(distance)?;
+        // Byte by byte, because the copy may include bytes that it has appended itself.
+        for index in start..start + count {
+            output.push(output[index]);
+        }
     }
-    (out.len() == bytes).then_some(out)
+    (output.len() == length).then_some(output)
 }

@@ -1,57 +1,83 @@
 //! Reads RDB files, the dumps of Redis and Valkey, one element at a time.
+//!
+//! ```text
+//! file    = header, records, END, checksum
+//! header  = "REDIS" and four digits, or "VALKEY" and three
+//! record  = an opcode and its data, or: value type, key, value
+//! ```
+//!
+//! `input.rs` reads the numbers and strings of which all records consist, and `value.rs` the values.
 
 mod input;
 mod packed;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod value;
 
 use std::io::{Read, Seek};
 
 use bytes::Bytes;
 use raft_node::kv::MapKind;
 use raft_node::redis::elements::Element;
-use raft_node::redis::{digits, integer};
+use raft_node::redis::integer;
 
+pub(super) use self::input::{CHECKSUM_BYTES, number};
 use self::input::{Input, Result};
-use self::packed::{Form, Packed};
+use self::value::Dialect;
 use crate::codes::Code;
 use crate::error::CliError;
 use crate::output;
 
-/// The bytes that begin something other than a key.
+// The opcodes. A record that begins with any other byte is a key, and that byte is its value type.
+
+/// Three numbers: a slot of Redis Cluster, its keys, and its keys that expire.
 const SLOT_SIZES: u8 = 244;
+/// A string: the source code of a library of functions.
 const FUNCTIONS: u8 = 245;
+/// The data of a module that belongs to no key.
 const MODULE_DATA: u8 = 247;
+/// A number: how long the next key has been idle, for eviction by LRU.
 const IDLE_TIME: u8 = 248;
+/// A byte: how often the next key is used, for eviction by LFU.
 const FREQUENCY: u8 = 249;
+/// Two strings: the name and the value of a property of the dump. Redis calls it AUX.
 const PROPERTY: u8 = 250;
+/// Two numbers: the keys of the current database, and its keys that expire.
 const DATABASE_SIZES: u8 = 251;
+/// Eight bytes: when the next key expires, in milliseconds since 1970.
 pub(super) const DEADLINE_MS: u8 = 252;
+/// Four bytes: when the next key expires, in seconds since 1970.
 const DEADLINE_SECONDS: u8 = 253;
+/// A number: the database of the following keys.
 pub(super) const DATABASE: u8 = 254;
+/// Only the checksum follows.
 pub(super) const END: u8 = 255;
 
 const HEADER_BYTES: u64 = 9;
 
-const FIELDS_EXPIRE: &str = "fields of this hash have times to live";
+/// The most columns that a name from the dump takes in a message.
+const NAME_COLUMNS: usize = 60;
 
-/// Takes the elements of a collection.
-type Each<'a> = &'a mut dyn FnMut(MapKind, Element) -> Result<()>;
+/// A callback that gets each element of a collection.
+type OnElement<'a> = &'a mut dyn FnMut(MapKind, Element) -> Result<()>;
 
+/// An RDB file that is being read.
 pub(super) struct Dump<R> {
     input: Input<R>,
-    /// Types from 22 on mean other things in Valkey.
-    is_valkey: bool,
+    dialect: Dialect,
+    /// The database of the next key.
     database: u64,
-    /// The database of the first commands after the snapshot. Only a replica doesn't select one first.
+    /// The database that is selected when the replication stream begins after this dump. It matters
+    /// only if the server is itself a replica: a primary begins its stream with `SELECT`.
     pub(super) stream_database: i64,
 }
 
+/// What [`Dump::next`] has found.
 pub(super) enum Next {
     /// [`Dump::value`] must be called next.
     Key(Key),
-    /// Something that belongs to no key, and that the cluster doesn't have.
+    /// The description of data that belongs to no key, and that the cluster can't hold.
     Other(String),
     End,
 }
@@ -59,234 +85,128 @@ pub(super) enum Next {
 pub(super) struct Key {
     pub(super) database: u64,
     pub(super) name: Bytes,
-    /// Milliseconds since 1970.
+    /// When the key expires, in milliseconds since 1970.
     pub(super) deadline_ms: Option<i64>,
-    encoding: u8,
+    value_type: u8,
 }
 
+/// What [`Dump::value`] has found.
 #[derive(PartialEq, Debug)]
 pub(super) enum Value {
     String(Bytes),
+    /// Its elements went to the callback.
     Collection,
-    /// Why the cluster can't hold it.
+    /// The cluster can't hold the value, for this reason.
     Unfit(String),
 }
 
-/// Whether a file that begins so is a dump.
+/// Whether a file with these first bytes is a dump.
 pub(crate) fn is_dump(start: &[u8]) -> bool {
     start.starts_with(b"REDIS0") || start.starts_with(b"VALKEY0")
 }
 
-/// The encoding of a number or length.
-pub(super) fn number(number: u64) -> Vec<u8> {
-    match u8::try_from(number) {
-        Ok(short @ ..0x40) => vec![short],
-        _ => [&[0x81], &number.to_be_bytes()[..]].concat(),
-    }
-}
-
 impl<R: Read + Seek> Dump<R> {
-    /// Checks the header and the checksum.
-    pub(super) fn open(from: R) -> Result<Dump<R>> {
-        let mut input = Input::new(from)?;
-        let header = input.bytes(HEADER_BYTES)?;
+    /// Checks the header and the checksum, and goes to the first record.
+    pub(super) fn open(file: R) -> Result<Dump<R>> {
+        let mut input = Input::new(file)?;
+        let header = input.read_bytes(HEADER_BYTES)?;
         if !is_dump(&header) {
             return Err(input.damaged("it has no header"));
-        } else if !input.has_right_checksum()? {
-            let text = "the checksum of the dump of Redis is wrong: it is cut short or damaged";
-            return Err(CliError::new(Code::BadInput, text).hint(
-                "an append-only file can't be imported; `redis-cli --rdb FILE` makes a dump",
-            ));
         }
-        let is_valkey = header.starts_with(b"VALKEY");
-        let mut dump = Dump { input, is_valkey, database: 0, stream_database: 0 };
-        dump.rewind().map(|()| dump)
+        let is_intact = input.verify_checksum()?;
+        if !is_intact {
+            let text = "the checksum of the dump of Redis is wrong: it is cut short or damaged";
+            let hint = "an append-only file can't be imported; `redis-cli --rdb FILE` makes a dump";
+            return Err(CliError::new(Code::BadInput, text).hint(hint));
+        }
+        let dialect = if header.starts_with(b"VALKEY") { Dialect::Valkey } else { Dialect::Redis };
+        let mut dump = Dump { input, dialect, database: 0, stream_database: 0 };
+        dump.rewind()?;
+        Ok(dump)
     }
 
+    /// Goes back to the first record.
     pub(super) fn rewind(&mut self) -> Result<()> {
         self.database = 0;
-        self.input.go_to(HEADER_BYTES)
+        self.input.seek_to(HEADER_BYTES)
     }
 
+    /// The size of the file in bytes.
     pub(super) fn size(&self) -> u64 {
         self.input.size
     }
 
+    /// The offset of the next byte to read.
     pub(super) fn position(&self) -> u64 {
         self.input.position
     }
 
+    /// Reads records up to the next one that the caller needs to know about.
     pub(super) fn next(&mut self) -> Result<Next> {
-        let (input, mut deadline_ms) = (&mut self.input, None);
-        input.skipped_bytes = None;
+        let input = &mut self.input;
+        input.overlong_bytes = None;
+        let mut deadline_ms = None;
         loop {
-            match input.byte()? {
-                END if input.size - input.position == 8 => return Ok(Next::End),
+            match input.read_byte()? {
+                END if input.remaining_bytes() == CHECKSUM_BYTES => return Ok(Next::End),
                 END => return Err(input.damaged("it doesn't end with its checksum")),
-                DATABASE => self.database = input.number()?,
-                DEADLINE_MS => deadline_ms = Some(input.time()?),
+                DATABASE => self.database = input.read_number()?,
+                DEADLINE_MS => deadline_ms = Some(input.read_time_ms()?),
                 DEADLINE_SECONDS => {
-                    deadline_ms = Some(1000 * i64::from(i32::from_le_bytes(input.array()?)));
+                    let seconds = i32::from_le_bytes(input.read_array()?);
+                    deadline_ms = Some(1000 * i64::from(seconds));
                 }
-                PROPERTY => match (input.string()?, input.string()?) {
-                    (name, value) if name == "repl-stream-db" => {
+                PROPERTY => {
+                    let name = input.read_string()?;
+                    let value = input.read_string()?;
+                    if name == "repl-stream-db" {
                         self.stream_database = integer(&value).unwrap_or(0);
+                    } else {
+                        // An overlong property must not make the next key unfit.
+                        input.overlong_bytes = None;
                     }
-                    _ => input.skipped_bytes = None,
-                },
-                FREQUENCY => input.skip(1)?,
+                }
+                FREQUENCY => input.skip_bytes(1)?,
                 IDLE_TIME => input.skip_numbers(1)?,
                 DATABASE_SIZES => input.skip_numbers(2)?,
                 SLOT_SIZES => input.skip_numbers(3)?,
-                MODULE_DATA => return Ok(Next::Other(format!("data of {}", input.module()?))),
-                FUNCTIONS => {
-                    let code = input.string()?;
-                    let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                    let header = output::quoted_within(header, 60);
-                    return Ok(Next::Other(format!("the library of functions {header}")));
+                MODULE_DATA => {
+                    let module = input.skip_module_data()?;
+                    return Ok(Next::Other(format!("data of the module {module}")));
                 }
-                encoding => {
-                    let (database, name) = (self.database, input.string()?);
-                    return Ok(Next::Key(Key { database, name, deadline_ms, encoding }));
+                FUNCTIONS => {
+                    let code = input.read_string()?;
+                    // The first line names the library: "#!lua name=mylib".
+                    let first_line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                    let library = output::quoted_within(first_line, NAME_COLUMNS);
+                    return Ok(Next::Other(format!("the library of functions {library}")));
+                }
+                value_type => {
+                    let name = input.read_string()?;
+                    let key = Key { database: self.database, name, deadline_ms, value_type };
+                    return Ok(Next::Key(key));
                 }
             }
         }
     }
 
-    /// Reads the value of a key. The elements of a collection go to `each`, also if it proves unfit.
-    pub(super) fn value(&mut self, key: &Key, each: Each<'_>) -> Result<Value> {
-        use MapKind::{Hash, List, Set, SortedSet};
-        let input = &mut self.input;
-        let value = match (key.encoding, self.is_valkey) {
-            (0, _) => Value::String(input.string()?),
-            (1, _) => input.repeat(|it| each(List, vec![it.string()?]))?,
-            (2, _) => input.repeat(|it| each(Set, vec![it.string()?]))?,
-            (4, _) => input.repeat(|it| each(Hash, vec![it.string()?, it.string()?]))?,
-            (3, _) => input.repeat(|it| each(SortedSet, vec![it.string()?, it.text_score()?]))?,
-            (5, _) => input.repeat(|it| each(SortedSet, vec![it.string()?, it.binary_score()?]))?,
-            (7, _) => Value::Unfit(format!("its value belongs to {}", input.module()?)),
-            (10, _) => input.packed(Form::Ziplist, List, each)?,
-            (11, _) => input.packed(Form::Intset, Set, each)?,
-            (12, _) => input.packed(Form::Ziplist, SortedSet, each)?,
-            (13, _) => input.packed(Form::Ziplist, Hash, each)?,
-            (14, _) => input.repeat(|it| it.packed(Form::Ziplist, List, each).map(drop))?,
-            (15, _) => input.stream(1, each)?,
-            (16, _) => input.packed(Form::Listpack, Hash, each)?,
-            (17, _) => input.packed(Form::Listpack, SortedSet, each)?,
-            (18, _) => input.repeat(|it| match it.number()? {
-                1 => each(List, vec![it.string()?]),
-                _ => it.packed(Form::Listpack, List, each).map(drop),
-            })?,
-            (19, _) => input.stream(2, each)?,
-            (20, _) => input.packed(Form::Listpack, Set, each)?,
-            (21, _) => input.stream(3, each)?,
-            (22, true) | (24 | 25, false) => input.hash_with_deadlines(key.encoding, each)?,
-            (26, false) => input.stream(4, each)?,
-            (27, false) => input.stream(5, each)?,
-            (other, _) => {
-                let name = output::quoted_within(&key.name, 60);
-                let text = format!("the key {name} has a type that the cluster lacks ({other})");
-                return Err(CliError::new(Code::NotImportable, text)
-                    .hint("the dump can't be read beyond it: delete such keys in Redis first"));
-            }
+    /// Reads the value of the key that [`Dump::next`] has just returned. The elements of a collection
+    /// go to `on_element` as they are read, even if the value then turns out to be unfit.
+    pub(super) fn value(&mut self, key: &Key, on_element: OnElement<'_>) -> Result<Value> {
+        let Some(value) = self.input.read_value(key.value_type, self.dialect, on_element)? else {
+            return Err(unknown_type(key));
         };
-        let too_long = |bytes| Value::Unfit(format!("it holds a string of {bytes} bytes"));
-        Ok(input.skipped_bytes.map_or(value, too_long))
+        match self.input.overlong_bytes {
+            Some(bytes) => Ok(Value::Unfit(format!("it holds a string of {bytes} bytes"))),
+            None => Ok(value),
+        }
     }
 }
 
-impl<R: Read + Seek> Input<R> {
-    /// Reads a count, and that many parts of a collection.
-    fn repeat(&mut self, mut part: impl FnMut(&mut Self) -> Result<()>) -> Result<Value> {
-        (0..self.number()?).try_for_each(|_| part(self)).map(|()| Value::Collection)
-    }
-
-    fn score(&self, score: Option<f64>) -> Result<Bytes> {
-        let score = score.filter(|score| !score.is_nan());
-        score.map(|it| digits(it).into()).ok_or_else(|| self.damaged("a score isn't a number"))
-    }
-
-    fn parsed_score(&self, text: &[u8]) -> Result<Bytes> {
-        self.score(str::from_utf8(text).ok().and_then(|text| text.parse().ok()))
-    }
-
-    fn binary_score(&mut self) -> Result<Bytes> {
-        let score = f64::from_le_bytes(self.array()?);
-        self.score(Some(score))
-    }
-
-    fn text_score(&mut self) -> Result<Bytes> {
-        let text = match self.byte()? {
-            254 => "inf".into(),
-            255 => "-inf".into(),
-            bytes => self.bytes(bytes.into())?,
-        };
-        self.parsed_score(&text)
-    }
-
-    /// Reads a packed string, and passes on `width` words at a time.
-    fn unpack(
-        &mut self,
-        form: Form,
-        width: i64,
-        mut each: impl FnMut(&Self, Vec<Bytes>) -> Result<()>,
-    ) -> Result<()> {
-        let string = self.string()?;
-        let damaged = || self.damaged("a packed collection is wrong");
-        let mut packed = Packed::new(form, string).ok_or_else(damaged)?;
-        while !packed.is_done() {
-            each(self, packed.words(width).ok_or_else(damaged)?)?;
-        }
-        Ok(())
-    }
-
-    fn packed(&mut self, form: Form, kind: MapKind, each: Each<'_>) -> Result<Value> {
-        let width = if raft_node::redis::elements::has_single_words(kind) { 1 } else { 2 };
-        self.unpack(form, width, |input, mut words| {
-            if kind == MapKind::SortedSet {
-                words[1] = input.parsed_score(&words[1])?;
-            }
-            each(kind, words)
-        })?;
-        Ok(Value::Collection)
-    }
-
-    /// A hash keeps these encodings when its last field with a time to live is gone.
-    fn hash_with_deadlines(&mut self, encoding: u8, each: Each<'_>) -> Result<Value> {
-        let mut expires = false;
-        let mut field = |words, has_deadline| {
-            expires |= has_deadline;
-            each(MapKind::Hash, words)
-        };
-        if encoding == 22 {
-            self.repeat(|it| field(vec![it.string()?, it.string()?], it.time()? != -1))?;
-        } else if encoding == 24 {
-            let _earliest = self.time()?;
-            self.repeat(|it| {
-                let has_deadline = it.number()? != 0;
-                field(vec![it.string()?, it.string()?], has_deadline)
-            })?;
-        } else {
-            let _earliest = self.time()?;
-            self.unpack(Form::Listpack, 3, |_, it| field(it[..2].to_vec(), it[2] != "0"))?;
-        }
-        Ok(if expires { Value::Unfit(FIELDS_EXPIRE.to_owned()) } else { Value::Collection })
-    }
-
-    /// Skips what a module has written, and names it.
-    fn module(&mut self) -> Result<String> {
-        const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let id = self.number()?;
-        let letter = |at: u64| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize]);
-        loop {
-            match self.number()? {
-                0 => return Ok(format!("the module {}", (0..9).map(letter).collect::<String>())),
-                1 | 2 => self.skip_numbers(1)?,
-                3 => self.skip(4)?,
-                4 => self.skip(8)?,
-                5 => self.skip_string()?,
-                _ => return Err(self.damaged("the data of a module is wrong")),
-            }
-        }
-    }
+/// A value doesn't state its length, so one of an unknown type can't be skipped.
+fn unknown_type(key: &Key) -> CliError {
+    let name = output::quoted_within(&key.name, NAME_COLUMNS);
+    let text = format!("the key {name} has a type that the cluster lacks ({})", key.value_type);
+    CliError::new(Code::NotImportable, text)
+        .hint("the dump can't be read beyond it: delete such keys in Redis first")
 }

@@ -1,131 +1,228 @@
 //! The three forms in which Redis packs a small collection into one string.
+//!
+//! ```text
+//! intset    bytes per integer (4), count (4), integers
+//! ziplist   total bytes (4), offset of the last word (4), count (2), words, 0xff
+//! listpack  total bytes (4), count (2), words, 0xff
+//! ```
+//!
+//! A *word* is one string or integer of the collection, such as a field or its value. Integers are
+//! returned in decimal, as Redis shows them. Numbers are little-endian unless a table says otherwise.
 
 use bytes::{Buf, Bytes};
 
 /// The last byte of a ziplist or listpack.
 const END: u8 = 0xff;
 
+const ZIPLIST_HEADER_BYTES: usize = 10;
+const LISTPACK_HEADER_BYTES: usize = 6;
+
 #[derive(Clone, Copy)]
 pub(super) enum Form {
+    /// A set of integers.
     Intset,
-    /// Before Redis 7.
+    /// Any small collection before Redis 7.
     Ziplist,
+    /// The successor of the ziplist.
     Listpack,
 }
 
-/// The words of a packed string. They end early if it is damaged, which [`Packed::is_done`] tells.
+/// A cursor over the words of a packed string.
 pub(super) struct Packed {
     form: Form,
+    /// The words that weren't read yet.
     rest: Bytes,
-    /// The bytes of each number of an intset.
-    width: usize,
+    /// The size of each integer, if this is an intset.
+    integer_bytes: usize,
+    /// Whether a word was missing or malformed. No further word is read after that.
     is_damaged: bool,
 }
 
 impl Packed {
-    /// `None` if the header is wrong. An empty string has no words.
-    pub(super) fn new(form: Form, mut rest: Bytes) -> Option<Packed> {
-        let (bytes, mut width) = (rest.len(), 0);
-        if bytes > 0 {
-            let first = rest.try_get_u32_le().ok()? as usize;
-            let (is_right, header_bytes) = match form {
-                Form::Intset => {
-                    width = first;
-                    let count = rest.try_get_u32_le().ok()? as usize;
-                    ([2, 4, 8].contains(&width) && count.checked_mul(width)? == rest.len(), 0)
-                }
-                Form::Ziplist => (first == bytes && pop_end(&mut rest), 6),
-                Form::Listpack => (first == bytes && pop_end(&mut rest), 2),
-            };
-            take(&mut rest, header_bytes).filter(|_| is_right)?;
-        }
-        Some(Packed { form, rest, width, is_damaged: false })
+    /// Returns `None` if the header is wrong.
+    pub(super) fn new(form: Form, string: Bytes) -> Option<Packed> {
+        let (rest, integer_bytes) = match form {
+            // An overlong string reads as an empty one. It has no words, and isn't damage.
+            _ if string.is_empty() => (string, 0),
+            Form::Intset => open_intset(string)?,
+            Form::Ziplist => (words_of_list(&string, ZIPLIST_HEADER_BYTES)?, 0),
+            Form::Listpack => (words_of_list(&string, LISTPACK_HEADER_BYTES)?, 0),
+        };
+        Some(Packed { form, rest, integer_bytes, is_damaged: false })
     }
 
-    /// Whether all words were read.
+    /// Whether all words were read, without damage.
     pub(super) fn is_done(&self) -> bool {
         self.rest.is_empty() && !self.is_damaged
     }
 
-    pub(super) fn word(&mut self) -> Option<Bytes> {
+    /// Returns `None` if the word is missing or malformed.
+    pub(super) fn next_word(&mut self) -> Option<Bytes> {
         let word = match self.form {
             _ if self.is_damaged || self.rest.is_empty() => None,
-            Form::Intset => integer(&mut self.rest, self.width),
-            Form::Ziplist => ziplist_word(&mut self.rest),
-            Form::Listpack => listpack_word(&mut self.rest),
+            Form::Intset => take_integer(&mut self.rest, self.integer_bytes),
+            Form::Ziplist => take_ziplist_word(&mut self.rest),
+            Form::Listpack => take_listpack_word(&mut self.rest),
         };
         self.is_damaged |= word.is_none();
         word
     }
 
-    pub(super) fn words(&mut self, count: i64) -> Option<Vec<Bytes>> {
-        (0..count).map(|_| self.word()).collect()
+    pub(super) fn next_words(&mut self, count: i64) -> Option<Vec<Bytes>> {
+        (0..count).map(|_| self.next_word()).collect()
     }
 
-    pub(super) fn integer(&mut self) -> Option<i64> {
-        raft_node::redis::integer(&self.word()?)
+    pub(super) fn next_integer(&mut self) -> Option<i64> {
+        let word = self.next_word()?;
+        raft_node::redis::integer(&word)
     }
 }
 
-fn pop_end(rest: &mut Bytes) -> bool {
-    rest.last() == Some(&END) && !rest.split_off(rest.len() - 1).is_empty()
+/// Checks the header of an intset. Returns its integers, and the size of each.
+fn open_intset(mut string: Bytes) -> Option<(Bytes, usize)> {
+    let integer_bytes = string.try_get_u32_le().ok()? as usize;
+    let count = string.try_get_u32_le().ok()? as usize;
+    let has_valid_width = matches!(integer_bytes, 2 | 4 | 8);
+    let has_right_length = count.checked_mul(integer_bytes) == Some(string.len());
+    (has_valid_width && has_right_length).then_some((string, integer_bytes))
 }
 
-fn take(rest: &mut Bytes, bytes: usize) -> Option<Bytes> {
-    (bytes <= rest.len()).then(|| rest.split_to(bytes))
-}
-
-fn text(number: impl ToString) -> Option<Bytes> {
-    Some(number.to_string().into())
-}
-
-fn integer(rest: &mut Bytes, bytes: usize) -> Option<Bytes> {
-    let unused_bits = 64 - 8 * bytes;
-    text(rest.try_get_uint_le(bytes).ok()?.cast_signed() << unused_bits >> unused_bits)
-}
-
-/// The length of the word before, a header, and the data.
-fn ziplist_word(rest: &mut Bytes) -> Option<Bytes> {
-    if rest.try_get_u8().ok()? == 0xfe {
-        take(rest, 4)?;
+/// Checks the length and the last byte of a ziplist or listpack, and returns its words.
+fn words_of_list(string: &Bytes, header_bytes: usize) -> Option<Bytes> {
+    let total_bytes = u32::from_le_bytes(*string.first_chunk()?) as usize;
+    if total_bytes != string.len() {
+        return None;
     }
-    let header = rest.try_get_u8().ok()?;
-    let bytes = match header {
-        ..0x40 => header.into(),
-        0x40..0x80 => u16::from_be_bytes([header & 0x3f, rest.try_get_u8().ok()?]).into(),
-        0x80 => rest.try_get_u32().ok()? as usize,
-        0xc0 => return integer(rest, 2),
-        0xd0 => return integer(rest, 4),
-        0xe0 => return integer(rest, 8),
-        0xf0 => return integer(rest, 3),
-        0xf1..=0xfd => return text(header - 0xf1),
-        0xfe => return integer(rest, 1),
+    let words = string.get(header_bytes..)?.strip_suffix(&[END])?;
+    Some(string.slice_ref(words))
+}
+
+fn take_bytes(rest: &mut Bytes, count: usize) -> Option<Bytes> {
+    (count <= rest.len()).then(|| rest.split_to(count))
+}
+
+/// Takes a signed integer of `width` bytes.
+fn take_integer(rest: &mut Bytes, width: usize) -> Option<Bytes> {
+    let bits = rest.try_get_uint_le(width).ok()?;
+    Some(decimal(sign_extended(bits, 8 * width)))
+}
+
+/// The number whose two's complement is in the lowest `bit_count` of these bits.
+fn sign_extended(bits: u64, bit_count: usize) -> i64 {
+    let unused_bits = u64::BITS as usize - bit_count;
+    (bits.cast_signed() << unused_bits) >> unused_bits
+}
+
+pub(super) fn decimal(number: impl ToString) -> Bytes {
+    number.to_string().into()
+}
+
+/// A word of a ziplist is the length of the previous word, a tag, and the data. The tags are:
+///
+/// ```text
+/// 00nnnnnn            a string of n bytes
+/// 01nnnnnn nnnnnnnn   the same, with a big-endian length of 14 bits
+/// 10000000            a string; a big-endian length of 32 bits comes first
+/// 11......            an integer, as the constants below say
+/// ```
+fn take_ziplist_word(rest: &mut Bytes) -> Option<Bytes> {
+    /// The length of the previous word doesn't fit into this byte, and follows in four more.
+    const LONG_PREVIOUS: u8 = 0xfe;
+
+    const STRING_14_BITS: u8 = 0x40;
+    const STRING_32_BITS: u8 = 0x80;
+    const INT_8: u8 = 0xfe;
+    const INT_16: u8 = 0xc0;
+    const INT_24: u8 = 0xf0;
+    const INT_32: u8 = 0xd0;
+    const INT_64: u8 = 0xe0;
+    // The integers from 0 to 12 are tags without data.
+    const ZERO: u8 = 0xf1;
+    const TWELVE: u8 = 0xfd;
+
+    let previous_length = rest.try_get_u8().ok()?;
+    if previous_length == LONG_PREVIOUS {
+        take_bytes(rest, size_of::<u32>())?;
+    }
+    let tag = rest.try_get_u8().ok()?;
+    match tag {
+        ..STRING_14_BITS => take_bytes(rest, tag.into()),
+        STRING_14_BITS..STRING_32_BITS => {
+            let length = u16::from_be_bytes([tag - STRING_14_BITS, rest.try_get_u8().ok()?]);
+            take_bytes(rest, length.into())
+        }
+        STRING_32_BITS => {
+            let length = rest.try_get_u32().ok()?;
+            take_bytes(rest, length as usize)
+        }
+        INT_8 => take_integer(rest, 1),
+        INT_16 => take_integer(rest, 2),
+        INT_24 => take_integer(rest, 3),
+        INT_32 => take_integer(rest, 4),
+        INT_64 => take_integer(rest, 8),
+        ZERO..=TWELVE => Some(decimal(tag - ZERO)),
+        _ => None,
+    }
+}
+
+/// A word of a listpack is a tag, the data, and the length of both, for reading backwards. The tags
+/// are:
+///
+/// ```text
+/// 0nnnnnnn            the integer n
+/// 10nnnnnn            a string of n bytes
+/// 110nnnnn nnnnnnnn   the signed, big-endian integer n
+/// 1110nnnn nnnnnnnn   a string, with a big-endian length of 12 bits
+/// 11110000            a string; a length of 32 bits comes first
+/// 11110...            an integer, as the constants below say
+/// ```
+fn take_listpack_word(rest: &mut Bytes) -> Option<Bytes> {
+    const STRING_6_BITS: u8 = 0x80;
+    const INT_13: u8 = 0xc0;
+    const STRING_12_BITS: u8 = 0xe0;
+    const STRING_32_BITS: u8 = 0xf0;
+    const INT_16: u8 = 0xf1;
+    const INT_24: u8 = 0xf2;
+    const INT_32: u8 = 0xf3;
+    const INT_64: u8 = 0xf4;
+
+    let bytes_before = rest.len();
+    let tag = rest.try_get_u8().ok()?;
+    let word = match tag {
+        ..STRING_6_BITS => decimal(tag),
+        STRING_6_BITS..INT_13 => take_bytes(rest, (tag - STRING_6_BITS).into())?,
+        INT_13..STRING_12_BITS => {
+            let bits = u16::from_be_bytes([tag - INT_13, rest.try_get_u8().ok()?]);
+            decimal(sign_extended(bits.into(), 13))
+        }
+        STRING_12_BITS..STRING_32_BITS => {
+            let length = u16::from_be_bytes([tag - STRING_12_BITS, rest.try_get_u8().ok()?]);
+            take_bytes(rest, length.into())?
+        }
+        STRING_32_BITS => {
+            let length = rest.try_get_u32_le().ok()?;
+            take_bytes(rest, length as usize)?
+        }
+        INT_16 => take_integer(rest, 2)?,
+        INT_24 => take_integer(rest, 3)?,
+        INT_32 => take_integer(rest, 4)?,
+        INT_64 => take_integer(rest, 8)?,
         _ => return None,
     };
-    take(rest, bytes)
+    let word_bytes = bytes_before - rest.len();
+    skip_trailing_length(rest, word_bytes)?;
+    Some(word)
 }
 
-/// A header, the data, and the length of both.
-fn listpack_word(rest: &mut Bytes) -> Option<Bytes> {
-    let (before, header) = (rest.len(), rest.try_get_u8().ok()?);
-    let word = match header {
-        ..0x80 => text(header),
-        0x80..0xc0 => take(rest, (header & 0x3f).into()),
-        0xc0..0xe0 => text(i16::from_be_bytes([header, rest.try_get_u8().ok()?]) << 3 >> 3),
-        0xe0..0xf0 => {
-            let bytes = u16::from_be_bytes([header & 0x0f, rest.try_get_u8().ok()?]);
-            take(rest, bytes.into())
-        }
-        0xf0 => rest.try_get_u32_le().ok().and_then(|bytes| take(rest, bytes as usize)),
-        0xf1 => integer(rest, 2),
-        0xf2 => integer(rest, 3),
-        0xf3 => integer(rest, 4),
-        0xf4 => integer(rest, 8),
-        _ => None,
-    };
-    // The length has seven bits in each byte, and the eighth is set in all but the first. Versions of
-    // Redis differ in whether the greatest length of two or three bytes gets another, which is 0.
-    let length_bytes = (before - rest.len()).ilog2() as usize / 7 + 1;
+/// Skips the length that follows a word of a listpack. `word_bytes` is the value of that length.
+fn skip_trailing_length(rest: &mut Bytes, word_bytes: usize) -> Option<()> {
+    /// The eighth bit of a byte only says whether it is the first of the length.
+    const BITS_PER_BYTE: usize = 7;
+
+    let length_bytes = word_bytes.ilog2() as usize / BITS_PER_BYTE + 1;
+    // Some versions of Redis put a zero before the greatest length that fits into two or three bytes.
+    // No length begins with a zero otherwise.
     let has_padding = rest.first() == Some(&0);
-    take(rest, length_bytes + usize::from(has_padding)).and(word)
+    take_bytes(rest, length_bytes + usize::from(has_padding))?;
+    Some(())
 }

@@ -1,5 +1,22 @@
-//! A stream of an RDB file: its entries in nodes, its counters, and its groups.
+//! Reads a stream in an RDB file.
+//!
+//! ```text
+//! stream    = count, nodes, length, last id,
+//!             since 7.0: first id, greatest deleted id, entries added
+//!             count, groups,
+//!             since 8.6: producers
+//! node      = base id (a string), entries (a listpack)
+//! group     = name, last delivered id, since 7.0: entries read,
+//!             count, pending entries, count, consumers,
+//!             since 8.8: count, raw ids of the entries that XNACK has released
+//! pending   = raw id, time of the last delivery, number of deliveries
+//! consumer  = name, time seen, since 7.2: time active, count, raw ids of its pending entries
+//! ```
+//!
+//! An id is two numbers, and a raw id 16 bytes. [`raft_node::redis::elements`] describes the elements
+//! that are made of this.
 
+use std::cmp::Ordering;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::Bytes;
@@ -8,185 +25,321 @@ use raft_node::redis::elements::Element;
 use tempfile::SpooledTempFile;
 
 use super::input::{Input, Result};
-use super::packed::{Form, Packed};
-use super::{Each, Value};
+use super::packed::{Form, Packed, decimal};
+use super::{OnElement, Value};
 use crate::error::CliError;
 
-/// The flags of an entry.
+// The flags of an entry.
 const DELETED: i64 = 1;
 const HAS_FIELDS_OF_NODE: i64 = 2;
 
-/// More of a group's pending entries go to a temporary file.
+/// The "entries read" of a group if the dump doesn't have that counter.
+const UNKNOWN_COUNT: i64 = -1;
+
+/// Beyond this size, a group's pending entries move to a temporary file.
 const PENDING_MEMORY_BYTES: usize = 8 << 20;
 
-/// The milliseconds and the sequence number.
-type Id = (u64, u64);
-
-fn id_text((milliseconds, sequence): Id) -> Bytes {
-    format!("{milliseconds}-{sequence}").into()
+/// The version of the layout, named after the Redis that introduced it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum StreamVersion {
+    Redis5_0,
+    Redis7_0,
+    Redis7_2,
+    Redis8_6,
+    Redis8_8,
 }
 
-fn id_of(bytes: [u8; 16]) -> Id {
-    let id = u128::from_be_bytes(bytes);
-    ((id >> 64) as u64, id as u64)
+/// The id of an entry.
+#[derive(Clone, Copy, Default)]
+struct Id {
+    milliseconds: u64,
+    sequence: u64,
 }
 
-fn text(number: impl ToString) -> Bytes {
-    number.to_string().into()
+/// Both numbers of an id in big-endian, so raw ids sort as the ids do.
+type RawId = [u8; 16];
+
+impl Id {
+    fn from_raw(raw: RawId) -> Id {
+        let both = u128::from_be_bytes(raw);
+        Id { milliseconds: (both >> u64::BITS) as u64, sequence: both as u64 }
+    }
+
+    fn text(self) -> Bytes {
+        format!("{}-{}", self.milliseconds, self.sequence).into()
+    }
 }
 
 impl<R: Read + Seek> Input<R> {
-    /// Reads a stream in this version of its format: 2 came with Redis 7.0, 3 with 7.2, 4 with 8.6, and 5
-    /// with 8.8. Elements begin with the groups, so it reads the entries last.
-    pub(super) fn stream(&mut self, version: u8, each: Each<'_>) -> Result<Value> {
-        let each = &mut |element| each(MapKind::Stream, element);
-        let (nodes, start) = (self.number()?, self.position);
-        (0..nodes).try_for_each(|_| self.skip_string().and_then(|()| self.skip_string()))?;
-        let (mut added, last, mut deleted) = (self.number()?, self.id()?, (0, 0));
-        if version >= 2 {
-            (_, deleted, added) = (self.id()?, self.id()?, self.number()?);
+    /// The file has the entries before the groups, but the elements must begin with the groups. So
+    /// this skips the entries, and returns to them at the end.
+    pub(super) fn read_stream(
+        &mut self,
+        version: StreamVersion,
+        on_element: OnElement<'_>,
+    ) -> Result<Value> {
+        let node_count = self.read_number()?;
+        let start_of_nodes = self.position;
+        for _ in 0..node_count {
+            self.skip_string()?; // the base id
+            self.skip_string()?; // the entries
         }
+        let end_element = self.read_counters(version)?;
+
         let mut value = Value::Collection;
-        for _ in 0..self.number()? {
-            if !self.group(version, each)? {
+        let group_count = self.read_number()?;
+        for _ in 0..group_count {
+            let has_released_entries = self.read_group(version, on_element)?;
+            if has_released_entries {
                 value = Value::Unfit("a group has entries that XNACK has released".to_owned());
             }
         }
-        if version >= 4 {
+        if version >= StreamVersion::Redis8_6 {
             self.skip_producers()?;
         }
-        let end = self.position;
-        self.go_to(start)?;
-        (0..nodes).try_for_each(|_| self.node(each))?;
-        each(vec!["end".into(), id_text(last), text(added), id_text(deleted)])?;
-        self.go_to(end).map(|()| value)
-    }
+        let end_of_stream = self.position;
 
-    fn id(&mut self) -> Result<Id> {
-        Ok((self.number()?, self.number()?))
-    }
-
-    /// Returns whether each pending entry has a consumer.
-    fn group(&mut self, version: u8, each: &mut impl FnMut(Element) -> Result<()>) -> Result<bool> {
-        let (group, last) = (self.string()?, self.id()?);
-        let read = if version >= 2 { self.number()?.cast_signed() } else { -1 };
-        each(vec!["group".into(), group.clone(), id_text(last), text(read)])?;
-        let spooling = |error| CliError::local("a temporary file can't be used", error);
-        let mut pending = Pending { file: SpooledTempFile::new(PENDING_MEMORY_BYTES), count: 0 };
-        for _ in 0..self.number()? {
-            pending.add(self.array()?, self.time()?, self.number()?).map_err(spooling)?;
+        self.seek_to(start_of_nodes)?;
+        for _ in 0..node_count {
+            self.read_node(on_element)?;
         }
-        let mut owned = 0;
-        for _ in 0..self.number()? {
-            let (name, seen) = (self.string()?, self.time()?);
-            let active = if version >= 3 { self.time()? } else { seen };
-            for _ in 0..self.number()? {
-                let id = self.array()?;
-                let found = pending.find(id).map_err(spooling)?;
-                let (time, count) = found.ok_or_else(|| self.damaged("an entry isn't pending"))?;
-                let (id, name) = (id_text(id_of(id)), name.clone());
-                each(vec!["pending".into(), group.clone(), id, name, text(time), text(count)])?;
-                owned += 1;
+        on_element(MapKind::Stream, end_element)?;
+        self.seek_to(end_of_stream)?;
+        Ok(value)
+    }
+
+    fn read_id(&mut self) -> Result<Id> {
+        let milliseconds = self.read_number()?;
+        let sequence = self.read_number()?;
+        Ok(Id { milliseconds, sequence })
+    }
+
+    /// Reads what lies between the nodes and the groups, and returns it as the element `end`.
+    fn read_counters(&mut self, version: StreamVersion) -> Result<Element> {
+        let length = self.read_number()?;
+        let last_id = self.read_id()?;
+        // Redis assumes the same for an older dump.
+        let mut greatest_deleted_id = Id::default();
+        let mut entries_added = length;
+        if version >= StreamVersion::Redis7_0 {
+            let _first_id = self.read_id()?;
+            greatest_deleted_id = self.read_id()?;
+            entries_added = self.read_number()?;
+        }
+        Ok(vec!["end".into(), last_id.text(), decimal(entries_added), greatest_deleted_id.text()])
+    }
+
+    /// Returns whether the group has released entries: pending ones that no consumer owns.
+    fn read_group(&mut self, version: StreamVersion, on_element: OnElement<'_>) -> Result<bool> {
+        let group = self.read_string()?;
+        let last_delivered_id = self.read_id()?;
+        let mut entries_read = UNKNOWN_COUNT;
+        if version >= StreamVersion::Redis7_0 {
+            entries_read = self.read_number()?.cast_signed();
+        }
+        let element =
+            vec!["group".into(), group.clone(), last_delivered_id.text(), decimal(entries_read)];
+        on_element(MapKind::Stream, element)?;
+
+        let mut pending = self.read_pending_entries()?;
+        let mut owned_count = 0;
+        let consumer_count = self.read_number()?;
+        for _ in 0..consumer_count {
+            owned_count += self.read_consumer(version, &group, &mut pending, on_element)?;
+        }
+        if version >= StreamVersion::Redis8_8 {
+            let released_count = self.read_number()?;
+            for _ in 0..released_count {
+                self.skip_bytes(size_of::<RawId>() as u64)?;
             }
-            each(vec!["consumer".into(), group.clone(), name, text(seen), text(active)])?;
         }
-        if version >= 5 {
-            (0..self.number()?).try_for_each(|_| self.skip(16))?;
+        Ok(owned_count != pending.count)
+    }
+
+    fn read_pending_entries(&mut self) -> Result<PendingEntries> {
+        let mut pending = PendingEntries::new();
+        let count = self.read_number()?;
+        for _ in 0..count {
+            let id = self.read_array()?;
+            let last_time_ms = self.read_time_ms()?;
+            let deliveries = self.read_number()?;
+            pending.append(id, Delivery { last_time_ms, deliveries }).map_err(spool_failed)?;
         }
-        Ok(owned == pending.count)
+        Ok(pending)
+    }
+
+    /// Returns how many pending entries the consumer owns.
+    fn read_consumer(
+        &mut self,
+        version: StreamVersion,
+        group: &Bytes,
+        pending: &mut PendingEntries,
+        on_element: OnElement<'_>,
+    ) -> Result<u64> {
+        let consumer = self.read_string()?;
+        let seen_ms = self.read_time_ms()?;
+        let mut active_ms = seen_ms;
+        if version >= StreamVersion::Redis7_2 {
+            active_ms = self.read_time_ms()?;
+        }
+        let owned_count = self.read_number()?;
+        for _ in 0..owned_count {
+            let id = self.read_array()?;
+            let Some(delivery) = pending.find(id).map_err(spool_failed)? else {
+                return Err(self.damaged("an entry isn't pending"));
+            };
+            let element = vec![
+                "pending".into(),
+                group.clone(),
+                Id::from_raw(id).text(),
+                consumer.clone(),
+                decimal(delivery.last_time_ms),
+                decimal(delivery.deliveries),
+            ];
+            on_element(MapKind::Stream, element)?;
+        }
+        let element =
+            vec!["consumer".into(), group.clone(), consumer, decimal(seen_ms), decimal(active_ms)];
+        on_element(MapKind::Stream, element)?;
+        Ok(owned_count)
     }
 
     /// Skips what `XADD ... IDMP` remembers for a short time, to recognize repeated requests.
     fn skip_producers(&mut self) -> Result<()> {
-        self.skip_numbers(2)?;
-        for _ in 0..self.number()? {
-            self.skip_string()?;
-            for _ in 0..self.number()? {
-                self.skip_string()?;
-                self.id()?;
+        self.skip_numbers(2)?; // how long, and how many, requests are remembered
+        let producer_count = self.read_number()?;
+        for _ in 0..producer_count {
+            self.skip_string()?; // the producer's id
+            let request_count = self.read_number()?;
+            for _ in 0..request_count {
+                self.skip_string()?; // the request's id
+                self.read_id()?; // the entry that it added
             }
         }
-        self.skip_numbers(2)
+        self.skip_numbers(2) // statistics
     }
 
-    fn node(&mut self, each: &mut impl FnMut(Element) -> Result<()>) -> Result<()> {
-        let (base, packed) = (self.string()?, self.string()?);
-        if self.skipped_bytes.is_some() {
+    fn read_node(&mut self, on_element: OnElement<'_>) -> Result<()> {
+        let base_id = self.read_string()?;
+        let listpack = self.read_string()?;
+        if self.overlong_bytes.is_some() {
+            // The stream is unfit anyway, and a skipped listpack would look like damage.
             return Ok(());
         }
         let damaged = || self.damaged("the entries of a stream are wrong");
-        let mut node = Node::new(&base, packed).ok_or_else(damaged)?;
+        let mut node = Node::new(&base_id, listpack).ok_or_else(damaged)?;
         while !node.packed.is_done() {
-            if let (false, entry) = node.entry().ok_or_else(damaged)? {
-                each(entry)?;
+            let entry = node.next_entry().ok_or_else(damaged)?;
+            if !entry.is_deleted {
+                on_element(MapKind::Stream, entry.element)?;
             }
         }
         Ok(())
     }
 }
 
-/// Some entries. Their ids are differences from `base`, and most have only the values of these `fields`.
+fn spool_failed(error: io::Error) -> CliError {
+    CliError::local("a temporary file can't be used", error)
+}
+
+/// Consecutive entries of a stream, in one listpack.
 struct Node {
-    base: Id,
+    /// The ids of the entries are stored as differences from this one.
+    base_id: Id,
+    /// An entry that has exactly these fields stores only their values.
     fields: Vec<Bytes>,
     packed: Packed,
 }
 
+struct Entry {
+    /// `XDEL` only marks an entry, and leaves it in its node.
+    is_deleted: bool,
+    element: Element,
+}
+
 impl Node {
-    fn new(base: &[u8], packed: Bytes) -> Option<Node> {
-        let mut packed = Packed::new(Form::Listpack, packed)?;
-        let (_live, _deleted, count) = (packed.word()?, packed.word()?, packed.integer()?);
-        let (fields, _zero) = (packed.words(count)?, packed.word()?);
-        Some(Node { base: id_of(base.try_into().ok()?), fields, packed })
+    /// Reads the words that precede the first entry.
+    fn new(base_id: &[u8], listpack: Bytes) -> Option<Node> {
+        let mut packed = Packed::new(Form::Listpack, listpack)?;
+        let _live_count = packed.next_word()?;
+        let _deleted_count = packed.next_word()?;
+        let field_count = packed.next_integer()?;
+        let fields = packed.next_words(field_count)?;
+        let _terminator = packed.next_word()?;
+        let base_id = Id::from_raw(base_id.try_into().ok()?);
+        Some(Node { base_id, fields, packed })
     }
 
-    /// Whether the next entry is deleted, and its element.
-    fn entry(&mut self) -> Option<(bool, Element)> {
-        let (packed, base) = (&mut self.packed, self.base);
-        let flags = packed.integer()?;
-        let milliseconds = base.0.wrapping_add_signed(packed.integer()?);
-        let sequence = base.1.wrapping_add_signed(packed.integer()?);
-        let mut entry = vec!["entry".into(), id_text((milliseconds, sequence))];
-        if flags & HAS_FIELDS_OF_NODE == 0 {
-            let count = packed.integer()?;
-            entry.extend(packed.words(count.checked_mul(2)?)?);
-        } else {
+    fn next_entry(&mut self) -> Option<Entry> {
+        let flags = self.packed.next_integer()?;
+        let milliseconds_after_base = self.packed.next_integer()?;
+        let sequence_after_base = self.packed.next_integer()?;
+        let id = Id {
+            milliseconds: self.base_id.milliseconds.wrapping_add_signed(milliseconds_after_base),
+            sequence: self.base_id.sequence.wrapping_add_signed(sequence_after_base),
+        };
+        let mut element = vec!["entry".into(), id.text()];
+        if flags & HAS_FIELDS_OF_NODE != 0 {
             for field in &self.fields {
-                entry.extend([field.clone(), packed.word()?]);
+                let value = self.packed.next_word()?;
+                element.extend([field.clone(), value]);
             }
+        } else {
+            let field_count = self.packed.next_integer()?;
+            let fields_and_values = self.packed.next_words(field_count.checked_mul(2)?)?;
+            element.extend(fields_and_values);
         }
-        let _words = packed.word()?;
-        Some((flags & DELETED != 0, entry))
+        // Redis needs this to read a node backwards.
+        let _word_count = self.packed.next_word()?;
+        Some(Entry { is_deleted: flags & DELETED != 0, element })
     }
 }
 
-/// The pending entries of a group, in the order of their ids: 16 bytes of the id, and 8 each for the time of
-/// its delivery and for how many there were. Consumers name only the ids.
-struct Pending {
+/// When a pending entry was last delivered, and how often.
+struct Delivery {
+    last_time_ms: i64,
+    deliveries: u64,
+}
+
+/// The pending entries of a group, in the order of their ids. A consumer lists only the ids of its
+/// entries, so their deliveries are looked up here. There may be too many to keep in memory.
+struct PendingEntries {
+    /// For each entry: its raw id, and the two numbers of its [`Delivery`].
     file: SpooledTempFile,
     count: u64,
 }
 
-impl Pending {
-    fn add(&mut self, id: [u8; 16], time: i64, deliveries: u64) -> io::Result<()> {
-        self.count += 1;
-        self.file.write_all(&[&id[..], &time.to_le_bytes(), &deliveries.to_le_bytes()].concat())
+impl PendingEntries {
+    const RECORD_BYTES: u64 = (size_of::<RawId>() + size_of::<i64>() + size_of::<u64>()) as u64;
+
+    fn new() -> PendingEntries {
+        PendingEntries { file: SpooledTempFile::new(PENDING_MEMORY_BYTES), count: 0 }
     }
 
-    fn find(&mut self, id: [u8; 16]) -> io::Result<Option<(i64, u64)>> {
-        let (mut low, mut high, mut record) = (0, self.count, [[0; 8]; 4]);
-        while low < high {
-            let middle = low.midpoint(high);
-            self.file.seek(SeekFrom::Start(32 * middle))?;
+    fn append(&mut self, id: RawId, delivery: Delivery) -> io::Result<()> {
+        self.count += 1;
+        let last_time_ms = delivery.last_time_ms.to_le_bytes();
+        let deliveries = delivery.deliveries.to_le_bytes();
+        self.file.write_all(&[&id[..], &last_time_ms, &deliveries].concat())
+    }
+
+    /// A binary search.
+    fn find(&mut self, id: RawId) -> io::Result<Option<Delivery>> {
+        let mut candidates = 0..self.count;
+        while !candidates.is_empty() {
+            let middle = candidates.start.midpoint(candidates.end);
+            let mut record = [[0; 8]; 4];
+            self.file.seek(SeekFrom::Start(middle * Self::RECORD_BYTES))?;
             self.file.read_exact(record.as_flattened_mut())?;
-            match record[..2].as_flattened().cmp(&id) {
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Greater => high = middle,
-                std::cmp::Ordering::Equal => {
-                    return Ok(Some((
-                        i64::from_le_bytes(record[2]),
-                        u64::from_le_bytes(record[3]),
-                    )));
+            let [found_id @ .., last_time_ms, deliveries] = record;
+            match found_id.as_flattened().cmp(&id) {
+                Ordering::Less => candidates.start = middle + 1,
+                Ordering::Greater => candidates.end = middle,
+                Ordering::Equal => {
+                    return Ok(Some(Delivery {
+                        last_time_ms: i64::from_le_bytes(last_time_ms),
+                        deliveries: u64::from_le_bytes(deliveries),
+                    }));
                 }
             }
         }

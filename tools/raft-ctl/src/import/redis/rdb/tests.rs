@@ -3,6 +3,7 @@ use std::io::Cursor;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::value::FIELDS_EXPIRE;
 use super::*;
 
 /// What each version has saved after the commands of tests/dumps/commands.txt.
@@ -13,9 +14,10 @@ const DUMPS: [&[u8]; 4] = [
     include_bytes!("../../../../tests/dumps/valkey-9.1.rdb"),
 ];
 
-/// A line for each key, in order.
+/// Parses a dump, and describes each key in a line. The lines are sorted.
 fn lines(bytes: &[u8]) -> Result<Vec<String>> {
-    let (mut dump, mut lines) = (Dump::open(Cursor::new(bytes))?, Vec::new());
+    let mut dump = Dump::open(Cursor::new(bytes))?;
+    let mut lines = Vec::new();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(&"ab".repeat(40), "LONG");
     loop {
         let key = match dump.next()? {
@@ -29,7 +31,9 @@ fn lines(bytes: &[u8]) -> Result<Vec<String>> {
         let mut elements = Vec::new();
         let value = dump.value(&key, &mut |_, mut element| {
             // The times of a consumer differ between the files.
-            element.truncate(if element[0] == "consumer" { 3 } else { usize::MAX });
+            if element[0] == "consumer" {
+                element.truncate(3);
+            }
             elements.push(text(&element.join(&b' ')));
             Ok(())
         })?;
@@ -38,21 +42,25 @@ fn lines(bytes: &[u8]) -> Result<Vec<String>> {
             Value::Collection => elements.join(", "),
             Value::Unfit(why) => why,
         };
-        let deadline = key.deadline_ms.map(|it| format!(" until {it}")).unwrap_or_default();
+        let deadline = key.deadline_ms.map(|time| format!(" until {time}")).unwrap_or_default();
         lines.push(format!("{}/{}{deadline}: {value}", key.database, text(&key.name)));
     }
     lines.sort();
     Ok(lines)
 }
 
+/// Completes a dump with the zeros that turn its checksum off.
 fn without_checksum(body: &[u8]) -> Vec<u8> {
     [body, &[0; 8]].concat()
 }
 
 #[test]
 fn the_dumps_of_all_versions_have_what_was_written() {
-    for (dump, is_old) in DUMPS.into_iter().zip([true, false, false, false]) {
-        let (read, end) = if is_old { (-1, "2 0-0") } else { (2, "3 2-0") };
+    for dump in DUMPS {
+        // Redis 6.2 lacks some counters of streams, and its fields can't expire.
+        let is_old = dump == DUMPS[0];
+        let read = if is_old { -1 } else { 2 };
+        let end = if is_old { "2 0-0" } else { "3 2-0" };
         let expiring = |plain| if is_old { plain } else { FIELDS_EXPIRE };
         let numbers = "0, 12, 13, -1, 127, 128, -4096, 4096, -32769, 8388608, -2147483649";
         let expected = [
@@ -79,9 +87,20 @@ fn the_dumps_of_all_versions_have_what_was_written() {
 
 #[test]
 fn modules_and_overlong_strings_are_named_and_skipped() {
-    let module = [&number(0x45e2_5238_df91_2c03)[..], b"\x02\x07\x05\x01x\x03abcd\0"].concat();
-    let long = [number(17 << 20), vec![0; 17 << 20]].concat();
-    let body = [b"REDIS0009\xf7", &module[..], b"\x07\x01j", &module, b"\0\x01k", &long, b"\xff"];
+    let module_id = number(0x45e2_5238_df91_2c03);
+    // An integer, a string, a float, and the end.
+    let module_data = [&module_id[..], b"\x02\x07", b"\x05\x01x", b"\x03abcd", b"\0"].concat();
+    let overlong_string = [number(17 << 20), vec![0; 17 << 20]].concat();
+    let body = [
+        &b"REDIS0009"[..],
+        &[MODULE_DATA],
+        &module_data,
+        b"\x07\x01j", // the key "j", of a module's type
+        &module_data,
+        b"\0\x01k", // the key "k", a string
+        &overlong_string,
+        &[END],
+    ];
     let expected = [
         "0/j: its value belongs to the module ReJSON-RL",
         "0/k: it holds a string of 17825792 bytes",
@@ -102,11 +121,13 @@ fn every_cut_and_every_changed_byte_is_noticed() {
 
 #[test]
 fn damage_behind_a_missing_checksum_gives_an_error_or_other_keys() {
-    let (mut random, mut errors) = (StdRng::seed_from_u64(1), 0);
+    let mut random = StdRng::seed_from_u64(1);
+    let mut errors = 0;
     for dump in DUMPS.iter().cycle().take(20_000) {
-        let mut body = dump[..dump.len() - 8].to_vec();
+        let mut body = dump[..dump.len() - CHECKSUM_BYTES as usize].to_vec();
         for _ in 0..random.random_range(1..4) {
-            let at = random.random_range(9..body.len());
+            let at = random.random_range(HEADER_BYTES as usize..body.len());
+            // Insert a number of any size, remove a byte, flip a bit, or replace a byte.
             match random.random_range(0..8) {
                 0 => drop(body.splice(at..=at, number(u64::MAX >> random.random_range(0..64)))),
                 1 => drop(body.remove(at)),

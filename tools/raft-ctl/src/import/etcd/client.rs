@@ -1,0 +1,187 @@
+//! A blocking client for etcd's gRPC API. It connects and logs in when a call needs that.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::Request;
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::runtime::{self, Runtime};
+use tokio_rustls::TlsConnector;
+
+use super::grpc::{CallError, MAX_MESSAGE_BYTES, Stream, block_on_for, transient};
+use super::messages::{AuthenticateRequest, AuthenticateResponse};
+use crate::codes::Code;
+use crate::error::CliError;
+use crate::import::remote::Remote;
+
+/// How much etcd may send ahead in one call: the flow-control window of HTTP/2.
+const CALL_WINDOW_BYTES: u32 = 4 << 20;
+
+/// The same for all calls together. It is larger, so a watch that isn't read blocks no other call.
+const CONNECTION_WINDOW_BYTES: u32 = 2 * CALL_WINDOW_BYTES;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+const NO_ANSWER: &str = "it doesn't answer";
+
+/// A handle of an HTTP/2 connection.
+type Connection = SendRequest<Bytes>;
+
+pub(super) struct EtcdClient {
+    pub(super) remote: Remote,
+    /// How long a call may take, and how long it is retried.
+    pub(super) timeout: Duration,
+    runtime: Runtime,
+    connection: Option<Connection>,
+    /// What etcd has returned for the login. Each call carries it.
+    token: Option<String>,
+}
+
+impl EtcdClient {
+    /// It doesn't connect yet.
+    pub(super) fn new(remote: Remote, timeout: Duration) -> Result<EtcdClient, CliError> {
+        // The runtime has a thread of its own, which answers etcd's pings between calls.
+        let runtime = runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .map_err(|error| CliError::local("can't start a thread", error))?;
+        Ok(EtcdClient { remote, timeout, runtime, connection: None, token: None })
+    }
+
+    /// Turns the error of a call into one for the operator.
+    pub(super) fn explain(&self, error: CallError) -> CliError {
+        let hint = match &error {
+            CallError::Transient(_) => {
+                "check the address, and whether etcd needs etcds://, --from-ca or --from-cert"
+            }
+            CallError::Refused(why) if why.contains("compacted") => {
+                "turn off etcd's compaction during the move, and run the import again with --replace"
+            }
+            CallError::Refused(_) => {
+                "USER@ in the URL and RAFT_FROM_PASSWORD log in; --prefix reads fewer keys"
+            }
+            CallError::TooLarge => "is it etcd?",
+        };
+        let why = match error {
+            CallError::Transient(why) | CallError::Refused(why) => why,
+            CallError::TooLarge => format!("a message has more than {MAX_MESSAGE_BYTES} bytes"),
+        };
+        let text = format!("{} can't be read: {why}", self.remote);
+        CliError::new(Code::SourceFailed, text).hint(hint)
+    }
+
+    /// Repeats `attempt` on a new connection after each transient error, until the timeout.
+    pub(super) fn with_retries<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut EtcdClient) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let started_at = Instant::now();
+        loop {
+            match attempt(self) {
+                Err(CallError::Transient(_)) if started_at.elapsed() < self.timeout => {
+                    self.disconnect();
+                    thread::sleep(RETRY_PAUSE);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    pub(super) fn disconnect(&mut self) {
+        self.connection = None;
+        self.token = None;
+    }
+
+    /// Makes a call with one request and one answer, without retries.
+    pub(super) fn call<Answer: Message + Default>(
+        &mut self,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<Answer, CallError> {
+        let mut stream = self.open(method)?;
+        // Sending fails if etcd has already refused the call. Its answer then says more than this error.
+        let _ = stream.send_last(request);
+        let answer = stream.receive(self.timeout)?;
+        answer.ok_or_else(|| transient(NO_ANSWER))
+    }
+
+    /// Begins a call of a method such as `KV/Range`.
+    pub(super) fn open(&mut self, method: &str) -> Result<Stream, CallError> {
+        let connection = match self.connection.clone() {
+            Some(connection) => connection,
+            None => self.connect_and_log_in()?,
+        };
+        let headers = self.headers_of_call(method)?;
+        let connection = self.block_on(async { connection.ready().await.map_err(transient) })?;
+        Stream::open(connection, headers, self.runtime.handle().clone())
+    }
+
+    fn headers_of_call(&self, method: &str) -> Result<Request<()>, CallError> {
+        let scheme = if self.remote.tls.is_some() { "https" } else { "http" };
+        let uri = format!("{scheme}://{}/etcdserverpb.{method}", self.remote.address());
+        let mut request = Request::post(uri)
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            // A member without a leader then fails the call. Otherwise it would leave a watch silent.
+            .header("hasleader", "true");
+        if let Some(token) = &self.token {
+            request = request.header("token", token);
+        }
+        request.body(()).map_err(|error| CallError::Refused(error.to_string()))
+    }
+
+    fn connect_and_log_in(&mut self) -> Result<Connection, CallError> {
+        let connection = self.block_on(connect(&self.remote))?;
+        // The login is itself a call, which must find this connection.
+        self.connection = Some(connection.clone());
+        if let Some(name) = self.remote.user.clone() {
+            let password = self.remote.password.clone().unwrap_or_default();
+            match self.call("Auth/Authenticate", &AuthenticateRequest { name, password }) {
+                Ok(AuthenticateResponse { token }) => self.token = Some(token),
+                Err(CallError::Refused(why)) if why.contains("authentication is not enabled") => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(connection)
+    }
+
+    /// Runs a task until it is done or the timeout has passed.
+    fn block_on<T>(
+        &self,
+        task: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        let result = block_on_for(self.runtime.handle(), self.timeout, task);
+        result.unwrap_or_else(|| Err(transient(NO_ANSWER)))
+    }
+}
+
+async fn connect(remote: &Remote) -> Result<Connection, CallError> {
+    let socket =
+        TcpStream::connect((remote.host.as_str(), remote.port)).await.map_err(transient)?;
+    socket.set_nodelay(true).map_err(transient)?;
+    let Some((config, server_name)) = remote.tls.clone() else {
+        return start_http2(socket).await;
+    };
+    let mut config = Arc::unwrap_or_clone(config);
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let connector = TlsConnector::from(Arc::new(config));
+    let encrypted = connector.connect(server_name, socket).await.map_err(transient)?;
+    start_http2(encrypted).await
+}
+
+async fn start_http2(
+    socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> Result<Connection, CallError> {
+    let mut builder = h2::client::Builder::new();
+    builder.initial_window_size(CALL_WINDOW_BYTES);
+    builder.initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    let (connection, socket_driver) = builder.handshake(socket).await.map_err(transient)?;
+    tokio::spawn(socket_driver);
+    Ok(connection)
+}

@@ -1,0 +1,323 @@
+//! Reads the value of a key in an RDB file, in the encoding that its value type names.
+
+use std::io::{Read, Seek};
+
+use bytes::Bytes;
+use raft_node::kv::MapKind::{self, Hash, List, Set, SortedSet};
+use raft_node::redis::digits;
+use raft_node::redis::elements::has_single_words;
+
+use super::input::{Input, Result};
+use super::packed::Form::{self, Intset, Listpack, Ziplist};
+use super::packed::Packed;
+use super::stream::StreamVersion;
+use super::{OnElement, Value};
+
+// The value types, named after `RDB_TYPE_*` in Redis' rdb.h.
+
+const STRING: u8 = 0;
+const MODULE_2: u8 = 7;
+
+// A count, and that many elements.
+const LIST: u8 = 1;
+const SET: u8 = 2;
+const ZSET: u8 = 3;
+const HASH: u8 = 4;
+const ZSET_2: u8 = 5;
+
+// One packed string with all elements.
+const LIST_ZIPLIST: u8 = 10;
+const SET_INTSET: u8 = 11;
+const ZSET_ZIPLIST: u8 = 12;
+const HASH_ZIPLIST: u8 = 13;
+const HASH_LISTPACK: u8 = 16;
+const ZSET_LISTPACK: u8 = 17;
+const SET_LISTPACK: u8 = 20;
+
+// A count, and that many nodes, each with some of the elements.
+const LIST_QUICKLIST: u8 = 14;
+const LIST_QUICKLIST_2: u8 = 18;
+
+// The versions of a stream. Valkey has only the first three.
+const STREAM_LISTPACKS: u8 = 15;
+const STREAM_LISTPACKS_2: u8 = 19;
+const STREAM_LISTPACKS_3: u8 = 21;
+const STREAM_LISTPACKS_4: u8 = 26;
+const STREAM_LISTPACKS_5: u8 = 27;
+
+// Hashes whose fields can expire. The first is Valkey's, the others are Redis'.
+const HASH_2: u8 = 22;
+const HASH_METADATA: u8 = 24;
+const HASH_LISTPACK_EX: u8 = 25;
+
+pub(super) const FIELDS_EXPIRE: &str = "fields of this hash have times to live";
+const WRONG_PACKING: &str = "a packed collection is wrong";
+
+/// Which program wrote the dump. Value types from 22 on mean different things in the two.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    Redis,
+    Valkey,
+}
+
+impl<R: Read + Seek> Input<R> {
+    /// Returns `None`, and reads nothing, if the type is unknown.
+    pub(super) fn read_value(
+        &mut self,
+        value_type: u8,
+        dialect: Dialect,
+        on_element: OnElement<'_>,
+    ) -> Result<Option<Value>> {
+        let is_redis = dialect == Dialect::Redis;
+        let value = match value_type {
+            STRING => Value::String(self.read_string()?),
+            MODULE_2 => {
+                let module = self.skip_module_data()?;
+                Value::Unfit(format!("its value belongs to the module {module}"))
+            }
+
+            LIST => self.read_members(List, on_element)?,
+            SET => self.read_members(Set, on_element)?,
+            HASH => self.read_pairs(Hash, Self::read_string, on_element)?,
+            ZSET => self.read_pairs(SortedSet, Self::read_text_score, on_element)?,
+            ZSET_2 => self.read_pairs(SortedSet, Self::read_binary_score, on_element)?,
+
+            LIST_ZIPLIST => self.read_packed(Ziplist, List, on_element)?,
+            SET_INTSET => self.read_packed(Intset, Set, on_element)?,
+            ZSET_ZIPLIST => self.read_packed(Ziplist, SortedSet, on_element)?,
+            HASH_ZIPLIST => self.read_packed(Ziplist, Hash, on_element)?,
+            HASH_LISTPACK => self.read_packed(Listpack, Hash, on_element)?,
+            ZSET_LISTPACK => self.read_packed(Listpack, SortedSet, on_element)?,
+            SET_LISTPACK => self.read_packed(Listpack, Set, on_element)?,
+
+            LIST_QUICKLIST => self.read_quicklist(on_element)?,
+            LIST_QUICKLIST_2 => self.read_quicklist_2(on_element)?,
+
+            STREAM_LISTPACKS => self.read_stream(StreamVersion::Redis5_0, on_element)?,
+            STREAM_LISTPACKS_2 => self.read_stream(StreamVersion::Redis7_0, on_element)?,
+            STREAM_LISTPACKS_3 => self.read_stream(StreamVersion::Redis7_2, on_element)?,
+            STREAM_LISTPACKS_4 if is_redis => {
+                self.read_stream(StreamVersion::Redis8_6, on_element)?
+            }
+            STREAM_LISTPACKS_5 if is_redis => {
+                self.read_stream(StreamVersion::Redis8_8, on_element)?
+            }
+
+            HASH_2 if dialect == Dialect::Valkey => self.read_hash_2(on_element)?,
+            HASH_METADATA if is_redis => self.read_hash_metadata(on_element)?,
+            HASH_LISTPACK_EX if is_redis => self.read_hash_listpack_ex(on_element)?,
+
+            _ => return Ok(None),
+        };
+        Ok(Some(value))
+    }
+
+    /// Layout: a count, and a string for each element.
+    fn read_members(&mut self, kind: MapKind, on_element: OnElement<'_>) -> Result<Value> {
+        let count = self.read_number()?;
+        for _ in 0..count {
+            let member = self.read_string()?;
+            on_element(kind, vec![member])?;
+        }
+        Ok(Value::Collection)
+    }
+
+    /// Layout: a count, and for each element a string and what `read_second` reads: a field and its
+    /// value, or a member and its score.
+    fn read_pairs(
+        &mut self,
+        kind: MapKind,
+        read_second: fn(&mut Self) -> Result<Bytes>,
+        on_element: OnElement<'_>,
+    ) -> Result<Value> {
+        let count = self.read_number()?;
+        for _ in 0..count {
+            let first = self.read_string()?;
+            let second = read_second(self)?;
+            on_element(kind, vec![first, second])?;
+        }
+        Ok(Value::Collection)
+    }
+
+    /// Layout: a count, and that many ziplists.
+    fn read_quicklist(&mut self, on_element: OnElement<'_>) -> Result<Value> {
+        let node_count = self.read_number()?;
+        for _ in 0..node_count {
+            self.read_packed(Ziplist, List, on_element)?;
+        }
+        Ok(Value::Collection)
+    }
+
+    /// Layout: a count, and for each node its container type and a string.
+    fn read_quicklist_2(&mut self, on_element: OnElement<'_>) -> Result<Value> {
+        /// The node is one large element. Any other node is a listpack.
+        const PLAIN_CONTAINER: u64 = 1;
+
+        let node_count = self.read_number()?;
+        for _ in 0..node_count {
+            let container = self.read_number()?;
+            if container == PLAIN_CONTAINER {
+                let element = self.read_string()?;
+                on_element(List, vec![element])?;
+            } else {
+                self.read_packed(Listpack, List, on_element)?;
+            }
+        }
+        Ok(Value::Collection)
+    }
+
+    /// Layout: one packed string with the words of all elements.
+    fn read_packed(
+        &mut self,
+        form: Form,
+        kind: MapKind,
+        on_element: OnElement<'_>,
+    ) -> Result<Value> {
+        let words_per_element = if has_single_words(kind) { 1 } else { 2 };
+        let mut packed = self.open_packed(form)?;
+        while !packed.is_done() {
+            let mut element = self.next_words(&mut packed, words_per_element)?;
+            if kind == SortedSet {
+                element[1] = self.parse_score(&element[1])?;
+            }
+            on_element(kind, element)?;
+        }
+        Ok(Value::Collection)
+    }
+
+    fn open_packed(&mut self, form: Form) -> Result<Packed> {
+        let string = self.read_string()?;
+        Packed::new(form, string).ok_or_else(|| self.damaged(WRONG_PACKING))
+    }
+
+    fn next_words(&self, packed: &mut Packed, count: i64) -> Result<Vec<Bytes>> {
+        packed.next_words(count).ok_or_else(|| self.damaged(WRONG_PACKING))
+    }
+
+    /// Layout: a count, and for each field its name, its value and its deadline.
+    fn read_hash_2(&mut self, on_element: OnElement<'_>) -> Result<Value> {
+        const NO_DEADLINE: i64 = -1;
+
+        let mut fields_expire = false;
+        let count = self.read_number()?;
+        for _ in 0..count {
+            let field = self.read_string()?;
+            let value = self.read_string()?;
+            let deadline_ms = self.read_time_ms()?;
+            fields_expire |= deadline_ms != NO_DEADLINE;
+            on_element(Hash, vec![field, value])?;
+        }
+        Ok(hash_value(fields_expire))
+    }
+
+    /// Layout: the earliest deadline, a count, and for each field its deadline relative to the
+    /// earliest one, its name and its value.
+    fn read_hash_metadata(&mut self, on_element: OnElement<'_>) -> Result<Value> {
+        const NO_DEADLINE: u64 = 0;
+
+        let mut fields_expire = false;
+        let _earliest_deadline_ms = self.read_time_ms()?;
+        let count = self.read_number()?;
+        for _ in 0..count {
+            let relative_deadline_ms = self.read_number()?;
+            let field = self.read_string()?;
+            let value = self.read_string()?;
+            fields_expire |= relative_deadline_ms != NO_DEADLINE;
+            on_element(Hash, vec![field, value])?;
+        }
+        Ok(hash_value(fields_expire))
+    }
+
+    /// Layout: the earliest deadline, and a listpack with the name, value and deadline of each field.
+    fn read_hash_listpack_ex(&mut self, on_element: OnElement<'_>) -> Result<Value> {
+        const WORDS_PER_FIELD: i64 = 3;
+        const NO_DEADLINE: &str = "0";
+
+        let mut fields_expire = false;
+        let _earliest_deadline_ms = self.read_time_ms()?;
+        let mut packed = self.open_packed(Listpack)?;
+        while !packed.is_done() {
+            let mut words = self.next_words(&mut packed, WORDS_PER_FIELD)?;
+            let deadline_ms = words.pop();
+            fields_expire |= deadline_ms.is_some_and(|deadline| deadline != NO_DEADLINE);
+            on_element(Hash, words)?;
+        }
+        Ok(hash_value(fields_expire))
+    }
+
+    /// Layout: a little-endian double.
+    fn read_binary_score(&mut self) -> Result<Bytes> {
+        let score = f64::from_le_bytes(self.read_array()?);
+        self.format_score(score)
+    }
+
+    /// Layout: a byte with the length, and that many characters. Two lengths stand for infinities.
+    fn read_text_score(&mut self) -> Result<Bytes> {
+        const INFINITY: u8 = 254;
+        const NEGATIVE_INFINITY: u8 = 255;
+
+        let text = match self.read_byte()? {
+            INFINITY => "inf".into(),
+            NEGATIVE_INFINITY => "-inf".into(),
+            length => self.read_bytes(length.into())?,
+        };
+        self.parse_score(&text)
+    }
+
+    /// Rewrites a score in the form that the cluster prints.
+    fn parse_score(&self, text: &[u8]) -> Result<Bytes> {
+        let score = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+        self.format_score(score.unwrap_or(f64::NAN))
+    }
+
+    fn format_score(&self, score: f64) -> Result<Bytes> {
+        if score.is_nan() {
+            return Err(self.damaged("a score isn't a number"));
+        }
+        Ok(digits(score).into())
+    }
+
+    /// Skips what a module has written, and returns the module's name.
+    ///
+    /// Layout: the module's id, and values that each follow a number with their type.
+    pub(super) fn skip_module_data(&mut self) -> Result<String> {
+        const END_OF_DATA: u64 = 0;
+        const SIGNED: u64 = 1;
+        const UNSIGNED: u64 = 2;
+        const FLOAT: u64 = 3;
+        const DOUBLE: u64 = 4;
+        const TEXT: u64 = 5;
+
+        let id = self.read_number()?;
+        loop {
+            match self.read_number()? {
+                END_OF_DATA => return Ok(module_name(id)),
+                SIGNED | UNSIGNED => self.skip_numbers(1)?,
+                FLOAT => self.skip_bytes(size_of::<f32>() as u64)?,
+                DOUBLE => self.skip_bytes(size_of::<f64>() as u64)?,
+                TEXT => self.skip_string()?,
+                _ => return Err(self.damaged("the data of a module is wrong")),
+            }
+        }
+    }
+}
+
+/// The cluster has no times to live for fields. The value type alone doesn't show that there are any:
+/// a hash keeps its type after the last such field is gone.
+fn hash_value(fields_expire: bool) -> Value {
+    if fields_expire { Value::Unfit(FIELDS_EXPIRE.to_owned()) } else { Value::Collection }
+}
+
+/// The id of a module is its name in nine letters of six bits each, and then ten bits of version.
+fn module_name(id: u64) -> String {
+    const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    const LETTERS: u32 = 9;
+    const LETTER_BITS: u32 = 6;
+
+    let letter = |ordinal: u32| {
+        let shifted = id >> (u64::BITS - ordinal * LETTER_BITS);
+        let code = shifted % (1 << LETTER_BITS);
+        char::from(ALPHABET[code as usize])
+    };
+    (1..=LETTERS).map(letter).collect()
+}

@@ -1,0 +1,58 @@
+//! The temporary file that receives the snapshot of a running Redis.
+
+use std::fs::File;
+use std::io::{self, BufWriter, ErrorKind, Write};
+
+use crate::output;
+use crate::progress::Progress;
+
+/// The line of progress is updated after so many bytes.
+const PROGRESS_STEP_BYTES: u64 = 1 << 20;
+
+/// The kind of every `io::Error` of a temporary file. It tells them from errors of the connection.
+pub(super) const UNWRITABLE: ErrorKind = ErrorKind::StorageFull;
+
+/// A temporary file that shows the operator how much it has received.
+pub(super) struct Spool {
+    file: BufWriter<File>,
+    written_bytes: u64,
+    progress: Progress,
+}
+
+/// Explains an error of a temporary file.
+pub(super) fn unwritable(error: io::Error) -> io::Error {
+    let folder = std::env::temp_dir();
+    let text = format!("its data can't be kept in {} (see TMPDIR): {error}", folder.display());
+    io::Error::new(UNWRITABLE, text)
+}
+
+impl Spool {
+    pub(super) fn new() -> io::Result<Spool> {
+        let mut progress = Progress::waiting_for();
+        progress.say("waiting for a snapshot of Redis".to_owned());
+        let file = tempfile::tempfile().map_err(unwritable)?;
+        Ok(Spool { file: BufWriter::new(file), written_bytes: 0, progress })
+    }
+
+    /// Flushes the buffer, and returns the file.
+    pub(super) fn finish(self) -> io::Result<File> {
+        self.file.into_inner().map_err(|error| unwritable(error.into_error()))
+    }
+}
+
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let steps_before = self.written_bytes / PROGRESS_STEP_BYTES;
+        self.written_bytes += bytes.len() as u64;
+        if self.written_bytes / PROGRESS_STEP_BYTES != steps_before {
+            let received = output::bytes(self.written_bytes);
+            self.progress.say(format!("received {received} from Redis"));
+        }
+        self.file.write_all(bytes).map_err(unwritable)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
