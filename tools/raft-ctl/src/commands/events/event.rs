@@ -13,6 +13,9 @@ use serde_json::Value;
 
 use crate::output::{BAD, BOLD, GOOD, WARN, styled};
 
+/// The value of the field `v` in the lines that this version understands.
+const FORMAT_VERSION: u32 = 1;
+
 /// An event. docs/monitoring.md lists them.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Event {
@@ -27,9 +30,11 @@ pub(crate) struct Event {
     pub(crate) name: String,
     /// The other fields of the line, in their order.
     pub(crate) details: Vec<(String, Value)>,
+    /// The whole line, for `--json`.
     pub(crate) line: String,
 }
 
+/// A line as serde reads it.
 #[derive(Deserialize)]
 struct Fields {
     v: u32,
@@ -53,6 +58,7 @@ impl<'de> Deserialize<'de> for Details {
     }
 }
 
+/// The serde visitor for [`Details`].
 struct InOrder;
 
 impl<'de> Visitor<'de> for InOrder {
@@ -74,9 +80,11 @@ impl<'de> Visitor<'de> for InOrder {
 impl Event {
     /// Reads a line. `None` if it isn't an event: a crash may have torn it.
     pub(crate) fn parse(line: &str) -> Option<Event> {
-        let line = with_one_level(line)?;
+        let line = without_duplicate_level(line)?;
         let fields: Fields = serde_json::from_str(&line).ok()?;
-        (fields.v == 1).then_some(())?;
+        if fields.v != FORMAT_VERSION {
+            return None;
+        }
         Some(Event {
             time: humantime::parse_rfc3339(&fields.time).ok()?,
             level: fields.level.parse().ok()?,
@@ -102,54 +110,63 @@ impl Event {
     }
 
     /// The node whose number is the detail `name`.
-    pub(super) fn number(&self, name: &str) -> Option<NodeId> {
-        NodeId::new(u16::try_from(self.detail(name)?.as_u64()?).ok()?)
+    pub(super) fn node_in(&self, name: &str) -> Option<NodeId> {
+        let number = self.detail(name)?.as_u64()?;
+        NodeId::new(number.try_into().ok()?)
     }
 
-    /// The event in the text format of the log, without details that say nothing.
+    /// The event in the text format of the log, with colours, and without empty details.
     pub(super) fn text(&self) -> String {
-        let mut pairs: Vec<(&str, kv::Value<'_>)> = Vec::new();
-        pairs.extend(self.term.map(|term| ("term", term.into())));
-        pairs.extend(self.role.as_deref().map(|role| ("role", role.into())));
-        let told = self.details.iter().filter(|(_, value)| !value.is_null() && value != "");
-        for (name, value) in told {
-            pairs.push((name.strip_prefix(DETAIL_PREFIX).unwrap_or(name), as_logged(value)));
-        }
-        let speaker = Speaker::Node { id: self.node, label: self.label.clone() };
-        let time = humantime::format_rfc3339_millis(self.time);
-        let style = match self.level {
+        let line = self.plain_text();
+        let level_style = match self.level {
             Level::Error => BAD,
             Level::Warn => WARN,
             Level::Info => GOOD,
-            Level::Debug | Level::Trace => Style::new(),
+            Level::Debug | Level::Trace => return line,
         };
+        // The styles are added afterwards, because the output escapes any that `styled` hasn't made.
+        let name = format!(" {}", self.name);
+        let level = self.level.as_str().to_lowercase();
+        let line = line.replacen(&name, &styled(BOLD, &name), 1);
+        line.replacen(&level, &styled(level_style, &level), 1)
+    }
+
+    /// Has the code of the log format the event, so that it looks the same as there.
+    fn plain_text(&self) -> String {
+        let mut pairs: Vec<(&str, kv::Value<'_>)> = Vec::new();
+        pairs.extend(self.term.map(|term| ("term", term.into())));
+        pairs.extend(self.role.as_deref().map(|role| ("role", role.into())));
+        for (name, value) in &self.details {
+            let is_empty = value.is_null() || value == "";
+            if !is_empty {
+                let name = name.strip_prefix(DETAIL_PREFIX).unwrap_or(name);
+                pairs.push((name, as_logged(value)));
+            }
+        }
+        let speaker = Speaker::Node { id: self.node, label: self.label.clone() };
+        let time = humantime::format_rfc3339_millis(self.time);
+        let mut builder = Record::builder();
+        builder.level(self.level).key_values(&pairs);
         let mut line = Vec::new();
-        let mut record = Record::builder();
-        let record = record.level(self.level).key_values(&pairs);
         write_event(
             &mut line,
             &time,
             Style::new(),
             &speaker,
-            &record.args(format_args!("{}", self.name)).build(),
+            &builder.args(format_args!("{}", self.name)).build(),
         )
-        .expect("memory takes any text");
-        let line = String::from_utf8_lossy(&line).trim_end().to_owned();
-        if style == Style::new() {
-            return line;
-        }
-        // Only styles that `styled` has added are printed as such.
-        let (level, name) = (self.level.as_str().to_lowercase(), format!(" {}", self.name));
-        line.replacen(&name, &styled(BOLD, &name), 1).replacen(&level, &styled(style, &level), 1)
+        .expect("writing to memory can't fail");
+        String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 }
 
-/// The line as this version writes it: earlier ones have recorded a detail `level` beside the level of
-/// the event. No text can look like a key, since JSON escapes its quotes.
-fn with_one_level(line: &str) -> Option<String> {
-    let (frame, details) = line.split_at(line.find(r#""event":"#)?);
+/// Earlier versions have recorded a detail `level` in addition to the event's own level, and serde refuses
+/// a field twice. This gives the detail the prefix with which this version writes it.
+fn without_duplicate_level(line: &str) -> Option<String> {
+    // The details follow the field `event`. No text can look like a field, since JSON escapes its quotes.
+    let (common_fields, details) = line.split_at(line.find(r#""event":"#)?);
     let details = details.replace(r#","level":"#, &format!(r#","{DETAIL_PREFIX}level":"#));
-    Some(format!("{frame}{details}"))
+    Some(format!("{common_fields}{details}"))
 }
 
 /// The value with which a node has logged a detail.
@@ -164,7 +181,8 @@ fn as_logged(value: &Value) -> kv::Value<'_> {
 /// An event of a node, so many seconds after 13:00. `rest` is its name and its details.
 #[cfg(test)]
 pub(crate) fn example(node: u16, seconds: u32, (term, role): (u64, &str), rest: &str) -> Event {
-    let (minute, second) = (seconds / 60, seconds % 60);
+    let minute = seconds / 60;
+    let second = seconds % 60;
     let line = format!(
         "{{\"v\":1,\"time\":\"2026-11-23T13:{minute:02}:{second:02}.000Z\",\"level\":\"info\",\
          \"node\":{node},\"label\":\"A\",\"term\":{term},\"role\":\"{role}\",\"event\":{rest}}}"

@@ -1,6 +1,7 @@
 //! Keeps what [`read`](super::read) returns up to date, and fetches only the new events for that.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::time::UNIX_EPOCH;
 
 use super::source::{self, Source};
@@ -10,71 +11,91 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::explain::one_reason;
 
-/// Beyond this many events of a node, they are read anew. The node itself keeps far fewer.
+/// At this many events of a node, they are dropped and read again. The node itself keeps far fewer, so
+/// this bounds the memory.
 const MAX_EVENTS: usize = 20_000;
 
-/// The events of the nodes. A node that stops answering keeps those that were read, and is listed as missing,
-/// since its last ones are.
+/// The events of all nodes. If a node stops answering, its events so far are kept, and it is listed as
+/// missing.
 #[derive(Default)]
 pub(crate) struct Feed {
-    records: BTreeMap<u16, (Source, Vec<Event>)>,
+    by_node: BTreeMap<u16, NodeEvents>,
     missing: Vec<Missing>,
 }
 
+struct NodeEvents {
+    source: Source,
+    events: Vec<Event>,
+}
+
+impl NodeEvents {
+    fn new(node: &Node, context: &Context) -> NodeEvents {
+        NodeEvents { source: Source::after(UNIX_EPOCH, node, context), events: Vec::new() }
+    }
+
+    /// Fetches the new events, and returns how many there are.
+    fn fetch(&mut self) -> usize {
+        let new_events = self.source.read_new_events();
+        let count = new_events.len();
+        self.events.extend(new_events);
+        count
+    }
+}
+
 impl Feed {
-    /// Asks the nodes that have answered. Returns what they have recorded, if that has changed.
+    /// Asks those of the nodes that have answered. Returns all events, or `None` if nothing has changed.
     pub(in crate::commands) fn update(
         &mut self,
         nodes: &Nodes,
         context: &Context,
     ) -> Result<Option<Recorded>, CliError> {
-        let mut before = std::mem::take(&mut self.records);
+        // The known nodes are sorted into those that answer, the silent ones, and those that have left.
+        let mut unsorted = mem::take(&mut self.by_node);
         let mut silent = BTreeMap::new();
         for node in &nodes.nodes {
             let Some(number) = node.number() else { continue };
             if node.answer.is_err() {
-                silent.extend(before.remove_entry(&number));
+                silent.extend(unsorted.remove_entry(&number));
                 continue;
             }
-            let kept = before.remove(&number).filter(|(_, events)| events.len() < MAX_EVENTS);
-            let fresh = || (Source::after(UNIX_EPOCH, node, context), Vec::new());
-            let (mut source, events) = kept.unwrap_or_else(fresh);
-            source.follow(node, context);
-            self.records.insert(number, (source, events));
+            let mut of_node = match unsorted.remove(&number) {
+                Some(known) if known.events.len() < MAX_EVENTS => known,
+                _ => NodeEvents::new(node, context),
+            };
+            of_node.source.update_address(node, context);
+            self.by_node.insert(number, of_node);
         }
-        let grown = in_parallel(self.records.values_mut(), |(source, events)| {
-            let count = events.len();
-            events.extend(source.news());
-            events.len() > count
-        });
-        let sources = self.records.values().map(|(source, _)| source);
-        if self.records.values().all(|(_, events)| events.is_empty())
-            && let Some(error) = source::refusal(sources.clone(), context)
-        {
+        let has_lost_member = !unsorted.is_empty();
+
+        let new_counts = in_parallel(self.by_node.values_mut(), NodeEvents::fetch);
+        let has_new_events = new_counts.iter().any(|count| *count > 0);
+        let sources = self.by_node.values().map(|of_node| &of_node.source);
+        let has_no_events = self.by_node.values().all(|of_node| of_node.events.is_empty());
+        if has_no_events && let Some(error) = source::refusal(sources.clone(), context) {
             return Err(error);
         }
-        let down = nodes.nodes.iter().filter_map(missing);
-        let missing: Vec<Missing> = down.chain(sources.filter_map(Source::missing)).collect();
-        self.records.append(&mut silent);
-        let has_changed = grown.contains(&true) || !before.is_empty() || missing != self.missing;
+
+        let mut missing: Vec<Missing> = nodes.nodes.iter().filter_map(missing_if_silent).collect();
+        missing.extend(sources.filter_map(Source::missing));
+        let has_changed = has_new_events || has_lost_member || missing != self.missing;
         self.missing = missing;
+        self.by_node.append(&mut silent);
         Ok(has_changed.then(|| self.recorded()))
     }
 
     fn recorded(&self) -> Recorded {
-        let hanging = self.missing.iter().filter(|it| !it.is_port_closed());
         let is_missing =
             |node: &u16| self.missing.iter().any(|missing| missing.node == Some(*node));
         Recorded {
-            events: self.records.values().flat_map(|(_, events)| events).cloned().collect(),
+            events: self.by_node.values().flat_map(|of_node| &of_node.events).cloned().collect(),
             missing: self.missing.clone(),
-            running: self.records.keys().copied().filter(|node| !is_missing(node)).collect(),
-            hanging: hanging.filter_map(|it| it.node).collect(),
+            running: self.by_node.keys().copied().filter(|node| !is_missing(node)).collect(),
+            hanging: self.missing.iter().filter_map(Missing::hanging_node).collect(),
         }
     }
 }
 
-fn missing(node: &Node) -> Option<Missing> {
-    let reason = one_reason(node.answer.as_ref().err()?);
-    Some(Missing { node: node.number(), name: node.name(), reason })
+fn missing_if_silent(node: &Node) -> Option<Missing> {
+    let failure = node.answer.as_ref().err()?;
+    Some(Missing { node: node.number(), name: node.name(), reason: one_reason(failure) })
 }

@@ -5,6 +5,7 @@ mod event;
 mod feed;
 mod picture;
 mod source;
+mod story;
 
 use std::collections::HashSet;
 use std::fs;
@@ -18,8 +19,8 @@ pub(crate) use self::event::Event;
 #[cfg(test)]
 pub(crate) use self::event::example;
 pub(super) use self::feed::Feed;
-pub(super) use self::picture::{Step, steps};
 use self::source::Source;
+pub(super) use self::story::{Step, steps};
 use super::nodes::{Nodes, in_parallel};
 use crate::cli::{EventsArgs, Global};
 use crate::context::Context;
@@ -29,13 +30,13 @@ use crate::output::{self, Output};
 use crate::signals;
 
 /// How often running nodes are asked for new events.
-const INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the events of the fastest nodes wait for those of the others, to be printed in order.
-const GATHERING: Duration = Duration::from_millis(100);
+const GATHERING_TIME: Duration = Duration::from_millis(100);
 
 /// How many earlier events --follow prints.
-const LAST: usize = 10;
+const EARLIER_EVENTS: usize = 10;
 
 /// What nodes have recorded.
 #[derive(Debug, Default)]
@@ -62,9 +63,10 @@ pub(crate) struct Missing {
 }
 
 impl Missing {
-    /// Whether the node's host says that nothing listens at its port.
-    pub(crate) fn is_port_closed(&self) -> bool {
-        self.reason == "connection refused"
+    /// The node's number if its process may exist: its host hasn't said that the port is closed.
+    pub(crate) fn hanging_node(&self) -> Option<u16> {
+        let is_port_closed = self.reason == "connection refused";
+        if is_port_closed { None } else { self.node }
     }
 
     fn note(&self) {
@@ -78,14 +80,17 @@ pub(crate) fn read(
     global: Global,
     directories: &[PathBuf],
 ) -> Result<(Recorded, Vec<Source>), CliError> {
-    let (mut events, mut missing, mut sources) = (Vec::new(), Vec::new(), Vec::new());
+    let mut events: Vec<Event> = Vec::new();
+    let mut missing = Vec::new();
     for directory in directories {
         match directory::read(directory)? {
             Ok(found) => events.extend(found),
             Err(reason) => missing.push(reason),
         }
     }
-    let found: HashSet<u16> = events.iter().map(|event: &Event| event.node.number()).collect();
+    let in_directories: HashSet<u16> = events.iter().map(|event| event.node.number()).collect();
+
+    let mut sources = Vec::new();
     let context = match directories {
         [] => Some(Context::new(global)?),
         _ => Context::find(global)?,
@@ -97,23 +102,23 @@ pub(crate) fn read(
         }
         sources.extend(nodes.nodes.into_iter().map(|node| Source::of(node, context)));
         let answering = sources.iter_mut().filter(|source| source.answers());
-        events.extend(in_parallel(answering, Source::news).into_iter().flatten());
+        events.extend(in_parallel(answering, Source::read_new_events).into_iter().flatten());
         if events.is_empty()
             && let Some(error) = source::refusal(&sources, context)
         {
             return Err(error);
         }
         missing.extend(sources.iter().filter_map(Source::missing));
-        missing.retain(|one| one.node.is_none_or(|node| !found.contains(&node)));
+        missing.retain(|missing| missing.node.is_none_or(|node| !in_directories.contains(&node)));
     }
     if !directories.is_empty() {
         // The directory of a running node has the same events as the node.
         let mut seen = HashSet::new();
         events.retain(|event| seen.insert(event.line.clone()));
     }
-    let running = sources.iter().filter(|source| source.answers()).filter_map(|it| it.node);
-    let hanging = sources.iter().filter_map(Source::missing).filter(|it| !it.is_port_closed());
-    let (running, hanging) = (running.collect(), hanging.filter_map(|it| it.node).collect());
+    let answering = sources.iter().filter(|source| source.answers());
+    let running = answering.filter_map(|source| source.node).collect();
+    let hanging = sources.iter().filter_map(|source| source.missing()?.hanging_node()).collect();
     Ok((Recorded { events, missing, running, hanging }, sources))
 }
 
@@ -123,10 +128,13 @@ pub(super) fn run(args: &EventsArgs, global: Global, out: &mut Output) -> Result
     }
     let (Recorded { mut events, missing, .. }, sources) = read(global, &args.directories)?;
     events.sort_by_key(|event| event.time);
-    let since = args.since.and_then(|since| SystemTime::now().checked_sub(since));
-    events.retain(|event| event.level <= args.level && since.is_none_or(|it| event.time >= it));
-    if args.follow && since.is_none() {
-        events.drain(..events.len().saturating_sub(LAST));
+    events.retain(|event| event.level <= args.level);
+    let since = args.since.and_then(|age| SystemTime::now().checked_sub(age));
+    if let Some(since) = since {
+        events.retain(|event| event.time >= since);
+    } else if args.follow {
+        let skipped = events.len().saturating_sub(EARLIER_EVENTS);
+        events.drain(..skipped);
     }
     match &args.plot {
         Some(path) => fs::write(path, picture::svg(&events))
@@ -141,29 +149,31 @@ pub(super) fn run(args: &EventsArgs, global: Global, out: &mut Output) -> Result
 /// slow to answer doesn't delay the events of the others.
 fn follow(mut idle: Vec<Source>, level: Level, out: &mut Output) -> Result<Exit, CliError> {
     let (sender, answers) = channel();
-    let count = idle.len();
+    let source_count = idle.len();
     loop {
-        out.pause(INTERVAL)?;
+        out.pause(POLL_INTERVAL)?;
+        // A source that is still busy with an earlier round isn't asked again.
         for source in idle.drain(..) {
-            source.ask(sender.clone());
+            source.read_in_background(sender.clone());
         }
-        let until = Instant::now() + GATHERING;
-        let (mut events, mut missing) = (Vec::new(), Vec::new());
-        while idle.len() < count
-            && let Ok(news) = answers.recv_timeout(until.saturating_duration_since(Instant::now()))
-        {
+        let deadline = Instant::now() + GATHERING_TIME;
+        let mut events = Vec::new();
+        let mut missing = Vec::new();
+        while idle.len() < source_count {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            let Ok(news) = answers.recv_timeout(time_left) else { break };
             events.extend(news.events);
             missing.extend(news.missing);
             idle.push(news.source);
         }
-        events.retain(|event: &Event| event.level <= level);
+        events.retain(|event| event.level <= level);
         events.sort_by_key(|event| event.time);
         print(&events, out)?;
         missing.iter().for_each(Missing::note);
     }
 }
 
-/// Prints the events at once, before a note may follow.
+/// Prints the events and flushes them, so that they precede any note on standard error.
 fn print(events: &[Event], out: &mut Output) -> Result<(), CliError> {
     events.iter().try_for_each(|event| match out.is_json() {
         true => out.json_text(&event.line),

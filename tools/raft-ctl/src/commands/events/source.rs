@@ -18,13 +18,14 @@ pub(crate) struct Source {
     pub(super) node: Option<u16>,
     name: String,
     client: Client,
-    place: Place,
+    cursor: Cursor,
     /// Why the last attempt failed, if it did.
     failure: Option<Failure>,
 }
 
-/// What a node has answered.
+/// The result of [`Source::read_in_background`].
 pub(super) struct News {
+    /// It comes back to be asked again.
     pub(super) source: Source,
     pub(super) events: Vec<Event>,
     /// Why later events are missing, if the node has just stopped answering.
@@ -32,32 +33,36 @@ pub(super) struct News {
 }
 
 /// Up to where the events of a node were read.
-struct Place {
-    /// The number of the next event.
+struct Cursor {
+    /// The number of the next event; 0 before the first page.
     next: u64,
     /// The time of the last event that was read.
     last: SystemTime,
-    /// Only later events are wanted, until all that the node has were read. The clock of its host
-    /// tells.
+    /// Events up to this time are skipped, until all that the node has were read. It is a time by the
+    /// clock of the node's host.
     after: SystemTime,
 }
 
-impl Place {
-    /// The events of the next page that are news. The page after the last one is empty.
-    fn news(&mut self, page: &EventPage) -> Vec<Event> {
+impl Cursor {
+    /// Moves past a page, and returns those of its events that are new. The page after the last one is
+    /// empty.
+    fn advance(&mut self, page: &EventPage) -> Vec<Event> {
         if page.lines.is_empty() {
-            // From now on everything is news, even if the clock is set back.
+            // From now on every event is new, even if the clock is set back.
             self.after = SystemTime::UNIX_EPOCH;
             return Vec::new();
         }
-        if self.next != 0 && page.first != self.next {
-            // The node has been started again, and begins with events that were read before.
+        let has_restarted = self.next != 0 && page.first != self.next;
+        if has_restarted {
+            // The node has numbered its events anew, and begins with some that were read before.
             self.after = self.last;
         }
         self.next = page.next;
-        let found = Event::parse_all(&page.lines).filter(|event| event.time > self.after);
-        let events: Vec<Event> = found.collect();
-        self.last = events.last().map_or(self.last, |event| event.time);
+        let events: Vec<Event> =
+            Event::parse_all(&page.lines).filter(|event| event.time > self.after).collect();
+        if let Some(last_event) = events.last() {
+            self.last = last_event.time;
+        }
         events
     }
 }
@@ -76,13 +81,13 @@ impl Source {
             node: node.number(),
             name: node.name(),
             client: node.client(context),
-            place: Place { next: 0, last: after, after },
+            cursor: Cursor { next: 0, last: after, after },
             failure: None,
         }
     }
 
-    /// Continues at the node's present address.
-    pub(super) fn follow(&mut self, node: &Node, context: &Context) {
+    /// Connects to the node's current address from now on, if that has changed.
+    pub(super) fn update_address(&mut self, node: &Node, context: &Context) {
         if !self.client.options().endpoints.contains(&node.endpoint) {
             self.client = node.client(context);
         }
@@ -99,22 +104,22 @@ impl Source {
         Some(Missing { node: self.node, name: self.name.clone(), reason })
     }
 
-    /// Reads the events since the last time in a thread, which sends them.
-    pub(super) fn ask(mut self, to: Sender<News>) {
+    /// Reads the new events in a thread of its own, which sends them when it is done.
+    pub(super) fn read_in_background(mut self, sender: Sender<News>) {
         thread::spawn(move || {
-            let answered = self.answers();
-            let events = self.news();
-            let missing = self.missing().filter(|_| answered);
-            // Nobody waits for this if the output is closed.
-            let _ = to.send(News { source: self, events, missing });
+            let has_answered_before = self.answers();
+            let events = self.read_new_events();
+            let missing = if has_answered_before { self.missing() } else { None };
+            // The receiver is gone if the output was closed.
+            let _ = sender.send(News { source: self, events, missing });
         });
     }
 
-    /// Reads the events since the last time.
-    pub(super) fn news(&mut self) -> Vec<Event> {
+    /// Reads the events since the last call. After a failure, it returns those that it has got.
+    pub(super) fn read_new_events(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         loop {
-            let page = match self.client.events(self.place.next) {
+            let page = match self.client.events(self.cursor.next) {
                 Ok(page) => page,
                 Err(failure) => {
                     self.failure = Some(failure);
@@ -122,7 +127,7 @@ impl Source {
                 }
             };
             self.failure = None;
-            events.extend(self.place.news(&page));
+            events.extend(self.cursor.advance(&page));
             if page.lines.is_empty() {
                 return events;
             }
@@ -130,7 +135,8 @@ impl Source {
     }
 }
 
-/// Why a node refuses to tell its events, if one does.
+/// The error of the first node that was reached but refused the request, for example for lack of a
+/// permission.
 pub(super) fn refusal<'a>(
     sources: impl IntoIterator<Item = &'a Source>,
     context: &Context,
@@ -157,11 +163,11 @@ mod tests {
     #[test]
     fn a_clock_that_is_set_back_hides_no_events_after_a_restart() {
         let begin = SystemTime::UNIX_EPOCH;
-        let mut place = Place { next: 0, last: begin, after: begin };
-        assert_eq!(place.news(&page(7, 30)).len(), 1);
+        let mut cursor = Cursor { next: 0, last: begin, after: begin };
+        assert_eq!(cursor.advance(&page(7, 30)).len(), 1);
         // The node has been started again: the same event has another number.
-        assert_eq!(place.news(&page(70, 30)).len(), 0);
-        place.news(&EventPage { first: 71, next: 71, lines: String::new().into() });
-        assert_eq!(place.news(&page(71, 10)).len(), 1);
+        assert_eq!(cursor.advance(&page(70, 30)).len(), 0);
+        cursor.advance(&EventPage { first: 71, next: 71, lines: String::new().into() });
+        assert_eq!(cursor.advance(&page(71, 10)).len(), 1);
     }
 }

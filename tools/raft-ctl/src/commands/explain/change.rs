@@ -1,161 +1,222 @@
-//! Who led when, and the changes from one leader to the next.
+//! Which node led in which term, and the changes from one leader to the next.
 
 use std::collections::BTreeMap;
 
-use super::timeline::{Moment, Timeline};
-use super::trouble::LASTS;
+use super::span::ONGOING;
+use super::timeline::{TimedEvent, Timeline};
 
-/// The time for which a node led, or is known to have led.
+/// A term that had a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Leadership {
     pub(super) term: u64,
     pub(super) leader: u16,
-    /// When it was elected, or the first time that an event names it.
-    pub(super) began: i64,
-    /// When it had committed its first entry.
-    pub(super) ready: Option<i64>,
+    /// When the leader was elected. If its events are missing, the earliest time at which it is known to
+    /// have led.
+    pub(super) began_at: i64,
+    /// When it had committed its first entry, and could serve writes.
+    pub(super) ready_at: Option<i64>,
 }
 
-/// A change of the leader. At the end there may be one without a new leader.
+/// The way from one leader to the next. Other files of this module add methods to it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Change<'a> {
+pub(super) struct LeaderChange<'a> {
     pub(super) timeline: &'a Timeline<'a>,
-    /// The leader before. `None` if the events begin later.
+    /// `None` for the first leader of the cluster.
     pub(super) old: Option<Leadership>,
-    /// The new leader. `None` if there has been none since.
+    /// `None` if there has been no leader since.
     pub(super) new: Option<Leadership>,
 }
 
-/// How a node came to stand for election.
+/// When and why a node stood for election.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidacy<'a> {
     pub(super) node: u16,
-    /// When it raised its term, or first asked the others if it is no candidate yet.
+    /// When it became a candidate, or a pre-candidate if it has got no further.
     pub(super) at: i64,
-    pub(super) reason: &'a str,
+    reason: &'a str,
 }
 
-/// All leaders that the events name, in the order of their terms.
-pub(super) fn leaderships(timeline: &Timeline<'_>) -> Vec<Leadership> {
-    let mut leaderships: BTreeMap<u64, Leadership> = BTreeMap::new();
-    for moment in timeline.all() {
-        let node = moment.event.node.number();
-        let leader = match moment.event.name.as_str() {
-            "leader" | "leader_silent" => moment.node("leader"),
-            _ => (moment.role() == "leader").then_some(node),
-        };
-        let Some(leader) = leader.filter(|_| moment.term() > 0) else { continue };
-        let lasted = if moment.is("leader_silent") { moment.millis("seconds") } else { None };
-        let began = moment.at - lasted.unwrap_or_default();
-        let fresh = Leadership { term: moment.term(), leader, began, ready: None };
-        let leadership = leaderships.entry(moment.term()).or_insert(fresh);
-        leadership.began = leadership.began.min(began);
+impl Candidacy<'_> {
+    /// Whether the old leader has told the node to stand.
+    pub(super) fn is_by_transfer(&self) -> bool {
+        self.reason == "the leader transfers leadership"
     }
-    for moment in timeline.all().filter(|moment| moment.role() == "leader") {
-        let Some(leadership) = leaderships.get_mut(&moment.term()) else { continue };
-        if moment.is("role") {
-            // The leader itself knows best.
-            (leadership.leader, leadership.began) = (moment.event.node.number(), moment.at);
-        } else if moment.is("leader_ready") {
-            leadership.ready = Some(moment.at);
+}
+
+/// All leaderships that the events show, in the order of their terms.
+pub(super) fn leaderships(timeline: &Timeline<'_>) -> Vec<Leadership> {
+    let mut by_term: BTreeMap<u64, Leadership> = BTreeMap::new();
+    for shown in timeline.all_events().filter_map(leadership_shown_by) {
+        let known = by_term.entry(shown.term).or_insert(shown);
+        known.began_at = known.began_at.min(shown.began_at);
+    }
+    // A leader's own events override what the others imply.
+    for event in timeline.all_events().filter(|event| event.role() == "leader") {
+        let Some(leadership) = by_term.get_mut(&event.term()) else { continue };
+        if event.is("role") {
+            leadership.leader = event.author();
+            leadership.began_at = event.at;
+        } else if event.is("leader_ready") {
+            leadership.ready_at = Some(event.at);
         }
     }
-    leaderships.into_values().collect()
+    by_term.into_values().collect()
+}
+
+/// What a single event proves about the leader of its term.
+fn leadership_shown_by(event: &TimedEvent<'_>) -> Option<Leadership> {
+    if event.term() == 0 {
+        return None;
+    }
+    let (leader, led_at) = match event.name() {
+        "leader" => (event.node("leader")?, event.at),
+        "leader_silent" => {
+            let last_heard_at = event.at - event.millis("seconds").unwrap_or_default();
+            (event.node("leader")?, last_heard_at)
+        }
+        _ if event.role() == "leader" => (event.author(), event.at),
+        _ => return None,
+    };
+    Some(Leadership { term: event.term(), leader, began_at: led_at, ready_at: None })
 }
 
 /// All changes of the leader, in their order.
-pub(super) fn changes<'a>(timeline: &'a Timeline<'a>) -> Vec<Change<'a>> {
-    let (mut changes, mut old) = (Vec::new(), None);
+pub(super) fn leader_changes<'a>(timeline: &'a Timeline<'a>) -> Vec<LeaderChange<'a>> {
+    let mut changes = Vec::new();
+    let mut latest = None;
     for leadership in leaderships(timeline) {
-        changes.push(Change { timeline, old, new: Some(leadership) });
-        old = Some(leadership);
+        changes.push(LeaderChange { timeline, old: latest, new: Some(leadership) });
+        latest = Some(leadership);
     }
-    if let Some(last) = old.filter(|last| is_over(timeline, last)) {
-        changes.push(Change { timeline, old: Some(last), new: None });
+    if latest.is_some_and(|latest| is_over(timeline, &latest)) {
+        changes.push(LeaderChange { timeline, old: latest, new: None });
     }
-    // What came before the first leader is known only if the cluster was formed then.
-    if !changes.is_empty() && !timeline.all().any(|moment| moment.is("founding")) {
+    // Unless the events reach back to the bootstrap, they don't show how the first leader came to lead.
+    let has_bootstrap = timeline.all_events().any(|event| event.is("founding"));
+    if !changes.is_empty() && !has_bootstrap {
         changes.remove(0);
     }
     changes
 }
 
-/// Whether the leader of the last known term has been lost, as far as the nodes know.
-fn is_over(timeline: &Timeline<'_>, last: &Leadership) -> bool {
-    let own = timeline.record(last.leader);
-    let led = own.iter().rposition(|moment| moment.role() == "leader");
-    let has_stepped_down = led.is_some_and(|led| {
-        own[led..].iter().any(|it| it.is("role") && it.role() != "leader" || it.is("stopped"))
-    });
-    let is_gone = has_stepped_down || !timeline.runs(last.leader);
-    let follows = |node: u16| {
-        let mut known = timeline.record(node).iter().rev();
-        known.find(|it| ["leader", "leader_lost", "stopped"].contains(&&*it.event.name))
-    };
-    let others = timeline.nodes().filter(|node| *node != last.leader);
-    let is_followed = others
-        .filter(|node| timeline.runs(*node))
-        .filter_map(follows)
-        .any(|moment| moment.is("leader") && moment.term() >= last.term);
-    // Without nodes to ask, the directory of one doesn't tell whether another one still leads.
-    let is_told = !own.is_empty()
-        || !timeline.recorded.missing.is_empty()
-        || timeline.nodes().any(|node| timeline.runs(node));
-    is_told && is_gone && !is_followed
+/// Whether the latest leader has been lost, as far as the nodes know.
+fn is_over(timeline: &Timeline<'_>, latest: &Leadership) -> bool {
+    let own_events = timeline.events_of(latest.leader);
+    // With only the directory of a follower, and no node to ask, nothing shows whether the leader runs.
+    let has_evidence = !own_events.is_empty()
+        || !timeline.missing().is_empty()
+        || timeline.nodes().any(|node| timeline.is_running(node));
+    let is_gone = has_stepped_down(own_events) || !timeline.is_running(latest.leader);
+    let is_still_followed = timeline
+        .nodes()
+        .filter(|node| *node != latest.leader && timeline.is_running(*node))
+        .any(|node| follows_leader_of(timeline.events_of(node), latest.term));
+    has_evidence && is_gone && !is_still_followed
 }
 
-impl<'a> Change<'a> {
-    /// When the new leader was elected, if there is one.
-    pub(super) fn until(&self) -> i64 {
-        self.new.map_or(LASTS, |new| new.began)
+/// Whether a node has changed its role, or has stopped, since its last event as the leader.
+fn has_stepped_down(events: &[TimedEvent<'_>]) -> bool {
+    let Some(last_as_leader) = events.iter().rposition(|event| event.role() == "leader") else {
+        return false;
+    };
+    events[last_as_leader..].iter().any(|event| {
+        let takes_other_role = event.is("role") && event.role() != "leader";
+        takes_other_role || event.is("stopped")
+    })
+}
+
+/// Whether, by its last word on that, a node follows the leader of this term or a later one.
+fn follows_leader_of(events: &[TimedEvent<'_>], term: u64) -> bool {
+    let last_word =
+        events.iter().rfind(|event| matches!(event.name(), "leader" | "leader_lost" | "stopped"));
+    last_word.is_some_and(|event| event.is("leader") && event.term() >= term)
+}
+
+impl<'a> LeaderChange<'a> {
+    /// When the new leader was elected; [`ONGOING`] if there is none.
+    pub(super) fn end(&self) -> i64 {
+        self.new.map_or(ONGOING, |new| new.began_at)
     }
 
-    /// Whether a term lies between the old leader's, exclusive, and the new one's.
+    /// Whether a term is later than the old leader's, and not later than the new one's.
     pub(super) fn covers(&self, term: u64) -> bool {
         self.old.is_none_or(|old| term > old.term) && self.new.is_none_or(|new| term <= new.term)
     }
 
-    /// The events of a node from when the old leader was elected until the new one was. Without a new
-    /// one, until the end.
-    pub(super) fn episode(&self, node: u16) -> &'a [Moment<'a>] {
-        let record = self.timeline.record(node);
-        let old = self.old.map_or(0, |old| old.term);
-        let begin = record.iter().position(|moment| moment.term() >= old && old > 0);
-        let begin = begin.unwrap_or(0);
-        let end = self.new.and_then(|new| {
-            let of_new = |moment: &Moment<'_>| {
-                moment.term() > new.term || moment.term() == new.term && moment.is("leader")
-            };
-            record.iter().position(of_new).map(|place| place + 1)
-        });
-        &record[begin..end.unwrap_or(record.len()).max(begin)]
+    /// Whether this node has won this term, and so is the new leader.
+    pub(super) fn is_winner(&self, node: u16, term: u64) -> bool {
+        self.new.is_some_and(|new| new.leader == node && new.term == term)
     }
 
-    /// How the new leader came to stand for election. Without one, how the first node did.
-    pub(super) fn stand(&self) -> Option<Candidacy<'a>> {
-        let stands = |node: u16| {
-            let episode = self.since_following(node);
-            let roles: Vec<&Moment<'a>> = episode.iter().filter(|it| it.is("role")).collect();
-            let place = match self.new {
-                Some(new) => roles
-                    .iter()
-                    .rposition(|moment| moment.role() == "candidate" && moment.term() == new.term),
-                None => roles.iter().position(|moment| match moment.role() {
-                    "pre_candidate" => self.covers(moment.term() + 1),
-                    "candidate" => self.covers(moment.term()),
-                    _ => false,
-                }),
-            }?;
-            let at = roles[place].at;
-            // The reason is that of the pre-vote before it.
-            let asked = roles[..place].last().filter(|it| it.role() == "pre_candidate");
-            let is_second = roles[place].text("reason") == "won the pre-vote";
-            let first = asked.filter(|_| is_second).unwrap_or(&roles[place]);
-            Some(Candidacy { node, at, reason: first.text("reason") })
-        };
+    /// The events of a node from the start of the old leader's term until it learned of the new leader.
+    pub(super) fn events_since_old_term(&self, node: u16) -> &'a [TimedEvent<'a>] {
+        let events = self.timeline.events_of(node);
+        let first =
+            self.old.and_then(|old| events.iter().position(|event| event.term() >= old.term));
+        let last = self.new.and_then(|new| {
+            events.iter().position(|event| {
+                let names_new_leader = event.term() == new.term && event.is("leader");
+                names_new_leader || event.term() > new.term
+            })
+        });
+        let start = first.unwrap_or(0);
+        let end = last.map_or(events.len(), |last| last + 1);
+        &events[start..end.max(start)]
+    }
+
+    /// Those of these events that came after the node last began to follow the old leader. Earlier ones
+    /// may report trouble from which the cluster had recovered.
+    pub(super) fn events_since_following(&self, node: u16) -> &'a [TimedEvent<'a>] {
+        let events = self.events_since_old_term(node);
+        let old_term = self.old.map(|old| old.term);
+        let last_follow =
+            events.iter().rposition(|event| event.is("leader") && Some(event.term()) == old_term);
+        &events[last_follow.map_or(0, |index| index + 1)..]
+    }
+
+    /// The events of the old leader while it led.
+    pub(super) fn events_while_leading(&self) -> impl Iterator<Item = &TimedEvent<'_>> {
+        self.old.into_iter().flat_map(|old| {
+            let own_events = self.timeline.events_of(old.leader).iter();
+            own_events.filter(move |event| event.role() == "leader" && event.term() == old.term)
+        })
+    }
+
+    /// The candidacy of the new leader. Without a new leader, the first candidacy of any node.
+    pub(super) fn candidacy(&self) -> Option<Candidacy<'a>> {
         match self.new {
-            Some(new) => stands(new.leader),
-            None => self.timeline.nodes().filter_map(stands).min_by_key(|stand| stand.at),
+            Some(new) => self.candidacy_of(new.leader),
+            None => {
+                let candidacies = self.timeline.nodes().filter_map(|node| self.candidacy_of(node));
+                candidacies.min_by_key(|candidacy| candidacy.at)
+            }
         }
+    }
+
+    fn candidacy_of(&self, node: u16) -> Option<Candidacy<'a>> {
+        let events = self.events_since_following(node);
+        let role_changes: Vec<&TimedEvent<'a>> =
+            events.iter().filter(|event| event.is("role")).collect();
+        let index = match self.new {
+            Some(new) => role_changes
+                .iter()
+                .rposition(|event| event.role() == "candidate" && event.term() == new.term)?,
+            None => role_changes.iter().position(|event| match event.role() {
+                // A pre-candidate asks about the next term, without entering it.
+                "pre_candidate" => self.covers(event.term() + 1),
+                "candidate" => self.covers(event.term()),
+                _ => false,
+            })?,
+        };
+        let stood = role_changes[index];
+        let mut reason = stood.text("reason");
+        // In that case, the true reason is that of the pre-vote.
+        if reason == "won the pre-vote"
+            && let Some(previous) = role_changes[..index].last()
+            && previous.role() == "pre_candidate"
+        {
+            reason = previous.text("reason");
+        }
+        Some(Candidacy { node, at: stood.at, reason })
     }
 }

@@ -1,185 +1,251 @@
 //! Why the leader and its followers no longer heard each other.
 
-use super::cause::Cause;
-use super::change::{Change, Leadership};
-use super::evidence::Parting;
-use super::heartbeat::RARE_HEARTBEATS;
-use super::silence::{DELAY_MILLIS, Silence};
-use super::trouble::{Span, Trouble};
-use super::words::{clock, fates, nodes};
+use super::cause::{Cause, CauseCode};
+use super::change::{LeaderChange, Leadership};
+use super::condition::{Condition, describe_all};
+use super::departure::Departure;
+use super::silence::{REACTION_MILLIS, Silence};
+use super::span::Span;
+use super::trouble::Trouble;
+use super::words::{node_list, the_leader, time_of_day};
 
-/// What happened to one node or several, as the end of a sentence.
-const CERTIFICATE: &str = "lost the connection because of a certificate";
+/// An old leader that hears the new one within this time can receive, even if the silence was shorter.
+const MIN_TIME_TO_HEAR_MILLIS: i64 = 1000;
 
-impl Change<'_> {
-    /// The leader has stepped down because no majority answered it.
-    pub(super) fn lost_quorum(&self, old: &Leadership) -> Option<Cause> {
+/// What a leader has recorded when it stepped down because no majority answered it.
+pub(super) struct QuorumLoss {
+    /// From when it last heard a majority until it stepped down.
+    pub(super) silence: Span,
+    silent_nodes: Vec<u16>,
+}
+
+impl LeaderChange<'_> {
+    pub(super) fn quorum_loss(&self, old: &Leadership) -> Option<QuorumLoss> {
+        let own_events = self.events_since_old_term(old.leader);
+        let event =
+            own_events.iter().rfind(|event| event.is("quorum_lost") && event.term() == old.term)?;
+        let silence = Span::ending_at(event.at, event.millis("seconds")?.max(0));
+        let numbers = event.text("silent").split(", ");
+        let silent_nodes = numbers.filter_map(|number| number.parse().ok()).collect();
+        Some(QuorumLoss { silence, silent_nodes })
+    }
+
+    /// The leader has stepped down because no majority answered it. That may be its own fault, that of
+    /// its followers, or that of the network.
+    pub(super) fn leader_lost_quorum(&self, old: &Leadership) -> Option<Cause> {
         let leader = old.leader;
-        let (span, silent) = self.without_quorum(old)?;
-        if let Some(trouble) = self.timeline.halt(leader, span) {
-            return Some(self.standstill(leader, &trouble, span));
+        let QuorumLoss { silence, silent_nodes } = self.quorum_loss(old)?;
+        if let Some(trouble) = self.timeline.inactivity(leader, silence) {
+            return Some(self.inactive_leader_cause(leader, &trouble, silence));
         }
-        let (mut known, mut unexplained) = (Vec::new(), Vec::new());
-        for node in silent {
-            let ran_later = self.timeline.record(node).last().is_some_and(|it| it.at > span.to);
-            match self.timeline.halt(node, span) {
-                Some(trouble) => known.push((node, trouble.fate())),
-                None if self.certificate(leader, node, span).is_some() => {
-                    known.push((node, CERTIFICATE));
-                }
-                None if ran_later || self.timeline.runs(node) => unexplained.push(node),
-                None => known.push((node, "can't be reached")),
-            }
-        }
-        if known.is_empty() {
-            let has_sign = |node: &u16| self.silence_of(*node).is_some_and(|it| it.sign.is_some());
-            if unexplained.iter().any(has_sign) {
-                return Some(rejected(leader, span));
-            }
-            return Some(self.network(leader, &unexplained, span));
-        }
-        if unexplained.is_empty() && known.iter().all(|(_, fate)| *fate == CERTIFICATE) {
-            return self.certificate(leader, known.first()?.0, span);
-        }
-        let rest = unexplained.iter().map(|node| (*node, "didn't answer; no event says why not"));
-        let fates = fates(known.into_iter().chain(rest));
-        let message = format!("node {leader}, the leader, lost its majority, because {fates}");
-        Some(Cause::new("lost_majority", leader, message, Some(span.from)))
-    }
 
-    /// For how long the leader had heard no majority when it stepped down, and who was silent.
-    pub(super) fn without_quorum(&self, old: &Leadership) -> Option<(Span, Vec<u16>)> {
-        let mut episode = self.episode(old.leader).iter();
-        let lost = episode.rfind(|it| it.is("quorum_lost") && it.term() == old.term)?;
-        let span = Span { from: lost.at - lost.millis("seconds")?.max(0), to: lost.at };
-        let silent = lost.text("silent").split(", ").filter_map(|node| node.parse().ok());
-        Some((span, silent.collect()))
-    }
-
-    /// The others have heard nothing from the leader.
-    pub(super) fn silent_leader(&self, old: &Leadership, silence: &Silence) -> Cause {
-        let cause = self.why_silent(old.leader, silence);
-        let mismatch = self.timeline.rare_heartbeats(silence.node, old.term);
-        if let Some(message) = mismatch.filter(|_| silence.is_connected && cause.is_guess()) {
-            // Writes would have gone on until the follower gave up.
-            return Cause::new(RARE_HEARTBEATS, old.leader, message, Some(silence.span.to));
-        }
-        Cause { since: silence.dates_the_loss.then_some(silence.span.from), ..cause }
-    }
-
-    fn why_silent(&self, leader: u16, silence: &Silence) -> Cause {
-        let span = silence.span;
-        if let Some(since) = self.refused_as_wiped(leader, span) {
-            let message = format!(
-                "node {leader}, the leader, came back without its data directory, so the others \
-                 have refused it since {}: put the directory back, or run `raft-ctl members \
-                 replace {leader}`",
-                clock(since)
-            );
-            return Cause::new("wiped", leader, message, None);
-        }
-        let parting = self.parting(leader, span);
-        // A slow or full disk keeps no leader from sending heartbeats.
-        match (self.timeline.halt(leader, span), parting) {
-            // Its last events weren't stored.
-            (Some(Trouble::Killed { .. }), Some(Parting::Stopped | Parting::Failed)) => {
-                return Cause::of_parting(leader, parting);
+        let mut conditions = Vec::new();
+        let mut unexplained = Vec::new();
+        for follower in silent_nodes {
+            match self.why_follower_was_silent(follower, leader, silence) {
+                Some(condition) => conditions.push((follower, condition)),
+                None => unexplained.push(follower),
             }
-            (Some(Trouble::Killed { again: Some(again) }), None) if silence.is_connected => {
-                let message = format!(
-                    "node {leader}, the leader, fell silent, and was started again at {}: its host \
-                     had crashed, or its process hung and was killed",
-                    clock(again)
-                );
-                return Cause::new("killed", leader, message, None);
-            }
-            (Some(Trouble::Killed { again: None }), None) if silence.is_connected => {
-                return Cause::of_parting(leader, None);
-            }
-            (Some(trouble), _) => return self.standstill(leader, &trouble, span),
-            (None, _) => {}
         }
-        let own = self.timeline.record(leader);
-        let is_recorded = own.first().is_some_and(|first| first.at <= span.from)
-            && own.last().is_some_and(|last| last.at > span.from + span.length() / 3);
-        match self.certificate(leader, silence.node, span) {
-            Some(cause) => cause,
-            None if is_recorded && silence.sign.is_some() => rejected(leader, span),
-            None if silence.sign.is_some() => {
-                Cause::of_parting(leader, parting.max(Some(Parting::Vanished)))
+        let Some(&(first_follower, _)) = conditions.first() else {
+            let took_leader_for_ended = |follower: &u16| {
+                self.silence_at(*follower).is_some_and(|silence| silence.sign_of_end.is_some())
+            };
+            if unexplained.iter().any(took_leader_for_ended) {
+                return Some(port_refused_cause(leader, silence));
             }
-            None if is_recorded => self.network(leader, &[silence.node], span),
-            None => Cause::of_parting(leader, parting),
-        }
-    }
-
-    /// The leader had this trouble. If most nodes stood still with it, that is said of all of them.
-    fn standstill(&self, leader: u16, trouble: &Trouble<'_>, span: Span) -> Cause {
-        let cause = Cause::of_leader(leader, trouble, span.from);
-        let stood_still = |node: &u16| {
-            self.timeline.halt(*node, span).is_some_and(|trouble| trouble.is_standstill())
+            return Some(self.network_cause(leader, &unexplained, silence));
         };
-        let together: Vec<u16> = self.timeline.nodes().filter(stood_still).collect();
-        let who = self.timeline.majority(&together).filter(|_| trouble.is_standstill());
-        let Some(who) = who else { return cause };
-        let message = format!("{who} stood still at once; {}", cause.message);
+        let are_all_certificates =
+            conditions.iter().all(|(_, condition)| *condition == Condition::BadCertificate);
+        if are_all_certificates && unexplained.is_empty() {
+            return self.certificate_cause(leader, first_follower, silence);
+        }
+        conditions.extend(unexplained.iter().map(|follower| (*follower, Condition::DidNotAnswer)));
+        let reasons = describe_all(conditions);
+        let message = format!("{} lost its majority, because {reasons}", the_leader(leader));
+        Some(Cause::of_node(CauseCode::LostMajority, leader, message).since(silence.from))
+    }
+
+    /// `None` if the follower was alive, and no event shows trouble.
+    fn why_follower_was_silent(
+        &self,
+        follower: u16,
+        leader: u16,
+        silence: Span,
+    ) -> Option<Condition> {
+        if let Some(trouble) = self.timeline.inactivity(follower, silence) {
+            return Some(trouble.condition());
+        }
+        if self.timeline.certificate_trouble(leader, follower, silence).is_some() {
+            return Some(Condition::BadCertificate);
+        }
+        let last_event = self.timeline.events_of(follower).last();
+        let has_later_events = last_event.is_some_and(|event| event.at > silence.to);
+        let was_alive = has_later_events || self.timeline.is_running(follower);
+        if was_alive { None } else { Some(Condition::IsUnreachable) }
+    }
+
+    /// The followers have heard nothing from the leader.
+    pub(super) fn leader_fell_silent(&self, old: &Leadership) -> Option<Cause> {
+        let silence = self.silence()?;
+        let cause = self.why_leader_was_silent(old.leader, &silence);
+        if cause.code.is_guess()
+            && silence.is_connected
+            && let Some(message) = self.timeline.heartbeat_mismatch(silence.follower, old.term)
+        {
+            // The leader was well, so writes went on until the follower gave up on it.
+            let cause = Cause::of_node(CauseCode::HeartbeatInterval, old.leader, message);
+            return Some(cause.since(silence.span.to));
+        }
+        let writes_stopped_at = silence.dates_the_loss.then_some(silence.span.from);
+        Some(Cause { writes_stopped_at, ..cause })
+    }
+
+    fn why_leader_was_silent(&self, leader: u16, silence: &Silence) -> Cause {
+        let span = silence.span;
+        if let Some(refused_at) = self.refused_as_wiped(leader, span.from) {
+            let message = format!(
+                "{} came back without its data directory, so the others have refused it since {}: \
+                 put the directory back, or run `raft-ctl members replace {leader}`",
+                the_leader(leader),
+                time_of_day(refused_at)
+            );
+            return Cause::of_node(CauseCode::Wiped, leader, message);
+        }
+        let departure = self.departure(leader, span);
+        // Its disk isn't considered: a leader with a slow or full disk still sends heartbeats.
+        if let Some(trouble) = self.timeline.inactivity(leader, span) {
+            return self.silent_because_of(&trouble, leader, departure, silence);
+        }
+        if let Some(cause) = self.certificate_cause(leader, silence.follower, span) {
+            return cause;
+        }
+        let own_events = self.timeline.events_of(leader);
+        let kept_running = own_events.first().is_some_and(|first| first.at <= span.from)
+            && own_events.last().is_some_and(|last| last.at > span.end_of_first_third());
+        let seemed_to_have_ended = silence.sign_of_end.is_some();
+        if kept_running && seemed_to_have_ended {
+            port_refused_cause(leader, span)
+        } else if kept_running {
+            self.network_cause(leader, &[silence.follower], span)
+        } else if seemed_to_have_ended {
+            departure.max(Departure::PortClosed).cause(leader)
+        } else {
+            departure.cause(leader)
+        }
+    }
+
+    /// The leader's own events show this trouble. If they just break off, it looks killed, and then what
+    /// the others have seen may say more.
+    fn silent_because_of(
+        &self,
+        trouble: &Trouble<'_>,
+        leader: u16,
+        departure: Departure,
+        silence: &Silence,
+    ) -> Cause {
+        match (trouble, departure) {
+            // It told the others that it ends, but didn't store its last events.
+            (Trouble::Killed { .. }, Departure::Stopped | Departure::Failed) => {
+                departure.cause(leader)
+            }
+            // The kernel would have closed the connections of a process that was simply killed.
+            (Trouble::Killed { restarted_at }, Departure::Silent) if silence.is_connected => {
+                let Some(restarted_at) = restarted_at else { return departure.cause(leader) };
+                let message = format!(
+                    "{} fell silent, and was started again at {}: its host had crashed, or its \
+                     process hung and was killed",
+                    the_leader(leader),
+                    time_of_day(*restarted_at)
+                );
+                Cause::of_node(CauseCode::Killed, leader, message)
+            }
+            _ => self.inactive_leader_cause(leader, trouble, silence.span),
+        }
+    }
+
+    /// The leader had this trouble. If most nodes stood still together with it, the cause names them all.
+    fn inactive_leader_cause(&self, leader: u16, trouble: &Trouble<'_>, during: Span) -> Cause {
+        let cause = trouble.cause_at_leader(leader, during.from);
+        if !trouble.is_standstill() {
+            return cause;
+        }
+        let standing_still: Vec<u16> =
+            self.timeline.nodes().filter(|node| self.timeline.stood_still(*node, during)).collect();
+        let Some(majority) = self.timeline.name_majority(&standing_still) else { return cause };
+        let message = format!("{majority} stood still at once; {}", cause.message);
         Cause { node: None, message, ..cause }
     }
 
-    /// The leader and the `other` node didn't accept each other's certificates.
-    pub(super) fn certificate(&self, leader: u16, other: u16, span: Span) -> Option<Cause> {
-        let said = self.timeline.certificate_trouble(leader, other, span)?;
+    /// The leader and a follower didn't accept each other's certificates.
+    pub(super) fn certificate_cause(
+        &self,
+        leader: u16,
+        follower: u16,
+        during: Span,
+    ) -> Option<Cause> {
+        let complaint = self.timeline.certificate_trouble(leader, follower, during)?;
         let message = format!(
-            "node {leader}, the leader, lost its connections because of a certificate; {said}"
+            "{} lost its connections because of a certificate; {complaint}",
+            the_leader(leader)
         );
-        Some(Cause::new("certificate", leader, message, Some(span.from)))
+        Some(Cause::of_node(CauseCode::Certificate, leader, message).since(during.from))
     }
 
-    /// No event shows that anything was wrong with the leader. `others` are the nodes that didn't
-    /// hear it, or that it didn't hear.
-    fn network(&self, leader: u16, others: &[u16], span: Span) -> Cause {
-        // A leader that runs notices by itself that nobody answers, before it is replaced.
-        let noticed = span.from + span.length() / 3..=self.until() + DELAY_MILLIS;
-        let has_run = self.timeline.record(leader).iter().any(|it| noticed.contains(&it.at));
-        let have_run = others.iter().all(|node| self.timeline.halt(*node, span).is_none());
-        let others = nodes(others);
-        let who = format!("node {leader}, the leader,");
-        let (code, message) = if !has_run || !have_run {
-            ("unknown", format!("{who} lost contact with {others}; the events don't show why"))
-        } else if self.heard_new_leader(leader, span) {
-            let lost = format!("the network lost what {who} sent to {others}");
-            ("network", format!("{lost}; the other direction worked"))
+    /// No event shows that anything was wrong with the leader. `followers` are the nodes that didn't
+    /// hear it, or that it didn't hear. The network is blamed only if all of them were provably active.
+    fn network_cause(&self, leader: u16, followers: &[u16], silence: Span) -> Cause {
+        // An active leader notices that nobody answers, and records that, before it is replaced.
+        let window = silence.end_of_first_third()..=self.end() + REACTION_MILLIS;
+        let leader_was_active =
+            self.timeline.events_of(leader).iter().any(|event| window.contains(&event.at));
+        let followers_were_active =
+            followers.iter().all(|node| self.timeline.inactivity(*node, silence).is_none());
+
+        let the_leader = the_leader(leader);
+        let followers = node_list(followers);
+        if !leader_was_active || !followers_were_active {
+            let message =
+                format!("{the_leader} lost contact with {followers}; the events don't show why");
+            return Cause::of_node(CauseCode::Unknown, leader, message).since(silence.from);
+        }
+        let message = if self.could_only_receive(leader, silence) {
+            format!(
+                "the network lost what {the_leader} sent to {followers}; the other direction worked"
+            )
         } else {
-            let message = format!(
-                "the network between {who} and {others} seems to have lost or delayed messages: no \
-                 event shows that any of them stood still"
-            );
-            ("network", message)
+            format!(
+                "the network between {the_leader} and {followers} seems to have lost or delayed \
+                 messages: no event shows that any of them stood still"
+            )
         };
-        Cause::new(code, leader, message, Some(span.from))
+        Cause::of_node(CauseCode::Network, leader, message).since(silence.from)
     }
 
-    /// Whether the old leader soon heard the new one, which didn't hear it.
-    fn heard_new_leader(&self, leader: u16, span: Span) -> bool {
-        let Some(new) = self.new.filter(|new| new.leader != leader) else { return false };
-        let soon = new.began + span.length().max(1000);
-        let in_term = |node| self.timeline.record(node).iter().filter(|it| it.term() == new.term);
-        // A later silence has another cause.
-        let is_from_the_start = |at: i64, lasted: i64| at - lasted <= new.began + DELAY_MILLIS;
-        in_term(leader).any(|it| it.is("leader") && it.at <= soon)
-            && in_term(new.leader).any(|it| {
-                it.is("peer_silent")
-                    && it.node("peer") == Some(leader)
-                    && it.millis("seconds").is_some_and(|lasted| is_from_the_start(it.at, lasted))
-            })
+    /// Whether the old leader soon heard the new one, while the new one didn't hear the old one.
+    fn could_only_receive(&self, old_leader: u16, silence: Span) -> bool {
+        let Some(new) = self.new.filter(|new| new.leader != old_leader) else { return false };
+        let events_in_new_term =
+            |node| self.timeline.events_of(node).iter().filter(|event| event.term() == new.term);
+        let soon = new.began_at + silence.length().max(MIN_TIME_TO_HEAR_MILLIS);
+        let old_heard_new =
+            events_in_new_term(old_leader).any(|event| event.is("leader") && event.at <= soon);
+        let new_never_heard_old = events_in_new_term(new.leader)
+            .filter(|event| event.is("peer_silent") && event.has_peer(old_leader))
+            .filter_map(|event| event.reported_span("seconds"))
+            // A silence that begins later has another cause.
+            .any(|unheard| unheard.from <= new.began_at + REACTION_MILLIS);
+        old_heard_new && new_never_heard_old
     }
 }
 
-/// The followers took a leader for ended that has recorded later events.
-fn rejected(leader: u16, span: Span) -> Cause {
+/// The followers took the leader for ended, but it has recorded later events.
+fn port_refused_cause(leader: u16, silence: Span) -> Cause {
     let message = format!(
-        "node {leader}, the leader, kept running, but its port refused connections, as when a \
-         firewall rejects them or a proxy has ended"
+        "{} kept running, but its port refused connections, as when a firewall rejects them or a \
+         proxy has ended",
+        the_leader(leader)
     );
-    Cause::new("network", leader, message, Some(span.from))
+    Cause::of_node(CauseCode::Network, leader, message).since(silence.from)
 }

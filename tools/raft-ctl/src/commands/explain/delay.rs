@@ -1,73 +1,101 @@
 //! What kept the other nodes from electing a leader, once the old one was lost.
 
-use super::change::Change;
-use super::silence::DELAY_MILLIS;
-use super::trouble::Span;
-use super::words::{lasted, nodes, sentence};
+use super::change::LeaderChange;
+use super::silence::REACTION_MILLIS;
+use super::span::Span;
+use super::timeline::is_majority;
+use super::words::{duration, node_list, sentence};
 
-impl Change<'_> {
-    /// What was wrong with the other voters, and between them, since the leader was lost. With
-    /// `are_named`, the cause has said what became of them.
-    pub(super) fn obstacles(&self, lost_at: i64, are_named: bool) -> Vec<String> {
-        let last = self.timeline.all().map(|it| it.at).max().unwrap_or(lost_at);
-        let span = Span { from: lost_at, to: self.until().min(last) };
-        if self.old.is_none() || self.new.is_some() && span.length() < DELAY_MILLIS {
-            return Vec::new();
-        }
-        let mut electors = self.timeline.voters(self.until());
-        electors.retain(|node| self.old.is_none_or(|old| old.leader != *node));
-        // A node that has voted and is down now may have recorded nothing after the election.
-        let early = Span { to: span.from + span.length() / 2, ..span };
-        let troubles = electors.iter().filter_map(|node| {
-            let trouble = self.timeline.halt(*node, early);
-            let trouble = trouble.or_else(|| self.timeline.disk_trouble(*node, early))?;
-            Some(format!("Meanwhile {}.", trouble.of(&nodes(&[*node]))))
-        });
-        let troubles: Vec<String> = troubles.collect();
-        let cuts = self.timeline.cuts_in(&electors, Span { to: self.until(), ..span });
-        let unheard = (troubles.is_empty() && cuts.is_empty()).then(|| self.unheard(&electors));
-        let troubles = troubles.into_iter().filter(|_| !are_named);
-        troubles.chain(cuts).chain(unheard.flatten()).collect()
-    }
+/// Sentences about what was wrong while there was no leader.
+pub(super) struct Obstacles {
+    /// About single voters.
+    pub(super) at_nodes: Vec<String>,
+    /// About the connections between them.
+    pub(super) in_network: Vec<String>,
+}
 
-    /// Says so if a majority asked for votes for long, and nothing came of it: not even a refusal.
-    fn unheard(&self, electors: &[u16]) -> Option<String> {
-        let asks = |node: &u16| {
-            let mut events = self.since_following(*node).iter();
-            let asked = events.find(|it| it.is("role") && it.role() == "pre_candidate")?;
-            (self.new.is_some() || self.timeline.runs(*node)).then_some((*node, asked.at))
-        };
-        let (askers, times): (Vec<u16>, Vec<i64>) = electors.iter().filter_map(asks).unzip();
-        let span = Span { from: times.into_iter().max()?, to: self.until() };
-        let is_answered = self.timeline.all().any(|it| {
-            let is_answer = it.is("vote_refused") || it.is("voted");
-            is_answer && (span.from..span.to - DELAY_MILLIS).contains(&it.at)
-        });
-        let is_long = span.length() > self.silence()?.span.length() * 2;
-        if is_answered || !is_long || askers.len() * 2 <= self.timeline.voters(span.to).len() {
+impl LeaderChange<'_> {
+    /// Returns `None` if there is no delay to explain.
+    pub(super) fn obstacles(&self, lost_at: i64) -> Option<Obstacles> {
+        let old = self.old?;
+        let last_time = self.timeline.last_time().unwrap_or(lost_at);
+        let leaderless = Span { from: lost_at, to: self.end().min(last_time) };
+        if self.new.is_some() && leaderless.length() < REACTION_MILLIS {
             return None;
         }
-        let who = nodes(&askers);
+        let mut electors = self.timeline.voters_at(self.end());
+        electors.retain(|node| *node != old.leader);
+
+        // A node that has voted, and is down now, may have recorded nothing after its vote. It would seem
+        // to have ended then, so only the first half counts.
+        let first_half = Span { from: lost_at, to: lost_at + leaderless.length() / 2 };
+        let mut at_nodes = Vec::new();
+        for &node in &electors {
+            let inactivity = self.timeline.inactivity(node, first_half);
+            if let Some(trouble) =
+                inactivity.or_else(|| self.timeline.disk_trouble(node, first_half))
+            {
+                at_nodes.push(format!("Meanwhile {}.", trouble.describe(&format!("node {node}"))));
+            }
+        }
+        let mut in_network =
+            self.timeline.describe_cuts(&electors, Span { from: lost_at, to: self.end() });
+        if at_nodes.is_empty() && in_network.is_empty() {
+            in_network.extend(self.describe_unanswered_requests(&electors));
+        }
+        Some(Obstacles { at_nodes, in_network })
+    }
+
+    /// A sentence if a majority asked for votes for a long time, and got no answer: not even a refusal.
+    fn describe_unanswered_requests(&self, electors: &[u16]) -> Option<String> {
+        let requests = electors.iter().filter_map(|&node| Some((node, self.first_asked_at(node)?)));
+        let (askers, asked_times): (Vec<u16>, Vec<i64>) = requests.unzip();
+        let all_asking = Span { from: asked_times.into_iter().max()?, to: self.end() };
+
+        // The answers just before the end are those that elected the new leader.
+        let before_election = all_asking.from..all_asking.to - REACTION_MILLIS;
+        let was_answered = self.timeline.all_events().any(|event| {
+            let is_answer = event.is("vote_refused") || event.is("voted");
+            is_answer && before_election.contains(&event.at)
+        });
+        // The silence before the loss is about one election timeout.
+        let election_timeout = self.silence()?.span.length();
+        let took_long = all_asking.length() > 2 * election_timeout;
+        let voter_count = self.timeline.voters_at(all_asking.to).len();
+        if was_answered || !took_long || !is_majority(askers.len(), voter_count) {
+            return None;
+        }
+        let askers = node_list(&askers);
         Some(sentence(&match self.new {
             Some(_) => format!(
-                "{who} asked for votes for {}, but no event shows that they heard each other",
-                lasted(span.length())
+                "{askers} asked for votes for {}, but no event shows that they heard each other",
+                duration(all_asking.length())
             ),
             None => format!(
-                "{who} ask for votes, but no event shows that they hear each other: check the \
+                "{askers} ask for votes, but no event shows that they hear each other: check the \
                  network between them"
             ),
         }))
     }
 
+    /// When a node began to ask for pre-votes.
+    fn first_asked_at(&self, node: u16) -> Option<i64> {
+        // While there is no leader, the sentence is about the present. A node that is down no longer asks.
+        if self.new.is_none() && !self.timeline.is_running(node) {
+            return None;
+        }
+        let events = self.events_since_following(node);
+        events.iter().find(|event| event.takes_role("pre_candidate")).map(|event| event.at)
+    }
+
     /// What becomes of writes while there is no leader.
     pub(super) fn outlook(&self) -> &'static str {
-        let voters = self.timeline.voters(self.until());
-        match voters.iter().filter(|node| self.timeline.runs(**node)).count() * 2 > voters.len() {
-            true => {
-                "A majority of the voters is up, but writes fail until it has elected a leader."
-            }
-            false => "Writes fail until a majority of the voters is up.",
+        let voters = self.timeline.voters_at(self.end());
+        let running = voters.iter().filter(|node| self.timeline.is_running(**node));
+        if is_majority(running.count(), voters.len()) {
+            "A majority of the voters is up, but writes fail until it has elected a leader."
+        } else {
+            "Writes fail until a majority of the voters is up."
         }
     }
 }

@@ -1,102 +1,118 @@
 //! Times in which writes waited, because the leader executed slow scripts or commands.
 
-use super::cause::Cause;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::cause::{Cause, CauseCode};
 use super::pause::Pause;
-use super::timeline::{Moment, Timeline};
-use super::trouble::Span;
-use super::words::{lasted, listed, moment};
+use super::span::Span;
+use super::timeline::{TimedEvent, Timeline};
+use super::words::{duration, list, the_leader, timestamp};
 use crate::output::Seconds;
 
-/// Reports that are at most this far apart belong to one incident, in milliseconds. Of a long series, a
-/// node records only one in ten seconds.
+/// Reports that are at most this far apart belong to one incident. During a long series of slow
+/// executions, a node records only one report in ten seconds.
 const MAX_GAP_MILLIS: i64 = 11_000;
 
 /// The most scripts that a sentence names.
-const MAX_SCRIPTS: usize = 3;
+const MAX_NAMED_SCRIPTS: usize = 3;
 
-/// Reports of one leader that follow each other closely.
+/// Events `slow_execution` of one leader that follow each other closely.
 struct Series<'a> {
     leader: u16,
     term: u64,
     span: Span,
-    /// How long the executor was busy within `span`, in milliseconds.
-    busy: i64,
-    /// The digests of the scripts, each with its longest run in milliseconds.
-    scripts: Vec<(&'a str, i64)>,
+    /// How long the executor was busy within `span`.
+    busy_millis: i64,
+    /// The longest run of each script in milliseconds, by the script's digest.
+    longest_runs: BTreeMap<&'a str, i64>,
 }
 
-/// All such times that haven't ended before `begin`.
-pub(super) fn executions(timeline: &Timeline<'_>, begin: i64) -> Vec<Pause> {
-    let mut all: Vec<Series<'_>> = timeline.all().filter_map(Series::of).collect();
-    // A job also takes long if the whole process stands still.
-    let stood_still = |series: &Series<'_>| {
-        timeline.halt(series.leader, series.span).is_some_and(|trouble| trouble.is_standstill())
-    };
-    all.retain(|series| !stood_still(series));
-    all.dedup_by(|later, series| series.absorb(later));
-    all.into_iter().filter(|series| series.span.to > begin).map(Series::pause).collect()
+/// All such times that haven't ended before `start`.
+pub(super) fn slow_executions(timeline: &Timeline<'_>, start: i64) -> Vec<Pause> {
+    let mut all_series: Vec<Series<'_>> = Vec::new();
+    for report in timeline.all_events().filter_map(Series::of_report) {
+        // An execution also takes long if the whole process stands still. That is another incident.
+        if timeline.stood_still(report.leader, report.span) {
+            continue;
+        }
+        match all_series.last_mut() {
+            Some(series) if report.continues(series) => series.append(report),
+            _ => all_series.push(report),
+        }
+    }
+    all_series.iter().filter(|series| series.span.to > start).map(Series::to_pause).collect()
 }
 
 impl<'a> Series<'a> {
-    /// The series of a single report, if the event is one.
-    fn of(report: &Moment<'a>) -> Option<Series<'a>> {
-        let busy = report.millis("seconds").filter(|_| report.is("slow_execution"))?;
-        let script = report.millis("script_seconds").map(|took| (report.text("script"), took));
-        Some(Series {
-            leader: report.event.node.number(),
-            term: report.term(),
-            span: Span { from: report.at - busy, to: report.at },
-            busy,
-            scripts: script.into_iter().collect(),
-        })
-    }
-
-    /// Adds a later series if that continues this one. Returns whether it does.
-    fn absorb(&mut self, later: &mut Series<'a>) -> bool {
-        let continues = (self.leader, self.term) == (later.leader, later.term)
-            && later.span.from - self.span.to <= MAX_GAP_MILLIS;
-        if continues {
-            self.span.to = later.span.to;
-            self.busy = self.busy.saturating_add(later.busy);
-            self.scripts.append(&mut later.scripts);
+    /// The series that consists only of this event, if it is such a report.
+    fn of_report(event: &TimedEvent<'a>) -> Option<Series<'a>> {
+        if !event.is("slow_execution") {
+            return None;
         }
-        continues
+        let busy_millis = event.millis("seconds")?;
+        let mut longest_runs = BTreeMap::new();
+        if let Some(run_millis) = event.millis("script_seconds") {
+            longest_runs.insert(event.text("script"), run_millis);
+        }
+        let span = Span::ending_at(event.at, busy_millis);
+        Some(Series { leader: event.author(), term: event.term(), span, busy_millis, longest_runs })
     }
 
-    /// `the script 9f3c (up to 190 ms a call)`, the slowest first.
-    fn named_scripts(&mut self) -> Vec<String> {
-        self.scripts.sort_by_key(|(digest, took)| (*digest, -took));
-        self.scripts.dedup_by_key(|(digest, _)| *digest);
-        self.scripts.sort_by_key(|(_, took)| -took);
-        let name = |(digest, took): &(&str, i64)| {
-            format!("the script {} (up to {} a call)", digest.escape_debug(), lasted(*took))
-        };
-        let others = (self.scripts.len() > MAX_SCRIPTS).then(|| "others".to_owned());
-        self.scripts.iter().take(MAX_SCRIPTS).map(name).chain(others).collect()
+    fn continues(&self, earlier: &Series<'a>) -> bool {
+        let has_same_leader = self.leader == earlier.leader && self.term == earlier.term;
+        has_same_leader && self.span.from - earlier.span.to <= MAX_GAP_MILLIS
     }
 
-    fn pause(mut self) -> Pause {
-        let (code, work, advice) = match &self.named_scripts()[..] {
-            [] => ("slow_command", "slow commands of Redis or etcd clients".to_owned(), ""),
-            scripts => {
-                ("slow_script", listed(scripts), " A script's name is the SHA-1 of its text.")
-            }
+    fn append(&mut self, later: Series<'a>) {
+        self.span.to = later.span.to;
+        self.busy_millis = self.busy_millis.saturating_add(later.busy_millis);
+        for (digest, run_millis) in later.longest_runs {
+            let longest = self.longest_runs.entry(digest).or_insert(run_millis);
+            *longest = run_millis.max(*longest);
+        }
+    }
+
+    /// `the script 9f3c (up to 190 ms a call) and ...`, the slowest first.
+    fn describe_scripts(&self) -> String {
+        let mut slowest_first: Vec<_> = self.longest_runs.iter().collect();
+        slowest_first.sort_by_key(|(_digest, run_millis)| Reverse(**run_millis));
+        let mut names = Vec::new();
+        for (digest, run_millis) in slowest_first.into_iter().take(MAX_NAMED_SCRIPTS) {
+            let longest_run = duration(*run_millis);
+            names
+                .push(format!("the script {} (up to {longest_run} a call)", digest.escape_debug()));
+        }
+        if self.longest_runs.len() > MAX_NAMED_SCRIPTS {
+            names.push("others".to_owned());
+        }
+        list(&names)
+    }
+
+    fn to_pause(&self) -> Pause {
+        let has_scripts = !self.longest_runs.is_empty();
+        let (code, work) = match has_scripts {
+            true => (CauseCode::SlowScript, self.describe_scripts()),
+            false => (CauseCode::SlowCommand, "slow commands of Redis or etcd clients".to_owned()),
         };
-        let Series { leader, term, span, busy, .. } = self;
-        let message = format!("node {leader}, the leader, was running {work}");
-        let time = moment(span.from);
-        let sentences = vec![
-            format!("Writes were held up for at least {} from {time} on: {message}.", lasted(busy)),
-            format!("The leader runs one at a time, and other writes wait meanwhile.{advice}"),
-        ];
+        let message = format!("{} was running {work}", the_leader(self.leader));
+        let time = timestamp(self.span.from);
+        let busy = duration(self.busy_millis);
+        let headline =
+            format!("Writes were held up for at least {busy} from {time} on: {message}.");
+        let mut background =
+            "The leader runs one at a time, and other writes wait meanwhile.".to_owned();
+        if has_scripts {
+            background += " A script's name is the SHA-1 of its text.";
+        }
         Pause {
             time,
-            term: Some(term),
-            leader: Some(leader),
-            cause: Cause::new(code, leader, message, Some(span.from)),
-            writes_stopped_seconds: Some(Seconds::of_millis(busy)),
-            sentences,
-            span,
+            term: Some(self.term),
+            leader: Some(self.leader),
+            cause: Cause::of_node(code, self.leader, message).since(self.span.from),
+            writes_stopped_seconds: Some(Seconds::of_millis(self.busy_millis)),
+            sentences: vec![headline, background],
+            span: self.span,
         }
     }
 }

@@ -1,118 +1,164 @@
-//! What the events tell of the connections between two nodes.
+//! What the events show about the connections between two nodes.
 
-use super::timeline::{Moment, Timeline};
-use super::trouble::{LASTS, Span};
-use super::words::clock;
+use super::span::{ONGOING, Span};
+use super::timeline::{TimedEvent, Timeline};
+use super::words::time_of_day;
 
 /// Reasons for which a node ends a connection although nothing is wrong with it.
-const HARMLESS: [&str; 2] =
+const HARMLESS_REASONS: [&str; 2] =
     ["a newer connection to the same node replaces it", "the certificates were loaded again"];
 
-/// How long connections must fail to count as a cut link, in milliseconds. Nodes reconnect sooner.
+/// How long connections must fail to count as a [`Cut`]. Nodes reconnect sooner after a mere hiccup.
 const MIN_CUT_MILLIS: i64 = 1000;
 
-/// A time in which the connections of a node to another one ended or failed, and none was made.
+/// One node's view: a time in which its connections to a peer ended or failed, and none was made.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Break<'a> {
+pub(super) struct Disconnection<'a> {
     pub(super) span: Span,
+    /// Why the last attempt failed.
     reason: &'a str,
-    /// Whether the other host said that nothing listens at the port.
-    pub(super) is_refused: bool,
+    /// Whether the peer's host ever said that nothing listens at the port.
+    pub(super) was_port_closed: bool,
 }
 
-/// A time in which two nodes were running, and the connections of each to the other failed.
+/// A time in which each of two nodes had a [`Disconnection`] from the other. Both were running, since
+/// both recorded it, so the link between them was at fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cut<'a> {
-    nodes: (u16, u16),
     pub(super) span: Span,
     /// The reason that the first node gives.
     reason: &'a str,
 }
 
-impl<'a> Moment<'a> {
-    /// Why a connection to `peer` ended or failed, if the event tells of that.
-    pub(super) fn dropped(&self, peer: u16) -> Option<&'a str> {
-        let is_drop = self.is("connection_dropped") && self.node("peer") == Some(peer);
-        is_drop.then(|| self.text("reason")).filter(|reason| !HARMLESS.contains(reason))
+impl<'a> TimedEvent<'a> {
+    /// Whether the event says that a connection to `peer` was made.
+    pub(super) fn connects_to(&self, peer: u16) -> bool {
+        self.is("connected") && self.has_peer(peer)
+    }
+
+    /// Why a connection to `peer` ended or failed, if the event reports that, and it isn't harmless.
+    pub(super) fn why_dropped(&self, peer: u16) -> Option<&'a str> {
+        if !self.is("connection_dropped") || !self.has_peer(peer) {
+            return None;
+        }
+        let reason = self.text("reason");
+        if HARMLESS_REASONS.contains(&reason) { None } else { Some(reason) }
     }
 
     /// Whether the event says that nothing listens at the port of `peer`.
     pub(super) fn finds_port_closed(&self, peer: u16) -> bool {
-        self.dropped(peer).is_some_and(|reason| reason.starts_with("Connection refused"))
+        self.why_dropped(peer).is_some_and(|reason| reason.starts_with("Connection refused"))
     }
 }
 
 impl<'a> Timeline<'a> {
     /// The times in which the connections of `node` to `peer` failed, in their order.
-    pub(super) fn breaks(&self, node: u16, peer: u16) -> Vec<Break<'a>> {
-        let (mut breaks, mut open, mut before) = (Vec::new(), None::<Break<'a>>, 0);
-        let until = |to| move |it: Break<'a>| Break { span: Span { to, ..it.span }, ..it };
-        for moment in self.record(node) {
-            if moment.is("node_started") {
-                breaks.extend(open.take().map(until(before)));
-            } else if moment.is("connected") && moment.node("peer") == Some(peer) {
-                breaks.extend(open.take().map(until(moment.at)));
-            } else if let Some(reason) = moment.dropped(peer).filter(|_| moment.term() > 0) {
-                let span = open.map_or(Span { from: moment.at, to: LASTS }, |it| it.span);
-                let was_refused = open.is_some_and(|it| it.is_refused);
-                let is_refused = was_refused || moment.finds_port_closed(peer);
-                open = Some(Break { span, reason, is_refused });
+    pub(super) fn disconnections(&self, node: u16, peer: u16) -> Vec<Disconnection<'a>> {
+        let mut ended = Vec::new();
+        let mut current: Option<Disconnection<'a>> = None;
+        let mut previous_event_at = 0;
+        for event in self.events_of(node) {
+            if event.is("node_started") {
+                // The node knows nothing about the time in which it was down itself.
+                ended.extend(current.take().map(|open| open.ended_at(previous_event_at)));
+            } else if event.connects_to(peer) {
+                ended.extend(current.take().map(|open| open.ended_at(event.at)));
+            } else if let Some(reason) = event.why_dropped(peer)
+                // Before the first term, the cluster is still being set up.
+                && event.term() > 0
+            {
+                let span = Span::ongoing_since(event.at);
+                let open =
+                    current.get_or_insert(Disconnection { span, reason, was_port_closed: false });
+                open.reason = reason;
+                open.was_port_closed |= event.finds_port_closed(peer);
             }
-            before = moment.at;
+            previous_event_at = event.at;
         }
-        breaks.extend(open.map(until(if self.runs(node) { LASTS } else { before })));
-        breaks
+        let known_until = if self.is_running(node) { ONGOING } else { previous_event_at };
+        ended.extend(current.map(|open| open.ended_at(known_until)));
+        ended
     }
 
-    /// The cuts between these two nodes.
-    pub(super) fn cuts_between(&self, one: u16, other: u16) -> Vec<Cut<'a>> {
-        let (own, others) = (self.breaks(one, other), self.breaks(other, one));
-        let pairs = own.iter().flat_map(|own| others.iter().map(move |others| (own, others)));
-        let cuts = pairs.filter_map(|(own, others)| {
-            let span = own.span.within(others.span)?;
-            Some(Cut { nodes: (one, other), span, reason: own.reason })
-        });
-        cuts.filter(|cut| cut.span.length() >= MIN_CUT_MILLIS).collect()
+    pub(super) fn cuts_between(&self, first: u16, second: u16) -> Vec<Cut<'a>> {
+        let seen_by_second = self.disconnections(second, first);
+        let mut cuts = Vec::new();
+        for of_first in self.disconnections(first, second) {
+            for of_second in &seen_by_second {
+                if let Some(span) = of_first.span.intersection(of_second.span)
+                    && span.length() >= MIN_CUT_MILLIS
+                {
+                    cuts.push(Cut { span, reason: of_first.reason });
+                }
+            }
+        }
+        cuts
     }
 
-    /// A sentence for each two of these nodes whose link was cut at some time of this span.
-    pub(super) fn cuts_in(&self, nodes: &[u16], when: Span) -> Vec<String> {
-        let pairs = nodes.iter().flat_map(|one| nodes.iter().map(move |other| (*one, *other)));
-        let told = pairs.filter(|(one, other)| one < other).filter_map(|(one, other)| {
-            let mut cuts = self.cuts_between(one, other);
-            cuts.retain(|cut| cut.span.within(when).is_some());
-            Some(cuts.last()?.sentence(cuts.len()))
-        });
-        told.collect()
+    /// A sentence for each pair of these nodes whose link was cut at some time of this span.
+    pub(super) fn describe_cuts(&self, nodes: &[u16], during: Span) -> Vec<String> {
+        let mut sentences = Vec::new();
+        for &first in nodes {
+            for &second in nodes.iter().filter(|second| first < **second) {
+                let mut cuts = self.cuts_between(first, second);
+                cuts.retain(|cut| cut.span.overlaps(during));
+                sentences.extend(describe_cuts_of_pair(first, second, &cuts));
+            }
+        }
+        sentences
     }
 
-    /// What one of these nodes said of a certificate, if that kept them apart in this span.
-    pub(super) fn certificate_trouble(&self, one: u16, other: u16, when: Span) -> Option<String> {
-        let signs = [(one, other), (other, one)].into_iter().filter_map(|(node, peer)| {
-            let mut breaks = self.breaks(node, peer).into_iter();
-            let span = breaks.rfind(|it| it.span.within(when).is_some())?.span;
-            let meanwhile = |it: &&Moment<'_>| (span.from..=when.to).contains(&it.at);
-            // A node that had ended before may have come back with a bad certificate.
-            let sign = (self.record(node).iter().filter(meanwhile))
-                .take_while(|it| !it.finds_port_closed(peer))
-                .find(|it| it.dropped(peer).is_some_and(|why| why.contains("certificate")))?;
-            Some((sign.at, node, peer, sign.text("reason")))
-        });
-        let (_, node, peer, reason) = signs.min()?;
-        Some(format!("node {node} said of node {peer}: {reason}"))
+    /// Quotes the first complaint of either node about a certificate, if that kept them apart in this span.
+    pub(super) fn certificate_trouble(
+        &self,
+        first: u16,
+        second: u16,
+        during: Span,
+    ) -> Option<String> {
+        let complaints =
+            [(first, second), (second, first)].into_iter().filter_map(|(node, peer)| {
+                let complaint = self.certificate_complaint(node, peer, during)?;
+                Some((complaint, peer))
+            });
+        let (complaint, peer) = complaints.min_by_key(|(event, _)| (event.at, event.author()))?;
+        Some(format!(
+            "node {} said of node {peer}: {}",
+            complaint.author(),
+            complaint.text("reason")
+        ))
+    }
+
+    fn certificate_complaint(&self, node: u16, peer: u16, during: Span) -> Option<&TimedEvent<'a>> {
+        let mut disconnections = self.disconnections(node, peer).into_iter();
+        let last = disconnections.rfind(|disconnection| disconnection.span.overlaps(during))?;
+        let window = last.span.from..=during.to;
+        self.events_of(node)
+            .iter()
+            .filter(|event| window.contains(&event.at))
+            // If the peer had ended first, that is the cause, even if it came back with a bad certificate.
+            .take_while(|event| !event.finds_port_closed(peer))
+            .find(|event| event.why_dropped(peer).is_some_and(|why| why.contains("certificate")))
     }
 }
 
-impl Cut<'_> {
-    /// Tells of this cut, which is the last of `count`.
-    fn sentence(&self, count: usize) -> String {
-        let Cut { nodes: (one, other), span, reason } = self;
-        let (from, to) = (clock(span.from), clock(span.to));
-        let when = match (span.to == LASTS, count) {
-            (true, _) => format!("have failed since {from}, although both are running"),
-            (false, 1) => format!("failed from {from} to {to}, although both were running"),
-            (false, _) => format!("failed {count} times, last from {from} to {to}"),
-        };
-        format!("Connections between nodes {one} and {other} {when}; node {one} said: {reason}.")
+impl Disconnection<'_> {
+    fn ended_at(mut self, at: i64) -> Self {
+        self.span.to = at;
+        self
     }
+}
+
+/// Describes the last of these cuts, and counts the others.
+fn describe_cuts_of_pair(first: u16, second: u16, cuts: &[Cut<'_>]) -> Option<String> {
+    let Cut { span, reason } = cuts.last()?;
+    let from = time_of_day(span.from);
+    let to = time_of_day(span.to);
+    let failed = match cuts.len() {
+        _ if span.is_ongoing() => format!("have failed since {from}, although both are running"),
+        1 => format!("failed from {from} to {to}, although both were running"),
+        count => format!("failed {count} times, last from {from} to {to}"),
+    };
+    Some(format!(
+        "Connections between nodes {first} and {second} {failed}; node {first} said: {reason}."
+    ))
 }

@@ -1,72 +1,100 @@
-//! Times in which the leader refused data, because a member had no memory for more.
+//! Times in which the leader refused new data, because a member had no memory for more.
 
-use super::cause::Cause;
+use std::collections::BTreeSet;
+
+use super::cause::{Cause, CauseCode};
 use super::pause::Pause;
+use super::span::Span;
 use super::timeline::Timeline;
-use super::trouble::{LASTS, Span, ends};
-use super::words::{lasted, moment, nodes};
+use super::trouble::end_of_shortage;
+use super::words::{duration, node_list, timestamp};
 use crate::output::Seconds;
 
-/// All such times that haven't ended before `begin`. Another leader refuses data as well, so they don't end
-/// with an election.
-pub(super) fn refusals(timeline: &Timeline<'_>, begin: i64) -> Vec<Pause> {
-    let mut found = Vec::new();
-    for node in timeline.nodes() {
-        let record = timeline.record(node);
-        for (place, full) in record.iter().enumerate().filter(|(_, it)| it.is("memory_full")) {
-            let to = ends(&record[place + 1..], "memory_has_room");
-            found.push((Span { from: full.at, to }, full.term(), vec![node]));
-        }
-    }
-    found.sort_by_key(|(span, ..)| span.from);
-    // All nodes have the same data, so most of them come to their limits together.
-    found.dedup_by(|(later, _, nodes), (span, _, all)| {
-        let is_same = later.from <= span.to;
-        if is_same {
-            span.to = span.to.max(later.to);
-            all.append(nodes);
-        }
-        is_same
-    });
-    found.retain(|(span, ..)| span.to > begin);
-    let refusal = |(span, term, mut who): (Span, u64, Vec<u16>)| {
-        who.sort_unstable();
-        who.dedup();
-        let leads = |node: &u16| {
-            let mut record = timeline.record(*node).iter();
-            record.any(|it| it.role() == "leader" && it.term() == term)
-        };
-        refusal(span, (term, timeline.nodes().find(leads)), &who)
-    };
-    found.into_iter().map(refusal).collect()
+/// A time in which the memory of at least one node was full.
+struct Shortage {
+    span: Span,
+    /// The term in which it began.
+    term: u64,
+    nodes: BTreeSet<u16>,
 }
 
-/// Says that these nodes had no memory in this span, which began in this term with this leader.
-fn refusal(span: Span, (term, leader): (u64, Option<u16>), who: &[u16]) -> Pause {
-    let stopped = (span.to != LASTS).then(|| span.length());
-    let (have, at) = (if who.len() == 1 { "has" } else { "have" }, moment(span.from));
-    let (message, refused, others) = match stopped {
-        // The nodes say that there is room only when there is plenty.
-        Some(stopped) => (
-            format!("{} had no memory for more data", nodes(who)),
-            format!("Writes that add data were refused for up to {} from {at} on", lasted(stopped)),
-            "Reads and deletions went on.",
-        ),
-        None => (
-            format!("{} {have} little or no memory for more data", nodes(who)),
-            format!("Writes that add data may have been refused since {at}"),
-            "Reads and deletions go on.",
-        ),
-    };
-    let sentences = vec![format!("{refused}: {message}."), others.to_owned()];
-    let node = if let [only] = who { Some(*only) } else { None };
-    Pause {
-        time: at,
-        term: Some(term),
-        leader,
-        cause: Cause { code: "full_memory", node, message, since: Some(span.from) },
-        writes_stopped_seconds: stopped.map(Seconds::of_millis),
-        sentences,
-        span,
+/// All such times that haven't ended before `start`. An election doesn't end one, since the next leader
+/// refuses data as well.
+pub(super) fn shortages(timeline: &Timeline<'_>, start: i64) -> Vec<Pause> {
+    // All nodes have the same data, so most of them reach their limits together. That is one incident.
+    let mut merged: Vec<Shortage> = Vec::new();
+    for shortage in shortages_of_single_nodes(timeline) {
+        match merged.last_mut() {
+            Some(earlier) if shortage.span.from <= earlier.span.to => {
+                earlier.span.to = earlier.span.to.max(shortage.span.to);
+                earlier.nodes.extend(shortage.nodes);
+            }
+            _ => merged.push(shortage),
+        }
+    }
+    merged.retain(|shortage| shortage.span.to > start);
+    merged.iter().map(|shortage| shortage.to_pause(timeline)).collect()
+}
+
+/// In the order in which they began.
+fn shortages_of_single_nodes(timeline: &Timeline<'_>) -> Vec<Shortage> {
+    let mut shortages = Vec::new();
+    for node in timeline.nodes() {
+        let events = timeline.events_of(node);
+        for (index, event) in events.iter().enumerate() {
+            if event.is("memory_full") {
+                let end = end_of_shortage(&events[index + 1..], "memory_has_room");
+                let span = Span { from: event.at, to: end };
+                shortages.push(Shortage {
+                    span,
+                    term: event.term(),
+                    nodes: BTreeSet::from([node]),
+                });
+            }
+        }
+    }
+    shortages.sort_by_key(|shortage| shortage.span.from);
+    shortages
+}
+
+impl Shortage {
+    fn to_pause(&self, timeline: &Timeline<'_>) -> Pause {
+        let nodes: Vec<u16> = self.nodes.iter().copied().collect();
+        let names = node_list(&nodes);
+        let time = timestamp(self.span.from);
+        // A node reports room only when there is plenty, so writes may have resumed earlier. The words
+        // are cautious for that reason.
+        let (message, sentences) = match self.span.final_length().map(duration) {
+            Some(length) => {
+                let message = format!("{names} had no memory for more data");
+                let headline = format!(
+                    "Writes that add data were refused for up to {length} from {time} on: {message}."
+                );
+                (message, vec![headline, "Reads and deletions went on.".to_owned()])
+            }
+            None => {
+                let have = if nodes.len() == 1 { "has" } else { "have" };
+                let message = format!("{names} {have} little or no memory for more data");
+                let headline =
+                    format!("Writes that add data may have been refused since {time}: {message}.");
+                (message, vec![headline, "Reads and deletions go on.".to_owned()])
+            }
+        };
+        let cause = match nodes[..] {
+            [only] => Cause::of_node(CauseCode::FullMemory, only, message),
+            _ => Cause::of_cluster(CauseCode::FullMemory, message),
+        };
+        let event_of_leader = timeline
+            .all_events()
+            .find(|event| event.role() == "leader" && event.term() == self.term);
+        Pause {
+            time,
+            term: Some(self.term),
+            leader: event_of_leader.map(|event| event.author()),
+            cause: cause.since(self.span.from),
+            writes_stopped_seconds: self.span.final_length().map(Seconds::of_millis),
+            sentences,
+            span: self.span,
+        }
     }
 }

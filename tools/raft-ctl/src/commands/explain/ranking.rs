@@ -5,13 +5,13 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use super::Incident;
-use super::words::{lasted, moment};
+use super::words::{duration, timestamp};
 use crate::output::Seconds;
 
-/// A stop of writes that lasts this long, in milliseconds, exceeds the default timeout of our clients.
+/// A stop of writes that lasts this long exceeds the default timeout of our clients.
 const MAJOR_MILLIS: i64 = 5000;
 
-/// From this many similar incidents on, only the worst one is told in full.
+/// From this many similar incidents on, only the worst one is described in full.
 const MIN_SUMMED_UP: usize = 3;
 
 /// How much an incident matters. The most important comes first.
@@ -30,7 +30,7 @@ pub(super) enum Severity {
 #[derive(Serialize, Debug)]
 pub(super) struct Group {
     pub(super) severity: Severity,
-    /// Their positions in the list of all incidents, the longest first.
+    /// Their indexes in the list of all incidents, the longest first.
     pub(super) incidents: Vec<usize>,
     /// The sum of the known times for which they stopped writes.
     writes_stopped_seconds: Seconds,
@@ -38,65 +38,78 @@ pub(super) struct Group {
 
 impl Incident {
     pub(super) fn severity(&self) -> Severity {
-        let is_unplanned = matches!(self, Incident::Election(_)) && !self.cause().is_planned();
-        match self.span() {
-            (_, None) => Severity::Ongoing,
-            _ if is_unplanned || self.stopped_millis() >= MAJOR_MILLIS => Severity::Major,
-            _ => Severity::Minor,
+        let is_unplanned_election = self.is_election() && !self.cause().code.is_planned();
+        if self.ended_at().is_none() {
+            Severity::Ongoing
+        } else if is_unplanned_election || self.stopped_millis() >= MAJOR_MILLIS {
+            Severity::Major
+        } else {
+            Severity::Minor
         }
     }
 
+    fn is_election(&self) -> bool {
+        matches!(self, Incident::Election(_))
+    }
+
+    /// Whether both belong to the same [`Group`].
     fn resembles(&self, other: &Incident) -> bool {
-        let traits = |incident: &Incident| {
-            let is_election = matches!(incident, Incident::Election(_));
-            (incident.severity(), is_election, incident.cause().code, incident.cause().node)
-        };
-        traits(self) == traits(other)
+        self.severity() == other.severity()
+            && self.is_election() == other.is_election()
+            && self.cause().code == other.cause().code
+            && self.cause().node == other.cause().node
     }
 }
 
 /// The groups of these incidents, the most important first.
 pub(super) fn groups(incidents: &[Incident]) -> Vec<Group> {
-    let mut ranked: Vec<usize> = (0..incidents.len()).collect();
-    ranked.sort_by_key(|&place| {
-        let incident = &incidents[place];
+    // The most severe first; among those the longest, and then the newest.
+    let mut ranked_indexes: Vec<usize> = (0..incidents.len()).collect();
+    ranked_indexes.sort_by_key(|&index| {
+        let incident = &incidents[index];
         (incident.severity(), Reverse(incident.stopped_millis()), Reverse(incident.at()))
     });
-    let mut members: Vec<Vec<usize>> = Vec::new();
-    for place in ranked {
-        match members.iter_mut().find(|group| incidents[group[0]].resembles(&incidents[place])) {
-            Some(group) => group.push(place),
-            None => members.push(vec![place]),
+    // A group gets the rank of its first incident.
+    let mut index_groups: Vec<Vec<usize>> = Vec::new();
+    for index in ranked_indexes {
+        let incident = &incidents[index];
+        match index_groups.iter_mut().find(|group| incidents[group[0]].resembles(incident)) {
+            Some(group) => group.push(index),
+            None => index_groups.push(vec![index]),
         }
     }
-    let group = |places: Vec<usize>| Group {
-        severity: incidents[places[0]].severity(),
-        writes_stopped_seconds: Seconds::of_millis(total_millis(&places, incidents)),
-        incidents: places,
-    };
-    members.into_iter().map(group).collect()
+    index_groups.into_iter().map(|indexes| Group::new(indexes, incidents)).collect()
 }
 
-fn total_millis(places: &[usize], all: &[Incident]) -> i64 {
-    places.iter().map(|place| all[*place].stopped_millis()).fold(0, i64::saturating_add)
+fn total_stopped_millis(indexes: &[usize], all: &[Incident]) -> i64 {
+    indexes.iter().map(|&index| all[index].stopped_millis()).fold(0, i64::saturating_add)
 }
 
 impl Group {
-    /// The sentences of each incident that is told in full. `all` is the list that the group was made of.
-    pub(super) fn paragraphs(&self, all: &[Incident]) -> Vec<Vec<String>> {
-        let told = |place: &usize| all[*place].sentences().to_vec();
-        if self.incidents.len() < MIN_SUMMED_UP {
-            return self.incidents.iter().map(told).collect();
+    fn new(indexes: Vec<usize>, all: &[Incident]) -> Group {
+        Group {
+            severity: all[indexes[0]].severity(),
+            writes_stopped_seconds: Seconds::of_millis(total_stopped_millis(&indexes, all)),
+            incidents: indexes,
         }
-        let times = self.incidents.iter().map(|place| all[*place].at());
-        let mut sentences = told(&self.incidents[0]);
+    }
+
+    /// A paragraph for each incident of a small group, or a single one for a large group. `all` is the
+    /// list that the group was made from.
+    pub(super) fn paragraphs(&self, all: &[Incident]) -> Vec<Vec<String>> {
+        let members: Vec<&Incident> = self.incidents.iter().map(|&index| &all[index]).collect();
+        if members.len() < MIN_SUMMED_UP {
+            return members.iter().map(|incident| incident.sentences().to_vec()).collect();
+        }
+        let times = members.iter().map(|incident| incident.at());
+        let first = timestamp(times.clone().min().unwrap_or_default());
+        let last = timestamp(times.max().unwrap_or_default());
+        let total = duration(total_stopped_millis(&self.incidents, all));
+        let mut sentences = members[0].sentences().to_vec();
         sentences.push(format!(
-            "That was the longest of {} such incidents from {} to {}, which cost writes {} in all; \
-             --all lists them.",
-            self.incidents.len(),
-            moment(times.clone().min().unwrap_or_default()),
-            moment(times.max().unwrap_or_default()),
-            lasted(total_millis(&self.incidents, all))
+            "That was the longest of {} such incidents from {first} to {last}, which cost writes \
+             {total} in all; --all lists them.",
+            members.len()
         ));
         vec![sentences]
     }

@@ -1,98 +1,111 @@
 //! When the followers last heard the old leader.
 
-use super::change::Change;
-use super::timeline::Moment;
-use super::trouble::Span;
+use super::change::LeaderChange;
+use super::span::Span;
+use super::timeline::TimedEvent;
 
-/// How long a node may take to read what has arrived, or to notice a timeout, in milliseconds.
-pub(super) const DELAY_MILLIS: i64 = 250;
+/// How long a node may take to read what has arrived, or to notice a timeout.
+pub(super) const REACTION_MILLIS: i64 = 250;
 
-/// A node that has heard nothing from its leader.
+/// A time in which a follower heard nothing from the old leader, until it gave up on it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Silence {
-    pub(super) node: u16,
-    /// From when it last heard the leader until it gave up.
+    pub(super) follower: u16,
     pub(super) span: Span,
-    /// Whether the node still had a connection to its leader.
+    /// Whether the follower still had a connection to the leader at the end.
     pub(super) is_connected: bool,
-    /// What showed the node before its timeout that the leader's process had ended.
-    pub(super) sign: Option<&'static str>,
-    /// Whether the leader was lost for the whole cluster when this silence began.
+    pub(super) sign_of_end: Option<SignOfEnd>,
+    /// Whether the whole cluster had lost the leader when this silence began, not only this follower.
     pub(super) dates_the_loss: bool,
 }
 
-impl<'a> Change<'a> {
-    /// The events of a node's episode since it last began to follow the old leader.
-    pub(super) fn since_following(&self, node: u16) -> &'a [Moment<'a>] {
-        let episode = self.episode(node);
-        let follows =
-            |it: &Moment<'_>| it.is("leader") && self.old.is_some_and(|old| old.term == it.term());
-        &episode[episode.iter().rposition(follows).map_or(0, |place| place + 1)..]
-    }
+/// What showed a follower before its timeout that the leader's process had ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SignOfEnd {
+    PortClosed,
+    /// A new process of the leader has connected.
+    Restarted,
+}
 
-    /// The silence after which a node didn't hear the old leader again.
-    pub(super) fn silence_of(&self, node: u16) -> Option<Silence> {
+impl LeaderChange<'_> {
+    /// The silence after which this follower didn't hear the old leader again.
+    pub(super) fn silence_at(&self, follower: u16) -> Option<Silence> {
         let old = self.old?;
-        let moment = self.since_following(node).iter().rfind(|moment| {
-            moment.is("leader_silent")
-                && moment.term() == old.term
-                && moment.node("leader") == Some(old.leader)
+        let report = self.events_since_following(follower).iter().rfind(|event| {
+            event.is("leader_silent")
+                && event.term() == old.term
+                && event.node("leader") == Some(old.leader)
         })?;
-        let span = Span { from: moment.at - moment.millis("seconds")?.max(0), to: moment.at };
-        let is_connected = moment.flag("connected").unwrap_or_default();
-        let sign = match moment.text("reason") {
-            "the leader's port is closed" => Some("had ended, and the port refused a new one"),
-            "the leader was restarted" => Some("had been replaced by one from a new process"),
+        let span = Span::ending_at(report.at, report.millis("seconds")?.max(0));
+        let is_connected = report.flag("connected").unwrap_or_default();
+        let sign_of_end = match report.text("reason") {
+            "the leader's port is closed" => Some(SignOfEnd::PortClosed),
+            "the leader was restarted" => Some(SignOfEnd::Restarted),
             _ => None,
         };
-        // Nodes of an earlier version go on following a leader that has ended.
-        let has_ended = sign.is_some() && self.as_leader().all(|it| it.at < span.to + DELAY_MILLIS);
-        let dates_the_loss =
-            !self.heard_late(node, span) && (has_ended || !self.kept_majority(node, span));
-        Some(Silence { node, span, is_connected, sign, dates_the_loss })
+        // If the leader has really ended, it doesn't matter how long others went on following it. Nodes of
+        // an earlier version do that until their timeout.
+        let has_led_since =
+            self.events_while_leading().any(|event| event.at >= span.to + REACTION_MILLIS);
+        let has_leader_ended = sign_of_end.is_some() && !has_led_since;
+        let was_lost_for_all = has_leader_ended || !self.leader_kept_majority(follower, span);
+        let dates_the_loss = was_lost_for_all && !self.begins_after_pause(follower, span);
+        Some(Silence { follower, span, is_connected, sign_of_end, dates_the_loss })
     }
 
-    /// The silence that tells best when the old leader was lost: that of the new leader, or else the
-    /// first one.
+    /// The silence that shows best when the old leader was lost.
     pub(super) fn silence(&self) -> Option<Silence> {
-        let silences = self.timeline.nodes().filter_map(|node| self.silence_of(node));
-        let is_new = |it: &Silence| self.new.is_some_and(|new| new.leader == it.node);
-        let best = silences.min_by_key(|it| (!it.dates_the_loss, !is_new(it), it.span.to))?;
+        let silences = self.timeline.nodes().filter_map(|node| self.silence_at(node));
+        // It prefers one that dates the loss, then that of the new leader, then the first to end.
+        let best = silences.min_by_key(|silence| {
+            let is_of_new_leader = self.new.is_some_and(|new| new.leader == silence.follower);
+            (!silence.dates_the_loss, !is_of_new_leader, silence.span.to)
+        })?;
         if best.dates_the_loss {
             return Some(best);
         }
-        // The leader was silent at least for the time before the last follower gave up.
-        let last = self.timeline.nodes().filter_map(|node| self.gave_up(node)).max();
-        let to = last.unwrap_or(best.span.to).min(self.until()).max(best.span.to);
-        Some(Silence { span: Span { from: to - best.span.length(), to }, ..best })
+        // The leader was silent at least just before the last follower gave up. The span moves there.
+        let last_gave_up_at = self.timeline.nodes().filter_map(|node| self.gave_up_at(node)).max();
+        let end = last_gave_up_at.map_or(best.span.to, |at| at.min(self.end()).max(best.span.to));
+        Some(Silence { span: Span::ending_at(end, best.span.length()), ..best })
     }
 
-    /// When a node stopped following the old leader.
-    pub(super) fn gave_up(&self, node: u16) -> Option<i64> {
-        self.old.filter(|old| old.leader != node)?;
-        self.since_following(node).iter().find(|it| it.is("leader_lost")).map(|it| it.at)
+    /// When a node stopped following the old leader. `None` for that leader itself.
+    pub(super) fn gave_up_at(&self, node: u16) -> Option<i64> {
+        if self.old?.leader == node {
+            return None;
+        }
+        let loss =
+            self.events_since_following(node).iter().find(|event| event.is("leader_lost"))?;
+        Some(loss.at)
     }
 
-    /// Whether the last messages that a node heard had arrived while it stood still, at any time.
-    fn heard_late(&self, node: u16, silence: Span) -> bool {
-        let mut pauses = self.episode(node).iter().filter_map(Moment::away);
-        pauses.any(|(pause, _)| {
-            // The times of events are rounded.
-            let after = pause.to - DELAY_MILLIS.min(pause.length() / 2)..=pause.to + DELAY_MILLIS;
-            after.contains(&silence.from)
+    /// Whether the silence begins when a pause of the follower ends. Then the last messages that it heard
+    /// had waited for it, and the leader may have been lost at any time during the pause.
+    fn begins_after_pause(&self, follower: u16, silence: Span) -> bool {
+        let events = self.events_since_old_term(follower);
+        events.iter().filter_map(TimedEvent::standstill).any(|standstill| {
+            let pause = standstill.span;
+            // The times of events are rounded, so the silence may seem to begin within the pause.
+            let earliest = pause.to - REACTION_MILLIS.min(pause.length() / 2);
+            let latest = pause.to + REACTION_MILLIS;
+            (earliest..=latest).contains(&silence.from)
         })
     }
 
-    /// Whether enough other voters for a majority still followed the leader after this silence of a
-    /// node.
-    fn kept_majority(&self, node: u16, silence: Span) -> bool {
-        // No node waits more than twice as long as another one.
-        let at = silence.to + silence.length() + DELAY_MILLIS;
-        let follows = |other: &&u16| {
-            let trouble = self.timeline.halt(**other, Span { from: at, to: at });
-            **other != node && trouble.is_none() && self.gave_up(**other).is_some_and(|it| it > at)
+    /// Whether enough other voters for a majority still followed the leader after this follower's silence.
+    fn leader_kept_majority(&self, follower: u16, silence: Span) -> bool {
+        // No election timeout is more than twice as long as another. So a node that had lost the leader at
+        // the same time would have given up by now.
+        let deadline = silence.to + silence.length() + REACTION_MILLIS;
+        let still_follows = |node: u16| {
+            let is_active = self.timeline.inactivity(node, Span::instant(deadline)).is_none();
+            is_active && self.gave_up_at(node).is_some_and(|at| at > deadline)
         };
-        let voters = self.timeline.voters(silence.to);
-        voters.iter().filter(follows).count() >= (voters.len() / 2).max(1)
+        let voters = self.timeline.voters_at(silence.to);
+        let loyal = voters.iter().filter(|node| **node != follower && still_follows(**node));
+        // The leader itself completes the majority.
+        let needed_followers = (voters.len() / 2).max(1);
+        loyal.count() >= needed_followers
     }
 }

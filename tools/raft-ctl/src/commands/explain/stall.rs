@@ -1,217 +1,324 @@
-//! Times in which writes stopped because no majority stored them, although the leader stayed.
+//! Stalls: times in which the leader stayed, but couldn't commit, because no majority stored its writes.
+//!
+//! There are two ways to find one. The followers' faults may overlap so that too few were left: that is an
+//! *explained* stall. Or the leader reports a slow commit that no such overlap accounts for.
 
 use std::collections::BTreeSet;
 
-use super::account::Account;
-use super::cause::Cause;
+use super::cause::{Cause, CauseCode};
 use super::change::{Leadership, leaderships};
+use super::condition::{Condition, describe_all};
+use super::election::Election;
 use super::pause::Pause;
-use super::timeline::{Moment, Timeline};
-use super::trouble::{FULL_DISK, LASTS, SLOW_DISK, Span, shortage};
-use super::words::{fates, lasted, moment, nodes};
+use super::span::{ONGOING, Span};
+use super::timeline::Timeline;
+use super::trouble::full_disk;
+use super::words::{duration, node_list, timestamp};
 use crate::output::Seconds;
 
-/// The shortest stall that is told, in milliseconds. The times of two nodes aren't much more exact.
+/// A shorter stall is ignored. The times of two nodes aren't much more exact.
 const MIN_STALL_MILLIS: i64 = 250;
 
-/// Stalls with the same cause are told together if they are at most this far apart, in milliseconds.
+/// Stalls with the same cause are reported together if they are at most this far apart.
 const MAX_GAP_MILLIS: i64 = 30_000;
+
+/// What was found before the stalls. The same time isn't reported a second time as a stall.
+pub(super) struct KnownIncidents<'a> {
+    pub(super) elections: &'a [Election],
+    pub(super) leader_pauses: &'a [Pause],
+    pub(super) slow_executions: &'a [Pause],
+}
 
 /// A time in which a follower stored no writes.
 #[derive(Clone, Copy, Debug)]
-struct Outage {
-    node: u16,
+struct Fault {
+    follower: u16,
     span: Span,
-    /// What happened to it, as the end of a sentence.
-    fate: &'static str,
+    condition: Condition,
 }
 
-/// One or more times in which the leader had no majority that stored its writes.
+/// A stall, or a series of stalls with the same cause.
 #[derive(Debug)]
 struct Stall {
+    /// In their order; at least one.
     spans: Vec<Span>,
-    fates: BTreeSet<(u16, &'static str)>,
-    /// Whether these fates leave no majority. If not, only the leader's wait is known.
+    /// What was wrong with which node meanwhile.
+    conditions: BTreeSet<(u16, Condition)>,
+    /// Whether these conditions leave no majority. If not, it is only known that the leader waited.
     is_explained: bool,
 }
 
-/// All such times that haven't ended before `begin`. `accounts` has the changes of the leader since
-/// then, `known` the pauses that the leaders have caused themselves, and `executions` the times in which
-/// writes waited for scripts.
+/// All stalls that haven't ended before `start`.
 pub(super) fn stalls(
     timeline: &Timeline<'_>,
-    accounts: &[Account],
-    known: &[Pause],
-    executions: &[Pause],
-    begin: i64,
+    known: &KnownIncidents<'_>,
+    start: i64,
 ) -> Vec<Pause> {
     let leaderships = leaderships(timeline);
     let mut pauses = Vec::new();
-    for (place, leadership) in leaderships.iter().enumerate() {
-        let next = leaderships.get(place + 1).map_or(LASTS, |next| next.began);
-        let end = accounts.iter().find(|it| it.previous_term == Some(leadership.term));
-        let to = end.map_or(next, |end| end.worked_until.min(next));
-        if to <= begin {
+    for (index, leadership) in leaderships.iter().enumerate() {
+        let in_office = time_in_office(leadership, leaderships.get(index + 1), known.elections);
+        if in_office.to <= start {
             continue;
         }
-        let led = Span { from: leadership.ready.unwrap_or(leadership.began), to };
-        let voters = timeline.voters(to);
-        let mut found = stalls_in(timeline, leadership.leader, &voters, led);
-        found.retain(|stall| {
-            let span = stall.whole();
-            let is_in = |pauses: &[Pause]| pauses.iter().any(|pause| span.is_due_to(pause.span));
-            span.to > begin && !is_in(known) && (stall.is_explained || !is_in(executions))
-        });
-        found.dedup_by(|later, stall| {
-            let is_same = (&later.fates, later.is_explained) == (&stall.fates, stall.is_explained)
-                && later.whole().from - stall.whole().to <= MAX_GAP_MILLIS
-                && later.whole().to != LASTS;
-            if is_same {
-                stall.spans.append(&mut later.spans);
-            }
-            is_same
-        });
-        pauses.extend(found.iter().map(|stall| stall.pause(leadership, &voters)));
+        let voters = timeline.voters_at(in_office.to);
+        let mut stalls = stalls_under(timeline, leadership.leader, &voters, in_office);
+        stalls.retain(|stall| stall.extent().to > start && !known.account_for(stall));
+        for series in merge_repeats(stalls) {
+            pauses.push(series.to_pause(leadership, &voters));
+        }
     }
     pauses
 }
 
+/// The time in which a leader is known to have served.
+fn time_in_office(
+    leadership: &Leadership,
+    next: Option<&Leadership>,
+    elections: &[Election],
+) -> Span {
+    let from = leadership.ready_at.unwrap_or(leadership.began_at);
+    let replaced_at = next.map_or(ONGOING, |next| next.began_at);
+    let loss = elections.iter().find(|election| election.previous_term == Some(leadership.term));
+    let to = loss.map_or(replaced_at, |election| election.worked_until.min(replaced_at));
+    Span { from, to }
+}
+
+impl KnownIncidents<'_> {
+    fn account_for(&self, stall: &Stall) -> bool {
+        let is_due_to =
+            |pauses: &[Pause]| pauses.iter().any(|pause| stall.extent().may_be_due_to(pause.span));
+        // A slow script makes commits late, but doesn't excuse faults of the followers.
+        is_due_to(self.leader_pauses) || (!stall.is_explained && is_due_to(self.slow_executions))
+    }
+}
+
+fn merge_repeats(stalls: Vec<Stall>) -> Vec<Stall> {
+    let mut merged: Vec<Stall> = Vec::new();
+    for stall in stalls {
+        match merged.last_mut() {
+            Some(series) if stall.is_repeat_of(series) => series.spans.extend(stall.spans),
+            _ => merged.push(stall),
+        }
+    }
+    merged
+}
+
 /// The stalls while this node led, in their order.
-fn stalls_in(timeline: &Timeline<'_>, leader: u16, voters: &[u16], led: Span) -> Vec<Stall> {
+fn stalls_under(
+    timeline: &Timeline<'_>,
+    leader: u16,
+    voters: &[u16],
+    in_office: Span,
+) -> Vec<Stall> {
     let followers: Vec<u16> = voters.iter().copied().filter(|node| *node != leader).collect();
-    let outages = followers.iter().flat_map(|node| outages(timeline, leader, *node, led));
-    let outages: Vec<Outage> = outages.collect();
-    let mut stalls = without_majority(&outages, followers.len().saturating_sub(voters.len() / 2));
-    stalls.retain(|stall| stall.whole().length() >= MIN_STALL_MILLIS);
-    let commits = timeline.record(leader).iter().filter(|it| it.is("slow_commit"));
-    let waits = commits
-        .filter_map(|it| Span { from: it.at - it.millis("seconds")?, to: it.at }.within(led));
-    for wait in waits.filter(|wait| wait.length() >= MIN_STALL_MILLIS) {
-        if stalls.iter().any(|stall| stall.is_explained && wait.is_due_to(stall.whole())) {
+    let mut faults = Vec::new();
+    for &follower in &followers {
+        faults.extend(faults_of(timeline, follower, leader, in_office));
+    }
+    // The leader itself completes the majority.
+    let needed_followers = voters.len() / 2;
+    let tolerated_faults = followers.len().saturating_sub(needed_followers);
+    let mut stalls = times_without_majority(&faults, tolerated_faults);
+    stalls.retain(|stall| stall.extent().length() >= MIN_STALL_MILLIS);
+
+    for wait in slow_commits(timeline, leader, in_office) {
+        if stalls.iter().any(|stall| stall.is_explained && wait.may_be_due_to(stall.extent())) {
             continue;
         }
-        // Several writes wait at once.
-        let told = stalls.last().filter(|last| !last.is_explained).map(|last| last.whole().to);
-        let span = Span { from: wait.from.max(told.unwrap_or(wait.from)), ..wait };
-        let then = outages.iter().filter(|it| wait.is_due_to(it.span)).map(|it| (it.node, it.fate));
-        let own = timeline.disk_trouble(leader, wait).map(|trouble| (leader, trouble.fate()));
-        let fates = then.chain(own).collect();
-        stalls.push(Stall { spans: vec![span], fates, is_explained: false });
+        let mut span = wait;
+        // Several writes wait at once. The time that the previous one has covered must not count twice.
+        if let Some(previous) = stalls.last().filter(|previous| !previous.is_explained) {
+            span.from = span.from.max(previous.extent().to);
+        }
+        let concurrent_faults = faults.iter().filter(|fault| wait.may_be_due_to(fault.span));
+        let mut conditions: BTreeSet<_> =
+            concurrent_faults.map(|fault| (fault.follower, fault.condition)).collect();
+        if let Some(trouble) = timeline.disk_trouble(leader, wait) {
+            conditions.insert((leader, trouble.condition()));
+        }
+        stalls.push(Stall { spans: vec![span], conditions, is_explained: false });
     }
-    stalls.sort_by_key(|stall| stall.whole().from);
+    stalls.sort_by_key(|stall| stall.extent().from);
     stalls
 }
 
-/// The times in which a follower stored nothing while this node led.
-fn outages(timeline: &Timeline<'_>, leader: u16, node: u16, led: Span) -> Vec<Outage> {
-    let record = timeline.record(node);
-    let own = record.iter().enumerate().filter_map(|(place, moment)| {
-        // An operation that isn't known to have ended may be one of a snapshot.
-        let sync = moment.slow_sync().filter(|(_, is_over)| *is_over);
-        let full = shortage(&record[place..]).map(|span| (span, FULL_DISK));
-        let away = || moment.away().map(|(span, trouble)| (span, trouble.fate()));
-        full.or(sync.map(|(span, _)| (span, SLOW_DISK))).or_else(away)
-    });
-    let breaks = timeline.breaks(leader, node);
-    let is_gone = !timeline.runs(node);
-    // A break alone may be that of one of two connections.
-    let down = breaks.iter().filter(|it| it.span.within(led).is_some());
-    let down = down.filter_map(|it| match timeline.end_of_process(node, it.span) {
-        Some(end) => Some((it.span, end.fate())),
-        None => (it.is_refused && record.is_empty() || is_gone && it.span.to == LASTS)
-            .then_some((it.span, "couldn't be reached")),
-    });
-    // The connections of a process that hangs stay open.
-    let is_sign = |it: &&Moment<'_>| {
-        it.node("peer") == Some(node) && (it.is("peer_silent") || it.is("connected"))
-    };
-    let is_connected = breaks.last().is_none_or(|last| last.span.to != LASTS);
-    let silent = timeline.record(leader).iter().rfind(is_sign).and_then(|last| {
-        let hangs = timeline.hangs(node) && is_connected;
-        let from = last.at - last.millis("seconds").filter(|_| hangs)?;
-        Some((Span { from, to: LASTS }, "fell silent"))
-    });
-    let cuts = timeline.cuts_between(leader, node).into_iter();
-    let cuts = cuts.map(|cut| (cut.span, "had no connection to the leader"));
-    let all = own.chain(down).chain(silent).chain(cuts);
-    all.filter_map(|(span, fate)| Some(Outage { node, span: span.within(led)?, fate })).collect()
+/// The times for which the leader reports that a write waited for its commit.
+fn slow_commits(timeline: &Timeline<'_>, leader: u16, in_office: Span) -> Vec<Span> {
+    let reports = timeline.events_of(leader).iter().filter(|event| event.is("slow_commit"));
+    let waits =
+        reports.filter_map(|report| report.reported_span("seconds")?.intersection(in_office));
+    waits.filter(|wait| wait.length() >= MIN_STALL_MILLIS).collect()
 }
 
-/// The times in which more than `dispensable` nodes had an outage, in their order.
-fn without_majority(outages: &[Outage], dispensable: usize) -> Vec<Stall> {
-    let times: BTreeSet<i64> = outages.iter().flat_map(|it| [it.span.from, it.span.to]).collect();
+/// The times in which a follower stored nothing while this leader was in office.
+fn faults_of(timeline: &Timeline<'_>, follower: u16, leader: u16, in_office: Span) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    let mut add = |span: Span, condition: Condition| {
+        if let Some(span) = span.intersection(in_office) {
+            faults.push(Fault { follower, span, condition });
+        }
+    };
+
+    // What the follower reports about itself.
+    let own_events = timeline.events_of(follower);
+    for (index, event) in own_events.iter().enumerate() {
+        if let Some(full) = full_disk(&own_events[index..]) {
+            add(full, Condition::FullDisk);
+        } else if let Some(standstill) = event.standstill() {
+            add(standstill.span, Condition::StoodStill);
+        } else if let Some(sync) = event.slow_sync()
+            // An operation that isn't known to have ended may be one of a snapshot, which holds up no write.
+            && sync.has_ended
+        {
+            add(sync.span, Condition::SlowDisk);
+        }
+    }
+
+    // What the leader reports about its connections. A disconnection alone proves nothing, since it may
+    // concern only one of the two connections between the nodes.
+    let disconnections = timeline.disconnections(leader, follower);
+    for lost in disconnections.iter().filter(|lost| lost.span.overlaps(in_office)) {
+        let was_down_without_events = lost.was_port_closed && own_events.is_empty();
+        let is_still_gone = lost.span.is_ongoing() && !timeline.is_running(follower);
+        if let Some(ending) = timeline.end_of_process(follower, lost.span) {
+            add(lost.span, ending.condition());
+        } else if was_down_without_events || is_still_gone {
+            add(lost.span, Condition::WasUnreachable);
+        }
+    }
+    for cut in timeline.cuts_between(leader, follower) {
+        add(cut.span, Condition::CutFromLeader);
+    }
+
+    // The connections of a process that hangs stay open.
+    let is_connected = disconnections.last().is_none_or(|last| !last.span.is_ongoing());
+    if is_connected
+        && timeline.is_hanging(follower)
+        && let Some(last_heard_at) = silent_since(timeline, follower, leader)
+    {
+        add(Span::ongoing_since(last_heard_at), Condition::FellSilent);
+    }
+    faults
+}
+
+/// When the leader last heard a follower, if it has reported its silence, and no new connection since.
+fn silent_since(timeline: &Timeline<'_>, follower: u16, leader: u16) -> Option<i64> {
+    let last_word = timeline.events_of(leader).iter().rfind(|event| {
+        event.has_peer(follower) && (event.is("peer_silent") || event.is("connected"))
+    })?;
+    // `connected` has no such detail.
+    let silence = last_word.reported_span("seconds")?;
+    Some(silence.from)
+}
+
+/// The times in which more than `tolerated_faults` followers had a fault, in their order.
+fn times_without_majority(faults: &[Fault], tolerated_faults: usize) -> Vec<Stall> {
+    // Between two neighbours of these times, no fault begins or ends.
+    let boundaries: BTreeSet<i64> =
+        faults.iter().flat_map(|fault| [fault.span.from, fault.span.to]).collect();
     let mut stalls: Vec<Stall> = Vec::new();
-    for (from, to) in times.iter().copied().zip(times.iter().copied().skip(1)) {
-        let then = outages.iter().filter(|it| it.span.from <= from && to <= it.span.to);
-        let fates: BTreeSet<_> = then.map(|it| (it.node, it.fate)).collect();
-        if fates.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() <= dispensable {
+    for (&from, &to) in boundaries.iter().zip(boundaries.iter().skip(1)) {
+        let active = faults.iter().filter(|fault| fault.span.from <= from && to <= fault.span.to);
+        let conditions: BTreeSet<_> =
+            active.map(|fault| (fault.follower, fault.condition)).collect();
+        let faulty_followers: BTreeSet<u16> = conditions.iter().map(|(node, _)| *node).collect();
+        if faulty_followers.len() <= tolerated_faults {
             continue;
         }
-        match stalls.last_mut().filter(|last| last.whole().to == from) {
-            Some(last) => {
-                last.spans = vec![Span { to, ..last.whole() }];
-                last.fates.extend(fates);
+        match stalls.last_mut() {
+            Some(previous) if previous.extent().to == from => {
+                previous.spans = vec![Span { from: previous.extent().from, to }];
+                previous.conditions.extend(conditions);
             }
-            None => {
-                stalls.push(Stall { spans: vec![Span { from, to }], fates, is_explained: true })
-            }
+            _ => stalls.push(Stall {
+                spans: vec![Span { from, to }],
+                conditions,
+                is_explained: true,
+            }),
         }
     }
     stalls
 }
 
 impl Stall {
-    /// From the begin of the first time to the end of the last.
-    fn whole(&self) -> Span {
-        let whole = self.spans.iter().copied().reduce(|first, it| Span { to: it.to, ..first });
-        whole.expect("a stall has a time")
+    /// From the start of the first span to the end of the last.
+    fn extent(&self) -> Span {
+        let first = self.spans.first().expect("a stall has a span");
+        let last = self.spans.last().unwrap_or(first);
+        Span { from: first.from, to: last.to }
     }
 
-    fn pause(&self, leadership: &Leadership, voters: &[u16]) -> Pause {
-        let all_are = |fate| self.fates.iter().all(|(_, it)| *it == fate);
-        let code = match (all_are(SLOW_DISK), all_are(FULL_DISK)) {
-            _ if !self.is_explained => "unknown",
-            (true, _) => "slow_disk",
-            (_, true) => "full_disk",
-            _ => "lost_majority",
+    /// An ongoing stall is never merged, so that it gets a report of its own.
+    fn is_repeat_of(&self, earlier: &Stall) -> bool {
+        let has_same_cause =
+            self.conditions == earlier.conditions && self.is_explained == earlier.is_explained;
+        let gap_millis = self.extent().from - earlier.extent().to;
+        has_same_cause && gap_millis <= MAX_GAP_MILLIS && !self.extent().is_ongoing()
+    }
+
+    fn to_pause(&self, leadership: &Leadership, voters: &[u16]) -> Pause {
+        let extent = self.extent();
+        let cause = self.cause().since(extent.from);
+        let time = timestamp(extent.from);
+        let stopped_millis = match extent.is_ongoing() {
+            true => None,
+            false => Some(self.spans.iter().map(|span| span.length()).sum()),
         };
-        let (span, leader) = (self.whole(), leadership.leader);
-        let fates = fates(self.fates.clone());
-        let message = match self.is_explained {
-            true => format!("no majority stored them, because {fates}"),
-            false => "no majority stored them sooner; the events don't show why".to_owned(),
+        let stopped = if self.is_explained { "stopped" } else { "waited" };
+        let effect = match (stopped_millis.map(duration), self.spans.len()) {
+            (None, _) => format!("Writes have been waiting since {time}"),
+            (Some(length), 1) => format!("Writes {stopped} for {length} from {time} on"),
+            // "At least", because a node records only so many repeats of an event.
+            (Some(length), count) => {
+                format!(
+                    "Writes {stopped} at least {count} times from {time} on, for {length} in all"
+                )
+            }
         };
-        let stopped = (span.to != LASTS).then(|| self.spans.iter().map(|it| it.length()).sum());
-        let at = moment(span.from);
-        let what = if self.is_explained { "stopped" } else { "waited" };
-        let when = match (stopped, self.spans.len()) {
-            (None, _) => format!("Writes have been waiting since {at}"),
-            (Some(stopped), 1) => format!("Writes {what} for {} from {at} on", lasted(stopped)),
-            // The record has only so many repeats of an event.
-            (Some(stopped), count) => format!(
-                "Writes {what} at least {count} times from {at} on, for {} in all",
-                lasted(stopped)
-            ),
-        };
-        let mut sentences = vec![format!("{when}: {message}.")];
-        if !self.is_explained && !self.fates.is_empty() {
-            let well = voters.iter().filter(|node| self.fates.iter().all(|(it, _)| it != *node));
-            let well: Vec<u16> = well.copied().collect();
-            let needed = match well.len() == voters.len() / 2 + 1 {
-                true => format!(", so every write needed {}", nodes(&well)),
-                false => String::new(),
-            };
-            sentences.push(format!("Meanwhile {fates}{needed}."));
+        let mut sentences = vec![format!("{effect}: {}.", cause.message)];
+        if !self.is_explained && !self.conditions.is_empty() {
+            sentences.push(self.describe_circumstances(voters));
         }
-        sentences.push(format!("Node {leader} stayed the leader."));
+        sentences.push(format!("Node {} stayed the leader.", leadership.leader));
         Pause {
-            time: at,
+            time,
             term: Some(leadership.term),
-            leader: Some(leader),
+            leader: Some(leadership.leader),
+            cause,
+            writes_stopped_seconds: stopped_millis.map(Seconds::of_millis),
             sentences,
-            cause: Cause { code, node: None, message, since: Some(span.from) },
-            writes_stopped_seconds: stopped.map(Seconds::of_millis),
-            span,
+            span: extent,
+        }
+    }
+
+    fn cause(&self) -> Cause {
+        if !self.is_explained {
+            let message = "no majority stored them sooner; the events don't show why";
+            return Cause::of_cluster(CauseCode::Unknown, message.to_owned());
+        }
+        let all_have = |wanted| self.conditions.iter().all(|(_, condition)| *condition == wanted);
+        let code = if all_have(Condition::SlowDisk) {
+            CauseCode::SlowDisk
+        } else if all_have(Condition::FullDisk) {
+            CauseCode::FullDisk
+        } else {
+            CauseCode::LostMajority
+        };
+        let conditions = describe_all(self.conditions.clone());
+        Cause::of_cluster(code, format!("no majority stored them, because {conditions}"))
+    }
+
+    /// Describes faults that left a majority, but may have contributed.
+    fn describe_circumstances(&self, voters: &[u16]) -> String {
+        let conditions = describe_all(self.conditions.clone());
+        let is_healthy = |voter: &u16| self.conditions.iter().all(|(node, _)| node != voter);
+        let healthy: Vec<u16> = voters.iter().copied().filter(is_healthy).collect();
+        let smallest_majority = voters.len() / 2 + 1;
+        if healthy.len() == smallest_majority {
+            format!("Meanwhile {conditions}, so every write needed {}.", node_list(&healthy))
+        } else {
+            format!("Meanwhile {conditions}.")
         }
     }
 }

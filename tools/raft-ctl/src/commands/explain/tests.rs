@@ -13,10 +13,11 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
-use super::timeline::Moment;
+use super::timeline::TimedEvent;
 use super::*;
 use crate::commands::events::{Event, Missing, Recorded, example as event};
 
+/// The event with which a node becomes the leader.
 const WON: &str = "\"role\",\"reason\":\"won the vote\"";
 
 impl Recorded {
@@ -24,26 +25,29 @@ impl Recorded {
     /// even so, from their directories.
     fn read(path: &Path) -> Recorded {
         let text = fs::read_to_string(path).expect("the list is there");
-        let down = |line: &str| {
+        let parse_missing = |line: &str| {
             let line: BTreeMap<String, Value> = serde_json::from_str(line).ok()?;
             let node = u16::try_from(line.get("missing")?.as_u64()?).ok()?;
             let reason = line.get("reason")?.as_str()?.to_owned();
             Some(Missing { node: Some(node), name: format!("node {node}"), reason })
         };
         let events: Vec<Event> = text.lines().filter_map(Event::parse).collect();
-        let mut missing: Vec<Missing> = text.lines().filter_map(down).collect();
-        let mut running: HashSet<u16> = events.iter().map(|it| it.node.number()).collect();
-        let recorded = running.clone();
+        let mut missing: Vec<Missing> = text.lines().filter_map(parse_missing).collect();
+        let recorded: HashSet<u16> = events.iter().map(|event| event.node.number()).collect();
+        let mut running = recorded.clone();
         running.retain(|node| missing.iter().all(|missing| missing.node != Some(*node)));
-        let hanging = missing.iter().filter(|it| !it.is_port_closed()).filter_map(|it| it.node);
-        let hanging = hanging.collect();
+        let hanging = missing.iter().filter_map(Missing::hanging_node).collect();
         missing.retain(|missing| missing.node.is_none_or(|node| !recorded.contains(&node)));
         Recorded { events, missing, running, hanging }
     }
 
-    /// What `explain --all --since` says of the list.
+    fn incidents(&self, scope: Scope) -> Vec<Incident> {
+        explain(&Timeline::new(self), scope).incidents
+    }
+
+    /// The lines that `explain --all --since` prints for the list.
     fn told(&self) -> Vec<String> {
-        let (incidents, remarks) = explain(&Timeline::new(self), None, Some(UNIX_EPOCH));
+        let Explanation { incidents, remarks } = explain(&Timeline::new(self), Scope::ALL);
         let lines = lines(&in_order(&incidents), &remarks);
         lines.iter().map(|line| anstream::adapter::strip_str(line).to_string()).collect()
     }
@@ -61,7 +65,7 @@ fn lists() -> Vec<PathBuf> {
     let files = fs::read_dir(folder()).expect("the folder is there");
     let paths = files.map(|file| file.expect("a file").path());
     let mut lists: Vec<PathBuf> =
-        paths.filter(|path| path.extension().is_some_and(|it| it == "jsonl")).collect();
+        paths.filter(|path| path.extension().is_some_and(|ending| ending == "jsonl")).collect();
     lists.sort();
     assert!(lists.len() > 12, "{lists:?}");
     lists
@@ -86,14 +90,17 @@ fn clocks_that_differ_by_seconds_change_neither_the_causes_nor_the_order() {
     for path in lists() {
         let mut list = Recorded::read(&path);
         let causes = |list: &Recorded| {
-            let (incidents, _) = explain(&Timeline::new(list), None, Some(UNIX_EPOCH));
+            let incidents = list.incidents(Scope::ALL);
             let causes = incidents.iter().filter_map(|incident| match incident {
-                Incident::Election(it) => Some((it.term, it.leader, it.cause.code, it.cause.node)),
+                Incident::Election(Election { term, leader, cause, .. }) => {
+                    Some((*term, *leader, cause.code, cause.node))
+                }
                 Incident::Pause(_) => None,
             });
             causes.collect::<Vec<_>>()
         };
-        let (expected, recorded) = (causes(&list), list.events.clone());
+        let expected = causes(&list);
+        let recorded = list.events.clone();
         for _ in 0..20 {
             let ahead = [0; 4].map(|_| Duration::from_millis(random.random_range(0..8000)));
             list.events.clone_from(&recorded);
@@ -107,7 +114,8 @@ fn clocks_that_differ_by_seconds_change_neither_the_causes_nor_the_order() {
 
 #[test]
 fn a_full_disk_stops_writes_until_another_node_leads() {
-    let (old, new) = ((1, "leader"), (2, "leader"));
+    let old = (1, "leader");
+    let new = (2, "leader");
     let transfer = "\"transfer\",\"to\":2,\"what\":\"begins\",\
                     \"reason\":\"a client asked for it\"";
     let stands = "\"role\",\"reason\":\"the leader transfers leadership\"";
@@ -155,7 +163,7 @@ fn data_that_is_still_refused_is_named_although_another_node_leads_since() {
         event(3, 10, (1, "follower"), "\"memory_full\""),
     ];
     let list = Recorded { events, running: [1, 2, 3].into(), ..Recorded::default() };
-    let (incidents, _) = explain(&Timeline::new(&list), None, None);
+    let incidents = list.incidents(Scope::Latest);
     let Incident::Pause(pause) = &incidents[0] else { panic!("{incidents:?}") };
     let expected = "Writes that add data may have been refused since 2026-11-23T13:00:10.000Z: node 3 \
                     has little or no memory for more data.";
@@ -175,7 +183,7 @@ fn a_disk_that_was_full_before_its_node_was_started_again_is_not_blamed() {
 fn a_killed_leader_is_named_although_its_next_start_began_with_another_event() {
     let mut list = recorded("killed");
     let expected = list.told();
-    let is_start = |it: &Event| it.node.number() == 1 && it.name == "node_started";
+    let is_start = |event: &Event| event.node.number() == 1 && event.name == "node_started";
     let place = list.events.iter().rposition(is_start).expect("it was started again");
     let early = Event { name: "host_not_found".to_owned(), ..list.events[place].clone() };
     list.events.insert(place, early);
@@ -186,9 +194,10 @@ fn a_killed_leader_is_named_although_its_next_start_began_with_another_event() {
 fn the_reason_for_an_end_counts_although_another_thread_recorded_something_later() {
     let mut list = recorded("failed");
     let expected = list.told();
-    let is_end = |it: &Event| it.node.number() == 1 && it.name == "stopped";
+    let is_end = |event: &Event| event.node.number() == 1 && event.name == "stopped";
     let place = list.events.iter().position(is_end).expect("it has ended");
-    let (name, role) = ("client_gone".to_owned(), Some("leader".to_owned()));
+    let name = "client_gone".to_owned();
+    let role = Some("leader".to_owned());
     let later = Event { name, role, term: Some(1), ..list.events[place].clone() };
     list.events.insert(place + 1, later);
     assert_eq!(list.told(), expected);
@@ -200,15 +209,15 @@ fn times_before_a_clock_was_set_from_1970_are_corrected() {
     first.time = UNIX_EPOCH + Duration::from_secs(5);
     let set = event(1, 10, (1, "follower"), "\"clock_set\",\"by_seconds\":1.7e9");
     let list = Recorded { events: vec![first, set], running: [1].into(), ..Recorded::default() };
-    assert_eq!(Timeline::new(&list).record(1)[0].at, 1_700_000_005_000);
+    assert_eq!(Timeline::new(&list).events_of(1)[0].at, 1_700_000_005_000);
 }
 
 #[test]
 fn a_slow_sync_is_not_taken_for_an_earlier_one_that_its_event_counts() {
     let details = "\"slow_sync\",\"took_seconds\":3.1,\"last_seconds\":0.12,\"repeated\":1";
     let event = event(1, 60, (1, "leader"), details);
-    let sync = Moment { at: 60_000, event: &event }.slow_sync();
-    assert_eq!(sync.map(|(span, _)| span.length()), Some(120));
+    let sync = TimedEvent { at: 60_000, recorded: &event }.slow_sync();
+    assert_eq!(sync.map(|sync| sync.span.length()), Some(120));
 }
 
 #[test]
@@ -223,7 +232,7 @@ fn the_directory_of_one_node_does_not_tell_that_another_one_is_down() {
 #[test]
 fn a_term_that_has_not_begun_is_not_explained() {
     let list = recorded("no_majority");
-    let found = |term| explain(&Timeline::new(&list), Some(term), None).0.len();
+    let found = |term| list.incidents(Scope::Term(term)).len();
     assert_eq!((found(1), found(99)), (1, 0));
 }
 
@@ -255,6 +264,6 @@ fn no_event_is_so_odd_that_it_ends_the_command() {
             ..Recorded::default()
         };
         assert!(!list.told().is_empty());
-        ranked(&explain(&Timeline::new(&list), None, Some(UNIX_EPOCH)).0);
+        ranked(&list.incidents(Scope::ALL));
     }
 }

@@ -1,255 +1,300 @@
-//! What was wrong with a node at a certain time, as far as its own events tell.
+//! What was wrong with a node at a certain time, as far as its own events show.
 
-use super::timeline::{Moment, Timeline};
-use super::words::{clock, lasted};
+use super::cause::{Cause, CauseCode};
+use super::condition::Condition;
+use super::span::{ONGOING, Span};
+use super::timeline::{TimedEvent, Timeline};
+use super::words::{duration, the_leader, time_of_day};
 
-/// How far the times of two nodes may be apart after the correction, in milliseconds.
-const INEXACT: i64 = 50;
+/// An exit code above this one means that a signal has ended the process.
+const SIGNAL_EXIT_BASE: u64 = 128;
 
-/// The end of what hasn't ended.
-pub(super) const LASTS: i64 = i64::MAX / 4;
-
-/// What happened to one node or several, as the end of a sentence.
-pub(super) const SLOW_DISK: &str = "waited for a slow disk";
-pub(super) const FULL_DISK: &str = "had a full disk";
-
-/// A span of time, in milliseconds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Span {
-    pub(super) from: i64,
-    pub(super) to: i64,
-}
-
-impl Span {
-    pub(super) fn length(self) -> i64 {
-        self.to.saturating_sub(self.from).max(0)
-    }
-
-    /// The part that lies within `other`, if there is one.
-    pub(super) fn within(self, other: Span) -> Option<Span> {
-        let part = Span { from: self.from.max(other.from), to: self.to.min(other.to) };
-        (part.from < part.to).then_some(part)
-    }
-
-    /// Whether something that lasted for `other` can be the reason for what happened in this span.
-    /// Something short can't be the reason for a long silence.
-    pub(super) fn is_due_to(self, other: Span) -> bool {
-        let from = self.from.max(other.from) - INEXACT;
-        let common = Span { from, to: self.to.min(other.to) + INEXACT };
-        common.to >= common.from && common.length() >= self.length() / 3
-    }
-}
+/// The exit code for SIGABRT, with which a node ends after a bug.
+const ABORT_EXIT_CODE: u64 = 134;
 
 /// What was wrong with a node.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Trouble<'a> {
-    /// The process ended without shutting down. `again` is when it was started again.
-    Killed { again: Option<i64> },
+    /// The process ended without shutting down.
+    Killed {
+        restarted_at: Option<i64>,
+    },
     /// The process was told to stop.
-    Stopped { at: i64, again: Option<i64> },
+    Stopped {
+        at: i64,
+        restarted_at: Option<i64>,
+    },
     /// The process ended with an error.
-    Failed { at: i64, code: u64, reason: &'a str },
-    /// The process stood still, although nothing in it or beside it was busy.
-    Paused(Span),
-    /// The process waited for a processor for this long.
-    Starved { span: Span, waited: i64 },
-    /// The event loop was busy.
-    Busy(Span),
-    /// The process stood still; the system doesn't say why.
-    Away(Span),
-    /// The disk had no space.
+    Failed {
+        at: i64,
+        exit_code: u64,
+        reason: &'a str,
+    },
+    Standstill(Standstill),
     FullDisk(Span),
-    /// A sync took this long. If it isn't known to have ended, the span ends with the last report.
-    SlowDisk { span: Span, is_over: bool },
+    SlowDisk(SlowSync),
+}
+
+/// A time in which the process existed, but its event loop answered nobody.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct Standstill {
+    pub(super) span: Span,
+    reason: StandstillReason,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum StandstillReason {
+    /// For most of the time, the process neither ran nor wanted to.
+    Suspended,
+    /// For most of the time, it waited for a processor.
+    Starved {
+        waited_millis: i64,
+    },
+    /// For most of the time, it ran.
+    Busy,
+    Unknown,
+}
+
+/// A sync of the disk that took long.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct SlowSync {
+    /// If the sync hasn't ended, this ends with the report.
+    pub(super) span: Span,
+    pub(super) has_ended: bool,
 }
 
 impl<'a> Timeline<'a> {
-    /// Why a node did nothing at all in this span, if its events show that.
-    pub(super) fn halt(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
-        let pauses = self.record(node).iter().filter_map(Moment::away);
-        let away = || longest(pauses, when).map(|(_, trouble)| trouble);
-        self.end_of_process(node, when).or_else(away)
+    /// Why a node did nothing at all in this span, if its events show that: it had ended, or stood still.
+    pub(super) fn inactivity(&self, node: u16, during: Span) -> Option<Trouble<'a>> {
+        self.end_of_process(node, during).or_else(|| {
+            let standstills = self.events_of(node).iter().filter_map(TimedEvent::standstill);
+            let relevant = standstills.filter(|standstill| during.may_be_due_to(standstill.span));
+            relevant.max_by_key(|standstill| standstill.span.length()).map(Trouble::Standstill)
+        })
     }
 
-    /// How the process ended, if it wasn't running at some time of this span.
-    pub(super) fn end_of_process(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
-        let record = self.record(node);
-        let starts = record.iter().enumerate().filter(|(_, moment)| moment.is("node_started"));
-        let starts = starts.map(|(place, moment)| (place, Some(moment.at)));
-        let is_down = self.is_down(node);
-        let mut begin = 0;
-        for (end, again) in starts.chain(is_down.then_some((record.len(), None))) {
-            // A process may log something before `node_started`, but it has no such role then.
-            let of_process = |moment: &&Moment<'_>| {
-                moment.is("stopped") || !["", "forming", "repairing"].contains(&moment.role())
-            };
-            let process = &record[begin..end];
-            let last = process.iter().rfind(of_process);
-            // After a bug, other threads may still record something.
-            let last = process.iter().rfind(|it| it.is("stopped")).or(last);
-            begin = end;
-            let Some(last) = last else { continue };
-            let is_then = last.at <= when.to + INEXACT
-                && again.is_none_or(|again| again >= when.from - INEXACT);
-            if is_then {
-                return Some(ended(last, again));
+    pub(super) fn stood_still(&self, node: u16, during: Span) -> bool {
+        self.inactivity(node, during).is_some_and(|trouble| trouble.is_standstill())
+    }
+
+    /// How the node's process ended, if it had none at some time of this span.
+    pub(super) fn end_of_process(&self, node: u16, during: Span) -> Option<Trouble<'a>> {
+        let during = during.with_tolerance();
+        // Each `node_started` begins the events of a new process.
+        let mut processes =
+            self.events_of(node).chunk_by(|_, next| !next.is("node_started")).peekable();
+        while let Some(process) = processes.next() {
+            let restarted_at = processes.peek().map(|next_process| next_process[0].at);
+            let has_ended = restarted_at.is_some() || self.is_down(node);
+            if has_ended
+                && let Some(last_event) = last_event_of(process)
+                && last_event.at <= during.to
+                && restarted_at.is_none_or(|at| at >= during.from)
+            {
+                return Some(ending(last_event, restarted_at));
             }
         }
         None
     }
 
     /// What was wrong with the disk of a node in this span.
-    pub(super) fn disk_trouble(&self, node: u16, when: Span) -> Option<Trouble<'a>> {
-        let record = self.record(node);
-        let mut shortages = (0..record.len()).rev().filter_map(|place| shortage(&record[place..]));
-        let full =
-            shortages.find(|it| it.from <= when.to + INEXACT && it.to >= when.from - INEXACT);
-        let slow = || longest(record.iter().filter_map(Moment::slow_sync), when);
-        let slow = || slow().map(|(span, is_over)| Trouble::SlowDisk { span, is_over });
-        full.map(Trouble::FullDisk).or_else(slow)
+    pub(super) fn disk_trouble(&self, node: u16, during: Span) -> Option<Trouble<'a>> {
+        let events = self.events_of(node);
+        let tolerant = during.with_tolerance();
+        let last_shortage = (0..events.len())
+            .filter_map(|index| full_disk(&events[index..]))
+            .rfind(|full| full.from <= tolerant.to && full.to >= tolerant.from);
+        if let Some(full) = last_shortage {
+            return Some(Trouble::FullDisk(full));
+        }
+        let slow_syncs = events.iter().filter_map(TimedEvent::slow_sync);
+        let relevant = slow_syncs.filter(|sync| during.may_be_due_to(sync.span));
+        relevant.max_by_key(|sync| sync.span.length()).map(Trouble::SlowDisk)
     }
 }
 
-/// For how long the disk was full, if the first of these events says that it is.
-pub(super) fn shortage(events: &[Moment<'_>]) -> Option<Span> {
-    let (first, rest) = events.split_first()?;
-    first.is("disk_full").then(|| Span { from: first.at, to: ends(rest, "disk_has_room") })
+/// The event with which a process ended, or its last sign of life.
+fn last_event_of<'e, 'a>(process: &'e [TimedEvent<'a>]) -> Option<&'e TimedEvent<'a>> {
+    // After a bug, other threads may still record something after `stopped`.
+    let stopped = process.iter().rfind(|event| event.is("stopped"));
+    // The next process may log something before its `node_started`, but only in these roles.
+    let is_of_start_up =
+        |event: &TimedEvent<'_>| matches!(event.role(), "" | "forming" | "repairing");
+    stopped.or_else(|| process.iter().rfind(|event| !is_of_start_up(event)))
 }
 
-/// When a shortage ends, by these later events of its node.
-pub(super) fn ends(later: &[Moment<'_>], event: &str) -> i64 {
-    // A node that has no room after a start says so again.
-    later.iter().find(|it| it.is(event) || it.is("node_started")).map_or(LASTS, |it| it.at)
-}
-
-/// How a process ended whose last event is this one. `again` is when it was started again.
-fn ended<'a>(last: &Moment<'a>, again: Option<i64>) -> Trouble<'a> {
-    if !last.is("stopped") {
-        return Trouble::Killed { again };
+/// How a process ended whose last event is this one.
+fn ending<'a>(last_event: &TimedEvent<'a>, restarted_at: Option<i64>) -> Trouble<'a> {
+    if !last_event.is("stopped") {
+        return Trouble::Killed { restarted_at };
     }
-    let (at, code) = (last.at, last.number("code").unwrap_or_default());
-    // From 128 on, a signal has ended the process, and 134 is a bug.
-    match code == 0 || code > 128 && code != 134 {
-        true => Trouble::Stopped { at, again },
-        false => Trouble::Failed { at, code, reason: last.text("reason") },
+    let at = last_event.at;
+    let exit_code = last_event.number("code").unwrap_or_default();
+    let is_by_signal = exit_code > SIGNAL_EXIT_BASE && exit_code != ABORT_EXIT_CODE;
+    if exit_code == 0 || is_by_signal {
+        Trouble::Stopped { at, restarted_at }
+    } else {
+        Trouble::Failed { at, exit_code, reason: last_event.text("reason") }
     }
 }
 
-/// The longest of these that can be the reason for what happened in the span `when`.
-fn longest<T>(all: impl Iterator<Item = (Span, T)>, when: Span) -> Option<(Span, T)> {
-    all.filter(|(span, _)| when.is_due_to(*span)).max_by_key(|(span, _)| span.length())
+/// For how long a node's disk was full, if the first of these events reports that it is.
+pub(super) fn full_disk(events: &[TimedEvent<'_>]) -> Option<Span> {
+    let (first, later) = events.split_first()?;
+    first
+        .is("disk_full")
+        .then(|| Span { from: first.at, to: end_of_shortage(later, "disk_has_room") })
 }
 
-impl<'a> Moment<'a> {
-    /// The sync that the event reports, and whether it had ended by then. `took_seconds` may be the
-    /// time of an earlier one.
-    pub(super) fn slow_sync(&self) -> Option<(Span, bool)> {
-        let (lasted, is_over) = match self.event.name.as_str() {
+/// When a shortage of a node ends: with the event named `relief` among its later ones, or with a restart.
+/// A node that still has no room after a start reports a new shortage.
+pub(super) fn end_of_shortage(later_events: &[TimedEvent<'_>], relief: &str) -> i64 {
+    let end = later_events.iter().find(|event| event.is(relief) || event.is("node_started"));
+    end.map_or(ONGOING, |event| event.at)
+}
+
+impl TimedEvent<'_> {
+    /// The slow sync that the event reports.
+    pub(super) fn slow_sync(&self) -> Option<SlowSync> {
+        match self.name() {
             "slow_sync" => {
-                (self.millis("last_seconds").or_else(|| self.millis("took_seconds"))?, true)
+                // If the event sums up several syncs, `took_seconds` may be the time of an earlier one.
+                let last_sync = self.reported_span("last_seconds");
+                let span = last_sync.or_else(|| self.reported_span("took_seconds"))?;
+                Some(SlowSync { span, has_ended: true })
             }
-            "disk_waits" => (self.millis("since_seconds")?, false),
-            _ => return None,
-        };
-        Some((Span { from: self.at - lasted, to: self.at }, is_over))
+            "disk_waits" => {
+                Some(SlowSync { span: self.reported_span("since_seconds")?, has_ended: false })
+            }
+            _ => None,
+        }
     }
 
-    /// The time for which the process stood still, if the event reports that, and why.
-    pub(super) fn away(&self) -> Option<(Span, Trouble<'a>)> {
+    /// The standstill that the event reports.
+    pub(super) fn standstill(&self) -> Option<Standstill> {
         if !self.is("was_away") {
             return None;
         }
-        let span = Span { from: self.at - self.millis("seconds")?, to: self.at };
-        // Both may include some time before.
-        let part = |name| self.millis(name).map(|part| part.min(span.length()));
-        let (ran, waited) = (part("ran_seconds"), part("waited_seconds"));
-        let is_most = |part: i64| part * 2 >= span.length();
-        let trouble = match (ran, waited) {
-            (Some(_), Some(waited)) if is_most(waited) => Trouble::Starved { span, waited },
-            (Some(ran), Some(_)) if is_most(ran) => Trouble::Busy(span),
-            (Some(ran), Some(waited)) if !is_most(ran + waited) => Trouble::Paused(span),
-            _ => Trouble::Away(span),
+        let span = self.reported_span("seconds")?;
+        // The kernel's counters may include some time before the standstill.
+        let part_of_span = |detail| self.millis(detail).map(|millis| millis.min(span.length()));
+        let (Some(ran_millis), Some(waited_millis)) =
+            (part_of_span("ran_seconds"), part_of_span("waited_seconds"))
+        else {
+            return Some(Standstill { span, reason: StandstillReason::Unknown });
         };
-        Some((span, trouble))
+        let is_most_of_span = |millis: i64| 2 * millis >= span.length();
+        let reason = if is_most_of_span(waited_millis) {
+            StandstillReason::Starved { waited_millis }
+        } else if is_most_of_span(ran_millis) {
+            StandstillReason::Busy
+        } else if is_most_of_span(ran_millis + waited_millis) {
+            StandstillReason::Unknown
+        } else {
+            StandstillReason::Suspended
+        };
+        Some(Standstill { span, reason })
     }
 }
 
 impl Trouble<'_> {
-    pub(super) fn code(&self) -> &'static str {
-        match self {
-            Trouble::Killed { .. } => "killed",
-            Trouble::Stopped { .. } => "stopped",
-            Trouble::Failed { .. } => "failed",
-            Trouble::Paused(_) | Trouble::Away(_) => "paused",
-            Trouble::Starved { .. } => "overloaded",
-            Trouble::Busy(_) => "busy",
-            Trouble::FullDisk(_) => "full_disk",
-            Trouble::SlowDisk { .. } => "slow_disk",
-        }
-    }
-
-    /// Whether the process was there and did nothing.
     pub(super) fn is_standstill(&self) -> bool {
-        matches!(
-            self,
-            Trouble::Paused(_) | Trouble::Starved { .. } | Trouble::Busy(_) | Trouble::Away(_)
-        )
+        matches!(self, Trouble::Standstill(_))
     }
 
-    /// What happened, as the end of a sentence about one node or several.
-    pub(super) fn fate(&self) -> &'static str {
+    /// The trouble in a few words.
+    pub(super) fn condition(&self) -> Condition {
         match self {
-            Trouble::Killed { .. } => "ended without shutting down",
-            Trouble::Stopped { .. } => "shut down",
-            Trouble::Failed { .. } => "ended with an error",
-            Trouble::FullDisk(_) => FULL_DISK,
-            Trouble::SlowDisk { .. } => SLOW_DISK,
-            _ => "stood still",
+            Trouble::Killed { .. } => Condition::Killed,
+            Trouble::Stopped { .. } => Condition::ShutDown,
+            Trouble::Failed { .. } => Condition::Failed,
+            Trouble::Standstill(_) => Condition::StoodStill,
+            Trouble::FullDisk(_) => Condition::FullDisk,
+            Trouble::SlowDisk(_) => Condition::SlowDisk,
         }
     }
 
-    /// What happened to the node with this name.
-    pub(super) fn of(&self, node: &str) -> String {
-        let is_disk = matches!(self, Trouble::FullDisk(_) | Trouble::SlowDisk { .. });
-        format!("{}{node} {}", if is_disk { "the disk of " } else { "" }, self.in_short())
+    /// The cause of an incident in which the leader had this trouble, and writes stopped at `stopped_at`.
+    pub(super) fn cause_at_leader(&self, leader: u16, stopped_at: i64) -> Cause {
+        let stopped_at = match self {
+            // A leader refuses writes as soon as its disk is full.
+            Trouble::FullDisk(full) => stopped_at.min(full.from),
+            _ => stopped_at,
+        };
+        Cause::of_node(self.code(), leader, self.describe(&the_leader(leader))).since(stopped_at)
     }
 
-    /// What happened, as the end of a sentence about the node, or about its disk.
-    fn in_short(&self) -> String {
-        let again = |again: &Option<i64>| {
-            again.map_or(String::new(), |at| format!(", and was started again at {}", clock(at)))
-        };
-        let length = |span: &Span| lasted(span.length());
-        let from_to = |span: &Span| format!("{} to {}", clock(span.from), clock(span.to));
+    fn code(&self) -> CauseCode {
         match self {
-            Trouble::Killed { again: at } => {
-                format!("ended without shutting down: it was killed or crashed{}", again(at))
+            Trouble::Killed { .. } => CauseCode::Killed,
+            Trouble::Stopped { .. } => CauseCode::Stopped,
+            Trouble::Failed { .. } => CauseCode::Failed,
+            Trouble::Standstill(standstill) => match standstill.reason {
+                StandstillReason::Suspended | StandstillReason::Unknown => CauseCode::Paused,
+                StandstillReason::Starved { .. } => CauseCode::Overloaded,
+                StandstillReason::Busy => CauseCode::Busy,
+            },
+            Trouble::FullDisk(_) => CauseCode::FullDisk,
+            Trouble::SlowDisk(_) => CauseCode::SlowDisk,
+        }
+    }
+
+    /// The trouble in full, as a clause about the node with this name.
+    pub(super) fn describe(&self, node: &str) -> String {
+        let restart = |restarted_at: Option<i64>| match restarted_at {
+            Some(at) => format!(", and was started again at {}", time_of_day(at)),
+            None => String::new(),
+        };
+        let from_to =
+            |span: Span| format!("{} to {}", time_of_day(span.from), time_of_day(span.to));
+        match *self {
+            Trouble::Killed { restarted_at } => {
+                let restart = restart(restarted_at);
+                format!("{node} ended without shutting down: it was killed or crashed{restart}")
             }
-            Trouble::Stopped { again: at, .. } => format!("was told to stop{}", again(at)),
-            Trouble::Failed { code, reason, .. } => format!("ended with code {code}: {reason}"),
-            Trouble::Paused(span) => format!(
-                "stood still for {}: its process was stopped, or its host was suspended or swapping",
-                length(span)
+            Trouble::Stopped { restarted_at, .. } => {
+                format!("{node} was told to stop{}", restart(restarted_at))
+            }
+            Trouble::Failed { exit_code, reason, .. } => {
+                format!("{node} ended with code {exit_code}: {reason}")
+            }
+            Trouble::Standstill(standstill) => format!("{node} {}", standstill.describe()),
+            Trouble::FullDisk(full) if full.is_ongoing() => {
+                format!("the disk of {node} has been full since {}", time_of_day(full.from))
+            }
+            Trouble::FullDisk(full) => {
+                format!("the disk of {node} was full from {}", from_to(full))
+            }
+            Trouble::SlowDisk(SlowSync { span, has_ended: true }) => {
+                let length = duration(span.length());
+                format!("the disk of {node} took {length} for one sync ({})", from_to(span))
+            }
+            Trouble::SlowDisk(SlowSync { span, has_ended: false }) => {
+                format!(
+                    "the disk of {node} was stuck in one sync from {} on",
+                    time_of_day(span.from)
+                )
+            }
+        }
+    }
+}
+
+impl Standstill {
+    /// The words that follow the name of the node.
+    fn describe(&self) -> String {
+        let length = duration(self.span.length());
+        match self.reason {
+            StandstillReason::Suspended => format!(
+                "stood still for {length}: its process was stopped, or its host was suspended or swapping"
             ),
-            Trouble::Starved { span, waited } => format!(
-                "stood still for {}, because its host was overloaded: it waited {} for a processor",
-                length(span),
-                lasted(*waited)
+            StandstillReason::Starved { waited_millis } => format!(
+                "stood still for {length}, because its host was overloaded: it waited {} for a processor",
+                duration(waited_millis)
             ),
-            Trouble::Busy(span) => {
-                format!("answered nobody for {}, because its own work kept it busy", length(span))
+            StandstillReason::Busy => {
+                format!("answered nobody for {length}, because its own work kept it busy")
             }
-            Trouble::Away(span) => format!("stood still for {}", length(span)),
-            Trouble::FullDisk(Span { from, to: LASTS }) => {
-                format!("has been full since {}", clock(*from))
-            }
-            Trouble::FullDisk(span) => format!("was full from {}", from_to(span)),
-            Trouble::SlowDisk { span, is_over: true } => {
-                format!("took {} for one sync ({})", length(span), from_to(span))
-            }
-            Trouble::SlowDisk { span, is_over: false } => {
-                format!("was stuck in one sync from {} on", clock(span.from))
-            }
+            StandstillReason::Unknown => format!("stood still for {length}"),
         }
     }
 }

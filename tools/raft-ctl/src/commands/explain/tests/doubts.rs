@@ -1,24 +1,29 @@
-//! Recorded events with one thing changed, so that they no longer show the same cause.
+//! `explain` must claim no more than the events prove. Most of these tests change one thing in a recorded
+//! list of events, so that it no longer shows the same cause.
+//!
+//! `event(node, second, (term, role), json)` makes an event at that second after 13:00.
 
 use super::*;
 
 impl Recorded {
+    /// Removes all events of a node that have this name.
     fn without(mut self, node: u16, name: &str) -> Recorded {
         let before = self.events.len();
-        self.events.retain(|it| it.node.number() != node || it.name != name);
+        self.events.retain(|event| event.node.number() != node || event.name != name);
         assert!(self.events.len() < before, "node {node} has no {name}");
         self
     }
 
     /// Adds an event of a node, so many milliseconds after its last event with the name `after`.
     fn with(mut self, node: u16, (after, millis): (&str, u64), rest: &str) -> Recorded {
-        let is_own = |it: &Event| it.node.number() == node;
-        let before = self.events.iter().rfind(|it| is_own(it) && it.name == after).expect(after);
-        let role = (before.term.unwrap_or_default(), before.role.as_deref().unwrap_or_default());
-        let time = before.time + Duration::from_millis(millis);
+        let is_own = |event: &Event| event.node.number() == node;
+        let anchor = self.events.iter().rfind(|event| is_own(event) && event.name == after);
+        let anchor = anchor.expect(after);
+        let role = (anchor.term.unwrap_or_default(), anchor.role.as_deref().unwrap_or_default());
+        let time = anchor.time + Duration::from_millis(millis);
         let added = Event { time, ..event(node, 0, role, rest) };
-        let place = self.events.iter().rposition(|it| is_own(it) && it.time <= time).expect(after);
-        self.events.insert(place + 1, added);
+        let previous = self.events.iter().rposition(|event| is_own(event) && event.time <= time);
+        self.events.insert(previous.expect(after) + 1, added);
         self
     }
 
@@ -65,19 +70,21 @@ fn a_leader_that_shows_no_sign_of_life_does_not_prove_that_the_network_failed() 
 #[test]
 fn closed_connections_alone_do_not_prove_that_a_process_has_ended() {
     let mut list = recorded("killed_and_down");
-    list.events.retain(|it| !it.line.contains("Connection refused"));
+    list.events.retain(|event| !event.line.contains("Connection refused"));
     list.says("the events don't show whether it has ended").never_says("killed");
 }
 
 #[test]
 fn the_directory_of_a_node_that_hangs_does_not_prove_that_it_was_killed() {
     let mut list = recorded("paused");
-    let is_back = |it: &Event| it.node.number() == 1 && it.name == "was_away";
-    let back = list.events.iter().find(|it| is_back(it)).expect("it was paused").time;
-    list.events.retain(|it| it.time < back - Duration::from_millis(100));
-    (list.running, list.hanging) = ([2, 3].into(), [1].into());
+    let is_back = |event: &&Event| event.node.number() == 1 && event.name == "was_away";
+    let back_at = list.events.iter().find(is_back).expect("it was paused").time;
+    list.events.retain(|event| event.time < back_at - Duration::from_millis(100));
+    list.running = [2, 3].into();
+    list.hanging = [1].into();
     list.says("node 1, the leader, fell silent").never_says("killed");
-    (list.running, list.hanging) = ([].into(), [1, 2, 3].into());
+    list.running = [].into();
+    list.hanging = [1, 2, 3].into();
     list.never_says("ended without shutting down");
 }
 
@@ -103,7 +110,7 @@ fn a_leader_that_steps_down_for_its_disk_is_not_taken_for_a_silent_one() {
 fn a_leader_that_said_goodbye_was_not_killed_although_it_did_not_record_its_end() {
     let mut list = recorded("failed").without(1, "stopped");
     list.says("node 1, the leader, ended with an error").never_says("killed");
-    list.events.retain(|it| it.name != "connection_dropped");
+    list.events.retain(|event| event.name != "connection_dropped");
     list.says("killed");
 }
 
@@ -116,7 +123,7 @@ fn nodes_that_ended_in_different_ways_are_told_apart() {
 #[test]
 fn a_silent_follower_is_named_although_another_one_is_down() {
     let mut list = recorded("both_directions");
-    list.events.retain(|it| it.node.number() != 3);
+    list.events.retain(|event| event.node.number() != 3);
     list.running.remove(&3);
     list.says("node 3 can't be reached and node 2 didn't answer; no event says why not");
 }
@@ -259,7 +266,7 @@ fn the_earlier_events_of_a_node_that_is_gone_change_no_cause() {
     for name in ["killed_and_down", "stopped"] {
         let mut list = recorded(name);
         let causes = |list: &Recorded| {
-            let (incidents, _) = explain(&Timeline::new(list), None, None);
+            let incidents = list.incidents(Scope::Latest);
             incidents.iter().map(|incident| incident.cause().code).collect::<Vec<_>>()
         };
         let expected = causes(&list);

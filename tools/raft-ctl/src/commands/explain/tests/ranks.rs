@@ -17,7 +17,7 @@ fn lost_leader(second: u32) -> Vec<Event> {
 
 fn paragraphs(events: Vec<Event>) -> Vec<Vec<String>> {
     let list = after_an_election(events);
-    ranked(&explain(&Timeline::new(&list), None, Some(UNIX_EPOCH)).0)
+    ranked(&list.incidents(Scope::ALL))
 }
 
 #[test]

@@ -1,0 +1,213 @@
+//! Describes a change of the leader, as data and in sentences.
+
+use serde::Serialize;
+
+use super::cause::{Cause, CauseCode};
+use super::change::LeaderChange;
+use super::silence::SignOfEnd;
+use super::votes::Vote;
+use super::words::{duration, time_of_day, timestamp};
+use crate::output::{Seconds, counted};
+
+/// How many lost elections get a sentence each. Further ones are counted.
+const MAX_NAMED_LOSERS: usize = 3;
+
+/// The setting of a clock is mentioned if it was at most this long before the election.
+const RECENT_MILLIS: i64 = 600_000;
+
+/// One change of the leader, or the loss of a leader without a successor so far.
+#[derive(Serialize, Debug)]
+pub(super) struct Election {
+    /// `at` as a timestamp.
+    time: String,
+    /// The new leader's term.
+    pub(super) term: Option<u64>,
+    pub(super) leader: Option<u16>,
+    pub(super) previous_term: Option<u64>,
+    previous_leader: Option<u16>,
+    pub(super) cause: Cause,
+    votes: Vec<Vote>,
+    /// How long clients' writes failed or waited. `None` if that is unknown, or ongoing.
+    pub(super) writes_stopped_seconds: Option<Seconds>,
+    /// The same for people. The first sentence names the cause.
+    pub(super) sentences: Vec<String>,
+    /// When the new leader's term began. If there is none, when the old leader was lost.
+    #[serde(skip)]
+    pub(super) at: i64,
+    /// Until when the old leader is known to have worked.
+    #[serde(skip)]
+    pub(super) worked_until: i64,
+    /// When the old leader was lost.
+    #[serde(skip)]
+    pub(super) lost_at: i64,
+    /// When the new leader could serve writes. `None` if there is none.
+    #[serde(skip)]
+    pub(super) ready_at: Option<i64>,
+}
+
+impl LeaderChange<'_> {
+    pub(super) fn election(&self) -> Election {
+        let cause = self.cause();
+        let stood_at = self.candidacy().map(|candidacy| candidacy.at);
+        let known_loss = cause.writes_stopped_at.or(stood_at);
+        let known_time = match self.new {
+            Some(new) => Some(stood_at.unwrap_or(new.began_at)),
+            None => known_loss,
+        };
+        // If no event says when it happened, it was after the last one.
+        let at = known_time.or_else(|| self.timeline.last_time()).unwrap_or_default();
+        let lost_at = known_loss.unwrap_or(at);
+        let votes = self.votes(lost_at);
+        let stopped_millis = self.stopped_millis(&cause);
+
+        let mut sentences = vec![self.headline(&cause, known_time)];
+        sentences.extend(self.describe_candidacy());
+        sentences.extend(self.describe_lost_elections());
+        sentences.extend(self.describe_votes(&votes));
+        let cause_names_followers = cause.node.is_none() || cause.code == CauseCode::LostMajority;
+        if let Some(obstacles) = self.obstacles(lost_at) {
+            if !cause_names_followers {
+                sentences.extend(obstacles.at_nodes);
+            }
+            sentences.extend(obstacles.in_network);
+        }
+        for node in self.timeline.nodes() {
+            sentences.extend(self.describe_clock_setting(node, lost_at));
+        }
+        sentences.extend(self.describe_writes(stopped_millis));
+
+        let last_led_at = self.events_while_leading().map(|event| event.at).max();
+        let worked_until = cause.writes_stopped_at.or(last_led_at).unwrap_or(i64::MIN);
+        Election {
+            time: timestamp(at),
+            term: self.new.map(|new| new.term),
+            leader: self.new.map(|new| new.leader),
+            previous_term: self.old.map(|old| old.term),
+            previous_leader: self.old.map(|old| old.leader),
+            cause,
+            votes,
+            writes_stopped_seconds: stopped_millis.map(Seconds::of_millis),
+            sentences,
+            at,
+            worked_until: worked_until.min(lost_at),
+            lost_at,
+            ready_at: self.new.map(|new| new.ready_at.unwrap_or(new.began_at)),
+        }
+    }
+
+    /// For how long writes stopped, if the events show both ends of that.
+    fn stopped_millis(&self, cause: &Cause) -> Option<i64> {
+        let stopped_at = cause.writes_stopped_at?;
+        let resumed_at = self.new?.ready_at?;
+        // Then writes had already stopped before the old leader was elected.
+        if self.old_leader_never_served() {
+            return None;
+        }
+        Some((resumed_at - stopped_at).max(0))
+    }
+
+    /// Whether the old leader was replaced before it had committed anything.
+    fn old_leader_never_served(&self) -> bool {
+        let Some(old) = self.old else { return false };
+        // The lack of `leader_ready` proves that only if its events are complete from its election to its
+        // replacement. A leader that was killed may not have stored its last ones.
+        let has_recorded_election = self.events_while_leading().any(|event| event.is("role"));
+        let has_recorded_replacement =
+            self.events_since_following(old.leader).iter().any(|event| event.is("leader_lost"));
+        old.ready_at.is_none() && has_recorded_election && has_recorded_replacement
+    }
+
+    fn headline(&self, cause: &Cause, at: Option<i64>) -> String {
+        let why = &cause.message;
+        match (self.new, at.map(timestamp)) {
+            (Some(new), Some(time)) => format!("term {} began at {time}: {why}.", new.term),
+            (None, Some(time)) => format!("There has been no leader since {time}: {why}."),
+            (_, None) => format!("There is no leader: {why}."),
+        }
+    }
+
+    /// Why the new leader stood for election.
+    fn describe_candidacy(&self) -> Option<String> {
+        let winner = self.new?.leader;
+        let old_leader = self.old?.leader;
+        let Some(candidacy) = self.candidacy() else {
+            return Some(format!("Node {winner} took over; its events are missing."));
+        };
+        if candidacy.is_by_transfer() {
+            return Some(format!("Node {winner} took over from node {old_leader}."));
+        }
+        let Some(silence) = self.silence_at(winner) else {
+            if winner == old_leader {
+                return Some(format!("Node {winner} was elected again."));
+            }
+            return Some(format!("Node {winner} stood because it knew no leader."));
+        };
+        let connection = format!("its connection to node {old_leader}");
+        let why = match silence.sign_of_end {
+            Some(SignOfEnd::PortClosed) => {
+                format!("{connection} had ended, and the port refused a new one")
+            }
+            Some(SignOfEnd::Restarted) => {
+                format!("{connection} had been replaced by one from a new process")
+            }
+            None => {
+                let waited = duration(silence.span.length());
+                format!("it had heard nothing from node {old_leader} for {waited}")
+            }
+        };
+        Some(format!("Node {winner} stood because {why}."))
+    }
+
+    /// The candidates that weren't elected.
+    fn describe_lost_elections(&self) -> Vec<String> {
+        let candidacies = self.timeline.all_events().filter(|event| event.takes_role("candidate"));
+        let mut losers: Vec<(u64, u16)> = candidacies
+            .map(|event| (event.term(), event.author()))
+            .filter(|&(term, node)| self.covers(term) && !self.is_winner(node, term))
+            .collect();
+        losers.sort_unstable();
+
+        let mut sentences = Vec::new();
+        for (term, node) in losers.iter().take(MAX_NAMED_LOSERS) {
+            sentences.push(format!("Node {node} stood in term {term}, but wasn't elected."));
+        }
+        if losers.len() > MAX_NAMED_LOSERS {
+            let unnamed = (losers.len() - MAX_NAMED_LOSERS) as u64;
+            let elections = counted(unnamed, "more election", "more elections");
+            sentences.push(format!("{elections} had no winner."));
+        }
+        sentences
+    }
+
+    /// A clock that was set causes no election, but it confuses a reader of the logs.
+    fn describe_clock_setting(&self, node: u16, lost_at: i64) -> Option<String> {
+        let setting =
+            self.events_since_old_term(node).iter().rfind(|event| event.is("clock_set"))?;
+        if setting.at < lost_at - RECENT_MILLIS {
+            return None;
+        }
+        let step_millis = setting.millis("by_seconds")?;
+        let direction = if step_millis < 0 { "back" } else { "forward" };
+        let step = duration(step_millis.saturating_abs());
+        Some(format!(
+            "The clock of node {node} was set {direction} by {step}. Elections don't depend on it."
+        ))
+    }
+
+    /// What the change meant for clients.
+    fn describe_writes(&self, stopped_millis: Option<i64>) -> Option<String> {
+        let Some(new) = self.new else { return Some(self.outlook().to_owned()) };
+        match stopped_millis {
+            Some(0) => None,
+            Some(millis) => Some(format!("Writes stopped for {}.", duration(millis))),
+            // There were no writes before the first leader.
+            None if self.old.is_none() => None,
+            None => {
+                let resumed = time_of_day(new.ready_at?);
+                Some(format!(
+                    "Writes were possible again at {resumed}; no event says since when not."
+                ))
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! How the nodes voted during a change of the leader.
+
+use serde::Serialize;
+
+use super::change::LeaderChange;
+use super::silence::REACTION_MILLIS;
+use super::skew::LATE_VOTE_MILLIS;
+use super::timeline::TimedEvent;
+use super::words::{node_list, sentence};
+
+// Reasons in the event `vote_refused`.
+const ALREADY_IN_TERM: &str = "this node is in that term already";
+const STANDS_TOO: &str = "this node stands too, and has the lower number";
+const HEARS_LEADER: &str = "this node hears a leader";
+const VOTED_FOR_OTHER: &str = "this node has voted for another one";
+
+/// How a node answered a candidate.
+#[derive(Clone, PartialEq, Eq, Serialize, Debug)]
+pub(super) struct Vote {
+    node: u16,
+    candidate: u16,
+    granted: bool,
+    /// Why it refused.
+    reason: Option<String>,
+}
+
+impl LeaderChange<'_> {
+    /// The votes for the new leader, and the notable refusals since the old one was lost. Each appears once.
+    pub(super) fn votes(&self, lost_at: i64) -> Vec<Vote> {
+        let mut votes = Vec::new();
+        for event in self.timeline.all_events() {
+            let node = event.author();
+            let Some(candidate) = event.node("candidate") else { continue };
+            let vote = if self.is_vote_for_winner(event, candidate) {
+                Vote { node, candidate, granted: true, reason: None }
+            } else if self.is_notable_refusal(event, lost_at) {
+                let reason = Some(event.text("reason").to_owned());
+                Vote { node, candidate, granted: false, reason }
+            } else {
+                continue;
+            };
+            if !votes.contains(&vote) {
+                votes.push(vote);
+            }
+        }
+        votes
+    }
+
+    fn is_vote_for_winner(&self, event: &TimedEvent<'_>, candidate: u16) -> bool {
+        // A node that was paused may vote long after the election.
+        let is_in_time = event.at <= self.end() + LATE_VOTE_MILLIS;
+        event.is("voted") && self.is_winner(candidate, event.term()) && is_in_time
+    }
+
+    fn is_notable_refusal(&self, event: &TimedEvent<'_>, lost_at: i64) -> bool {
+        event.is("vote_refused")
+            && event.at >= lost_at
+            && event.number("asked_term").is_some_and(|term| self.covers(term))
+            && !self.is_mere_race(event)
+    }
+
+    /// Whether a refusal says nothing about either node, but only about their timing.
+    fn is_mere_race(&self, refusal: &TimedEvent<'_>) -> bool {
+        match refusal.text("reason") {
+            // Both nodes have stood at once.
+            ALREADY_IN_TERM | STANDS_TOO => true,
+            // The candidate has missed the leader only a moment before the refusing node did.
+            HEARS_LEADER => {
+                let just_after = refusal.at..refusal.at + REACTION_MILLIS;
+                self.gave_up_at(refusal.author()).is_some_and(|at| just_after.contains(&at))
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn describe_votes(&self, votes: &[Vote]) -> Vec<String> {
+        let mut sentences = Vec::new();
+        let supporters: Vec<u16> =
+            votes.iter().filter(|vote| vote.granted).map(|vote| vote.node).collect();
+        if let Some(new) = self.new
+            && !supporters.is_empty()
+        {
+            let supporters = node_list(&supporters);
+            sentences.push(sentence(&format!("{supporters} voted for node {}", new.leader)));
+        }
+        for Vote { node, candidate, reason, .. } in votes.iter().filter(|vote| !vote.granted) {
+            let reason = reason.as_deref().unwrap_or_default();
+            // That needs no sentence of its own: the one above says for whom nodes voted.
+            if reason != VOTED_FOR_OTHER {
+                sentences
+                    .push(format!("Node {node} refused its vote to node {candidate}: {reason}."));
+            }
+        }
+        sentences
+    }
+}
