@@ -50,13 +50,16 @@ impl Context {
             CliError::new(Code::Configuration, error.to_string())
                 .hint("see --ca, --cert and --token-file, and [Tls] in raft.ini; nothing was sent")
         })?;
-        if let Some(warning) = access.validity().and_then(|it| it.warning(SystemTime::now())) {
+        if let Some(warning) =
+            access.validity().and_then(|validity| validity.warning(SystemTime::now()))
+        {
             log::warn!("{warning}");
         }
         let config = loaded.map(|loaded| loaded.config);
         let access =
             access.cluster_id(config.as_ref().and_then(|config| config.cluster.cluster_id));
-        let known = config.as_ref().map_or(Vec::new(), |it| Options::from_config(it).endpoints);
+        let known =
+            config.as_ref().map_or(Vec::new(), |config| Options::from_config(config).endpoints);
         // The configuration has the numbers and labels of the given endpoints.
         let named = |given: Endpoint| {
             known.iter().find(|known| known.address == given.address).cloned().unwrap_or(given)

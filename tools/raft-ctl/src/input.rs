@@ -99,7 +99,8 @@ fn read(what: &str, argument: Option<&OsString>) -> Result<Vec<u8>, CliError> {
 
 /// Says `what` will happen, and asks whether to go on. Only a person at a terminal is asked.
 pub(crate) fn confirm(what: &str, context: &Context) -> Result<(), CliError> {
-    let (stdin, stderr) = (io::stdin(), io::stderr());
+    let stdin = io::stdin();
+    let stderr = io::stderr();
     if context.global.yes || !stdin.is_terminal() || !stderr.is_terminal() {
         return Ok(());
     }

@@ -27,7 +27,7 @@ struct Origin {
 
 /// A client, which is kept when it is dropped.
 pub(crate) struct Lent {
-    /// There is always one until then.
+    /// This is `None` only during the drop.
     client: Option<(Origin, Client)>,
     kept: Kept,
 }
@@ -50,7 +50,8 @@ impl Kept {
     /// Takes the client if it was made from the same options, or makes one.
     pub(crate) fn lend(&self, context: &Context) -> Lent {
         let options = context.options();
-        let (config, access) = (context.global.config.clone(), context.global.access_files());
+        let config = context.global.config.clone();
+        let access = context.global.access_files();
         let origin =
             Origin { options, config, access, node_names: context.global.node_names.clone() };
         let kept = self.client.lock().unwrap_or_else(PoisonError::into_inner).take();

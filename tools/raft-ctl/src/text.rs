@@ -67,7 +67,8 @@ impl<R: BufRead> Text<R> {
         self.rest.extend_from_slice(piece);
         self.from.consume(length);
         self.bytes += length as u64;
-        (self.at, self.ready) = (0, Vec::with_capacity(self.rest.len()));
+        self.at = 0;
+        self.ready = Vec::with_capacity(self.rest.len());
         let (pairs, half) = self.rest.as_chunks::<2>();
         let mut numbers: Vec<u16> = pairs.iter().map(|pair| number(*pair)).collect();
         let mut kept = half.len();

@@ -389,7 +389,8 @@ mod tests {
     #[test]
     fn what_only_other_clients_send_is_shown_too() {
         let mut nested = TransactionBuilder::default();
-        let (mod_index, expires_at) = (Index(7), LogTime(9));
+        let mod_index = Index(7);
+        let expires_at = LogTime(9);
         let operand = Comparand::State { mod_index, expires_at };
         nested.require(&Condition { key: b"k", sign: Sign::Equal, operand });
         nested.then_do(&Action::Replace { key: b"k", value: b"v w" });

@@ -56,7 +56,9 @@ impl Cluster {
         let mut client = Client::with(options.with(&context.access));
         client.get(&[b"bench:"]).map_err(|failure| explain::failed(&failure, context))?;
         let options = Options { timeout: SURVEY_TIME, ..context.options() };
-        let (mut targets, mut voters, mut storage) = (Targets::default(), None, None);
+        let mut targets = Targets::default();
+        let mut voters = None;
+        let mut storage = None;
         for (mut endpoint, answer) in survey_with(&options, &context.access) {
             let Ok(status) = answer else { continue };
             endpoint.node = Some(status.node.id);
@@ -81,7 +83,8 @@ impl Cluster {
     pub(super) fn written(&self, context: &Context) -> Option<Written> {
         let (_, leader) = self.targets.leader.as_ref()?;
         let endpoints = vec![leader.clone()];
-        let (fixed, timeout) = (true, SURVEY_TIME);
+        let fixed = true;
+        let timeout = SURVEY_TIME;
         let options = Options { endpoints, fixed, timeout, ..context.options() };
         let status = Client::with(options.with(&context.access)).status().ok()?;
         Some(Written { boot: status.boot, last: status.last, writes: status.writes })

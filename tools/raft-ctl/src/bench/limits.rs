@@ -57,7 +57,8 @@ const ROUND_TRIPS: usize = 2000;
 pub(crate) fn disk(directory: &Path) -> io::Result<DiskLimits> {
     let directory = nearest(directory);
     // A busy disk may answer sooner than one that becomes idle between two syncs.
-    let (alone, together) = (syncs(&directory, 1)?, syncs(&directory, WRITERS)?);
+    let alone = syncs(&directory, 1)?;
+    let together = syncs(&directory, WRITERS)?;
     let is_sooner = together.value_at_quantile(0.5) < alone.value_at_quantile(0.5);
     let (writers, syncs) = if is_sooner { (WRITERS, together) } else { (1, alone) };
     Ok(DiskLimits {
@@ -93,7 +94,8 @@ fn side_by_side(
 ) -> io::Result<Vec<(Histogram<u64>, Duration)>> {
     let write = |number| {
         let file = scratch(directory, number)?;
-        let (bytes, mut syncs) = (vec![0xa5; size], microseconds());
+        let bytes = vec![0xa5; size];
+        let mut syncs = microseconds();
         let began = Instant::now();
         while began.elapsed() < EACH {
             let start = Instant::now();
@@ -104,7 +106,8 @@ fn side_by_side(
         Ok((syncs, began.elapsed()))
     };
     thread::scope(|scope| {
-        let threads: Vec<_> = (0..writers).map(|it| scope.spawn(move || write(it))).collect();
+        let threads: Vec<_> =
+            (0..writers).map(|writer| scope.spawn(move || write(writer))).collect();
         let failed = |_| io::Error::other("a writing thread failed");
         threads.into_iter().map(|thread| thread.join().map_err(failed)?).collect()
     })

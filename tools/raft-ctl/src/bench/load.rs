@@ -1,4 +1,7 @@
 //! A thread of the load generator: many connections in one event loop.
+//!
+//! Without a rate, the load is *closed-loop*: each reply makes room for the next request. With one, it is
+//! *open-loop*: requests begin on a fixed schedule, however slow the replies are.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -92,22 +95,22 @@ impl Default for Seen {
 
 impl Seen {
     /// Records the latency of a request that has ended or timed out.
-    fn took(&mut self, slot: &Slot, now: Instant) {
+    fn record_latency(&mut self, slot: &Slot, now: Instant) {
         let histogram = if slot.put.is_none() { &mut self.reads } else { &mut self.writes };
         record(histogram, now.saturating_duration_since(slot.start));
     }
 
     /// Records a request that took effect in this entry, or that read the state as of it.
-    fn done(&mut self, slot: &Slot, at: Index, now: Instant, window: &Window) {
+    fn record_done(&mut self, slot: &Slot, at: Index, now: Instant, window: &Window) {
         self.ledger.done(slot, at);
         if now >= window.measured_from {
-            self.took(slot, now);
+            self.record_latency(slot, now);
             self.done += u64::from(now <= window.end);
         }
     }
 
     /// Counts a request with an unknown outcome as this error.
-    fn doubt(&mut self, slot: &Slot, code: &'static str) {
+    fn record_unknown(&mut self, slot: &Slot, code: &'static str) {
         *self.errors.entry(code).or_default() += 1;
         self.ledger.doubt(slot);
     }
@@ -150,9 +153,9 @@ pub(super) struct Load {
     /// How many requests per second this thread has to begin.
     rate: Option<f64>,
     /// The connection that gets the next open-loop request.
-    turn: usize,
+    next_connection: usize,
     watch: Arc<Watch>,
-    /// Whether all keys of [`Keys::Each`] have been used.
+    /// Whether no more requests begin: all keys of [`Keys::Each`] have been used, or the time is over.
     exhausted: bool,
 }
 
@@ -184,7 +187,7 @@ impl Load {
             seen: Seen { ledger, ..Seen::default() },
             issued: 0,
             rate,
-            turn: 0,
+            next_connection: 0,
             watch,
             exhausted: false,
         })
@@ -203,7 +206,7 @@ impl Load {
             }
             self.connect(now);
             self.issue_due(now);
-            self.turn_once(&mut events, self.wait(now))?;
+            self.poll_once(&mut events, self.wait(now))?;
         }
         if let Some((cpu, at)) = cpu_before {
             let wall = at.elapsed().as_secs_f64().max(1e-9);
@@ -212,10 +215,11 @@ impl Load {
         // A request that became due since the last round isn't late.
         self.issue_due(Instant::now());
         self.seen.unsent = self.due(self.window.end).saturating_sub(self.issued);
+        // From here on no request begins, and those in flight get some time to end.
         self.exhausted = true;
         let deadline = Instant::now() + DRAIN_TIME;
         while self.under_way() > 0 && Instant::now() < deadline {
-            self.turn_once(&mut events, MAX_WAIT)?;
+            self.poll_once(&mut events, MAX_WAIT)?;
         }
         self.give_up(Instant::now());
         Ok(self.seen)
@@ -224,16 +228,16 @@ impl Load {
     /// Counts unanswered requests as failed. They took at least until now.
     fn give_up(&mut self, now: Instant) {
         for slot in self.connections.iter_mut().flat_map(Connection::close) {
-            self.seen.doubt(&slot, "unanswered");
+            self.seen.record_unknown(&slot, "unanswered");
             if now >= self.window.measured_from {
-                self.seen.took(&slot, now);
+                self.seen.record_latency(&slot, now);
             }
         }
     }
 
     fn is_finished(&self) -> bool {
-        let told = self.watch.stop.load(Ordering::Relaxed);
-        told || (self.exhausted && self.under_way() == 0)
+        let is_stopped = self.watch.stop.load(Ordering::Relaxed);
+        is_stopped || (self.exhausted && self.under_way() == 0)
     }
 
     fn under_way(&self) -> usize {
@@ -241,7 +245,7 @@ impl Load {
     }
 
     /// Polls once, and serves every connection that has events.
-    fn turn_once(&mut self, events: &mut Events, wait: Duration) -> io::Result<()> {
+    fn poll_once(&mut self, events: &mut Events, wait: Duration) -> io::Result<()> {
         // The poll's timeout is in milliseconds and would be rounded up. Then requests would begin
         // late, and seem to take longer.
         let whole = Duration::from_millis(wait.as_millis() as u64);
@@ -259,72 +263,78 @@ impl Load {
     }
 
     /// Reads replies, begins as many requests as fit, and writes once.
-    fn serve(&mut self, at: usize, has_ended: bool) {
-        let connection = &mut self.connections[at];
+    fn serve(&mut self, index: usize, has_ended: bool) {
+        let connection = &mut self.connections[index];
         if !connection.is_connected() {
             return;
         }
-        let (mut reader, now) = (ReplyReader::new(!has_ended), Instant::now());
-        let (mut done, mut has_failed, mut moved) = (0, false, None);
+        let mut reader = ReplyReader::new(!has_ended);
+        let now = Instant::now();
+        let mut done = 0;
+        let mut has_failed = false;
+        let mut named_leader = None;
         let is_open = loop {
             match connection.reply(&mut reader) {
                 Ok(Some((slot, ReplyBody::Done { at: LogId { index, .. }, .. })))
                 | Ok(Some((slot, ReplyBody::Answer { read_index: index, .. }))) => {
-                    self.seen.done(&slot, index, now, &self.window);
+                    self.seen.record_done(&slot, index, now, &self.window);
                     done += 1;
                 }
                 Ok(Some((_, ReplyBody::Refused { code, leader, text }))) => {
                     *self.seen.errors.entry(explain::name_of(code, &text)).or_default() += 1;
-                    (has_failed, moved) = (true, leader.or(moved));
+                    has_failed = true;
+                    named_leader = leader.or(named_leader);
                 }
                 Ok(Some((slot, _))) => {
-                    self.seen.doubt(&slot, "unknown");
+                    self.seen.record_unknown(&slot, "unknown");
                     has_failed = true;
                 }
-                end => break end.is_ok(),
+                Ok(None) => break true,
+                Err(_) => break false,
             }
         };
         self.watch.done.fetch_add(done, Ordering::Relaxed);
         if has_failed {
             connection.pause();
         }
-        if let Some(leader) = moved {
+        if let Some(leader) = named_leader {
             self.targets.told(&leader);
-            self.lose(at);
+            self.lose(index);
         } else if is_open {
-            self.refill(at, now);
-            self.write(at);
+            self.refill(index, now);
+            self.write(index);
         } else {
-            self.fail(at);
+            self.fail(index);
         }
     }
 
-    fn write(&mut self, at: usize) {
-        if self.connections[at].write().is_err() {
-            self.fail(at);
+    fn write(&mut self, index: usize) {
+        if self.connections[index].write().is_err() {
+            self.fail(index);
         }
     }
 
     /// Closes a connection that has failed. Another node may lead by now.
-    fn fail(&mut self, at: usize) {
+    fn fail(&mut self, index: usize) {
         self.targets.leader = None;
-        self.lose(at);
+        self.lose(index);
     }
 
     /// Closes a connection. The requests in flight on it have failed.
-    fn lose(&mut self, at: usize) {
-        for slot in self.connections[at].close() {
-            self.seen.doubt(&slot, "cut");
+    fn lose(&mut self, index: usize) {
+        for slot in self.connections[index].close() {
+            self.seen.record_unknown(&slot, "cut");
         }
         self.seen.reconnects += 1;
     }
 
+    /// Closes the connections that have timed out, and opens those that are closed.
     fn connect(&mut self, now: Instant) {
-        for at in 0..self.connections.len() {
-            if self.connections[at].is_overdue(now, self.plan.timeout) {
-                self.fail(at);
+        for index in 0..self.connections.len() {
+            if self.connections[index].is_overdue(now, self.plan.timeout) {
+                self.fail(index);
             }
-            let connection = &mut self.connections[at];
+            let connection = &mut self.connections[index];
             if !connection.may_act(now) {
                 continue;
             }
@@ -332,28 +342,28 @@ impl Load {
                 let target = self.targets.next(self.plan.needs_leader());
                 let registry = self.poll.registry();
                 if target.and_then(|to| connection.connect(to, &self.greeting, registry)).is_err() {
-                    self.fail(at);
+                    self.fail(index);
                 }
             } else if self.rate.is_none() && connection.is_ready() && connection.under_way() == 0 {
                 // No event would end the poll after a pause.
-                self.refill(at, now);
-                self.write(at);
+                self.refill(index, now);
+                self.write(index);
             }
         }
     }
 
     /// Begins as many closed-loop requests as fit.
-    fn refill(&mut self, at: usize, now: Instant) {
+    fn refill(&mut self, index: usize, now: Instant) {
         if self.rate.is_some() || self.exhausted || now >= self.window.end {
             return;
         }
-        if !self.connections[at].may_act(now) {
+        if !self.connections[index].may_act(now) {
             return;
         }
         let start = Instant::now();
-        while self.connections[at].has_room() {
+        while self.connections[index].has_room() {
             let Some(number) = self.next_key() else { return };
-            self.connections[at].begin(number, start, &self.plan, &mut self.maker);
+            self.connections[index].begin(number, start, &self.plan, &mut self.maker);
         }
     }
 
@@ -383,12 +393,12 @@ impl Load {
         'requests: while self.issued < due {
             let offset = Duration::from_secs_f64((self.issued + 1) as f64 / rate);
             for _ in 0..count {
-                self.turn = (self.turn + 1) % count;
-                let at = self.turn;
-                if self.connections[at].has_room() && self.connections[at].may_act(now) {
+                self.next_connection = (self.next_connection + 1) % count;
+                let index = self.next_connection;
+                if self.connections[index].has_room() && self.connections[index].may_act(now) {
                     let Some(number) = self.next_key() else { return };
                     let start = self.window.start + offset;
-                    self.connections[at].begin(number, start, &self.plan, &mut self.maker);
+                    self.connections[index].begin(number, start, &self.plan, &mut self.maker);
                     self.issued += 1;
                     continue 'requests;
                 }
@@ -396,7 +406,9 @@ impl Load {
             // All connections are full: the requests wait, and their latency grows.
             break;
         }
-        (0..count).for_each(|at| self.write(at));
+        for index in 0..count {
+            self.write(index);
+        }
     }
 
     /// How long the poll may wait.

@@ -114,7 +114,8 @@ fn fill(plan: &Plan, cluster: &Cluster) -> Result<Ledger, CliError> {
     let mut progress = Progress::filling(plan.keys);
     crew.follow(plan.timeout, |done, _| progress.set(done));
     progress.clear();
-    let (written, seen) = (crew.done(), crew.join()?);
+    let written = crew.done();
+    let seen = crew.join()?;
     if written < plan.keys {
         let failed = seen.errors.values().sum::<u64>();
         if written + failed < plan.keys {
@@ -140,7 +141,8 @@ fn measure(plan: &Plan, cluster: &Cluster) -> Result<Seen, CliError> {
     });
     progress.clear();
     let silence = window.end.min(Instant::now()).saturating_duration_since(last_answer);
-    let (done, seen) = (crew.done(), crew.join()?);
+    let done = crew.done();
+    let seen = crew.join()?;
     // A change of leader takes less time, and is part of the measurement.
     if done > 0 && !seen.errors.is_empty() && silence > MAX_SILENCE.min(plan.timeout) {
         return Err(fell_silent(done, last_answer - start, &seen));
@@ -189,13 +191,15 @@ impl Crew {
     /// Waits for the threads, and stops them if nothing is answered for `timeout`. `show` regularly gets
     /// how many requests are done, and how many of them are new. Returns the time of the last answer.
     fn follow(&self, timeout: Duration, mut show: impl FnMut(u64, u64)) -> Instant {
-        let (mut before, mut last_answer) = (0, Instant::now());
+        let mut before = 0;
+        let mut last_answer = Instant::now();
         while !self.threads.iter().all(JoinHandle::is_finished) {
             thread::sleep(PROGRESS_INTERVAL);
             let done = self.done();
             show(done, done - before);
             if done > before {
-                (before, last_answer) = (done, Instant::now());
+                before = done;
+                last_answer = Instant::now();
             } else if last_answer.elapsed() > timeout {
                 self.watch.stop.store(true, Ordering::Relaxed);
             }

@@ -122,7 +122,8 @@ impl Latency {
 
 impl Shares {
     pub(crate) fn of(latency: &Latency, bytes_per_second: f64, limits: &Limits) -> Option<Shares> {
-        let (disk, loopback) = (limits.disk.as_ref()?, limits.loopback.as_ref()?);
+        let disk = limits.disk.as_ref()?;
+        let loopback = limits.loopback.as_ref()?;
         let least = disk.sync_p50_us + 2.0 * loopback.round_trip_p50_us;
         let hundredths = |number: f64| (number * 100.0).round() / 100.0;
         Some(Shares {
@@ -212,7 +213,8 @@ impl Report {
         if check.is_good() {
             return out.line(format!("  check       {keys} read back, all as acknowledged"));
         }
-        let (lost, wrong) = (output::count(check.lost), output::count(check.wrong));
+        let lost = output::count(check.lost);
+        let wrong = output::count(check.wrong);
         let text = format!("{lost} lost and {wrong} wrong");
         out.line(format!("  check       {keys} read back: {}", styled(BAD, text)))?;
         for finding in &check.findings {

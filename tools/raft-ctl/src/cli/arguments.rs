@@ -123,7 +123,10 @@ fn decided(mut command: &Command, mut given: &ArgMatches) -> BTreeSet<String> {
     };
     let mut decided: Vec<&Arg> = command.get_arguments().filter(is_given).collect();
     let excludes = |one: &Arg, other: &Arg| {
-        command.get_arg_conflicts_with(one).iter().any(|it| it.get_id() == other.get_id())
+        command
+            .get_arg_conflicts_with(one)
+            .iter()
+            .any(|conflict| conflict.get_id() == other.get_id())
     };
     let mut next = 0;
     while let Some(one) = decided.get(next).copied() {

@@ -19,26 +19,32 @@ pub(super) fn read_keys(cli: &mut Cli) -> Result<(), String> {
         return Ok(());
     }
     for key in keys {
-        // Bytes that aren't UTF-8 stand for themselves.
-        let mut bytes = Vec::new();
-        for chunk in key.as_encoded_bytes().utf8_chunks() {
-            bytes.extend(output::unescaped(chunk.valid()).ok_or_else(|| {
-                let key = key.display();
-                format!("{key} has a \\ that begins no escape: {}", output::ESCAPES_HINT)
-            })?);
-            bytes.extend(chunk.invalid());
-        }
-        *key = OsString::from_vec(bytes);
+        *key = unescape(key)?;
     }
     Ok(())
+}
+
+fn unescape(key: &OsStr) -> Result<OsString, String> {
+    let mut bytes = Vec::new();
+    for chunk in key.as_encoded_bytes().utf8_chunks() {
+        let Some(unescaped) = output::unescaped(chunk.valid()) else {
+            let key = key.display();
+            return Err(format!("{key} has a \\ that begins no escape: {}", output::ESCAPES_HINT));
+        };
+        bytes.extend(unescaped);
+        // Bytes that aren't UTF-8 stand for themselves.
+        bytes.extend(chunk.invalid());
+    }
+    Ok(OsString::from_vec(bytes))
 }
 
 /// Whether this is how a key with unprintable bytes is printed. `C:\new` and `a\x2db` aren't.
 fn looks_printed(key: &OsStr) -> bool {
     let Some(text) = key.to_str() else { return false };
-    output::unescaped(text)
-        .is_some_and(|bytes| !output::is_harmless(&bytes) && output::escaped(&bytes) == text)
-        && (text.contains("\\x") || text.contains("\\u"))
+    let Some(bytes) = output::unescaped(text) else { return false };
+    // Other escapes, such as that in `C:\root`, are too common in literal keys.
+    let has_numeric_escape = text.contains("\\x") || text.contains("\\u");
+    has_numeric_escape && !output::is_harmless(&bytes) && output::escaped(&bytes) == text
 }
 
 /// The arguments that are keys, or the beginning of keys. A transaction has quotation marks of its own.

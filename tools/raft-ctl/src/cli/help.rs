@@ -18,7 +18,8 @@ const GROUPS: &[(&str, &str)] = &[
 /// Lists the commands in groups, since clap itself supports only one heading for all of them.
 pub(super) fn grouped(command: Command) -> Command {
     let styles = command.get_styles();
-    let (header, literal) = (*styles.get_header(), *styles.get_literal());
+    let header = *styles.get_header();
+    let literal = *styles.get_literal();
     let mut list = String::new();
     for (group, names) in GROUPS {
         list += &format!("{header}{group}:{header:#}\n");

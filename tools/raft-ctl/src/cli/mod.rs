@@ -334,15 +334,19 @@ mod tests {
     #[test]
     fn no_argument_takes_the_place_of_a_global_option() {
         fn check(command: &clap::Command, global: &[String]) {
-            for argument in command.get_arguments().filter(|it| !it.is_global_set()) {
+            for argument in command.get_arguments().filter(|argument| !argument.is_global_set()) {
                 let id = argument.get_id().as_str();
-                assert!(!global.iter().any(|it| it == id), "{} {id}", command.get_name());
+                assert!(
+                    !global.iter().any(|global_id| global_id == id),
+                    "{} {id}",
+                    command.get_name()
+                );
             }
             command.get_subcommands().for_each(|below| check(below, global));
         }
         let command = command();
         let global = command.get_arguments().filter(|argument| argument.is_global_set());
-        let global: Vec<String> = global.map(|it| it.get_id().to_string()).collect();
+        let global: Vec<String> = global.map(|argument| argument.get_id().to_string()).collect();
         assert!(global.iter().any(|id| id == "node"), "{global:?}");
         check(&command, &global);
     }

@@ -16,6 +16,9 @@ use crate::exit::Exit;
 use crate::input;
 use crate::output::{self, Blob, GOOD, Output, VERSION, WARN, styled};
 
+/// The most columns for the value that a failed `cas` has found.
+const FOUND_VALUE_COLUMNS: usize = 48;
+
 /// The result of a change, as `--json` prints it.
 #[derive(Serialize)]
 struct ChangeObject<'a> {
@@ -28,7 +31,8 @@ struct ChangeObject<'a> {
     answer: AnswerObject<'a>,
 }
 
-/// A field of the type `()` is null.
+/// The fields that depend on the command. The last four variants are the outcomes of `cas`. A field of
+/// the type `()` is printed as null.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum AnswerObject<'a> {
@@ -106,6 +110,7 @@ pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result
             false => "with --absent or --version, cas takes KEY NEW and no OLD",
         }));
     }
+    // With --absent or --version there is only one value. It is the new one, although it is in `old`.
     let first = input::value(Some(&args.old), args.literal)?;
     let second = args.new.as_ref().map(|new| input::value(Some(new), args.literal)).transpose()?;
     let (expected, new) = match (second, args.version) {
@@ -126,7 +131,7 @@ pub(crate) fn cas(args: &CasArgs, context: &Context, out: &mut Output) -> Result
 
 fn swap_answer<'a>(swap: &'a Swap, new: &'a [u8]) -> (AnswerObject<'a>, String) {
     let swapped = matches!(swap, Swap::Swapped { .. });
-    let not = styled(WARN, "not swapped");
+    let not_swapped = styled(WARN, "not swapped");
     match *swap {
         Swap::Swapped { version } => (
             AnswerObject::Swapped { swapped, version, value: Blob(new) },
@@ -134,15 +139,18 @@ fn swap_answer<'a>(swap: &'a Swap, new: &'a [u8]) -> (AnswerObject<'a>, String) 
         ),
         Swap::Absent => (
             AnswerObject::Absent { swapped, version: (), value: (), mod_index: () },
-            format!("{not}: there is no such key"),
+            format!("{not_swapped}: there is no such key"),
         ),
         Swap::Other(Value { ref value, version, mod_index: Index(mod_index) }) => (
             AnswerObject::Other { swapped, version, value: Blob(value), mod_index },
-            format!("{not}: it is {}  version {version}", output::quoted_within(value, 48)),
+            format!(
+                "{not_swapped}: it is {}  version {version}",
+                output::quoted_within(value, FOUND_VALUE_COLUMNS)
+            ),
         ),
         Swap::Longer { length: value_bytes, version, mod_index: Index(mod_index) } => {
             let size = output::bytes(u64::from(value_bytes));
-            let text = format!("{not}: it has another value of {size}  version {version}");
+            let text = format!("{not_swapped}: it has another value of {size}  version {version}");
             (AnswerObject::Longer { swapped, version, value: (), value_bytes, mod_index }, text)
         }
     }
@@ -155,8 +163,8 @@ pub(crate) fn increment(
 ) -> Result<Exit, CliError> {
     let key = input::key(&args.key)?;
     if context.global.dry_run {
-        let (increment, by) =
-            (Operation::Increment { key, by: args.by }, format!("by {}", args.by));
+        let increment = Operation::Increment { key, by: args.by };
+        let by = format!("by {}", args.by);
         return rehearse("incr", &[increment], &by, context, out);
     }
     let done = request(context, |client| client.increment(key, args.by))?;
@@ -192,7 +200,9 @@ fn print<T>(
     out: &mut Output,
 ) -> Result<(), CliError> {
     if out.is_json() {
-        let (key, index, term) = (Blob(key), done.id.index.0, done.id.term.0);
+        let key = Blob(key);
+        let index = done.id.index.0;
+        let term = done.id.term.0;
         return out.json(&ChangeObject { v: VERSION, outcome: "ok", key, index, term, answer });
     }
     out.line(format!("{text}  {}", answers::entry(done.id)))

@@ -98,7 +98,8 @@ fn measure(directory: &Path, time: Duration) -> io::Result<(bool, Vec<Histogram<
     let mut all = Vec::new();
     let mut at = 0;
     for (_, bytes) in BLOCKS {
-        let (block, mut took) = (vec![0xa5; bytes], microseconds());
+        let block = vec![0xa5; bytes];
+        let mut took = microseconds();
         let begun = Instant::now();
         while begun.elapsed() < time / BLOCKS.len() as u32 {
             if at + bytes > SEGMENT_BYTES as usize {
@@ -156,7 +157,8 @@ fn judge<'a>(
         );
     }
     if free_bytes < LEAST_FREE_BYTES {
-        let (free, least) = (output::bytes(free_bytes), output::bytes(LEAST_FREE_BYTES));
+        let free = output::bytes(free_bytes);
+        let least = output::bytes(LEAST_FREE_BYTES);
         reasons.push(format!("{free} are free, and the log alone needs {least}"));
     }
     let syncs = BLOCKS.iter().zip(all).map(|((blocks, bytes), took)| SyncObject {
@@ -235,7 +237,8 @@ mod tests {
             let object = judged(file_system);
             assert!(!object.fit && object.reasons[0].starts_with(name), "{:?}", object.reasons);
         }
-        let (ext4, xfs) = (0xef53, 0x5846_5342);
+        let ext4 = 0xef53;
+        let xfs = 0x5846_5342;
         for file_system in [ext4, xfs] {
             assert!(judged(file_system).fit);
         }

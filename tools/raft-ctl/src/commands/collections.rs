@@ -7,6 +7,9 @@ use serde::{Serialize, Serializer};
 
 use crate::output::{self, Blob};
 
+/// A word of an element gets at least so many columns, even if the line then wraps.
+const MIN_WORD_COLUMNS: usize = 24;
+
 /// The fields that JSON has in place of a value.
 #[derive(Serialize)]
 pub(super) struct CollectionObject<'a> {
@@ -18,15 +21,20 @@ pub(super) struct CollectionObject<'a> {
 }
 
 impl CollectionObject<'_> {
-    pub(super) fn new(collection: &Collection, with_elements: bool) -> CollectionObject<'_> {
-        let elements = with_elements.then_some(Elements(collection));
-        CollectionObject { kind: collection.kind.name(), length: collection.length, elements }
+    pub(super) fn without_elements(collection: &Collection) -> CollectionObject<'_> {
+        CollectionObject { kind: collection.kind.name(), length: collection.length, elements: None }
+    }
+
+    pub(super) fn with_elements(collection: &Collection) -> CollectionObject<'_> {
+        let elements = Some(Elements(collection));
+        CollectionObject { elements, ..CollectionObject::without_elements(collection) }
     }
 }
 
 /// The elements of a list or set are plain values, all others are arrays.
 struct Elements<'a>(&'a Collection);
 
+/// One element as an array.
 struct Words<'a>(&'a Element);
 
 impl Serialize for Elements<'_> {
@@ -47,19 +55,24 @@ impl Serialize for Words<'_> {
 
 /// `(hash, 3 fields)`. Values are always in quotes, so this can't be taken for one.
 pub(super) fn summary(collection: &Collection) -> String {
-    let (one, more) = match collection.kind {
+    let (singular, plural) = match collection.kind {
         MapKind::Hash => ("field", "fields"),
         MapKind::Set | MapKind::SortedSet => ("member", "members"),
         MapKind::Stream => ("entry", "entries"),
         _ => ("element", "elements"),
     };
-    format!("({}, {})", collection.kind.name(), output::counted(collection.length, one, more))
+    format!(
+        "({}, {})",
+        collection.kind.name(),
+        output::counted(collection.length, singular, plural)
+    )
 }
 
 /// The words of an element, each cut to its share of `room` columns.
 pub(super) fn element(kind: MapKind, element: &Element, room: usize) -> String {
-    // All are entries, so the word that says so is left out.
-    let words = element.iter().skip(usize::from(kind == MapKind::Stream));
-    let room = (room / words.len().max(1)).max(24);
+    // The first word of a stream's element is always "entry" here.
+    let skipped_words = if kind == MapKind::Stream { 1 } else { 0 };
+    let words = element.iter().skip(skipped_words);
+    let room = (room / words.len().max(1)).max(MIN_WORD_COLUMNS);
     words.map(|word| output::quoted_within(word, room)).collect::<Vec<_>>().join(" ")
 }

@@ -33,9 +33,12 @@ impl Process {
         let (own, rest) = line.split_once(' ')?;
         // The name, in parentheses, can hold anything.
         let mut fields = rest.rsplit_once(") ")?.1.split(' ');
-        let (state, parent, _group, session) =
-            (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
-        let (own, runs) = (pid(own)?, !["Z", "X"].contains(&state));
+        let state = fields.next()?;
+        let parent = fields.next()?;
+        let _group = fields.next()?;
+        let session = fields.next()?;
+        let own = pid(own)?;
+        let runs = !["Z", "X"].contains(&state);
         runs.then(|| Process { pid: own, parent: pid(parent), session: pid(session) })
     }
 }

@@ -15,6 +15,9 @@ use crate::import::{self, redis::Pipe};
 use crate::output::{self, Blob, Output};
 use crate::progress::Progress;
 
+/// A deadline that has certainly passed, in milliseconds since 1970.
+const LONG_AGO_MS: i64 = 0;
+
 /// A collection whose last record is still to come.
 struct Unfinished {
     key: Bytes,
@@ -27,6 +30,7 @@ pub(crate) fn run(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
+    // Without a pipe, the output is JSON lines.
     let mut pipe = (args.format == ExportFormat::Redis).then(Pipe::default);
     if pipe.is_some() && out.is_terminal() {
         return Err(CliError::usage("the commands for Redis aren't text for a terminal")
@@ -40,26 +44,32 @@ pub(crate) fn run(
     let mut unfinished: Option<Unfinished> = None;
     let result = reading.each_page(|page, keys_read| {
         let keys: Vec<_> = page.answer.records.iter().map(|record| &record.key[..]).collect();
-        let deadlines =
-            has_ttl.then(|| context.request(|it| import::deadlines(it, &keys))).transpose()?;
+        let deadlines = match has_ttl {
+            true => Some(context.request(|client| import::deadlines(client, &keys))?),
+            false => None,
+        };
         for record in &page.answer.records {
-            let collection = record.collection();
-            let continued = unfinished.take_if(|_| collection.is_some_and(|it| it.offset > 0));
+            let part = record.collection();
+            let is_later_part = part.is_some_and(|part| part.offset > 0);
+            let earlier_parts = if is_later_part { unfinished.take() } else { None };
+            // If there is still an unfinished collection, this record doesn't continue it.
             withdraw(unfinished.take(), pipe.as_mut(), out)?;
-            let expires_at_ms = match (&deadlines, continued) {
+            let expires_at_ms = match (&deadlines, earlier_parts) {
                 (None, _) => None,
-                (_, Some(before)) => before.expires_at_ms,
-                // A key that has expired since the scan began mustn't become permanent.
-                (Some(all), None) => all.get(&record.key[..]).copied().unwrap_or(Some(0)),
+                // All parts of a collection have the same deadline.
+                (Some(_), Some(earlier_parts)) => earlier_parts.expires_at_ms,
+                // A key that has expired since the scan began must not become permanent.
+                (Some(deadlines), None) => {
+                    deadlines.get(&record.key[..]).copied().unwrap_or(Some(LONG_AGO_MS))
+                }
             };
-            unfinished = collection.filter(|it| it.has_more).map(|it| Unfinished {
-                key: record.key.clone(),
-                kind: it.kind,
-                expires_at_ms,
-            });
+            if let Some(part) = part.filter(|part| part.has_more) {
+                let key = record.key.clone();
+                unfinished = Some(Unfinished { key, kind: part.kind, expires_at_ms });
+            }
             match &mut pipe {
                 Some(pipe) => out.raw(&pipe.record(record, expires_at_ms))?,
-                None => out.json(&RecordObject::new(record, true).expiring(expires_at_ms))?,
+                None => out.json(&RecordObject::for_export(record, expires_at_ms))?,
             }
         }
         progress.set(keys_read);
@@ -72,12 +82,12 @@ pub(crate) fn run(
     }
     withdraw(unfinished, pipe.as_mut(), out)?;
     progress.finish(&format!("{} keys exported", output::count(reading.keys_read)));
-    reading.note_moments();
+    reading.note_if_interrupted();
     Ok(Exit::Done)
 }
 
-/// If a collection has changed while a node failed, its lines so far aren't all of it. An empty one makes
-/// `import` delete them again.
+/// Takes back the parts of a collection whose rest won't come, because it changed while a node failed. For
+/// JSON, this prints an empty collection, which makes `import` delete the key.
 fn withdraw(
     unfinished: Option<Unfinished>,
     pipe: Option<&mut Pipe>,
@@ -93,12 +103,12 @@ fn withdraw(
 /// Adds to the error how far the command got.
 fn stopped(reading: &Reading<'_>, error: CliError) -> CliError {
     let next = reading.cursor.as_deref().unwrap_or_default();
-    let (before, on) = match reading.scan.backward {
+    let (position, option) = match reading.scan.backward {
         true => ("below", "--to"),
         false => ("equal to or above", "--from"),
     };
     error.detail(format!(
-        "{} keys were printed; the next one is {before} {}: continue with {on}",
+        "{} keys were printed; the next one is {position} {}: continue with {option}",
         output::count(reading.keys_read),
         output::quoted(next)
     ))

@@ -38,6 +38,14 @@ struct GetObject<'a> {
     age_seconds: Option<Age>,
 }
 
+/// What a read has found under a key.
+pub(super) struct Found {
+    /// `None` if the key doesn't exist. For a collection, this has only the versions, and an empty value.
+    pub(super) value: Option<Value>,
+    pub(super) collection: Option<Collection>,
+    read_index: Index,
+}
+
 pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let keys = input::keys(&args.keys)?;
     if args.raw && keys.len() > 1 {
@@ -57,15 +65,18 @@ pub(crate) fn run(args: &GetArgs, context: &Context, out: &mut Output) -> Result
         for (key, value) in asked.iter().zip(&seen.answer) {
             // To a plain read, a collection is an empty value.
             let is_empty = value.as_ref().is_some_and(|value| value.value.is_empty());
-            let (value, collection, read_index) = match is_empty {
+            let found = match is_empty {
                 true => read_typed(key, context)?,
-                false => (value.clone(), None, seen.read_index),
+                false => {
+                    Found { value: value.clone(), collection: None, read_index: seen.read_index }
+                }
             };
-            show(key, (value.as_ref(), collection.as_ref()), (read_index, age), args, out)?;
-            if value.is_none() {
+            show(key, &found, age, args, out)?;
+            if found.value.is_none() {
                 exit = Exit::Negative;
             }
         }
+        // If the values are large, a node answers only for the first keys.
         rest = &rest[seen.answer.len()..];
     }
     if let Some(age) = oldest.filter(|_| !out.is_json()) {
@@ -85,56 +96,57 @@ fn run_at(
 ) -> Result<Exit, CliError> {
     let values = keys.iter().map(|key| history::value_at(key, index, context));
     let values = values.collect::<Result<Vec<_>, _>>()?;
-    for (key, value) in keys.iter().zip(&values) {
-        show(key, (value.as_ref(), None), (index, None), args, out)?;
+    let exit = if values.contains(&None) { Exit::Negative } else { Exit::Done };
+    for (key, value) in keys.iter().zip(values) {
+        show(key, &Found { value, collection: None, read_index: index }, None, args, out)?;
     }
-    Ok(if values.contains(&None) { Exit::Negative } else { Exit::Done })
+    Ok(exit)
 }
 
 /// Prints what was read of a key, as JSON or as text.
 fn show(
     key: &[u8],
-    (value, collection): (Option<&Value>, Option<&Collection>),
-    (read_index, age_seconds): (Index, Option<Age>),
+    found: &Found,
+    age: Option<Age>,
     args: &GetArgs,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    match collection {
-        _ if out.is_json() => out.json(&GetObject {
+    let value = found.value.as_ref();
+    if out.is_json() {
+        let string = if found.collection.is_some() { None } else { value };
+        return out.json(&GetObject {
             v: VERSION,
             key: Blob(key),
-            value: value.filter(|_| collection.is_none()).map(|value| Blob(&value.value)),
-            collection: collection.map(|it| CollectionObject::new(it, true)),
+            value: string.map(|string| Blob(&string.value)),
+            collection: found.collection.as_ref().map(CollectionObject::with_elements),
             version: value.map(|value| value.version),
             mod_index: value.map(|value| value.mod_index.0),
-            read_index: read_index.0,
-            age_seconds,
-        }),
+            read_index: found.read_index.0,
+            age_seconds: age,
+        });
+    }
+    match &found.collection {
         Some(collection) => print_collection(key, collection, args, out),
         None => print(key, value, args, out),
     }
 }
 
-/// Reads a key again, with its type.
-pub(super) fn read_typed(
-    key: &[u8],
-    context: &Context,
-) -> Result<(Option<Value>, Option<Collection>, Index), CliError> {
-    let to = &end_of(key);
-    let mut found = (None, None, Index::ZERO);
-    let scan = Scan { prefix: key, to, ..Scan::ALL };
-    Reading::new(context, scan, Detail::First).each_page(|page, _| {
-        found.2 = page.read_index;
-        if let Some(TypedRecord { version, mod_index, content, .. }) =
-            page.answer.records.first().cloned()
-        {
-            let value =
-                if let Content::Value(value) = &content { value.to_vec() } else { Vec::new() };
-            found.0 = Some(Value { value, version, mod_index });
-            if let Content::Collection(collection) = content {
-                found.1 = Some(collection);
-            }
+/// Reads a key with its type. Of a collection, it reads only the first elements.
+pub(super) fn read_typed(key: &[u8], context: &Context) -> Result<Found, CliError> {
+    let mut found = Found { value: None, collection: None, read_index: Index::ZERO };
+    let end = end_of(key);
+    let scan = Scan { prefix: key, to: &end, ..Scan::ALL };
+    Reading::new(context, scan, Detail::First).each_page(|page, _keys_read| {
+        found.read_index = page.read_index;
+        let Some(record) = page.answer.records.first() else { return Ok(()) };
+        let TypedRecord { version, mod_index, content, .. } = record.clone();
+        let mut value = Vec::new();
+        match content {
+            Content::Value(string) => value = string.to_vec(),
+            Content::Collection(collection) => found.collection = Some(collection),
+            Content::Length(_) => {}
         }
+        found.value = Some(Value { value, version, mod_index });
         Ok(())
     })?;
     Ok(found)
@@ -152,7 +164,8 @@ fn print_collection(
     args: &GetArgs,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let (key, summary) = (output::quoted(key), collections::summary(collection));
+    let key = output::quoted(key);
+    let summary = collections::summary(collection);
     if args.raw {
         return Err(CliError::usage(format!("--raw writes a string, but {key} is {summary}"))
             .hint("leave out --raw, or use `raft-ctl export`"));
@@ -162,7 +175,8 @@ fn print_collection(
     }
     out.line(summary)?;
     let room = answers::room(args.full, out);
-    let most = if room == usize::MAX { usize::MAX } else { SHOWN_ELEMENTS };
+    let is_unlimited = room == usize::MAX;
+    let most = if is_unlimited { usize::MAX } else { SHOWN_ELEMENTS };
     let shown = &collection.elements[..collection.elements.len().min(most)];
     for element in shown {
         out.line(collections::element(collection.kind, element, room))?;
@@ -187,7 +201,7 @@ fn print(
     let room = answers::room(args.full, out);
     if args.keys.len() > 1 {
         let key = output::quoted(key);
-        let room = room.saturating_sub(output::columns(&key) + 3);
+        let room = room.saturating_sub(output::columns(&key) + " = ".len());
         return out.line(format!("{key} = {}", output::quoted_within(&value.value, room)));
     }
     if args.raw {

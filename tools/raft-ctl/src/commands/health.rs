@@ -26,6 +26,11 @@ const LAGGING_TIME: Duration = Duration::from_secs(5);
 /// Backups are made every night. One may fail.
 const OLD_BACKUP: Duration = Duration::from_secs(2 * 24 * 3600);
 
+/// A line has the code of a reason in so many columns. With the indent and a space, its message begins at
+/// the second of these.
+const CODE_COLUMNS: usize = 14;
+const MESSAGE_COLUMN: usize = CODE_COLUMNS + 3;
+
 /// Something that needs attention.
 #[derive(Serialize)]
 pub(super) struct Reason {
@@ -65,12 +70,13 @@ pub(crate) fn run(
         let tls = uses_tls(&nodes);
         out.json(&HealthObject { v: VERSION, healthy, reasons: &reasons, tls })?;
     } else if healthy {
-        let voters = nodes.voters().0.len();
+        let (voters, _up) = nodes.voters();
+        let voters = voters.len();
         out.line(format!("{}  {voters} voters up, all of them follow", styled(GOOD, "healthy")))?;
     } else {
         out.line(styled(BAD, "unhealthy"))?;
         for reason in &reasons {
-            out.words(&format!("  {}", line(reason)), 17)?;
+            out.words(&format!("  {}", line(reason)), MESSAGE_COLUMN)?;
         }
     }
     show_missing_tls(&nodes, out)?;
@@ -92,14 +98,15 @@ pub(super) fn show_missing_tls(nodes: &Nodes, out: &mut Output) -> Result<(), Cl
 
 /// A reason as a line of text.
 pub(super) fn line(reason: &Reason) -> String {
-    format!("{:<14} {}", reason.code, reason.message)
+    format!("{:<CODE_COLUMNS$} {}", reason.code, reason.message)
 }
 
 /// What needs attention in the cluster, and then on this machine: other programs here may use the same
 /// certificate as this command.
 pub(super) fn all_reasons(nodes: &Nodes, context: &Context) -> Vec<Reason> {
     let mut found = reasons(nodes);
-    if let Some(message) = context.access.validity().and_then(|it| it.warning(SystemTime::now())) {
+    let validity = context.access.validity();
+    if let Some(message) = validity.and_then(|validity| validity.warning(SystemTime::now())) {
         found.push(Reason::new("client_certificate_ends", None, message));
     }
     found
@@ -108,8 +115,8 @@ pub(super) fn all_reasons(nodes: &Nodes, context: &Context) -> Vec<Reason> {
 /// Everything in the cluster that needs attention, the most serious first.
 pub(super) fn reasons(nodes: &Nodes) -> Vec<Reason> {
     let mut found = Vec::new();
-    cluster(nodes, &mut found);
-    state(nodes, &mut found);
+    add_cluster_reasons(nodes, &mut found);
+    add_differing_states(nodes, &mut found);
     for node in &nodes.nodes {
         let mut add = |code, message| found.push(Reason::new(code, node.number(), message));
         let name = node.name();
@@ -131,26 +138,29 @@ pub(super) fn reasons(nodes: &Nodes) -> Vec<Reason> {
         }
         let (entries, time) = nodes.behind(status);
         if entries > LAGGING_ENTRIES && time > LAGGING_TIME {
-            let (entries, time) = (output::count(entries), output::duration(time));
+            let entries = output::count(entries);
+            let time = output::duration(time);
             add("lagging", format!("{name} is {entries} entries and {time} behind"));
         }
     }
-    told_by_nodes(nodes, &mut found);
+    add_reported_by_nodes(nodes, &mut found);
     found
 }
 
-fn cluster(nodes: &Nodes, found: &mut Vec<Reason>) {
+fn add_cluster_reasons(nodes: &Nodes, found: &mut Vec<Reason>) {
     let mut add = |code, message| found.push(Reason::new(code, None, message));
     if nodes.up().next().is_some() && nodes.up().all(|status| status.role == StatusRole::Forming) {
         let awaited = nodes.up().flat_map(|status| &status.waits_for);
-        let waits: BTreeSet<_> = awaited.map(|it| format!("node {} ({})", it.id, it.why)).collect();
+        let waits: BTreeSet<_> =
+            awaited.map(|member| format!("node {} ({})", member.id, member.why)).collect();
         let waits = Vec::from_iter(waits).join(", ");
         return add("not_formed", format!("the cluster hasn't formed yet; it waits for {waits}"));
     }
     let (voters, up) = nodes.voters();
     match nodes.leader().map(|leader| leader.node.id) {
         None => {
-            let (up, voters) = (up.len(), voters.len());
+            let up = up.len();
+            let voters = voters.len();
             let unreachable = nodes.unreachable_leader().map(|leader| leader.message());
             let absent = || format!("there is no leader; {up} of {voters} voters answer");
             add("no_leader", unreachable.unwrap_or_else(absent));
@@ -162,13 +172,15 @@ fn cluster(nodes: &Nodes, found: &mut Vec<Reason>) {
     }
     let members = nodes.members();
     for member in members.iter().filter(|member| member.incarnation.is_none()) {
-        let (id, address) = (member.id, &member.address);
+        let id = member.id;
+        let address = &member.address;
         let advice = "start it while there is a leader, from which it gets its vote";
         add("never_seen", format!("node {id} {address} has never joined: {advice}"));
     }
     let has_joined =
         |id| members.iter().any(|member| member.id == id && member.incarnation.is_some());
     let is_up = |id| nodes.up().any(|status| status.node.id == id);
+    // A node that answers under a voter's number, but doesn't count as that voter, is its successor.
     for id in voters.difference(&up).copied().filter(|id| has_joined(*id) && is_up(*id)) {
         let message = format!("node {id} replaces a lost member, and votes once it has caught up");
         found.push(Reason::new("data_lost", Some(id.number()), message));
@@ -201,7 +213,7 @@ fn newest_backup(directory: &Path) -> io::Result<Option<Duration>> {
 }
 
 /// Finds nodes with different states at the same entry.
-fn state(nodes: &Nodes, found: &mut Vec<Reason>) {
+fn add_differing_states(nodes: &Nodes, found: &mut Vec<Reason>) {
     let mut hashes: BTreeMap<u64, Vec<(u16, u128)>> = BTreeMap::new();
     for status in nodes.up().filter(|status| status.state_hash_index.0 > 0) {
         let at = hashes.entry(status.state_hash_index.0).or_default();
@@ -218,15 +230,16 @@ fn state(nodes: &Nodes, found: &mut Vec<Reason>) {
 }
 
 /// Adds what the nodes report about themselves, unless it is in the list already.
-fn told_by_nodes(nodes: &Nodes, found: &mut Vec<Reason>) {
-    for told in nodes.up().flat_map(|status| &status.reasons) {
-        let node = told.node.map(|node| node.number());
-        let known = |reason: &Reason| {
-            reason.code == told.code && (reason.node == node || reason.node.is_none())
+fn add_reported_by_nodes(nodes: &Nodes, found: &mut Vec<Reason>) {
+    for reported in nodes.up().flat_map(|status| &status.reasons) {
+        let node = reported.node.map(|node| node.number());
+        // A reason about the whole cluster covers the same one about a node.
+        let covers_it = |reason: &Reason| {
+            reason.code == reported.code && (reason.node == node || reason.node.is_none())
         };
-        if !found.iter().any(known) {
-            let of = node.map_or(String::new(), |node| format!("node {node}: "));
-            found.push(Reason::new(&told.code, node, format!("{of}{}", told.message)));
+        if !found.iter().any(covers_it) {
+            let prefix = node.map_or(String::new(), |node| format!("node {node}: "));
+            found.push(Reason::new(&reported.code, node, format!("{prefix}{}", reported.message)));
         }
     }
 }

@@ -33,7 +33,9 @@ pub(crate) fn run(
     let seen = context.request(|client| client.history(key))?;
     let History { known_since, changes, .. } = seen.answer;
     note_if_empty(changes.iter().filter_map(|change| change.value.as_ref()));
-    changes.iter().try_for_each(|change| print(key, change, args.full, out))?;
+    for change in &changes {
+        print(key, change, args, out)?;
+    }
     if out.is_json() {
         out.json(&EndObject {
             v: VERSION,
@@ -47,6 +49,7 @@ pub(crate) fn run(
         if changes.is_empty() {
             output::note(&format!("no such key: {}", output::quoted(key)));
         }
+        // The log begins with entry 1, so only a later one means that changes are unknown.
         if known_since > Index(1) {
             output::note(&format!("note: the key isn't known before entry {known_since}"));
         }
@@ -54,23 +57,32 @@ pub(crate) fn run(
     Ok(if changes.is_empty() { Exit::Negative } else { Exit::Done })
 }
 
-fn print(key: &[u8], change: &KeyChange, full: bool, out: &mut Output) -> Result<(), CliError> {
+fn print(
+    key: &[u8],
+    change: &KeyChange,
+    args: &HistoryArgs,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let value = change.value.as_ref();
     if out.is_json() {
         return out.json(&EventObject {
             index: change.index.0,
             key: Blob(key),
             kind: if value.is_some() { "put" } else { "deleted" },
-            value: value.map(|it| Blob(&it.value)),
-            version: value.map(|it| it.version),
+            value: value.map(|written| Blob(&written.value)),
+            version: value.map(|written| written.version),
         });
     }
     let index = format!("{:<8}", change.index.0);
-    let what = value.map_or("deleted".to_owned(), |Value { value, version, .. }| {
-        let version = format!("  version {version}");
-        let room = answers::room(full, out).saturating_sub(index.len() + 1 + version.len());
-        output::quoted_within(value, room) + &version
-    });
+    let what = match value {
+        None => "deleted".to_owned(),
+        Some(Value { value, version, .. }) => {
+            let version = format!("  version {version}");
+            let other_columns = index.len() + " ".len() + version.len();
+            let room = answers::room(args.full, out).saturating_sub(other_columns);
+            output::quoted_within(value, room) + &version
+        }
+    };
     out.line(format!("{} {what}", styled(DIM, index)))
 }
 
@@ -101,8 +113,9 @@ pub(super) fn value_at(
     }
 }
 
+/// The history shows a collection as an empty value, so an empty value needs a note.
 fn note_if_empty<'a>(mut values: impl Iterator<Item = &'a Value>) {
-    if values.any(|it| it.value.is_empty()) {
+    if values.any(|written| written.value.is_empty()) {
         output::note(EMPTY_VALUE);
     }
 }

@@ -143,7 +143,8 @@ fn stopped_by_signal() -> Result<Arc<AtomicBool>, CliError> {
 /// key was deleted.
 fn watch_place(lock: &Lock) -> Arc<AtomicBool> {
     let is_gone = Arc::new(AtomicBool::new(false));
-    let (mut place, told) = (lock.place(), Arc::clone(&is_gone));
+    let mut place = lock.place();
+    let told = Arc::clone(&is_gone);
     // The thread ends with the process.
     thread::spawn(move || {
         while !place.is_gone_within(Duration::MAX) {}
@@ -215,12 +216,14 @@ fn run(
     is_json: bool,
 ) -> Result<Option<Exit>, CliError> {
     let mut command = Guarded::start(program, arguments, held.lock.token(), is_json)?;
-    let (mut is_ending, mut was_stopped) = (false, false);
+    let mut is_ending = false;
+    let mut was_stopped = false;
     let ended = held.poll_until(|is_last| {
         // A signal from the terminal has reached the command already. A signal that was sent to
         // this process alone is meant for both.
         if (is_last || stopped.load(Ordering::Relaxed)) && !is_ending {
-            (is_ending, was_stopped) = (true, stopped.load(Ordering::Relaxed));
+            is_ending = true;
+            was_stopped = stopped.load(Ordering::Relaxed);
             command.terminate();
         }
         command.ended()

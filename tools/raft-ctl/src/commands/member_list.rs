@@ -3,15 +3,16 @@
 use raft_node::model::{MemberInfo, MemberRole};
 use serde_json::{Value, json};
 
-/// All members in one line.
+/// All members in one line: `1 a:7001, 2 b:7001 learner, 3 c:7001 absent`.
 pub(super) fn members_text(members: &[MemberInfo]) -> String {
     let text = |member: &MemberInfo| {
         let role = match member.standing {
             MemberRole::Voter => String::new(),
             other => format!(" {}", member_role_name(other)),
         };
-        let empty = if member.incarnation.is_none() { " absent" } else { "" };
-        format!("{} {}{role}{empty}", member.id, member.address)
+        // A member has no incarnation until its node has joined.
+        let absent = if member.incarnation.is_none() { " absent" } else { "" };
+        format!("{} {}{role}{absent}", member.id, member.address)
     };
     members.iter().map(text).collect::<Vec<_>>().join(", ")
 }

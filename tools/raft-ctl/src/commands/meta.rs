@@ -101,7 +101,8 @@ fn text(meta: &Meta, snapshots: &[LogId], live: bool, out: &mut Output) -> Resul
     let names: Vec<String> = snapshots.iter().map(LogId::to_string).collect();
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     out.line(format!("  snapshots    {names}"))?;
-    let (segment, offset) = (meta.floor.ordinal, meta.floor.offset);
+    let segment = meta.floor.ordinal;
+    let offset = meta.floor.offset;
     out.line(format!("  floor        segment {segment:016x} is durable up to {offset:#x}"))?;
     out.line(format!("  hard state   {}", copies(meta.hard_state_copies)))?;
     out.line(format!("  identity     {}", copies(meta.identity_copies)))

@@ -132,16 +132,20 @@ impl Nodes {
 
     /// The leader. Waits for one as long as any other command would.
     pub(super) fn led(context: &Context) -> Result<StatusReply, CliError> {
-        let named = |nodes: &Nodes| nodes.up().find_map(|it| it.leader).filter(|_| context.fixed);
+        // With --node, only that node is asked. If it follows another one, waiting is useless.
+        let followed_leader = |nodes: &Nodes| match context.fixed {
+            true => nodes.up().find_map(|status| status.leader),
+            false => None,
+        };
         let mut has_any_answered = false;
         let nodes = Nodes::ask_until(context, |nodes| {
             has_any_answered |= nodes.up().next().is_some();
-            nodes.leader().is_some() || named(nodes).is_some()
+            nodes.leader().is_some() || followed_leader(nodes).is_some()
         });
         if let Some(leader) = nodes.leader() {
             return Ok(leader.clone());
         }
-        if let Some(leader) = named(&nodes) {
+        if let Some(leader) = followed_leader(&nodes) {
             let node = context.global.node.as_deref().unwrap_or_default();
             let message = format!("node {node} doesn't lead: node {leader} does");
             return Err(CliError::new(Code::NotLeader, message)
@@ -161,7 +165,8 @@ impl Nodes {
         loop {
             let nodes = Nodes::ask_within(context, left().clamp(INTERVAL, MAX_ANSWER_TIME));
             if begun.elapsed() >= LATE && nodes.leader().is_none() {
-                let asked: Vec<_> = nodes.nodes.iter().map(|it| it.endpoint.to_string()).collect();
+                let asked: Vec<_> =
+                    nodes.nodes.iter().map(|node| node.endpoint.to_string()).collect();
                 log::info!("no leader yet; asking {}", asked.join(", "));
             }
             if is_done(&nodes) || left() <= INTERVAL {
@@ -173,12 +178,13 @@ impl Nodes {
 
     pub(super) fn ask_within(context: &Context, timeout: Duration) -> Nodes {
         let options = Options { timeout, ..context.options() };
-        let mut nodes = asked(&options, context);
+        let mut nodes = ask_endpoints(&options, context);
         if !context.fixed {
             let others = unasked_members(&nodes);
             if !others.is_empty() {
+                // A node that didn't answer at its old address is replaced by the new attempt.
                 nodes.retain(|node| !others.iter().any(|other| node.id() == other.node));
-                nodes.extend(asked(&Options { endpoints: others, ..options }, context));
+                nodes.extend(ask_endpoints(&Options { endpoints: others, ..options }, context));
             }
         }
         nodes.sort_by_key(Node::id);
@@ -192,14 +198,18 @@ impl Nodes {
         let members = self.members().to_vec();
         for node in &mut self.nodes {
             let Ok(status) = &node.answer else { continue };
-            let mut own = members.iter().filter(|member| member.id == status.node.id).peekable();
             // A node that keeps its log in memory is a new one after each start. The leader knows
             // that and replaces the old incarnation.
-            node.has_lost_data = status.storage != StorageKind::Memory
-                && own.peek().is_some()
-                && own.all(|member| {
-                    member.incarnation.is_some_and(|it| it != status.node.incarnation)
-                });
+            if status.storage == StorageKind::Memory {
+                continue;
+            }
+            // During a replacement, two members have the same number.
+            let namesakes: Vec<_> =
+                members.iter().filter(|member| member.id == status.node.id).collect();
+            let has_other_directory = |member: &&MemberInfo| {
+                member.incarnation.is_some_and(|incarnation| incarnation != status.node.incarnation)
+            };
+            node.has_lost_data = !namesakes.is_empty() && namesakes.iter().all(has_other_directory);
         }
     }
 
@@ -219,7 +229,9 @@ impl Nodes {
 
     /// The leader: if several nodes claim to lead, the one with the highest term.
     pub(super) fn leader(&self) -> Option<&StatusReply> {
-        self.up().filter(|status| status.role == StatusRole::Leader).max_by_key(|s| s.term)
+        self.up()
+            .filter(|status| status.role == StatusRole::Leader)
+            .max_by_key(|status| status.term)
     }
 
     /// The leader, if the nodes that answer follow one that can't be reached from here.
@@ -227,7 +239,8 @@ impl Nodes {
         let follower =
             self.up().filter(|status| status.leader.is_some()).max_by_key(|status| status.term)?;
         let node = self.nodes.iter().find(|node| node.id() == follower.leader)?;
-        let result = &node.answer.as_ref().err()?.tried().last()?.result;
+        let failure = node.answer.as_ref().err()?;
+        let result = &failure.tried().last()?.result;
         // A leader that hangs accepts connections, and is about to be replaced.
         let is_unreachable =
             matches!(result, AttemptResult::Unreachable { .. } | AttemptResult::Unwelcome(_));
@@ -236,7 +249,8 @@ impl Nodes {
 
     /// The node with the latest knowledge of the members.
     pub(super) fn best(&self) -> Option<&StatusReply> {
-        self.leader().or_else(|| self.up().max_by_key(|s| (s.configuration_index, s.term)))
+        self.leader()
+            .or_else(|| self.up().max_by_key(|status| (status.configuration_index, status.term)))
     }
 
     pub(super) fn members(&self) -> &[MemberInfo] {
@@ -264,7 +278,7 @@ impl Nodes {
         }
         // While a member is being replaced, its successor has the same number, but no vote yet.
         let votes = |status: &&StatusReply| {
-            members.is_empty() || voting.clone().any(|it| it.identity() == Some(status.node))
+            members.is_empty() || voting.clone().any(|voter| voter.identity() == Some(status.node))
         };
         let up = self.up().filter(votes).map(|status| status.node.id).collect();
         (voters, up)
@@ -296,7 +310,8 @@ impl Nodes {
         let matched = self.peer(Some(status.node.id)).map_or(Index::ZERO, |peer| peer.matched);
         let held = matched.max(status.applied).max(status.commit);
         let lacked = commit.0.saturating_sub(held.0);
-        let entries = lacked.max(status.commit.0.saturating_sub(status.applied.0));
+        let unapplied = status.commit.0.saturating_sub(status.applied.0);
+        let entries = lacked.max(unapplied);
         let newest = self.up().map(|status| status.applied_time).max().unwrap_or(LogTime(0));
         // For a node that hasn't applied anything yet, there is no time to compare.
         let time = match (entries, status.applied_time) {
@@ -311,7 +326,8 @@ impl Nodes {
         if self.up().next().is_some() {
             return Ok(());
         }
-        let line = |it: &Node| format!("{}  {}", it.endpoint, it.reason().unwrap_or_default());
+        let line =
+            |node: &Node| format!("{}  {}", node.endpoint, node.reason().unwrap_or_default());
         let message = match self.nodes.len() {
             1 => "the node doesn't answer".to_owned(),
             count => format!("none of {count} nodes answers"),
@@ -336,11 +352,14 @@ pub(super) fn in_parallel<N: Send, T: Send>(
 ) -> Vec<T> {
     thread::scope(|scope| {
         let threads: Vec<_> = nodes.into_iter().map(|node| scope.spawn(|| ask(node))).collect();
-        threads.into_iter().map(|it| it.join().expect("a client's thread doesn't panic")).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a client's thread doesn't panic"))
+            .collect()
     })
 }
 
-fn asked(options: &Options, context: &Context) -> Vec<Node> {
+fn ask_endpoints(options: &Options, context: &Context) -> Vec<Node> {
     let ask = |client: &mut Client| (client.status(), client.node_certificate().cloned());
     let node = |(endpoint, (answer, certificate))| Node {
         endpoint,
@@ -354,19 +373,22 @@ fn asked(options: &Options, context: &Context) -> Vec<Node> {
 /// The members that the nodes name and that weren't asked at their present address: the file may
 /// have an older one.
 fn unasked_members(nodes: &[Node]) -> Vec<Endpoint> {
-    let knowledge = |it: &&StatusReply| (it.role == StatusRole::Leader, it.configuration_index);
+    let knowledge =
+        |status: &&StatusReply| (status.role == StatusRole::Leader, status.configuration_index);
     let best = nodes.iter().filter_map(Node::status).max_by_key(knowledge);
     let Some(best) = best else { return Vec::new() };
     let mut others: Vec<Endpoint> = Vec::new();
     for member in best.configuration.members() {
         let asked = nodes.iter().find(|node| node.id() == Some(member.id));
-        let answers = asked.is_some_and(|node| node.answer.is_ok());
-        if let (false, Ok(endpoint)) = (answers, Endpoint::parse(&member.address)) {
-            let same = |other: &Endpoint| other.address == endpoint.address;
-            if !others.iter().any(same) && !nodes.iter().any(|node| same(&node.endpoint)) {
-                let label = asked.and_then(|node| node.endpoint.label.clone());
-                others.push(Endpoint { node: Some(member.id), label, ..endpoint });
-            }
+        if asked.is_some_and(|node| node.answer.is_ok()) {
+            continue;
+        }
+        let Ok(endpoint) = Endpoint::parse(&member.address) else { continue };
+        let mut known_endpoints = others.iter().chain(nodes.iter().map(|node| &node.endpoint));
+        let is_known_address = known_endpoints.any(|known| known.address == endpoint.address);
+        if !is_known_address {
+            let label = asked.and_then(|node| node.endpoint.label.clone());
+            others.push(Endpoint { node: Some(member.id), label, ..endpoint });
         }
     }
     others

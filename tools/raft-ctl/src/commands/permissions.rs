@@ -25,15 +25,15 @@ use crate::explain;
 use crate::output::{self, Blob, Output, Table, VERSION, WARN, styled};
 
 /// What helps if a change wasn't made, or perhaps wasn't.
-const SHOWN_BY: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";
+const LIST_HINT: &str = "`raft-ctl user ls` and `raft-ctl role ls` show what there is";
 
-const OFF: &str = "permissions are off: whoever reaches the nodes may do everything";
+const PERMISSIONS_OFF: &str = "permissions are off: whoever reaches the nodes may do everything";
 
 /// How long `user token` waits at most until all nodes know the token.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// The health reason of a node that runs with `--ignore-permissions`.
-const IGNORED: &str = "permissions_ignored";
+const PERMISSIONS_IGNORED: &str = "permissions_ignored";
 
 const TOKEN_BYTES: usize = 32;
 
@@ -44,14 +44,15 @@ pub(crate) fn user(
 ) -> Result<Exit, CliError> {
     match command {
         UserCommand::Ls => list_users(context, out),
-        UserCommand::Add { user, roles } => add_user(checked(user)?, roles, context, out),
+        UserCommand::Add { user, roles } => add_user(checked_name(user)?, roles, context, out),
         UserCommand::Remove { user } => {
             let text = "removed; connections of this user may do nothing any more";
-            change(&PermissionChange::RemoveUser { name: checked(user)? }, text, context, out)
+            change(&PermissionChange::RemoveUser { name: checked_name(user)? }, text, context, out)
         }
-        UserCommand::Token { user, removed: None } => add_token(checked(user)?, context, out),
+        UserCommand::Token { user, removed: None } => add_token(checked_name(user)?, context, out),
         UserCommand::Token { user, removed: Some(id) } => {
-            let (user, permissions) = (checked(user)?, permissions(context)?);
+            let user = checked_name(user)?;
+            let permissions = fetch_permissions(context)?;
             let tokens = permissions.user(user).into_iter().flat_map(|user| &user.tokens);
             let token = tokens.copied().find(|token| token.id() == *id).ok_or_else(|| {
                 let text = format!("user {user} has no token {id}; nothing was changed");
@@ -62,11 +63,13 @@ pub(crate) fn user(
         UserCommand::Enable { user } => {
             let text = "permissions are on: users may do only what their roles permit";
             let exit =
-                change(&PermissionChange::Enable { by: checked(user)? }, text, context, out)?;
-            ignoring_nodes(context).into_iter().for_each(|id| log::warn!("{}", ignores(id)));
+                change(&PermissionChange::Enable { by: checked_name(user)? }, text, context, out)?;
+            for id in ignoring_nodes(context) {
+                log::warn!("{}", ignore_warning(id));
+            }
             Ok(exit)
         }
-        UserCommand::Disable => change(&PermissionChange::Disable, OFF, context, out),
+        UserCommand::Disable => change(&PermissionChange::Disable, PERMISSIONS_OFF, context, out),
         UserCommand::Whoami => whoami(context, out),
     }
 }
@@ -79,9 +82,12 @@ pub(crate) fn role(
     match command {
         RoleCommand::Ls => list_roles(context, out),
         RoleCommand::Set(args) => set_role(args, context, out),
-        RoleCommand::Remove { role } => {
-            change(&PermissionChange::RemoveRole { name: checked(role)? }, "removed", context, out)
-        }
+        RoleCommand::Remove { role } => change(
+            &PermissionChange::RemoveRole { name: checked_name(role)? },
+            "removed",
+            context,
+            out,
+        ),
     }
 }
 
@@ -91,7 +97,7 @@ fn add_user(
     context: &Context,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    let roles = roles.iter().map(|role| checked(role)).collect::<Result<Vec<_>, _>>()?;
+    let roles = roles.iter().map(|role| checked_name(role)).collect::<Result<Vec<_>, _>>()?;
     if roles.len() > usize::from(MAX_ROLES_OF_USER) {
         let text = format!("a user has at most {MAX_ROLES_OF_USER} roles; nothing was sent");
         return Err(CliError::usage(text));
@@ -105,7 +111,7 @@ fn add_user(
 }
 
 fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let name = checked(&args.role)?;
+    let name = checked_name(&args.role)?;
     let mut role = if args.admin { Role::admin() } else { Role::default() };
     for (privilege, is_granted) in
         [(Privilege::Monitor, args.monitor), (Privilege::Backup, args.backup)]
@@ -125,18 +131,21 @@ fn set_role(args: &RoleSetArgs, context: &Context, out: &mut Output) -> Result<E
             role.permit(checked_prefix(prefix)?, right);
         }
     }
-    let text = permitted(&role).map_or(" nothing".to_owned(), |text| format!(": {text}"));
-    let text = format!("done; the role permits{text}");
+    let text = match describe_role(&role) {
+        Some(description) => format!("done; the role permits: {description}"),
+        None => "done; the role permits nothing".to_owned(),
+    };
     change(&PermissionChange::SetRole { name, role }, &text, context, out)
 }
 
 fn add_token(user: &str, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let random: [u8; TOKEN_BYTES] = rand::random();
     let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    // The cluster gets only the hash. The token itself is printed once, below.
     let token = TokenHash::of(text.as_bytes());
     let change = PermissionChange::AddToken { user, token };
     if context.global.dry_run {
-        return rehearse(&change, context, out);
+        return run_dry(&change, context, out);
     }
     let index = carry_out(&change, context)?;
     wait_for_nodes(index, context);
@@ -163,13 +172,14 @@ fn wait_for_nodes(index: u64, context: &Context) {
         }
         if Instant::now() >= deadline {
             let lagging = lagging.join(", ");
-            return log::warn!("{lagging} will accept the token only after catching up");
+            log::warn!("{lagging} will accept the token only after catching up");
+            return;
         }
         thread::sleep(INTERVAL);
     }
 }
 
-/// Carries out a change, and says so.
+/// Carries out a change, and prints `text` for people.
 fn change(
     change: &PermissionChange<'_>,
     text: &str,
@@ -177,7 +187,7 @@ fn change(
     out: &mut Output,
 ) -> Result<Exit, CliError> {
     if context.global.dry_run {
-        return rehearse(change, context, out);
+        return run_dry(change, context, out);
     }
     let index = carry_out(change, context)?;
     match out.is_json() {
@@ -193,19 +203,20 @@ fn carry_out(change: &PermissionChange<'_>, context: &Context) -> Result<u64, Cl
     let done = done.map_err(|failure| {
         let error = explain::failed(&failure, context);
         match failure {
-            Failure::Unknown(_) => error.hint(SHOWN_BY),
+            Failure::Unknown(_) => error.hint(LIST_HINT),
             Failure::Refused(_) => error,
         }
     })?;
-    done.answer.map(|()| done.id.index.0).map_err(refused)
+    done.answer.map_err(refused)?;
+    Ok(done.id.index.0)
 }
 
 fn refused(refusal: PermissionRefusal) -> CliError {
-    CliError::new(Code::BadPermissions, refusal.to_string()).hint(SHOWN_BY)
+    CliError::new(Code::BadPermissions, refusal.to_string()).hint(LIST_HINT)
 }
 
 /// The dry run of a change.
-fn rehearse(
+fn run_dry(
     change: &PermissionChange<'_>,
     context: &Context,
     out: &mut Output,
@@ -213,45 +224,47 @@ fn rehearse(
     let mut command = Vec::new();
     change.encode(&mut command);
     dry_run::permit(Intent::Write(command.into()), context)?;
-    if let PermissionChange::Enable { by } = change
-        && context.request(|client| client.known_users(&[]))?.answer.client.as_deref() != Some(by)
-    {
-        let text = format!("you haven't shown that you are user {by}; nothing was changed");
-        return Err(CliError::new(Code::PermissionDenied, text).hint("see --token-file and --cert"));
+    // Only the named user may turn permissions on, so that the operator can't be locked out.
+    if let PermissionChange::Enable { by } = change {
+        let known = context.request(|client| client.known_users(&[]))?.answer;
+        if known.client.as_deref() != Some(by) {
+            let text = format!("you haven't shown that you are user {by}; nothing was changed");
+            let hint = "see --token-file and --cert";
+            return Err(CliError::new(Code::PermissionDenied, text).hint(hint));
+        }
     }
-    permissions(context)?.changed(change).map_err(refused)?;
+    // This applies the change to a local copy, and fails as the cluster would.
+    fetch_permissions(context)?.changed(change).map_err(refused)?;
     dry_run::print(change.name(), change.subject().unwrap_or_default(), out)
 }
 
-fn permissions(context: &Context) -> Result<Permissions, CliError> {
+fn fetch_permissions(context: &Context) -> Result<Permissions, CliError> {
     Ok(context.request(|client| client.permissions())?.answer)
 }
 
 fn whoami(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let known = context.request(|client| client.known_users(&[]))?.answer;
-    match (&known.client, out.is_json()) {
-        (user, true) => {
-            out.json(&json!({ "v": VERSION, "user": user, "enabled": known.is_enabled }))?;
-        }
-        (Some(user), false) => out.line(user)?,
-        (None, false) => {
-            let text = match context.access.certificate_user() {
-                Some(user) => format!(
-                    "you aren't a user: your certificate names {user}, and the cluster has no such \
-                     user. An admin adds it with `raft-ctl user add {user} --role ROLE`"
-                ),
-                None => "you aren't a user: connect with a user's token or certificate \
-                         (--token-file, --cert)"
-                    .to_owned(),
-            };
-            out.words(&text, 0)?;
-        }
+    if out.is_json() {
+        out.json(&json!({ "v": VERSION, "user": known.client, "enabled": known.is_enabled }))?;
+    } else if let Some(user) = &known.client {
+        out.line(user)?;
+    } else {
+        let text = match context.access.certificate_user() {
+            Some(user) => format!(
+                "you aren't a user: your certificate names {user}, and the cluster has no such \
+                 user. An admin adds it with `raft-ctl user add {user} --role ROLE`"
+            ),
+            None => "you aren't a user: connect with a user's token or certificate \
+                     (--token-file, --cert)"
+                .to_owned(),
+        };
+        out.words(&text, 0)?;
     }
     Ok(Exit::Done)
 }
 
 fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let permissions = permissions(context)?;
+    let permissions = fetch_permissions(context)?;
     let ignoring = ignoring_nodes(context);
     let ids = |user: &User| user.tokens.iter().map(TokenHash::id).collect::<Vec<_>>();
     if out.is_json() {
@@ -267,21 +280,22 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     let mut table = Table::new(&["USER", "ROLES", "TOKENS"]);
     for (name, user) in permissions.users() {
         let roles: Vec<&str> = user.roles.iter().map(String::as_str).collect();
-        let cells = [roles.join(", "), ids(user).join(", ")];
-        let cells = cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell });
-        table.row([vec![name.to_owned()], cells.to_vec()].concat(), None);
+        let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
+        let roles = or_dash(roles.join(", "));
+        let tokens = or_dash(ids(user).join(", "));
+        table.row(vec![name.to_owned(), roles, tokens], None);
     }
     out.table(&table)?;
-    out.words(
-        match (permissions.is_enabled(), ignoring.is_empty()) {
-            (true, true) => "permissions are on",
-            (true, false) => "permissions are on, but not at every node:",
-            (false, _) => OFF,
-        },
-        0,
-    )?;
+    let state = if !permissions.is_enabled() {
+        PERMISSIONS_OFF
+    } else if ignoring.is_empty() {
+        "permissions are on"
+    } else {
+        "permissions are on, but not at every node:"
+    };
+    out.words(state, 0)?;
     for id in ignoring {
-        out.words(&format!("{} {}", styled(WARN, "!"), ignores(id)), 2)?;
+        out.words(&format!("{} {}", styled(WARN, "!"), ignore_warning(id)), 2)?;
     }
     Ok(Exit::Done)
 }
@@ -289,25 +303,25 @@ fn list_users(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
 /// The nodes that run with `--ignore-permissions`.
 fn ignoring_nodes(context: &Context) -> Vec<u16> {
     let nodes = Nodes::ask(context);
-    let ignores = |status: &&StatusReply| status.reasons.iter().any(|it| it.code == IGNORED);
+    let ignores = |status: &&StatusReply| {
+        status.reasons.iter().any(|reason| reason.code == PERMISSIONS_IGNORED)
+    };
     nodes.up().filter(ignores).map(|status| status.node.id.number()).collect()
 }
 
-fn ignores(id: u16) -> String {
+fn ignore_warning(id: u16) -> String {
     format!(
         "node {id} runs with --ignore-permissions, so its clients may do everything: restart it without"
     )
 }
 
-const ROLES: &[&str] = &["ROLE", "PERMITS"];
-
 fn list_roles(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let permissions = permissions(context)?;
+    let permissions = fetch_permissions(context)?;
     if out.is_json() {
         let roles = permissions.roles().map(|(name, role)| {
-            let prefixes = |right| role.prefixes(right).map(|it| json!(Blob(it))).collect();
-            let (read, write): (Vec<Value>, Vec<Value>) =
-                (prefixes(Right::Read), prefixes(Right::Write));
+            let prefixes = |right| role.prefixes(right).map(|prefix| json!(Blob(prefix))).collect();
+            let read: Vec<Value> = prefixes(Right::Read);
+            let write: Vec<Value> = prefixes(Right::Write);
             json!({
                 "role": name, "admin": role.is_admin(), "monitor": role.has(Privilege::Monitor),
                 "backup": role.has(Privilege::Backup), "read": read, "write": write,
@@ -316,17 +330,20 @@ fn list_roles(context: &Context, out: &mut Output) -> Result<Exit, CliError> {
         out.json(&json!({ "v": VERSION, "roles": roles.collect::<Vec<_>>() }))?;
         return Ok(Exit::Done);
     }
-    let mut table = Table::new(ROLES);
+    let mut table = Table::new(&["ROLE", "PERMITS"]);
     for (name, role) in permissions.roles() {
-        table.row(vec![name.to_owned(), permitted(role).unwrap_or("nothing".to_owned())], None);
+        table.row(vec![name.to_owned(), describe_role(role).unwrap_or("nothing".to_owned())], None);
     }
     out.table(&table)?;
     Ok(Exit::Done)
 }
 
 /// `admin, read "config/", write all keys`. `None` if the role permits nothing.
-fn permitted(role: &Role) -> Option<String> {
-    let mut parts: Vec<String> = role.is_admin().then(|| "admin".to_owned()).into_iter().collect();
+fn describe_role(role: &Role) -> Option<String> {
+    let mut parts = Vec::new();
+    if role.is_admin() {
+        parts.push("admin".to_owned());
+    }
     let granted = Privilege::ALL.iter().filter(|privilege| role.has(**privilege));
     parts.extend(granted.map(|privilege| privilege.name().to_owned()));
     for (verb, right) in [("read", Right::Read), ("write", Right::Write)] {
@@ -338,7 +355,7 @@ fn permitted(role: &Role) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
-fn checked(name: &str) -> Result<&str, CliError> {
+fn checked_name(name: &str) -> Result<&str, CliError> {
     if is_name(name) {
         return Ok(name);
     }

@@ -34,7 +34,8 @@ struct NodeObject {
 }
 
 pub(crate) fn run(args: &PingArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
-    let results = ask_each(&context.options(), &context.access, |it| measure(it, args.count));
+    let results =
+        ask_each(&context.options(), &context.access, |client| measure(client, args.count));
     if results.iter().all(|(_, result)| result.is_err()) {
         let reasons = results.iter().filter_map(|(endpoint, result)| {
             let failure = result.as_ref().err()?;

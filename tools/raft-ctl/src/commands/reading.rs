@@ -1,4 +1,7 @@
-//! Reads keys in order, with their types: all as of one entry, if no node fails in the middle.
+//! Scans keys in order, with their types.
+//!
+//! One request returns many pages, all as of the same entry of the log. If its node fails in the middle,
+//! a new request continues at another node, as of a later entry.
 
 use raft_node::client::{Client, Failure, Reason, Seen};
 use raft_node::kv::{RangeQuery, Scan};
@@ -15,36 +18,46 @@ use crate::output;
 /// How often a collection is read again from its start because it changed during an interruption.
 const MAX_RESTARTS: u32 = 3;
 
-/// The pages of one request, or why they ended early.
+/// The pages of one request. An error says why they ended early.
 type Pages<'a> = Box<dyn Iterator<Item = Result<Seen<TypedPage>, String>> + 'a>;
 
-/// The request that the nodes understand. Those before version 0.6 have no collections, and no typed scan.
+/// The kind of request that is sent. Nodes before version 0.6 have no collections, and no typed scan.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Request {
-    Typed,
-    Plain,
+enum RequestKind {
+    TypedScan,
+    /// For older nodes.
+    PlainScan,
+    /// For older nodes, if the lengths of values are needed without the values.
     Inspection,
 }
 
+/// The lowest and the highest entry as of which a page was read. They differ only after a failure.
+#[derive(Clone, Copy)]
+struct ReadIndexes {
+    lowest: Index,
+    highest: Index,
+}
+
+/// A scan, and how far it is.
 pub(super) struct Reading<'a> {
     context: &'a Context,
     pub(super) scan: Scan<'a>,
     detail: Detail,
-    /// How many keys are requested.
+    /// The most keys to read.
     pub(super) limit: u64,
     /// Whether the lengths of values are needed although only keys are read.
     pub(super) needs_lengths: bool,
     /// Where the next page begins, or `None` after the last page. In reverse order, the next page
     /// begins below this key.
     pub(super) cursor: Option<Vec<u8>>,
-    /// The collection of which only a part was read.
+    /// Where to continue in the collection of which only a part was read.
     resume: Option<Resume>,
-    /// How often it has begun again.
+    /// How often that collection has begun again from its start.
     restarts: u32,
     /// How many keys were read completely.
     pub(super) keys_read: u64,
-    /// The lowest and the highest entry as of which a page was read.
-    pub(super) moments: Option<(Index, Index)>,
+    /// `None` before the first page.
+    read_indexes: Option<ReadIndexes>,
 }
 
 impl<'a> Reading<'a> {
@@ -59,123 +72,160 @@ impl<'a> Reading<'a> {
             resume: None,
             restarts: 0,
             keys_read: 0,
-            moments: None,
+            read_indexes: None,
         }
     }
 
-    /// Passes every page to `each`, with the number of keys so far. If a node fails in the middle,
-    /// another one continues with a later state.
+    /// Passes every page to `on_page`, with the number of keys read so far.
     pub(super) fn each_page(
         &mut self,
-        mut each: impl FnMut(&Seen<TypedPage>, u64) -> Result<(), CliError>,
+        mut on_page: impl FnMut(&Seen<TypedPage>, u64) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let (mut client, mut request) = (self.context.client(), Request::Typed);
-        let given_up = |why: &str| {
-            CliError::new(Code::TimedOut, format!("the scan ended before its last page: {why}"))
-                .hint("try again, or see `raft-ctl status`")
-        };
-        while let Some(cursor) = self.cursor.clone().filter(|_| self.keys_read < self.limit) {
+        let mut client = self.context.client();
+        let mut kind = RequestKind::TypedScan;
+        // Each round is one request.
+        while self.keys_read < self.limit {
+            let Some(cursor) = self.cursor.clone() else { break };
             let limit = u32::try_from(self.limit - self.keys_read).unwrap_or(u32::MAX);
             let scan = Scan { limit, ..self.scan.behind(&cursor) };
-            let pages = match self.pages(&mut client, request, scan) {
-                Err(failure) if request == Request::Typed && is_unknown_query(&failure) => {
-                    request = if self.needs_lengths { Request::Inspection } else { Request::Plain };
+            let pages = match self.request(&mut client, kind, scan) {
+                Ok(pages) => pages,
+                Err(failure) if kind == RequestKind::TypedScan && is_unknown_query(&failure) => {
+                    kind = self.kind_for_older_nodes();
                     continue;
                 }
-                pages => pages.map_err(|failure| explain::failed(&failure, self.context))?,
+                Err(failure) => return Err(explain::failed(&failure, self.context)),
             };
-            for (number, page) in pages.enumerate() {
+            for (index, page) in pages.enumerate() {
                 let page = match page {
                     Ok(page) => page,
-                    Err(why) if number == 0 || self.restarts >= MAX_RESTARTS => {
-                        return Err(given_up(&why));
-                    }
-                    Err(_) => break,
+                    // A new request follows only if this one has made progress, so the scan ends.
+                    Err(_) if index > 0 && self.restarts < MAX_RESTARTS => break,
+                    Err(why) => return Err(ended_early(&why)),
                 };
-                page.answer.records.iter().for_each(|record| self.count(record));
-                let at = page.read_index;
-                let (lowest, highest) = self.moments.unwrap_or((at, at));
-                self.moments = Some((lowest.min(at), highest.max(at)));
-                each(&page, self.keys_read)?;
+                for record in &page.answer.records {
+                    self.count(record);
+                }
+                self.add_read_index(page.read_index);
+                on_page(&page, self.keys_read)?;
                 self.cursor = page.answer.cursor;
             }
         }
         Ok(())
     }
 
-    fn count(&mut self, record: &TypedRecord) {
-        let is_first = record.collection().is_some_and(|it| it.offset == 0);
-        let is_same = self.resume.as_ref().is_some_and(|open| open.key == record.key);
-        self.restarts = if is_same { self.restarts + u32::from(is_first) } else { 0 };
-        self.resume = record.resume();
-        self.keys_read += u64::from(self.resume.is_none());
+    fn kind_for_older_nodes(&self) -> RequestKind {
+        if self.needs_lengths { RequestKind::Inspection } else { RequestKind::PlainScan }
     }
 
-    fn pages<'c>(
+    fn count(&mut self, record: &TypedRecord) {
+        let continues_key = self.resume.as_ref().is_some_and(|resume| resume.key == record.key);
+        let is_first_part = record.collection().is_some_and(|part| part.offset == 0);
+        if !continues_key {
+            self.restarts = 0;
+        } else if is_first_part {
+            self.restarts += 1;
+        }
+        self.resume = record.resume();
+        if self.resume.is_none() {
+            self.keys_read += 1;
+        }
+    }
+
+    fn add_read_index(&mut self, index: Index) {
+        let known = self.read_indexes.get_or_insert(ReadIndexes { lowest: index, highest: index });
+        known.lowest = known.lowest.min(index);
+        known.highest = known.highest.max(index);
+    }
+
+    /// The earliest entry as of which a page was read; 0 before the first page.
+    pub(super) fn lowest_read_index(&self) -> Index {
+        self.read_indexes.map_or(Index::ZERO, |indexes| indexes.lowest)
+    }
+
+    fn request<'c>(
         &self,
         client: &'c mut Client,
-        request: Request,
+        kind: RequestKind,
         scan: Scan<'_>,
     ) -> Result<Pages<'c>, Failure> {
-        Ok(match request {
-            Request::Typed => {
+        match kind {
+            RequestKind::TypedScan => {
                 let resume = self.resume.clone().unwrap_or_default();
                 let query = TypedScan { scan, detail: self.detail, resume }.encode();
                 let pages = client.encoded_pages(query, TypedPage::decode)?;
-                Box::new(pages.map(|page| page.map_err(|why| why.to_string())))
+                Ok(Box::new(pages.map(|page| page.map_err(|why| why.to_string()))))
             }
-            Request::Plain => plain_pages(client, &scan)?,
-            Request::Inspection => inspected_pages(client, &scan)?,
-        })
-    }
-
-    /// Prints a note if not all keys are as of one entry.
-    pub(super) fn note_moments(&self) {
-        if let Some((lowest, highest)) = self.moments.filter(|(lowest, highest)| lowest != highest)
-        {
-            let (lowest, highest) = (output::count(lowest.0), output::count(highest.0));
-            output::note(&format!(
-                "note: a node failed in the middle, so the keys were read between entries {lowest} and \
-                 {highest}, not at one moment: of a key that was changed meanwhile, you may see the old \
-                 or the new value"
-            ));
+            RequestKind::PlainScan => plain_pages(client, &scan),
+            RequestKind::Inspection => inspected_pages(client, &scan),
         }
     }
+
+    /// Prints a note if not all keys were read as of the same entry.
+    pub(super) fn note_if_interrupted(&self) {
+        let Some(ReadIndexes { lowest, highest }) = self.read_indexes else { return };
+        if lowest == highest {
+            return;
+        }
+        let lowest = output::count(lowest.0);
+        let highest = output::count(highest.0);
+        output::note(&format!(
+            "note: a node failed in the middle, so the keys were read between entries {lowest} and \
+             {highest}, not at one moment: of a key that was changed meanwhile, you may see the old \
+             or the new value"
+        ));
+    }
 }
 
+fn ended_early(why: &str) -> CliError {
+    CliError::new(Code::TimedOut, format!("the scan ended before its last page: {why}"))
+        .hint("try again, or see `raft-ctl status`")
+}
+
+/// Whether a node has refused a query because it is too old to know it.
 fn is_unknown_query(failure: &Failure) -> bool {
-    matches!(failure, Failure::Refused(refused)
-        if matches!(refused.reason, Reason::Node { code: RefusalCode::BadRequest, .. }))
+    let Failure::Refused(refused) = failure else { return false };
+    matches!(refused.reason, Reason::Node { code: RefusalCode::BadRequest, .. })
 }
 
+/// Sends a plain scan, and converts its pages.
 fn plain_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>, Failure> {
-    Ok(Box::new(client.pages(scan)?.map(|page| {
+    let pages = client.pages(scan)?.map(|page| {
         let Seen { read_index, log_time, heard_ago, answer } =
             page.map_err(|interrupted| interrupted.why.to_string())?;
         let records = answer.records.into_iter().map(|record| TypedRecord {
             key: record.key.into(),
             version: record.version,
             mod_index: record.mod_index,
-            content: record.value.map_or(Content::Length(0), |value| Content::Value(value.into())),
+            content: match record.value {
+                Some(value) => Content::Value(value.into()),
+                // The length is unknown, and the caller doesn't need it.
+                None => Content::Length(0),
+            },
         });
         let answer = TypedPage { records: records.collect(), cursor: answer.cursor };
         Ok(Seen { read_index, log_time, heard_ago, answer })
-    })))
+    });
+    Ok(Box::new(pages))
 }
 
+/// Sends an inspection, and converts its pages.
 fn inspected_pages<'c>(client: &'c mut Client, scan: &Scan<'_>) -> Result<Pages<'c>, Failure> {
     let range = scan.range();
-    let all = RangeQuery::new(range.from(), range.to().unwrap_or_default());
-    let mut pages = client.inspected_pages(&RangeQuery { keys_only: true, ..all })?.peekable();
+    let query = RangeQuery::new(range.from(), range.to().unwrap_or_default());
+    let mut pages = client.inspected_pages(&RangeQuery { keys_only: true, ..query })?.peekable();
     Ok(Box::new(std::iter::from_fn(move || {
         let Seen { read_index, log_time, heard_ago, answer } = match pages.next()? {
             Ok(page) => page,
             Err(interrupted) => return Some(Err(interrupted.why.to_string())),
         };
-        // Only an interruption tells where to continue. After a page that arrives, nobody asks.
-        let cursor = pages
-            .peek()
-            .map(|next| next.as_ref().map_or_else(|it| it.next.clone(), |_| Vec::new()));
+        // These pages have no cursor of their own. Only an interruption says where to continue.
+        let cursor = match pages.peek() {
+            None => None,
+            Some(Err(interrupted)) => Some(interrupted.next.clone()),
+            // This cursor only says that there is more: the next page replaces it before it is used.
+            Some(Ok(_)) => Some(Vec::new()),
+        };
         let records = answer.into_iter().map(|key| TypedRecord {
             key: key.key.into(),
             version: key.version,

@@ -52,25 +52,33 @@ struct EndObject<'a> {
 }
 
 impl RecordObject<'_> {
-    pub(super) fn expiring(self, expires_at_ms: Option<i64>) -> Self {
-        RecordObject { expires_at_ms, ..self }
-    }
-
-    pub(super) fn new(record: &TypedRecord, with_elements: bool) -> RecordObject<'_> {
-        let part = record.collection().filter(|_| with_elements);
+    /// The object of `scan`, which has only the type and the length of a collection.
+    fn new(record: &TypedRecord) -> RecordObject<'_> {
+        let value = match &record.content {
+            Content::Value(value) => Some(Blob(value)),
+            Content::Collection(_) | Content::Length(_) => None,
+        };
         RecordObject {
             key: Blob(&record.key),
-            value: if let Content::Value(value) = &record.content {
-                Some(Blob(value))
-            } else {
-                None
-            },
-            collection: record.collection().map(|it| CollectionObject::new(it, with_elements)),
-            offset: part.map(|it| it.offset),
-            more: part.map(|it| it.has_more),
+            value,
+            collection: record.collection().map(CollectionObject::without_elements),
+            offset: None,
+            more: None,
             expires_at_ms: None,
             version: record.version,
             mod_index: record.mod_index.0,
+        }
+    }
+
+    /// The object of `export`, which has all that `import` needs.
+    pub(super) fn for_export(record: &TypedRecord, expires_at_ms: Option<i64>) -> RecordObject<'_> {
+        let part = record.collection();
+        RecordObject {
+            collection: part.map(CollectionObject::with_elements),
+            offset: part.map(|part| part.offset),
+            more: part.map(|part| part.has_more),
+            expires_at_ms,
+            ..RecordObject::new(record)
         }
     }
 }
@@ -79,13 +87,14 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
     let scan = Scan { keys_only: args.keys_only, ..scan_of(&args.keys)? };
     let mut reading = Reading::new(context, scan, Detail::Nothing);
     reading.limit = args.limit.unwrap_or(u64::MAX);
-    let (mut oldest, room) = (None, answers::room(args.full, out));
+    let mut oldest = None;
+    let room = answers::room(args.full, out);
     reading.each_page(|page, _| {
         oldest = Age::of(page, context).map(|age| age.or_older(oldest));
         for record in &page.answer.records {
             let pair = |value| answers::pair(&record.key, value, room);
             match &record.content {
-                _ if out.is_json() => out.json(&RecordObject::new(record, false))?,
+                _ if out.is_json() => out.json(&RecordObject::new(record))?,
                 Content::Value(value) => out.line(pair(Some(value)))?,
                 Content::Collection(collection) if !args.keys_only => {
                     out.line(format!("{} = {}", pair(None), collections::summary(collection)))?;
@@ -95,21 +104,22 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
         }
         out.flush()
     })?;
-    reading.note_moments();
+    reading.note_if_interrupted();
     let cursor = reading.cursor.as_deref();
     if out.is_json() {
-        let (keys, cursor) = (reading.keys_read, cursor.map(Blob));
+        let keys = reading.keys_read;
+        let cursor = cursor.map(Blob);
         // If a node failed in the middle, the pages are of several entries. A watch from the lowest
         // one repeats some changes, and misses none.
-        let read_index = reading.moments.map_or(0, |(lowest, _)| lowest.0);
+        let read_index = reading.lowest_read_index().0;
         let age_seconds = oldest;
         out.json(&EndObject { v: VERSION, end: true, keys, read_index, cursor, age_seconds })?;
         return Ok(Exit::Done);
     }
     if out.is_terminal() {
-        let on = if args.keys.reverse { "--to" } else { "--from" };
+        let option = if args.keys.reverse { "--to" } else { "--from" };
         let more = cursor.map_or(String::new(), |cursor| {
-            format!("; more follow: {on} {}", as_argument(cursor, context))
+            format!("; more follow: {option} {}", as_argument(cursor, context))
         });
         let keys = output::counted(reading.keys_read, "key", "keys");
         out.line(styled(DIM, format!("{keys}{more}")))?;
@@ -121,7 +131,7 @@ pub(crate) fn scan(args: &ScanArgs, context: &Context, out: &mut Output) -> Resu
     Ok(Exit::Done)
 }
 
-/// A key as words that mean the same in a POSIX shell and in ours.
+/// A key as arguments that can be pasted into a POSIX shell, or into `raft-ctl shell`.
 fn as_argument(key: &[u8], context: &Context) -> String {
     let escaped = output::escaped(key);
     let word = output::shell_quoted(escaped.as_bytes());

@@ -60,7 +60,8 @@ fn open(
             "timeout_seconds": granted.as_secs_f64(),
         }));
     }
-    let (name, granted) = (output::shell_quoted(name), output::seconds(granted));
+    let name = output::shell_quoted(name);
+    let granted = output::seconds(granted);
     out.line(match was_open {
         true => "it was open already, and stays open".to_owned(),
         // Number 1 would open another session if this one had expired.
@@ -81,18 +82,21 @@ fn close(name: &[u8], context: &Context, out: &mut Output) -> Result<(), CliErro
 
 fn ls(context: &Context, out: &mut Output) -> Result<(), CliError> {
     let mut table = Table::new(&["NAME", "OPENED", ">ACTIVE", ">TIMEOUT", ">LOWEST", ">ANSWERS"]);
-    let mut behind = Vec::new();
+    // Each request returns a page of the sessions after this name.
+    let mut last_name = Vec::new();
     let present = loop {
-        let seen = context.request(|client| client.sessions(&behind))?;
-        let (sessions, now) = (seen.answer, seen.log_time);
+        let seen = context.request(|client| client.sessions(&last_name))?;
+        let sessions = seen.answer;
+        let now = seen.log_time;
         for (name, state) in &sessions {
             match out.is_json() {
                 true => out.json(&object(name, state, now))?,
                 false => table.row(row(name, state, now), None),
             }
         }
-        match sessions.into_iter().nth(MAX_KEYS as usize - 1) {
-            Some((name, _)) => behind = name,
+        let end_of_full_page = sessions.into_iter().nth(MAX_KEYS as usize - 1);
+        match end_of_full_page {
+            Some((name, _)) => last_name = name,
             None => break now,
         }
     };
@@ -109,8 +113,9 @@ fn idle(state: &SessionState, now: LogTime) -> Duration {
 }
 
 fn row(name: &[u8], state: &SessionState, now: LogTime) -> Vec<String> {
+    const NAME_COLUMNS: usize = 30;
     vec![
-        output::quoted_within(name, 30),
+        output::quoted_within(name, NAME_COLUMNS),
         output::wall_time(state.opened_at.0),
         output::ago(idle(state, now)),
         state.timeout.map_or("-".to_owned(), output::duration),
@@ -136,6 +141,7 @@ pub(crate) fn outcome(context: &Context, out: &mut Output) -> Result<Exit, CliEr
     let (Some(name), Some(number)) = (&context.global.client_id, context.global.seq) else {
         return Err(CliError::usage("outcome needs --client-id and --seq: those of the request"));
     };
+    // The client can't decode the answer to a batch of Redis commands, so that case is tried first.
     let encoded = context.request(|client| client.encoded_outcome(name.as_bytes(), number))?;
     if let Some(Done { id, answer }) = encoded.answer
         && let Some((replies, text)) = replies::decode(&answer)

@@ -137,7 +137,8 @@ fn show(
 fn measured_rate(nodes: &Nodes, context: &Context) -> Option<f64> {
     let leader = nodes.leader()?;
     let node = nodes.nodes.iter().find(|node| node.id() == Some(leader.node.id))?;
-    let (endpoints, timeout) = (vec![node.endpoint.clone()], context.timeout().min(RATE_TIMEOUT));
+    let endpoints = vec![node.endpoint.clone()];
+    let timeout = context.timeout().min(RATE_TIMEOUT);
     let options = Options { endpoints, timeout, fixed: true, ..context.options() };
     let mut client = Client::with(options.with(&context.access));
     let first = client.status().ok()?;
@@ -159,14 +160,16 @@ pub(super) fn heading(
 ) -> Vec<String> {
     let mut parts = Vec::new();
     let best = nodes.best();
-    parts.push(match best.map(|status| (status.cluster.map(|it| it.to_string()), status.epoch)) {
-        // The beginning of an id is enough for people.
-        Some((Some(cluster), Epoch(0 | 1))) => format!("cluster {cluster:.6}"),
-        // It was recovered after the loss of a majority.
-        Some((Some(cluster), epoch)) => format!("cluster {cluster:.6} epoch {epoch}"),
-        Some((None, _)) => "cluster not formed".to_owned(),
-        None => styled(BAD, "no node answers"),
-    });
+    parts.push(
+        match best.map(|status| (status.cluster.map(|cluster| cluster.to_string()), status.epoch)) {
+            // The beginning of an id is enough for people.
+            Some((Some(cluster), Epoch(0 | 1))) => format!("cluster {cluster:.6}"),
+            // It was recovered after the loss of a majority.
+            Some((Some(cluster), epoch)) => format!("cluster {cluster:.6} epoch {epoch}"),
+            Some((None, _)) => "cluster not formed".to_owned(),
+            None => styled(BAD, "no node answers"),
+        },
+    );
     match nodes.leader() {
         Some(leader) => parts.push(format!(
             "leader {} \"{}\" since {} (term {})",
@@ -189,7 +192,8 @@ pub(super) fn heading(
         });
         parts.push(format!("commit {}{rate}", output::count(commit.0)));
     }
-    let storage = best.map(|status| status.storage).filter(|it| *it != StorageKind::Synced);
+    let storage =
+        best.map(|status| status.storage).filter(|storage| *storage != StorageKind::Synced);
     parts.extend(storage.map(|storage| styled(WARN, storage.name())));
     parts.extend(version.map(|version| format!("version {version}")));
     parts.push(if healthy { styled(GOOD, "healthy") } else { styled(BAD, "unhealthy") });

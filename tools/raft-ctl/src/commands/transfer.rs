@@ -37,7 +37,9 @@ pub(crate) fn run(
     let dry_run = context.global.dry_run;
     let (leader, term) = if dry_run { check(to, context)? } else { transfer(to, context)? };
     if out.is_json() {
-        let (leader, term, to) = (leader.number(), term.0, to.map(NodeId::number));
+        let leader = leader.number();
+        let term = term.0;
+        let to = to.map(NodeId::number);
         out.json(&TransferObject { v: VERSION, outcome: "ok", dry_run, leader, term, to })?;
     } else if !dry_run {
         out.line(format!("{}  term {term}", styled(GOOD, format!("leader {leader}"))))?;
@@ -45,7 +47,8 @@ pub(crate) fn run(
         out.line(format!("{}  node {leader} leads already", styled(GOOD, "nothing to do")))?;
     } else {
         let best = "the most up-to-date of the other nodes".to_owned();
-        let (would, to) = (styled(GOOD, "would ask"), to.map_or(best, |to| format!("node {to}")));
+        let would = styled(GOOD, "would ask");
+        let to = to.map_or(best, |to| format!("node {to}"));
         out.line(format!("{would} node {leader} to transfer leadership to {to}"))?;
     }
     Ok(Exit::Done)
@@ -95,7 +98,9 @@ fn not_a_member(to: NodeId, nodes: &Nodes) -> Option<CliError> {
 fn elected(deadline: Instant, context: &Context) -> Option<(NodeId, Term)> {
     while Instant::now() < deadline {
         let nodes = Nodes::ask_within(context, MAX_ANSWER_TIME);
-        if let (true, Some(leader)) = (nodes.has_quorum(), nodes.leader()) {
+        if nodes.has_quorum()
+            && let Some(leader) = nodes.leader()
+        {
             return Some((leader.node.id, leader.term));
         }
         thread::sleep(INTERVAL);

@@ -44,7 +44,9 @@ pub(crate) fn run(args: &WaitArgs, context: &Context, out: &mut Output) -> Resul
             term: leader.map(|(_, term)| term.0),
             applied,
         })?;
-    } else if let (true, Some((id, term))) = (args.leader, leader) {
+    } else if args.leader
+        && let Some((id, term)) = leader
+    {
         out.line(format!("leader {id}  term {term}"))?;
     } else if let Some(applied) = applied {
         out.line(format!("applied {}", output::count(applied)))?;

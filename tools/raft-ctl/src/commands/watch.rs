@@ -51,7 +51,8 @@ pub(super) struct EventObject<'a> {
 
 pub(crate) fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     // Set up first, so that no signal ends the command in another way.
-    let (stopped, opening) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(true)));
+    let stopped = Arc::new(AtomicBool::new(false));
+    let opening = Arc::new(AtomicBool::new(true));
     for signal in [SIGINT, SIGTERM] {
         // While it looks for a node, there is nothing to finish.
         signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&opening))

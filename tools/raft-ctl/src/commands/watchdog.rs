@@ -137,7 +137,8 @@ fn guard(parent: Pid, program: &OsStr, arguments: &[OsString]) -> Result<Exit, C
         command.process_group(0);
     }
     let command = Pid::from_child(&child::spawn(&mut command)?);
-    let (mut exit, mut is_ending) = (None, false);
+    let mut exit = None;
+    let mut is_ending = false;
     loop {
         let mut reap = || {
             descendants::reap(|pid, status| {

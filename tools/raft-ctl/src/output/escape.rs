@@ -9,24 +9,28 @@ use std::sync::LazyLock;
 
 use anstyle::Style;
 
-/// How a style begins for a terminal.
+/// How the escape sequence of a style begins.
 const STYLE_START: &str = "\x1b[";
 
-/// How a style of this program begins until it is printed. No text from outside can know the number.
-/// As a parameter of the style, it takes no columns.
+/// How a style of this program begins until it is printed: with a random number as its first parameter.
+/// No text from outside can know that number, so it tells our styles from forged ones. As a part of the
+/// escape sequence, it takes no columns when a text is measured.
 static OWN_STYLE_START: LazyLock<String> =
     LazyLock::new(|| format!("{STYLE_START}{};", rand::random::<u64>()));
 
 /// Adds a style to `text`. [`Output::line`](super::Output::line) removes it if styles aren't shown.
 pub(crate) fn styled(style: Style, text: impl fmt::Display) -> String {
-    let own = |codes: String| codes.replace(STYLE_START, &OWN_STYLE_START);
-    format!("{}{text}{}", own(format!("{style}")), own(format!("{style:#}")))
+    let mark_as_own = |sequence: String| sequence.replace(STYLE_START, &OWN_STYLE_START);
+    let start = mark_as_own(format!("{style}"));
+    let reset = mark_as_own(format!("{style:#}"));
+    format!("{start}{text}{reset}")
 }
 
 /// The text as it is printed: with its styles, and with escapes for all other control characters but
 /// new lines and tabs.
 pub(crate) fn printable(text: &str) -> String {
-    text.split(&*OWN_STYLE_START).map(escaped).collect::<Vec<_>>().join(STYLE_START)
+    let between_own_styles: Vec<_> = text.split(&*OWN_STYLE_START).map(escaped).collect();
+    between_own_styles.join(STYLE_START)
 }
 
 /// The same for a text without styles.
@@ -37,7 +41,7 @@ pub(super) fn escaped(text: &str) -> Cow<'_, str> {
 /// JSON with the same values, in which no character controls a terminal.
 pub(crate) fn printable_json(json: &str) -> Cow<'_, str> {
     replace_harmful(json, |letter, to| match letter {
-        // This is white space, since a string can't contain it.
+        // JSON allows this only as white space between values, where an escape would be wrong.
         '\r' => to.push(' '),
         _ => write!(to, "\\u{:04x}", u32::from(letter)).expect("a string takes any text"),
     })
@@ -64,7 +68,11 @@ pub(crate) fn is_harmless(bytes: &[u8]) -> bool {
 pub(super) fn is_harmful(letter: char) -> bool {
     match letter {
         '\n' | '\t' => false,
-        '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' => true,
+        // The Arabic letter mark, characters of zero width, and the marks of direction.
+        '\u{61c}' | '\u{200b}'..='\u{200f}' => true,
+        // The separators of lines and paragraphs, and the overrides of direction.
+        '\u{2028}'..='\u{202e}' => true,
+        // Invisible operators, the isolates of direction, and the byte order mark.
         '\u{2060}'..='\u{206f}' | '\u{feff}' => true,
         _ => letter.is_control(),
     }
@@ -85,8 +93,9 @@ mod tests {
 
     #[test]
     fn json_keeps_its_values() {
-        let all: String =
-            ('\0'..=char::MAX).filter(|it| is_harmful(*it) || *it < '\u{100}').collect();
+        let all: String = ('\0'..=char::MAX)
+            .filter(|letter| is_harmful(*letter) || *letter < '\u{100}')
+            .collect();
         let json = format!("\r{}", serde_json::to_string(&all).unwrap());
         let printed = printable_json(&json);
         assert!(is_harmless(printed.as_bytes()), "{printed:?}");

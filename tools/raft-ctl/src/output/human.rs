@@ -146,7 +146,9 @@ pub(crate) fn quoted_briefly(bytes: &[u8]) -> String {
 pub(crate) fn quoted_within(bytes: &[u8], width: usize) -> String {
     let size = format!("... ({} bytes)", count(bytes.len() as u64));
     let room = width.saturating_sub(size.len() + 2).max(SHOWN_COLUMNS);
-    let (mut kept, mut used, mut is_whole) = (String::new(), 0, true);
+    let mut kept = String::new();
+    let mut used = 0;
+    let mut is_whole = true;
     for letter in letters(bytes) {
         used += columns(&letter);
         is_whole = used + 2 <= width;
@@ -171,11 +173,12 @@ pub(crate) fn columns(text: &str) -> usize {
 fn letters(bytes: &[u8]) -> impl Iterator<Item = Cow<'_, str>> {
     let needs_escape = |letter| matches!(letter, '"' | '\\' | '\n' | '\t') || is_harmful(letter);
     bytes.utf8_chunks().flat_map(move |chunk| {
-        let valid =
-            chunk.valid().matches(|_| true).map(move |it| match it.contains(needs_escape) {
-                true => it.escape_default().to_string().into(),
-                false => it.into(),
-            });
+        let valid = chunk.valid().matches(|_| true).map(move |letter| {
+            match letter.contains(needs_escape) {
+                true => letter.escape_default().to_string().into(),
+                false => letter.into(),
+            }
+        });
         valid.chain(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}").into()))
     })
 }

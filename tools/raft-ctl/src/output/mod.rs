@@ -91,7 +91,9 @@ impl Output {
 
     /// Prints one JSON object on a line of its own.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
-        self.json_text(&serde_json::to_string(value).map_err(|it| CliError::output(it.into()))?)
+        self.json_text(
+            &serde_json::to_string(value).map_err(|error| CliError::output(error.into()))?,
+        )
     }
 
     /// The same for an object that is text already.

@@ -1,10 +1,10 @@
 //! Reads back the escapes with which keys and values are printed.
 
-/// What to do about a text that has no meaning.
+/// The hint for a text with an invalid escape.
 pub(crate) const ESCAPES_HINT: &str =
     "write \\\\ for a backslash, \\xff for a byte and \\u{202e} for a character";
 
-/// The bytes that are printed as this text, between quotation marks. `None` if a `\` begins no escape.
+/// Decodes the escapes of a text. Returns `None` if a `\` begins no escape.
 pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     while !text.is_empty() {
@@ -13,14 +13,15 @@ pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// The bytes between the quotation marks that `text` begins with, and the length including both marks.
+/// Decodes the quoted string at the start of `text`. Also returns its length with both quotation marks.
 pub(crate) fn unquoted(text: &str) -> Option<(Vec<u8>, usize)> {
     let mut bytes = Vec::new();
     let mut rest = text.strip_prefix('"')?;
     while !rest.starts_with('"') {
         rest = read_letter(rest, &mut bytes)?;
     }
-    Some((bytes, text.len() - rest.len() + 1))
+    let after_closing_mark = &rest[1..];
+    Some((bytes, text.len() - after_closing_mark.len()))
 }
 
 /// Appends the bytes of the first character or escape. Returns the text after it.
@@ -46,7 +47,8 @@ fn escaped_letter(escape: &str) -> Option<(char, &str)> {
         ('r', rest) => Some(('\r', rest)),
         ('u', rest) => {
             let (digits, rest) = rest.strip_prefix('{')?.split_once('}')?;
-            Some((char::from_u32(u32::from_str_radix(digits, 16).ok()?)?, rest))
+            let code_point = u32::from_str_radix(digits, 16).ok()?;
+            Some((char::from_u32(code_point)?, rest))
         }
         // The messages of nodes escape an apostrophe, too.
         itself @ ('"' | '\'' | '\\', _) => Some(itself),

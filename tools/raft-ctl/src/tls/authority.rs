@@ -65,8 +65,8 @@ impl Authority {
         }];
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let (server, client) =
-            (ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth);
+        let server = ExtendedKeyUsagePurpose::ServerAuth;
+        let client = ExtendedKeyUsagePurpose::ClientAuth;
         params.extended_key_usages = match subject {
             Subject::Member(name) => match name.holder() {
                 // Nodes also connect to each other.

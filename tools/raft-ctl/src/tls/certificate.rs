@@ -68,7 +68,8 @@ impl Certificate {
     }
 
     pub(crate) fn is_signed_by(&self, authority: &Certificate) -> bool {
-        let parsed = [self, authority].map(|it| X509Certificate::from_der(&it.der));
+        let parsed =
+            [self, authority].map(|certificate| X509Certificate::from_der(&certificate.der));
         let [Ok((_, own)), Ok((_, authority))] = parsed else { return false };
         // Nodes look for the CA by its name.
         own.issuer().as_raw() == authority.subject().as_raw()

@@ -26,9 +26,17 @@ pub(crate) const CLIENT: &str = "client";
 /// The file with the lists of revoked certificates, without its ending.
 pub(crate) const REVOKED: &str = "revoked";
 
-/// Who can read a certificate, and who a private key.
-const EVERYBODY: u32 = 0o644;
-const OWNER: u32 = 0o600;
+/// The file modes of a certificate, which everybody may read, and of a private key.
+const PUBLIC_MODE: u32 = 0o644;
+const PRIVATE_MODE: u32 = 0o600;
+const GROUP_MAY_READ: u32 = 0o040;
+
+/// What a write does if its file exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfExists {
+    Fail,
+    Replace,
+}
 
 /// The directory with the certificates and keys of a cluster. A certificate `NAME.pem` belongs to the
 /// key `NAME.key`. raft.ini may say that `ca.pem` and `revoked.pem` are other files.
@@ -74,7 +82,8 @@ impl Directory {
     /// Waits until no other command writes to the directory. Others then wait for the result to be
     /// dropped.
     pub(crate) fn lock(&self) -> Result<File, CliError> {
-        let locked = File::open(&self.path).and_then(|it| it.lock().map(|()| it));
+        let locked =
+            File::open(&self.path).and_then(|directory| directory.lock().map(|()| directory));
         locked.map_err(|error| CliError::file(&self.path, "locked", &error))
     }
 
@@ -98,16 +107,20 @@ impl Directory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
             entries => entries.map_err(unreadable)?,
         };
-        // These two may have any name.
-        let special = [&self.ca, &self.revoked].map(|path| fs::canonicalize(path).ok());
+        // raft.ini may give these two files any name.
+        let special_paths: Vec<PathBuf> = [&self.ca, &self.revoked]
+            .iter()
+            .filter_map(|path| fs::canonicalize(path).ok())
+            .collect();
         for entry in entries {
             let entry = entry.map_err(unreadable)?;
             let file = entry.file_name();
             let name = file.to_str().and_then(|file| file.strip_suffix(".pem"));
             let Some(name) = name.filter(|name| !name.starts_with('.')) else { continue };
-            let path = fs::canonicalize(entry.path()).ok();
-            if ![AUTHORITY, REVOKED].contains(&name) && (path.is_none() || !special.contains(&path))
-            {
+            let has_special_name = name == AUTHORITY || name == REVOKED;
+            let has_special_path =
+                fs::canonicalize(entry.path()).is_ok_and(|path| special_paths.contains(&path));
+            if !has_special_name && !has_special_path {
                 names.push(name.to_owned());
             }
         }
@@ -126,27 +139,27 @@ impl Directory {
         read(&self.key_path(name), key::read)
     }
 
-    /// Makes the key `NAME.key`. Unless it `replaces` one, the file must not exist: it may be a key
-    /// that was stolen, and whose certificate was therefore removed.
-    pub(crate) fn create_key(&self, name: &str, replaces: bool) -> Result<KeyPair, CliError> {
+    /// Makes a new key, and writes it to `NAME.key`. An existing key is never used instead: it may have
+    /// been stolen, and its certificate removed for that reason.
+    pub(crate) fn create_key(&self, name: &str, if_exists: IfExists) -> Result<KeyPair, CliError> {
         let key = new_key()?;
-        self.write(&self.key_path(name), &key.serialize_pem(), OWNER, replaces)?;
+        self.write(&self.key_path(name), &key.serialize_pem(), PRIVATE_MODE, if_exists)?;
         Ok(key)
     }
 
     pub(crate) fn replace_key(&self, name: &str, key: &KeyPair) -> Result<(), CliError> {
-        self.write(&self.key_path(name), &key.serialize_pem(), OWNER, true)
+        self.write(&self.key_path(name), &key.serialize_pem(), PRIVATE_MODE, IfExists::Replace)
     }
 
-    /// Writes `NAME.pem`, which must not exist unless it `replaces` one.
+    /// Writes `NAME.pem`.
     pub(crate) fn write_certificates(
         &self,
         name: &str,
         certificates: &[Certificate],
-        replaces: bool,
+        if_exists: IfExists,
     ) -> Result<(), CliError> {
         let text: String = certificates.iter().map(Certificate::pem).collect();
-        self.write(&self.pem_path(name), &text, EVERYBODY, replaces)
+        self.write(&self.pem_path(name), &text, PUBLIC_MODE, if_exists)
     }
 
     /// The lists of revoked certificates, if the file exists.
@@ -183,7 +196,7 @@ impl Directory {
     }
 
     pub(crate) fn write_revocations(&self, revocations: &Revocations) -> Result<(), CliError> {
-        self.write(&self.revoked, &revocations.pem(), EVERYBODY, true)
+        self.write(&self.revoked, &revocations.pem(), PUBLIC_MODE, IfExists::Replace)
     }
 
     /// The CA with its private key.
@@ -218,11 +231,17 @@ impl Directory {
     }
 
     /// Writes a file that appears as a whole and durably, or not at all.
-    fn write(&self, path: &Path, text: &str, mode: u32, replaces: bool) -> Result<(), CliError> {
+    fn write(
+        &self,
+        path: &Path,
+        text: &str,
+        mode: u32,
+        if_exists: IfExists,
+    ) -> Result<(), CliError> {
         if self.is_dry {
             return Ok(());
         }
-        write(path, text, mode, replaces).map_err(|error| match error.kind() {
+        write(path, text, mode, if_exists).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => exists(path),
             _ => CliError::file(path, "written", &error),
         })
@@ -246,7 +265,7 @@ fn read<T>(path: &Path, parse: fn(&[u8]) -> Result<T, String>) -> Result<Option<
     }
 }
 
-fn write(path: &Path, text: &str, mut mode: u32, replaces: bool) -> io::Result<()> {
+fn write(path: &Path, text: &str, mut mode: u32, if_exists: IfExists) -> io::Result<()> {
     // The parent of a name alone is empty.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.unwrap_or(Path::new("."));
@@ -254,15 +273,18 @@ fn write(path: &Path, text: &str, mut mode: u32, replaces: bool) -> io::Result<(
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
     // A service that could read the earlier file can read the new one.
-    if let Some(earlier) = fs::metadata(path).ok().filter(|_| replaces) {
+    if if_exists == IfExists::Replace
+        && let Ok(earlier) = fs::metadata(path)
+    {
         fchown(file.as_file(), Some(earlier.uid()), Some(earlier.gid()))?;
-        mode |= earlier.mode() & 0o040;
+        mode |= earlier.mode() & GROUP_MAY_READ;
     }
     file.as_file().set_permissions(Permissions::from_mode(mode))?;
     file.as_file().sync_all()?;
-    match replaces {
-        true => file.persist(path)?,
-        false => file.persist_noclobber(path)?,
+    match if_exists {
+        IfExists::Replace => file.persist(path)?,
+        IfExists::Fail => file.persist_noclobber(path)?,
     };
+    // This makes the new name durable.
     File::open(directory)?.sync_all()
 }

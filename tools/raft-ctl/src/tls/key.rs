@@ -1,9 +1,19 @@
-//! Reads private keys in the forms that a node takes: PKCS #8, SEC1 and PKCS #1.
+//! Reads private keys in the forms that a node accepts: PKCS #8, SEC1 and PKCS #1.
+//!
+//! The library reads only PKCS #8. That form is one of the two others together with the name of its
+//! algorithm, so they are wrapped in it:
+//!
+//! ```text
+//! SEQUENCE { version 0, SEQUENCE { algorithm }, OCTET STRING { the key in SEC1 or PKCS #1 } }
+//! ```
 
 use rcgen::KeyPair;
 
+// Tags of DER.
 const SEQUENCE: u8 = 0x30;
 const OCTET_STRING: u8 = 0x04;
+
+/// The INTEGER 0 in DER.
 const VERSION_0: &[u8] = b"\x02\x01\x00";
 
 // The algorithm identifiers of PKCS #8 in DER: id-ecPublicKey with a curve (RFC 5480), and rsaEncryption.
@@ -12,32 +22,46 @@ const P_256: &[u8] =
 const P_384: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x05\x2b\x81\x04\x00\x22";
 const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
 
+const UNUSABLE: &str =
+    "the private key is damaged, has a password, or is of a kind that isn't supported";
+
 /// Reads the first private key of a PEM file. The error never quotes the file.
 pub(super) fn read(text: &[u8]) -> Result<KeyPair, String> {
-    let parts = pem::parse_many(text).map_err(|_| "not a PEM file")?;
-    let part = parts.iter().find(|part| part.tag().ends_with("PRIVATE KEY"));
-    let part = part.ok_or("there is no private key in it")?;
-    // The library reads only PKCS #8, which is one of the other forms after the name of its algorithm.
-    let wrapped = |algorithm| {
-        let (algorithm, key) = (der(SEQUENCE, algorithm), der(OCTET_STRING, part.contents()));
-        der(SEQUENCE, &[VERSION_0, &algorithm, &key].concat())
+    let sections = pem::parse_many(text).map_err(|_| "not a PEM file")?;
+    let section = sections.iter().find(|section| section.tag().ends_with("PRIVATE KEY"));
+    let section = section.ok_or("there is no private key in it")?;
+    let key = section.contents();
+    let candidates = match section.tag() {
+        // The tag doesn't name the curve, so both are tried.
+        "EC PRIVATE KEY" => vec![as_pkcs8(P_256, key), as_pkcs8(P_384, key)],
+        "RSA PRIVATE KEY" => vec![as_pkcs8(RSA, key)],
+        _ => vec![key.to_vec()],
     };
-    let forms = match part.tag() {
-        "EC PRIVATE KEY" => vec![wrapped(P_256), wrapped(P_384)],
-        "RSA PRIVATE KEY" => vec![wrapped(RSA)],
-        _ => vec![part.contents().to_vec()],
-    };
-    forms.into_iter().find_map(|form| KeyPair::try_from(form).ok()).ok_or_else(|| {
-        "the private key is damaged, has a password, or is of a kind that isn't supported"
-            .to_owned()
-    })
+    let key_pair = candidates.into_iter().find_map(|pkcs8| KeyPair::try_from(pkcs8).ok());
+    key_pair.ok_or_else(|| UNUSABLE.to_owned())
 }
 
+fn as_pkcs8(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
+    let algorithm = der(SEQUENCE, algorithm);
+    let key = der(OCTET_STRING, key);
+    der(SEQUENCE, &[VERSION_0, &algorithm, &key].concat())
+}
+
+/// Encodes a value of DER: its tag, its length, and its content.
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = content.len().to_be_bytes();
-    let length = &length[content.len().leading_zeros() as usize / 8..];
-    match content.len() {
-        short @ 0..0x80 => [&[tag, short as u8], content].concat(),
-        _ => [&[tag, 0x80 | length.len() as u8], length, content].concat(),
+    /// A shorter length is a single byte. For a longer one, that byte has this bit, and says how many
+    /// bytes of the length follow.
+    const LONG_FORM: u8 = 0x80;
+
+    let mut encoded = vec![tag];
+    if content.len() < usize::from(LONG_FORM) {
+        encoded.push(content.len() as u8);
+    } else {
+        let padded_length = content.len().to_be_bytes();
+        let length: Vec<u8> = padded_length.into_iter().skip_while(|byte| *byte == 0).collect();
+        encoded.push(LONG_FORM | length.len() as u8);
+        encoded.extend(length);
     }
+    encoded.extend(content);
+    encoded
 }

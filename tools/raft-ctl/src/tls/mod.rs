@@ -9,5 +9,5 @@ mod subject;
 
 pub(crate) use authority::{Authority, new_key};
 pub(crate) use certificate::{Certificate, Serial};
-pub(crate) use directory::{AUTHORITY, CLIENT, Directory, REVOKED, exists};
+pub(crate) use directory::{AUTHORITY, CLIENT, Directory, IfExists, REVOKED, exists};
 pub(crate) use subject::Subject;

@@ -75,7 +75,7 @@ pub(crate) fn show_action(action: &Action<'_>) -> String {
             format!("replace {} {}", output::quoted(key), output::quoted(value))
         }
         Action::PutWithSession { key, value, session } => {
-            let [key, value, session] = [key, value, session].map(|it| output::quoted(it));
+            let [key, value, session] = [key, value, session].map(|bytes| output::quoted(bytes));
             format!("put {key} {value} with session {session}")
         }
         Action::DeleteRange { from, to, most } => {

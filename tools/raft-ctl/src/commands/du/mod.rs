@@ -76,7 +76,7 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
             bytes: total.bytes,
             prefixes: prefixes.collect(),
             others: OthersObject { prefixes: largest.left_out, keys, bytes },
-            read_index: reading.moments.unwrap_or_default().0.0,
+            read_index: reading.lowest_read_index().0,
             age_seconds: age,
         })?;
     } else {
@@ -86,7 +86,7 @@ pub(crate) fn run(args: &DuArgs, context: &Context, out: &mut Output) -> Result<
             age.print();
         }
     }
-    reading.note_moments();
+    reading.note_if_interrupted();
     Ok(Exit::Done)
 }
 
@@ -113,6 +113,7 @@ fn print(largest: &Largest, total: Sum, out: &mut Output) -> Result<(), CliError
         table.row(row(largest.others, name), Some(DIM));
     }
     out.table(&table)?;
-    let (keys, bytes) = (output::counted(total.keys, "key", "keys"), output::bytes(total.bytes));
+    let keys = output::counted(total.keys, "key", "keys");
+    let bytes = output::bytes(total.bytes);
     out.line(styled(DIM, format!("{keys}, {bytes} with their values")))
 }

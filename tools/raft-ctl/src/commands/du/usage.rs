@@ -157,7 +157,8 @@ mod tests {
             };
             let keys: BTreeSet<String> = (0..count).map(|_| key(&mut random)).collect();
             let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-            let (depth, limit) = (random.random_range(1..4), random.random_range(1..9));
+            let depth = random.random_range(1..4);
+            let limit = random.random_range(1..9);
             let found = largest(&keys, 0, depth, limit);
 
             let usage = Usage::new(0, depth, b"/:", limit);

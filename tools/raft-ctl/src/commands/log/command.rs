@@ -86,7 +86,7 @@ fn operation_json(operation: &Operation<'_>) -> Value {
 
 fn transaction_json(transaction: &Transaction<'_>) -> Value {
     json!({
-        "if": transaction.conditions().map(|it| transaction::show_condition(&it)).collect::<Vec<_>>(),
+        "if": transaction.conditions().map(|condition| transaction::show_condition(&condition)).collect::<Vec<_>>(),
         "then": transaction.actions(true).map(action_json).collect::<Vec<_>>(),
         "else": transaction.actions(false).map(action_json).collect::<Vec<_>>(),
     })

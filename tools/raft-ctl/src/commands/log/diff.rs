@@ -44,7 +44,8 @@ pub(super) fn run(args: &DiffArgs, out: &mut Output) -> Result<Exit, CliError> {
     let exit = if difference.is_some() { Exit::Negative } else { Exit::Done };
     if out.is_json() {
         let agree = common.map(|_| difference.is_none());
-        let (common, logs) = (Range::of(common), logs.map(Range::of));
+        let common = Range::of(common);
+        let logs = logs.map(Range::of);
         out.json(&DiffObject { v: VERSION, agree, common, difference, logs })?;
         return Ok(exit);
     }
@@ -78,7 +79,8 @@ fn first_difference(
         marks.push(mark(&entry));
         true
     })?;
-    let (mut marks, mut difference) = (marks.into_iter(), None);
+    let mut marks = marks.into_iter();
+    let mut difference = None;
     inspections[1].entries(first, last, &mut |entry| {
         let (Some(one), other) = (marks.next(), mark(&entry)) else { return false };
         let index = entry.header.id.index.0;

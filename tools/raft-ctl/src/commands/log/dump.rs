@@ -36,11 +36,13 @@ pub(super) fn run(args: &DumpArgs, out: &mut Output) -> Result<Exit, CliError> {
 
 /// `# node 3  cluster 6f1d2c...  term 7  voted_for 2  first 120001  last 883411  snapshot 120000@4`
 fn head(meta: &Meta, range: Option<(Index, Index)>, snapshot: Option<LogId>) -> String {
-    let cluster =
-        meta.identity.cluster.map_or_else(|| "none yet".to_owned(), |it| it.0.to_string());
+    let cluster = meta
+        .identity
+        .cluster
+        .map_or_else(|| "none yet".to_owned(), |cluster| cluster.0.to_string());
     let vote = meta.hard_state.vote.map_or_else(|| "nobody".to_owned(), |vote| vote.to_string());
-    let (first, last) =
-        (or_dash(range, |it| it.0.to_string()), or_dash(range, |it| it.1.to_string()));
+    let first = or_dash(range, |(first, _)| first.to_string());
+    let last = or_dash(range, |(_, last)| last.to_string());
     let snapshot = snapshot.map_or_else(String::new, |snapshot| format!("  snapshot {snapshot}"));
     format!(
         "# node {}  cluster {cluster:.8}  term {}  voted_for {vote}  first {first}  last {last}\

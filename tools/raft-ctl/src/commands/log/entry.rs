@@ -26,6 +26,17 @@ pub(super) enum Layout {
 /// At least this many columns of data are shown, even if the line is too long then.
 const LEAST_DATA: usize = 24;
 
+/// The width of the column `type`. A longer name takes its space from the data.
+const TYPE_COLUMNS: usize = 5;
+
+/// A narrower terminal gets no size, checksum and position, to make room for the data.
+const MIN_COLUMNS_FOR_ALL: usize = 120;
+
+/// How many of the last digits of a segment's name are shown.
+const SEGMENT_DIGITS: usize = 6;
+
+const ELLIPSIS: &str = "...";
+
 impl Layout {
     pub(super) fn of(out: &Output, full: bool) -> Layout {
         match out.is_terminal() && !full {
@@ -50,17 +61,23 @@ impl Layout {
             String::new(),
             String::new(),
         ];
-        let head = || output::columns(&self.join(&cells));
+        // The last two cells are still empty, so this measures what is left for the data.
         let room = match self {
             Layout::Whole => None,
-            Layout::Within(width) => Some(width.saturating_sub(head()).max(LEAST_DATA)),
+            Layout::Within(width) => {
+                let used_columns = output::columns(&self.join(&cells));
+                Some(width.saturating_sub(used_columns).max(LEAST_DATA))
+            }
         };
         let content = Content::of(entry, room);
-        // A long type name takes its space from the data.
-        let data = room.map(|room| (room + 5).saturating_sub(content.kind.len().max(5)));
-        cells[6] = content.kind;
-        cells[7] = match data {
-            Some(room) => shortened(&content.text, room.max(LEAST_DATA)),
+        let excess_of_type = content.kind.len().saturating_sub(TYPE_COLUMNS);
+        let [.., kind, data] = &mut cells;
+        *kind = content.kind;
+        *data = match room {
+            Some(room) => {
+                let room = room.saturating_sub(excess_of_type).max(LEAST_DATA);
+                shortened(&content.text, room)
+            }
             None => content.text,
         };
         self.join(&cells).trim_end().to_owned()
@@ -69,10 +86,11 @@ impl Layout {
     fn join(self, cells: &[String; 8]) -> String {
         let [index, term, time, bytes, crc, place, kind, data] = cells;
         match self {
-            // Size, checksum and position are left out, to make room for the data.
-            Layout::Within(..120) => format!("{index:<8} {term:<5} {time:<24} {kind:<5} {data}"),
+            Layout::Within(..MIN_COLUMNS_FOR_ALL) => {
+                format!("{index:<8} {term:<5} {time:<24} {kind:<TYPE_COLUMNS$} {data}")
+            }
             _ => format!(
-                "{index:<8} {term:<5} {time:<24} {bytes:>8}  {crc:<8}  {place:<19}  {kind:<5} {data}"
+                "{index:<8} {term:<5} {time:<24} {bytes:>8}  {crc:<8}  {place:<19}  {kind:<TYPE_COLUMNS$} {data}"
             ),
         }
     }
@@ -118,7 +136,8 @@ impl EntryObject<'_> {
 /// `...880001:0x00ffe10`: the end of the segment's ordinal and first index, and the offset in it.
 fn place(entry: &StoredEntry) -> String {
     let name = entry.segment.strip_suffix(".seg").unwrap_or(&entry.segment);
-    let tail: String = name.chars().skip(name.chars().count().saturating_sub(6)).collect();
+    let hidden_digits = name.chars().count().saturating_sub(SEGMENT_DIGITS);
+    let tail: String = name.chars().skip(hidden_digits).collect();
     format!("...{tail}:{:#09x}", entry.offset)
 }
 
@@ -129,12 +148,12 @@ fn shortened(text: &str, room: usize) -> String {
     let mut cut = String::new();
     for letter in text.chars() {
         cut.push(letter);
-        if output::columns(&cut) + 3 > room {
+        if output::columns(&cut) + ELLIPSIS.len() > room {
             cut.pop();
             break;
         }
     }
-    cut + "..."
+    cut + ELLIPSIS
 }
 
 /// The decoded content of an entry.
@@ -174,7 +193,7 @@ impl Content {
 fn unreadable(entry: &StoredEntry) -> Content {
     let number = entry.header.kind.0;
     let kind = entry.header.kind.name().map_or_else(|| format!("kind {number}"), str::to_owned);
-    let text = format!("unknown to this version: {}", output::quoted_within(&entry.payload, 60));
+    let text = format!("unknown to this version: {}", output::quoted_briefly(&entry.payload));
     Content::new(&kind, text, json!({ "payload": Blob(&entry.payload), "known": false }))
 }
 
@@ -183,6 +202,7 @@ fn any_command(payload: &[u8], room: Option<usize>) -> Option<Content> {
     if Executed::is_kind_of(payload) {
         return Some(executed(&Executed::decode(payload).ok()?, room));
     }
+    // A command of another machine begins with that machine's name.
     let (Some(machine), rest) = own::split_name(payload).ok()? else {
         return Some(command(&Command::decode(payload).ok()?, room));
     };
@@ -219,7 +239,7 @@ fn bootstrap(bootstrap: Bootstrap) -> Content {
         "founder": bootstrap.founder.number(),
         "cluster_name": bootstrap.name,
         "seats": members_json(bootstrap.configuration.members()),
-        "settings": Settings::decode_first(&bootstrap.settings).ok().map(|(it, _)| settings_json(it)),
+        "settings": Settings::decode_first(&bootstrap.settings).ok().map(|(settings, _)| settings_json(settings)),
     });
     Content::new("founding", text, fields)
 }
@@ -262,6 +282,7 @@ fn feature_level(level: FeatureLevel<'_>) -> Content {
 }
 
 fn permissions(change: PermissionChange<'_>) -> Content {
-    let (name, subject) = (change.name(), change.subject());
+    let name = change.name();
+    let subject = change.subject();
     Content::new(name, subject.unwrap_or_default().to_owned(), json!({ "name": subject }))
 }

@@ -9,23 +9,32 @@ use super::entry::Content;
 use crate::commands::replies;
 use crate::output::{self, Blob};
 
+const SEPARATOR: &str = "; ";
+
 /// Formats the entry in about `room` columns.
 pub(super) fn executed(executed: &Executed<'_>, room: Option<usize>) -> Content {
-    let effects: Vec<Value> = executed.effects().map(|(key, it)| effect_json(key, it)).collect();
-    let replies = replies::decode(executed.answer).map(|(replies, _)| replies);
+    let effects: Vec<Value> =
+        executed.effects().map(|(key, effect)| effect_json(key, effect)).collect();
+    let replies = replies::decode(executed.answer).map(|(json, _text)| json);
     let fields = json!({ "effects": effects, "replies": replies });
-    in_session("exec", executed.session.as_ref(), fields, room, |room| {
-        let (mut texts, mut columns) = (Vec::new(), 0);
-        for (key, effect) in executed.effects() {
-            if room.is_some_and(|room| columns > room) {
-                break;
-            }
-            let text = effect_text(key, effect, room.unwrap_or(usize::MAX) / 2);
-            columns += output::columns(&text) + 2;
-            texts.push(text);
+    in_session("exec", executed.session.as_ref(), fields, room, |room| effects_text(executed, room))
+}
+
+/// Lists the effects until they fill `room` columns. The caller cuts the line there.
+fn effects_text(executed: &Executed<'_>, room: Option<usize>) -> String {
+    let room = room.unwrap_or(usize::MAX);
+    let mut texts = Vec::new();
+    let mut used_columns = 0;
+    for (key, effect) in executed.effects() {
+        if used_columns > room {
+            break;
         }
-        if texts.is_empty() { "no change".to_owned() } else { texts.join("; ") }
-    })
+        // A key and a value each get half of the line.
+        let text = effect_text(key, effect, room / 2);
+        used_columns += output::columns(&text) + SEPARATOR.len();
+        texts.push(text);
+    }
+    if texts.is_empty() { "no change".to_owned() } else { texts.join(SEPARATOR) }
 }
 
 fn effect_text(key: &[u8], effect: Effect<'_>, room: usize) -> String {
@@ -71,7 +80,7 @@ fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
         }
         Effect::Delete => ("del", json!({})),
         Effect::Expire => ("expire", json!({})),
-        Effect::SetEnd(end) => ("ttl", json!({ "until": end.map(|it| output::wall_time(it.0)) })),
+        Effect::SetEnd(end) => ("ttl", json!({ "until": end.map(|end| output::wall_time(end.0)) })),
         Effect::SetField { kind, field, value } => (
             "set_field",
             json!({ "kind": kind.name(), "field": Blob(field), "value": Blob(value) }),
@@ -80,6 +89,7 @@ fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
             ("remove_fields", json!({ "first": Blob(first), "last": Blob(last) }))
         }
         Effect::CopyMap(source) => ("copy", json!({ "source": Blob(source) })),
+        // The key of this effect is a channel.
         Effect::Publish(message) => {
             return json!({ "type": "publish", "channel": Blob(key), "message": Blob(message) });
         }
@@ -95,6 +105,7 @@ fn effect_json(key: &[u8], effect: Effect<'_>) -> Value {
         Effect::Compact(revision) => return json!({ "type": "compact", "revision": revision.0 }),
         _ => ("unknown", json!({})),
     };
-    (fields["type"], fields["key"]) = (json!(name), json!(Blob(key)));
+    fields["type"] = json!(name);
+    fields["key"] = json!(Blob(key));
     fields
 }

@@ -33,7 +33,7 @@ struct Range {
 
 impl Range {
     fn of(entries: Option<(Index, Index)>) -> Range {
-        Range { first: entries.map(|it| it.0.0), last: entries.map(|it| it.1.0) }
+        Range { first: entries.map(|(first, _)| first.0), last: entries.map(|(_, last)| last.0) }
     }
 }
 

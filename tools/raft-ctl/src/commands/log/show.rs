@@ -88,7 +88,8 @@ fn field(value: &Value, room: usize) -> Vec<String> {
         Err(_) => value.to_string(),
     };
     let pair = |(name, value): (&String, &Value)| format!("{name} {}", plain(value));
-    let pairs = |it: &Map<_, _>| output::flowed(&it.iter().map(pair).collect::<Vec<_>>(), room);
+    let pairs =
+        |object: &Map<_, _>| output::flowed(&object.iter().map(pair).collect::<Vec<_>>(), room);
     if let Ok(OwnedBlob(bytes)) = OwnedBlob::deserialize(value) {
         return vec![output::quoted_within(&bytes, room)];
     }

@@ -14,8 +14,11 @@ pub(super) fn ask(goal: &Goal<'_>, context: &Context) -> Result<(), CliError> {
 
 /// What the change takes away, if anything.
 fn loss(goal: &Goal<'_>) -> Option<String> {
-    let (before, after) = (tolerated(voters(goal.before())), tolerated(voters(&goal.members)));
-    let gone = goal.gone().map(|it| format!("node {} at {} leaves for good", it.id, it.address));
+    let before = tolerated(voters(goal.before()));
+    let after = tolerated(voters(&goal.members));
+    let gone = goal
+        .gone()
+        .map(|member| format!("node {} at {} leaves for good", member.id, member.address));
     let fewer = (after < before).then(|| {
         format!("the cluster will tolerate the failure of {after} of its voters, not {before}")
     });

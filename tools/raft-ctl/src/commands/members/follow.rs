@@ -33,7 +33,7 @@ pub(super) fn until_over(
     let all = with_members(goal, context);
     loop {
         let nodes = Nodes::ask_within(&all, MAX_ANSWER_TIME);
-        if let Some(leader) = nodes.leader().filter(|it| it.configuration_index >= begun) {
+        if let Some(leader) = nodes.leader().filter(|leader| leader.configuration_index >= begun) {
             let configuration = &leader.configuration;
             if !are_same(&configuration.goal(), &goal.members) {
                 let message = "another change of members has replaced this one";
@@ -91,7 +91,8 @@ pub(super) fn describe(leader: &StatusReply) -> String {
         None => format!("node {} catches up: waiting to hear from it", member.id),
     };
     let members = leader.configuration.members().iter();
-    let waits: Vec<_> = members.filter(|it| it.standing == MemberRole::Joining).map(wait).collect();
+    let waits: Vec<_> =
+        members.filter(|member| member.standing == MemberRole::Joining).map(wait).collect();
     if waits.is_empty() { "waiting for a majority".to_owned() } else { waits.join("; ") }
 }
 

@@ -34,8 +34,9 @@ impl<'a> Goal<'a> {
 
     /// The present members that aren't among the requested ones.
     pub(super) fn gone(&self) -> impl Iterator<Item = &MemberInfo> {
-        let stays =
-            |old: &MemberInfo| self.members.iter().any(|it| it.identity() == old.identity());
+        let stays = |old: &MemberInfo| {
+            self.members.iter().any(|member| member.identity() == old.identity())
+        };
         self.before().iter().filter(move |old| !stays(old))
     }
 
@@ -56,17 +57,27 @@ impl<'a> Goal<'a> {
 
     pub(super) fn add(&mut self, nodes: &[String], learner_only: bool) -> Result<(), CliError> {
         let role = if learner_only { MemberRole::Learner } else { MemberRole::Voter };
-        nodes.iter().try_for_each(|name| self.add_found(self.new_node(name)?, role))
+        for name in nodes {
+            let found = self.new_node(name)?;
+            self.add_found(found, role)?;
+        }
+        Ok(())
     }
 
     pub(super) fn remove(&mut self, nodes: &[String]) -> Result<(), CliError> {
         for name in nodes {
-            let id = self.member(name).or_else(|error| self.leaving(name).ok_or(error))?;
+            let id = match self.member(name) {
+                Ok(id) => id,
+                // The command may be repeated after it has taken effect. That is no error.
+                Err(not_a_member) => self.leaving(name).ok_or(not_a_member)?,
+            };
             self.members.retain(|member| member.id != id);
         }
         Ok(())
     }
 
+    /// Replaces a member with a new node of the same number. That is at the address `with`, or else at
+    /// the member's address or the one in raft.ini.
     pub(super) fn replace(&mut self, node: &str, with: Option<&str>) -> Result<(), CliError> {
         let id = self.member(node)?;
         let old: Vec<MemberInfo> =
@@ -84,7 +95,8 @@ impl<'a> Goal<'a> {
         };
         let found = identify(&addresses, &self.leader, self.context)?;
         if found.member.id != id {
-            let (other, address) = (found.member.id, found.address);
+            let other = found.member.id;
+            let address = found.address;
             let message = format!("node {other} answers at {address}, not node {id}");
             return Err(CliError::new(Code::WrongCluster, message).hint(format!(
                 "start the new node as node {id}, or use `members add` and `members rm`; nothing \
@@ -103,11 +115,13 @@ impl<'a> Goal<'a> {
         self.add_found(found, role)
     }
 
+    /// Makes exactly these nodes the members. A name is that of a member, or of a new node.
     pub(super) fn set(&mut self, voters: &[String], learners: &[String]) -> Result<(), CliError> {
         let before = std::mem::take(&mut self.members);
         for (names, standing) in [(voters, MemberRole::Voter), (learners, MemberRole::Learner)] {
             for name in names {
-                let member = self.known(name).and_then(|id| before.iter().find(|it| it.id == id));
+                let member =
+                    self.known(name).and_then(|id| before.iter().find(|member| member.id == id));
                 match member {
                     Some(member) if self.members.iter().any(|other| other.id == member.id) => {
                         return Err(CliError::usage(format!("node {} is named twice", member.id))
@@ -124,9 +138,9 @@ impl<'a> Goal<'a> {
     pub(super) fn set_role(&mut self, nodes: &[String], role: MemberRole) -> Result<(), CliError> {
         for name in nodes {
             let id = self.member(name)?;
-            self.members.iter_mut().filter(|member| member.id == id).for_each(|member| {
+            for member in self.members.iter_mut().filter(|member| member.id == id) {
                 member.standing = role;
-            });
+            }
         }
         Ok(())
     }
@@ -158,6 +172,7 @@ impl<'a> Goal<'a> {
         Ok(())
     }
 
+    /// Adds a member, or overwrites the one with the same number and incarnation.
     fn put(&mut self, member: MemberInfo) {
         self.members
             .retain(|other| (other.id, other.incarnation) != (member.id, member.incarnation));
@@ -169,7 +184,10 @@ impl<'a> Goal<'a> {
     fn new_node(&self, name: &str) -> Result<Found, CliError> {
         let config = self.context.config.as_ref();
         let listed = config.and_then(|config| config.node(name)).map(|node| node.address());
-        let address = listed.map_or_else(|| address(name), Ok)?;
+        let address = match listed {
+            Some(listed) => listed,
+            None => address(name)?,
+        };
         identify(&[address], &self.leader, self.context)
     }
 
@@ -187,7 +205,9 @@ impl<'a> Goal<'a> {
             return Some(id);
         }
         let removed = self.leader.configuration.removed();
-        removed.iter().find(|member| member.id == id)?;
+        if removed.iter().all(|member| member.id != id) {
+            return None;
+        }
         self.notes.push(format!("node {id} was removed before"));
         Some(id)
     }

@@ -48,7 +48,7 @@ pub(super) fn identify(
                 Ok((status, Some(level))) if level < leader.feature_level => {
                     return Err(too_old(&status, level, leader));
                 }
-                Ok((status, _)) => return found(&endpoint.address, &status, leader),
+                Ok((status, _)) => return accept(&endpoint.address, &status, leader),
                 Err(failure) => failed.push((endpoint, failure)),
             }
         }
@@ -58,9 +58,9 @@ pub(super) fn identify(
                 return Ok(Found { member, address: endpoint.address.clone(), note: None });
             }
         }
-        let may_come = failed.iter().all(|(_, failure)| is_absent(failure));
-        if !may_come || Instant::now() + INTERVAL >= deadline {
-            return Err(missing(addresses, &failed, leader));
+        let may_still_start = failed.iter().all(|(_, failure)| is_absent(failure));
+        if !may_still_start || Instant::now() + INTERVAL >= deadline {
+            return Err(no_answer(addresses, &failed, leader));
         }
         let asked: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         log::info!("waiting for the new node to answer at {}", asked.join(" or "));
@@ -71,7 +71,7 @@ pub(super) fn identify(
 /// The member at this address, if the leader is connected to it.
 fn connected_at(address: &Address, leader: &StatusReply) -> Option<Member> {
     let is_connected =
-        |it: &Member| leader.peers.iter().any(|peer| peer.connected && peer.member == *it);
+        |member: &Member| leader.peers.iter().any(|peer| peer.connected && peer.member == *member);
     let members = leader.configuration.goal().into_iter();
     let there = members.filter(|member| member.address == address.to_string());
     there.filter_map(|member| member.identity()).find(is_connected)
@@ -93,7 +93,8 @@ fn is_unauthenticated(failure: &Failure) -> bool {
     matches!(refused.reason, Reason::Door { code: HelloRefusal::AUTHENTICATION, .. })
 }
 
-fn missing(
+/// The error if no address has answered.
+fn no_answer(
     addresses: &[Address],
     failed: &[(Endpoint, Failure)],
     leader: &StatusReply,
@@ -102,7 +103,8 @@ fn missing(
         |(endpoint, failure): &(Endpoint, Failure)| format!("{endpoint}  {}", one_reason(failure));
     if let Some(refusing) = failed.iter().find(|(_, failure)| !is_absent(failure)) {
         let message = format!("the new node runs, but can't be asked: {}", line(refusing));
-        let hint = match is_unauthenticated(&refusing.1) {
+        let (_endpoint, failure) = refusing;
+        let hint = match is_unauthenticated(failure) {
             true => {
                 "compare [Tls] and its files on both hosts. A token is enough only for a node of this \
                  version that waits with --join; otherwise use an admin's certificate (--cert); \
@@ -137,13 +139,15 @@ fn what_to_start(addresses: &[Address], leader: &StatusReply) -> String {
 
 /// The node would be refused by all members, or stop at an entry that it can't read.
 fn too_old(status: &StatusReply, level: u32, leader: &StatusReply) -> CliError {
-    let (id, needed) = (status.node.id, leader.feature_level);
+    let id = status.node.id;
+    let needed = leader.feature_level;
     let message = format!("node {id} supports feature level {level}, and the cluster has {needed}");
     CliError::new(Code::Unsupported, message)
         .hint("start the node with the version that the members run; nothing was changed")
 }
 
-fn found(asked: &Address, status: &StatusReply, leader: &StatusReply) -> Result<Found, CliError> {
+/// Checks that the node that has answered at the address `asked` can join this cluster.
+fn accept(asked: &Address, status: &StatusReply, leader: &StatusReply) -> Result<Found, CliError> {
     let id = status.node.id;
     if let Some(other) = status.cluster.filter(|cluster| Some(*cluster) != leader.cluster) {
         let message = format!("node {id} at {asked} is a member of another cluster, {other}");
@@ -151,13 +155,13 @@ fn found(asked: &Address, status: &StatusReply, leader: &StatusReply) -> Result<
             "give it an empty data directory and start it with --join; nothing was changed",
         ));
     }
-    let told: Address = status.address.parse().map_err(|reason| {
+    let own_address: Address = status.address.parse().map_err(|reason| {
         let message =
             format!("node {id} at {asked} says that it is {:?}: {reason}", status.address);
         CliError::new(Code::BadMembers, message).hint("correct its Host and Port")
     })?;
-    let note = (told != *asked).then(|| {
-        format!("node {id} answers at {asked}, but tells the others to reach it at {told}")
+    let note = (own_address != *asked).then(|| {
+        format!("node {id} answers at {asked}, but tells the others to reach it at {own_address}")
     });
-    Ok(Found { member: status.node, address: told, note })
+    Ok(Found { member: status.node, address: own_address, note })
 }

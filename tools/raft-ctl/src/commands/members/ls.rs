@@ -41,12 +41,14 @@ struct MemberObject<'a> {
     address: &'a str,
     incarnation: Option<String>,
     standing: &'static str,
+    /// Its standing when the change in progress is done; `None` if it leaves.
     goal: Option<&'static str>,
     up: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     matched: Option<u64>,
     behind: Option<u64>,
+    /// The word in the column STATE, and the style of the row.
     #[serde(skip)]
     state: (&'static str, Option<Style>),
 }
@@ -61,7 +63,11 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
     let nodes = Nodes::answering(context)?;
     let best = nodes.best().expect("one has answered");
     let listing = listing(&nodes, best);
-    if out.is_json() { out.json(&listing) } else { text(&listing, best, out) }?;
+    if out.is_json() {
+        out.json(&listing)?;
+    } else {
+        print_text(&listing, best, out)?;
+    }
     Ok(Exit::Done)
 }
 
@@ -85,6 +91,7 @@ fn member<'a>(info: &'a MemberInfo, nodes: &'a Nodes) -> MemberObject<'a> {
     });
     let up = node.is_some_and(|node| node.status().is_some());
     let leads = nodes.leader().is_some_and(|leader| info.identity() == Some(leader.node));
+    // The last entry that the member holds, and how many it lacks.
     let progress = nodes.leader().and_then(|leader| match leads {
         true => Some((leader.last.0, 0)),
         false => lag(info, leader),
@@ -133,7 +140,7 @@ fn listing<'a>(nodes: &'a Nodes, best: &'a StatusReply) -> Listing<'a> {
     }
 }
 
-fn text(listing: &Listing<'_>, best: &StatusReply, out: &mut Output) -> Result<(), CliError> {
+fn print_text(listing: &Listing<'_>, best: &StatusReply, out: &mut Output) -> Result<(), CliError> {
     let mut table = Table::new(COLUMNS);
     for member in &listing.members {
         let (state, style) = member.state;
@@ -147,7 +154,11 @@ fn text(listing: &Listing<'_>, best: &StatusReply, out: &mut Output) -> Result<(
             },
             state.to_owned(),
             output::or_dash(member.behind, output::count),
-            member.incarnation.as_ref().map_or("absent", |it| &it[..INCARNATION_DIGITS]).to_owned(),
+            member
+                .incarnation
+                .as_ref()
+                .map_or("absent", |digits| &digits[..INCARNATION_DIGITS])
+                .to_owned(),
         ];
         table.row(cells, style);
     }

@@ -39,7 +39,8 @@ struct ChangeObject<'a> {
 }
 
 pub(super) fn change(goal: &Goal<'_>, outcome: Outcome, out: &mut Output) -> Result<(), CliError> {
-    let (before, after) = (voters(goal.before()), voters(&goal.members));
+    let before = voters(goal.before());
+    let after = voters(&goal.members);
     let index = match outcome {
         Outcome::Planned | Outcome::NothingToDo => goal.expected(),
         Outcome::Begun(index) | Outcome::Done(index) => index,
@@ -74,7 +75,7 @@ pub(super) fn change(goal: &Goal<'_>, outcome: Outcome, out: &mut Output) -> Res
         Outcome::Done(_) => ("done", format!("  entry {entry}")),
     };
     out.words(&format!("{}  {}{rest}", styled(GOOD, word), tolerance(before, after)), 2)?;
-    let even = (after > before && after % 2 == 0).then(|| {
+    let even = (after > before && after.is_multiple_of(2)).then(|| {
         let fewer = after - 1;
         format!("{after} voters tolerate no more failures than {fewer}; an odd number is better")
     });
@@ -90,10 +91,11 @@ fn table(goal: &Goal<'_>) -> Table {
     all.sort_by_key(|member| (member.id, member.incarnation));
     for member in all {
         let role = |members: &[MemberInfo]| {
-            let found = members.iter().find(|it| it.identity() == member.identity());
-            found.map_or("-", |it| member_role_name(it.standing)).to_owned()
+            let found = members.iter().find(|other| other.identity() == member.identity());
+            found.map_or("-", |found| member_role_name(found.standing)).to_owned()
         };
-        let (before, after) = (role(goal.before()), role(&goal.members));
+        let before = role(goal.before());
+        let after = role(&goal.members);
         let style = (before != after).then_some(WARN);
         table.row(vec![member.id.to_string(), member.address.clone(), before, after], style);
     }

@@ -128,7 +128,8 @@ fn tasks<'a>(args: &'a ApplyArgs, plan: &'a Plan) -> Result<Vec<Task<'a>>, CliEr
     for directory in &args.dirs {
         let meta = Inspection::open(RealDisk, directory).and_then(|looked| looked.meta());
         let identity = meta.map_err(|error| failed(&error))?.identity;
-        let (node, life) = (identity.node.number(), identity.incarnation.to_string());
+        let node = identity.node.number();
+        let life = identity.incarnation.to_string();
         let kept = plan.survivors.iter().find(|kept| kept.node == node && kept.incarnation == life);
         let Some(kept) = kept else {
             let text = format!("{}: the plan doesn't keep node {node}", directory.display());

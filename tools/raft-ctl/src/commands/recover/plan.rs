@@ -234,7 +234,8 @@ fn kept_members(
     let member = |one: &&Survivor| {
         let own = one.configuration();
         let known = |configuration: &Configuration| {
-            let by_number = || configuration.members().iter().find(|it| it.id == one.member().id);
+            let by_number =
+                || configuration.members().iter().find(|member| member.id == one.member().id);
             configuration.member(one.member()).or_else(by_number).cloned()
         };
         let address = known(configuration).or_else(|| known(&own)).map(|member| member.address);

@@ -16,8 +16,11 @@ pub(super) fn require_silence<'a>(
     members: impl Iterator<Item = &'a MemberRecord>,
 ) -> Result<(), CliError> {
     let lines: Vec<String> = thread::scope(|scope| {
-        let tries: Vec<_> = members.map(|it| (it, scope.spawn(|| listens(&it.address)))).collect();
-        let there = tries.into_iter().filter_map(|(it, one)| one.join().ok()?.then_some(it));
+        let tries: Vec<_> =
+            members.map(|member| (member, scope.spawn(|| listens(&member.address)))).collect();
+        let there = tries
+            .into_iter()
+            .filter_map(|(member, attempt)| attempt.join().ok()?.then_some(member));
         there.map(|member| format!("node {}  {}", member.id, member.address)).collect()
     });
     if lines.is_empty() {

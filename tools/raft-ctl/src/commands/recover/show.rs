@@ -92,13 +92,16 @@ fn row(plan: &Plan, kept: &Kept) -> Vec<String> {
 
 /// What happens to the data, one sentence each.
 fn consequences(plan: &Plan) -> Vec<String> {
-    let (base, last) = (plan.base, output::count(plan.last.index));
-    let (stays, gone) = (styled(GOOD, "kept  "), styled(WARN, "gone  "));
+    let base = plan.base;
+    let last = output::count(plan.last.index);
+    let stays = styled(GOOD, "kept  ");
+    let gone = styled(WARN, "gone  ");
     let mut lines = vec![format!(
         "{stays}  all entries of node {base}, up to {last}, count as committed from now on"
     )];
     if plan.committed < plan.last.index {
-        let (unsure, first) = (styled(WARN, "unsure"), output::count(plan.committed + 1));
+        let unsure = styled(WARN, "unsure");
+        let first = output::count(plan.committed + 1);
         lines.push(format!(
             "{unsure}  entries {first}..{last} may or may not have been committed: the disk doesn't \
              say. A request whose outcome was \"unknown\" may turn out to be done"
@@ -107,7 +110,8 @@ fn consequences(plan: &Plan) -> Vec<String> {
     for kept in &plan.survivors {
         let node = kept.node;
         if let Some((first, last)) = kept.replaced() {
-            let (first, last) = (output::count(first), output::count(last));
+            let first = output::count(first);
+            let last = output::count(last);
             lines.push(format!(
                 "{gone}  entries {first}..{last} of node {node} are replaced by those of node \
                  {base}; they were never committed"

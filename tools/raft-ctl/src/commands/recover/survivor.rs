@@ -241,8 +241,8 @@ impl Survivor {
 
     /// The last entry that this log and the other have in common, as far as both reach back.
     pub(super) fn common(&self, other: &Survivor) -> Option<u64> {
-        let (mut low, mut high) =
-            (self.base.index.max(other.base.index), self.last.index.min(other.last.index));
+        let mut low = self.base.index.max(other.base.index);
+        let mut high = self.last.index.min(other.last.index);
         if low > high || self.term_at(low) != other.term_at(low) {
             return None;
         }

@@ -54,7 +54,8 @@ pub(super) fn run(
         print(plan.node, &[], dry_run, out)?;
         return Ok(Exit::Done);
     }
-    let (mut done, mut left) = (Vec::new(), plan);
+    let mut done = Vec::new();
+    let mut left = plan;
     while let Some(begun) = repair.take().filter(|_| done.len() < MAX_REPAIRS) {
         done.push(one(begun, context, done.len())?);
         let before = left.hash;

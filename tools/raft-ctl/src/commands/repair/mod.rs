@@ -38,7 +38,8 @@ fn explain(error: StorageError) -> CliError {
 /// The nodes of the cluster that are up, and why the others can't help.
 fn sources(repair: &Repair<RealDisk>, context: &Context) -> (Vec<RepairSource>, Vec<String>) {
     let (me, (cluster, epoch)) = (repair.member().id, repair.cluster());
-    let (mut others, mut said) = (Vec::new(), Vec::new());
+    let mut others = Vec::new();
+    let mut said = Vec::new();
     let nodes = Nodes::ask(context).nodes;
     // The damaged node is stopped.
     for node in nodes.iter().filter(|node| node.id() != Some(me)) {

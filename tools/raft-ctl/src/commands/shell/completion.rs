@@ -54,7 +54,8 @@ impl Completion {
 
     /// What a word may become after the words before it.
     fn candidates(&self, before: &[&str], word: &str) -> Vec<String> {
-        let (mut command, mut arguments) = (&self.command, 0);
+        let mut command = &self.command;
+        let mut arguments = 0;
         for earlier in before.iter().filter(|earlier| !earlier.starts_with('-')) {
             match command.find_subcommand(earlier) {
                 Some(below) => command = below,

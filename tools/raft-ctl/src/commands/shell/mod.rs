@@ -56,7 +56,8 @@ pub(super) fn run(args: &ShellArgs, global: &Global) -> Result<Exit, CliError> {
     }
     let is_prompt = args.file.is_none() && io::stdin().is_terminal();
     let reads_input = args.file.is_none() && !is_prompt;
-    let (kept, has_left_request) = (Kept::default(), false);
+    let kept = Kept::default();
+    let has_left_request = false;
     let mut shell = Shell { kept, has_left_request, interrupted, reads_input };
     match is_prompt {
         true => prompt::run(&mut shell, global),

@@ -59,7 +59,8 @@ pub(super) fn run(shell: &mut Shell, global: &Global) -> Result<Exit, CliError> 
         loop {
             match commands.next(Path::new("the command")) {
                 Ok(Some((_, words))) => {
-                    is_secret |= words.iter().any(|word| WITH_VALUES.iter().any(|it| word == it));
+                    is_secret |=
+                        words.iter().any(|word| WITH_VALUES.iter().any(|command| word == command));
                     all.push(words);
                 }
                 Ok(None) => break,

@@ -64,7 +64,8 @@ pub(super) fn run(args: &ShellArgs, shell: &mut Shell) -> Result<Exit, CliError>
             first_failure = exit;
         }
         let rest = if args.keep_going { "" } else { "; the rest wasn't run" };
-        let (name, code) = (name.display(), exit.number());
+        let name = name.display();
+        let code = exit.number();
         output::note(&format!("line {line} of {name} ended with exit code {code}{rest}"));
         if !args.keep_going {
             return Ok(first_failure);
@@ -88,7 +89,8 @@ impl<R: BufRead> Commands<R> {
     pub(super) fn next(&mut self, name: &Path) -> Result<Option<(u64, Vec<OsString>)>, CliError> {
         loop {
             let first = self.lines + 1;
-            let (mut words, mut left) = (Words::default(), MAX_COMMAND_BYTES);
+            let mut words = Words::default();
+            let mut left = MAX_COMMAND_BYTES;
             let mut is_end = false;
             while !is_end {
                 let mut line = Vec::new();

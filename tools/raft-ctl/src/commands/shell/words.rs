@@ -80,7 +80,8 @@ impl Words {
 /// Whether a text ends with a whole command. Otherwise further lines belong to it.
 pub(super) fn is_complete(text: &str) -> bool {
     let text = format!("{text}\n");
-    let (mut words, mut is_complete) = (Words::default(), true);
+    let mut words = Words::default();
+    let mut is_complete = true;
     for line in text.split_inclusive('\n') {
         is_complete = words.add(line.as_bytes());
         if is_complete {

@@ -31,7 +31,7 @@ struct Chunks<'a> {
     sources: VecDeque<Source>,
     /// Connected to the first of them.
     client: Client,
-    /// Nodes that no longer keep the snapshot.
+    /// Nodes that no longer keep the snapshot, or can never send it.
     left_out: Vec<Source>,
     offset: u64,
 }
@@ -44,26 +44,28 @@ pub(super) fn copy(
     file: &mut Unfinished,
     context: &Context,
 ) -> Result<Vec<Source>, CliError> {
-    let (client, sources) = (client_of(&sources[0], context), sources.into());
+    let client = client_of(&sources[0], context);
+    let sources = sources.into();
     let mut chunks = Chunks { context, id, sources, client, left_out: Vec::new(), offset: 0 };
     let mut progress = Progress::bytes(id.bytes);
-    let mut given: Vec<Source> = Vec::new();
+    let mut senders: Vec<Source> = Vec::new();
     while chunks.offset < id.bytes {
-        let (chunk, source) = (chunks.next()?, &chunks.sources[0]);
+        let chunk = chunks.next()?;
+        let source = &chunks.sources[0];
         if chunk.len() as u64 > id.bytes - chunks.offset {
             let message = format!("{} sent more bytes than the snapshot has", source.name);
             return Err(CliError::new(Code::Corrupt, message)
                 .hint("raft-ctl and the nodes may be of different versions; nothing was written"));
         }
-        if given.iter().all(|given| given.endpoint != source.endpoint) {
-            given.push(source.clone());
+        if senders.iter().all(|sender| sender.endpoint != source.endpoint) {
+            senders.push(source.clone());
         }
         file.write(&chunk)?;
         chunks.offset += chunk.len() as u64;
         progress.set(chunks.offset);
         progress.say(format!("from {}", source.name));
     }
-    Ok(given)
+    Ok(senders)
 }
 
 impl Chunks<'_> {
@@ -71,34 +73,27 @@ impl Chunks<'_> {
     /// one, until no data has arrived for `--timeout`.
     fn next(&mut self) -> Result<Bytes, CliError> {
         let deadline = Instant::now() + self.context.timeout_or(USUAL_TIMEOUT);
-        let mut in_vain = 0;
+        // How many of the sources have failed in this round.
+        let mut failed_sources = 0;
         loop {
             let failed = match self.client.snapshot_chunk(self.id, self.offset) {
                 Ok(chunk) => return Ok(chunk),
                 Err(failure) => explain::failed(&failure, self.context),
             };
-            if self.turn_from(failed.code()) {
-                in_vain += 1;
+            let source = self.sources.pop_front().expect("it was read from");
+            let may_recover = failed.code() != Code::SnapshotGone && failed.code().retry_safe();
+            if may_recover {
+                self.sources.push_back(source);
+                failed_sources += 1;
+            } else {
+                self.left_out.push(source);
             }
-            if in_vain >= self.sources.len() || Instant::now() >= deadline {
-                in_vain = 0;
+            if failed_sources >= self.sources.len() || Instant::now() >= deadline {
+                failed_sources = 0;
                 self.look_again(failed, deadline)?;
             }
             self.client = client_of(&self.sources[0], self.context);
         }
-    }
-
-    /// Moves on from a node that has failed to the next one. `false` if the node isn't tried again,
-    /// since it no longer keeps the snapshot or can never send it.
-    fn turn_from(&mut self, why: Code) -> bool {
-        let stays = why != Code::SnapshotGone && why.retry_safe();
-        let source = self.sources.pop_front().expect("it was read from");
-        if stays {
-            self.sources.push_back(source);
-        } else {
-            self.left_out.push(source);
-        }
-        stays
     }
 
     /// No node could send anything. After a pause, asks all nodes again which of them keep the
@@ -109,7 +104,9 @@ impl Chunks<'_> {
             // If no node answers, the previous list stays.
             if let Ok(kept) = Kept::ask(self.context) {
                 let mut found = kept.sources(self.id);
-                found.retain(|it| self.left_out.iter().all(|out| out.endpoint != it.endpoint));
+                found.retain(|source| {
+                    self.left_out.iter().all(|out| out.endpoint != source.endpoint)
+                });
                 if !found.is_empty() {
                     self.sources = found.into();
                 }
@@ -138,7 +135,8 @@ impl Chunks<'_> {
     }
 
     fn how_far(&self) -> String {
-        let (read, all) = (output::bytes(self.offset), output::bytes(self.id.bytes));
+        let read = output::bytes(self.offset);
+        let all = output::bytes(self.id.bytes);
         format!("{read} of {all} had been read")
     }
 }

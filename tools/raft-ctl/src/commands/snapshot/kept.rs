@@ -48,7 +48,7 @@ impl Kept {
 
     /// Each node with its snapshots, or why it didn't answer.
     pub(super) fn by_node(&self) -> impl Iterator<Item = (&Node, Result<&[KeptSnapshot], &str>)> {
-        let answers = self.answers.iter().map(|it| it.as_deref().map_err(String::as_str));
+        let answers = self.answers.iter().map(|answer| answer.as_deref().map_err(String::as_str));
         self.nodes.nodes.iter().zip(answers)
     }
 
@@ -65,8 +65,11 @@ impl Kept {
         let keeps = self.all().filter(|(_, snapshot)| snapshot.id == id);
         let mut nodes: Vec<&Node> = keeps.map(|(node, _)| node).collect();
         nodes.sort_by_key(|node| node.id() != leader);
-        let source =
-            |it: &Node| Source { id: it.number(), name: it.name(), endpoint: it.endpoint.clone() };
+        let source = |node: &Node| Source {
+            id: node.number(),
+            name: node.name(),
+            endpoint: node.endpoint.clone(),
+        };
         nodes.into_iter().map(source).collect()
     }
 

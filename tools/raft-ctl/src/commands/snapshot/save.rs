@@ -47,7 +47,9 @@ impl<'a> SaveObject<'a> {
             outcome: "ok",
             dry_run: took.is_none(),
             file: Blob(args.file.as_os_str().as_bytes()),
-            snapshot: kept.map(|it| SnapshotObject::new(it.id, it.log_time)).unwrap_or_default(),
+            snapshot: kept
+                .map(|kept| SnapshotObject::new(kept.id, kept.log_time))
+                .unwrap_or_default(),
             nodes: from.iter().map(|source| source.id).collect(),
             seconds: took.map(Seconds),
         }
@@ -61,22 +63,25 @@ pub(super) fn run(args: &SaveArgs, context: &Context, out: &mut Output) -> Resul
     }
     let taken = if args.trigger { Some(trigger::take(context)?) } else { None };
     let (snapshot, sources) = choose(args, taken, context)?;
-    let (id, begun) = (snapshot.id, Instant::now());
+    let id = snapshot.id;
+    let begun = Instant::now();
     let mut file = Unfinished::create(target)?;
-    let given = chunks::copy(id, sources, &mut file, context)?;
-    let from = given.iter().map(|source| &source.name[..]).collect::<Vec<_>>().join(" and ");
+    let senders = chunks::copy(id, sources, &mut file, context)?;
+    let sender_names: Vec<&str> = senders.iter().map(|sender| sender.name.as_str()).collect();
+    let from = sender_names.join(" and ");
     let progress = Progress::waiting("verifying the file on the disk");
     file.verify(id, &from)?;
     drop(progress);
     file.publish()?;
     let took = begun.elapsed();
     if out.is_json() {
-        out.json(&SaveObject::new(args, Some(snapshot), &given, Some(took)))?;
+        out.json(&SaveObject::new(args, Some(snapshot), &senders, Some(took)))?;
         return Ok(Exit::Done);
     }
     let rate = output::bytes((id.bytes as f64 / took.as_secs_f64().max(1e-9)) as u64);
-    let (saved, size, took) =
-        (styled(GOOD, "saved"), output::bytes(id.bytes), output::duration(took));
+    let saved = styled(GOOD, "saved");
+    let size = output::bytes(id.bytes);
+    let took = output::duration(took);
     out.words(&format!("{saved} {} from {from}  {size}  in {took} ({rate}/s)", name(id)), 2)?;
     out.line(format!("hash {}, verified", hash(id)))?;
     Ok(Exit::Done)
@@ -104,7 +109,7 @@ fn choose(
 }
 
 fn none_kept(kept: &Kept, index: Option<Index>) -> CliError {
-    let up = kept.by_node().filter(|(_, told)| told.is_ok()).count();
+    let up = kept.by_node().filter(|(_, answer)| answer.is_ok()).count();
     let what = index.map_or_else(
         || "a snapshot".to_owned(),
         |index| format!("a snapshot of entry {}", output::count(index.0)),
@@ -113,8 +118,9 @@ fn none_kept(kept: &Kept, index: Option<Index>) -> CliError {
         1 => format!("the one node that answers doesn't keep {what}"),
         _ => format!("none of the {up} nodes that answer keeps {what}"),
     };
-    let silent =
-        kept.by_node().filter_map(|(node, it)| Some(format!("{}  {}", node.name(), it.err()?)));
+    let silent = kept
+        .by_node()
+        .filter_map(|(node, answer)| Some(format!("{}  {}", node.name(), answer.err()?)));
     CliError::new(Code::NoSnapshot, message).details(silent).hint(match index {
         Some(_) => {
             "`raft-ctl snapshot ls` lists the snapshots that nodes keep; nothing was written"
@@ -147,7 +153,7 @@ fn dry_run(args: &SaveArgs, context: &Context, out: &mut Output) -> Result<(), C
         let what = format!("{} from {}  {size}", name(kept.id), sources[0].name);
         (what, SaveObject::new(args, Some(kept), &sources[..1], None))
     };
-    // Reading a snapshot needs the same.
+    // Reading a snapshot needs the same permission as taking one.
     dry_run::permit(Intent::TakeSnapshot, context)?;
     match out.is_json() {
         true => out.json(&object),

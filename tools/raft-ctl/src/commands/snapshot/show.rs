@@ -85,7 +85,9 @@ fn text(
     out.line(format!("  log time {}", output::wall_time(head.time.0)))?;
     out.line(format!("  file     {} bytes, hash {}", output::count(id.bytes), hash(id)))?;
     if let Some(from) = head.founding.bootstrap().restored {
-        let (name, bytes, hash) = (name(from), output::count(from.bytes), hash(from));
+        let name = name(from);
+        let bytes = output::count(from.bytes);
+        let hash = hash(from);
         let what = format!("the snapshot {name} of another cluster, {bytes} bytes, hash {hash}");
         out.words(&format!("  restored from {what}"), 4)?;
     }

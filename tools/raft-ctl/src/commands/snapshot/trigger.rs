@@ -55,7 +55,8 @@ pub(super) fn run(context: &Context, out: &mut Output) -> Result<Exit, CliError>
             seconds: Seconds(took),
         })?;
     } else {
-        let (size, took) = (output::bytes(taken.id.bytes), output::duration(took));
+        let size = output::bytes(taken.id.bytes);
+        let took = output::duration(took);
         out.line(format!("{} {}  {size}  in {took}", styled(GOOD, "taken"), name(taken.id)))?;
         out.line(format!("hash {}", hash(taken.id)))?;
     }

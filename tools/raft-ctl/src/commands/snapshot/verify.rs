@@ -63,7 +63,8 @@ fn read(path: &Path) -> Result<Verified, CliError> {
     let mut progress = Progress::bytes(file.map_or(0, |file| file.contents().1));
     let mut loader = Loader::new();
     let mut refused = None;
-    let (mut done, mut is_of_store) = (0, true);
+    let mut done = 0;
+    let mut is_of_store = true;
     let faults = SnapshotFile::examine(&RealDisk, path, &mut |payload| {
         is_of_store &= done > 0 || !matches!(own::split_name(payload), Ok((Some(_), _)));
         done += payload.len() as u64;
@@ -112,7 +113,8 @@ fn judged(error: &LoadError) -> Result<String, CliError> {
 
 /// How the head contradicts the content.
 fn unlike(head: &SnapshotHead, machine: &Machine) -> Option<String> {
-    let (told, found) = (head.last, machine.applied());
+    let told = head.last;
+    let found = machine.applied();
     ((told, head.time) != (found, machine.log_time())).then(|| {
         let [time, other] = [head.time, machine.log_time()].map(|time| output::wall_time(time.0));
         format!(
@@ -131,7 +133,8 @@ fn place(fault: &SnapshotFault) -> (Option<u64>, String) {
 
 fn object<'a>(path: &'a Path, verified: &'a Verified) -> VerifyObject<'a> {
     let file = Blob(path.as_os_str().as_bytes());
-    let (head, machine) = (verified.head.as_ref(), verified.machine.as_ref());
+    let head = verified.head.as_ref();
+    let machine = verified.machine.as_ref();
     let finding = |(offset, message): &(Option<u64>, String)| FindingObject {
         kind: "corrupt",
         file,

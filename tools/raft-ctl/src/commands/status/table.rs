@@ -81,7 +81,9 @@ pub(super) fn matched(nodes: &Nodes, node: &Node) -> Option<Index> {
 fn behind_cell(nodes: &Nodes, node: &Node) -> String {
     let Some(status) = node.status() else {
         let known = nodes.leader().zip(matched(nodes, node));
-        return or_dash(known, |(leader, it)| output::count(leader.commit.0.saturating_sub(it.0)));
+        return or_dash(known, |(leader, index)| {
+            output::count(leader.commit.0.saturating_sub(index.0))
+        });
     };
     match nodes.behind(status) {
         _ if status.role == StatusRole::Leader => "-".to_owned(),

@@ -26,11 +26,15 @@ pub(super) struct Checked {
 /// Checks all certificates. The result is empty if there are none.
 pub(super) fn check(files: &Files) -> Result<Vec<Checked>, CliError> {
     let mut check = Check::new(files);
+    // The holders come first: loading them also finds errors of the shared files.
     let holders: Vec<Checked> = pairs(files)?.iter().map(|pair| check.holder(pair)).collect();
     if holders.is_empty() && !check.shared.ca.exists() {
         return Ok(Vec::new());
     }
-    Ok(check.authorities().into_iter().chain(holders).chain(check.revocations()).collect())
+    let mut rows = check.authorities();
+    rows.extend(holders);
+    rows.extend(check.revocations());
+    Ok(rows)
 }
 
 /// A certificate with its key.
@@ -61,44 +65,69 @@ impl Loader {
     }
 }
 
-/// The certificates in the directory but those of the CAs, and those that raft.ini names, if they are on
-/// this machine.
+/// The certificates to check: those in the directory, except for the CAs', and those that raft.ini names.
 fn pairs(files: &Files) -> Result<Vec<Pair>, CliError> {
-    let Files { directory, settings, .. } = files;
     let mut pairs = Vec::new();
-    for name in directory.names()?.into_iter().filter(|name| name != AUTHORITY) {
-        let certificate = directory.pem_path(&name);
-        let mut key = directory.key_path(&name);
-        let loader = Loader::of_file(&name);
-        if let (Loader::Node(Some(id)), false) = (loader, key.exists()) {
-            key = settings.node_files(id).1;
+    for name in files.directory.names()? {
+        if name != AUTHORITY {
+            pairs.push(pair_in_directory(name, files));
         }
-        pairs.push(Pair { name, certificate, key, loader });
     }
-    let node = settings.certificate.clone().map(|certificate| {
-        let usual = match first(&certificate).and_then(|first| first.holder(&settings.names)) {
-            Some(Holder::Node(id)) => settings.node_files(id).1,
-            _ => certificate.with_extension("key"),
-        };
-        (certificate, settings.key.clone().unwrap_or(usual))
-    });
-    for (named, loader) in [(node, Loader::Node(None)), (files.gate.clone(), Loader::Gate)] {
-        let Some((certificate, key)) = named.filter(|(path, _)| path.exists()) else { continue };
-        let real = |path: &Path| fs::canonicalize(path).ok();
-        pairs.retain(|pair| real(&pair.certificate) != real(&certificate));
+    let configured =
+        [(configured_node_files(files), Loader::Node(None)), (files.gate.clone(), Loader::Gate)];
+    for (paths, loader) in configured {
+        let Some((certificate, key)) = paths else { continue };
+        // The same raft.ini may be used on all hosts, so the file may be on another one.
+        if !certificate.exists() {
+            continue;
+        }
+        // If it lies in the directory, it is checked only once, as raft.ini uses it.
+        let real_path = |path: &Path| fs::canonicalize(path).ok();
+        pairs.retain(|pair| real_path(&pair.certificate) != real_path(&certificate));
         let name = certificate.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         pairs.push(Pair { name, certificate, key, loader });
     }
     Ok(pairs)
 }
 
-fn all(path: &Path) -> Vec<Certificate> {
+fn pair_in_directory(name: String, files: &Files) -> Pair {
+    let certificate = files.directory.pem_path(&name);
+    let mut key = files.directory.key_path(&name);
+    let loader = Loader::of_file(&name);
+    // raft.ini may keep a node's key elsewhere.
+    if let Loader::Node(Some(id)) = loader
+        && !key.exists()
+    {
+        key = configured_key_of_node(id, files);
+    }
+    Pair { name, certificate, key, loader }
+}
+
+/// The paths of the certificate and the key that `[Tls]` names for the node of this host.
+fn configured_node_files(files: &Files) -> Option<(PathBuf, PathBuf)> {
+    let settings = &files.settings;
+    let certificate = settings.certificate.clone()?;
+    let holder = first_certificate(&certificate).and_then(|first| first.holder(&settings.names));
+    let default_key = match holder {
+        Some(Holder::Node(id)) => configured_key_of_node(id, files),
+        _ => certificate.with_extension("key"),
+    };
+    Some((certificate, settings.key.clone().unwrap_or(default_key)))
+}
+
+fn configured_key_of_node(id: NodeId, files: &Files) -> PathBuf {
+    let (_certificate, key) = files.settings.node_files(id);
+    key
+}
+
+/// Empty if the file can't be read. Loading it reports why.
+fn read_certificates(path: &Path) -> Vec<Certificate> {
     let text = fs::read(path).unwrap_or_default();
     Certificate::read_all(&text).unwrap_or_default()
 }
 
-fn first(path: &Path) -> Option<Certificate> {
-    all(path).into_iter().next()
+fn first_certificate(path: &Path) -> Option<Certificate> {
+    read_certificates(path).into_iter().next()
 }
 
 /// Loads certificates, and collects what is wrong with the files that they share.
@@ -116,42 +145,50 @@ impl<'a> Check<'a> {
         Check { files, shared, shared_errors }
     }
 
-    /// The certificate of a node, a user or a gate.
+    /// Checks the certificate of a node, a user or a gate.
     fn holder(&mut self, pair: &Pair) -> Checked {
         let directory = &self.files.directory;
-        let chain = all(&pair.certificate);
+        let chain = read_certificates(&pair.certificate);
         let mut problems = match self.load(pair, chain.first()) {
             Ok(validity) => validity.problem(SystemTime::now()).into_iter().collect(),
             Err(Unusable::Name(text)) => vec![text],
             Err(Unusable::File(error)) => self.own_problem(error, pair).into_iter().collect(),
         };
+        // A longer chain is from another CA, so this tool can neither revoke nor renew it.
         if let [certificate] = &chain[..] {
-            // A gate has no revocation list.
-            let is_revoked = || {
-                directory.revocations().ok().flatten().is_some_and(|it| it.contains(certificate))
-            };
-            if pair.loader == Loader::Gate && is_revoked() {
+            // A gate loads no revocation list, so `load` hasn't checked that.
+            if pair.loader == Loader::Gate && self.is_revoked(certificate) {
                 problems.push("its certificate was revoked: issue another one".to_owned());
             }
-            self.advise(&mut problems, pair, certificate);
+            self.add_renew_command(&mut problems, pair, certificate);
         }
         let mut certificate = CertificateObject::new(&pair.name, chain.first(), directory);
         certificate.file = directory.named(&pair.certificate);
         Checked { certificate, problems }
     }
 
+    fn is_revoked(&self, certificate: &Certificate) -> bool {
+        match self.files.directory.revocations() {
+            Ok(Some(revocations)) => revocations.contains(certificate),
+            Ok(None) | Err(_) => false,
+        }
+    }
+
+    /// Loads a pair as its program would. `first` is the first certificate in its file.
     fn load(&self, pair: &Pair, first: Option<&Certificate>) -> Result<Validity, Unusable> {
-        let own = (pair.certificate.clone(), pair.key.clone());
+        let certificate = pair.certificate.clone();
+        let key = pair.key.clone();
         let names = &self.files.settings.names;
         let named = first.and_then(|first| first.holder(names));
         let holder = match pair.loader {
-            Loader::Gate => return Ok(ServerCertificate::load(own.0, own.1)?.validity()),
+            Loader::Gate => return Ok(ServerCertificate::load(certificate, key)?.validity()),
             Loader::Node(Some(id)) => Some(Holder::Node(id)),
             Loader::Node(None) => named.filter(|holder| matches!(holder, Holder::Node(_))),
             Loader::Client => named,
         };
-        let files = tls::Files { own: Some(own), ..self.shared.clone() };
+        let files = tls::Files { own: Some((certificate, key)), ..self.shared.clone() };
         let Some(holder) = holder else {
+            // It is loaded all the same: an error of the files comes first, and the message needs its names.
             let loaded = Credentials::load_with(&files, names)?;
             let own = loaded.certificate().map(ToString::to_string).unwrap_or_default();
             let remedy = match names.are_given() {
@@ -182,54 +219,72 @@ impl<'a> Check<'a> {
         None
     }
 
-    /// Adds the command that renews a certificate, if this tool has made it and that is the remedy.
-    fn advise(&self, problems: &mut [String], pair: &Pair, certificate: &Certificate) {
-        let is_ours = certificate.name.is_some() || pair.loader == Loader::Gate;
-        let authority = first(&self.shared.ca).filter(|it| is_ours && certificate.is_signed_by(it));
-        let Some(authority) = authority else { return };
+    /// Adds the command that renews a certificate to each problem that this would solve.
+    fn add_renew_command(&self, problems: &mut [String], pair: &Pair, certificate: &Certificate) {
+        // This tool can renew only what it has issued.
+        let has_own_form = certificate.name.is_some() || pair.loader == Loader::Gate;
+        let Some(authority) = first_certificate(&self.shared.ca) else { return };
+        if !has_own_form || !certificate.is_signed_by(&authority) {
+            return;
+        }
         for problem in problems {
-            // A certificate can't last longer than its CA.
-            let is_by_ca = problem.ends_with("renew it") && authority.ends <= certificate.ends;
-            if problem.ends_with("renew it") || problem.contains("revoked") {
-                let renewed = if is_by_ca { AUTHORITY } else { &pair.name };
-                *problem += &format!(" (`raft-ctl tls renew {renewed}`)");
+            // The library gives these problems only as text.
+            let is_expiring = problem.ends_with("renew it");
+            let is_revoked = problem.contains("revoked");
+            if is_expiring || is_revoked {
+                // A certificate can't last longer than its CA, so that may have to be renewed instead.
+                let is_limited_by_ca = is_expiring && authority.ends <= certificate.ends;
+                let name = if is_limited_by_ca { AUTHORITY } else { &pair.name };
+                *problem += &format!(" (`raft-ctl tls renew {name}`)");
             }
         }
     }
 
-    /// The CAs. The problems are in the first row: an earlier CA is trusted until it is removed, also
-    /// without its key.
+    /// A row for each CA in ca.pem. All problems go into the first, that of the current CA: an earlier
+    /// one is trusted until it is removed, also without its key.
     fn authorities(&self) -> Vec<Checked> {
-        let (directory, path) = (&self.files.directory, &self.shared.ca);
-        let mut problems = self.shared_problems(path);
-        if let Ok(credentials) =
-            Credentials::load(&tls::Files { revoked: None, ..self.shared.clone() })
-        {
-            let end = credentials.validity().problem(SystemTime::now());
-            problems.extend(end.map(|end| match self.files.settings.names.are_given() {
-                true => end,
-                false => format!("{end} (`raft-ctl tls renew {AUTHORITY}`)"),
-            }));
-            // The key belongs in a safer place, so it may be missing.
-            let key = directory.key_path(AUTHORITY);
-            let loaded = key.exists().then(|| ServerCertificate::load(path.clone(), key));
-            if let Some(Err(error)) = loaded {
-                problems.push(format!("{}: {}", directory.named(error.file()), error.problem()));
-            }
+        let row = |certificate, problems| Checked {
+            certificate: CertificateObject::new(AUTHORITY, certificate, &self.files.directory),
+            problems,
+        };
+        let problems = self.problems_of_authority();
+        let certificates = read_certificates(&self.shared.ca);
+        let mut rows = vec![row(certificates.first(), problems)];
+        for earlier in certificates.iter().skip(1) {
+            rows.push(row(Some(earlier), Vec::new()));
         }
-        let object = |certificate| CertificateObject::new(AUTHORITY, certificate, directory);
-        let all = all(path);
-        let mut rows = vec![Checked { certificate: object(all.first()), problems }];
-        let earlier = all.iter().skip(1).map(|it| object(Some(it)));
-        rows.extend(earlier.map(|certificate| Checked { certificate, problems: Vec::new() }));
         rows
     }
 
-    /// The revocation lists, if something is wrong with them.
+    fn problems_of_authority(&self) -> Vec<String> {
+        let directory = &self.files.directory;
+        let mut problems = self.shared_problems(&self.shared.ca);
+        let only_ca = tls::Files { revoked: None, ..self.shared.clone() };
+        let Ok(credentials) = Credentials::load(&only_ca) else { return problems };
+        if let Some(mut expiry) = credentials.validity().problem(SystemTime::now()) {
+            // With names in raft.ini, the CA is another tool's.
+            if !self.files.settings.names.are_given() {
+                expiry += &format!(" (`raft-ctl tls renew {AUTHORITY}`)");
+            }
+            problems.push(expiry);
+        }
+        // The key belongs in a safer place, so it may be missing. If it is here, it must fit.
+        let key = directory.key_path(AUTHORITY);
+        if key.exists()
+            && let Err(error) = ServerCertificate::load(self.shared.ca.clone(), key)
+        {
+            problems.push(format!("{}: {}", directory.named(error.file()), error.problem()));
+        }
+        problems
+    }
+
+    /// A row for the revocation lists, if something is wrong with them.
     fn revocations(&self) -> Option<Checked> {
         let mut problems = self.shared_problems(self.shared.revoked.as_ref()?);
         // `tls revoke` must be able to read them, too.
-        if let (true, Err(error)) = (problems.is_empty(), self.files.directory.revocations()) {
+        if problems.is_empty()
+            && let Err(error) = self.files.directory.revocations()
+        {
             problems.push(error.message().to_owned());
         }
         let certificate = CertificateObject::new(REVOKED, None, &self.files.directory);
@@ -245,7 +300,7 @@ impl<'a> Check<'a> {
 /// Why a certificate can't be used.
 enum Unusable {
     File(LoadError),
-    /// It is for nobody of the cluster.
+    /// It names no node or user of the cluster.
     Name(String),
 }
 

@@ -11,7 +11,7 @@ use super::Files;
 use super::object::{self, CertificateObject};
 use crate::error::CliError;
 use crate::output::{BOLD, Output, styled};
-use crate::tls::{AUTHORITY, Authority, CLIENT, Subject};
+use crate::tls::{AUTHORITY, Authority, CLIENT, IfExists, Subject};
 
 /// The user that gets the first client certificate.
 const ADMIN: &str = "admin";
@@ -39,10 +39,14 @@ pub(super) fn run(
     if !missing.is_empty() {
         // With another CA than the one that has signed them, certificates would be useless.
         let authority = if directory.names()?.is_empty() {
-            let key = directory.create_key(AUTHORITY, false)?;
+            let key = directory.create_key(AUTHORITY, IfExists::Fail)?;
             let authority = Authority::create(&files.config.cluster.name, key, ca_valid)?;
             let certificate = &authority.certificate;
-            directory.write_certificates(AUTHORITY, slice::from_ref(certificate), false)?;
+            directory.write_certificates(
+                AUTHORITY,
+                slice::from_ref(certificate),
+                IfExists::Fail,
+            )?;
             made.push(CertificateObject::new(AUTHORITY, Some(certificate), directory));
             directory.begin_revocations(&authority)?;
             authority

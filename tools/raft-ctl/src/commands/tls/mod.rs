@@ -22,25 +22,27 @@ use crate::context;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::output::Output;
-use crate::tls::{Authority, Certificate, Directory, Serial, Subject};
+use crate::tls::{Authority, Certificate, Directory, IfExists, Serial, Subject};
 
 pub(crate) fn run(
     command: &TlsCommand,
     global: &Global,
     out: &mut Output,
 ) -> Result<Exit, CliError> {
-    // That of the CA is the most valuable key.
+    // This process will hold private keys, even that of the CA.
     keep_secrets();
     let loaded = context::configuration(global)?;
     let directory = Directory::new(loaded.tls(), global.dry_run);
-    let (settings, gate) = (loaded.tls().clone(), loaded.gate().certificate_files());
+    let settings = loaded.tls().clone();
+    let gate = loaded.gate().certificate_files();
     let files = Files { directory, config: loaded.config, settings, gate };
     if matches!(command, TlsCommand::Init { .. }) {
         files.directory.create()?;
     }
     let is_there = files.directory.path.exists();
     let writes = is_there && !global.dry_run && !matches!(command, TlsCommand::Show);
-    let _lock = writes.then(|| files.directory.lock()).transpose()?;
+    // The lock is held until this function returns.
+    let _lock = if writes { Some(files.directory.lock()?) } else { None };
     match command {
         TlsCommand::Init { valid, ca_valid } => init::run(*valid, *ca_valid, &files, out)?,
         TlsCommand::Issue { names, valid } => issue::run(names, *valid, &files, out)?,
@@ -63,15 +65,18 @@ struct Files {
 }
 
 impl Files {
-    /// The node or user in the cluster of raft.ini.
+    /// The subject of a certificate for this node or user. Fails if raft.ini wouldn't accept its name.
     fn member(&self, holder: Holder) -> Result<Subject, CliError> {
         let refused = |text: String| CliError::usage(text).hint("nothing was written");
         let name = CertificateName::new(holder, &self.config.cluster.name)
             .map_err(|error| refused(error.to_string()))?;
-        let (names, written) = (&self.settings.names, [format!("DNS:{name}")]);
+        let names = &self.settings.names;
+        let alternative_name = format!("DNS:{name}");
         let is_listed = match name.holder() {
-            Holder::Node(id) => names.of_node(*id).contains(&written[0]),
-            Holder::User(user) => names.user(&written).is_some_and(|(it, _)| it == *user),
+            Holder::Node(id) => names.of_node(*id).contains(&alternative_name),
+            Holder::User(user) => {
+                names.user(&[alternative_name]).is_some_and(|(listed_user, _)| listed_user == *user)
+            }
         };
         if names.are_given() && !is_listed {
             return Err(refused(format!(
@@ -92,9 +97,13 @@ impl Files {
     ) -> Result<Vec<CertificateObject>, CliError> {
         let mut made = Vec::new();
         for (name, subject) in wanted {
-            let key = self.directory.create_key(name, false)?;
+            let key = self.directory.create_key(name, IfExists::Fail)?;
             let certificate = authority.issue(subject, Serial::first(), &key, lifetime)?;
-            self.directory.write_certificates(name, slice::from_ref(&certificate), false)?;
+            self.directory.write_certificates(
+                name,
+                slice::from_ref(&certificate),
+                IfExists::Fail,
+            )?;
             made.push(CertificateObject::new(name, Some(&certificate), &self.directory));
         }
         Ok(made)

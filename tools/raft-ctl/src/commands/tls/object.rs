@@ -50,8 +50,9 @@ impl CertificateObject {
         let is_ca = name == AUTHORITY;
         let gate = Subject::gate_of(name).map(str::to_owned);
         let name = certificate.and_then(|certificate| certificate.name.as_ref());
-        let (node, user) = match certificate.and_then(|it| it.holder(&directory.certificate_names))
-        {
+        let holder =
+            certificate.and_then(|certificate| certificate.holder(&directory.certificate_names));
+        let (node, user) = match holder {
             Some(Holder::Node(id)) => (Some(id.number()), None),
             Some(Holder::User(name)) => (None, Some(name)),
             None => (None, None),
@@ -61,17 +62,18 @@ impl CertificateObject {
             node,
             user,
             host: name.map(ToString::to_string).or(gate),
-            ends: certificate.map(|certificate| moment(certificate.ends)),
+            ends: certificate.map(|certificate| timestamp(certificate.ends)),
             is_ca,
         }
     }
 
-    /// The file, for whom the certificate is, and the day on which it ends.
+    /// A row of the table: the file, the holder, and the day on which it ends.
     pub(super) fn cells(&self) -> Vec<String> {
         let holder = match (self.node, &self.user, &self.host) {
             (Some(id), ..) => format!("node {id}"),
             (_, Some(user), _) => format!("user {user}"),
             _ if self.is_ca => "CA".to_owned(),
+            // A name that isn't of the cluster's form is the host of a gate.
             (.., Some(host)) if host.parse::<CertificateName>().is_err() => format!("gate {host}"),
             _ => "-".to_owned(),
         };
@@ -82,7 +84,8 @@ impl CertificateObject {
 
 impl Written<'_> {
     pub(super) fn print_json(self, to: &Directory, out: &mut Output) -> Result<(), CliError> {
-        let (dry_run, directory) = (to.is_dry, to.path.display().to_string());
+        let dry_run = to.is_dry;
+        let directory = to.path.display().to_string();
         out.json(&WrittenObject { v: VERSION, outcome: "ok", dry_run, directory, written: self })
     }
 }
@@ -95,20 +98,27 @@ pub(super) fn print(
     out: &mut Output,
 ) -> Result<bool, CliError> {
     if out.is_json() {
-        return Written::Certificates { certificates }.print_json(directory, out).map(|()| false);
+        Written::Certificates { certificates }.print_json(directory, out)?;
+        return Ok(false);
+    }
+    if certificates.is_empty() {
+        return Ok(true);
     }
     let path = directory.path.display();
-    match (certificates.is_empty(), directory.is_dry) {
-        (true, _) => return Ok(true),
-        (false, true) => out.line(format!("would be written to {path}:"))?,
-        (false, false) => out.line(format!("written to {path}, each with its key:"))?,
+    if directory.is_dry {
+        out.line(format!("would be written to {path}:"))?;
+    } else {
+        out.line(format!("written to {path}, each with its key:"))?;
     }
     let mut table = Table::new(&["FILE", "FOR", "VALID UNTIL"]);
-    certificates.iter().for_each(|certificate| table.row(certificate.cells(), None));
-    out.table(&table).map(|()| true)
+    for certificate in certificates {
+        table.row(certificate.cells(), None);
+    }
+    out.table(&table)?;
+    Ok(true)
 }
 
-fn moment(time: SystemTime) -> String {
+fn timestamp(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     wall_time(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
 }

@@ -7,7 +7,7 @@ use super::Files;
 use super::object::{self, CertificateObject};
 use crate::error::CliError;
 use crate::output::Output;
-use crate::tls::{AUTHORITY, Authority, Certificate, Serial, Subject, new_key};
+use crate::tls::{AUTHORITY, Authority, Certificate, IfExists, Serial, Subject, new_key};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(3650);
@@ -55,9 +55,9 @@ pub(super) fn run(
         let is_revoked = revocations.contains(&certificate);
         let serial = if is_revoked { Serial::first() } else { certificate.serial.next() };
         let kept = if is_revoked || wants_new_key { None } else { directory.key(file)? };
-        let key = kept.map_or_else(|| directory.create_key(file, true), Ok)?;
+        let key = kept.map_or_else(|| directory.create_key(file, IfExists::Replace), Ok)?;
         let certificate = authority.issue(&subject, serial, &key, valid.unwrap_or(LIFETIME))?;
-        directory.write_certificates(file, slice::from_ref(&certificate), true)?;
+        directory.write_certificates(file, slice::from_ref(&certificate), IfExists::Replace)?;
         made.push(CertificateObject::new(file, Some(&certificate), directory));
     }
     if !object::print(&made, directory, out)? || directory.is_dry {
@@ -76,7 +76,7 @@ fn renew_authority(lifetime: Duration, files: &Files, out: &mut Output) -> Resul
     let authority = Authority::create(&files.config.cluster.name, new_key()?, lifetime)?;
     let all: Vec<Certificate> = [vec![authority.certificate.clone()], earlier].concat();
     // While only the first of the two files is written, the earlier key still belongs to ca.pem.
-    directory.write_certificates(AUTHORITY, &all, true)?;
+    directory.write_certificates(AUTHORITY, &all, IfExists::Replace)?;
     directory.replace_key(AUTHORITY, authority.key())?;
     let made = [CertificateObject::new(AUTHORITY, Some(&authority.certificate), directory)];
     if !object::print(&made, directory, out)? || directory.is_dry {

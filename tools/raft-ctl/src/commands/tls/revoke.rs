@@ -6,7 +6,7 @@ use super::Files;
 use super::object::Written;
 use crate::error::CliError;
 use crate::output::{Output, counted};
-use crate::tls::AUTHORITY;
+use crate::tls::{AUTHORITY, IfExists};
 
 pub(super) fn run(names: &[String], files: &Files, out: &mut Output) -> Result<(), CliError> {
     let directory = &files.directory;
@@ -37,7 +37,8 @@ pub(super) fn run(names: &[String], files: &Files, out: &mut Output) -> Result<(
         return Written::Revocations { names, revoked }.print_json(directory, out);
     }
     let done = if directory.is_dry { "would list" } else { "lists" };
-    let (revoked, names) = (counted(revoked, "certificate", "certificates"), names.join(" "));
+    let revoked = counted(revoked, "certificate", "certificates");
+    let names = names.join(" ");
     let text = format!(
         "revoked.pem {done} {revoked}. If they are still needed, run `raft-ctl tls renew {names}` \
          and copy the new certificates and keys first. Then copy revoked.pem to every node."
@@ -67,7 +68,7 @@ fn revoke_earlier_authorities(files: &Files, out: &mut Output) -> Result<(), Cli
             old.join(" ")
         )));
     }
-    directory.write_certificates(AUTHORITY, slice::from_ref(&authority), true)?;
+    directory.write_certificates(AUTHORITY, slice::from_ref(&authority), IfExists::Replace)?;
     match out.is_json() {
         true => {
             let names = &[AUTHORITY.to_owned()];

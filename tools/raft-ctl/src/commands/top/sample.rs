@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use raft_node::client::Failure;
 use raft_node::model::NodeId;
 use raft_node::wire::NodeQuestion;
@@ -23,28 +24,29 @@ pub(crate) struct Sample {
     /// When they were asked for their load. That is later if a node doesn't answer.
     asked_load: Instant,
     pub(in crate::commands) nodes: Nodes,
-    /// What each node tells, in the order of the nodes. `None` if it is down.
-    told: Vec<Option<Result<Told, Failure>>>,
+    /// What each node reports, in the order of the nodes. `None` if it is down.
+    reports: Vec<Option<Result<Report, Failure>>>,
 }
 
 /// Names and values.
-type Facts = BTreeMap<String, String>;
+type Fields = BTreeMap<String, String>;
 
-/// What a node tells of itself and of its clients.
-struct Told {
-    own: Facts,
-    clients: Vec<Facts>,
+/// A node's counters: its own, and those of each of its clients.
+struct Report {
+    own: Fields,
+    clients: Vec<Fields>,
 }
 
-impl Told {
-    /// Reads the answer to [`NodeQuestion::Clients`]. Later versions may add names.
-    fn read(answer: &[u8]) -> Told {
+impl Report {
+    /// Parses the answer to [`NodeQuestion::Clients`]: lines of the form `name=value`, with an empty line
+    /// before each client. Later versions may add names.
+    fn read(answer: &[u8]) -> Report {
         let text = String::from_utf8_lossy(answer);
-        let mut groups = text.split("\n\n").map(|group| -> Facts {
-            let facts = group.lines().filter_map(|line| line.split_once('='));
-            facts.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+        let mut groups = text.split("\n\n").map(|group| -> Fields {
+            let fields = group.lines().filter_map(|line| line.split_once('='));
+            fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
         });
-        Told { own: groups.next().unwrap_or_default(), clients: groups.collect() }
+        Report { own: groups.next().unwrap_or_default(), clients: groups.collect() }
     }
 }
 
@@ -52,30 +54,32 @@ impl Sample {
     pub(crate) fn take(context: &Context) -> Sample {
         let Sample { at, asked_load, nodes, .. } = Sample::without_load(context);
         let answers = nodes.ask_further(context, |client| client.ask_node(&NodeQuestion::Clients));
-        let told = answers.into_iter().map(|answer| Some(answer?.map(|it| Told::read(&it))));
-        Sample { at, asked_load, nodes, told: told.collect() }
+        let parse = |answer: Result<_, Failure>| answer.map(|text: Bytes| Report::read(&text));
+        let reports = answers.into_iter().map(|answer| answer.map(parse)).collect();
+        Sample { at, asked_load, nodes, reports }
     }
 
     /// Asks only for the status, which needs no permission.
     pub(crate) fn without_load(context: &Context) -> Sample {
         let at = Instant::now();
         let nodes = Nodes::ask_within(context, context.timeout_or(USUAL_TIME));
-        let told = nodes.nodes.iter().map(|_| None).collect();
-        Sample { at, asked_load: Instant::now(), nodes, told }
+        let reports = nodes.nodes.iter().map(|_| None).collect();
+        Sample { at, asked_load: Instant::now(), nodes, reports }
     }
 
-    /// Why nodes that are up don't tell their load.
+    /// Why nodes that are up haven't reported their load.
     pub(crate) fn failures(&self) -> impl Iterator<Item = &Failure> {
-        self.told.iter().flatten().filter_map(|told| told.as_ref().err())
+        self.reports.iter().flatten().filter_map(|result| result.as_ref().err())
     }
 
-    fn each(&self) -> impl Iterator<Item = (&Node, Option<&Told>)> {
-        let told = self.told.iter().map(|told| told.as_ref().and_then(|told| told.as_ref().ok()));
-        self.nodes.nodes.iter().zip(told)
+    fn nodes_with_reports(&self) -> impl Iterator<Item = (&Node, Option<&Report>)> {
+        let reports = self.reports.iter().map(|result| result.as_ref()?.as_ref().ok());
+        self.nodes.nodes.iter().zip(reports)
     }
 
-    fn told_by(&self, id: Option<NodeId>) -> Option<&Told> {
-        self.each().find(|(node, _)| node.id() == id)?.1
+    fn report_of(&self, id: Option<NodeId>) -> Option<&Report> {
+        let (_, report) = self.nodes_with_reports().find(|(node, _)| node.id() == id)?;
+        report
     }
 }
 
@@ -131,32 +135,41 @@ pub(super) struct ClientLoad {
 }
 
 impl Load<'_> {
+    /// The rates between two samples. Without an earlier one, they are all `None`.
     pub(crate) fn between<'a>(before: Option<&Sample>, now: &'a Sample) -> Load<'a> {
-        let passed = before.map_or(0.0, |it| (now.asked_load - it.asked_load).as_secs_f64());
-        let (mut nodes, mut clients) = (Vec::new(), Vec::new());
+        let elapsed_seconds =
+            before.map_or(0.0, |before| (now.asked_load - before.asked_load).as_secs_f64());
+        let mut nodes = Vec::new();
+        let mut clients = Vec::new();
         let leader = now.nodes.leader().map(|leader| leader.node.id);
+        // The leader has a counter of heartbeats for each other node.
         let heartbeats = |node: &Node| {
-            let change = Change { before: Some(&before?.told_by(leader)?.own), passed };
-            change.rate(&now.told_by(leader)?.own, &format!("heartbeats_{}", node.id()?))
+            let baseline =
+                Baseline { before: Some(&before?.report_of(leader)?.own), elapsed_seconds };
+            baseline.rate(&now.report_of(leader)?.own, &format!("heartbeats_{}", node.id()?))
         };
-        for (node, told) in now.each() {
-            let earlier = before.and_then(|before| before.told_by(node.id()));
-            let change = Change { before: earlier.map(|told| &told.own), passed };
-            let load = node_load(&now.nodes, node, told.map(|told| &told.own), change);
+        for (node, report) in now.nodes_with_reports() {
+            let earlier = before.and_then(|before| before.report_of(node.id()));
+            let baseline =
+                Baseline { before: earlier.map(|earlier| &earlier.own), elapsed_seconds };
+            let load = node_load(&now.nodes, node, report.map(|report| &report.own), baseline);
             nodes.push(NodeLoad { heartbeats_per_second: heartbeats(node), ..load });
-            for facts in told.iter().flat_map(|told| &told.clients) {
-                let same = |other: &&Facts| other.get("address") == facts.get("address");
-                let before = earlier.and_then(|earlier| earlier.clients.iter().find(same));
-                clients.push(client_load(node, facts, Change { before, passed }));
+            for fields in report.iter().flat_map(|report| &report.clients) {
+                let is_same_client =
+                    |other: &&Fields| other.get("address") == fields.get("address");
+                let before =
+                    earlier.and_then(|earlier| earlier.clients.iter().find(is_same_client));
+                clients.push(client_load(node, fields, Baseline { before, elapsed_seconds }));
             }
         }
+        // The busiest first; among equals, the one with the most requests since it connected.
         clients.sort_by(|one: &ClientLoad, other| {
             let load = |client: &ClientLoad| client.requests_per_second.unwrap_or(0.0);
             load(other).total_cmp(&load(one)).then(other.requests.cmp(&one.requests))
         });
         let commits = before.and_then(|before| {
-            let grown = now.nodes.commit()?.0.saturating_sub(before.nodes.commit()?.0);
-            Some(grown as f64 / (now.at - before.at).as_secs_f64())
+            let new_entries = now.nodes.commit()?.0.saturating_sub(before.nodes.commit()?.0);
+            Some(new_entries as f64 / (now.at - before.at).as_secs_f64())
         });
         Load {
             v: VERSION,
@@ -172,27 +185,32 @@ impl Load<'_> {
 
 /// The earlier counts, and the seconds since then.
 #[derive(Clone, Copy)]
-struct Change<'a> {
-    before: Option<&'a Facts>,
-    passed: f64,
+struct Baseline<'a> {
+    before: Option<&'a Fields>,
+    elapsed_seconds: f64,
 }
 
-impl Change<'_> {
+impl Baseline<'_> {
     /// How much a count has grown each second. `None` if it began anew, as at the restart of a node.
-    fn rate(self, now: &Facts, name: &str) -> Option<f64> {
-        let (old, new) = (number::<f64>(self.before?, name)?, number::<f64>(now, name)?);
-        (new >= old).then_some((new - old) / self.passed)
+    fn rate(self, now: &Fields, name: &str) -> Option<f64> {
+        let old = number::<f64>(self.before?, name)?;
+        let new = number::<f64>(now, name)?;
+        (new >= old).then_some((new - old) / self.elapsed_seconds)
     }
 }
 
-fn number<T: std::str::FromStr>(facts: &Facts, name: &str) -> Option<T> {
-    facts.get(name)?.parse().ok()
+fn number<T: std::str::FromStr>(fields: &Fields, name: &str) -> Option<T> {
+    fields.get(name)?.parse().ok()
 }
 
-fn node_load(nodes: &Nodes, node: &Node, own: Option<&Facts>, change: Change<'_>) -> NodeLoad {
+fn node_load(nodes: &Nodes, node: &Node, own: Option<&Fields>, baseline: Baseline<'_>) -> NodeLoad {
     let status = node.status();
-    let rate = |name| change.rate(own?, name);
-    let mean = |sum, count| Some(rate(sum)? / rate(count).filter(|count| *count > 0.0)?);
+    let rate = |name| baseline.rate(own?, name);
+    // The mean latency is the growth of the total time, divided by that of the number of requests.
+    let mean = |total_time, requests| {
+        let requests_per_second = rate(requests).filter(|rate| *rate > 0.0)?;
+        Some(rate(total_time)? / requests_per_second)
+    };
     NodeLoad {
         id: node.number(),
         label: node.label().map(str::to_owned),
@@ -211,15 +229,15 @@ fn node_load(nodes: &Nodes, node: &Node, own: Option<&Facts>, change: Change<'_>
     }
 }
 
-fn client_load(node: &Node, facts: &Facts, change: Change<'_>) -> ClientLoad {
+fn client_load(node: &Node, fields: &Fields, baseline: Baseline<'_>) -> ClientLoad {
     ClientLoad {
         node: node.number(),
-        address: facts.get("address").cloned().unwrap_or_default(),
-        user: facts.get("user").cloned(),
-        requests_per_second: change.rate(facts, "requests"),
-        bytes_in_per_second: change.rate(facts, "bytes_in"),
-        bytes_out_per_second: change.rate(facts, "bytes_out"),
-        requests: number(facts, "requests"),
+        address: fields.get("address").cloned().unwrap_or_default(),
+        user: fields.get("user").cloned(),
+        requests_per_second: baseline.rate(fields, "requests"),
+        bytes_in_per_second: baseline.rate(fields, "bytes_in"),
+        bytes_out_per_second: baseline.rate(fields, "bytes_out"),
+        requests: number(fields, "requests"),
     }
 }
 
@@ -231,22 +249,23 @@ mod tests {
 
     #[test]
     fn what_a_node_tells_is_read_and_what_is_unknown_left_out() {
-        let told = Told::read(b"reads=5\nnew=x\n\naddress=1\nuser=ann\n\naddress=2\nodd\n");
-        assert_eq!(number(&told.own, "reads"), Some(5));
-        assert_eq!(number::<u64>(&told.own, "new"), None);
-        let addresses: Vec<_> = told.clients.iter().map(|client| &client["address"]).collect();
+        let report = Report::read(b"reads=5\nnew=x\n\naddress=1\nuser=ann\n\naddress=2\nodd\n");
+        assert_eq!(number(&report.own, "reads"), Some(5));
+        assert_eq!(number::<u64>(&report.own, "new"), None);
+        let addresses: Vec<_> = report.clients.iter().map(|client| &client["address"]).collect();
         assert_eq!(addresses, ["1", "2"]);
-        assert!(Told::read(b"\xff").own.is_empty());
+        assert!(Report::read(b"\xff").own.is_empty());
     }
 
     #[test]
     fn a_rate_needs_two_counts_of_one_run() {
-        let at = |count: &str| Facts::from([("reads".to_owned(), count.to_owned())]);
-        let (old, new) = (at("10"), at("40"));
-        let change = Change { before: Some(&old), passed: 2.0 };
-        assert_eq!(change.rate(&new, "reads"), Some(15.0));
-        assert_eq!(change.rate(&new, "writes"), None);
-        let restarted = Change { before: Some(&new), passed: 2.0 };
+        let at = |count: &str| Fields::from([("reads".to_owned(), count.to_owned())]);
+        let old = at("10");
+        let new = at("40");
+        let baseline = Baseline { before: Some(&old), elapsed_seconds: 2.0 };
+        assert_eq!(baseline.rate(&new, "reads"), Some(15.0));
+        assert_eq!(baseline.rate(&new, "writes"), None);
+        let restarted = Baseline { before: Some(&new), elapsed_seconds: 2.0 };
         assert_eq!(restarted.rate(&old, "reads"), None);
     }
 
@@ -261,16 +280,17 @@ mod tests {
                 certificate: None,
                 has_lost_data: false,
             };
-            let own = Told::read(format!("reads={reads}\nread_seconds={at}").as_bytes()).own;
+            let own = Report::read(format!("reads={reads}\nread_seconds={at}").as_bytes()).own;
             Sample {
                 at: begin + Duration::from_secs(at),
                 asked_load: begin + Duration::from_secs(asked_load),
                 nodes: Nodes { nodes: vec![node] },
-                told: vec![Some(Ok(Told { own, clients: Vec::new() }))],
+                reports: vec![Some(Ok(Report { own, clients: Vec::new() }))],
             }
         };
         // The second time, it took a second until all nodes had answered or timed out.
-        let (before, now) = (sample(0, 0, "10"), sample(1, 2, "40"));
+        let before = sample(0, 0, "10");
+        let now = sample(1, 2, "40");
         let load = Load::between(Some(&before), &now);
         assert_eq!(load.nodes[0].reads_per_second, Some(15.0));
         assert_eq!(load.nodes[0].read_seconds, Some(1.0 / 30.0));

@@ -35,7 +35,8 @@ impl Terminal {
             let _out = restore(&restored);
             process::exit(i32::from(Exit::Done.number()));
         })?;
-        let (report, restored) = (panic::take_hook(), before.clone());
+        let report = panic::take_hook();
+        let restored = before.clone();
         panic::set_hook(Box::new(move |bug| {
             drop(restore(&restored));
             report(bug);

@@ -1,9 +1,12 @@
 //! Keeps other web pages and other users of this machine from reading through the page.
 //!
-//! The printed link has a *ticket*, which a browser exchanges once for the *token*. A terminal that
-//! opens a link puts it on the browser's command line, where all users can read it, so it counts only
-//! from a socket of the own user. The token is never there. Nor is it in a cookie,
-//! which a browser would also send to the other ports of this host.
+//! There are two secrets:
+//!
+//! - The *token* authorizes each request for data. It is never printed. Nor is it in a cookie, which a
+//!   browser would also send to the other ports of this host.
+//! - The *ticket* is in the printed link, and a browser exchanges it once for the token. A terminal that
+//!   opens the link puts it on the browser's command line, where all users can read it. So a ticket is
+//!   accepted only from a socket of the user who runs this command.
 
 use std::net::IpAddr;
 use std::sync::mpsc::Sender;
@@ -17,71 +20,89 @@ use subtle::ConstantTimeEq;
 
 use super::peer::Peer;
 
-const OTHER_USER: &str = "/proc/net/tcp doesn't show that this connection is of the user who runs \
-                          `raft-ctl ui`; run the browser, or log in with ssh, as that user";
+const ROOT_UID: u32 = 0;
 
 pub(super) struct Guard {
     token: String,
+    /// The one ticket that is valid now.
     ticket: Mutex<String>,
-    /// Gets each ticket when it becomes valid.
-    new_ticket: Sender<String>,
+    /// Gets each ticket when it becomes valid, to print it.
+    ticket_sender: Sender<String>,
     /// The users who may exchange a ticket.
-    uids: Vec<u32>,
+    allowed_uids: Vec<u32>,
+}
+
+/// The result of [`Guard::exchange_ticket`].
+#[derive(PartialEq, Debug)]
+pub(super) enum Exchange<'a> {
+    /// The ticket is used up, and a new one was issued.
+    Token(&'a str),
+    /// The request has the ticket, but comes from another user. The ticket stays valid.
+    OtherUser,
+    NoValidTicket,
 }
 
 impl Guard {
-    pub(super) fn new(new_ticket: Sender<String>) -> Guard {
-        let ticket = Mutex::new(issue(&new_ticket));
-        let before_sudo = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+    pub(super) fn new(ticket_sender: Sender<String>) -> Guard {
+        let ticket = Mutex::new(issue_ticket(&ticket_sender));
         // Root can read the token anyway, and forwards the ports of containers.
-        let uids = [geteuid().as_raw(), 0].into_iter().chain(before_sudo).collect();
-        Guard { token: secret(), ticket, new_ticket, uids }
+        let mut allowed_uids = vec![geteuid().as_raw(), ROOT_UID];
+        // With sudo, the browser belongs to the user who has called that.
+        let sudo_uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse::<u32>().ok());
+        allowed_uids.extend(sudo_uid);
+        Guard { token: random_secret(), ticket, ticket_sender, allowed_uids }
     }
 
-    /// The token, if the request has the ticket. Another user is told why not, and leaves the ticket valid.
-    pub(super) fn enter(&self, headers: &HeaderMap, peer: Peer) -> Option<Result<&str, &str>> {
+    pub(super) fn exchange_ticket(&self, headers: &HeaderMap, peer: Peer) -> Exchange<'_> {
         let mut ticket = self.ticket.lock().unwrap_or_else(PoisonError::into_inner);
-        if !bears(headers, &ticket) {
-            return None;
+        if !has_bearer_secret(headers, &ticket) {
+            return Exchange::NoValidTicket;
         }
-        if !peer.uid().is_some_and(|uid| self.uids.contains(&uid)) {
-            return Some(Err(OTHER_USER));
+        let is_allowed_user = peer.uid().is_some_and(|uid| self.allowed_uids.contains(&uid));
+        if !is_allowed_user {
+            return Exchange::OtherUser;
         }
-        *ticket = issue(&self.new_ticket);
-        Some(Ok(&self.token))
+        *ticket = issue_ticket(&self.ticket_sender);
+        Exchange::Token(&self.token)
     }
 
-    pub(super) fn admits(&self, headers: &HeaderMap) -> bool {
-        bears(headers, &self.token)
+    pub(super) fn has_token(&self, headers: &HeaderMap) -> bool {
+        has_bearer_secret(headers, &self.token)
     }
 }
 
-/// 128 bits of a cryptographically secure generator.
-fn secret() -> String {
+/// 128 bits from a cryptographically secure generator.
+fn random_secret() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
-fn issue(to: &Sender<String>) -> String {
-    let ticket = secret();
-    // Nobody listens while the command ends.
-    let _ = to.send(ticket.clone());
+fn issue_ticket(sender: &Sender<String>) -> String {
+    let ticket = random_secret();
+    // The receiver is gone while the command ends.
+    let _ = sender.send(ticket.clone());
     ticket
 }
 
-fn bears(headers: &HeaderMap, secret: &str) -> bool {
-    let given = headers.get(AUTHORIZATION).and_then(|it| it.as_bytes().strip_prefix(b"Bearer "));
-    given.is_some_and(|given| given.ct_eq(secret.as_bytes()).into())
+/// Whether the request has the header `Authorization: Bearer SECRET`.
+fn has_bearer_secret(headers: &HeaderMap, secret: &str) -> bool {
+    let Some(authorization) = headers.get(AUTHORIZATION) else { return false };
+    let Some(given) = authorization.as_bytes().strip_prefix(b"Bearer ") else { return false };
+    // The comparison takes constant time, so its duration reveals nothing of the secret.
+    given.ct_eq(secret.as_bytes()).into()
 }
 
-/// Whether a request is addressed to this machine, and comes from no other site. With DNS rebinding,
-/// `Host` has the name of the other site. Any port will do, since a tunnel may change it.
+/// Whether a request is addressed to this machine, and comes from no other site.
 pub(super) fn is_local(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else { return false };
+    // With DNS rebinding, `Host` has the name of the other site. Any port will do, since a tunnel may
+    // change it.
     let is_loopback = host.parse::<Authority>().is_ok_and(|authority| {
         let name = authority.host().trim_matches(['[', ']']);
         name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     });
-    is_loopback && headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"))
+    let is_same_origin =
+        headers.get(ORIGIN).is_none_or(|origin| *origin == format!("http://{host}"));
+    is_loopback && is_same_origin
 }
 
 #[cfg(test)]
@@ -100,18 +121,19 @@ mod tests {
         let peer = Peer { client, server };
         let (sender, tickets) = channel();
         let mut guard = Guard::new(sender);
-        let next = || {
+        let next_ticket = || {
             let bearer = format!("Bearer {}", tickets.try_recv().unwrap());
             HeaderMap::from_iter([(AUTHORIZATION, bearer.parse().unwrap())])
         };
-        let (headers, own) = (next(), guard.uids.clone());
-        guard.uids = vec![geteuid().as_raw() + 1];
-        assert_eq!(guard.enter(&headers, peer), Some(Err(OTHER_USER)));
-        guard.uids = own;
-        assert_eq!(guard.enter(&headers, peer), Some(Ok(&*guard.token)));
-        assert_eq!(guard.enter(&headers, peer), None);
+        let headers = next_ticket();
+        let own_uids = guard.allowed_uids.clone();
+        guard.allowed_uids = vec![geteuid().as_raw() + 1];
+        assert_eq!(guard.exchange_ticket(&headers, peer), Exchange::OtherUser);
+        guard.allowed_uids = own_uids;
+        assert_eq!(guard.exchange_ticket(&headers, peer), Exchange::Token(&guard.token));
+        assert_eq!(guard.exchange_ticket(&headers, peer), Exchange::NoValidTicket);
         drop(socket);
-        assert_eq!(guard.enter(&next(), peer), Some(Err(OTHER_USER)));
+        assert_eq!(guard.exchange_ticket(&next_ticket(), peer), Exchange::OtherUser);
     }
 
     #[test]

@@ -26,8 +26,14 @@ const MAX_PREFIXES: u32 = 100;
 /// How many keys are summed up by their prefixes.
 const MAX_COUNTED_KEYS: u64 = 10_000_000;
 
-/// The list shows the first bytes of a value, and leaves a long one on the node.
+/// Prefixes end at these characters, and the page shows one level of them at a time.
+const SEPARATORS: &[u8] = b"/:";
+const LEVELS: u32 = 1;
+
+/// The list shows so many of the first bytes of a value.
 const PREVIEW_BYTES: usize = 120;
+
+/// A longer value gets no preview, since all of it would have to be fetched for that.
 const MAX_PREVIEWED_BYTES: u64 = 16 << 10;
 
 /// How much is shown of a value, and of each word of a collection.
@@ -43,55 +49,60 @@ pub(super) struct Request<'a> {
     pub(super) is_abandoned: &'a dyn Fn() -> bool,
 }
 
-pub(super) type Read = fn(&Request<'_>, &Context) -> Result<Value, CliError>;
+/// A function that answers a request: [`prefixes`], [`list`] or [`one`].
+pub(super) type Handler = fn(&Request<'_>, &Context) -> Result<Value, CliError>;
 
 impl Request<'_> {
     /// The key or prefix in a parameter; empty if there is none.
-    fn bytes(&self, name: &str) -> Result<Vec<u8>, CliError> {
-        let bytes =
-            unescaped(self.query.get(name).map_or("", String::as_str)).ok_or_else(|| {
-                CliError::usage(format!("the {name} has a \\ that begins no escape"))
-                    .hint(output::ESCAPES_HINT)
-            })?;
-        if !bytes.is_empty() {
-            input::check_key(&bytes).map_err(CliError::usage)?;
+    fn key_parameter(&self, name: &str) -> Result<Vec<u8>, CliError> {
+        let text = self.query.get(name).map_or("", String::as_str);
+        let Some(key) = unescaped(text) else {
+            let error = CliError::usage(format!("the {name} has a \\ that begins no escape"));
+            return Err(error.hint(output::ESCAPES_HINT));
+        };
+        if !key.is_empty() {
+            input::check_key(&key).map_err(CliError::usage)?;
         }
-        Ok(bytes)
+        Ok(key)
     }
 }
 
-/// Reads as the options say. Without a majority, it reads what a single node has.
+/// Reads with the consistency of the options. If the cluster can't serve that, it reads what a single
+/// node has, so that the page is still useful during an outage.
 pub(super) fn as_fresh_as_possible(
-    read: Read,
+    handler: Handler,
     request: &Request<'_>,
     mut context: Context,
     has_quorum: bool,
 ) -> Result<Value, CliError> {
     if has_quorum {
-        match read(request, &context) {
-            Err(error) if error.code().retry_safe() => {}
-            result => return result,
+        let result = handler(request, &context);
+        let is_unavailable = result.as_ref().is_err_and(|error| error.code().retry_safe());
+        if !is_unavailable {
+            return result;
         }
     }
     context.global.consistency = Some(Consistency::Stale);
-    read(request, &context)
+    handler(request, &context)
 }
 
 /// The largest prefixes below a prefix.
 pub(super) fn prefixes(request: &Request<'_>, context: &Context) -> Result<Value, CliError> {
-    let prefix = request.bytes("prefix")?;
+    let prefix = request.key_parameter("prefix")?;
     let scan = Scan { prefix: &prefix, keys_only: true, ..Scan::ALL };
     let mut reading = Reading::new(context, scan, Detail::Nothing);
-    (reading.needs_lengths, reading.limit) = (true, MAX_COUNTED_KEYS);
-    let mut usage = Usage::new(prefix.len(), 1, b"/:", MAX_PREFIXES);
+    reading.needs_lengths = true;
+    reading.limit = MAX_COUNTED_KEYS;
+    let mut usage = Usage::new(prefix.len(), LEVELS, SEPARATORS, MAX_PREFIXES);
     reading.each_page(|page, _| {
         for record in &page.answer.records {
             usage.add(&record.key, du::value_bytes(&record.content));
         }
-        match (request.is_abandoned)() {
-            true => Err(CliError::usage("the browser has left")),
-            false => Ok(()),
+        if (request.is_abandoned)() {
+            // This only ends the scan. Nobody sees the error.
+            return Err(CliError::usage("the browser has left"));
         }
+        Ok(())
     })?;
     let largest = usage.finish();
     let prefixes = largest.prefixes.iter().map(
@@ -109,30 +120,33 @@ pub(super) fn prefixes(request: &Request<'_>, context: &Context) -> Result<Value
 
 /// A page of the keys with a prefix.
 pub(super) fn list(request: &Request<'_>, context: &Context) -> Result<Value, CliError> {
-    let (prefix, from) = (request.bytes("prefix")?, request.bytes("from")?);
+    let prefix = request.key_parameter("prefix")?;
+    let from = request.key_parameter("from")?;
     let scan = Scan { prefix: &prefix, from: &from, keys_only: true, ..Scan::ALL };
     let mut reading = Reading::new(context, scan, Detail::Nothing);
-    (reading.needs_lengths, reading.limit) = (true, PAGE_KEYS);
-    let (mut records, mut age) = (Vec::<TypedRecord>::new(), None);
+    reading.needs_lengths = true;
+    reading.limit = PAGE_KEYS;
+    let mut records: Vec<TypedRecord> = Vec::new();
+    let mut age = None;
     reading.each_page(|page, _| {
         records.extend_from_slice(&page.answer.records);
         age = Age::of(page, context);
         Ok(())
     })?;
-    let is_short = |record: &TypedRecord| du::value_bytes(&record.content) <= MAX_PREVIEWED_BYTES;
-    let seen = inspect(records.iter().map(|it| (&it.key[..], is_short(it))), context)?;
-    // A key may have been deleted since the scan.
+    let seen = inspect(&records, context)?;
     let rows = records.iter().zip(&seen.answer.ranges).filter_map(|(record, range)| {
+        // The key may have been deleted since the scan.
         let found = range.keys.first()?;
         let preview = match &record.content {
             Content::Collection(collection) => Some(collections::summary(collection)),
             _ => found.value.as_ref().map(|value| beginning(value, PREVIEW_BYTES)),
         };
+        let (time_to_live, ..) = ttl::describe(&found.life, seen.log_time);
         Some(json!({
             "key": escaped(&record.key),
             "type": type_name(record.collection()),
             "bytes": du::value_bytes(&record.content),
-            "ttl": ttl::describe(&found.life, seen.log_time).0,
+            "ttl": time_to_live,
             "preview": preview,
         }))
     });
@@ -145,46 +159,47 @@ pub(super) fn list(request: &Request<'_>, context: &Context) -> Result<Value, Cl
 
 /// A key with its value; null if there is none.
 pub(super) fn one(request: &Request<'_>, context: &Context) -> Result<Value, CliError> {
-    let key = request.bytes("key")?;
+    let key = request.key_parameter("key")?;
+    // Unlike a prefix, a key must not be empty.
     input::check_key(&key).map_err(CliError::usage)?;
-    let (value, collection, _) = get::read_typed(&key, context)?;
+    let get::Found { value, collection, .. } = get::read_typed(&key, context)?;
     let seen = context.request(|client| client.lifetime(&key))?;
-    let Some((value, life)) = value.zip(seen.answer.as_ref()) else { return Ok(Value::Null) };
-    let (bytes, collection) = (&value.value, collection.as_ref());
-    let text = str::from_utf8(bytes).ok().filter(|_| output::is_harmless(bytes));
-    let shown = match text {
-        Some(text) => {
-            text.char_indices().take_while(|it| it.0 < VALUE_BYTES).map(|it| it.1).collect()
-        }
+    // The key may have been created or deleted between the two requests.
+    let (Some(value), Some(life)) = (value, &seen.answer) else { return Ok(Value::Null) };
+    let collection = collection.as_ref();
+    let (time_to_live, ..) = ttl::describe(life, seen.log_time);
+
+    // Plain text is shown as it is, and anything else with escapes.
+    let bytes = &value.value;
+    let plain_text = str::from_utf8(bytes).ok().filter(|_| output::is_harmless(bytes));
+    let shown = match plain_text {
+        Some(text) => text[..end_of_character(bytes, VALUE_BYTES)].to_owned(),
         None => escaped(&bytes[..bytes.len().min(VALUE_BYTES)]),
     };
     Ok(json!({
         "type": type_name(collection),
-        "bytes": collection.map_or(bytes.len() as u64, |it| it.bytes),
-        "ttl": ttl::describe(life, seen.log_time).0,
+        "bytes": collection.map_or(bytes.len() as u64, |collection| collection.bytes),
+        "ttl": time_to_live,
         "version": value.version,
         "mod_index": value.mod_index.0,
         "value": shown,
-        "is_escaped": text.is_none(),
+        "is_escaped": plain_text.is_none(),
         "is_cut": bytes.len() > VALUE_BYTES,
-        "length": collection.map(|it| it.length),
+        "length": collection.map(|collection| collection.length),
         "elements": collection.map(elements),
         "stale": Age::of(&seen, context).map(Age::text),
     }))
 }
 
-/// Reads how long these keys live, and the values of those that are marked, in one request.
-fn inspect<'a>(
-    keys: impl Iterator<Item = (&'a [u8], bool)>,
-    context: &Context,
-) -> Result<Seen<Inspected>, CliError> {
-    let range = |key| Scan { prefix: key, to: &get::end_of(key), ..Scan::ALL }.range();
-    let ranges: Vec<(KeyRange, bool)> = keys.map(|(key, marked)| (range(key), marked)).collect();
-    let ranges = ranges.iter().map(|(range, with_value)| RangeQuery {
-        keys_only: !with_value,
+/// Reads in one request how long these keys live, and those of their values that get a preview.
+fn inspect(records: &[TypedRecord], context: &Context) -> Result<Seen<Inspected>, CliError> {
+    let range_of = |key: &[u8]| Scan { prefix: key, to: &get::end_of(key), ..Scan::ALL }.range();
+    let ranges: Vec<KeyRange> = records.iter().map(|record| range_of(&record.key)).collect();
+    let queries = records.iter().zip(&ranges).map(|(record, range)| RangeQuery {
+        keys_only: du::value_bytes(&record.content) > MAX_PREVIEWED_BYTES,
         ..RangeQuery::new(range.from(), range.to().unwrap_or_default())
     });
-    let inspection = Inspection { ranges: ranges.collect(), sessions: Vec::new() };
+    let inspection = Inspection { ranges: queries.collect(), sessions: Vec::new() };
     context.request(|client| client.inspect(&inspection))
 }
 
@@ -192,24 +207,41 @@ fn type_name(collection: Option<&Collection>) -> &'static str {
     collection.map_or("string", |collection| collection.kind.name())
 }
 
-/// The words of each element. The first word of a stream's entry only says that it is one.
+/// The words of each element.
 fn elements(collection: &Collection) -> Vec<Vec<String>> {
-    let skipped = usize::from(collection.kind == MapKind::Stream);
-    let elements = collection.elements.iter().map(|element| element.iter().skip(skipped));
-    elements.map(|words| words.map(|word| beginning(word, WORD_BYTES)).collect()).collect()
+    // The first word of a stream's entry only says that it is one.
+    let skipped_words = if collection.kind == MapKind::Stream { 1 } else { 0 };
+    let mut shown = Vec::new();
+    for element in &collection.elements {
+        let words = element.iter().skip(skipped_words);
+        shown.push(words.map(|word| beginning(word, WORD_BYTES)).collect());
+    }
+    shown
 }
 
-fn beginning(bytes: &[u8], most: usize) -> String {
-    // A character of UTF-8 stays whole.
-    let begins_character = |at: &usize| bytes.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
-    let end = (most..most + 3).find(begins_character).unwrap_or(most + 3);
-    if bytes.len() > end { escaped(&bytes[..end]) + "..." } else { escaped(bytes) }
+/// About the first `limit` bytes with escapes, and "..." if there are more.
+fn beginning(bytes: &[u8], limit: usize) -> String {
+    let end = end_of_character(bytes, limit);
+    let ellipsis = if end < bytes.len() { "..." } else { "" };
+    escaped(&bytes[..end]) + ellipsis
 }
 
-/// Like [`output::quoted`], without quotation marks, which thus need no escape.
+/// The first place from `offset` on at which the bytes can be cut without splitting a character of UTF-8.
+fn end_of_character(bytes: &[u8], offset: usize) -> usize {
+    /// A character has at most so many bytes after its first one. They have the form 10xxxxxx.
+    const MAX_CONTINUATION_BYTES: usize = 3;
+    let is_continuation = |byte: &&u8| **byte >> 6 == 0b10;
+
+    let Some(rest) = bytes.get(offset..) else { return bytes.len() };
+    offset + rest.iter().take(MAX_CONTINUATION_BYTES).take_while(is_continuation).count()
+}
+
+/// Like [`output::quoted`], but without the quotation marks around it.
 fn escaped(bytes: &[u8]) -> String {
     let quoted = output::quoted(bytes);
-    quoted[1..quoted.len() - 1].replace("\\\"", "\"")
+    let inside = &quoted[1..quoted.len() - 1];
+    // The quotation marks within it then need no escape.
+    inside.replace("\\\"", "\"")
 }
 
 #[cfg(test)]

@@ -1,8 +1,11 @@
 //! Watches the nodes as `status`, `health`, `top`, `events` and `explain` do, once for all browsers.
+//!
+//! A thread publishes a numbered report twice a second. A page asks for the report after the last one
+//! that it has, and gets only the points and the history that it lacks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,32 +21,32 @@ use crate::context::Context;
 use crate::explain::one_reason;
 use crate::output::Seconds;
 
-/// The time from one report to the next.
-const INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How many points of the plots, incidents and steps of elections are kept.
 const MAX_POINTS: usize = 1200;
 const MAX_OUTAGES: usize = 200;
 const MAX_STEPS: usize = 40;
 
-/// After a denial, load and events aren't requested for this long: the nodes record each denial.
-const DENIED_PAUSE: Duration = Duration::from_secs(300);
+/// If the user lacks the permission for load and events, they aren't requested for this long. The nodes
+/// record each denial, and these would flood their logs.
+const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(300);
 
 /// What is known of the cluster.
 #[derive(Default)]
 pub(super) struct Live {
-    /// The number of the last report, from 1.
-    number: u64,
+    /// The number of the last report; 0 before the first.
+    report_number: u64,
     report: Value,
     pub(super) has_quorum: bool,
-    /// One for each of the last reports.
+    /// One for each of the last reports, the oldest first.
     points: VecDeque<Point>,
     history: History,
-    /// The report with which the history last changed.
-    history_number: u64,
+    /// The number of the report with which the history last changed.
+    history_changed_with: u64,
 }
 
-/// What the events tell, the newest first.
+/// What the events show, the newest first.
 #[derive(Default, Serialize)]
 struct History {
     outages: Vec<Outage>,
@@ -51,131 +54,181 @@ struct History {
     steps: Vec<Step>,
 }
 
-/// The load of all nodes together, since the point before.
+/// A point of the plots: the load of all nodes together, since the previous point.
 #[derive(Serialize)]
 struct Point {
     time_ms: u64,
     commits_per_second: Option<f64>,
     reads_per_second: Option<f64>,
     writes_per_second: Option<f64>,
+    /// The mean latencies.
     read_seconds: Option<f64>,
     write_seconds: Option<f64>,
+    /// By node.
     sync_p99_seconds: BTreeMap<u16, Seconds>,
 }
 
 impl Live {
-    pub(super) const fn has_news(&self, after: u64) -> bool {
-        self.number > 0 && self.number != after
+    /// Whether there is another report than the one with the number `known`.
+    pub(super) const fn has_news(&self, known: u64) -> bool {
+        self.report_number > 0 && self.report_number != known
     }
 
-    /// The last report, with the points and the history that a page lacks which has report `after`.
-    pub(super) fn since(&self, after: u64) -> Value {
-        let lacked = usize::try_from(self.number.saturating_sub(after)).unwrap_or(usize::MAX);
-        let points = self.points.range(self.points.len().saturating_sub(lacked)..);
+    /// The last report, with the points and the history that are newer than the report `known`.
+    pub(super) fn since(&self, known: u64) -> Value {
+        let missed_reports = self.report_number.saturating_sub(known);
+        let missed_points = usize::try_from(missed_reports).unwrap_or(usize::MAX);
+        let first_missed = self.points.len().saturating_sub(missed_points);
+        let points: Vec<&Point> = self.points.range(first_missed..).collect();
+        let history = (self.history_changed_with > known).then_some(&self.history);
         json!({
-            "number": self.number,
+            "number": self.report_number,
             "report": self.report,
-            "points": points.collect::<Vec<_>>(),
-            "history": (self.history_number > after).then_some(&self.history),
+            "points": points,
+            "history": history,
         })
     }
 
-    fn add(&mut self, report: Value, point: Point, history: Option<History>) {
-        (self.number, self.report) = (self.number + 1, report);
+    fn add(&mut self, report: Value, point: Point, new_history: Option<History>) {
+        self.report_number += 1;
+        self.report = report;
         if self.points.len() == MAX_POINTS {
             self.points.pop_front();
         }
         self.points.push_back(point);
-        if let Some(history) = history {
-            (self.history, self.history_number) = (history, self.number);
+        if let Some(history) = new_history {
+            self.history = history;
+            self.history_changed_with = self.report_number;
         }
     }
 }
 
 /// Publishes a report after each interval, until the process ends.
 pub(super) fn watch(context: &Context, publisher: &Sender<Live>) {
-    let (mut feed, mut before) = (Feed::default(), None::<Sample>);
-    let mut denial: Option<(Instant, String)> = None;
+    let mut watcher =
+        Watcher { context, feed: Feed::default(), previous_sample: None, denial: None };
     loop {
-        let start = Instant::now();
-        denial.take_if(|(at, _)| at.elapsed() > DENIED_PAUSE);
-        let sample =
-            if denial.is_some() { Sample::without_load(context) } else { Sample::take(context) };
-        if let Some(failure) = sample.failures().find(|it| it.is_permission_denied()) {
-            denial = Some((start, one_reason(failure)));
-        }
-        let nodes = &sample.nodes;
-        // While no node answers, the page keeps what it knows.
-        let asks_events = denial.is_none() && nodes.up().next().is_some();
-        let history = match asks_events.then(|| feed.update(nodes, context)) {
-            Some(Ok(recorded)) => recorded.map(History::of),
-            Some(Err(error)) => {
-                if error.code() == Code::PermissionDenied {
-                    denial = Some((start, error.message().to_owned()));
-                }
-                Some(History { remarks: vec![error.message().to_owned()], ..History::default() })
-            }
-            None => None,
-        };
-        let load = Load::between(before.as_ref(), &sample);
-        let report = report(nodes, &load, denial.as_ref().map(|(_, why)| why.as_str()), context);
-        publisher.send_modify(|live| {
-            live.has_quorum = nodes.has_quorum();
-            live.add(report, Point::of(&load), history);
-        });
-        before = Some(sample);
-        thread::sleep(INTERVAL.saturating_sub(start.elapsed()));
+        let started_at = Instant::now();
+        watcher.publish_report(publisher);
+        thread::sleep(REPORT_INTERVAL.saturating_sub(started_at.elapsed()));
     }
 }
 
-fn report(nodes: &Nodes, load: &Load<'_>, denial: Option<&str>, context: &Context) -> Value {
-    let reasons = health::all_reasons(nodes, context);
-    let contacts = nodes.up().map(|status| {
+struct Watcher<'a> {
+    context: &'a Context,
+    feed: Feed,
+    /// Rates are the differences between two samples.
+    previous_sample: Option<Sample>,
+    denial: Option<Denial>,
+}
+
+/// A node has refused to show its load or its events to this user.
+struct Denial {
+    at: Instant,
+    reason: String,
+}
+
+impl Watcher<'_> {
+    fn publish_report(&mut self, publisher: &Sender<Live>) {
+        let sample = self.take_sample();
+        let new_history = self.update_history(&sample.nodes);
+        let load = Load::between(self.previous_sample.as_ref(), &sample);
+        let report = self.report(&sample.nodes, &load);
+        publisher.send_modify(|live| {
+            live.has_quorum = sample.nodes.has_quorum();
+            live.add(report, Point::of(&load), new_history);
+        });
+        self.previous_sample = Some(sample);
+    }
+
+    fn take_sample(&mut self) -> Sample {
+        if self.denial.as_ref().is_some_and(|denial| denial.at.elapsed() > PAUSE_AFTER_DENIAL) {
+            self.denial = None;
+        }
+        let sample = match self.denial {
+            Some(_) => Sample::without_load(self.context),
+            None => Sample::take(self.context),
+        };
+        if let Some(failure) = sample.failures().find(|failure| failure.is_permission_denied()) {
+            self.denial = Some(Denial { at: Instant::now(), reason: one_reason(failure) });
+        }
+        sample
+    }
+
+    /// Returns `None` if the page should keep the history that it has.
+    fn update_history(&mut self, nodes: &Nodes) -> Option<History> {
+        let is_any_node_up = nodes.up().next().is_some();
+        if self.denial.is_some() || !is_any_node_up {
+            return None;
+        }
+        match self.feed.update(nodes, self.context) {
+            Ok(changed) => changed.map(History::of),
+            Err(error) => {
+                let reason = error.message().to_owned();
+                if error.code() == Code::PermissionDenied {
+                    self.denial = Some(Denial { at: Instant::now(), reason: reason.clone() });
+                }
+                Some(History { remarks: vec![reason], ..History::default() })
+            }
+        }
+    }
+
+    fn report(&self, nodes: &Nodes, load: &Load<'_>) -> Value {
+        let health_reasons = health::all_reasons(nodes, self.context);
+        let is_healthy = health_reasons.is_empty();
+        let contacts = nodes.up().map(|status| {
+            json!({
+                "id": status.node.id.number(),
+                "leader": status.leader.map(|leader| leader.number()),
+                "heard_seconds": status.heard_ago.map(Seconds),
+                "role_seconds": Seconds(status.role_for),
+            })
+        });
+        let (voters, voters_up) = nodes.voters();
         json!({
-            "id": status.node.id.number(),
-            "leader": status.leader.map(|leader| leader.number()),
-            "heard_seconds": status.heard_ago.map(Seconds),
-            "role_seconds": Seconds(status.role_for),
+            "status": status::object(nodes, is_healthy),
+            "reasons": health_reasons,
+            "voters": voters.len(),
+            "voters_up": voters_up.len(),
+            "contacts": contacts.collect::<Vec<_>>(),
+            "load": load.nodes,
+            "denial": self.denial.as_ref().map(|denial| &denial.reason),
         })
-    });
-    let (voters, up) = nodes.voters();
-    json!({
-        "status": status::object(nodes, reasons.is_empty()),
-        "reasons": reasons,
-        "voters": voters.len(),
-        "voters_up": up.len(),
-        "contacts": contacts.collect::<Vec<_>>(),
-        "load": load.nodes,
-        "denial": denial,
-    })
+    }
 }
 
 impl History {
     fn of(mut recorded: Recorded) -> History {
+        // This needs each node's events in their recorded order, so it comes before the sorting.
         let (outages, remarks) = explain::outages(&recorded, MAX_OUTAGES);
         recorded.events.sort_by_key(|event| event.time);
-        History { outages, remarks, steps: events::steps(&recorded.events, MAX_STEPS) }
+        let steps = events::steps(&recorded.events, MAX_STEPS);
+        History { outages, remarks, steps }
     }
 }
 
 impl Point {
     fn of(load: &Load<'_>) -> Point {
-        let sum = |of: fn(&NodeLoad) -> Option<f64>| {
-            load.nodes.iter().filter_map(of).reduce(|sum, more| sum + more)
+        // `None` if no node has the figure.
+        let sum_over_nodes = |figure: fn(&NodeLoad) -> Option<f64>| {
+            load.nodes.iter().filter_map(figure).reduce(|sum, addend| sum + addend)
         };
-        let (reads, writes) = (sum(|it| it.reads_per_second), sum(|it| it.writes_per_second));
-        // The mean of each node counts as often as it has answered.
-        let reading = sum(|it| Some(it.read_seconds? * it.reads_per_second?));
-        let writing = sum(|it| Some(it.write_seconds? * it.writes_per_second?));
+        let reads_per_second = sum_over_nodes(|node| node.reads_per_second);
+        let writes_per_second = sum_over_nodes(|node| node.writes_per_second);
+        // The latency of each node is weighted by its rate.
+        let weighted_reads =
+            sum_over_nodes(|node| Some(node.read_seconds? * node.reads_per_second?));
+        let weighted_writes =
+            sum_over_nodes(|node| Some(node.write_seconds? * node.writes_per_second?));
+        let mean = |weighted_sum: Option<f64>, rate: Option<f64>| Some(weighted_sum? / rate?);
         let syncs = load.nodes.iter().filter_map(|node| node.id.zip(node.sync_p99_seconds));
         Point {
-            time_ms: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
-                as u64,
+            time_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             commits_per_second: load.commits_per_second,
-            reads_per_second: reads,
-            writes_per_second: writes,
-            read_seconds: reading.zip(reads).map(|(time, count)| time / count),
-            write_seconds: writing.zip(writes).map(|(time, count)| time / count),
+            reads_per_second,
+            writes_per_second,
+            read_seconds: mean(weighted_reads, reads_per_second),
+            write_seconds: mean(weighted_writes, writes_per_second),
             sync_p99_seconds: syncs.collect(),
         }
     }

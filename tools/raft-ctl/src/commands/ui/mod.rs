@@ -34,20 +34,22 @@ pub(super) fn run(args: &UiArgs, context: Context, out: &mut Output) -> Result<E
     let listener = TcpListener::bind(args.listen).map_err(cannot_listen)?;
     let address = listener.local_addr().map_err(cannot_listen)?;
     signals::end_is_success()?;
-    let (new_ticket, tickets) = channel();
+
+    let (ticket_sender, tickets) = channel();
     let (publisher, live) = watch::channel(Live::default());
-    let server = Server::new(Guard::new(new_ticket), live, context.clone());
+    let server = Server::new(Guard::new(ticket_sender), live, context.clone());
     server.start(listener).map_err(cannot_listen)?;
     thread::spawn(move || live::watch(&context, &publisher));
-    for (number, ticket) in tickets.iter().enumerate() {
-        let hint = match number {
-            0 => "Open this link in a browser. It works once. Ctrl-C ends the page.",
-            _ => "A browser has used the link. For another one:",
-        };
-        let printed = print_link(&format!("http://{address}/#{ticket}"), hint, out);
-        // A script may read only the first link.
+
+    // The guard issues a ticket at the start, and another whenever one is used. Only a signal ends this.
+    let links = tickets.iter().map(|ticket| format!("http://{address}/#{ticket}"));
+    for (number, link) in links.enumerate() {
         if number == 0 {
-            printed?;
+            let hint = "Open this link in a browser. It works once. Ctrl-C ends the page.";
+            print_link(&link, hint, out)?;
+        } else {
+            // A script may have closed the output after the first link. The page must stay up.
+            let _ = print_link(&link, "A browser has used the link. For another one:", out);
         }
     }
     Ok(Exit::Done)

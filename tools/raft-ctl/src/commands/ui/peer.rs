@@ -1,4 +1,11 @@
-//! Which user of this machine is at the other end of a loopback connection.
+//! Finds out which user of this machine is at the other end of a loopback connection.
+//!
+//! Linux lists all TCP sockets with their owners in /proc/net/tcp and /proc/net/tcp6:
+//!
+//! ```text
+//! sl  local_address rem_address   st tx_queue:rx_queue tr:when     retrnsmt uid  timeout inode
+//! 3:  0100007F:D2F0 0100007F:1F90 01 00000000:00000000 00:00000000 00000000 1000 0       48211 ...
+//! ```
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -11,31 +18,53 @@ pub(super) struct Peer {
     pub(super) server: SocketAddr,
 }
 
+/// One of the two lists of sockets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Table {
+    Ipv4,
+    Ipv6,
+}
+
 impl Peer {
-    /// The user who has made the client's socket, if a process still has it.
+    /// The user who has opened the client's socket, if a process still has it.
     pub(super) fn uid(self) -> Option<u32> {
-        // A socket for IPv6 can also connect to an address of IPv4.
-        self.uid_in("/proc/net/tcp", false).or_else(|| self.uid_in("/proc/net/tcp6", true))
+        // An IPv6 socket can also connect to an IPv4 address.
+        self.uid_in(Table::Ipv4).or_else(|| self.uid_in(Table::Ipv6))
     }
 
-    fn uid_in(self, table: &str, is_ipv6: bool) -> Option<u32> {
-        let ends = [self.client, self.server].map(|end| as_listed(end, is_ipv6));
-        BufReader::new(File::open(table).ok()?).lines().map_while(Result::ok).find_map(|line| {
+    fn uid_in(self, table: Table) -> Option<u32> {
+        let client = table.format_address(self.client);
+        let server = table.format_address(self.server);
+        let file = File::open(table.path()).ok()?;
+        BufReader::new(file).lines().map_while(Result::ok).find_map(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
             let [_, local, remote, _, _, _, _, uid, _, inode, ..] = fields[..] else { return None };
+            let is_socket_of_client = local == client && remote == server;
             // A closed socket has no inode, and may be listed as root's.
-            (ends == [local, remote] && inode != "0").then(|| uid.parse().ok())?
+            let is_open = inode != "0";
+            if is_socket_of_client && is_open { uid.parse().ok() } else { None }
         })
     }
 }
 
-/// Linux lists an address as words of 32 bits in the byte order of the machine.
-fn as_listed(address: SocketAddr, is_ipv6: bool) -> String {
-    let bytes = match address.ip() {
-        IpAddr::V4(ip) if is_ipv6 => ip.to_ipv6_mapped().octets().to_vec(),
-        IpAddr::V4(ip) => ip.octets().to_vec(),
-        IpAddr::V6(ip) => ip.octets().to_vec(),
-    };
-    let word = |it: &[u8]| format!("{:08X}", u32::from_ne_bytes([it[0], it[1], it[2], it[3]]));
-    format!("{}:{:04X}", bytes.chunks(4).map(word).collect::<String>(), address.port())
+impl Table {
+    fn path(self) -> &'static str {
+        match self {
+            Table::Ipv4 => "/proc/net/tcp",
+            Table::Ipv6 => "/proc/net/tcp6",
+        }
+    }
+
+    /// The tables show an address as hexadecimal words of 32 bits, each in the byte order of the machine.
+    fn format_address(self, address: SocketAddr) -> String {
+        let octets = match address.ip() {
+            IpAddr::V4(ip) if self == Table::Ipv6 => ip.to_ipv6_mapped().octets().to_vec(),
+            IpAddr::V4(ip) => ip.octets().to_vec(),
+            IpAddr::V6(ip) => ip.octets().to_vec(),
+        };
+        let (words, _no_rest) = octets.as_chunks();
+        let ip: String =
+            words.iter().map(|word| format!("{:08X}", u32::from_ne_bytes(*word))).collect();
+        format!("{ip}:{:04X}", address.port())
+    }
 }

@@ -1,4 +1,4 @@
-//! The HTTP server: the files of the page for everybody, the data only for the token.
+//! The HTTP server. Any local client gets the files of the page, but data needs the token.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{self, JoinHandle};
 use tokio::time;
 
-use super::guard::{self, Guard};
+use super::guard::{self, Exchange, Guard};
 use super::keys::{self, Query};
 use super::live::Live;
 use super::peer::Peer;
@@ -33,17 +33,21 @@ const MAX_CONNECTIONS: usize = 128;
 
 /// The size of a request, which has room for two escaped keys, and the time to send it.
 const MAX_REQUEST_BYTES: usize = 128 << 10;
-const REQUEST_TIME: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many requests may read keys at once.
 const MAX_READS: usize = 8;
 
 /// The pause after a failure to accept a connection.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+const OTHER_USER: &str = "/proc/net/tcp doesn't show that this connection is of the user who runs \
+                          `raft-ctl ui`; run the browser, or log in with ssh, as that user";
+
+const JSON: &str = "application/json";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The path, type and text of each file.
+/// The path, content type and text of each file.
 const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -81,33 +85,40 @@ pub(super) struct Server {
     guard: Guard,
     live: watch::Receiver<Live>,
     context: Context,
-    reads: Arc<Semaphore>,
+    /// A permit for each request that may read keys at the same time.
+    read_permits: Arc<Semaphore>,
 }
 
 impl Server {
     pub(super) fn new(guard: Guard, live: watch::Receiver<Live>, context: Context) -> Server {
-        Server { guard, live, context, reads: Arc::new(Semaphore::new(MAX_READS)) }
+        Server { guard, live, context, read_permits: Arc::new(Semaphore::new(MAX_READS)) }
     }
 
     /// Serves in a thread of its own.
     pub(super) fn start(self, listener: net::TcpListener) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         listener.set_nonblocking(true)?;
+        // tokio can register a socket only from within its runtime.
         let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
         let serve = move || runtime.block_on(Arc::new(self).accept(listener));
-        thread::Builder::new().spawn(serve).map(drop)
+        thread::Builder::new().spawn(serve)?;
+        Ok(())
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else {
-                time::sleep(PAUSE).await;
+                time::sleep(ACCEPT_RETRY_PAUSE).await;
                 continue;
             };
             open.retain(|connection| !connection.is_finished());
             open.push_back(tokio::spawn(Arc::clone(&self).serve(stream)));
-            open.drain(..open.len().saturating_sub(MAX_CONNECTIONS)).for_each(|it| it.abort());
+            if open.len() > MAX_CONNECTIONS
+                && let Some(oldest) = open.pop_front()
+            {
+                oldest.abort();
+            }
         }
     }
 
@@ -115,10 +126,11 @@ impl Server {
         let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return };
         let peer = Peer { client, server };
         let service = service_fn(|request: Request<_>| async {
-            Ok::<_, Infallible>(self.answer(request.into_parts().0, peer).await)
+            let (head, _body) = request.into_parts();
+            Ok::<_, Infallible>(self.answer(head, peer).await)
         });
         let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIME);
+        http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
         http.keep_alive(false).max_buf_size(MAX_REQUEST_BYTES);
         // A client that leaves or sends no HTTP is no failure of this command.
         let _ = http.serve_connection(TokioIo::new(stream), service).await;
@@ -133,18 +145,20 @@ impl Server {
             return refusal(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, "the page only reads");
         }
         let path = request.uri.path();
-        if let Some((_, kind, text)) = FILES.iter().find(|file| file.0 == path) {
-            return response(StatusCode::OK, kind, *text);
+        if let Some((_, content_type, text)) = FILES.iter().find(|(file, ..)| *file == path) {
+            return response(StatusCode::OK, content_type, *text);
         }
-        if path == "/api/enter"
-            && let Some(entered) = self.guard.enter(&request.headers, peer)
-        {
-            return match entered {
-                Ok(token) => data(Ok(json!({ "token": token }))),
-                Err(why) => refusal(StatusCode::FORBIDDEN, Code::PermissionDenied, why),
-            };
+        if path == "/api/enter" {
+            match self.guard.exchange_ticket(&request.headers, peer) {
+                Exchange::Token(token) => return json_response(Ok(json!({ "token": token }))),
+                Exchange::OtherUser => {
+                    return refusal(StatusCode::FORBIDDEN, Code::PermissionDenied, OTHER_USER);
+                }
+                // This is refused below, like any other request without the token.
+                Exchange::NoValidTicket => {}
+            }
         }
-        if !self.guard.admits(&request.headers) {
+        if !self.guard.has_token(&request.headers) {
             let why = "open the last link that `raft-ctl ui` has printed";
             return refusal(StatusCode::UNAUTHORIZED, Code::PermissionDenied, why);
         }
@@ -152,44 +166,51 @@ impl Server {
         let query: Query = form_urlencoded::parse(query).into_owned().collect();
         match path {
             "/api/live" => self.next_report(&query).await,
-            "/api/prefixes" => self.read(keys::prefixes, query).await,
-            "/api/keys" => self.read(keys::list, query).await,
-            "/api/key" => self.read(keys::one, query).await,
+            "/api/prefixes" => self.read_keys(keys::prefixes, query).await,
+            "/api/keys" => self.read_keys(keys::list, query).await,
+            "/api/key" => self.read_keys(keys::one, query).await,
             _ => refusal(StatusCode::NOT_FOUND, Code::Usage, "there is no such page"),
         }
     }
 
-    /// Waits for a report that the page doesn't have yet.
+    /// Waits for a report that the page doesn't have yet. The parameter `after` is the number of its last.
     async fn next_report(&self, query: &Query) -> Response {
-        let after = query.get("after").and_then(|it| it.parse().ok()).unwrap_or(0);
-        let mut live = self.live.clone();
-        let report = live.wait_for(|live| live.has_news(after)).await.map(|it| it.since(after));
-        data(report.map_err(|error| CliError::local("the nodes aren't watched", error)))
+        let known = query.get("after").and_then(|number| number.parse().ok()).unwrap_or(0);
+        let mut receiver = self.live.clone();
+        let report = match receiver.wait_for(|live| live.has_news(known)).await {
+            Ok(live) => Ok(live.since(known)),
+            Err(error) => Err(CliError::local("the nodes aren't watched", error)),
+        };
+        json_response(report)
     }
 
-    /// Reads keys in another thread, since the client blocks.
-    async fn read(&self, read: keys::Read, query: Query) -> Response {
-        let Ok(permit) = Arc::clone(&self.reads).try_acquire_owned() else {
+    /// Runs the handler in another thread, since the client of the cluster blocks.
+    async fn read_keys(&self, handler: keys::Handler, query: Query) -> Response {
+        let Ok(permit) = Arc::clone(&self.read_permits).try_acquire_owned() else {
             let why = "too many requests read keys at once; try again";
             return refusal(StatusCode::SERVICE_UNAVAILABLE, Code::Busy, why);
         };
-        let (context, has_quorum) = (self.context.clone(), self.live.borrow().has_quorum);
-        let (sender, answer) = oneshot::channel();
+        let context = self.context.clone();
+        let has_quorum = self.live.borrow().has_quorum;
+        let (sender, receiver) = oneshot::channel();
         task::spawn_blocking(move || {
+            // If the browser leaves, hyper drops this method's future, and with it the receiver.
             let is_abandoned = || sender.is_closed();
             let request = keys::Request { query, is_abandoned: &is_abandoned };
-            let result = keys::as_fresh_as_possible(read, &request, context, has_quorum);
+            let result = keys::as_fresh_as_possible(handler, &request, context, has_quorum);
             drop(permit);
-            // The browser may have left.
             let _ = sender.send(result);
         });
-        data(answer.await.unwrap_or_else(|error| Err(CliError::local("the read failed", error))))
+        match receiver.await {
+            Ok(result) => json_response(result),
+            Err(error) => json_response(Err(CliError::local("the read failed", error))),
+        }
     }
 }
 
-fn data(result: Result<Value, CliError>) -> Response {
+fn json_response(result: Result<Value, CliError>) -> Response {
     let error = match result {
-        Ok(value) => return response(StatusCode::OK, "application/json", value.to_string()),
+        Ok(value) => return response(StatusCode::OK, JSON, value.to_string()),
         Err(error) => error,
     };
     let status = match error.code() {
@@ -197,17 +218,17 @@ fn data(result: Result<Value, CliError>) -> Response {
         Code::Usage | Code::TooLarge => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    response(status, "application/json", error.json())
+    response(status, JSON, error.json())
 }
 
 fn refusal(status: StatusCode, code: Code, why: &str) -> Response {
-    response(status, "application/json", CliError::new(code, why).json())
+    response(status, JSON, CliError::new(code, why).json())
 }
 
-fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response {
+fn response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     for (name, value) in HEADERS {
         response.headers_mut().insert(*name, HeaderValue::from_static(value));
     }

@@ -8,7 +8,8 @@ fn voters(ids: &[u16]) -> Value {
 }
 
 fn member_info(id: u16, role: &str) -> Value {
-    let (life, address) = (life(id), format!("10.0.0.{id}:3111"));
+    let life = life(id);
+    let address = format!("10.0.0.{id}:3111");
     json!({"id": id, "incarnation": life, "standing": role, "address": address})
 }
 
@@ -42,7 +43,8 @@ fn refusal(survivors: &[Survivor], keep: &[u16]) -> CliError {
 #[test]
 fn the_others_follow_the_one_that_would_win_an_election() {
     let five = voters(&[1, 2, 3, 4, 5]);
-    let (long, new) = (of(1, &[0, 1, 1, 1, 1], &five), of(4, &[0, 1, 1, 3], &five));
+    let long = of(1, &[0, 1, 1, 1, 1], &five);
+    let new = of(4, &[0, 1, 1, 3], &five);
     for survivors in [[long.clone(), new.clone()], [new.clone(), long.clone()]] {
         let plan = make(&survivors, &[]).unwrap();
         assert_eq!((plan.base, plan.last), (4, Place { term: 3, index: 4 }));
@@ -112,7 +114,8 @@ fn only_what_was_chosen_goes_on_and_what_holds_the_most_must_be_among_it() {
 #[test]
 fn directories_that_do_not_belong_together_are_refused() {
     let five = voters(&[1, 2, 3, 4, 5]);
-    let (one, two) = (of(1, &[0, 1, 1], &five), of(2, &[0, 1], &five));
+    let one = of(1, &[0, 1, 1], &five);
+    let two = of(2, &[0, 1], &five);
     assert_eq!(refusal(&[one.clone(), one.clone()], &[]).code(), Code::Usage);
     let elsewhere = Survivor { cluster: life(8), ..two.clone() };
     assert_eq!(refusal(&[one.clone(), elsewhere], &[]).code(), Code::NoPlan);
@@ -130,7 +133,8 @@ fn those_that_follow_must_not_be_able_to_elect_one_of_themselves() {
     let one = of(1, &[0, 1, 1], &new);
     // Nodes 2 and 3 know only the set of 2, 3 and 9.
     let old = voters(&[2, 3, 9]);
-    let (two, three) = (of(2, &[0, 1], &old), of(3, &[0, 1], &old));
+    let two = of(2, &[0, 1], &old);
+    let three = of(3, &[0, 1], &old);
     let error = refusal(&[one.clone(), two.clone(), three.clone()], &[]);
     assert_eq!(error.code(), Code::NoPlan);
     assert!(error.json().contains("leave node 2 out"), "{}", error.json());
