@@ -51,14 +51,15 @@ pub(super) struct EventObject<'a> {
 
 pub(crate) fn run(args: &WatchArgs, context: &Context, out: &mut Output) -> Result<Exit, CliError> {
     // Set up first, so that no signal ends the command in another way.
-    let (stopped, opening) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(true)));
+    let stopped = Arc::new(AtomicBool::new(false));
+    let opening = Arc::new(AtomicBool::new(true));
     for signal in [SIGINT, SIGTERM] {
         // While it looks for a node, there is nothing to finish.
         signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&opening))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stopped)))
             .map_err(|error| CliError::local("signals", error))?;
     }
-    let setup = context.options().with(&context.access);
+    let setup = context.setup();
     let watch = Watch::open_with(setup, keys(args)?, args.since.map(Index));
     opening.store(false, Ordering::Relaxed);
     let mut watch = watch.map_err(|end| ended(end, None, context))?;

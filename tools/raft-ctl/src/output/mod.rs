@@ -14,8 +14,8 @@ mod unescape;
 pub(crate) use blob::{Blob, OwnedBlob};
 pub(crate) use escape::{is_harmless, printable, printable_json, styled};
 pub(crate) use human::{
-    ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_within, seconds,
-    shell_quoted, since, wall_time, wrapped,
+    ago, bytes, columns, count, counted, duration, escaped, flowed, quoted, quoted_briefly,
+    quoted_within, seconds, shell_quoted, since, wall_time, wrapped,
 };
 pub(crate) use json::{Seconds, VERSION};
 pub(crate) use svg::Svg;
@@ -91,7 +91,9 @@ impl Output {
 
     /// Prints one JSON object on a line of its own.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
-        self.json_text(&serde_json::to_string(value).map_err(|it| CliError::output(it.into()))?)
+        self.json_text(
+            &serde_json::to_string(value).map_err(|error| CliError::output(error.into()))?,
+        )
     }
 
     /// The same for an object that is text already.
