@@ -1,8 +1,9 @@
-//! The commands for the bits of strings. Bit 0 is the highest one of the first byte.
+//! The commands for the bits of a string. Bit 0 is the most significant bit of the first byte.
 
 use std::ops::Range;
 
-use super::strings::{padded, part};
+use super::bitfield::{bitfield, bitfield_ro};
+use super::strings::{padded_copy, substring_range};
 use crate::kv::Right;
 use crate::redis::expiry::Left;
 use crate::redis::keyspace::Keyspace;
@@ -10,273 +11,257 @@ use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, Keys, ONE, read, write};
 use crate::redis::{Mistake, Reply, Words, integer};
 
-/// Computing on so many bytes counts as a step.
-const STEP_BYTES: usize = 64;
+/// Counting or searching the bits of this many bytes is one step of the budget.
+const BYTES_PER_STEP: usize = 64;
 
+/// `BITOP` works byte by byte, which takes this many times as long.
+const BITOP_COST_FACTOR: usize = 4;
+
+const BITS_PER_BYTE: usize = 8;
+
+/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// a summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
-    read("bitcount", -2, ONE, bitcount, ("key [start end [BYTE|BIT]]", "Counts the bits that are set.")),
-    write("bitfield", -2, ONE, |keys, words| bitfield(keys, words, true), (
+    read("bitcount", -2, ONE, bitcount,
+        ("key [start end [BYTE|BIT]]", "Counts the bits that are set.")),
+    write("bitfield", -2, ONE, bitfield, (
         "key [GET type offset|SET type offset value|INCRBY type offset increment|OVERFLOW WRAP|SAT|FAIL ...]",
         "Reads and changes numbers of any width in a value.",
     )),
-    read("bitfield_ro", -2, ONE, |keys, words| bitfield(keys, words, false),
+    read("bitfield_ro", -2, ONE, bitfield_ro,
         ("key [GET type offset ...]", "Reads numbers of any width in a value.")),
     write("bitop", -4, Keys::Range(2, -1, 1), bitop,
         ("AND|OR|XOR|NOT destination key [key ...]", "Combines values bit by bit, and stores the result.")),
-    read("bitpos", -3, ONE, bitpos, ("key bit [start [end [BYTE|BIT]]]", "Finds the first bit that is 0, or 1.")),
-    read("getbit", 3, ONE, getbit, ("key offset", "Reads a bit.")),
-    write("setbit", 4, ONE, setbit, ("key offset value", "Sets a bit and answers the old one.")),
+    read("bitpos", -3, ONE, bitpos,
+        ("key bit [start [end [BYTE|BIT]]]", "Finds the first bit that is 0, or 1.")),
+    read("getbit", 3, ONE, getbit,
+        ("key offset", "Reads a bit.")),
+    write("setbit", 4, ONE, setbit,
+        ("key offset value", "Sets a bit and answers the old one.")),
 ];
 
-/// Those after the end are 0.
-fn bit(value: &[u8], at: usize) -> bool {
-    value.get(at / 8).is_some_and(|byte| byte << (at % 8) & 0x80 != 0)
+/// Selects the bit at this offset within its byte.
+const fn bit_mask(offset: usize) -> u8 {
+    0b1000_0000 >> (offset % BITS_PER_BYTE)
 }
 
-fn set_bit(value: &mut [u8], at: usize, is_set: bool) {
-    let mask = 0x80 >> (at % 8);
-    value[at / 8] = value[at / 8] & !mask | if is_set { mask } else { 0 };
+/// Whether a bit is set. Those beyond the end of the value are 0.
+pub(super) fn get_bit(value: &[u8], offset: usize) -> bool {
+    value.get(offset / BITS_PER_BYTE).is_some_and(|byte| byte & bit_mask(offset) != 0)
 }
 
-/// Reads the position of a bit, which is given in units of so many.
-fn offset(word: &[u8], unit_bits: usize) -> Result<usize> {
-    let offset = integer(word).and_then(|at| u32::try_from(at.checked_mul(unit_bits as i64)?).ok());
-    Ok(offset.ok_or(Mistake::Other("bit offset is not an integer or out of range"))? as usize)
+pub(super) fn set_bit(value: &mut [u8], offset: usize, is_set: bool) {
+    let byte = &mut value[offset / BITS_PER_BYTE];
+    if is_set {
+        *byte |= bit_mask(offset);
+    } else {
+        *byte &= !bit_mask(offset);
+    }
 }
 
-fn getbit(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, at) = (words.key()?, offset(&words.next()?, 1)?);
-    Ok(Reply::Integer(bit(keys.string(&key)?.unwrap_or_default(), at).into()))
+/// The bytes that contain these bits.
+const fn bytes_of(bits: &Range<usize>) -> Range<usize> {
+    bits.start / BITS_PER_BYTE..bits.end.div_ceil(BITS_PER_BYTE)
 }
 
-/// Changes these bits of a value that is made long enough for them, and writes it unless it is the same.
-fn change<T>(
-    keys: &mut Keyspace<'_>,
+/// All bits of these bytes.
+const fn bits_of(bytes: &Range<usize>) -> Range<usize> {
+    bytes.start * BITS_PER_BYTE..bytes.end * BITS_PER_BYTE
+}
+
+pub(super) fn parse_offset(word: &[u8]) -> Result<usize> {
+    parse_scaled_offset(word, 1)
+}
+
+/// Parses an offset that counts units of `unit_bits` bits, and returns it in bits. That must fit 32
+/// bits.
+pub(super) fn parse_scaled_offset(word: &[u8], unit_bits: usize) -> Result<usize> {
+    let bits = integer(word).and_then(|units| units.checked_mul(unit_bits as i64));
+    match bits.map(u32::try_from) {
+        Some(Ok(offset)) => Ok(offset as usize),
+        _ => Err(Mistake::Other("bit offset is not an integer or out of range").into()),
+    }
+}
+
+/// Lets `modify` change these bits of a string, which is first padded with zeros to contain them.
+/// The string is written only if it has changed.
+pub(super) fn modify_bits<T>(
+    keyspace: &mut Keyspace<'_>,
     key: &[u8],
     bits: Range<usize>,
-    change: impl FnOnce(&mut [u8]) -> T,
+    modify: impl FnOnce(&mut [u8]) -> T,
 ) -> Result<T> {
-    keys.permit(Right::Write, key)?;
-    let old = keys.string(key)?.unwrap_or_default();
-    let part = bits.start / 8..bits.end.div_ceil(8);
-    let mut new = padded(keys, old, part.end)?;
-    let result = change(&mut new);
+    keyspace.permit(Right::Write, key)?;
+    let old = keyspace.string(key)?.unwrap_or_default();
+    let changed_bytes = bytes_of(&bits);
+    let mut new = padded_copy(keyspace, old, changed_bytes.end)?;
+    let result = modify(&mut new);
     if new != old {
-        keys.patch(key, &new, part)?;
+        keyspace.patch(key, &new, changed_bytes)?;
     }
     Ok(result)
 }
 
-fn setbit(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, at) = (words.key()?, offset(&words.next()?, 1)?);
-    let Ok(new @ 0..=1) = words.integer() else {
-        return Err(Stop::error("bit is not an integer or out of range"));
+/// `GETBIT key offset`
+fn getbit(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let offset = parse_offset(&words.next()?)?;
+    let value = keyspace.string(&key)?.unwrap_or_default();
+    Ok(Reply::Integer(get_bit(value, offset).into()))
+}
+
+/// `SETBIT key offset value`
+fn setbit(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let offset = parse_offset(&words.next()?)?;
+    let is_set = match words.integer() {
+        Ok(0) => false,
+        Ok(1) => true,
+        _ => return Err(Stop::error("bit is not an integer or out of range")),
     };
-    change(keys, &key, at..at + 1, |value| {
-        let old = bit(value, at);
-        set_bit(value, at, new == 1);
-        Reply::Integer(old.into())
+    modify_bits(keyspace, &key, offset..offset + 1, |value| {
+        let was_set = get_bit(value, offset);
+        set_bit(value, offset, is_set);
+        Reply::Integer(was_set.into())
     })
 }
 
-/// The part of a value that `BITCOUNT` or `BITPOS` looks at.
+/// The part of a value that `BITCOUNT` or `BITPOS` looks at. Negative indexes count from the end.
 struct Span {
     start: i64,
+    /// Inclusive.
     end: Option<i64>,
+    /// What `start` and `end` count: 1 for bits, 8 for bytes.
     unit_bits: usize,
 }
 
 impl Span {
-    fn read(words: &mut Words<'_>) -> Result<Span> {
+    /// Parses `[start [end [BYTE|BIT]]]`.
+    fn parse(words: &mut Words<'_>) -> Result<Span> {
         let unit_bits = match words.rest() {
-            [_, _, unit] if unit.eq_ignore_ascii_case(b"BIT") => 1,
-            [_, _, unit] if unit.eq_ignore_ascii_case(b"BYTE") => 8,
-            [_, _, _, ..] => return Err(Mistake::Syntax.into()),
-            _ => 8,
+            [] | [_] | [_, _] => BITS_PER_BYTE,
+            [_start, _end, unit] if unit.eq_ignore_ascii_case(b"BYTE") => BITS_PER_BYTE,
+            [_start, _end, unit] if unit.eq_ignore_ascii_case(b"BIT") => 1,
+            _ => return Err(Mistake::Syntax.into()),
         };
-        let mut next = || (!words.is_empty()).then(|| words.integer()).transpose();
-        Ok(Span { start: next()?.unwrap_or(0), end: next()?, unit_bits })
+        let start = if words.is_empty() { 0 } else { words.integer()? };
+        let end = if words.is_empty() { None } else { Some(words.integer()?) };
+        Ok(Span { start, end, unit_bits })
     }
 
-    /// The positions of its bits, and of the bytes that hold them.
-    fn within(&self, value: &[u8]) -> (Range<usize>, Range<usize>) {
-        let units = part(self.start, self.end.unwrap_or(-1), value.len() * 8 / self.unit_bits);
-        let (start, end) = (units.start * self.unit_bits, units.end * self.unit_bits);
-        (start..end, start / 8..end.div_ceil(8))
+    /// The offsets of the bits that it covers in this value.
+    fn bits_in(&self, value: &[u8]) -> Range<usize> {
+        let unit_count = value.len() * BITS_PER_BYTE / self.unit_bits;
+        let units = substring_range(self.start, self.end.unwrap_or(-1), unit_count);
+        units.start * self.unit_bits..units.end * self.unit_bits
     }
 }
 
-fn bitcount(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, span) = (words.key()?, Span::read(words)?);
-    let value = keys.string(&key)?.unwrap_or_default();
+/// `BITCOUNT key [start end [BYTE|BIT]]`
+fn bitcount(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let span = Span::parse(words)?;
+    let value = keyspace.string(&key)?.unwrap_or_default();
+    // Two negative indexes in the wrong order cover nothing, even if both would be clamped to the
+    // first byte.
     if span.start < 0 && span.end.is_some_and(|end| end < span.start) {
         return Ok(Reply::Integer(0));
     }
-    let (bits, bytes) = span.within(value);
-    keys.spend(bytes.len() / STEP_BYTES)?;
-    let outside = (bytes.start * 8..bits.start).chain(bits.end..bytes.end * 8);
-    let all: usize = value[bytes].iter().map(|byte| byte.count_ones() as usize).sum();
-    Ok(Reply::count(all - outside.filter(|at| bit(value, *at)).count()))
+    let bits = span.bits_in(value);
+    let bytes = bytes_of(&bits);
+    keyspace.spend(bytes.len() / BYTES_PER_STEP)?;
+
+    // Count whole bytes, then subtract the bits of the first and the last byte that are outside the
+    // span.
+    let covered = bits_of(&bytes);
+    let ones: usize = value[bytes].iter().map(|byte| byte.count_ones() as usize).sum();
+    let outside = (covered.start..bits.start).chain(bits.end..covered.end);
+    let ones_outside = outside.filter(|offset| get_bit(value, *offset)).count();
+    Ok(Reply::count(ones - ones_outside))
 }
 
-fn bitpos(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, wanted) = (words.key()?, words.integer()?);
-    if !matches!(wanted, 0..=1) {
-        return Err(Stop::error("The bit argument must be 1 or 0."));
-    }
-    let (span, is_set) = (Span::read(words)?, wanted == 1);
-    let Some(value) = keys.string(&key)? else { return Ok(Reply::Integer(-wanted)) };
-    let (bits, bytes) = span.within(value);
-    keys.spend(bytes.len() / STEP_BYTES)?;
-    let candidates = bytes.filter(|at| value[*at] != if is_set { 0 } else { u8::MAX });
-    let mut candidates = candidates.flat_map(|at| at * 8..at * 8 + 8);
-    let found = candidates.find(|at| bits.contains(at) && bit(value, *at) == is_set);
-    // Without an end, zeros follow the value.
-    let after = (!is_set && span.end.is_none() && !bits.is_empty()).then_some(bits.end);
-    Ok(found.or(after).map_or(Reply::Integer(-1), Reply::count))
-}
-
-fn bitop(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (first, combine): (u8, fn(u8, u8) -> u8) = match () {
-        () if words.takes("AND") => (u8::MAX, |all, byte| all & byte),
-        () if words.takes("OR") => (0, |all, byte| all | byte),
-        () if words.takes("XOR") => (0, |all, byte| all ^ byte),
-        () if !words.takes("NOT") => return Err(Mistake::Syntax.into()),
-        () if words.len() == 2 => (0, |_, byte| !byte),
-        () => return Err(Stop::error("BITOP NOT must be called with a single source key.")),
+/// `BITPOS key bit [start [end [BYTE|BIT]]]`
+fn bitpos(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    const NOT_FOUND: Reply = Reply::Integer(-1);
+    let key = words.key()?;
+    let seeks_one = match words.integer()? {
+        0 => false,
+        1 => true,
+        _ => return Err(Stop::error("The bit argument must be 1 or 0.")),
     };
-    let (destination, names) = (words.key()?, words.keys()?);
-    let sources = names.iter().map(|key| Ok(keys.string(key)?.unwrap_or_default()));
-    let sources: Vec<_> = sources.collect::<Result<_>>()?;
-    let mut result = vec![first; sources.iter().map(|source| source.len()).max().unwrap_or(0)];
-    for source in sources {
-        keys.spend(4 * result.len() / STEP_BYTES)?;
-        for (at, all) in result.iter_mut().enumerate() {
-            *all = combine(*all, source.get(at).copied().unwrap_or(0));
-        }
-    }
-    let left = if result.is_empty() { Left::Nothing } else { Left::Unlimited };
-    keys.put(&destination, &result, left).map(|()| Reply::count(result.len()))
-}
+    let span = Span::parse(words)?;
+    let Some(value) = keyspace.string(&key)? else {
+        // An absent key counts as endless zeros.
+        return Ok(if seeks_one { NOT_FOUND } else { Reply::Integer(0) });
+    };
+    let bits = span.bits_in(value);
+    let bytes = bytes_of(&bits);
+    keyspace.spend(bytes.len() / BYTES_PER_STEP)?;
 
-/// A number within a value.
-struct Field {
-    bits: Range<usize>,
-    /// The lowest number that it can hold: 0, unless it has a sign.
-    lowest: i128,
-}
-
-#[derive(Clone, Copy)]
-enum Overflow {
-    Wrap,
-    Saturate,
-    Fail,
-}
-
-#[derive(Clone, Copy)]
-enum Action {
-    Get,
-    Set(i64, Overflow),
-    Add(i64, Overflow),
-}
-
-impl Field {
-    fn read(words: &mut Words<'_>) -> Result<Field> {
-        let word = words.next()?;
-        let (width, lowest) = match word.split_first().map(|(sign, rest)| (*sign, integer(rest))) {
-            Some((b'i', Some(width @ 1..=64))) => (width as usize, -1 << (width - 1)),
-            Some((b'u', Some(width @ 1..=63))) => (width as usize, 0),
-            _ => {
-                return Err(Stop::error(
-                    "Invalid bitfield type. Use something like i16 u8. \
-                     Note that u64 is not supported but i64 is.",
-                ));
-            }
-        };
-        let start = match &words.next()?[..] {
-            [b'#', index @ ..] => offset(index, width)?,
-            word => offset(word, 1)?,
-        };
-        Ok(Field { bits: start..start + width, lowest })
-    }
-
-    fn wrapped(&self, number: i128) -> i128 {
-        (number - self.lowest).rem_euclid(1 << self.bits.len()) + self.lowest
-    }
-
-    fn get(&self, value: &[u8]) -> i64 {
-        let number = self.bits.clone().fold(0, |all, at| all << 1 | i128::from(bit(value, at)));
-        self.wrapped(number) as i64
-    }
-
-    /// Returns the number that the field has got, or `None` if it was left as it is.
-    fn set(&self, value: &mut [u8], number: i128, overflow: Overflow) -> Option<i64> {
-        let highest = self.wrapped(self.lowest - 1);
-        let number = match overflow {
-            Overflow::Wrap => self.wrapped(number),
-            Overflow::Saturate => number.clamp(self.lowest, highest),
-            Overflow::Fail => (self.lowest..=highest).contains(&number).then_some(number)?,
-        };
-        for (shift, at) in self.bits.clone().rev().enumerate() {
-            set_bit(value, at, number >> shift & 1 == 1);
-        }
-        Some(number as i64)
-    }
-
-    fn apply(&self, value: &mut [u8], action: Action) -> Reply {
-        let old = self.get(value);
-        let answer = match action {
-            Action::Get => Some(old),
-            // Without a sign, Redis takes a negative number for a huge one.
-            Action::Set(new, overflow) if self.lowest == 0 => {
-                self.set(value, new.cast_unsigned().into(), overflow).and(Some(old))
-            }
-            Action::Set(new, overflow) => self.set(value, new.into(), overflow).and(Some(old)),
-            Action::Add(by, overflow) => {
-                self.set(value, i128::from(old) + i128::from(by), overflow)
-            }
-        };
-        answer.map_or(Reply::Null, Reply::Integer)
+    let byte_without_match = if seeks_one { 0x00 } else { 0xff };
+    let found = bytes
+        .filter(|index| value[*index] != byte_without_match)
+        .flat_map(|index| bits_of(&(index..index + 1)))
+        .find(|offset| bits.contains(offset) && get_bit(value, *offset) == seeks_one);
+    match found {
+        Some(offset) => Ok(Reply::count(offset)),
+        // If the request has no end, the value counts as followed by zeros.
+        None if !seeks_one && span.end.is_none() && !bits.is_empty() => Ok(Reply::count(bits.end)),
+        None => Ok(NOT_FOUND),
     }
 }
 
-fn read_actions(words: &mut Words<'_>) -> Result<Vec<(Field, Action)>> {
-    let (mut actions, mut overflow) = (Vec::new(), Overflow::Wrap);
-    while !words.is_empty() {
-        if words.len() > 2 && words.takes("GET") {
-            actions.push((Field::read(words)?, Action::Get));
-        } else if words.len() > 3 && words.takes("SET") {
-            actions.push((Field::read(words)?, Action::Set(words.integer()?, overflow)));
-        } else if words.len() > 3 && words.takes("INCRBY") {
-            actions.push((Field::read(words)?, Action::Add(words.integer()?, overflow)));
-        } else if words.len() > 1 && words.takes("OVERFLOW") {
-            overflow = match () {
-                () if words.takes("WRAP") => Overflow::Wrap,
-                () if words.takes("SAT") => Overflow::Saturate,
-                () if words.takes("FAIL") => Overflow::Fail,
-                () => return Err(Stop::error("Invalid OVERFLOW type specified")),
+/// How `BITOP` folds its sources into the result, byte by byte.
+struct BitOperation {
+    /// What each byte of the result is before the first source.
+    initial: u8,
+    combine: fn(result: u8, source: u8) -> u8,
+}
+
+impl BitOperation {
+    fn parse(words: &mut Words<'_>) -> Result<BitOperation> {
+        if words.takes("AND") {
+            Ok(BitOperation { initial: 0xff, combine: |result, source| result & source })
+        } else if words.takes("OR") {
+            Ok(BitOperation { initial: 0, combine: |result, source| result | source })
+        } else if words.takes("XOR") {
+            Ok(BitOperation { initial: 0, combine: |result, source| result ^ source })
+        } else if words.takes("NOT") {
+            let [_destination, _source] = words.rest() else {
+                return Err(Stop::error("BITOP NOT must be called with a single source key."));
             };
+            Ok(BitOperation { initial: 0, combine: |_, source| !source })
         } else {
-            return Err(Mistake::Syntax.into());
+            Err(Mistake::Syntax.into())
         }
     }
-    Ok(actions)
 }
 
-fn bitfield(keys: &mut Keyspace<'_>, words: &mut Words<'_>, may_write: bool) -> Result {
-    let (key, actions) = (words.key()?, read_actions(words)?);
-    let written = actions.iter().filter(|(_, action)| !matches!(action, Action::Get));
-    let written = written.map(|(field, _)| field.bits.clone());
-    let replies = match written.reduce(|all, it| all.start.min(it.start)..all.end.max(it.end)) {
-        None => {
-            let value = keys.string(&key)?.unwrap_or_default();
-            actions.iter().map(|(field, _)| Reply::Integer(field.get(value))).collect()
+/// `BITOP AND|OR|XOR|NOT destination key [key ...]`
+fn bitop(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let operation = BitOperation::parse(words)?;
+    let destination = words.key()?;
+    let mut sources = Vec::new();
+    for key in words.keys()? {
+        sources.push(keyspace.string(&key)?.unwrap_or_default());
+    }
+
+    let longest = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    let mut result = vec![operation.initial; longest];
+    for source in sources {
+        keyspace.spend(BITOP_COST_FACTOR * result.len() / BYTES_PER_STEP)?;
+        for (index, byte) in result.iter_mut().enumerate() {
+            // A shorter source counts as padded with zeros.
+            let source_byte = source.get(index).copied().unwrap_or(0);
+            *byte = (operation.combine)(*byte, source_byte);
         }
-        Some(bits) if may_write => change(keys, &key, bits, |value| {
-            actions.iter().map(|(field, action)| field.apply(value, *action)).collect()
-        })?,
-        Some(_) => return Err(Stop::error("BITFIELD_RO only supports the GET subcommand")),
-    };
-    Ok(Reply::Array(replies))
+    }
+
+    if result.is_empty() {
+        keyspace.delete(&destination)?;
+    } else {
+        keyspace.put(&destination, &result, Left::Unlimited)?;
+    }
+    Ok(Reply::count(result.len()))
 }

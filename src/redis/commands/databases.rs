@@ -1,292 +1,311 @@
-//! The commands that go through all keys of a database.
-
-use std::ops::Range;
+//! The commands that list, count or delete the keys of a database, and those that only gates send.
 
 use bytes::Bytes;
 
-use crate::kv::{KeyRange, MAX_KEY_BYTES, Right, Typed};
+use super::arguments::read_scan_count;
+use super::collection_scan::DEFAULT_SCAN_COUNT;
+use super::key_span::{ANY_USER, FIRST_NAME, KeySpan};
+use crate::kv::{MAX_KEY_BYTES, Right, Typed};
 use crate::redis::cursors::{self, Cursor};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, NO, read, write};
-use crate::redis::{DATABASES, Database, Mistake, Reply, Words, glob};
+use crate::redis::{DATABASES, Database, Mistake, Reply, Words};
 
 /// The most keys of a page of `SCAN` or `RAFT.FLUSH`.
-const PAGE_KEYS: usize = 4096;
+const MAX_PAGE_KEYS: usize = 4096;
 
-/// A page of `SCAN` ends when the products of the lengths of keys and pattern add up to this.
-const PAGE_COMPARED: usize = 16 << 20;
+/// Matching a key compares at most (key length × pattern length) bytes. A page of `SCAN` ends when
+/// these products add up to more than this.
+const MAX_PAGE_COMPARISONS: usize = 16 << 20;
 
-/// The most keys that are searched for the name of a short cursor. Writes wait meanwhile.
-const SEARCHED_KEYS: usize = 2_000_000;
+/// A page of `RAFT.FLUSH` ends when its keys have more than this many bytes.
+const MAX_FLUSH_PAGE_BYTES: usize = 1 << 20;
 
-/// A page of `RAFT.FLUSH` ends when it has this many bytes of keys, or 64 times as many of strings.
-const PAGE_BYTES: usize = 1 << 20;
+/// This many bytes of a deleted string count as one byte of that page: they are hashed, but not logged.
+const VALUE_BYTES_PER_PAGE_BYTE: usize = 64;
 
-/// A node checks the rights to the name of a cursor, so all users can share its cursors.
-const ANY_USER: u64 = 0;
+/// The cursor with which a scan or a flush ends.
+const FINAL_CURSOR: &str = "0";
 
 const INVALID_CURSOR: Mistake = Mistake::Other("invalid cursor");
 
+/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// a summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
-    read("keys", 2, NO, list, ("pattern", "Lists the keys that match a pattern.")),
-    read("randomkey", 1, NO, randomkey, ("", "Tells a random key.")),
-    read("scan", -2, NO, scan, ("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Lists the keys page by page.")),
+    read("keys", 2, NO, keys,
+        ("pattern", "Lists the keys that match a pattern.")),
+    read("randomkey", 1, NO, randomkey,
+        ("", "Tells a random key.")),
+    read("scan", -2, NO, scan,
+        ("cursor [MATCH pattern] [COUNT count] [TYPE type]", "Lists the keys page by page.")),
 ];
 
 #[rustfmt::skip]
 pub(super) const SERVER_COMMANDS: &[Entry] = &[
-    read("dbsize", 1, NO, dbsize, ("", "Counts the keys.")),
-    write("flushall", -1, NO, |keys, words| flush(keys, words, &Area::ALL), ("[ASYNC|SYNC]", "Deletes all keys.")),
-    write("flushdb", -1, NO, |keys, words| flush(keys, words, &Area::new(words.database(), b"")),
+    read("dbsize", 1, NO, dbsize,
+        ("", "Counts the keys.")),
+    write("flushall", -1, NO, flushall,
+        ("[ASYNC|SYNC]", "Deletes all keys.")),
+    write("flushdb", -1, NO, flushdb,
         ("[ASYNC|SYNC]", "Deletes all keys of the database.")),
 ];
 
 /// Only gates send these.
 #[rustfmt::skip]
 pub(super) const INTERNAL_COMMANDS: &[Entry] = &[
-    read("raft.admin", 1, NO, is_admin, ("", "Tells whether the user may do everything.")),
-    write("raft.flush", 3, NO, flush_page, ("ALL|DB cursor", "Deletes a page of keys, and tells the next cursor.")),
-    read("raft.keyspace", 1, NO, keyspace,
+    read("raft.admin", 1, NO, raft_admin,
+        ("", "Tells whether the user may do everything.")),
+    write("raft.flush", 3, NO, raft_flush,
+        ("ALL|DB cursor", "Deletes a page of keys, and tells the next cursor.")),
+    read("raft.keyspace", 1, NO, raft_keyspace,
         ("", "Tells the size of the store, and counts the keys that expire and those of each database.")),
-    read("raft.watch", -2, NO, watch, ("key [key ...]", "Tells the two numbers that WATCH compares of each key.")),
+    read("raft.watch", -2, NO, raft_watch,
+        ("key [key ...]", "Tells the two numbers that WATCH compares of each key.")),
 ];
 
-/// Some keys of the cluster.
-struct Area {
-    keys: KeyRange,
-    /// What their database puts before their names.
-    prefix: Vec<u8>,
-}
-
-impl Area {
-    const ALL: Area = Area { keys: KeyRange::all(), prefix: Vec::new() };
-
-    /// The keys of a database that begin as this pattern does.
-    fn new(database: Database, pattern: &[u8]) -> Area {
-        let (prefix, end) = (database.prefix(), database.end());
-        let start = [&prefix, glob::prefix(pattern)].concat();
-        let is_cut = !end.is_empty() && (start.is_empty() || start >= end);
-        let keys = if is_cut { KeyRange::between(&start, &end) } else { KeyRange::prefix(&start) };
-        Area { keys, prefix }
-    }
-
-    /// The ranks of its keys from this name on, if the user may read all of its keys.
-    fn ranks(&self, keys: &Keyspace<'_>, name: &[u8]) -> Result<Range<usize>> {
-        keys.permit_range(Right::Read, &self.keys)?;
-        keys.spend(8)?;
-        let (store, from) = (keys.store(), [&self.prefix, name].concat());
-        let end = self.keys.to().map_or(store.len() as usize, |to| store.rank(to));
-        Ok(store.rank(self.keys.from().max(&from)).min(end)..end)
-    }
-
-    /// The keys themselves, also those that have expired.
-    fn from<'a>(
-        &self,
-        keys: &'a Keyspace<'_>,
-        name: &[u8],
-    ) -> Result<impl Iterator<Item = (&'a [u8], Typed<'a>)> + use<'a>> {
-        let (ranks, store) = (self.ranks(keys, name)?, keys.store());
-        Ok(store.typed_from(store.nth(ranks.start).unwrap_or_default()).take(ranks.len()))
-    }
-
-    /// The keys from this name on that aren't hidden.
-    fn living<'a>(
-        &self,
-        keys: &'a Keyspace<'_>,
-        name: &[u8],
-    ) -> Result<impl Iterator<Item = &'a [u8]> + use<'a>> {
-        let ranks = self.ranks(keys, name)?;
-        keys.spend(keys.living().most_hidden(&self.keys))?;
-        let all = keys.living().from(keys.store().nth(ranks.start).unwrap_or_default());
-        // The walk may leap over hidden keys, so counting them wouldn't find the end.
-        let range = self.keys.clone();
-        let all = all.take(ranks.len()).take_while(move |(key, _)| range.contains(key));
-        Ok(all.filter_map(|(key, item)| item.and(Some(key))))
-    }
-
-    /// How many of its keys aren't hidden.
-    fn count(&self, keys: &Keyspace<'_>) -> Result<usize> {
-        let all = self.ranks(keys, b"")?.len();
-        Ok(all - keys.living().count_hidden(&self.keys, |steps| keys.spend(steps))?)
-    }
-
-    fn name<'a>(&self, key: &'a [u8]) -> &'a [u8] {
-        &key[self.prefix.len()..]
-    }
-
-    /// Whether a key is there and has the form of a pattern.
-    fn shows(&self, keys: &Keyspace<'_>, key: &[u8], pattern: &[u8]) -> Result<bool> {
-        Ok(keys.matches(pattern, self.name(key))? && !keys.has_expired(key)?)
-    }
-
-    /// The name at which a scan continues.
-    fn resume(&self, keys: &Keyspace<'_>, cursor: Cursor) -> Result<Vec<u8>> {
-        let known = &keys.environment.cursors;
-        match cursor {
-            Cursor::Spelled(name) => {
-                known.resume(ANY_USER, cursors::hash(&name));
-                Ok(name)
-            }
-            Cursor::Short(hash) => {
-                // Otherwise a user could test guesses at the names of keys that it may not read.
-                let is_own =
-                    |name: &Vec<u8>| self.keys.contains(&[&self.prefix, &name[..]].concat());
-                known
-                    .resume(ANY_USER, hash)
-                    .filter(is_own)
-                    .map_or_else(|| self.search(keys, hash), Ok)
-            }
-        }
-    }
-
-    /// The name with this hash. If it isn't found, the empty name lets the scan begin again.
-    fn search(&self, keys: &Keyspace<'_>, hash: u64) -> Result<Vec<u8>> {
-        for (key, _) in self.from(keys, b"")?.take(SEARCHED_KEYS) {
-            keys.visit(key.len())?;
-            if cursors::hash(self.name(key)) == hash {
-                return Ok(self.name(key).to_vec());
-            }
-        }
-        Ok(Vec::new())
-    }
-}
-
 fn read_cursor(words: &mut Words<'_>) -> Result<Cursor> {
-    Ok(Cursor::parse(&words.next()?).ok_or(INVALID_CURSOR)?)
+    Cursor::parse(&words.next()?).ok_or_else(|| INVALID_CURSOR.into())
 }
 
 fn read_pattern(words: &mut Words<'_>) -> Result<Bytes> {
-    let pattern = Some(words.next()?).filter(|pattern| pattern.len() <= MAX_KEY_BYTES as usize);
-    pattern.ok_or_else(|| Stop::error("the pattern is longer than any key"))
+    let pattern = words.next()?;
+    if pattern.len() > MAX_KEY_BYTES as usize {
+        return Err(Stop::error("the pattern is longer than any key"));
+    }
+    Ok(pattern)
 }
 
-fn list(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// Whether the command is part of a transaction or script. Exactly those commands may not block.
+const fn is_nested(keyspace: &Keyspace<'_>) -> bool {
+    !keyspace.may_wait
+}
+
+/// `KEYS pattern`
+fn keys(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let pattern = read_pattern(words)?;
-    let (area, mut names) = (Area::new(words.database(), &pattern), Vec::new());
-    for key in area.living(keys, b"")? {
-        if area.shows(keys, key, &pattern)? {
-            names.push(keys.bulk(area.name(key))?);
+    let span = KeySpan::of_pattern(words.database(), &pattern);
+    let mut names = Vec::new();
+    for key in span.living_from(keyspace, FIRST_NAME)? {
+        if span.is_living_match(keyspace, key, &pattern)? {
+            names.push(keyspace.bulk(span.name(key))?);
         }
     }
     Ok(Reply::Array(names))
 }
 
-fn scan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let cursor = read_cursor(words)?;
-    let (mut pattern, mut count, mut kind) = (Bytes::from("*"), 10, None);
-    while !words.is_empty() {
-        match () {
-            () if words.takes("MATCH") => pattern = read_pattern(words)?,
-            () if words.takes("TYPE") => kind = Some(words.next()?),
-            () if words.takes("COUNT") => count = super::shared::scan_count(words)?,
-            () => return Err(Mistake::Syntax.into()),
+struct ScanOptions {
+    pattern: Bytes,
+    /// How many keys the page looks at, whether they match or not.
+    count: usize,
+    type_name: Option<Bytes>,
+}
+
+impl ScanOptions {
+    fn parse(words: &mut Words<'_>) -> Result<ScanOptions> {
+        let mut options =
+            ScanOptions { pattern: Bytes::from("*"), count: DEFAULT_SCAN_COUNT, type_name: None };
+        while !words.is_empty() {
+            if words.takes("MATCH") {
+                options.pattern = read_pattern(words)?;
+            } else if words.takes("TYPE") {
+                options.type_name = Some(words.next()?);
+            } else if words.takes("COUNT") {
+                options.count = read_scan_count(words)?.min(MAX_PAGE_KEYS);
+            } else {
+                return Err(Mistake::Syntax.into());
+            }
         }
+        Ok(options)
     }
-    let area = Area::new(words.database(), &pattern);
-    let start = area.resume(keys, cursor)?;
-    let (mut names, mut next, mut compared) = (Vec::new(), None, 0);
-    for (visited, (key, value)) in area.from(keys, &start)?.enumerate() {
-        if visited == count.min(PAGE_KEYS) || compared > PAGE_COMPARED {
-            next = Some(area.name(key));
+
+    fn accepts_type(&self, value: Typed<'_>) -> bool {
+        let actual = value.name().as_bytes();
+        self.type_name.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(actual))
+    }
+}
+
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+fn scan(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let cursor = read_cursor(words)?;
+    let options = ScanOptions::parse(words)?;
+    let span = KeySpan::of_pattern(words.database(), &options.pattern);
+    let start = span.resume_scan(keyspace, cursor)?;
+
+    let mut names = Vec::new();
+    let mut next_cursor = Reply::bulk(FINAL_CURSOR);
+    let mut comparisons = 0;
+    for (visited, (key, value)) in span.stored_from(keyspace, &start)?.enumerate() {
+        if visited == options.count || comparisons > MAX_PAGE_COMPARISONS {
+            next_cursor = open_cursor(keyspace, span.name(key));
             break;
         }
-        compared += pattern.len() * key.len();
-        let is_kind = |kind: &Bytes| kind.eq_ignore_ascii_case(value.name().as_bytes());
-        if area.shows(keys, key, &pattern)? && kind.as_ref().is_none_or(is_kind) {
-            names.push(keys.bulk(area.name(key))?);
+        comparisons += options.pattern.len() * key.len();
+        if span.is_living_match(keyspace, key, &options.pattern)? && options.accepts_type(value) {
+            names.push(keyspace.bulk(span.name(key))?);
         }
     }
-    Ok(Reply::Array(vec![scan_cursor(keys, next), Reply::Array(names)]))
+    Ok(Reply::Array(vec![next_cursor, Reply::Array(names)]))
 }
 
-/// The cursor for the page of `SCAN` that begins with this name.
-fn scan_cursor(keys: &Keyspace<'_>, next: Option<&[u8]>) -> Reply {
-    let Some(name) = next else { return Reply::bulk("0") };
-    // Also if the gate shortens the cursor: the next page may come through another gate.
-    let short = keys.environment.cursors.open(ANY_USER, name);
-    let is_in_script_or_transaction = !keys.may_wait;
-    Reply::Bulk(if is_in_script_or_transaction { short } else { cursors::spell(name) })
+/// The cursor for the page of `SCAN` that begins with this name. [`cursors`] describes its two forms.
+fn open_cursor(keyspace: &Keyspace<'_>, name: &[u8]) -> Reply {
+    // The node caches the name even if the gate shortens the cursor: the next page may come through
+    // another gate.
+    let short = keyspace.environment.cursors.open(ANY_USER, name);
+    // The gate can't shorten a cursor inside the reply of a transaction or script.
+    let cursor = if is_nested(keyspace) { short } else { cursors::spell(name) };
+    Reply::Bulk(cursor)
 }
 
-fn randomkey(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let area = Area::new(words.database(), b"");
-    if area.count(keys)? == 0 {
+/// `RANDOMKEY`
+fn randomkey(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let span = KeySpan::of_database(words.database());
+    if span.count_living(keyspace)? == 0 {
         return Ok(Reply::Null);
     }
-    let ranks = area.ranks(keys, b"")?;
-    let start = keys.store().nth(ranks.start + keys.random_below(ranks.len())).unwrap_or_default();
-    for key in area.living(keys, area.name(start))?.chain(area.living(keys, b"")?) {
-        if keys.peek(key)?.is_some() {
-            return keys.bulk(area.name(key));
+    let ranks = span.ranks_from(keyspace, FIRST_NAME)?;
+    let drawn_rank = ranks.start + keyspace.random_below(ranks.len());
+    let drawn_key = keyspace.store().nth(drawn_rank).unwrap_or_default();
+
+    // That key may have expired. So take the first living key from there on, and wrap around at the
+    // end.
+    let from_drawn = span.living_from(keyspace, span.name(drawn_key))?;
+    let from_first = span.living_from(keyspace, FIRST_NAME)?;
+    for key in from_drawn.chain(from_first) {
+        if keyspace.peek(key)?.is_some() {
+            return keyspace.bulk(span.name(key));
         }
     }
     Ok(Reply::Null)
 }
 
-fn dbsize(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let count = Area::new(words.database(), b"").count(keys)?;
-    keys.await_expirations().map(|()| Reply::count(count))
+/// `DBSIZE`
+fn dbsize(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let count = KeySpan::of_database(words.database()).count_living(keyspace)?;
+    keyspace.await_expirations()?;
+    Ok(Reply::count(count))
 }
 
-fn watch(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// `RAFT.WATCH key [key ...]`
+///
+/// For each key, the reply has the index of its last write and the time at which it expires.
+fn raft_watch(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let mut numbers = Vec::new();
     while !words.is_empty() {
-        let (written, expires_at) = keys.watch(&words.key()?)?;
-        numbers.extend([written.0, expires_at.0].map(|it| Reply::Integer(it.cast_signed())));
+        let key = words.key()?;
+        let (written_at, expires_at) = keyspace.watch(&key)?;
+        numbers.push(Reply::Integer(written_at.0.cast_signed()));
+        numbers.push(Reply::Integer(expires_at.0.cast_signed()));
     }
     Ok(Reply::Array(numbers))
 }
 
-fn is_admin(keys: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
-    let roles = keys.environment.roles.as_ref();
-    Ok(Reply::Integer(roles.is_none_or(|roles| roles.iter().any(|role| role.is_admin())).into()))
-}
-
-fn keyspace(keys: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
-    let totals =
-        [keys.store().size(), keys.store().expiring_keys() - keys.living().hidden() as u64];
-    let mut numbers = Vec::from(totals.map(|total| Reply::Integer(total.cast_signed())));
-    for number in 0..DATABASES {
-        let area = Area::new(Database::new(number.into())?, b"");
-        let may_read = keys.permit_range(Right::Read, &area.keys).is_ok();
-        numbers.push(Reply::count(if may_read { area.count(keys)? } else { 0 }));
-    }
-    Ok(Reply::Array(numbers))
-}
-
-fn flush(keys: &mut Keyspace<'_>, words: &mut Words<'_>, area: &Area) -> Result {
-    if words.len() > 1 || !(words.is_empty() || words.takes("ASYNC") || words.takes("SYNC")) {
-        return Err(Mistake::Syntax.into());
-    }
-    while delete_page(keys, area, b"")?.is_some() {}
-    Ok(Reply::OK)
-}
-
-fn flush_page(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let area = match () {
-        // The gate knows whether clients may flush, and doesn't see what a script calls.
-        () if !keys.may_wait => return Err(Stop::error("unknown command 'raft.flush'")),
-        () if words.takes("ALL") => Area::ALL,
-        () if words.takes("DB") => Area::new(words.database(), b""),
-        () => return Err(Mistake::Syntax.into()),
+/// `RAFT.ADMIN`
+fn raft_admin(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
+    let is_admin = match &keyspace.environment.roles {
+        Some(roles) => roles.iter().any(|role| role.is_admin()),
+        // No permissions apply to this client.
+        None => true,
     };
-    let Cursor::Spelled(start) = read_cursor(words)? else { return Err(INVALID_CURSOR.into()) };
-    let next = delete_page(keys, &area, &start)?;
-    Ok(next.map_or(Reply::bulk("0"), |key| Reply::Bulk(cursors::spell(area.name(&key)))))
+    Ok(Reply::Integer(is_admin.into()))
 }
 
-/// Deletes the first keys from a name on, few enough for an entry, and returns the key after them.
-fn delete_page(keys: &mut Keyspace<'_>, area: &Area, name: &[u8]) -> Result<Option<Vec<u8>>> {
-    let (mut page, mut next, mut bytes) = (Vec::new(), None, 0);
-    for (key, value) in area.from(keys, name)? {
-        if page.len() == PAGE_KEYS || bytes > PAGE_BYTES {
-            next = Some(key.to_vec());
+/// `RAFT.KEYSPACE`
+///
+/// The reply has the size of the store, the number of keys with a time to live, and the number of
+/// keys in each database. A database that the user may not read counts as empty.
+fn raft_keyspace(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
+    let store = keyspace.store();
+    let expiring_keys = store.expiring_keys() - keyspace.living().hidden() as u64;
+    let mut numbers = vec![
+        Reply::Integer(store.size().cast_signed()),
+        Reply::Integer(expiring_keys.cast_signed()),
+    ];
+    for number in 0..DATABASES {
+        let span = KeySpan::of_database(Database::new(number.into())?);
+        let may_read = keyspace.permit_range(Right::Read, &span.range).is_ok();
+        let count = if may_read { span.count_living(keyspace)? } else { 0 };
+        numbers.push(Reply::count(count));
+    }
+    Ok(Reply::Array(numbers))
+}
+
+/// `FLUSHALL [ASYNC|SYNC]`
+fn flushall(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    flush(keyspace, words, &KeySpan::ALL)
+}
+
+/// `FLUSHDB [ASYNC|SYNC]`
+fn flushdb(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let span = KeySpan::of_database(words.database());
+    flush(keyspace, words, &span)
+}
+
+fn flush(keyspace: &mut Keyspace<'_>, words: &Words<'_>, span: &KeySpan) -> Result {
+    // Both modes delete the keys at once.
+    match words.rest() {
+        [] => {}
+        [mode] if mode.eq_ignore_ascii_case(b"ASYNC") || mode.eq_ignore_ascii_case(b"SYNC") => {}
+        _ => return Err(Mistake::Syntax.into()),
+    }
+    loop {
+        let next_key = delete_page(keyspace, span, FIRST_NAME)?;
+        if next_key.is_none() {
+            return Ok(Reply::OK);
+        }
+    }
+}
+
+/// `RAFT.FLUSH ALL|DB cursor`
+///
+/// A gate flushes a large database with a series of these, so that each page gets its own entry of
+/// the log.
+fn raft_flush(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    // The gate decides whether clients may flush, and it doesn't see what a script calls.
+    if is_nested(keyspace) {
+        return Err(Stop::error("unknown command 'raft.flush'"));
+    }
+    let span = if words.takes("ALL") {
+        KeySpan::ALL
+    } else if words.takes("DB") {
+        KeySpan::of_database(words.database())
+    } else {
+        return Err(Mistake::Syntax.into());
+    };
+    let Cursor::Spelled(start) = read_cursor(words)? else {
+        return Err(INVALID_CURSOR.into());
+    };
+    match delete_page(keyspace, &span, &start)? {
+        Some(next_key) => Ok(Reply::Bulk(cursors::spell(span.name(&next_key)))),
+        None => Ok(Reply::bulk(FINAL_CURSOR)),
+    }
+}
+
+/// Deletes keys from the name `start` on, as many as fit an entry of the log. Returns the first key
+/// that is left.
+fn delete_page(
+    keyspace: &mut Keyspace<'_>,
+    span: &KeySpan,
+    start: &[u8],
+) -> Result<Option<Vec<u8>>> {
+    let mut page = Vec::new();
+    let mut page_bytes = 0;
+    let mut next_key = None;
+    for (key, value) in span.stored_from(keyspace, start)? {
+        if page.len() == MAX_PAGE_KEYS || page_bytes > MAX_FLUSH_PAGE_BYTES {
+            next_key = Some(key.to_vec());
             break;
         }
-        bytes += key.len() + if let Typed::String(value) = value { value.len() / 64 } else { 0 };
+        page_bytes += key.len();
+        if let Typed::String(value) = value {
+            page_bytes += value.len() / VALUE_BYTES_PER_PAGE_BYTE;
+        }
         page.push(key.to_vec());
     }
-    page.iter().try_for_each(|key| keys.delete(key).map(drop)).map(|()| next)
+    for key in &page {
+        keyspace.delete(key)?;
+    }
+    Ok(next_key)
 }

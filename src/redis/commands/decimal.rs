@@ -1,56 +1,83 @@
-//! The sums of `INCRBYFLOAT` and `HINCRBYFLOAT`.
+//! The arithmetic of `INCRBYFLOAT` and `HINCRBYFLOAT`.
 //!
-//! Redis adds in `long double` and writes 17 decimal places, so 0.1 and 0.2 make 0.3. Here the sum is exact
-//! to those places, on every processor. Only beyond 10^21 is it that of two doubles.
+//! Redis adds in `long double` and prints 17 decimal places, so 0.1 and 0.2 make 0.3. Rust has no
+//! such type, so this module adds in fixed point with 17 places, which gives the same result on
+//! every processor. Numbers beyond about 10^21 don't fit that form, and are added as `f64`.
 
+use super::arguments::double;
 use crate::redis::Mistake;
 
-const PLACES: u32 = 17;
+const DECIMAL_PLACES: u32 = 17;
 
-/// Redis reads no longer number.
+/// The number 1 in fixed point.
+const FIXED_ONE: u128 = 10_u128.pow(DECIMAL_PLACES);
+
+/// Redis refuses a longer number.
 const MAX_TEXT_BYTES: usize = 5119;
 
 #[derive(Clone, Copy)]
 pub(super) struct Decimal {
-    rough: f64,
-    /// In units of the last place, if that fits.
-    exact: Option<i128>,
+    float: f64,
+    /// The number times 10^17, if that fits.
+    fixed: Option<i128>,
 }
 
 impl Decimal {
-    pub(super) fn read(text: &[u8]) -> Result<Decimal, Mistake> {
-        let rough = (text.len() <= MAX_TEXT_BYTES).then(|| super::shared::double(text)).flatten();
-        let rough = rough.ok_or(Mistake::Other("value is not a valid float"))?;
-        Ok(Decimal { rough, exact: str::from_utf8(text).ok().and_then(units) })
+    pub(super) fn parse(text: &[u8]) -> Result<Decimal, Mistake> {
+        const INVALID: Mistake = Mistake::Other("value is not a valid float");
+        if text.len() > MAX_TEXT_BYTES {
+            return Err(INVALID);
+        }
+        let float = double(text).ok_or(INVALID)?;
+        let fixed = str::from_utf8(text).ok().and_then(parse_fixed);
+        Ok(Decimal { float, fixed })
     }
 
     pub(super) const fn is_finite(self) -> bool {
-        self.rough.is_finite()
+        self.float.is_finite()
     }
 
-    /// The sum as text, without an exponent or needless zeros.
+    /// The sum as text, without an exponent or trailing zeros.
     pub(super) fn sum(self, other: Decimal) -> Result<String, Mistake> {
-        let Some(sum) = self.exact.zip(other.exact).and_then(|(a, b)| a.checked_add(b)) else {
-            let sum = Some(self.rough + other.rough).filter(|sum| sum.is_finite());
-            let text = sum.map(|sum| sum.to_string());
-            return text.ok_or(Mistake::Other("increment would produce NaN or Infinity"));
-        };
-        let (sign, size, one) =
-            (if sum < 0 { "-" } else { "" }, sum.unsigned_abs(), 10_u128.pow(PLACES));
-        let text = format!("{sign}{}.{:02$}", size / one, size % one, PLACES as usize);
-        Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+        if let (Some(left), Some(right)) = (self.fixed, other.fixed)
+            && let Some(sum) = left.checked_add(right)
+        {
+            return Ok(format_fixed(sum));
+        }
+        let sum = self.float + other.float;
+        if !sum.is_finite() {
+            return Err(Mistake::Other("increment would produce NaN or Infinity"));
+        }
+        Ok(sum.to_string())
     }
 }
 
-/// A valid number, rounded to units of the last place.
-fn units(text: &str) -> Option<i128> {
+/// Converts a valid float, such as `-1.25e3`, to fixed point; `None` if it doesn't fit.
+fn parse_fixed(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let digits: i128 = [whole, fraction].concat().parse().ok()?;
-    let shift = i32::from(exponent.parse::<i16>().ok()?) + PLACES as i32 - fraction.len() as i32;
-    match 10_i128.checked_pow(shift.unsigned_abs()) {
-        factor if shift >= 0 => digits.checked_mul(factor?),
-        Some(divisor) => Some(digits.checked_add(digits.signum() * divisor / 2)? / divisor),
-        None => Some(0),
+    let exponent: i16 = exponent.parse().ok()?;
+
+    // The result is digits × 10^shift.
+    let shift = i32::from(exponent) + DECIMAL_PLACES as i32 - fraction.len() as i32;
+    let power_of_ten = 10_i128.checked_pow(shift.unsigned_abs());
+    if shift >= 0 {
+        return digits.checked_mul(power_of_ten?);
     }
+    let Some(divisor) = power_of_ten else {
+        // The number is far below the last decimal place.
+        return Some(0);
+    };
+    // Round half away from zero.
+    let half = digits.signum() * divisor / 2;
+    Some(digits.checked_add(half)? / divisor)
+}
+
+fn format_fixed(number: i128) -> String {
+    let sign = if number < 0 { "-" } else { "" };
+    let whole = number.unsigned_abs() / FIXED_ONE;
+    let fraction = number.unsigned_abs() % FIXED_ONE;
+    let text = format!("{sign}{whole}.{fraction:0width$}", width = DECIMAL_PLACES as usize);
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }

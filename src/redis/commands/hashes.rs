@@ -1,10 +1,13 @@
-//! The commands for hashes. Each name is a field as [`shared::hashed`] makes it without a prefix, and its
-//! value is the field's value.
+//! The commands for hashes.
+//!
+//! What Redis calls a field of a hash is a *name* here. It is stored in a *field* of the key's
+//! [`Map`], as [`hashed_names`](super::hashed_names) describes.
 
-use bytes::Bytes;
-
+use super::arguments::{expect_end, read_signed_count};
+use super::collection_scan::Scan;
 use super::decimal::Decimal;
-use super::shared::{self, Scan, field_of};
+use super::hashed_names::{NO_PREFIX, field_for, list_names, remove_names};
+use super::sampling::{check_pair_count, random_names, sample_names};
 use crate::kv::MapKind::Hash;
 use crate::kv::{Map, Right};
 use crate::redis::keyspace::Keyspace;
@@ -12,137 +15,238 @@ use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, ONE, read, write};
 use crate::redis::{Mistake, Reply, Words, integer};
 
+/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// a summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
-    write("hdel", -3, ONE, |keys, words| shared::remove_names(keys, words, Hash),
+    write("hdel", -3, ONE, hdel,
         ("key field [field ...]", "Removes fields of a hash.")),
-    read("hexists", 3, ONE, |keys, words| Ok(Reply::Integer(named(keys, words)?.is_some().into())),
+    read("hexists", 3, ONE, hexists,
         ("key field", "Tells whether a hash has a field.")),
-    read("hget", 3, ONE, |keys, words| keys.bulk_or_null(named(keys, words)?), ("key field", "Reads a field of a hash.")),
-    read("hgetall", 2, ONE, hgetall, ("key", "Reads all fields of a hash with their values.")),
-    write("hincrby", 4, ONE, hincrby, ("key field increment", "Adds to a number in a hash.")),
-    write("hincrbyfloat", 4, ONE, hincrbyfloat, ("key field increment", "Adds to a decimal number in a hash.")),
-    read("hkeys", 2, ONE, hkeys, ("key", "Lists the fields of a hash.")),
-    read("hlen", 2, ONE, |keys, words| Ok(Reply::count(keys.map(&words.key()?, Hash)?.len())),
+    read("hget", 3, ONE, hget,
+        ("key field", "Reads a field of a hash.")),
+    read("hgetall", 2, ONE, hgetall,
+        ("key", "Reads all fields of a hash with their values.")),
+    write("hincrby", 4, ONE, hincrby,
+        ("key field increment", "Adds to a number in a hash.")),
+    write("hincrbyfloat", 4, ONE, hincrbyfloat,
+        ("key field increment", "Adds to a decimal number in a hash.")),
+    read("hkeys", 2, ONE, hkeys,
+        ("key", "Lists the fields of a hash.")),
+    read("hlen", 2, ONE, hlen,
         ("key", "Counts the fields of a hash.")),
-    read("hmget", -3, ONE, hmget, ("key field [field ...]", "Reads several fields of a hash.")),
-    write("hmset", -4, ONE, |keys, words| set_all(keys, words, "hmset").map(|_| Reply::OK),
+    read("hmget", -3, ONE, hmget,
+        ("key field [field ...]", "Reads several fields of a hash.")),
+    write("hmset", -4, ONE, hmset,
         ("key field value [field value ...]", "Sets fields of a hash.")),
-    read("hrandfield", -2, ONE, hrandfield, ("key [count [WITHVALUES]]", "Reads random fields of a hash.")),
-    read("hscan", -3, ONE, hscan, ("key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "Reads a hash page by page.")),
-    write("hset", -4, ONE, |keys, words| set_all(keys, words, "hset").map(Reply::count),
+    read("hrandfield", -2, ONE, hrandfield,
+        ("key [count [WITHVALUES]]", "Reads random fields of a hash.")),
+    read("hscan", -3, ONE, hscan,
+        ("key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "Reads a hash page by page.")),
+    write("hset", -4, ONE, hset,
         ("key field value [field value ...]", "Sets fields of a hash, and counts the new ones.")),
-    write("hsetnx", 4, ONE, hsetnx, ("key field value", "Sets a field of a hash, if it doesn't exist.")),
-    read("hstrlen", 3, ONE, |keys, words| Ok(Reply::count(named(keys, words)?.map_or(0, <[u8]>::len))),
+    write("hsetnx", 4, ONE, hsetnx,
+        ("key field value", "Sets a field of a hash, if it doesn't exist.")),
+    read("hstrlen", 3, ONE, hstrlen,
         ("key field", "Tells the length of a value in a hash.")),
-    read("hvals", 2, ONE, hvals, ("key", "Lists the values of a hash.")),
+    read("hvals", 2, ONE, hvals,
+        ("key", "Lists the values of a hash.")),
 ];
 
-pub(super) fn value_of<'a>(
-    keys: &Keyspace<'_>,
+pub(super) fn get_value<'a>(
+    keyspace: &Keyspace<'_>,
     hash: Map<'a>,
     name: &[u8],
 ) -> Result<Option<&'a [u8]>> {
-    Ok(hash.get(&field_of(keys, name)?))
+    let field = field_for(keyspace, name)?;
+    Ok(hash.get(&field))
 }
 
-/// The value that the next two words name.
-fn named<'a>(keys: &'a Keyspace<'_>, words: &mut Words<'_>) -> Result<Option<&'a [u8]>> {
-    value_of(keys, keys.map(&words.key()?, Hash)?, &words.next()?)
+fn set_value(keyspace: &mut Keyspace<'_>, key: &[u8], name: &[u8], value: &[u8]) -> Result<()> {
+    let field = field_for(keyspace, name)?;
+    keyspace.set_field(key, Hash, &field, value)
 }
 
-fn hmget(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let hash = keys.map(&words.key()?, Hash)?;
-    let values = words.rest().iter().map(|name| keys.bulk_or_null(value_of(keys, hash, name)?));
-    values.collect::<Result<_>>().map(Reply::Array)
+/// Parses `key field`, and looks that value up.
+fn requested_value<'a>(
+    keyspace: &'a Keyspace<'_>,
+    words: &mut Words<'_>,
+) -> Result<Option<&'a [u8]>> {
+    let hash = keyspace.map(&words.key()?, Hash)?;
+    let name = words.next()?;
+    get_value(keyspace, hash, &name)
 }
 
-fn hgetall(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let pair = |name, value| Ok((keys.bulk(name)?, keys.bulk(value)?));
-    shared::listed(keys.map(&words.key()?, Hash)?.iter(), pair).map(Reply::Map)
+fn pair_reply(keyspace: &Keyspace<'_>, name: &[u8], value: &[u8]) -> Result<(Reply, Reply)> {
+    Ok((keyspace.bulk(name)?, keyspace.bulk(value)?))
 }
 
-fn hkeys(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    shared::listed(keys.map(&words.key()?, Hash)?.iter(), |name, _| keys.bulk(name))
-        .map(Reply::Array)
+/// `HGET key field`
+fn hget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let value = requested_value(keyspace, words)?;
+    keyspace.bulk_or_null(value)
 }
 
-fn hvals(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    shared::listed(keys.map(&words.key()?, Hash)?.iter(), |_, value| keys.bulk(value))
-        .map(Reply::Array)
+/// `HEXISTS key field`
+fn hexists(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let exists = requested_value(keyspace, words)?.is_some();
+    Ok(Reply::Integer(exists.into()))
 }
 
-fn hrandfield(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    if words.len() < 3 {
-        return shared::random_names(keys, words, Hash);
+/// `HSTRLEN key field`
+fn hstrlen(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let value = requested_value(keyspace, words)?.unwrap_or_default();
+    Ok(Reply::count(value.len()))
+}
+
+/// `HLEN key`
+fn hlen(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let hash = keyspace.map(&words.key()?, Hash)?;
+    Ok(Reply::count(hash.len()))
+}
+
+/// `HMGET key field [field ...]`
+fn hmget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let hash = keyspace.map(&words.key()?, Hash)?;
+    let mut values = Vec::new();
+    for name in words.rest() {
+        let value = get_value(keyspace, hash, name)?;
+        values.push(keyspace.bulk_or_null(value)?);
     }
-    let (key, count) = (words.key()?, shared::random_count(words)?);
-    if !words.takes("WITHVALUES") || !words.is_empty() {
+    Ok(Reply::Array(values))
+}
+
+/// `HGETALL key`
+fn hgetall(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let hash = keyspace.map(&words.key()?, Hash)?;
+    let pairs = list_names(hash.iter(), |name, value| pair_reply(keyspace, name, value))?;
+    Ok(Reply::Map(pairs))
+}
+
+/// `HKEYS key`
+fn hkeys(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let hash = keyspace.map(&words.key()?, Hash)?;
+    let names = list_names(hash.iter(), |name, _| keyspace.bulk(name))?;
+    Ok(Reply::Array(names))
+}
+
+/// `HVALS key`
+fn hvals(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let hash = keyspace.map(&words.key()?, Hash)?;
+    let values = list_names(hash.iter(), |_, value| keyspace.bulk(value))?;
+    Ok(Reply::Array(values))
+}
+
+/// `HRANDFIELD key [count [WITHVALUES]]`
+fn hrandfield(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let has_option = words.len() > 2;
+    if !has_option {
+        return random_names(keyspace, words, Hash);
+    }
+    let key = words.key()?;
+    let count = read_signed_count(words)?;
+    if !words.takes("WITHVALUES") {
         return Err(Mistake::Syntax.into());
     }
-    if count.abs() > i64::MAX / 2 {
-        return Err(Stop::error("value is out of range"));
-    }
-    let pair = |name, value| Ok((keys.bulk(name)?, keys.bulk(value)?));
-    shared::sampled(keys, keys.map(&key, Hash)?, count, pair).map(Reply::Pairs)
+    expect_end(words)?;
+    check_pair_count(count)?;
+    let hash = keyspace.map(&key, Hash)?;
+    let pairs =
+        sample_names(keyspace, hash, count, |name, value| pair_reply(keyspace, name, value))?;
+    Ok(Reply::Pairs(pairs))
 }
 
-fn hscan(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let mut has_values = true;
-    let (scan, hash) = Scan::begin(keys, words, Hash, |words| {
-        words.takes("NOVALUES").then(|| has_values = false).is_some()
-    })?;
-    scan.page(keys, hash, b"", |name, value, items| {
-        items.push(keys.bulk(name)?);
-        items.extend(has_values.then(|| keys.bulk(value)).transpose()?);
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
+fn hscan(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let scan = Scan::parse(keyspace, words, Hash)?;
+    scan.reply_with_page(keyspace, NO_PREFIX, |name, value, page| {
+        page.push(keyspace.bulk(name)?);
+        if !scan.wants_only_names {
+            page.push(keyspace.bulk(value)?);
+        }
         Ok(())
     })
 }
 
-fn set(keys: &mut Keyspace<'_>, key: &[u8], name: &[u8], value: &[u8]) -> Result<()> {
-    let field = field_of(keys, name)?;
-    keys.set_field(key, Hash, &field, value)
+/// `HSET key field value [field value ...]`
+fn hset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let added = set_pairs(keyspace, words, "hset")?;
+    Ok(Reply::count(added))
 }
 
-/// Returns how many of the fields are new.
-fn set_all(keys: &mut Keyspace<'_>, words: &mut Words<'_>, command: &'static str) -> Result<usize> {
+/// `HMSET key field value [field value ...]`
+fn hmset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    set_pairs(keyspace, words, "hmset")?;
+    Ok(Reply::OK)
+}
+
+/// Runs `HSET` or `HMSET`, and returns how many of the names are new.
+fn set_pairs(
+    keyspace: &mut Keyspace<'_>,
+    words: &mut Words<'_>,
+    command: &'static str,
+) -> Result<usize> {
+    // The key and the pairs are an odd number of words.
     if words.len().is_multiple_of(2) {
         return Err(Mistake::Count(command).into());
     }
     let key = words.key()?;
-    let before = keys.map(&key, Hash)?.len();
-    // Also a value that stays the same is written: `WATCH` of Redis counts that as a change.
-    for [name, value] in words.rest().as_chunks().0 {
-        set(keys, &key, name, value)?;
+    let (pairs, _) = words.rest().as_chunks();
+    let len_before = keyspace.map(&key, Hash)?.len();
+    // A value that stays the same is written, too: in Redis, `WATCH` counts that as a change.
+    for [name, value] in pairs {
+        set_value(keyspace, &key, name, value)?;
     }
-    Ok(keys.map(&key, Hash)?.len() - before)
+    let len_after = keyspace.map(&key, Hash)?.len();
+    Ok(len_after - len_before)
 }
 
-fn hsetnx(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, name, value) = (words.key()?, words.next()?, words.next()?);
-    keys.permit(Right::Write, &key)?;
-    let is_new = value_of(keys, keys.map(&key, Hash)?, &name)?.is_none();
+/// `HSETNX key field value`
+fn hsetnx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let name = words.next()?;
+    let value = words.next()?;
+    keyspace.permit(Right::Write, &key)?;
+    let hash = keyspace.map(&key, Hash)?;
+    let is_new = get_value(keyspace, hash, &name)?.is_none();
     if is_new {
-        set(keys, &key, &name, &value)?;
+        set_value(keyspace, &key, &name, &value)?;
     }
     Ok(Reply::Integer(is_new.into()))
 }
 
-fn hincrby(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, name, by) = (words.key()?, words.next()?, words.integer()?);
-    let old = value_of(keys, keys.map(&key, Hash)?, &name)?.map_or(Some(0), integer);
-    let old = old.ok_or(Mistake::Other("hash value is not an integer"))?;
-    let new = old.checked_add(by).ok_or(Mistake::Overflow)?;
-    set(keys, &key, &name, new.to_string().as_bytes()).map(|()| Reply::Integer(new))
+/// `HDEL key field [field ...]`
+fn hdel(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    remove_names(keyspace, words, Hash)
 }
 
-fn hincrbyfloat(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, name, by) = (words.key()?, words.next()?, Decimal::read(&words.next()?)?);
-    if !by.is_finite() {
+/// `HINCRBY key field increment`
+fn hincrby(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let name = words.next()?;
+    let increment = words.integer()?;
+    let hash = keyspace.map(&key, Hash)?;
+    let old = match get_value(keyspace, hash, &name)? {
+        Some(text) => integer(text).ok_or(Mistake::Other("hash value is not an integer"))?,
+        None => 0,
+    };
+    let new = old.checked_add(increment).ok_or(Mistake::Overflow)?;
+    set_value(keyspace, &key, &name, new.to_string().as_bytes())?;
+    Ok(Reply::Integer(new))
+}
+
+/// `HINCRBYFLOAT key field increment`
+fn hincrbyfloat(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let name = words.next()?;
+    let increment = Decimal::parse(&words.next()?)?;
+    if !increment.is_finite() {
         return Err(Stop::error("value is NaN or Infinity"));
     }
-    let old = value_of(keys, keys.map(&key, Hash)?, &name)?.unwrap_or(b"0");
-    let old = Decimal::read(old).map_err(|_| Stop::error("hash value is not a float"))?;
-    let new = Bytes::from(old.sum(by)?);
-    set(keys, &key, &name, &new).map(|()| Reply::Bulk(new))
+    let hash = keyspace.map(&key, Hash)?;
+    let old_text = get_value(keyspace, hash, &name)?.unwrap_or(b"0");
+    let old = Decimal::parse(old_text).map_err(|_| Stop::error("hash value is not a float"))?;
+    let new_text = old.sum(increment)?;
+    set_value(keyspace, &key, &name, new_text.as_bytes())?;
+    Ok(Reply::bulk(new_text))
 }

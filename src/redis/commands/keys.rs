@@ -1,181 +1,205 @@
-//! The commands for single keys of any type.
+//! The commands for single keys of any type. Those about a key's time to live are in [`expiration`].
 
-use std::time::Duration;
-
+use super::expiration;
 use crate::kv::{Right, Typed};
-use crate::redis::expiry::Unit::{Milliseconds, Seconds};
-use crate::redis::expiry::{Expiry, Left, Unit};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{ALL, Entry, ONE, TWO, read, write};
-use crate::redis::{Database, Mistake, Reply, Words, integer, quoted};
+use crate::redis::{Database, Mistake, Reply, Words};
 
-const SAME_KEY: Mistake = Mistake::Other("source and destination objects are the same");
-
+/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// a summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
-    write("copy", -3, TWO, copy, ("source destination [DB index] [REPLACE]", "Copies a key.")),
-    write("del", -2, ALL, del, ("key [key ...]", "Deletes keys.")),
-    read("exists", -2, ALL, exists, ("key [key ...]", "Counts how many of these keys exist.")),
-    write("expire", -3, ONE, |keys, words| expire(keys, words, Seconds, false, "expire"),
+    write("copy", -3, TWO, copy,
+        ("source destination [DB index] [REPLACE]", "Copies a key.")),
+    write("del", -2, ALL, del,
+        ("key [key ...]", "Deletes keys.")),
+    read("exists", -2, ALL, exists,
+        ("key [key ...]", "Counts how many of these keys exist.")),
+    write("expire", -3, ONE, expiration::expire,
         ("key seconds [NX|XX|GT|LT]", "Sets how long a key lives.")),
-    write("expireat", -3, ONE, |keys, words| expire(keys, words, Seconds, true, "expireat"),
+    write("expireat", -3, ONE, expiration::expireat,
         ("key unix-time [NX|XX|GT|LT]", "Sets until when a key lives.")),
-    read("expiretime", 2, ONE, |keys, words| time_to_live(keys, words, Seconds, true),
+    read("expiretime", 2, ONE, expiration::expiretime,
         ("key", "Tells until when a key lives.")),
-    write("move", 3, ONE, move_key, ("key index", "Moves a key to another database.")),
-    write("persist", 2, ONE, persist, ("key", "Lets a key live for ever.")),
-    write("pexpire", -3, ONE, |keys, words| expire(keys, words, Milliseconds, false, "pexpire"),
+    write("move", 3, ONE, move_key,
+        ("key index", "Moves a key to another database.")),
+    write("persist", 2, ONE, expiration::persist,
+        ("key", "Lets a key live for ever.")),
+    write("pexpire", -3, ONE, expiration::pexpire,
         ("key milliseconds [NX|XX|GT|LT]", "Sets how long a key lives.")),
-    write("pexpireat", -3, ONE, |keys, words| expire(keys, words, Milliseconds, true, "pexpireat"),
+    write("pexpireat", -3, ONE, expiration::pexpireat,
         ("key unix-time-milliseconds [NX|XX|GT|LT]", "Sets until when a key lives.")),
-    read("pexpiretime", 2, ONE, |keys, words| time_to_live(keys, words, Milliseconds, true),
+    read("pexpiretime", 2, ONE, expiration::pexpiretime,
         ("key", "Tells until when a key lives, in milliseconds.")),
-    read("pttl", 2, ONE, |keys, words| time_to_live(keys, words, Milliseconds, false),
+    read("pttl", 2, ONE, expiration::pttl,
         ("key", "Tells how many milliseconds a key has left.")),
-    write("rename", 3, TWO, |keys, words| rename(keys, words, true), ("key newkey", "Gives a key another name.")),
-    write("renamenx", 3, TWO, |keys, words| rename(keys, words, false),
+    write("rename", 3, TWO, rename,
+        ("key newkey", "Gives a key another name.")),
+    write("renamenx", 3, TWO, renamenx,
         ("key newkey", "Gives a key another name, if no key has that.")),
-    // Keys aren't evicted because nobody has used them.
-    read("touch", -2, ALL, exists, ("key [key ...]", "Counts how many of these keys exist.")),
-    read("ttl", 2, ONE, |keys, words| time_to_live(keys, words, Seconds, false),
+    read("touch", -2, ALL, exists,
+        ("key [key ...]", "Counts how many of these keys exist.")),
+    read("ttl", 2, ONE, expiration::ttl,
         ("key", "Tells how many seconds a key has left.")),
-    read("type", 2, ONE, type_of, ("key", "Tells the type of a key.")),
-    write("unlink", -2, ALL, del, ("key [key ...]", "Deletes keys.")),
+    read("type", 2, ONE, type_of,
+        ("key", "Tells the type of a key.")),
+    write("unlink", -2, ALL, del,
+        ("key [key ...]", "Deletes keys.")),
 ];
 
 #[rustfmt::skip]
 pub(super) const RAFT_COMMANDS: &[Entry] = &[
-    read("raft.token", -2, ONE, token, ("key [value]", "Tells the fencing token of a lock.")),
+    read("raft.token", -2, ONE, raft_token,
+        ("key [value]", "Tells the fencing token of a lock.")),
 ];
 
-fn del(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let deleted = words.keys()?.into_iter().map(|key| keys.delete(&key).map(i64::from));
-    deleted.sum::<Result<_>>().map(Reply::Integer)
+/// `DEL key [key ...]`
+///
+/// `UNLINK` is the same.
+fn del(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let mut deleted = 0;
+    for key in words.keys()? {
+        let existed = keyspace.delete(&key)?;
+        deleted += i64::from(existed);
+    }
+    Ok(Reply::Integer(deleted))
 }
 
-fn exists(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let found = words.keys()?.into_iter().map(|key| Ok(i64::from(keys.get(&key)?.is_some())));
-    found.sum::<Result<_>>().map(Reply::Integer)
+/// `EXISTS key [key ...]`
+///
+/// `TOUCH` is the same, since the store doesn't record when a key was last used.
+fn exists(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let mut found = 0;
+    for key in words.keys()? {
+        let exists = keyspace.get(&key)?.is_some();
+        found += i64::from(exists);
+    }
+    Ok(Reply::Integer(found))
 }
 
-fn type_of(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    Ok(Reply::Status(keys.get(&words.key()?)?.map_or("none", Typed::name).into()))
+/// `TYPE key`
+fn type_of(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let value = keyspace.get(&words.key()?)?;
+    let type_name = value.map_or("none", Typed::name);
+    Ok(Reply::Status(type_name.into()))
 }
 
-/// The index of the entry that wrote the key. With a value, it answers only if the key has that, so that
-/// nobody takes the token of another holder.
-fn token(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// `RAFT.TOKEN key [value]`
+///
+/// The fencing token of a lock is the index of the log entry that wrote its key. If the request has
+/// a value, the key must have that value, so that a client never gets the token of another holder.
+fn raft_token(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
-    keys.permit(Right::Read, &key)?;
+    keyspace.permit(Right::Read, &key)?;
     let is_holder = match words.rest() {
         [] => true,
-        [value] => keys.string(&key)? == Some(value),
+        [value] => keyspace.string(&key)? == Some(value),
         _ => return Err(Mistake::Syntax.into()),
     };
-    let found = keys.peek(&key)?.filter(|_| is_holder);
-    Ok(found.map_or(Reply::Null, |(_, index)| Reply::Integer(index.0.cast_signed())))
+    match keyspace.peek(&key)? {
+        Some((_, written_at)) if is_holder => Ok(Reply::Integer(written_at.0.cast_signed())),
+        _ => Ok(Reply::Null),
+    }
 }
 
-fn expire(
-    keys: &mut Keyspace<'_>,
+/// What a copy, move or rename does if the destination exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfExists {
+    Replace,
+    Skip,
+}
+
+/// `RENAME key newkey`
+fn rename(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    rename_key(keyspace, words, IfExists::Replace)?;
+    Ok(Reply::OK)
+}
+
+/// `RENAMENX key newkey`
+fn renamenx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let is_renamed = rename_key(keyspace, words, IfExists::Skip)?;
+    Ok(Reply::Integer(is_renamed.into()))
+}
+
+/// Parses `key newkey`, and returns whether the key was renamed.
+fn rename_key(
+    keyspace: &mut Keyspace<'_>,
     words: &mut Words<'_>,
-    unit: Unit,
-    is_date: bool,
-    name: &'static str,
-) -> Result {
-    let (key, time) = (words.key()?, words.next()?);
-    let (has_options, mut given) = (!words.is_empty(), [false; 4]);
-    while !words.is_empty() {
-        match ["NX", "XX", "GT", "LT"].iter().position(|option| words.takes(option)) {
-            Some(at) => given[at] = true,
-            None => return Err(Mistake::Option(quoted(&words.next()?)).into()),
-        }
+    if_exists: IfExists,
+) -> Result<bool> {
+    let source = words.key()?;
+    let destination = words.key()?;
+    if keyspace.get(&source)?.is_none() {
+        return Err(Stop::error("no such key"));
     }
-    let [if_permanent, if_expiring, if_later, if_earlier] = given;
-    if if_permanent && (if_expiring || if_later || if_earlier) {
-        return Err(Stop::error("NX and XX, GT or LT options at the same time are not compatible"));
-    }
-    if if_later && if_earlier {
-        return Err(Stop::error("GT and LT options at the same time are not compatible"));
-    }
-    let time = integer(&time).ok_or(Mistake::NotAnInteger)?;
-    let left = Expiry::read(time, unit, is_date, name)?.left(keys.batch.wall);
-    keys.permit(Right::Write, &key)?;
-    if has_options {
-        keys.permit(Right::Read, &key)?;
-    }
-    // A key that never expires counts as one that expires last.
-    let old = keys.time_left(&key);
-    let new = if let Left::Time(time) = left { time } else { Duration::ZERO };
-    let is_kept = keys.peek(&key)?.is_none()
-        || if_permanent && old.is_some()
-        || if_expiring && old.is_none()
-        || if_later && old.is_none_or(|old| new <= old)
-        || if_earlier && old.is_some_and(|old| new >= old);
-    if !is_kept {
-        keys.set_left(&key, left)?;
-    }
-    Ok(Reply::Integer((!is_kept).into()))
-}
-
-/// How long a key still lives, or when it expires.
-fn time_to_live(keys: &Keyspace<'_>, words: &mut Words<'_>, unit: Unit, is_date: bool) -> Result {
-    let key = words.key()?;
-    if keys.get(&key)?.is_none() {
-        return Ok(Reply::Integer(-2));
-    }
-    let milliseconds = match keys.time_left(&key) {
-        None => return Ok(Reply::Integer(-1)),
-        Some(left) if is_date => left.as_millis() as i64 + keys.batch.wall,
-        // What is left of a millisecond counts as a whole one: the key is still there.
-        Some(left) => left.as_nanos().div_ceil(1_000_000) as i64,
-    };
-    Ok(Reply::Integer(if unit == Seconds { (milliseconds + 500) / 1000 } else { milliseconds }))
-}
-
-fn persist(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let key = words.key()?;
-    let is_limited = keys.get(&key)?.is_some() && keys.expires_at(&key).is_some();
-    if is_limited {
-        keys.set_left(&key, Left::Unlimited)?;
-    }
-    Ok(Reply::Integer(is_limited.into()))
-}
-
-fn rename(keys: &mut Keyspace<'_>, words: &mut Words<'_>, replaces: bool) -> Result {
-    let (from, to) = (words.key()?, words.key()?);
-    keys.get(&from)?.ok_or(Mistake::Other("no such key"))?;
-    let is_moved = from != to && copy_key(keys, &from, &to, replaces)? && keys.delete(&from)?;
-    Ok(if replaces { Reply::OK } else { Reply::Integer(is_moved.into()) })
-}
-
-/// Returns whether the key was copied.
-fn copy_key(keys: &mut Keyspace<'_>, from: &[u8], to: &[u8], replaces: bool) -> Result<bool> {
-    if from == to {
-        return Err(SAME_KEY.into());
-    }
-    if keys.get(from)?.is_none() || !replaces && keys.get(to)?.is_some() {
+    if source == destination {
         return Ok(false);
     }
-    keys.copy_key(from, to).map(|()| true)
+    try_move(keyspace, &source, &destination, if_exists)
 }
 
-fn copy(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (from, name) = (words.key()?, words.next()?);
-    let (mut database, mut replaces) = (words.database(), false);
+/// `COPY source destination [DB index] [REPLACE]`
+fn copy(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let source = words.key()?;
+    let destination_name = words.next()?;
+    let mut database = words.database();
+    let mut if_exists = IfExists::Skip;
     while !words.is_empty() {
-        match () {
-            () if words.takes("REPLACE") => replaces = true,
-            () if words.takes("DB") => database = Database::new(words.integer()?)?,
-            () => return Err(Mistake::Syntax.into()),
+        if words.takes("REPLACE") {
+            if_exists = IfExists::Replace;
+        } else if words.takes("DB") {
+            database = Database::new(words.integer()?)?;
+        } else {
+            return Err(Mistake::Syntax.into());
         }
     }
-    Ok(Reply::Integer(copy_key(keys, &from, &database.key(&name)?, replaces)?.into()))
+    let destination = database.key(&destination_name)?;
+    let is_copied = try_copy(keyspace, &source, &destination, if_exists)?;
+    Ok(Reply::Integer(is_copied.into()))
 }
 
-fn move_key(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// `MOVE key database`
+fn move_key(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let name = words.next()?;
-    let (from, to) = (words.database().key(&name)?, Database::new(words.integer()?)?.key(&name)?);
-    Ok(Reply::Integer((copy_key(keys, &from, &to, false)? && keys.delete(&from)?).into()))
+    let source = words.database().key(&name)?;
+    let other_database = Database::new(words.integer()?)?;
+    let destination = other_database.key(&name)?;
+    let is_moved = try_move(keyspace, &source, &destination, IfExists::Skip)?;
+    Ok(Reply::Integer(is_moved.into()))
+}
+
+/// Copies a key with its time to live, and returns whether it did.
+fn try_copy(
+    keyspace: &mut Keyspace<'_>,
+    source: &[u8],
+    destination: &[u8],
+    if_exists: IfExists,
+) -> Result<bool> {
+    if source == destination {
+        return Err(Stop::error("source and destination objects are the same"));
+    }
+    if keyspace.get(source)?.is_none() {
+        return Ok(false);
+    }
+    if if_exists == IfExists::Skip && keyspace.get(destination)?.is_some() {
+        return Ok(false);
+    }
+    keyspace.copy_key(source, destination)?;
+    Ok(true)
+}
+
+/// Moves a key with its time to live, and returns whether it did.
+fn try_move(
+    keyspace: &mut Keyspace<'_>,
+    source: &[u8],
+    destination: &[u8],
+    if_exists: IfExists,
+) -> Result<bool> {
+    let is_copied = try_copy(keyspace, source, destination, if_exists)?;
+    if !is_copied {
+        return Ok(false);
+    }
+    keyspace.delete(source)
 }

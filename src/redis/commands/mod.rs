@@ -1,24 +1,39 @@
-//! The commands, by the type of value that they work on.
+//! The Redis commands, by the type of value that they work on.
+//!
+//! Each module has a table of its commands, and a handler for each. A handler gets the words after
+//! the command's name, whose number has been checked against the arity. It sees the store only
+//! through a `Keyspace`, which checks permissions and charges the work to a budget of *steps*.
+//!
+//! Handlers check their arguments in the same order as Redis, so that a wrong request gets the same
+//! error.
 
+mod arguments;
+mod bitfield;
 mod bits;
+mod collection_scan;
 mod databases;
 mod decimal;
+mod expiration;
+mod hashed_names;
 mod hashes;
+mod key_span;
 mod keys;
 mod lcs;
 mod lists;
 mod pops;
 pub(super) mod pubsub;
+mod sampling;
+mod script_header;
 pub(super) mod scripting;
 mod server;
 mod sets;
-mod shared;
 mod sort;
 mod sorted_sets;
 mod streams;
 mod strings;
 
-pub(super) use self::shared::{double, unhashed};
+pub(super) use self::arguments::double;
+pub(super) use self::hashed_names::unhashed;
 pub(super) use self::sorted_sets::scored_members;
 pub(super) use self::streams::{stream_elements, stream_length};
 use super::table::Entry;

@@ -1,24 +1,47 @@
-//! What lists and sorted sets have in common: they have two ends, and clients wait to pop from them.
+//! What lists and sorted sets have in common: they have two ends, and clients can block to pop from
+//! them.
 
+use std::iter;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::shared::timeout;
+use super::arguments::{expect_end, parse_timeout, read_at_least, read_keys};
 use crate::kv::MapKind;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;
-use crate::redis::{Mistake, Reply, Wait, Words, integer};
+use crate::redis::table::Keys;
+use crate::redis::{Mistake, Reply, Wait, Words};
+
+/// The keys of `BLPOP` and the like: all words but the last, which is the timeout.
+pub(super) const ALL_BUT_LAST: Keys = Keys::Range(1, -2, 1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
-    /// The left one, or that of the lowest score.
+    /// The left end of a list, or the lowest score of a sorted set.
     Front,
     Back,
 }
 
+/// What a command calls the two ends, for example `LEFT` and `RIGHT`.
+#[derive(Clone, Copy)]
+pub(super) struct EndNames {
+    pub(super) front: &'static str,
+    pub(super) back: &'static str,
+}
+
 impl End {
-    /// The ranks of the `count` elements at this end, among `len`.
+    pub(super) fn parse(words: &mut Words<'_>, names: EndNames) -> Result<End> {
+        if words.takes(names.front) {
+            Ok(End::Front)
+        } else if words.takes(names.back) {
+            Ok(End::Back)
+        } else {
+            Err(Mistake::Syntax.into())
+        }
+    }
+
+    /// The ranks of the `count` elements at this end of a collection of `len` elements.
     pub(super) fn ranks(self, count: usize, len: usize) -> Range<usize> {
         match self {
             End::Front => 0..count.min(len),
@@ -26,88 +49,87 @@ impl End {
         }
     }
 
-    /// The same items, beginning at this end.
+    /// Iterates over the items, beginning at this end.
     pub(super) fn walk<I: DoubleEndedIterator>(
         self,
         mut items: I,
     ) -> impl Iterator<Item = I::Item> {
-        std::iter::from_fn(
-            move || if self == End::Front { items.next() } else { items.next_back() },
-        )
-    }
-
-    /// Reads one of the words for the front and the back.
-    pub(super) fn read(words: &mut Words<'_>, [front, back]: [&str; 2]) -> Result<End> {
-        if words.takes(front) {
-            Ok(End::Front)
-        } else if words.takes(back) {
-            Ok(End::Back)
-        } else {
-            Err(Mistake::Syntax.into())
-        }
+        iter::from_fn(move || match self {
+            End::Front => items.next(),
+            End::Back => items.next_back(),
+        })
     }
 }
 
-/// Reads a number that is at least `least`. Any other word gets this error.
-pub(super) fn at_least(words: &mut Words<'_>, least: usize, error: &'static str) -> Result<usize> {
-    let number = integer(&words.next()?).and_then(|number| usize::try_from(number).ok());
-    Ok(number.filter(|number| *number >= least).ok_or(Mistake::Other(error))?)
-}
-
-/// Reads the count of `LPOP` and its kin, if there is one.
-pub(super) fn optional_count(words: &mut Words<'_>) -> Result<Option<usize>> {
-    let error = "value is out of range, must be positive";
-    (!words.is_empty()).then(|| at_least(words, 0, error)).transpose()
-}
-
-/// A pop from the first of some keys that exists.
+/// A request to pop from the first of several keys that has an element.
 pub(super) struct Pop {
-    pub(super) sources: Vec<Bytes>,
+    sources: Vec<Bytes>,
     pub(super) end: End,
     pub(super) count: usize,
-    /// The word for the timeout, if the command waits.
-    pub(super) seconds: Option<Bytes>,
+    /// Only a blocking command has it. It is parsed last, since Redis reports other errors first.
+    timeout: Option<Bytes>,
 }
 
 impl Pop {
-    /// Reads the words of `BLPOP` and its kin.
-    pub(super) fn of_one(words: &mut Words<'_>, end: End) -> Result<Pop> {
-        let sources = (1..words.len()).map(|_| Ok(words.key()?)).collect::<Result<_>>()?;
-        Ok(Pop { sources, end, count: 1, seconds: Some(words.next()?) })
+    /// Parses `key [key ...] timeout`, the arguments of `BLPOP`, `BZPOPMIN` and the like.
+    pub(super) fn parse_blocking_single(words: &mut Words<'_>, end: End) -> Result<Pop> {
+        let key_count = words.len().saturating_sub(1);
+        let sources = read_keys(words, key_count)?;
+        let timeout = words.next()?;
+        Ok(Pop { sources, end, count: 1, timeout: Some(timeout) })
     }
 
-    /// Reads the words of `LMPOP` and its kin, which have these names for the ends.
-    pub(super) fn of_many(words: &mut Words<'_>, ends: [&str; 2], waits: bool) -> Result<Pop> {
-        let seconds = waits.then(|| words.next()).transpose()?;
-        let sources = at_least(words, 1, "numkeys should be greater than 0")?;
-        let sources = (0..sources).map(|_| Ok(words.key()?)).collect::<Result<_>>()?;
-        let (end, mut count) = (End::read(words, ends)?, 1);
+    /// Parses `numkeys key [key ...] end [COUNT count]`, the arguments of `LMPOP` and `ZMPOP`.
+    pub(super) fn parse_multiple(words: &mut Words<'_>, end_names: EndNames) -> Result<Pop> {
+        let key_count = read_at_least(words, 1, "numkeys should be greater than 0")?;
+        let sources = read_keys(words, key_count)?;
+        let end = End::parse(words, end_names)?;
+        let mut count = 1;
         if words.takes("COUNT") {
-            count = at_least(words, 1, "count should be greater than 0")?;
+            count = read_at_least(words, 1, "count should be greater than 0")?;
         }
-        if !words.is_empty() {
-            return Err(Mistake::Syntax.into());
-        }
-        Ok(Pop { sources, end, count, seconds })
+        expect_end(words)?;
+        Ok(Pop { sources, end, count, timeout: None })
     }
 
-    /// Answers the name of the first key that exists, and what `take` takes from it.
+    /// Parses the arguments of `BLMPOP` and `BZMPOP`: a timeout, and then those of
+    /// [`Pop::parse_multiple`].
+    pub(super) fn parse_blocking_multiple(
+        words: &mut Words<'_>,
+        end_names: EndNames,
+    ) -> Result<Pop> {
+        let timeout = words.next()?;
+        let pop = Pop::parse_multiple(words, end_names)?;
+        Ok(Pop { timeout: Some(timeout), ..pop })
+    }
+
+    /// Calls `pop_from` with the first key that has an element, and replies with that key's name
+    /// followed by the result. If no key has one, a blocking command lets its client wait.
     pub(super) fn run(
         &self,
-        keys: &mut Keyspace<'_>,
+        keyspace: &mut Keyspace<'_>,
         kind: MapKind,
-        take: impl FnOnce(&mut Keyspace<'_>, &[u8]) -> Result<Vec<Reply>>,
+        pop_from: impl FnOnce(&mut Keyspace<'_>, &[u8]) -> Result<Vec<Reply>>,
     ) -> Result {
-        let timeout = self.seconds.as_deref().map(timeout).transpose()?;
+        let is_blocking = self.timeout.is_some();
+        let timeout = match &self.timeout {
+            Some(word) => parse_timeout(word)?,
+            None => None,
+        };
         for key in &self.sources {
-            if keys.has_spare_element(key, keys.map(key, kind)?) {
-                let mut items = vec![keys.bulk(keys.database.name(key))?];
-                items.extend(take(keys, key)?);
+            let collection = keyspace.map(key, kind)?;
+            // Clients that are blocked on the key already come first.
+            if keyspace.has_spare_element(key, collection) {
+                let name = keyspace.database.name(key);
+                let mut items = vec![keyspace.bulk(name)?];
+                items.extend(pop_from(keyspace, key)?);
                 return Ok(Reply::Array(items));
             }
         }
-        let Some(timeout) = timeout else { return Ok(Reply::NullArray) };
+        if !is_blocking {
+            return Ok(Reply::NullArray);
+        }
         let wait = Wait { kind, keys: self.sources.clone(), timeout, retry: Vec::new() };
-        keys.wait(wait, Reply::NullArray)
+        keyspace.wait(wait, Reply::NullArray)
     }
 }

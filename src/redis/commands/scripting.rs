@@ -1,9 +1,13 @@
-//! `EVALSHA`, and what it needs of an interpreter.
+//! `EVALSHA`, and the interface to the interpreter that runs its scripts.
+//!
+//! Nodes don't store scripts. The gate does, and sends the text of each one with the batch that
+//! calls it.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::script_header::{Header, split_header};
 use crate::redis::keyspace::{Budget, Keyspace};
 use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{Entry, Keys, NO, find, read, write};
@@ -11,11 +15,16 @@ use crate::redis::{Halt, Mistake, Reply, Script, Words, integer, quoted};
 
 const USAGE: &str = "sha1 numkeys [key ...] [arg ...]";
 
+/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// a summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
-    write("evalsha", -3, Keys::Counted(2), evalsha, (USAGE, "Runs a script that was loaded.")),
-    read("evalsha_ro", -3, Keys::Counted(2), evalsha_ro, (USAGE, "Runs a script that was loaded, and lets it only read.")),
-    read("raft.compile", 2, NO, compile, ("sha1", "Checks the syntax of a script.")),
+    write("evalsha", -3, Keys::Counted(2), evalsha,
+        (USAGE, "Runs a script that was loaded.")),
+    read("evalsha_ro", -3, Keys::Counted(2), evalsha_ro,
+        (USAGE, "Runs a script that was loaded, and lets it only read.")),
+    read("raft.compile", 2, NO, raft_compile,
+        ("sha1", "Checks the syntax of a script.")),
 ];
 
 /// What scripts can't use: the commands of a connection or a gate, and those that only a gate may send.
@@ -23,20 +32,22 @@ const FORBIDDEN: &str = "acl auth client command config discard eval eval_ro eva
     flushall flushdb hello info multi psubscribe punsubscribe quit raft.admin raft.compile raft.flush raft.keyspace \
     raft.metrics raft.once raft.watch reset script ssubscribe subscribe sunsubscribe unsubscribe unwatch watch";
 
-/// The flags that Redis knows. All but `no-writes` and `allow-oom` are about states that a cluster doesn't have.
-const FLAGS: [&str; 5] =
-    ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// The length of a SHA-1 digest in hexadecimal.
+const DIGEST_BYTES: usize = 40;
+
+/// Comparing this many digests is one step of the budget.
+const DIGESTS_PER_STEP: usize = 4;
 
 /// A script with its keys and arguments.
 #[derive(Debug, Default)]
 pub struct Invocation<'a> {
-    /// Its name. Another text may come with the same one.
+    /// The script's name. A client chooses it, so another text may come with the same one.
     pub digest: &'a [u8],
     /// Its Lua code.
     pub text: &'a [u8],
     pub keys: &'a [Bytes],
     pub arguments: &'a [Bytes],
-    /// What the script's random numbers are made from.
+    /// The seed of the script's random numbers.
     pub seed: u32,
     /// How long Lua may compute for the scripts of this call.
     pub max_time: Duration,
@@ -82,157 +93,182 @@ pub trait Scripts: Send {
 
 impl Scripts for () {}
 
-fn evalsha(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    evaluate(keys, words, true)
+/// Whether a script may change keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    ReadWrite,
+    ReadOnly,
 }
 
-fn evalsha_ro(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    evaluate(keys, words, false)
+/// `EVALSHA sha1 numkeys [key ...] [arg ...]`
+fn evalsha(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    evaluate(keyspace, words, Access::ReadWrite)
 }
 
-fn evaluate(keys: &mut Keyspace<'_>, words: &mut Words<'_>, may_write: bool) -> Result {
-    let draw = || keys.random_below(u32::MAX as usize) as u32;
-    let (seed, next_seed) = (keys.next_seed.unwrap_or_else(draw), draw());
-    keys.next_seed = Some(next_seed);
-    let (invocation, header) = read_invocation(keys, words.rest(), seed)?;
-    let writes = header.map(|header| header.may_write);
-    keys.allows_oom |= header.is_some_and(|header| header.allows_oom);
-    if writes == Some(true) && !may_write {
-        return Err(Stop::error("Can not execute a script with write flag using *_ro command."));
-    }
-    let is_script = |name: &[u8]| find(name).is_some_and(|it| it.name.starts_with("evalsha"));
-    let next = keys.next_command.split_first().filter(|(name, _)| is_script(name));
-    let next = next.and_then(|(_, words)| read_invocation(keys, words, next_seed).ok());
+/// `EVALSHA_RO sha1 numkeys [key ...] [arg ...]`
+fn evalsha_ro(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    evaluate(keyspace, words, Access::ReadOnly)
+}
+
+fn evaluate(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>, allowed: Access) -> Result {
+    let draw_seed = || keyspace.random_below(u32::MAX as usize) as u32;
+    let seed = keyspace.next_seed.unwrap_or_else(draw_seed);
+    let next_seed = draw_seed();
+    keyspace.next_seed = Some(next_seed);
+    let (invocation, header) = parse_invocation(keyspace, words.rest(), seed)?;
+    keyspace.allows_oom |= header.is_some_and(|header| header.allows_oom);
+    let access = match header {
+        None => allowed,
+        Some(header) if header.is_read_only => Access::ReadOnly,
+        Some(_) if allowed == Access::ReadWrite => Access::ReadWrite,
+        Some(_) => {
+            return Err(Stop::error(
+                "Can not execute a script with write flag using *_ro command.",
+            ));
+        }
+    };
+    let is_script = |name: &[u8]| find(name).is_some_and(|entry| entry.name.starts_with("evalsha"));
+    let next = keyspace.next_command.split_first().filter(|(name, _)| is_script(name));
+    let next = next.and_then(|(_, words)| parse_invocation(keyspace, words, next_seed).ok());
     let invocation = Invocation { next: next.as_ref().map(|(next, _)| next), ..invocation };
-    run(keys, &invocation, writes.unwrap_or(may_write))
+    run_script(keyspace, &invocation, access)
 }
 
-/// Reads the words after `EVALSHA`. Also returns the script's header, if it has one.
-fn read_invocation<'k: 'a, 'a>(
-    keys: &Keyspace<'k>,
+/// Parses the words after `EVALSHA`. Also returns the script's header, if it has one.
+fn parse_invocation<'k: 'a, 'a>(
+    keyspace: &Keyspace<'k>,
     words: &'a [Bytes],
     seed: u32,
 ) -> Result<(Invocation<'a>, Option<Header>)> {
-    let [digest, count, words @ ..] = words else { return Err(Mistake::Syntax.into()) };
-    let count = usize::try_from(integer(count).ok_or(Mistake::NotAnInteger)?);
-    let count = count.map_err(|_| Stop::error("Number of keys can't be negative"))?;
-    let Some((names, arguments)) = words.split_at_checked(count) else {
+    let [digest, key_count, keys_and_arguments @ ..] = words else {
+        return Err(Mistake::Syntax.into());
+    };
+    let key_count = integer(key_count).ok_or(Mistake::NotAnInteger)?;
+    let Ok(key_count) = usize::try_from(key_count) else {
+        return Err(Stop::error("Number of keys can't be negative"));
+    };
+    let Some((keys, arguments)) = keys_and_arguments.split_at_checked(key_count) else {
         return Err(Stop::error("Number of keys can't be greater than number of args"));
     };
-    let Script { digest, text } = find_script(keys, digest)?;
-    let (header, text) = split_header(text)?;
-    Ok((Invocation { keys: names, arguments, seed, ..invocation(keys, digest, text) }, header))
+    let script = find_script(keyspace, digest)?;
+    let (header, code) = split_header(&script.text)?;
+    let invocation =
+        Invocation { keys, arguments, seed, ..bare_invocation(keyspace, &script.digest, code) };
+    Ok((invocation, header))
 }
 
-fn invocation<'a>(keys: &Keyspace<'_>, digest: &'a [u8], text: &'a [u8]) -> Invocation<'a> {
-    Invocation { digest, text, max_time: keys.environment.max_script_time, ..Invocation::default() }
+/// An invocation without keys and arguments.
+fn bare_invocation<'a>(
+    keyspace: &Keyspace<'_>,
+    digest: &'a [u8],
+    text: &'a [u8],
+) -> Invocation<'a> {
+    Invocation {
+        digest,
+        text,
+        max_time: keyspace.environment.max_script_time,
+        ..Invocation::default()
+    }
 }
 
-fn compile(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let script = find_script(keys, &words.next()?)?;
-    let (digest, text) = (&script.digest, split_header(&script.text)?.1);
-    let invocation = Invocation { only_compiles: true, ..invocation(keys, digest, text) };
-    match run(keys, &invocation, false)? {
-        Reply::Null => keys.bulk(digest),
+/// `RAFT.COMPILE sha1`
+///
+/// A gate sends this for `SCRIPT LOAD`. The reply is the digest, or the error of the compiler.
+fn raft_compile(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let script = find_script(keyspace, &words.next()?)?;
+    let (_, code) = split_header(&script.text)?;
+    let invocation =
+        Invocation { only_compiles: true, ..bare_invocation(keyspace, &script.digest, code) };
+    match run_script(keyspace, &invocation, Access::ReadOnly)? {
+        Reply::Null => keyspace.bulk(&script.digest),
         error => Ok(error),
     }
 }
 
-fn find_script<'a>(keys: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script> {
-    const DIGEST_BYTES: usize = 40;
-    let scripts = if digest.len() <= DIGEST_BYTES { &keys.batch.scripts[..] } else { &[] };
-    keys.spend(scripts.len() / 4)?;
-    let found = scripts.iter().find(|script| script.digest.eq_ignore_ascii_case(digest));
-    let absent = || Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into());
-    found.ok_or_else(|| Halt::Limit(absent()).into())
+/// Finds a script among those that came with the batch.
+fn find_script<'a>(keyspace: &Keyspace<'a>, digest: &[u8]) -> Result<&'a Script> {
+    // A longer word is no digest, and comparing it would take more than the steps that are charged.
+    let candidates = if digest.len() <= DIGEST_BYTES { &keyspace.batch.scripts[..] } else { &[] };
+    keyspace.spend(candidates.len() / DIGESTS_PER_STEP)?;
+    match candidates.iter().find(|script| script.digest.eq_ignore_ascii_case(digest)) {
+        Some(script) => Ok(script),
+        None => {
+            let error = Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into());
+            Err(Halt::Limit(error).into())
+        }
+    }
 }
 
-/// What a first line such as `#!lua flags=no-writes` says.
-#[derive(Clone, Copy)]
-struct Header {
-    may_write: bool,
-    allows_oom: bool,
-}
+fn run_script(keyspace: &mut Keyspace<'_>, invocation: &Invocation<'_>, access: Access) -> Result {
+    keyspace.visit(invocation.text.len())?;
+    // The interpreter is taken out, because the script's commands need the rest of the keyspace
+    // meanwhile.
+    let interpreter = keyspace.scripts.take().ok_or(Halt::Exhausted("has a script"))?;
+    // A script can't block, and its `SELECT` doesn't outlast it.
+    let outer_database = keyspace.database;
+    let outer_may_wait = keyspace.may_wait;
+    keyspace.may_wait = false;
 
-/// Reads the header, if there is one. Also returns the rest with the line break, so that errors name the lines
-/// as the client counts them.
-fn split_header(text: &[u8]) -> Result<(Option<Header>, &[u8])> {
-    const MAX_HEADER_BYTES: usize = 1024;
-    if !text.starts_with(b"#!") {
-        return Ok((None, text));
-    }
-    let end = text.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n');
-    let (line, rest) = text.split_at(end.ok_or_else(|| Stop::error("Invalid script shebang"))?);
-    let line = String::from_utf8_lossy(line);
-    let mut words = line.split_whitespace();
-    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
-        return Err(Stop::error(format_args!("Unexpected engine in script shebang: {engine}")));
-    }
-    let mut header = Header { may_write: true, allows_oom: false };
-    for word in words {
-        let Some(flags) = word.strip_prefix("flags=") else {
-            return Err(Stop::error(format_args!("Unknown lua shebang option: {word}")));
-        };
-        for flag in flags.split(',') {
-            if !FLAGS.contains(&flag) {
-                return Err(Stop::error(format_args!("Unexpected flag in script shebang: {flag}")));
+    let mut was_refused = false;
+    let result =
+        interpreter.run(invocation, &mut |words| match run_command(keyspace, words, access) {
+            Ok(reply) | Err(Stop::Error(reply)) => Ok(reply),
+            Err(Stop::Refused(error)) => {
+                was_refused = true;
+                Ok(error)
             }
-            header.may_write &= flag != "no-writes";
-            header.allows_oom |= flag == "allow-oom";
-        }
+            Err(Stop::Wait(_)) => Ok(Reply::NullArray),
+            Err(Stop::Halt(halt)) => Err(halt),
+        });
+
+    keyspace.scripts = Some(interpreter);
+    keyspace.database = outer_database;
+    keyspace.may_wait = outer_may_wait;
+
+    let reply = result?;
+    if was_refused && matches!(reply, Reply::Error(_)) {
+        // Redis would have run that command, so the script's author couldn't expect to end here.
+        // Undo its changes.
+        return Err(Halt::Limit(reply).into());
     }
-    Ok((Some(header), rest))
+    charge_reply(keyspace, &reply)?;
+    Ok(reply)
 }
 
-fn run(keys: &mut Keyspace<'_>, invocation: &Invocation<'_>, may_write: bool) -> Result {
-    keys.visit(invocation.text.len())?;
-    let scripts = keys.scripts.take().ok_or(Halt::Exhausted("has a script"))?;
-    let (before, mut was_refused) = ((keys.database, keys.may_wait), false);
-    keys.may_wait = false;
-    let ran = scripts.run(invocation, &mut |words| match call(keys, words, may_write) {
-        Ok(reply) | Err(Stop::Error(reply)) => Ok(reply),
-        Err(Stop::Refused(error)) => {
-            was_refused = true;
-            Ok(error)
-        }
-        Err(Stop::Wait(_)) => Ok(Reply::NullArray),
-        Err(Stop::Halt(halt)) => Err(halt),
-    });
-    keys.scripts = Some(scripts);
-    (keys.database, keys.may_wait) = before;
-    match ran? {
-        // In Redis it would have gone on, so its author couldn't expect to end here.
-        error @ Reply::Error(_) if was_refused => Err(Halt::Limit(error).into()),
-        reply => {
-            let budget = keys.budget.get();
-            let left = budget.reply_bytes.checked_sub(reply.bytes());
-            let reply_bytes = left.ok_or(Halt::Exhausted("reads or answers too many bytes"))?;
-            keys.budget.set(Budget { reply_bytes, ..budget });
-            Ok(reply)
-        }
-    }
+fn charge_reply(keyspace: &Keyspace<'_>, reply: &Reply) -> Result<()> {
+    let budget = keyspace.budget.get();
+    let Some(reply_bytes) = budget.reply_bytes.checked_sub(reply.bytes()) else {
+        return Err(Halt::Exhausted("reads or answers too many bytes").into());
+    };
+    keyspace.budget.set(Budget { reply_bytes, ..budget });
+    Ok(())
 }
 
-/// Runs a command of a script.
-fn call(keys: &mut Keyspace<'_>, words: &[Bytes], may_write: bool) -> Result {
+/// Runs a command that a script has called.
+fn run_command(keyspace: &mut Keyspace<'_>, words: &[Bytes], access: Access) -> Result {
     let name = words.first().map_or(&[][..], |name| name);
-    let is_forbidden = || FORBIDDEN.split(' ').any(|it| name.eq_ignore_ascii_case(it.as_bytes()));
-    // Most commands are known to be allowed without a look at the list.
-    let has_keys = |entry: &Entry| matches!(entry.keys, Keys::Range(1.., ..));
-    match find(name) {
-        Some(entry) if !entry.takes(words.len()) => {
-            Err(Stop::error("Wrong number of args calling Redis command from script"))
-        }
-        entry if !entry.is_some_and(has_keys) && is_forbidden() => {
-            Err(Stop::error("This Redis command is not allowed from script"))
-        }
-        Some(entry) if entry.writes() && !may_write => {
-            Err(Stop::error("Write commands are not allowed from read-only scripts."))
-        }
-        Some(_) => keys.run(words),
-        None => Err(Stop::Refused(Reply::error(format_args!(
-            "Unknown Redis command called from script: '{}'",
-            quoted(name)
-        )))),
+    let command = find(name);
+    if command.is_some_and(|command| !command.takes(words.len())) {
+        return Err(Stop::error("Wrong number of args calling Redis command from script"));
     }
+    // No command with keys in fixed places is forbidden, so most calls skip the search of the list.
+    let has_fixed_keys =
+        command.is_some_and(|command| matches!(command.keys, Keys::Range(1.., ..)));
+    if !has_fixed_keys && is_forbidden(name) {
+        return Err(Stop::error("This Redis command is not allowed from script"));
+    }
+    let Some(command) = command else {
+        let name = quoted(name);
+        let error =
+            Reply::error(format_args!("Unknown Redis command called from script: '{name}'"));
+        return Err(Stop::Refused(error));
+    };
+    if command.writes() && access == Access::ReadOnly {
+        return Err(Stop::error("Write commands are not allowed from read-only scripts."));
+    }
+    keyspace.run(words)
+}
+
+fn is_forbidden(name: &[u8]) -> bool {
+    FORBIDDEN.split(' ').any(|forbidden| name.eq_ignore_ascii_case(forbidden.as_bytes()))
 }

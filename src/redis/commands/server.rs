@@ -1,49 +1,64 @@
 //! The commands about the server and the connection that may be part of a transaction or script.
 
-use crate::kv::Typed;
+use crate::kv::{KEY_BYTES, Typed};
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;
 use crate::redis::table::{Entry, Keys, NO, read};
 use crate::redis::{Database, Mistake, Reply, Words, quoted};
 
+/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// a summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
     read("memory", -2, Keys::Range(2, 2, 1), memory,
         ("USAGE key [SAMPLES count]", "Tells about how many bytes a key takes.")),
-    read("time", 1, NO, time, ("", "Tells the time of the gate.")),
+    read("time", 1, NO, time,
+        ("", "Tells the time of the gate.")),
 ];
 
 #[rustfmt::skip]
 pub(super) const CONNECTION_COMMANDS: &[Entry] = &[
-    read("echo", 2, NO, ping, ("message", "Answers the message.")),
-    read("ping", -1, NO, ping, ("[message]", "Answers PONG, or the message.")),
-    read("select", 2, NO, select, ("index", "Chooses a database.")),
+    read("echo", 2, NO, ping,
+        ("message", "Answers the message.")),
+    read("ping", -1, NO, ping,
+        ("[message]", "Answers PONG, or the message.")),
+    read("select", 2, NO, select,
+        ("index", "Chooses a database.")),
 ];
 
-/// Within a transaction, the watched keys have been checked already.
+/// `UNWATCH` gets here only within a transaction. Its watched keys have been checked by then, so it
+/// does nothing.
 pub(super) const TRANSACTION_COMMANDS: &[Entry] =
     &[read("unwatch", 1, NO, |_, _| Ok(Reply::OK), ("", "Stops watching all keys."))];
 
-fn ping(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// `PING [message]`
+///
+/// `ECHO message` is the same.
+fn ping(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     match words.rest() {
         [] => Ok(Reply::Status("PONG".into())),
-        [message] => keys.bulk(message),
+        [message] => keyspace.bulk(message),
         _ => Err(Mistake::Count("ping").into()),
     }
 }
 
-fn select(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    keys.database = Database::new(words.integer()?)?;
+/// `SELECT index`
+fn select(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    keyspace.database = Database::new(words.integer()?)?;
     Ok(Reply::OK)
 }
 
+/// `TIME`
 #[expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
-fn time(keys: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
-    let parts = [keys.batch.wall / 1000, keys.batch.wall % 1000 * 1000];
-    Ok(Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into()))
+fn time(keyspace: &mut Keyspace<'_>, _: &mut Words<'_>) -> Result {
+    let unix_milliseconds = keyspace.batch.wall;
+    let seconds = unix_milliseconds / 1000;
+    let microseconds = unix_milliseconds % 1000 * 1000;
+    Ok(Reply::Array(vec![Reply::bulk(seconds.to_string()), Reply::bulk(microseconds.to_string())]))
 }
 
-fn memory(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// `MEMORY USAGE key [SAMPLES count]`
+fn memory(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     if words.len() == 1 && words.takes("HELP") {
         return Ok(Reply::Array(vec![Reply::Status("MEMORY USAGE key [SAMPLES count]".into())]));
     }
@@ -54,16 +69,21 @@ fn memory(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
         return Err(Mistake::Count("memory|usage").into());
     }
     let key = words.key()?;
-    // The size is known without samples.
+    // The store knows the size without sampling, so the option is only checked.
     while !words.is_empty() {
-        if !words.takes("SAMPLES") || words.integer()? < 0 {
+        if !words.takes("SAMPLES") {
+            return Err(Mistake::Syntax.into());
+        }
+        let samples = words.integer()?;
+        if samples < 0 {
             return Err(Mistake::Syntax.into());
         }
     }
-    let bytes = match keys.get(&key)? {
+    let value_bytes = match keyspace.get(&key)? {
         None => return Ok(Reply::Null),
         Some(Typed::String(value)) => value.len() as u64,
         Some(Typed::Map(map)) => map.bytes(),
     };
-    Ok(Reply::Integer((crate::kv::KEY_BYTES + key.len() as u64 + bytes).cast_signed()))
+    let total_bytes = KEY_BYTES + key.len() as u64 + value_bytes;
+    Ok(Reply::Integer(total_bytes.cast_signed()))
 }

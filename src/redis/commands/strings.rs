@@ -1,8 +1,12 @@
 //! The commands for strings.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
+use super::arguments::index_range;
 use super::decimal::Decimal;
+use super::lcs::lcs;
 use crate::kv::{Right, Typed};
 use crate::redis::expiry::{Expiry, Left, Unit};
 use crate::redis::keyspace::Keyspace;
@@ -13,148 +17,232 @@ use crate::redis::stop::{Result, Stop};
 use crate::redis::table::{ALL, Entry, Keys, ONE, TWO, read, write};
 use crate::redis::{Mistake, Reply, Words, integer};
 
+/// The keys of `MSET`: every second word.
 const PAIRS: Keys = Keys::Range(1, -1, 2);
 
-/// The longest value that a cluster can be set to accept.
+/// The longest value that a cluster can be configured to accept.
 const MAX_VALUE_BYTES: usize = 4 << 20;
 
+/// A row has the name, the [arity](Entry::arity), which words are keys, the handler, the usage and
+/// a summary.
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Entry] = &[
-    write("append", 3, ONE, append, ("key value", "Appends to a value, or sets it if there is none.")),
-    write("decr", 2, ONE, |keys, words| increment(keys, &words.key()?, -1), ("key", "Subtracts 1 from a number.")),
-    write("decrby", 3, ONE, decrby, ("key decrement", "Subtracts from a number.")),
-    write("delex", -2, ONE, delex, ("key [IFEQ|IFNE value]", "Deletes a key, if it has or hasn't a value.")),
-    read("get", 2, ONE, get, ("key", "Reads a value.")),
-    write("getdel", 2, ONE, getdel, ("key", "Reads a value and deletes the key.")),
+    write("append", 3, ONE, append,
+        ("key value", "Appends to a value, or sets it if there is none.")),
+    write("decr", 2, ONE, decr,
+        ("key", "Subtracts 1 from a number.")),
+    write("decrby", 3, ONE, decrby,
+        ("key decrement", "Subtracts from a number.")),
+    write("delex", -2, ONE, delex,
+        ("key [IFEQ|IFNE value]", "Deletes a key, if it has or hasn't a value.")),
+    read("get", 2, ONE, get,
+        ("key", "Reads a value.")),
+    write("getdel", 2, ONE, getdel,
+        ("key", "Reads a value and deletes the key.")),
     write("getex", -2, ONE, getex, (
         "key [EX seconds|PX milliseconds|EXAT unix-time|PXAT unix-time-milliseconds|PERSIST]",
         "Reads a value and sets how long the key lives.",
     )),
-    read("getrange", 4, ONE, getrange, ("key start end", "Reads a part of a value.")),
-    write("getset", 3, ONE, |keys, words| set_plainly(keys, words, Condition::None, SetAnswer::Old),
+    read("getrange", 4, ONE, getrange,
+        ("key start end", "Reads a part of a value.")),
+    write("getset", 3, ONE, getset,
         ("key value", "Sets a value and answers the old one.")),
-    write("incr", 2, ONE, |keys, words| increment(keys, &words.key()?, 1), ("key", "Adds 1 to a number.")),
-    write("incrby", 3, ONE, |keys, words| increment(keys, &words.key()?, words.integer()?),
+    write("incr", 2, ONE, incr,
+        ("key", "Adds 1 to a number.")),
+    write("incrby", 3, ONE, incrby,
         ("key increment", "Adds to a number.")),
-    write("incrbyfloat", 3, ONE, incrbyfloat, ("key increment", "Adds to a decimal number.")),
-    read("lcs", -3, TWO, super::lcs::lcs,
-        ("key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]", "Finds the longest common subsequence of two values.")),
-    read("mget", -2, ALL, mget, ("key [key ...]", "Reads several values.")),
-    write("mset", -3, PAIRS, mset, ("key value [key value ...]", "Sets several values.")),
-    write("msetnx", -3, PAIRS, msetnx, ("key value [key value ...]", "Sets several values, if none of the keys exists.")),
-    write("psetex", 4, ONE, |keys, words| set_for(keys, words, Unit::Milliseconds, "psetex"),
+    write("incrbyfloat", 3, ONE, incrbyfloat,
+        ("key increment", "Adds to a decimal number.")),
+    read("lcs", -3, TWO, lcs, (
+        "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
+        "Finds the longest common subsequence of two values.",
+    )),
+    read("mget", -2, ALL, mget,
+        ("key [key ...]", "Reads several values.")),
+    write("mset", -3, PAIRS, mset,
+        ("key value [key value ...]", "Sets several values.")),
+    write("msetnx", -3, PAIRS, msetnx,
+        ("key value [key value ...]", "Sets several values, if none of the keys exists.")),
+    write("psetex", 4, ONE, psetex,
         ("key milliseconds value", "Sets a value that lives for so long.")),
-    write("set", -3, ONE, |keys, words| set(keys, &parse_set(words)?), (
+    write("set", -3, ONE, set, (
         "key value [NX|XX|IFEQ value|IFNE value] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time|PXAT unix-time-milliseconds|KEEPTTL]",
         "Sets a value.",
     )),
-    write("setex", 4, ONE, |keys, words| set_for(keys, words, Unit::Seconds, "setex"),
+    write("setex", 4, ONE, setex,
         ("key seconds value", "Sets a value that lives for so long.")),
-    write("setnx", 3, ONE, |keys, words| set_plainly(keys, words, Condition::Absent, SetAnswer::Number),
+    write("setnx", 3, ONE, setnx,
         ("key value", "Sets a value, if the key doesn't exist.")),
-    write("setrange", 4, ONE, setrange, ("key offset value", "Writes over a part of a value.")),
-    read("strlen", 2, ONE, strlen, ("key", "Tells the length of a value.")),
-    read("substr", 4, ONE, getrange, ("key start end", "Reads a part of a value.")),
+    write("setrange", 4, ONE, setrange,
+        ("key offset value", "Writes over a part of a value.")),
+    read("strlen", 2, ONE, strlen,
+        ("key", "Tells the length of a value.")),
+    read("substr", 4, ONE, getrange,
+        ("key start end", "Reads a part of a value.")),
 ];
 
-fn get(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    keys.bulk_or_null(keys.string(&words.key()?)?)
+/// `GET key`
+fn get(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let value = keyspace.string(&words.key()?)?;
+    keyspace.bulk_or_null(value)
 }
 
-fn mget(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let value = |key: &Bytes| match keys.get(key)? {
-        Some(Typed::String(value)) => keys.bulk(value),
-        _ => Ok(Reply::Null),
-    };
-    words.keys()?.iter().map(value).collect::<Result<_>>().map(Reply::Array)
-}
-
-fn strlen(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    Ok(Reply::count(keys.string(&words.key()?)?.unwrap_or_default().len()))
-}
-
-fn getrange(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, start, end) = (words.key()?, words.integer()?, words.integer()?);
-    let value = keys.string(&key)?.unwrap_or_default();
-    // If both count from the end, the wrong order means nothing, also where both lie before it.
-    let is_reversed = start < 0 && end < 0 && start > end;
-    keys.bulk(if is_reversed { &[] } else { &value[part(start, end, value.len())] })
-}
-
-/// The positions from `start` to `end`, both included, among `len`. Negative ones count from the end.
-/// Unlike in a list, an `end` before the beginning stands for the first position.
-pub(super) fn part(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
-    super::shared::positions(start, end.max(-(len as i64)), len)
-}
-
-fn holds(keys: &Keyspace<'_>, key: &[u8], condition: &Condition) -> Result<bool> {
-    Ok(match condition {
-        Condition::None => true,
-        Condition::Absent => keys.get(key)?.is_none(),
-        Condition::Present => keys.get(key)?.is_some(),
-        Condition::Equal(value) | Condition::NotEqual(value) => {
-            keys.visit(value.len())?;
-            (keys.string(key)? == Some(value)) == matches!(condition, Condition::Equal(_))
-        }
-    })
-}
-
-fn set(keys: &mut Keyspace<'_>, command: &Set) -> Result {
-    let Set { key, value, condition, expiry, answer } = command;
-    keys.permit(Right::Write, key)?;
-    let old = if *answer == SetAnswer::Old { keys.string(key)? } else { None };
-    let (old, is_done) = (keys.bulk_or_null(old)?, holds(keys, key, condition)?);
-    if is_done {
-        keys.put(key, value, expiry.left(keys.batch.wall))?;
+/// `MGET key [key ...]`
+fn mget(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let mut values = Vec::new();
+    for key in &words.keys()? {
+        let value = match keyspace.get(key)? {
+            Some(Typed::String(value)) => keyspace.bulk(value)?,
+            // Unlike in `GET`, another type is no error.
+            Some(Typed::Map(_)) | None => Reply::Null,
+        };
+        values.push(value);
     }
-    Ok(match answer {
-        SetAnswer::Number => Reply::Integer(is_done.into()),
-        SetAnswer::Done if is_done => Reply::OK,
-        SetAnswer::Done | SetAnswer::Old => old,
-    })
+    Ok(Reply::Array(values))
 }
 
-fn set_plainly(
-    keys: &mut Keyspace<'_>,
+/// `STRLEN key`
+fn strlen(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let value = keyspace.string(&words.key()?)?.unwrap_or_default();
+    Ok(Reply::count(value.len()))
+}
+
+/// `GETRANGE key start end`
+///
+/// `SUBSTR` is the same.
+fn getrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let start = words.integer()?;
+    let end = words.integer()?;
+    let value = keyspace.string(&key)?.unwrap_or_default();
+    // Two negative indexes in the wrong order cover nothing, even if both would be clamped to the
+    // first byte.
+    if start < 0 && end < 0 && start > end {
+        return keyspace.bulk(b"");
+    }
+    keyspace.bulk(&value[substring_range(start, end, value.len())])
+}
+
+/// Like [`index_range`], but as Redis does it for strings: a `last` before the beginning means the
+/// first position.
+pub(super) fn substring_range(first: i64, last: i64, len: usize) -> Range<usize> {
+    let lowest_index = -(len as i64);
+    index_range(first, last.max(lowest_index), len)
+}
+
+/// `SET key value [NX|XX|IFEQ value|IFNE value] [GET] [EX seconds|PX milliseconds|EXAT unix-time|PXAT
+/// unix-time-milliseconds|KEEPTTL]`
+fn set(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let request = parse_set(words)?;
+    run_set(keyspace, &request)
+}
+
+/// `SETNX key value`
+fn setnx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    set_without_expiry(keyspace, words, Condition::Absent, SetAnswer::Number)
+}
+
+/// `GETSET key value`
+fn getset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    set_without_expiry(keyspace, words, Condition::None, SetAnswer::Old)
+}
+
+/// Parses `key value`, and runs it as a `SET`.
+fn set_without_expiry(
+    keyspace: &mut Keyspace<'_>,
     words: &mut Words<'_>,
     condition: Condition,
     answer: SetAnswer,
 ) -> Result {
-    let (key, value) = (words.key()?, words.next()?);
-    set(keys, &Set { key, value, condition, expiry: Expiry::Never, answer })
+    let key = words.key()?;
+    let value = words.next()?;
+    run_set(keyspace, &Set { key, value, condition, expiry: Expiry::Never, answer })
 }
 
-fn set_for(
-    keys: &mut Keyspace<'_>,
+fn run_set(keyspace: &mut Keyspace<'_>, request: &Set) -> Result {
+    let Set { key, value, condition, expiry, answer } = request;
+    keyspace.permit(Right::Write, key)?;
+    let old_value = if *answer == SetAnswer::Old { keyspace.string(key)? } else { None };
+    let old_value = keyspace.bulk_or_null(old_value)?;
+    let is_set = condition_holds(keyspace, key, condition)?;
+    if is_set {
+        keyspace.put(key, value, expiry.left(keyspace.batch.wall))?;
+    }
+    Ok(match answer {
+        SetAnswer::Done if is_set => Reply::OK,
+        SetAnswer::Done => Reply::Null,
+        SetAnswer::Number => Reply::Integer(is_set.into()),
+        SetAnswer::Old => old_value,
+    })
+}
+
+fn condition_holds(keyspace: &Keyspace<'_>, key: &[u8], condition: &Condition) -> Result<bool> {
+    match condition {
+        Condition::None => Ok(true),
+        Condition::Absent => Ok(keyspace.get(key)?.is_none()),
+        Condition::Present => Ok(keyspace.get(key)?.is_some()),
+        Condition::Equal(value) => has_value(keyspace, key, value),
+        Condition::NotEqual(value) => Ok(!has_value(keyspace, key, value)?),
+    }
+}
+
+fn has_value(keyspace: &Keyspace<'_>, key: &[u8], value: &[u8]) -> Result<bool> {
+    keyspace.visit(value.len())?;
+    Ok(keyspace.string(key)? == Some(value))
+}
+
+/// `SETEX key seconds value`
+fn setex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    set_with_expiry(keyspace, words, Unit::Seconds, "setex")
+}
+
+/// `PSETEX key milliseconds value`
+fn psetex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    set_with_expiry(keyspace, words, Unit::Milliseconds, "psetex")
+}
+
+fn set_with_expiry(
+    keyspace: &mut Keyspace<'_>,
     words: &mut Words<'_>,
     unit: Unit,
-    name: &'static str,
+    command: &'static str,
 ) -> Result {
-    let (key, expiry) = (words.key()?, positive_expiry(words.integer()?, unit, false, name)?);
-    keys.put(&key, &words.next()?, expiry.left(keys.batch.wall)).map(|()| Reply::OK)
-}
-
-fn getdel(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
-    let value = keys.bulk_or_null(keys.string(&key)?)?;
-    keys.delete(&key).map(|_| value)
+    let time_to_live = words.integer()?;
+    let is_date = false;
+    let expiry = positive_expiry(time_to_live, unit, is_date, command)?;
+    let value = words.next()?;
+    keyspace.put(&key, &value, expiry.left(keyspace.batch.wall))?;
+    Ok(Reply::OK)
 }
 
-fn getex(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, mut option) = (words.key()?, ExpiryOption::default());
+/// `GETDEL key`
+fn getdel(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let reply = keyspace.bulk_or_null(keyspace.string(&key)?)?;
+    keyspace.delete(&key)?;
+    Ok(reply)
+}
+
+/// `GETEX key [EX seconds|PX milliseconds|EXAT unix-time|PXAT unix-time-milliseconds|PERSIST]`
+fn getex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let mut expiry_option = ExpiryOption::default();
     while !words.is_empty() {
-        option.take(words, "PERSIST")?;
+        expiry_option.take(words, "PERSIST")?;
     }
-    let Some(value) = keys.string(&key)? else { return Ok(Reply::Null) };
-    let value = keys.bulk(value)?;
-    if let Some(expiry) = option.read("getex")? {
-        keys.set_left(&key, expiry.left(keys.batch.wall))?;
+    let Some(value) = keyspace.string(&key)? else { return Ok(Reply::Null) };
+    let reply = keyspace.bulk(value)?;
+    // Redis checks the time only if the key exists.
+    if let Some(expiry) = expiry_option.read("getex")? {
+        keyspace.set_left(&key, expiry.left(keyspace.batch.wall))?;
     }
-    Ok(value)
+    Ok(reply)
 }
 
-fn delex(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// `DELEX key [IFEQ|IFNE value]`
+fn delex(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
     let condition = match words.len() {
         0 => Condition::None,
@@ -163,82 +251,142 @@ fn delex(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
         2 => return Err(Stop::error("Invalid condition. Use IFEQ or IFNE")),
         _ => return Err(Mistake::Count("delex").into()),
     };
-    keys.permit(Right::Write, &key)?;
-    Ok(Reply::Integer((holds(keys, &key, &condition)? && keys.delete(&key)?).into()))
-}
-
-fn pairs(words: &mut Words<'_>, name: &'static str) -> Result<Vec<(Bytes, Bytes)>> {
-    if !words.len().is_multiple_of(2) {
-        return Err(Mistake::Count(name).into());
+    keyspace.permit(Right::Write, &key)?;
+    if !condition_holds(keyspace, &key, &condition)? {
+        return Ok(Reply::Integer(0));
     }
-    (0..words.len() / 2).map(|_| Ok((words.key()?, words.next()?))).collect()
+    let existed = keyspace.delete(&key)?;
+    Ok(Reply::Integer(existed.into()))
 }
 
-fn put_all(keys: &mut Keyspace<'_>, pairs: &[(Bytes, Bytes)]) -> Result<()> {
-    pairs.iter().try_for_each(|(key, value)| keys.put(key, value, Left::Unlimited))
+/// `MSET key value [key value ...]`
+fn mset(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let pairs = read_pairs(words, "mset")?;
+    put_pairs(keyspace, &pairs)?;
+    Ok(Reply::OK)
 }
 
-fn mset(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    put_all(keys, &pairs(words, "mset")?).map(|()| Reply::OK)
-}
-
-fn msetnx(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (pairs, mut exists) = (pairs(words, "msetnx")?, false);
+/// `MSETNX key value [key value ...]`
+fn msetnx(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let pairs = read_pairs(words, "msetnx")?;
+    let mut are_all_new = true;
     for (key, _) in &pairs {
-        keys.permit(Right::Write, key)?;
-        exists |= keys.get(key)?.is_some();
+        keyspace.permit(Right::Write, key)?;
+        are_all_new &= keyspace.get(key)?.is_none();
     }
-    if !exists {
-        put_all(keys, &pairs)?;
+    if are_all_new {
+        put_pairs(keyspace, &pairs)?;
     }
-    Ok(Reply::Integer((!exists).into()))
+    Ok(Reply::Integer(are_all_new.into()))
 }
 
-fn append(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// Reads `key value [key value ...]`.
+fn read_pairs(words: &mut Words<'_>, command: &'static str) -> Result<Vec<(Bytes, Bytes)>> {
+    if !words.len().is_multiple_of(2) {
+        return Err(Mistake::Count(command).into());
+    }
+    let mut pairs = Vec::new();
+    while !words.is_empty() {
+        let key = words.key()?;
+        let value = words.next()?;
+        pairs.push((key, value));
+    }
+    Ok(pairs)
+}
+
+fn put_pairs(keyspace: &mut Keyspace<'_>, pairs: &[(Bytes, Bytes)]) -> Result<()> {
+    for (key, value) in pairs {
+        keyspace.put(key, value, Left::Unlimited)?;
+    }
+    Ok(())
+}
+
+/// `APPEND key value`
+fn append(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
-    let old = keys.string(&key)?.unwrap_or_default();
-    let (start, whole) = (old.len(), [old, &words.next()?].concat());
-    keys.patch(&key, &whole, start..whole.len()).map(|()| Reply::count(whole.len()))
+    let old = keyspace.string(&key)?.unwrap_or_default();
+    let suffix = words.next()?;
+    let new = [old, &suffix].concat();
+    let changed_bytes = old.len()..new.len();
+    keyspace.patch(&key, &new, changed_bytes)?;
+    Ok(Reply::count(new.len()))
 }
 
-/// A copy of a value, with zero bytes after it if it is shorter than `bytes`.
-pub(super) fn padded(keys: &Keyspace<'_>, value: &[u8], bytes: usize) -> Result<Vec<u8>> {
-    if bytes > MAX_VALUE_BYTES {
+/// `SETRANGE key offset value`
+fn setrange(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let offset = words.integer()?;
+    let replacement = words.next()?;
+    let offset = usize::try_from(offset).map_err(|_| Stop::error("offset is out of range"))?;
+    let old = keyspace.string(&key)?.unwrap_or_default();
+    if replacement.is_empty() {
+        return Ok(Reply::count(old.len()));
+    }
+    let changed_bytes = offset..offset.saturating_add(replacement.len());
+    let mut new = padded_copy(keyspace, old, changed_bytes.end)?;
+    new[changed_bytes.clone()].copy_from_slice(&replacement);
+    keyspace.patch(&key, &new, changed_bytes)?;
+    Ok(Reply::count(new.len()))
+}
+
+/// Copies a value, and pads the copy with zero bytes to at least `min_len` bytes.
+pub(super) fn padded_copy(
+    keyspace: &Keyspace<'_>,
+    value: &[u8],
+    min_len: usize,
+) -> Result<Vec<u8>> {
+    // The client chooses the length, so it is checked before anything is allocated.
+    if min_len > MAX_VALUE_BYTES {
         let text = "string exceeds maximum allowed size (MaxValueSize)";
         return Err(Stop::Refused(Reply::error(text)));
     }
-    let mut whole = value.to_vec();
-    whole.resize(bytes.max(value.len()), 0);
-    keys.visit(whole.len()).map(|()| whole)
+    let mut copy = value.to_vec();
+    copy.resize(min_len.max(value.len()), 0);
+    keyspace.visit(copy.len())?;
+    Ok(copy)
 }
 
-fn setrange(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, offset, part) = (words.key()?, words.integer()?, words.next()?);
-    let offset = usize::try_from(offset).map_err(|_| Stop::error("offset is out of range"))?;
-    let old = keys.string(&key)?.unwrap_or_default();
-    if part.is_empty() {
-        return Ok(Reply::count(old.len()));
-    }
-    let mut whole = padded(keys, old, offset.saturating_add(part.len()))?;
-    whole[offset..][..part.len()].copy_from_slice(&part);
-    keys.patch(&key, &whole, offset..offset + part.len()).map(|()| Reply::count(whole.len()))
+/// `INCR key`
+fn incr(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    add_to_integer(keyspace, &words.key()?, 1)
 }
 
-fn decrby(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
-    let (key, by) = (words.key()?, words.integer()?.checked_neg());
-    increment(keys, &key, by.ok_or(Mistake::Other("decrement would overflow"))?)
+/// `DECR key`
+fn decr(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    add_to_integer(keyspace, &words.key()?, -1)
 }
 
-fn increment(keys: &mut Keyspace<'_>, key: &[u8], by: i64) -> Result {
-    let old = keys.string(key)?.map_or(Some(0), integer).ok_or(Mistake::NotAnInteger)?;
-    let new = old.checked_add(by).ok_or(Mistake::Overflow)?;
-    keys.put(key, itoa::Buffer::new().format(new).as_bytes(), Left::Kept)?;
+/// `INCRBY key increment`
+fn incrby(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let increment = words.integer()?;
+    add_to_integer(keyspace, &key, increment)
+}
+
+/// `DECRBY key decrement`
+fn decrby(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+    let key = words.key()?;
+    let decrement = words.integer()?;
+    let increment = decrement.checked_neg().ok_or(Mistake::Other("decrement would overflow"))?;
+    add_to_integer(keyspace, &key, increment)
+}
+
+fn add_to_integer(keyspace: &mut Keyspace<'_>, key: &[u8], increment: i64) -> Result {
+    let old = match keyspace.string(key)? {
+        Some(text) => integer(text).ok_or(Mistake::NotAnInteger)?,
+        None => 0,
+    };
+    let new = old.checked_add(increment).ok_or(Mistake::Overflow)?;
+    keyspace.put(key, itoa::Buffer::new().format(new).as_bytes(), Left::Kept)?;
     Ok(Reply::Integer(new))
 }
 
-fn incrbyfloat(keys: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
+/// `INCRBYFLOAT key increment`
+fn incrbyfloat(keyspace: &mut Keyspace<'_>, words: &mut Words<'_>) -> Result {
     let key = words.key()?;
-    let old = Decimal::read(keys.string(&key)?.unwrap_or(b"0"))?;
-    let new = old.sum(Decimal::read(&words.next()?)?)?;
-    keys.put(&key, new.as_bytes(), Left::Kept).map(|()| Reply::bulk(new))
+    let old = Decimal::parse(keyspace.string(&key)?.unwrap_or(b"0"))?;
+    let increment = Decimal::parse(&words.next()?)?;
+    let new_text = old.sum(increment)?;
+    keyspace.put(&key, new_text.as_bytes(), Left::Kept)?;
+    Ok(Reply::bulk(new_text))
 }

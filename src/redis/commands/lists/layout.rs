@@ -1,121 +1,182 @@
-//! How a list lies in a map: each element is the value of a field, and that field is its position.
+//! How a list is stored in a map: each element is the value of a field, and that field is its
+//! *position*. This is a stored format.
 //!
-//! A position is a sequence of numbers, and positions are ordered like the sections of a book. A pushed
-//! element gets one number, beyond that of its neighbour. Only an element that is inserted needs more:
-//! between 5 and 6 comes 5.0, before that 5.-1, and after it 5.1.
+//! A position is a sequence of numbers, and positions are ordered like the sections of a book. A
+//! pushed element gets one number, beyond that of its neighbour. Only an element that is inserted
+//! needs more: between 5 and 6 comes 5.0, before that 5.-1, and after it 5.1. So an insertion moves
+//! no other element.
 //!
-//! A number is the byte `0x80 + n`, or `0x7f - n` if it is negative, and its `n` lowest bytes, highest
-//! first. `n` is as small as it can be, so the bytes are ordered as the numbers are.
+//! Each number is encoded as a head byte and its `n` lowest bytes, big-endian:
+//!
+//! ```text
+//! number >= 0:  0x80 + n | n bytes       0 = 80      255 = 81 ff
+//! number <  0:  0x7f - n | n bytes      -1 = 7f     -257 = 7d fe ff
+//! ```
+//!
+//! `n` is as small as possible, so the encoded bytes sort in the order of the numbers.
+
+use std::iter;
+use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::kv::Map;
 use crate::kv::MapKind::List;
 use crate::redis::commands::pops::End;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;
 
-/// An insertion whose position has more numbers renumbers its neighbours.
+/// The head bytes of the numbers 0 and -1.
+const NON_NEGATIVE_HEAD: u8 = 0x80;
+const NEGATIVE_HEAD: u8 = 0x7f;
+
+/// If an inserted element's position has more numbers than this, its neighbours are renumbered.
 const MAX_DEPTH: usize = 16;
 
-/// It renumbers at most 2 to the power of this many, with at most so many bytes, so that an entry holds them.
+/// A renumbering covers at most 2^`MAX_HEIGHT` elements with at most this many bytes, so that it
+/// fits an entry of the log.
 const MAX_HEIGHT: usize = 14;
 const MAX_RENUMBERED_BYTES: usize = 1 << 20;
+
+/// The work of finding both ends of a section in the map.
+const SECTION_STEPS: usize = 8;
 
 fn encode(position: &[i64]) -> Vec<u8> {
     let mut field = Vec::new();
     for &number in position {
-        let magnitude = if number < 0 { !number } else { number };
-        let length = 8 - magnitude.leading_zeros() as u8 / 8;
-        field.push(if number < 0 { 0x7f - length } else { 0x80 + length });
-        field.extend(&number.to_be_bytes()[usize::from(8 - length)..]);
+        // Leading bytes that only repeat the sign are left out.
+        let sign_bits = if number < 0 { number.leading_ones() } else { number.leading_zeros() };
+        let skipped_bytes = sign_bits as usize / 8;
+        let bytes = &number.to_be_bytes()[skipped_bytes..];
+        let length = bytes.len() as u8;
+        field.push(if number < 0 { NEGATIVE_HEAD - length } else { NON_NEGATIVE_HEAD + length });
+        field.extend(bytes);
     }
     field
 }
 
 fn decode(field: &[u8]) -> impl Iterator<Item = i64> {
     let mut bytes = field.iter().copied();
-    std::iter::from_fn(move || {
+    iter::from_fn(move || {
         let head = bytes.next()?;
-        let (sign, length) = if head < 0x80 { (-1, 0x7f - head) } else { (0, head - 0x80) };
-        Some(bytes.by_ref().take(length.into()).fold(sign, |all, it| all << 8 | i64::from(it)))
+        let is_negative = head <= NEGATIVE_HEAD;
+        let length = if is_negative { NEGATIVE_HEAD - head } else { head - NON_NEGATIVE_HEAD };
+        // Beginning with all bits set restores the leading bytes of a negative number.
+        let mut number: i64 = if is_negative { -1 } else { 0 };
+        for byte in bytes.by_ref().take(length.into()) {
+            number = (number << 8) | i64::from(byte);
+        }
+        Some(number)
     })
 }
 
-/// A short position between two others. An empty one stands for an end of the list.
-fn between(before: &[u8], after: &[u8]) -> Vec<i64> {
-    let (mut before, mut after, mut position) = (decode(before), decode(after), Vec::new());
-    let last = loop {
+/// A short position between those in two fields. An empty field stands for an end of the list.
+fn position_between(before: &[u8], after: &[u8]) -> Vec<i64> {
+    let mut before = decode(before);
+    let mut after = decode(after);
+    let mut position = Vec::new();
+    let last_number = loop {
         match (before.next(), after.next()) {
             (None, None) => break 0,
             (Some(low), None) => break low.saturating_add(1),
             (None, Some(high)) => break high.saturating_sub(1),
             (Some(low), Some(high)) if low.abs_diff(high) > 1 => break low.midpoint(high),
             (Some(low), Some(high)) => {
+                // No number lies between these two, so go one level deeper.
                 position.push(low);
                 if low != high {
-                    // Whatever follows now is less than `after`.
+                    // The position is less than `after` already, whatever numbers follow.
                     after = decode(&[]);
                 }
             }
         }
     };
-    position.push(last);
+    position.push(last_number);
     position
 }
 
-/// Inserts an element so that it has this rank.
-pub(super) fn insert(keys: &mut Keyspace<'_>, key: &[u8], rank: usize, new: &[u8]) -> Result<()> {
-    let list = keys.map(key, List)?;
-    let field = |rank: Option<usize>| rank.and_then(|it| list.nth(it)).unwrap_or_default().0;
-    let position = between(field(rank.checked_sub(1)), field(Some(rank)));
-    keys.set_field(key, List, &encode(&position), new)?;
-    if position.len() > MAX_DEPTH { shorten(keys, key, &position) } else { Ok(()) }
+/// Inserts an element so that `rank` elements are before it.
+pub(super) fn insert(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    rank: usize,
+    element: &[u8],
+) -> Result<()> {
+    let list = keyspace.map(key, List)?;
+    let field_at = |rank: usize| list.nth(rank).map(|(field, _)| field);
+    let before = rank.checked_sub(1).and_then(field_at).unwrap_or_default();
+    let after = field_at(rank).unwrap_or_default();
+    let position = position_between(before, after);
+    keyspace.set_field(key, List, &encode(&position), element)?;
+    if position.len() > MAX_DEPTH {
+        renumber_around(keyspace, key, &position)?;
+    }
+    Ok(())
 }
 
-/// Shortens a position, which has grown because insertions went between the latest two again and again.
+/// The elements whose positions begin with the same numbers.
+struct Section {
+    /// Those numbers, encoded.
+    prefix: Vec<u8>,
+    ranks: Range<usize>,
+}
+
+/// The smallest section around a position that has few elements for its height. The height is how
+/// many numbers of the position the section's prefix leaves out.
+fn sparse_section(list: Map<'_>, position: &[i64]) -> Option<Section> {
+    (2..=MAX_HEIGHT).find_map(|height| {
+        let prefix = encode(&position[..position.len() - height]);
+        let ranks = list.with_prefix(&prefix);
+        let is_sparse = ranks.len() <= 1 << height;
+        is_sparse.then_some(Section { prefix, ranks })
+    })
+}
+
+/// Shortens a position that has grown long because insertions went between the latest two again and
+/// again.
 ///
-/// As in a scapegoat tree, it flattens the smallest section around it that has few elements for its height.
-/// So an insertion renumbers a logarithmic number of elements on average.
-fn shorten(keys: &mut Keyspace<'_>, key: &[u8], position: &[i64]) -> Result<()> {
-    let list = keys.map(key, List)?;
-    keys.spend(8 * MAX_HEIGHT)?;
-    let sparse = (2..=MAX_HEIGHT).find_map(|height| {
-        let section = encode(&position[..position.len() - height]);
-        let ranks = list.with_prefix(&section);
-        (ranks.len() <= 1 << height).then_some((section, ranks))
-    });
-    let Some((section, ranks)) = sparse else { return Ok(()) };
-    keys.spend(ranks.len())?;
-    let old = list.range(ranks);
-    let bytes: usize = old.clone().map(|(field, element)| field.len() + element.len()).sum();
+/// As in a scapegoat tree, it flattens a sparse section: the elements of the section `5` become 5,
+/// 5.0, 5.1 and so on. So an insertion renumbers a logarithmic number of elements on average.
+fn renumber_around(keyspace: &mut Keyspace<'_>, key: &[u8], position: &[i64]) -> Result<()> {
+    let list = keyspace.map(key, List)?;
+    keyspace.spend(SECTION_STEPS * MAX_HEIGHT)?;
+    // A long position only wastes memory, so it may stay if no section is suitable.
+    let Some(Section { prefix, ranks }) = sparse_section(list, position) else { return Ok(()) };
+    keyspace.spend(ranks.len())?;
+    let fields = list.range(ranks);
+    let bytes: usize = fields.clone().map(|(field, element)| field.len() + element.len()).sum();
     if bytes > MAX_RENUMBERED_BYTES {
         return Ok(());
     }
-    let elements = old.map(|(_, element)| keys.copy(element)).collect::<Result<Vec<_>>>()?;
+    let elements = fields.map(|(_, element)| keyspace.copy(element)).collect::<Result<Vec<_>>>()?;
     let Some((first, others)) = elements.split_first() else { return Ok(()) };
-    // The first one moves before the others are removed, or the key might be deleted.
-    keys.set_field(key, List, &section, first)?;
-    let ranks = keys.map(key, List)?.with_prefix(&section);
-    keys.remove_ranks(key, List, ranks.start + 1..ranks.end)?;
+
+    // The first element moves before the others are removed: a key is deleted with its last field.
+    keyspace.set_field(key, List, &prefix, first)?;
+    let ranks = keyspace.map(key, List)?.with_prefix(&prefix);
+    keyspace.remove_ranks(key, List, ranks.start + 1..ranks.end)?;
     for (number, element) in (0..).zip(others) {
-        keys.set_field(key, List, &[&section[..], &encode(&[number])].concat(), element)?;
+        let field = [&prefix[..], &encode(&[number])].concat();
+        keyspace.set_field(key, List, &field, element)?;
     }
     Ok(())
 }
 
 /// Removes up to `count` elements at an end, and returns them, the outermost first.
-pub(super) fn take(
-    keys: &mut Keyspace<'_>,
+pub(super) fn pop(
+    keyspace: &mut Keyspace<'_>,
     key: &[u8],
     end: End,
     count: usize,
 ) -> Result<Vec<Bytes>> {
-    let list = keys.map(key, List)?;
+    let list = keyspace.map(key, List)?;
     let ranks = end.ranks(count, list.len());
-    let taken = end.walk(list.range(ranks.clone())).map(|(_, element)| keys.copy(element));
-    let taken = taken.collect::<Result<_>>()?;
-    keys.remove_ranks(key, List, ranks)?;
-    Ok(taken)
+    let mut elements = Vec::new();
+    for (_, element) in end.walk(list.range(ranks.clone())) {
+        elements.push(keyspace.copy(element)?);
+    }
+    keyspace.remove_ranks(key, List, ranks)?;
+    Ok(elements)
 }
 
 #[cfg(test)]

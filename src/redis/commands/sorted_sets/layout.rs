@@ -1,10 +1,15 @@
-//! How a sorted set lies in a map. Each member has two fields:
+//! How a sorted set is stored in a map. This is a stored format. Each member has two fields:
 //!
-//! - `m`, three bytes of its hash, and the member; the value is its score.
-//! - `s`, its score, and the member; the value is empty. These are the second half of the map, in the set's order.
+//! | Index | Field | Value |
+//! |---|---|---|
+//! | by member | `m`, 3 bytes of the member's hash, member | score |
+//! | by score | `s`, score, member | empty |
 //!
-//! A score is the 8 bytes of a double, highest first, with the sign bit inverted, or all bits if it is negative.
-//! So the bytes are ordered as the numbers are. -0 is stored as 0.
+//! So the second half of the map has the members in the order of the set. The *rank* of a member is
+//! the number of members before it.
+//!
+//! A score is the 8 bytes of an `f64`, big-endian, with the sign bit inverted, or all bits if it is
+//! negative. These bytes sort in the order of the numbers. -0 is stored as 0.
 
 use std::ops::Range;
 
@@ -12,80 +17,119 @@ use bytes::Bytes;
 
 use crate::kv::Map;
 use crate::kv::MapKind::SortedSet;
+use crate::redis::commands::hashed_names::hashed;
 use crate::redis::commands::pops::End;
-use crate::redis::commands::shared::hashed;
 use crate::redis::digits;
 use crate::redis::keyspace::Keyspace;
 use crate::redis::stop::Result;
 
 pub(super) const BY_MEMBER: &[u8] = b"m";
 const BY_SCORE: &[u8] = b"s";
-const SIGN: u64 = 1 << 63;
+const SIGN_BIT: u64 = 1 << 63;
+const SCORE_BYTES: usize = size_of::<u64>();
 
 /// A member with its score.
-pub(super) type Scored = (Bytes, f64);
+pub(super) type ScoredMember = (Bytes, f64);
 
-fn encode(score: f64) -> u64 {
-    if score < 0.0 { !score.to_bits() } else { score.to_bits() | SIGN }
+/// Where a boundary lies relative to the members that are equal to it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Before,
+    After,
 }
 
-/// The score with which these bytes begin.
-pub(super) fn decode(bytes: &[u8]) -> f64 {
-    let bits = bytes.first_chunk().map_or(SIGN, |bytes| u64::from_be_bytes(*bytes));
-    f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN })
+fn encode_score(score: f64) -> u64 {
+    if score < 0.0 { !score.to_bits() } else { score.to_bits() | SIGN_BIT }
 }
 
-fn by_score(score: u64, member: &[u8]) -> Vec<u8> {
-    [BY_SCORE, &score.to_be_bytes(), member].concat()
+/// The score at the beginning of these bytes; 0 if they are too few.
+pub(super) fn decode_score(bytes: &[u8]) -> f64 {
+    let Some(encoded) = bytes.first_chunk() else { return 0.0 };
+    let encoded = u64::from_be_bytes(*encoded);
+    let is_negative = encoded & SIGN_BIT == 0;
+    f64::from_bits(if is_negative { !encoded } else { encoded ^ SIGN_BIT })
 }
 
-/// The members of a sorted set. It is empty if the key is absent.
+fn member_field(member: &[u8]) -> Vec<u8> {
+    hashed(BY_MEMBER, member)
+}
+
+fn score_field(encoded_score: u64, member: &[u8]) -> Vec<u8> {
+    [BY_SCORE, &encoded_score.to_be_bytes(), member].concat()
+}
+
+/// The member and the score in a field of the index by score.
+fn parse_score_field(field: &[u8]) -> (&[u8], f64) {
+    let score_and_member = field.get(BY_SCORE.len()..).unwrap_or_default();
+    let member = score_and_member.get(SCORE_BYTES..).unwrap_or_default();
+    (member, decode_score(score_and_member))
+}
+
+/// The members of a sorted set, for reading. There are none if the key is absent.
 #[derive(Clone, Copy)]
 pub(super) struct Members<'a>(pub(super) Map<'a>);
 
 impl<'a> Members<'a> {
-    pub(super) fn of(keys: &'a Keyspace<'_>, key: &[u8]) -> Result<Members<'a>> {
-        keys.map(key, SortedSet).map(Members)
+    pub(super) fn of(keyspace: &'a Keyspace<'_>, key: &[u8]) -> Result<Members<'a>> {
+        keyspace.map(key, SortedSet).map(Members)
     }
 
+    /// The number of members, which is also where the index by score begins in the map.
     pub(super) fn len(self) -> usize {
         self.0.len() / 2
     }
 
     pub(super) fn score(self, member: &[u8]) -> Option<f64> {
-        self.0.get(&hashed(BY_MEMBER, member)).map(decode)
+        self.0.get(&member_field(member)).map(decode_score)
     }
 
-    /// How many members are less than this one with this score, or if `is_after`, at most this one.
-    pub(super) fn rank(self, score: f64, member: &[u8], is_after: bool) -> usize {
-        let field = by_score(encode(score), member);
-        let rank = if is_after { self.0.rank_after(&field) } else { self.0.rank(&field) };
-        rank.saturating_sub(self.len())
+    /// How many members are before the boundary on one side of this member with this score.
+    pub(super) fn rank(self, score: f64, member: &[u8], side: Side) -> usize {
+        let field = score_field(encode_score(score), member);
+        let rank_in_map = match side {
+            Side::Before => self.0.rank(&field),
+            Side::After => self.0.rank_after(&field),
+        };
+        rank_in_map.saturating_sub(self.len())
     }
 
-    /// How many members have a lower score, or if `is_after`, at most this one.
-    pub(super) fn rank_of_score(self, score: f64, is_after: bool) -> usize {
-        self.0.rank(&by_score(encode(score) + u64::from(is_after), &[])).saturating_sub(self.len())
+    /// How many members are before the boundary on one side of all members with this score.
+    pub(super) fn rank_of_score(self, score: f64, side: Side) -> usize {
+        let encoded = match side {
+            Side::Before => encode_score(score),
+            // This is the encoding of the next greater `f64`.
+            Side::After => encode_score(score) + 1,
+        };
+        let rank_in_map = self.0.rank(&score_field(encoded, b""));
+        rank_in_map.saturating_sub(self.len())
     }
 
+    /// The members of these ranks, with their scores.
     pub(super) fn range(
         self,
         ranks: Range<usize>,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], f64)> {
-        self.0.range(self.len() + ranks.start..self.len() + ranks.end).map(|(field, _)| {
-            let rest = field.get(BY_SCORE.len()..).unwrap_or_default();
-            (rest.get(size_of::<u64>()..).unwrap_or_default(), decode(rest))
-        })
+        let fields = self.0.range(self.score_field_ranks(&ranks));
+        fields.map(|(field, _)| parse_score_field(field))
     }
 
-    /// Copies the members of these ranks, beginning at an end.
+    /// Where the members of these ranks are in the map's index by score.
+    fn score_field_ranks(self, ranks: &Range<usize>) -> Range<usize> {
+        self.len() + ranks.start..self.len() + ranks.end
+    }
+
+    /// Copies the members of these ranks, beginning at one end.
     pub(super) fn copy(
         self,
-        keys: &Keyspace<'_>,
+        keyspace: &Keyspace<'_>,
         ranks: Range<usize>,
-        end: End,
-    ) -> Result<Vec<Scored>> {
-        end.walk(self.range(ranks)).map(|(member, score)| Ok((keys.copy(member)?, score))).collect()
+        from: End,
+    ) -> Result<Vec<ScoredMember>> {
+        let mut copies = Vec::new();
+        for (member, score) in from.walk(self.range(ranks)) {
+            copies.push((keyspace.copy(member)?, score));
+        }
+        Ok(copies)
     }
 }
 
@@ -94,51 +138,67 @@ pub(in crate::redis) fn scored_members(
     map: Map<'_>,
     skipped: usize,
 ) -> impl Iterator<Item = Vec<Bytes>> {
-    let len = Members(map).len();
-    let members = Members(map).range(skipped.min(len)..len);
-    members.map(|(member, score)| vec![Bytes::copy_from_slice(member), digits(score).into()])
+    let members = Members(map);
+    let ranks = skipped.min(members.len())..members.len();
+    members
+        .range(ranks)
+        .map(|(member, score)| vec![Bytes::copy_from_slice(member), digits(score).into()])
 }
 
-/// Gives a member a score. `old` is the one that it has, which is another.
-pub(super) fn set(
-    keys: &mut Keyspace<'_>,
+/// Gives a member a new score. `old_score` is `None` if the member is new.
+pub(super) fn set_score(
+    keyspace: &mut Keyspace<'_>,
     key: &[u8],
     member: &[u8],
-    old: Option<f64>,
+    old_score: Option<f64>,
     score: f64,
 ) -> Result<()> {
-    if let Some(old) = old {
-        keys.remove_field(key, SortedSet, &by_score(encode(old), member))?;
+    if let Some(old_score) = old_score {
+        keyspace.remove_field(key, SortedSet, &score_field(encode_score(old_score), member))?;
     }
-    keys.set_field(key, SortedSet, &hashed(BY_MEMBER, member), &encode(score).to_be_bytes())?;
-    keys.set_field(key, SortedSet, &by_score(encode(score), member), &[])
+    let encoded = encode_score(score);
+    keyspace.set_field(key, SortedSet, &member_field(member), &encoded.to_be_bytes())?;
+    keyspace.set_field(key, SortedSet, &score_field(encoded, member), b"")
 }
 
 /// Removes a member, and returns whether it existed.
-pub(super) fn remove(keys: &mut Keyspace<'_>, key: &[u8], member: &[u8]) -> Result<bool> {
-    keys.visit(member.len())?;
-    let Some(score) = Members::of(keys, key)?.score(member) else { return Ok(false) };
-    keys.remove_field(key, SortedSet, &by_score(encode(score), member))?;
-    keys.remove_field(key, SortedSet, &hashed(BY_MEMBER, member))
+pub(super) fn remove(keyspace: &mut Keyspace<'_>, key: &[u8], member: &[u8]) -> Result<bool> {
+    keyspace.visit(member.len())?;
+    let Some(score) = Members::of(keyspace, key)?.score(member) else { return Ok(false) };
+    keyspace.remove_field(key, SortedSet, &score_field(encode_score(score), member))?;
+    keyspace.remove_field(key, SortedSet, &member_field(member))
 }
 
-/// Removes the members of these ranks, which exist.
-pub(super) fn remove_ranks(keys: &mut Keyspace<'_>, key: &[u8], ranks: Range<usize>) -> Result<()> {
-    let members = Members::of(keys, key)?;
-    let len = members.len();
-    if ranks.len() == len {
-        return keys.delete(key).map(drop);
+/// Removes the members of these ranks, which must exist.
+pub(super) fn remove_ranks(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    ranks: Range<usize>,
+) -> Result<()> {
+    let members = Members::of(keyspace, key)?;
+    if ranks.len() == members.len() {
+        keyspace.delete(key)?;
+        return Ok(());
     }
-    let removed = members.copy(keys, ranks.clone(), End::Front)?;
-    keys.remove_ranks(key, SortedSet, len + ranks.start..len + ranks.end)?;
+    let removed = members.copy(keyspace, ranks.clone(), End::Front)?;
+    // The members are neighbours in the index by score, but scattered in the index by member.
+    let score_field_ranks = members.score_field_ranks(&ranks);
+    keyspace.remove_ranks(key, SortedSet, score_field_ranks)?;
     for (member, _) in removed {
-        keys.remove_field(key, SortedSet, &hashed(BY_MEMBER, &member))?;
+        keyspace.remove_field(key, SortedSet, &member_field(&member))?;
     }
     Ok(())
 }
 
-/// Replaces a key of any type with a sorted set of these members, which are distinct.
-pub(super) fn replace(keys: &mut Keyspace<'_>, key: &[u8], members: &[Scored]) -> Result<()> {
-    keys.delete(key)?;
-    members.iter().try_for_each(|(member, score)| set(keys, key, member, None, *score))
+/// Replaces a key of any type with a sorted set of these members, which must be distinct.
+pub(super) fn replace(
+    keyspace: &mut Keyspace<'_>,
+    key: &[u8],
+    members: &[ScoredMember],
+) -> Result<()> {
+    keyspace.delete(key)?;
+    for (member, score) in members {
+        set_score(keyspace, key, member, None, *score)?;
+    }
+    Ok(())
 }

@@ -1,0 +1,117 @@
+//! Parsers for arguments that several commands have: options, counts, indexes, floats and timeouts.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::redis::stop::{Result, Stop};
+use crate::redis::{Mistake, Words, integer};
+
+/// Redis keeps a timeout in an `i64` of milliseconds, so it must be below about 2^63.
+const MAX_TIMEOUT_MILLISECONDS: f64 = 9e18;
+
+/// Consumes the next word if it is this option, and at least one word follows it.
+pub(super) fn takes_with_value(words: &mut Words<'_>, option: &str) -> bool {
+    takes_with_values(words, option, 1)
+}
+
+/// Consumes the next word if it is this option, and at least `values` words follow it.
+pub(super) fn takes_with_values(words: &mut Words<'_>, option: &str, values: usize) -> bool {
+    words.len() > values && words.takes(option)
+}
+
+/// Fails with a syntax error if any word is left.
+pub(super) fn expect_end(words: &Words<'_>) -> Result<()> {
+    if words.is_empty() { Ok(()) } else { Err(Mistake::Syntax.into()) }
+}
+
+/// Reads the next `count` words as keys.
+pub(super) fn read_keys(words: &mut Words<'_>, count: usize) -> Result<Vec<Bytes>> {
+    (0..count).map(|_| Ok(words.key()?)).collect()
+}
+
+/// Reads an integer. Any other word fails with the text `error`.
+pub(super) fn read_integer_or(words: &mut Words<'_>, error: &'static str) -> Result<i64> {
+    let word = words.next()?;
+    integer(&word).ok_or_else(|| Mistake::Other(error).into())
+}
+
+/// Reads an integer that is at least `min`. Any other word fails with the text `error`.
+pub(super) fn read_at_least(
+    words: &mut Words<'_>,
+    min: usize,
+    error: &'static str,
+) -> Result<usize> {
+    let number = read_integer_or(words, error)?;
+    match usize::try_from(number) {
+        Ok(number) if number >= min => Ok(number),
+        _ => Err(Mistake::Other(error).into()),
+    }
+}
+
+/// Reads the optional count of `LPOP`, `SPOP`, `ZPOPMIN` and the like.
+pub(super) fn read_pop_count(words: &mut Words<'_>) -> Result<Option<usize>> {
+    if words.is_empty() {
+        return Ok(None);
+    }
+    read_at_least(words, 0, "value is out of range, must be positive").map(Some)
+}
+
+/// Reads an integer whose sign is a flag, such as the count of `SRANDMEMBER`. Its magnitude must
+/// fit an `i64`.
+pub(super) fn read_signed_count(words: &mut Words<'_>) -> Result<i64> {
+    let count = words.integer()?;
+    if count == i64::MIN {
+        let max = i64::MAX;
+        let text = format_args!("value is out of range, value must between -{max} and {max}");
+        return Err(Stop::error(text));
+    }
+    Ok(count)
+}
+
+/// Reads the positive number after the `COUNT` of a scan.
+pub(super) fn read_scan_count(words: &mut Words<'_>) -> Result<usize> {
+    match usize::try_from(words.integer()?) {
+        Ok(count) if count > 0 => Ok(count),
+        _ => Err(Mistake::Syntax.into()),
+    }
+}
+
+/// Converts a limit for which 0 means "no limit".
+pub(super) const fn zero_as_unlimited(limit: usize) -> usize {
+    if limit == 0 { usize::MAX } else { limit }
+}
+
+/// Converts the inclusive indexes of a command such as `LRANGE` into a range within `0..len`. A
+/// negative index counts from the end: -1 is the last element.
+pub(super) fn index_range(first: i64, last: i64, len: usize) -> Range<usize> {
+    let len = len as i64;
+    let from_front = |index: i64| if index < 0 { index + len } else { index };
+    let start = from_front(first).clamp(0, len);
+    let end = from_front(last).clamp(-1, len - 1) + 1;
+    start as usize..end.max(start) as usize
+}
+
+/// Parses a float as Redis does. It accepts `inf`, but neither NaN nor a number that overflows or
+/// underflows.
+pub(in crate::redis) fn double(text: &[u8]) -> Option<f64> {
+    let text = str::from_utf8(text).ok()?;
+    let number: f64 = text.parse().ok()?;
+    // Rust rounds `1e999` to infinity and `1e-999` to 0, where C's `strtod` reports an error.
+    let mantissa = text.split(['e', 'E']).next()?;
+    let has_nonzero_digit = mantissa.bytes().any(|byte| (b'1'..=b'9').contains(&byte));
+    let is_out_of_range = has_nonzero_digit && (number.is_infinite() || number == 0.0);
+    if number.is_nan() || is_out_of_range { None } else { Some(number) }
+}
+
+/// Parses the timeout of a blocking command, in seconds. 0 means for ever, and gives `None`.
+pub(super) fn parse_timeout(word: &[u8]) -> Result<Option<Duration>> {
+    let seconds = double(word).ok_or(Mistake::Other("timeout is not a float or out of range"))?;
+    match (seconds * 1000.0).ceil() {
+        ..0.0 => Err(Stop::error("timeout is negative")),
+        MAX_TIMEOUT_MILLISECONDS.. => Err(Stop::error("timeout is out of range")),
+        0.0 => Ok(None),
+        milliseconds => Ok(Some(Duration::from_millis(milliseconds as u64))),
+    }
+}

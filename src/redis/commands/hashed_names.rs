@@ -1,0 +1,96 @@
+//! How the names in a hash or set are stored, and the operations that both types share.
+//!
+//! A *name* is what Redis calls the field of a hash or the member of a set. It is stored in a
+//! *field* of the key's [`Map`](crate::kv::Map):
+//!
+//! ```text
+//! prefix (empty, except in sorted sets) | 3 bytes of the name's hash | name
+//! ```
+//!
+//! So the fields are ordered by hash, and a hash can be the cursor of a scan. Such a cursor needs
+//! no state, and works in scripts and at every gate.
+
+use crate::kv::MapKind;
+use crate::model::Hash128;
+use crate::redis::keyspace::Keyspace;
+use crate::redis::stop::Result;
+use crate::redis::{Reply, Words, integer};
+
+pub(super) const HASH_BYTES: usize = 3;
+
+/// The prefix of the fields of hashes and sets.
+pub(super) const NO_PREFIX: &[u8] = b"";
+
+/// A collection with at most this many names is listed in sorted order, and a scan returns it as
+/// one page whatever `COUNT` says. Redis treats small collections similarly, and programs have come
+/// to rely on it.
+pub(super) const MAX_SMALL_LEN: usize = 128;
+
+/// The work of finding a field in a map, without that of comparing its bytes.
+const LOOKUP_STEPS: usize = 3;
+
+/// The field that stores a name.
+pub(super) fn hashed(prefix: &[u8], name: &[u8]) -> Vec<u8> {
+    let hash = Hash128::new().bytes(name).finish().to_le_bytes();
+    [prefix, &hash[..HASH_BYTES], name].concat()
+}
+
+/// The name in a field that [`hashed`] has made with this prefix.
+pub(in crate::redis) fn unhashed<'a>(prefix: &[u8], field: &'a [u8]) -> &'a [u8] {
+    &field[prefix.len() + HASH_BYTES..]
+}
+
+/// Charges the work of looking a field up to the command's budget.
+pub(super) fn charge_lookup(keyspace: &Keyspace<'_>, field: &[u8]) -> Result<()> {
+    keyspace.spend(LOOKUP_STEPS)?;
+    keyspace.visit(field.len())
+}
+
+/// The field for a name in a hash or set. It also charges the lookup that follows.
+pub(super) fn field_for(keyspace: &Keyspace<'_>, name: &[u8]) -> Result<Vec<u8>> {
+    charge_lookup(keyspace, name)?;
+    Ok(hashed(NO_PREFIX, name))
+}
+
+/// Sorts a few pairs of name and value by name: numerically if all names are integers, otherwise by
+/// their bytes.
+pub(super) fn sort_if_small(pairs: &mut [(&[u8], &[u8])]) {
+    if pairs.len() > MAX_SMALL_LEN {
+        return;
+    }
+    let are_integers = pairs.iter().all(|(name, _)| integer(name).is_some());
+    pairs.sort_by_cached_key(|(name, _)| {
+        let number = if are_integers { integer(name) } else { None };
+        (number, *name)
+    });
+}
+
+/// Calls `convert` with the name and the value of each of these fields, and collects the results. A
+/// small collection is sorted first.
+pub(super) fn list_names<'a, T>(
+    fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    convert: impl Fn(&'a [u8], &'a [u8]) -> Result<T>,
+) -> Result<Vec<T>> {
+    let mut pairs = fields.map(|(field, value)| (unhashed(NO_PREFIX, field), value));
+    // One pair more than a small collection has tells whether this one is small.
+    let mut first_pairs: Vec<_> = pairs.by_ref().take(MAX_SMALL_LEN + 1).collect();
+    sort_if_small(&mut first_pairs);
+    let all_pairs = first_pairs.into_iter().chain(pairs);
+    all_pairs.map(|(name, value)| convert(name, value)).collect()
+}
+
+/// `HDEL` and `SREM`: `key name [name ...]`. Replies with the number of names that existed.
+pub(super) fn remove_names(
+    keyspace: &mut Keyspace<'_>,
+    words: &mut Words<'_>,
+    kind: MapKind,
+) -> Result {
+    let key = words.key()?;
+    let mut removed = 0;
+    for name in words.rest() {
+        let field = field_for(keyspace, name)?;
+        let existed = keyspace.remove_field(&key, kind, &field)?;
+        removed += i64::from(existed);
+    }
+    Ok(Reply::Integer(removed))
+}

@@ -1,0 +1,165 @@
+//! Walks and counts the keys of a database, for `KEYS`, `SCAN`, `DBSIZE` and the like.
+//!
+//! All databases share one ordered store. A *key* of the store is the
+//! [prefix of its database](Database::prefix) followed by the *name* that clients use. The *rank*
+//! of a key is the number of keys before it in the store.
+//!
+//! A key that has expired may still be in the store, until a later entry deletes it. Commands don't
+//! see it.
+
+use std::ops::Range;
+
+use crate::kv::{KeyRange, Right, Typed};
+use crate::redis::cursors::{self, Cursor};
+use crate::redis::keyspace::Keyspace;
+use crate::redis::stop::Result;
+use crate::redis::{Database, glob};
+
+/// The most keys that are searched for the name of a short cursor. Writes wait meanwhile.
+const MAX_SEARCHED_KEYS: usize = 2_000_000;
+
+/// The work of finding both ends of a span in the store.
+const RANK_STEPS: usize = 8;
+
+/// A node checks the rights to the name of a cursor, so all users can share its cursors.
+pub(super) const ANY_USER: u64 = 0;
+
+/// The name that sorts before all others.
+pub(super) const FIRST_NAME: &[u8] = b"";
+
+/// A contiguous range of the store's keys.
+pub(super) struct KeySpan {
+    pub(super) range: KeyRange,
+    /// What their database puts before their names.
+    prefix: Vec<u8>,
+}
+
+impl KeySpan {
+    /// The keys of all databases.
+    pub(super) const ALL: KeySpan = KeySpan { range: KeyRange::all(), prefix: Vec::new() };
+
+    pub(super) fn of_database(database: Database) -> KeySpan {
+        KeySpan::of_pattern(database, b"")
+    }
+
+    /// The keys of a database that can match a pattern: those that begin with its text before the
+    /// first wildcard.
+    pub(super) fn of_pattern(database: Database, pattern: &[u8]) -> KeySpan {
+        let prefix = database.prefix();
+        let start = [&prefix, glob::prefix(pattern)].concat();
+        // Database 0 has no prefix. It has an end instead, at which the keys of the other databases
+        // begin.
+        let end = database.end();
+        let reaches_other_databases = !end.is_empty() && (start.is_empty() || start >= end);
+        let range = if reaches_other_databases {
+            KeyRange::between(&start, &end)
+        } else {
+            KeyRange::prefix(&start)
+        };
+        KeySpan { range, prefix }
+    }
+
+    /// The name of one of its keys.
+    pub(super) fn name<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        &key[self.prefix.len()..]
+    }
+
+    fn key(&self, name: &[u8]) -> Vec<u8> {
+        [&self.prefix, name].concat()
+    }
+
+    /// The ranks of its keys from this name on. Fails unless the user may read the whole span.
+    pub(super) fn ranks_from(&self, keyspace: &Keyspace<'_>, name: &[u8]) -> Result<Range<usize>> {
+        keyspace.permit_range(Right::Read, &self.range)?;
+        keyspace.spend(RANK_STEPS)?;
+        let store = keyspace.store();
+        let end = match self.range.to() {
+            Some(end_key) => store.rank(end_key),
+            None => store.len() as usize,
+        };
+        let key = self.key(name);
+        let start = store.rank(self.range.from().max(&key));
+        Ok(start.min(end)..end)
+    }
+
+    /// Its keys from this name on, with their values. This includes keys that have expired.
+    pub(super) fn stored_from<'a>(
+        &self,
+        keyspace: &'a Keyspace<'_>,
+        name: &[u8],
+    ) -> Result<impl Iterator<Item = (&'a [u8], Typed<'a>)> + use<'a>> {
+        let ranks = self.ranks_from(keyspace, name)?;
+        let store = keyspace.store();
+        let first_key = store.nth(ranks.start).unwrap_or_default();
+        Ok(store.typed_from(first_key).take(ranks.len()))
+    }
+
+    /// Its keys from this name on, without those that have expired.
+    pub(super) fn living_from<'a>(
+        &self,
+        keyspace: &'a Keyspace<'_>,
+        name: &[u8],
+    ) -> Result<impl Iterator<Item = &'a [u8]> + use<'a>> {
+        let ranks = self.ranks_from(keyspace, name)?;
+        keyspace.spend(keyspace.living().most_hidden(&self.range))?;
+        let first_key = keyspace.store().nth(ranks.start).unwrap_or_default();
+        let range = self.range.clone();
+        let keys = keyspace
+            .living()
+            .from(first_key)
+            .take(ranks.len())
+            // The walk may leap over expired keys, so the count alone wouldn't stop it at the end
+            // of the span.
+            .take_while(move |(key, _)| range.contains(key))
+            .filter(|(_, living_item)| living_item.is_some())
+            .map(|(key, _)| key);
+        Ok(keys)
+    }
+
+    /// How many of its keys haven't expired.
+    pub(super) fn count_living(&self, keyspace: &Keyspace<'_>) -> Result<usize> {
+        let stored = self.ranks_from(keyspace, FIRST_NAME)?.len();
+        let expired = keyspace.living().count_hidden(&self.range, |steps| keyspace.spend(steps))?;
+        Ok(stored - expired)
+    }
+
+    /// Whether a key's name matches a pattern, and the key hasn't expired.
+    pub(super) fn is_living_match(
+        &self,
+        keyspace: &Keyspace<'_>,
+        key: &[u8],
+        pattern: &[u8],
+    ) -> Result<bool> {
+        Ok(keyspace.matches(pattern, self.name(key))? && !keyspace.has_expired(key)?)
+    }
+
+    /// The name at which a scan continues. [`cursors`] describes the two forms of a cursor.
+    pub(super) fn resume_scan(&self, keyspace: &Keyspace<'_>, cursor: Cursor) -> Result<Vec<u8>> {
+        let cache = &keyspace.environment.cursors;
+        match cursor {
+            Cursor::Spelled(name) => {
+                // This only tells the cache that the scan has moved on, so that it can evict the name.
+                cache.resume(ANY_USER, cursors::hash(&name));
+                Ok(name)
+            }
+            Cursor::Short(hash) => match cache.resume(ANY_USER, hash) {
+                // Without this check, a user could test guesses at the names of keys that it may
+                // not read.
+                Some(name) if self.range.contains(&self.key(&name)) => Ok(name),
+                _ => self.find_name_by_hash(keyspace, hash),
+            },
+        }
+    }
+
+    /// The name with this hash. If there is none, the first name lets the scan begin again.
+    fn find_name_by_hash(&self, keyspace: &Keyspace<'_>, hash: u64) -> Result<Vec<u8>> {
+        for (key, _) in self.stored_from(keyspace, FIRST_NAME)?.take(MAX_SEARCHED_KEYS) {
+            keyspace.visit(key.len())?;
+            let name = self.name(key);
+            if cursors::hash(name) == hash {
+                return Ok(name.to_vec());
+            }
+        }
+        Ok(FIRST_NAME.to_vec())
+    }
+}

@@ -1,0 +1,58 @@
+//! The optional first line of a script, such as `#!lua flags=no-writes,allow-oom`. Redis calls it
+//! the shebang.
+
+use crate::redis::stop::{Result, Stop};
+
+const MAX_HEADER_BYTES: usize = 1024;
+
+/// What the flags of a script say.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Header {
+    /// `no-writes`
+    pub(super) is_read_only: bool,
+    /// `allow-oom`: the script may write although the memory is full.
+    pub(super) allows_oom: bool,
+}
+
+/// Splits a script into its header, if it has one, and its code. The code keeps the header's line
+/// break, so that errors name the lines as the client counts them.
+pub(super) fn split_header(text: &[u8]) -> Result<(Option<Header>, &[u8])> {
+    if !text.starts_with(b"#!") {
+        return Ok((None, text));
+    }
+    let Some(line_end) = text.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n') else {
+        return Err(Stop::error("Invalid script shebang"));
+    };
+    let (line, code) = text.split_at(line_end);
+    let header = parse_header(&String::from_utf8_lossy(line))?;
+    Ok((Some(header), code))
+}
+
+fn parse_header(line: &str) -> Result<Header> {
+    let mut words = line.split_whitespace();
+    if let Some(engine) = words.next()
+        && engine != "#!lua"
+    {
+        return Err(Stop::error(format_args!("Unexpected engine in script shebang: {engine}")));
+    }
+    let mut header = Header::default();
+    for option in words {
+        let Some(flags) = option.strip_prefix("flags=") else {
+            return Err(Stop::error(format_args!("Unknown lua shebang option: {option}")));
+        };
+        for flag in flags.split(',') {
+            match flag {
+                "no-writes" => header.is_read_only = true,
+                "allow-oom" => header.allows_oom = true,
+                // These are about stale replicas and Redis Cluster, which don't exist here.
+                "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ => {
+                    return Err(Stop::error(format_args!(
+                        "Unexpected flag in script shebang: {flag}"
+                    )));
+                }
+            }
+        }
+    }
+    Ok(header)
+}

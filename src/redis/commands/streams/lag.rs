@@ -1,0 +1,59 @@
+//! The `entries-read` and the `lag` of a consumer group, which `XINFO` shows.
+//!
+//! Ranks in the map would always give the exact lag. But this follows Redis, which derives it from
+//! counters, and reports it as unknown when `XDEL` has left gaps that the counters can't account
+//! for.
+
+use super::id::Id;
+use super::layout::Progress;
+use super::stream::Stream;
+
+impl Progress {
+    /// Records that the group has delivered its next entry, which has this id.
+    pub(super) fn advance(&mut self, stream: &Stream, id: Id) {
+        let may_have_skipped = self.last_delivered_id < stream.first_id
+            || has_gap_from(stream, self.last_delivered_id);
+        self.entries_read = match self.entries_read {
+            Some(entries_read) if !may_have_skipped => Some(entries_read.saturating_add(1)),
+            _ => entries_added_up_to(stream, id),
+        };
+        self.last_delivered_id = id;
+    }
+
+    /// How many entries the group has yet to deliver, if that is known.
+    pub(super) fn lag(&self, stream: &Stream) -> Option<i64> {
+        let has_whole_stream_ahead = self.last_delivered_id < stream.first_id
+            && stream.head.max_deleted_id < stream.first_id;
+        if stream.len == 0 || has_whole_stream_ahead {
+            return Some(stream.len as i64);
+        }
+        let entries_read = match self.entries_read {
+            Some(entries_read) if !has_gap_from(stream, self.last_delivered_id) => entries_read,
+            _ => entries_added_up_to(stream, self.last_delivered_id)?,
+        };
+        Some(stream.head.entries_added - entries_read)
+    }
+}
+
+/// Whether `XDEL` may have deleted an entry with this id or a greater one, after the stream's first
+/// entry.
+fn has_gap_from(stream: &Stream, id: Id) -> bool {
+    stream.len > 0 && stream.head.max_deleted_id >= stream.first_id.max(id)
+}
+
+/// How many entries the stream has ever had up to this id, if its counters tell.
+fn entries_added_up_to(stream: &Stream, id: Id) -> Option<i64> {
+    let head = &stream.head;
+    let is_at_end = id == head.last_id || (stream.len == 0 && id < head.last_id);
+    if head.entries_added == 0 || is_at_end {
+        return Some(head.entries_added);
+    }
+    // Otherwise the count is known only at the beginning of a stream without gaps.
+    let is_at_beginning = id < head.last_id && id <= stream.first_id;
+    let has_gap = head.max_deleted_id >= stream.first_id;
+    if !is_at_beginning || has_gap {
+        return None;
+    }
+    let removed_before_first = (head.entries_added - stream.len as i64).max(0);
+    Some(removed_before_first + i64::from(id == stream.first_id))
+}
