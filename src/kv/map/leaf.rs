@@ -1,8 +1,15 @@
-//! Some neighbouring fields of a map, packed into one allocation.
+//! A leaf of a map's tree: some neighbouring *items*, each a field with its value, packed into one
+//! allocation.
 //!
-//! A leaf has the sum of its fields' hashes (8 bytes), their number (1), where each item but the first
-//! begins (2 each), and the items. An item is the length of its field (1, or 255 and 4), the field and
-//! the value. This layout is only in memory.
+//! ```text
+//! leaf:  sum of the items' hashes (8) | number of items (1) | offsets (2 each) | items
+//! item:  length of the field (1)      | field | value
+//!   or:  255 | length of the field (4) | field | value
+//! ```
+//!
+//! An offset says where an item begins, counted from the first item, which therefore has none. A
+//! value ends where the next item begins. Numbers are little-endian. This layout exists only in
+//! memory.
 
 use std::cmp::Ordering;
 use std::hint::black_box;
@@ -15,73 +22,84 @@ use super::field_hash;
 use crate::kv::records::touch;
 use crate::machine::key::order;
 
-/// The most bytes and items of a leaf. A single item may be longer. A change of length copies the leaf.
+/// The most bytes and items of a leaf. A single item may be longer. Leaves are small, because a
+/// change of an item's length copies the whole leaf.
 pub(super) const MAX_BYTES: usize = 1000;
 const MAX_ITEMS: usize = 100;
 
-const HEAD_BYTES: usize = 8 + 1;
+const HASH_SUM_BYTES: usize = size_of::<u64>();
+const HEAD_BYTES: usize = HASH_SUM_BYTES + 1;
+const OFFSET_BYTES: usize = size_of::<u16>();
+
+/// In the place of a field's length, it says that the length follows in 4 bytes.
 const LONG_FIELD: u8 = u8::MAX;
 
 /// The bytes of a leaf. Clones share them.
 pub(crate) type Packed = ThinArc<(), u8>;
 
+/// A view of those bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Leaf<'a>(pub(super) &'a [u8]);
-
-/// What a new leaf is made of.
-enum Part<'a> {
-    Items(Leaf<'a>, Range<usize>),
-    New(&'a [u8], &'a [u8]),
-}
 
 impl<'a> Leaf<'a> {
     pub(super) const EMPTY: Leaf<'static> = Leaf(&[0; HEAD_BYTES]);
 
+    /// The number of its items.
     pub(super) fn len(self) -> usize {
-        self.0[8].into()
+        self.0[HASH_SUM_BYTES].into()
     }
 
-    pub(super) fn sum(self) -> u64 {
-        u64::from_le_bytes(*self.0.first_chunk().expect("it has a head"))
+    pub(super) fn hash_sum(self) -> u64 {
+        u64::from_le_bytes(*self.0.first_chunk().expect("every leaf has a head"))
     }
 
+    /// The bytes of all items.
     #[inline]
-    fn items(self) -> &'a [u8] {
-        &self.0[HEAD_BYTES + 2 * self.len().saturating_sub(1)..]
+    fn item_bytes(self) -> &'a [u8] {
+        let offset_count = self.len().saturating_sub(1);
+        &self.0[HEAD_BYTES + OFFSET_BYTES * offset_count..]
     }
 
-    /// Where an item begins among the items.
+    /// Where the item at a position begins in [`Leaf::item_bytes`]. The position after the last
+    /// item gives the end.
     #[inline(always)]
-    fn start(self, at: usize) -> usize {
-        match at {
-            0 => 0,
-            _ if at == self.len() => self.items().len(),
-            _ => {
-                let offset = HEAD_BYTES + 2 * (at - 1);
-                u16::from_le_bytes([self.0[offset], self.0[offset + 1]]).into()
+    fn offset(self, position: usize) -> usize {
+        if position == 0 {
+            return 0;
+        }
+        if position == self.len() {
+            return self.item_bytes().len();
+        }
+        let stored_at = HEAD_BYTES + OFFSET_BYTES * (position - 1);
+        u16::from_le_bytes([self.0[stored_at], self.0[stored_at + 1]]).into()
+    }
+
+    /// The field and the value at a position.
+    #[inline(always)]
+    pub(super) fn item(self, position: usize) -> (&'a [u8], &'a [u8]) {
+        match &self.item_bytes()[self.offset(position)..self.offset(position + 1)] {
+            [LONG_FIELD, b0, b1, b2, b3, field_and_value @ ..] => {
+                let field_len = u32::from_le_bytes([*b0, *b1, *b2, *b3]);
+                field_and_value.split_at(field_len as usize)
+            }
+            item => {
+                let field_len = item[0];
+                item[1..].split_at(field_len.into())
             }
         }
     }
 
-    /// The field and the value at this position.
-    #[inline(always)]
-    pub(super) fn item(self, at: usize) -> (&'a [u8], &'a [u8]) {
-        match &self.items()[self.start(at)..self.start(at + 1)] {
-            [LONG_FIELD, a, b, c, d, rest @ ..] => {
-                rest.split_at(u32::from_le_bytes([*a, *b, *c, *d]) as usize)
-            }
-            item => item[1..].split_at(item[0].into()),
-        }
-    }
-
-    /// The position of a field, or the one where it would be inserted.
+    /// The position of a field, or as the error, the position where it would be inserted.
     pub(super) fn find(self, field: &[u8]) -> Result<usize, usize> {
-        // As in a branch, all that the search may need is fetched together.
+        // Each step of the search would wait for memory. Reading all cache lines first lets these
+        // waits overlap.
         black_box(touch(&self.0[..self.0.len().min(MAX_BYTES)]));
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
-            match order(self.item(middle).0, field) {
+            let (middle_field, _) = self.item(middle);
+            match order(middle_field, field) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -90,152 +108,219 @@ impl<'a> Leaf<'a> {
         Err(low)
     }
 
-    /// The sum of the hashes at these positions. It hashes the others if they are fewer.
-    fn sum_of(self, positions: Range<usize>) -> u64 {
-        let sum = |positions: Range<usize>| {
-            let items = positions.map(|at| self.item(at));
+    /// The sum of the hashes of the items at these positions.
+    fn hash_sum_of(self, positions: Range<usize>) -> u64 {
+        let hash_all = |positions: Range<usize>| {
+            let items = positions.map(|position| self.item(position));
             items.map(|(field, value)| field_hash(field, value)).fold(0, u64::wrapping_add)
         };
         if 2 * positions.len() <= self.len() {
-            return sum(positions);
+            return hash_all(positions);
         }
-        self.sum()
-            .wrapping_sub(sum(0..positions.start))
-            .wrapping_sub(sum(positions.end..self.len()))
+        // The other items are fewer, so hash those and subtract.
+        let before = hash_all(0..positions.start);
+        let after = hash_all(positions.end..self.len());
+        self.hash_sum().wrapping_sub(before).wrapping_sub(after)
     }
 
-    /// The leaves that replace this one when a field is set at its `place`. `whole` is this leaf, if it isn't empty.
-    pub(super) fn with(
-        self,
-        whole: Option<&Packed>,
-        place: Result<usize, usize>,
-        field: &'a [u8],
-        value: &'a [u8],
-    ) -> ArrayVec<Packed, 3> {
-        let (at, after) = place.map_or_else(|at| (at, at), |at| (at, at + 1));
-        let parts = [
-            Part::Items(self, 0..at),
-            Part::New(field, value),
-            Part::Items(self, after..self.len()),
-        ];
-        if fit(&parts) {
-            let sum = self.sum().wrapping_sub(self.sum_of(at..after));
-            return [pack(&parts, sum.wrapping_add(field_hash(field, value)))]
-                .into_iter()
-                .collect();
-        }
-        // The leaf is cut at the new item, so that fields which come in order leave full leaves.
-        let groups: &[Range<usize>] = match (fit(&parts[..2]), fit(&parts[1..])) {
-            (true, _) => &[0..2, 2..3],
-            (_, true) => &[0..1, 1..3],
-            _ => &[0..1, 1..2, 2..3],
-        };
-        let leaves = groups.iter().filter_map(|group| match &parts[group.clone()] {
-            [Part::Items(_, positions)] if positions.is_empty() => None,
-            // It may be a long value, which a small neighbour shouldn't have to copy.
-            [Part::Items(_, positions)] if positions.len() == self.len() => whole.cloned(),
-            group => Some(pack(group, group.iter().map(Part::sum).fold(0, u64::wrapping_add))),
-        });
-        leaves.collect()
+    /// A leaf with one item.
+    pub(super) fn single(field: &[u8], value: &[u8]) -> Packed {
+        pack(&[Segment::New(field, value)], field_hash(field, value))
     }
 
-    /// This leaf without some of its items.
+    /// A copy of this leaf without the items at these positions.
     pub(super) fn without(self, positions: Range<usize>) -> Packed {
-        let parts =
-            [Part::Items(self, 0..positions.start), Part::Items(self, positions.end..self.len())];
-        pack(&parts, self.sum().wrapping_sub(self.sum_of(positions)))
+        let kept =
+            [Segment::Old(self, 0..positions.start), Segment::Old(self, positions.end..self.len())];
+        pack(&kept, self.hash_sum().wrapping_sub(self.hash_sum_of(positions)))
     }
 
     /// One leaf with the items of both, if they fit.
     pub(super) fn merged(self, right: Leaf<'a>) -> Option<Packed> {
-        let parts = [Part::Items(self, 0..self.len()), Part::Items(right, 0..right.len())];
-        fit(&parts).then(|| pack(&parts, self.sum().wrapping_add(right.sum())))
+        let both = [Segment::Old(self, 0..self.len()), Segment::Old(right, 0..right.len())];
+        fits_one_leaf(&both).then(|| pack(&both, self.hash_sum().wrapping_add(right.hash_sum())))
     }
 }
 
-impl Part<'_> {
-    /// The number of its items, and their bytes.
-    fn size(&self) -> (usize, usize) {
-        match self {
-            Part::Items(leaf, at) => (at.len(), leaf.start(at.end) - leaf.start(at.start)),
-            Part::New(field, value) => {
-                let head = if field.len() < LONG_FIELD.into() { 1 } else { 5 };
-                (1, head + field.len() + value.len())
-            }
-        }
-    }
-
-    fn sum(&self) -> u64 {
-        match self {
-            Part::Items(leaf, positions) => leaf.sum_of(positions.clone()),
-            Part::New(field, value) => field_hash(field, value),
-        }
-    }
-}
-
-/// Replaces the value at a position in place, if it keeps its length and no clone shares the leaf.
-pub(super) fn overwrite(packed: &mut Packed, at: usize, value: &[u8]) -> bool {
+/// The one to three leaves that replace a leaf when a field is set. `place` is the result of
+/// [`Leaf::find`].
+pub(super) fn with_item(
+    packed: &Packed,
+    place: Result<usize, usize>,
+    field: &[u8],
+    value: &[u8],
+) -> ArrayVec<Packed, 3> {
     let leaf = Leaf(&packed.slice);
-    let (field, old) = leaf.item(at);
-    if old.len() != value.len() || Packed::strong_count(packed) > 1 {
+    let replaced = match place {
+        Ok(position) => position..position + 1,
+        Err(position) => position..position,
+    };
+    let segments = [
+        Segment::Old(leaf, 0..replaced.start),
+        Segment::New(field, value),
+        Segment::Old(leaf, replaced.end..leaf.len()),
+    ];
+    if fits_one_leaf(&segments) {
+        let kept_sum = leaf.hash_sum().wrapping_sub(leaf.hash_sum_of(replaced));
+        let new_leaf = pack(&segments, kept_sum.wrapping_add(field_hash(field, value)));
+        return ArrayVec::from_iter([new_leaf]);
+    }
+
+    // The leaf is split at the new item, not in the middle, so that fields which arrive in order
+    // leave full leaves.
+    let groups: &[&[Segment<'_>]] = if fits_one_leaf(&segments[..2]) {
+        &[&segments[..2], &segments[2..]]
+    } else if fits_one_leaf(&segments[1..]) {
+        &[&segments[..1], &segments[1..]]
+    } else {
+        &[&segments[..1], &segments[1..2], &segments[2..]]
+    };
+    let leaves = groups.iter().filter_map(|group| match group {
+        [Segment::Old(_, positions)] if positions.is_empty() => None,
+        // The old leaf is unchanged. It may hold a long value, so share it instead of copying it.
+        [Segment::Old(_, positions)] if positions.len() == leaf.len() => Some(packed.clone()),
+        _ => {
+            let hash_sum = group.iter().map(Segment::hash_sum).fold(0, u64::wrapping_add);
+            Some(pack(group, hash_sum))
+        }
+    });
+    leaves.collect()
+}
+
+/// Replaces the value at a position in place, and returns whether that was possible: the value must
+/// keep its length, and no clone may share the leaf.
+pub(super) fn try_overwrite(packed: &mut Packed, position: usize, value: &[u8]) -> bool {
+    let leaf = Leaf(&packed.slice);
+    let (field, old_value) = leaf.item(position);
+    if old_value.len() != value.len() || Packed::strong_count(packed) > 1 {
         return false;
     }
-    let sum =
-        leaf.sum().wrapping_sub(field_hash(field, old)).wrapping_add(field_hash(field, value));
-    let end = leaf.0.len() - leaf.items().len() + leaf.start(at + 1);
+    let kept_sum = leaf.hash_sum().wrapping_sub(field_hash(field, old_value));
+    let hash_sum = kept_sum.wrapping_add(field_hash(field, value));
+    let items_start = leaf.0.len() - leaf.item_bytes().len();
+    let value_end = items_start + leaf.offset(position + 1);
     packed.with_arc_mut(|packed| {
-        let bytes = Arc::get_mut(packed).expect("nobody else can clone it").slice_mut();
-        bytes[..8].copy_from_slice(&sum.to_le_bytes());
-        bytes[end - value.len()..end].copy_from_slice(value);
+        let bytes = Arc::get_mut(packed).expect("no clone shares it").slice_mut();
+        bytes[..HASH_SUM_BYTES].copy_from_slice(&hash_sum.to_le_bytes());
+        bytes[value_end - value.len()..value_end].copy_from_slice(value);
     });
     true
 }
 
-fn size(parts: &[Part<'_>]) -> (usize, usize) {
-    parts.iter().map(Part::size).fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
+/// Consecutive items that go into a new leaf.
+enum Segment<'a> {
+    /// The items at these positions of an existing leaf.
+    Old(Leaf<'a>, Range<usize>),
+    /// One field with its value.
+    New(&'a [u8], &'a [u8]),
 }
 
-fn fit(parts: &[Part<'_>]) -> bool {
-    let (count, bytes) = size(parts);
-    count <= 1 || count <= MAX_ITEMS && HEAD_BYTES + 2 * count + bytes <= MAX_BYTES
+#[derive(Clone, Copy, Default)]
+struct Size {
+    items: usize,
+    /// Without the leaf's head and offsets.
+    item_bytes: usize,
 }
 
-/// Makes a leaf of parts that fit into one.
-fn pack(parts: &[Part<'_>], sum: u64) -> Packed {
-    let (count, bytes) = size(parts);
-    let mut out = Vec::with_capacity(HEAD_BYTES + 2 * count + bytes);
-    out.extend(sum.to_le_bytes());
-    out.push(count as u8);
-    let mut offset = 0;
-    for part in parts {
-        let (items, bytes) = part.size();
-        if items > 0 && offset > 0 {
-            out.extend((offset as u16).to_le_bytes());
-        }
-        if let (Part::Items(leaf, at), 2..) = (part, items) {
-            let (end, shift) =
-                (out.len(), (offset as u16).wrapping_sub(leaf.start(at.start) as u16));
-            out.extend_from_slice(&leaf.0[HEAD_BYTES + 2 * at.start..][..2 * (items - 1)]);
-            for start in out[end..].as_chunks_mut().0 {
-                *start = u16::from_le_bytes(*start).wrapping_add(shift).to_le_bytes();
-            }
-        }
-        offset += bytes;
+impl Size {
+    fn of_all(segments: &[Segment<'_>]) -> Size {
+        segments.iter().map(Segment::size).fold(Size::default(), |total, size| Size {
+            items: total.items + size.items,
+            item_bytes: total.item_bytes + size.item_bytes,
+        })
     }
-    for part in parts {
-        match part {
-            Part::Items(leaf, at) => {
-                out.extend_from_slice(&leaf.items()[leaf.start(at.start)..leaf.start(at.end)]);
+
+    /// An upper bound for the length of a leaf with these items.
+    const fn leaf_bytes(self) -> usize {
+        HEAD_BYTES + OFFSET_BYTES * self.items + self.item_bytes
+    }
+}
+
+const fn is_long(field: &[u8]) -> bool {
+    field.len() >= LONG_FIELD as usize
+}
+
+impl Segment<'_> {
+    fn size(&self) -> Size {
+        match self {
+            Segment::Old(leaf, positions) => {
+                let item_bytes = leaf.offset(positions.end) - leaf.offset(positions.start);
+                Size { items: positions.len(), item_bytes }
             }
-            Part::New(field, value) => {
-                out.push(field.len().min(LONG_FIELD.into()) as u8);
-                if field.len() >= LONG_FIELD.into() {
+            Segment::New(field, value) => {
+                let length_bytes = if is_long(field) { 1 + size_of::<u32>() } else { 1 };
+                Size { items: 1, item_bytes: length_bytes + field.len() + value.len() }
+            }
+        }
+    }
+
+    fn hash_sum(&self) -> u64 {
+        match self {
+            Segment::Old(leaf, positions) => leaf.hash_sum_of(positions.clone()),
+            Segment::New(field, value) => field_hash(field, value),
+        }
+    }
+
+    fn put_items(&self, out: &mut Vec<u8>) {
+        match self {
+            Segment::Old(leaf, positions) => {
+                let bytes = leaf.offset(positions.start)..leaf.offset(positions.end);
+                out.extend_from_slice(&leaf.item_bytes()[bytes]);
+            }
+            Segment::New(field, value) => {
+                if is_long(field) {
+                    out.push(LONG_FIELD);
                     out.extend((field.len() as u32).to_le_bytes());
+                } else {
+                    out.push(field.len() as u8);
                 }
                 out.extend_from_slice(field);
                 out.extend_from_slice(value);
             }
         }
     }
+}
+
+fn fits_one_leaf(segments: &[Segment<'_>]) -> bool {
+    let size = Size::of_all(segments);
+    size.items <= 1 || (size.items <= MAX_ITEMS && size.leaf_bytes() <= MAX_BYTES)
+}
+
+/// Builds a leaf from segments that fit into one.
+fn pack(segments: &[Segment<'_>], hash_sum: u64) -> Packed {
+    let size = Size::of_all(segments);
+    let mut out = Vec::with_capacity(size.leaf_bytes());
+    out.extend(hash_sum.to_le_bytes());
+    out.push(size.items as u8);
+    put_offsets(segments, &mut out);
+    for segment in segments {
+        segment.put_items(&mut out);
+    }
     ThinArc::from_header_and_slice((), &out)
+}
+
+/// Appends the offsets of all items but the very first.
+fn put_offsets(segments: &[Segment<'_>], out: &mut Vec<u8>) {
+    let mut segment_offset = 0;
+    for segment in segments {
+        let size = segment.size();
+        if size.items > 0 && segment_offset > 0 {
+            out.extend((segment_offset as u16).to_le_bytes());
+        }
+        // The offsets of the segment's further items are copied, and shifted by the distance that
+        // it has moved.
+        if let Segment::Old(leaf, positions) = segment
+            && size.items > 1
+        {
+            let shift = (segment_offset as u16).wrapping_sub(leaf.offset(positions.start) as u16);
+            let old_offsets = &leaf.0[HEAD_BYTES + OFFSET_BYTES * positions.start..];
+            let copy_start = out.len();
+            out.extend_from_slice(&old_offsets[..OFFSET_BYTES * (size.items - 1)]);
+            let (copied_offsets, _) = out[copy_start..].as_chunks_mut();
+            for offset in copied_offsets {
+                *offset = u16::from_le_bytes(*offset).wrapping_add(shift).to_le_bytes();
+            }
+        }
+        segment_offset += size.item_bytes;
+    }
 }

@@ -1,4 +1,8 @@
-//! A value that is an ordered map of fields. The collections of Redis are all made of it.
+//! A value that is an ordered map from *fields* to values, both of them bytes. Each collection of
+//! Redis is stored as one.
+//!
+//! A small map is a single [leaf], and a large one a [tree](node) of leaves. [`Map`] is a view for
+//! reading either.
 
 mod leaf;
 mod node;
@@ -8,8 +12,8 @@ use std::ops::Range;
 
 use self::leaf::Leaf;
 pub(super) use self::leaf::Packed;
-use self::node::NodeRef;
 pub(super) use self::node::{Branch, Node};
+use self::node::{NodeRef, RankedLeaf};
 use crate::model::{ByteReader, Hash128, Malformed};
 
 /// The feature level from which values can be maps, and leaders execute commands.
@@ -39,7 +43,13 @@ impl MapKind {
     /// The name that `TYPE` of Redis has for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
-        ["hash", "list", "set", "zset", "stream"][self as usize - 1]
+        match self {
+            MapKind::Hash => "hash",
+            MapKind::List => "list",
+            MapKind::Set => "set",
+            MapKind::SortedSet => "zset",
+            MapKind::Stream => "stream",
+        }
     }
 
     pub(crate) fn decode(reader: &mut ByteReader<'_>) -> Result<MapKind, Malformed> {
@@ -62,10 +72,12 @@ impl<'a> Map<'a> {
         Map { kind, root: NodeRef::Leaf(Leaf::EMPTY) }
     }
 
+    /// A map that is one leaf with these bytes.
     pub(super) fn small(kind: MapKind, packed: &'a [u8]) -> Map<'a> {
         Map { kind, root: NodeRef::Leaf(Leaf(packed)) }
     }
 
+    /// A map that is a tree with this root.
     pub(super) const fn large(kind: MapKind, branch: &'a Branch) -> Map<'a> {
         Map { kind, root: NodeRef::Branch(branch) }
     }
@@ -93,7 +105,7 @@ impl<'a> Map<'a> {
         self.len() == 0
     }
 
-    /// About how much memory it takes. That depends on how it came about, so nodes may differ.
+    /// About how much memory it takes. That depends on the order of its changes, so nodes may differ.
     #[must_use]
     pub fn bytes(self) -> u64 {
         self.root.summary().bytes
@@ -101,37 +113,47 @@ impl<'a> Map<'a> {
 
     /// The sum of the hashes of its fields.
     pub(super) fn sum(self) -> u64 {
-        self.root.summary().sum
+        self.root.summary().hash_sum
     }
 
     /// The value of a field.
     #[must_use]
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
-        let (leaf, _) = self.root.leaf_of(field);
-        Some(leaf.item(leaf.find(field).ok()?).1)
+        let leaf = self.root.leaf_for_field(field).leaf;
+        let position = leaf.find(field).ok()?;
+        let (_, value) = leaf.item(position);
+        Some(value)
     }
 
-    /// The rank of a field, or the one that it would get.
+    /// The rank of a field, or as the error, the rank that it would get.
     pub fn find(self, field: &[u8]) -> Result<usize, usize> {
-        let (leaf, first) = self.root.leaf_of(field);
-        leaf.find(field).map(|at| first + at).map_err(|at| first + at)
+        let RankedLeaf { leaf, first_rank } = self.root.leaf_for_field(field);
+        match leaf.find(field) {
+            Ok(position) => Ok(first_rank + position),
+            Err(position) => Err(first_rank + position),
+        }
     }
 
     /// How many fields are less than these bytes.
     #[must_use]
     pub fn rank(self, field: &[u8]) -> usize {
-        self.find(field).unwrap_or_else(|rank| rank)
+        let (Ok(rank) | Err(rank)) = self.find(field);
+        rank
     }
 
     /// How many fields are at most these bytes.
     #[must_use]
     pub fn rank_after(self, field: &[u8]) -> usize {
-        self.find(field).map_or_else(|rank| rank, |rank| rank + 1)
+        match self.find(field) {
+            Ok(rank) => rank + 1,
+            Err(rank) => rank,
+        }
     }
 
     /// The ranks of the fields from `first` to `last`, both included.
     pub(super) fn ranks(self, first: &[u8], last: &[u8]) -> Range<usize> {
         match self.find(first) {
+            // A single field needs no second search.
             Ok(rank) if first == last => rank..rank + 1,
             Ok(rank) | Err(rank) => rank..self.rank_after(last),
         }
@@ -141,7 +163,9 @@ impl<'a> Map<'a> {
     #[must_use]
     pub fn with_prefix(self, prefix: &[u8]) -> Range<usize> {
         let range = super::KeyRange::prefix(prefix);
-        self.rank(prefix)..range.to().map_or(self.len(), |end| self.rank(end))
+        let start = self.rank(prefix);
+        let end = range.to().map_or(self.len(), |end| self.rank(end));
+        start..end
     }
 
     /// The field of this rank, and its value.
@@ -154,7 +178,7 @@ impl<'a> Map<'a> {
     #[must_use]
     pub fn range(self, ranks: Range<usize>) -> Fields<'a> {
         let ranks = ranks.start..ranks.end.min(self.len());
-        Fields { root: self.root, ranks, leaf: Leaf::EMPTY, first: 0 }
+        Fields { root: self.root, ranks, current: RankedLeaf { leaf: Leaf::EMPTY, first_rank: 0 } }
     }
 
     /// All fields with their values.
@@ -175,17 +199,17 @@ impl fmt::Debug for Map<'_> {
 pub struct Fields<'a> {
     root: NodeRef<'a>,
     ranks: Range<usize>,
-    /// The leaf that was read last, and the rank of its first field.
-    leaf: Leaf<'a>,
-    first: usize,
+    /// The leaf that was read last. Most steps stay within it, and need no search.
+    current: RankedLeaf<'a>,
 }
 
 impl<'a> Fields<'a> {
-    fn at(&mut self, rank: usize) -> (&'a [u8], &'a [u8]) {
-        if !(self.first..self.first + self.leaf.len()).contains(&rank) {
-            (self.leaf, self.first) = self.root.leaf_at(rank);
+    fn item(&mut self, rank: usize) -> (&'a [u8], &'a [u8]) {
+        let RankedLeaf { leaf, first_rank } = self.current;
+        if !(first_rank..first_rank + leaf.len()).contains(&rank) {
+            self.current = self.root.leaf_for_rank(rank);
         }
-        self.leaf.item(rank - self.first)
+        self.current.leaf.item(rank - self.current.first_rank)
     }
 }
 
@@ -193,7 +217,7 @@ impl<'a> Iterator for Fields<'a> {
     type Item = (&'a [u8], &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.ranks.next().map(|rank| self.at(rank))
+        self.ranks.next().map(|rank| self.item(rank))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -203,7 +227,7 @@ impl<'a> Iterator for Fields<'a> {
 
 impl DoubleEndedIterator for Fields<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.ranks.next_back().map(|rank| self.at(rank))
+        self.ranks.next_back().map(|rank| self.item(rank))
     }
 }
 
@@ -215,80 +239,4 @@ pub(super) fn field_hash(field: &[u8], value: &[u8]) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use rand::rngs::StdRng;
-    use rand::{RngExt, SeedableRng};
-
-    use super::*;
-
-    type Model = BTreeMap<Vec<u8>, Vec<u8>>;
-
-    fn map(root: Option<&Node>) -> Map<'_> {
-        root.map_or(Map::empty(MapKind::Hash), |it| Map { kind: MapKind::Hash, root: it.as_ref() })
-    }
-
-    fn set(root: &mut Option<Node>, field: &[u8], value: &[u8]) {
-        *root =
-            Some(root.take().map_or_else(|| Node::new(field, value), |it| it.set(field, value)));
-    }
-
-    fn assert_same(map: Map<'_>, model: &Model) {
-        let items = || model.iter().map(|(field, value)| (&field[..], &value[..]));
-        assert!(map.iter().eq(items()) && map.iter().rev().eq(items().rev()));
-        let hashes = items().map(|(field, value)| field_hash(field, value));
-        assert_eq!(map.sum(), hashes.fold(0, u64::wrapping_add));
-        for (rank, (field, value)) in items().enumerate().step_by(7) {
-            assert_eq!((map.find(field), map.get(field)), (Ok(rank), Some(value)));
-            assert_eq!(map.rank(&[field, &[0]].concat()), rank + 1);
-        }
-    }
-
-    #[test]
-    fn random_changes_give_what_a_sorted_map_gives_and_leave_clones_alone() {
-        for seed in 0..6 {
-            let mut random = StdRng::seed_from_u64(seed);
-            let (mut root, mut model, mut earlier) = (None, Model::new(), (None, Model::new()));
-            for step in 0..8000 {
-                if random.random_ratio(1, 5) && !model.is_empty() {
-                    let start = random.random_range(0..model.len());
-                    let most = if random.random_ratio(1, 300) { model.len() } else { 2 };
-                    let end = model.len().min(start + random.random_range(1..=most));
-                    root = root.and_then(|it: Node| it.remove(start..end));
-                    let gone: Vec<_> = model.keys().take(end).skip(start).cloned().collect();
-                    gone.iter().for_each(|field| drop(model.remove(field)));
-                } else {
-                    let length = |random: &mut StdRng| {
-                        [0, 3, 40, 255, 300, 1200][random.random_range(0..=seed as usize)]
-                    };
-                    let mut field = vec![7; length(&mut random)];
-                    field.extend(random.random::<u16>().to_be_bytes().iter().take(step % 50));
-                    let value = vec![step as u8; length(&mut random)];
-                    set(&mut root, &field, &value);
-                    model.insert(field, value);
-                }
-                if step % 500 == 0 {
-                    assert_same(map(root.as_ref()), &model);
-                    assert_same(map(earlier.0.as_ref()), &earlier.1);
-                    earlier = (root.clone(), model.clone());
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn fields_that_come_in_order_fill_their_leaves_wherever_they_go() {
-        for is_descending in [false, true] {
-            let mut root = None;
-            for field in [b"a", b"z"] {
-                set(&mut root, field, &[0; 900]);
-            }
-            for number in 0..10_000_u32 {
-                let number = if is_descending { u32::MAX - number } else { number };
-                set(&mut root, &[&b"m"[..], &number.to_be_bytes()].concat(), &[0; 16]);
-            }
-            assert!(map(root.as_ref()).bytes() < 10_000 * 28, "{is_descending}");
-        }
-    }
-}
+mod tests;

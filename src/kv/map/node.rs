@@ -1,17 +1,25 @@
-//! The tree of a map's leaves. Each branch knows the number, bytes and hashes of the fields below it, so
-//! ranks, and the removal of any range, take logarithmic time. Clones share what hasn't changed.
+//! The B+ tree above a map's [leaves](super::leaf).
+//!
+//! Each branch has a [`Summary`] of the fields below it. So finding the field of a rank, and
+//! removing any range of fields, take logarithmic time. Nodes are reference-counted: a change
+//! copies those on its path that a clone of the map shares.
 
 use std::hint::black_box;
 use std::ops::Range;
 
 use triomphe::Arc;
 
-use super::leaf::{Leaf, MAX_BYTES, Packed, overwrite};
+use super::leaf::{self, Leaf, MAX_BYTES, Packed};
+use crate::kv::records::shortest_separator;
 use crate::machine::key::{Key, Sought};
 use crate::machine::tree::Seek;
 
 /// The most children of a branch.
-const WIDTH: usize = 24;
+const MAX_CHILDREN: usize = 24;
+
+/// Two branches are merged only if the result is well below the limit, so that the next field
+/// doesn't split it again.
+const MAX_MERGED_CHILDREN: usize = MAX_CHILDREN * 2 / 3;
 
 /// What a leaf takes beside its own bytes: the allocation's head, and its place in a branch.
 const LEAF_OVERHEAD_BYTES: u64 = 16 + 64;
@@ -22,6 +30,7 @@ pub(crate) enum Node {
     Branch(Arc<Branch>),
 }
 
+/// A borrowed [`Node`].
 #[derive(Clone, Copy)]
 pub(super) enum NodeRef<'a> {
     Leaf(Leaf<'a>),
@@ -36,56 +45,71 @@ pub(crate) struct Branch {
 
 #[derive(Clone)]
 struct Child {
-    /// No field below the child is less, and all fields below its left neighbour are. That of a
-    /// branch's first child is never read.
-    low: Key,
+    /// All fields below this child are at least this, and all below its left neighbour are less.
+    /// That of a branch's first child is never read.
+    lower_bound: Key,
     node: Node,
+    /// A copy of the node's summary, so that a search needn't read the children that it passes.
     summary: Summary,
 }
 
+/// Totals of the fields below a node.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Summary {
     pub(super) len: usize,
     pub(super) bytes: u64,
-    pub(super) sum: u64,
+    pub(super) hash_sum: u64,
+}
+
+/// A leaf, and the rank that its first field has in the map.
+#[derive(Clone, Copy)]
+pub(super) struct RankedLeaf<'a> {
+    pub(super) leaf: Leaf<'a>,
+    pub(super) first_rank: usize,
 }
 
 impl<'a> NodeRef<'a> {
     pub(super) fn summary(self) -> Summary {
         match self {
             NodeRef::Leaf(leaf) => {
-                Summary { len: leaf.len(), bytes: leaf.0.len() as u64, sum: leaf.sum() }
+                Summary { len: leaf.len(), bytes: leaf.0.len() as u64, hash_sum: leaf.hash_sum() }
             }
             NodeRef::Branch(branch) => branch.summary,
         }
     }
 
-    /// The leaf that `choose` leads to, and the rank of its first field. `choose` also gets the rank of
-    /// the branch's first field.
-    #[inline(always)]
-    fn descend(mut self, choose: impl Fn(&Branch, usize) -> usize) -> (Leaf<'a>, usize) {
-        let mut first = 0;
-        loop {
-            let branch = match self {
-                NodeRef::Leaf(leaf) => return (leaf, first),
-                NodeRef::Branch(branch) => branch,
-            };
-            let (before, rest) = branch.children.split_at(choose(branch, first));
-            first += before.iter().map(|child| child.summary.len).sum::<usize>();
-            self = rest[0].node.as_ref();
-        }
-    }
-
+    /// The leaf that has this field, or would get it.
+    ///
     /// It is inlined, so that a caller that needs no rank doesn't pay for it.
     #[inline(always)]
-    pub(super) fn leaf_of(self, field: &[u8]) -> (Leaf<'a>, usize) {
+    pub(super) fn leaf_for_field(self, field: &[u8]) -> RankedLeaf<'a> {
         let sought = Sought::new(field);
-        self.descend(|branch, _| branch.child_of(&sought))
+        self.descend(|branch, _| branch.child_for_field(&sought))
     }
 
-    /// The leaf with the field of this rank, which exists.
-    pub(super) fn leaf_at(self, rank: usize) -> (Leaf<'a>, usize) {
-        self.descend(|branch, first| branch.child_at(rank - first).0)
+    /// The leaf with the field of this rank, which must exist.
+    pub(super) fn leaf_for_rank(self, rank: usize) -> RankedLeaf<'a> {
+        self.descend(|branch, first_rank| {
+            let (index, _) = branch.child_for_rank(rank - first_rank);
+            index
+        })
+    }
+
+    /// Walks down to a leaf. `choose_child` gets each branch and the rank of its first field, and
+    /// returns an index.
+    #[inline(always)]
+    fn descend(mut self, choose_child: impl Fn(&Branch, usize) -> usize) -> RankedLeaf<'a> {
+        let mut first_rank = 0;
+        loop {
+            let branch = match self {
+                NodeRef::Leaf(leaf) => return RankedLeaf { leaf, first_rank },
+                NodeRef::Branch(branch) => branch,
+            };
+            let index = choose_child(branch, first_rank);
+            let passed = &branch.children[..index];
+            first_rank += passed.iter().map(|child| child.summary.len).sum::<usize>();
+            self = branch.children[index].node.as_ref();
+        }
     }
 }
 
@@ -97,212 +121,274 @@ impl Node {
         }
     }
 
-    /// A root with one field.
+    /// The root of a map with one field.
     pub(crate) fn new(field: &[u8], value: &[u8]) -> Node {
-        Node::Leaf(Leaf::EMPTY.with(None, Err(0), field, value).remove(0))
+        Node::Leaf(Leaf::single(field, value))
     }
 
-    /// Sets a field below this root.
+    /// Sets a field below this root, and returns the new root.
     pub(crate) fn set(mut self, field: &[u8], value: &[u8]) -> Node {
-        let neighbours = self.set_below(&Sought::new(field), field, value);
-        if neighbours.is_empty() {
+        let split_off = self.set_below(&Sought::new(field), field, value);
+        if split_off.is_empty() {
             return self;
         }
-        Node::branch([Child::new(Key::new(b""), self)].into_iter().chain(neighbours).collect())
+        // The root has split, so the tree grows by a level.
+        let old_root = Child::new(Key::new(b""), self);
+        Node::branch([old_root].into_iter().chain(split_off).collect())
     }
 
-    /// Removes the fields of these ranks, which exist, below this root. `None` if no other is left.
+    /// Removes the fields of these ranks, which must exist. Returns the new root, or `None` if no
+    /// field is left.
     pub(crate) fn remove(mut self, ranks: Range<usize>) -> Option<Node> {
         if ranks.len() == self.as_ref().summary().len {
             return None;
         }
         self.remove_below(ranks);
         while let Node::Branch(branch) = &self
-            && let [only] = &branch.children[..]
+            && let [only_child] = &branch.children[..]
         {
-            self = only.node.clone();
+            self = only_child.node.clone();
         }
         Some(self)
     }
 
     fn branch(children: Vec<Child>) -> Node {
         let mut branch = Branch { children, summary: Summary::default() };
-        branch.sum_up();
+        branch.recompute_summary();
         Node::Branch(Arc::new(branch))
     }
 
-    /// Returns the node's new right neighbours, if it had no room.
+    /// Sets a field. If the node had to split, returns its new right neighbours.
     fn set_below(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
-        let branch = match self {
-            Node::Branch(branch) => make_mut(branch),
-            Node::Leaf(packed) => {
-                let place = Leaf(&packed.slice).find(field);
-                if place.is_ok_and(|at| overwrite(packed, at, value)) {
-                    return Vec::new();
-                }
-                let mut leaves = Leaf(&packed.slice).with(Some(packed), place, field, value);
-                let neighbour = |pair: &[Packed]| {
-                    Child::new(separator(&pair[0], &pair[1]), Node::Leaf(pair[1].clone()))
-                };
-                let neighbours = leaves.windows(2).map(neighbour).collect();
-                *packed = leaves.swap_remove(0);
-                return neighbours;
-            }
-        };
-        let at = branch.child_of(sought);
-        let neighbours = branch.change(at, |node| node.set_below(sought, field, value));
-        if neighbours.is_empty() {
-            return neighbours;
+        match self {
+            Node::Leaf(packed) => set_in_leaf(packed, field, value),
+            Node::Branch(branch) => make_mut(branch).set(sought, field, value),
         }
-        let end = at + 1 + neighbours.len();
-        branch.children.splice(at + 1..at + 1, neighbours);
-        branch.merge_around(at..end);
-        let right = (branch.children.len() > WIDTH).then(|| branch.children.split_off(WIDTH / 2));
-        // Otherwise a branch would keep room for four times its children.
-        branch.children.shrink_to_fit();
-        branch.sum_up();
-        right
-            .map(|right| Child::new(right[0].low.clone(), Node::branch(right)))
-            .into_iter()
-            .collect()
     }
 
-    /// Removes some of the node's fields, but not all.
+    /// Removes some of the node's fields, but not all. The ranks count from its first field.
     fn remove_below(&mut self, ranks: Range<usize>) {
-        let branch = match self {
-            Node::Branch(branch) => make_mut(branch),
-            Node::Leaf(packed) => return *packed = Leaf(&packed.slice).without(ranks),
-        };
-        let (at, first) = branch.child_at(ranks.start);
-        let (within, len) =
-            (ranks.start - first..ranks.end - first, branch.children[at].summary.len);
-        if within.end <= len && within.len() < len {
-            branch.change(at, |node| node.remove_below(within));
-            if branch.merge_around(at..at + 1) {
-                branch.sum_up();
-            }
-            return;
+        match self {
+            Node::Leaf(packed) => *packed = Leaf(&packed.slice).without(ranks),
+            Node::Branch(branch) => make_mut(branch).remove(ranks),
         }
-        let (mut first, mut before) = (0, 0);
-        branch.children.retain_mut(|child| {
-            let len = child.summary.len;
-            let own = |rank: usize| rank.saturating_sub(first).min(len);
-            let own = own(ranks.start)..own(ranks.end);
-            first += len;
-            before += usize::from(own.start == len);
-            if (1..len).contains(&own.len()) {
-                child.change(|node| node.remove_below(own.clone()));
-            }
-            own.len() < len
-        });
-        branch.merge_around(before..before + 2);
-        branch.sum_up();
     }
 }
 
+/// See [`Node::set_below`].
+fn set_in_leaf(packed: &mut Packed, field: &[u8], value: &[u8]) -> Vec<Child> {
+    let place = Leaf(&packed.slice).find(field);
+    if let Ok(position) = place
+        && leaf::try_overwrite(packed, position, value)
+    {
+        return Vec::new();
+    }
+    let mut leaves = leaf::with_item(packed, place, field, value);
+    let right_neighbours = leaves.windows(2).map(|pair| {
+        let lower_bound = separator(&pair[0], &pair[1]);
+        Child::new(lower_bound, Node::Leaf(pair[1].clone()))
+    });
+    let right_neighbours = right_neighbours.collect();
+    *packed = leaves.swap_remove(0);
+    right_neighbours
+}
+
 impl Branch {
-    fn child_of(&self, field: &Sought<'_>) -> usize {
-        // Each step of the search would wait for memory. These reads wait at the same time.
+    /// The index of the child that has this field, or would get it.
+    fn child_for_field(&self, field: &Sought<'_>) -> usize {
+        // Each step of the search would wait for memory. Reading all children first lets these
+        // waits overlap.
         black_box(self.children.iter().map(|child| child.summary.len).fold(0, usize::wrapping_add));
-        self.children[1..].partition_point(|child| field.order(&child.low).is_le())
+        self.children[1..].partition_point(|child| field.order(&child.lower_bound).is_le())
     }
 
-    /// The child with the field of this rank, which exists, and the rank of the child's first field.
-    fn child_at(&self, rank: usize) -> (usize, usize) {
-        let (mut at, mut first) = (0, 0);
-        while first + self.children[at].summary.len <= rank {
-            (at, first) = (at + 1, first + self.children[at].summary.len);
+    /// The index of the child with the field of this rank, which must exist, and the rank of that
+    /// child's first field.
+    fn child_for_rank(&self, rank: usize) -> (usize, usize) {
+        let mut index = 0;
+        let mut first_rank = 0;
+        while first_rank + self.children[index].summary.len <= rank {
+            first_rank += self.children[index].summary.len;
+            index += 1;
         }
-        (at, first)
+        (index, first_rank)
     }
 
-    /// Changes a child, and updates the summary without reading the others.
-    fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Node) -> T) -> T {
-        let (all, child) = (self.summary, &mut self.children[at]);
-        let (old, result, new) = (child.summary, child.change(change), child.summary);
+    /// See [`Node::set_below`].
+    fn set(&mut self, sought: &Sought<'_>, field: &[u8], value: &[u8]) -> Vec<Child> {
+        let index = self.child_for_field(sought);
+        let new_children = self.change_child(index, |node| node.set_below(sought, field, value));
+        if new_children.is_empty() {
+            return Vec::new();
+        }
+        let changed = index..index + 1 + new_children.len();
+        self.children.splice(index + 1..index + 1, new_children);
+        self.merge_around(changed);
+
+        let is_overfull = self.children.len() > MAX_CHILDREN;
+        let right_half = is_overfull.then(|| self.children.split_off(MAX_CHILDREN / 2));
+        // Otherwise a branch would keep room for four times its children.
+        self.children.shrink_to_fit();
+        self.recompute_summary();
+        match right_half {
+            Some(children) => {
+                vec![Child::new(children[0].lower_bound.clone(), Node::branch(children))]
+            }
+            None => Vec::new(),
+        }
+    }
+
+    /// See [`Node::remove_below`].
+    fn remove(&mut self, ranks: Range<usize>) {
+        let (index, first_rank) = self.child_for_rank(ranks.start);
+        let ranks_in_child = ranks.start - first_rank..ranks.end - first_rank;
+        let child_len = self.children[index].summary.len;
+        let is_part_of_one_child =
+            ranks_in_child.end <= child_len && ranks_in_child.len() < child_len;
+        if !is_part_of_one_child {
+            self.remove_across_children(&ranks);
+            return;
+        }
+        self.change_child(index, |node| node.remove_below(ranks_in_child));
+        let has_merged = self.merge_around(index..index + 1);
+        if has_merged {
+            self.recompute_summary();
+        }
+    }
+
+    /// Drops the children that lie within the ranks, and shortens the up to two that overlap their
+    /// ends.
+    fn remove_across_children(&mut self, ranks: &Range<usize>) {
+        let mut first_rank = 0;
+        let mut children_before = 0;
+        self.children.retain_mut(|child| {
+            let len = child.summary.len;
+            let rank_in_child = |rank: usize| rank.saturating_sub(first_rank).min(len);
+            let removed = rank_in_child(ranks.start)..rank_in_child(ranks.end);
+            first_rank += len;
+            if removed.start == len {
+                children_before += 1;
+            }
+            let is_kept = removed.len() < len;
+            if is_kept && !removed.is_empty() {
+                child.change(|node| node.remove_below(removed));
+            }
+            is_kept
+        });
+        // The shortened children are neighbours now.
+        self.merge_around(children_before..children_before + 2);
+        self.recompute_summary();
+    }
+
+    /// Changes a child, and updates the branch's summary without reading the other children.
+    fn change_child<T>(&mut self, index: usize, change: impl FnOnce(&mut Node) -> T) -> T {
+        let child = &mut self.children[index];
+        let old = child.summary;
+        let result = child.change(change);
+        let new = child.summary;
+        let total = self.summary;
         self.summary = Summary {
-            len: all.len - old.len + new.len,
-            bytes: all.bytes - old.bytes + new.bytes,
-            sum: all.sum.wrapping_sub(old.sum).wrapping_add(new.sum),
+            len: total.len - old.len + new.len,
+            bytes: total.bytes - old.bytes + new.bytes,
+            hash_sum: total.hash_sum.wrapping_sub(old.hash_sum).wrapping_add(new.hash_sum),
         };
         result
     }
 
-    fn sum_up(&mut self) {
-        self.summary = self.children.iter().fold(Summary::default(), |all, child| Summary {
-            len: all.len + child.summary.len,
-            bytes: all.bytes + child.summary.bytes,
-            sum: all.sum.wrapping_add(child.summary.sum),
+    fn recompute_summary(&mut self) {
+        self.summary = self.children.iter().fold(Summary::default(), |total, child| Summary {
+            len: total.len + child.summary.len,
+            bytes: total.bytes + child.summary.bytes,
+            hash_sum: total.hash_sum.wrapping_add(child.summary.hash_sum),
         });
     }
 
-    /// Merges these children with their neighbours where two fit into one. Returns whether any did.
+    /// Merges the children at these indexes with their neighbours wherever two fit into one.
+    /// Returns whether any did.
     fn merge_around(&mut self, changed: Range<usize>) -> bool {
-        let before = self.children.len();
-        for right in (changed.start.max(1)..=changed.end.min(self.children.len() - 1)).rev() {
-            if let Some(merged) = self.children[right - 1].merged(&self.children[right]) {
+        let count_before = self.children.len();
+        // Each pair is named by its right child. Going backwards keeps the remaining indexes valid.
+        let pairs = changed.start.max(1)..=changed.end.min(count_before - 1);
+        for right in pairs.rev() {
+            let left = right - 1;
+            if let Some(merged) = self.children[left].merged(&self.children[right]) {
                 self.children.remove(right);
-                self.children[right - 1].change(|node| *node = merged);
+                self.children[left].change(|node| *node = merged);
             }
         }
-        self.children.len() < before
+        self.children.len() < count_before
     }
 }
 
 impl Child {
-    fn new(low: Key, node: Node) -> Child {
-        let mut child = Child { low, node, summary: Summary::default() };
-        child.change(|_| ());
-        child
+    fn new(lower_bound: Key, node: Node) -> Child {
+        let summary = summary_as_child(&node);
+        Child { lower_bound, node, summary }
     }
 
+    /// Changes the node, and keeps the summary up to date.
     fn change<T>(&mut self, change: impl FnOnce(&mut Node) -> T) -> T {
         let result = change(&mut self.node);
-        self.summary = self.node.as_ref().summary();
-        if let Node::Leaf(_) = self.node {
-            self.summary.bytes += LEAF_OVERHEAD_BYTES;
-        }
+        self.summary = summary_as_child(&self.node);
         result
     }
 
+    /// One node with the fields of this child and its right neighbour, if they fit.
     fn merged(&self, right: &Child) -> Option<Node> {
-        // Most neighbours aren't in the processor's cache, and most are too long.
+        // Most pairs of leaves are too long. The summaries tell that without loading the leaves
+        // from memory.
         let bytes = self.summary.bytes + right.summary.bytes;
-        if matches!(self.node, Node::Leaf(_)) && bytes > MAX_BYTES as u64 + 2 * LEAF_OVERHEAD_BYTES
-        {
+        let max_leaf_bytes = MAX_BYTES as u64 + 2 * LEAF_OVERHEAD_BYTES;
+        if matches!(self.node, Node::Leaf(_)) && bytes > max_leaf_bytes {
             return None;
         }
         match (self.node.as_ref(), right.node.as_ref()) {
-            (NodeRef::Leaf(left), NodeRef::Leaf(right)) => left.merged(right).map(Node::Leaf),
-            (NodeRef::Branch(left), NodeRef::Branch(branch)) => {
-                // Well below the width, so that the next field doesn't split them again.
-                (left.children.len() + branch.children.len() <= WIDTH * 2 / 3).then(|| {
-                    let mut children = [&left.children[..], &branch.children].concat();
-                    children[left.children.len()].low = right.low.clone();
-                    Node::branch(children)
-                })
+            (NodeRef::Leaf(left_leaf), NodeRef::Leaf(right_leaf)) => {
+                left_leaf.merged(right_leaf).map(Node::Leaf)
+            }
+            (NodeRef::Branch(left_branch), NodeRef::Branch(right_branch)) => {
+                let left_count = left_branch.children.len();
+                if left_count + right_branch.children.len() > MAX_MERGED_CHILDREN {
+                    return None;
+                }
+                let mut children = [&left_branch.children[..], &right_branch.children].concat();
+                // This child was the first of its branch, so its own bound has no meaning.
+                children[left_count].lower_bound = right.lower_bound.clone();
+                Some(Node::branch(children))
             }
             _ => unreachable!("all leaves are equally deep"),
         }
     }
 }
 
-/// Copies a branch that a clone shares. As in the store's tree, the reference counts are read first, together.
+/// The summary of a node, with the memory that a leaf costs its parent.
+fn summary_as_child(node: &Node) -> Summary {
+    let mut summary = node.as_ref().summary();
+    if let Node::Leaf(_) = node {
+        summary.bytes += LEAF_OVERHEAD_BYTES;
+    }
+    summary
+}
+
+/// Makes a branch changeable. If a clone shares it, it is copied first.
 fn make_mut(branch: &mut Arc<Branch>) -> &mut Branch {
     if !branch.is_unique() {
-        let count = |child: &Child| match &child.node {
+        // The copy increments the reference count of each child, and would wait for memory each
+        // time. Reading all counts first lets these waits overlap.
+        let reference_count = |child: &Child| match &child.node {
             Node::Leaf(packed) => Packed::strong_count(packed),
             Node::Branch(branch) => Arc::strong_count(branch),
         };
-        black_box(branch.children.iter().map(count).sum::<usize>());
+        black_box(branch.children.iter().map(reference_count).sum::<usize>());
     }
     Arc::make_mut(branch)
 }
 
-/// The shortest beginning of the right leaf's first field that is above all fields of the left one.
+/// The shortest prefix of the right leaf's first field that is greater than all fields of the left
+/// leaf.
 fn separator(left: &Packed, right: &Packed) -> Key {
     let left = Leaf(&left.slice);
-    let ((last, _), (first, _)) = (left.item(left.len() - 1), Leaf(&right.slice).item(0));
-    let common = last.iter().zip(first).take_while(|(one, other)| one == other).count();
-    Key::new(&first[..=common])
+    let (last_of_left, _) = left.item(left.len() - 1);
+    let (first_of_right, _) = Leaf(&right.slice).item(0);
+    shortest_separator(last_of_left, first_of_right)
 }

@@ -1,41 +1,53 @@
-//! The keys of the store with their records: a [`Tree`] of [pages](page), each under the least key that it may hold.
+//! The keys of the store with their records, in order.
+//!
+//! They are packed into [pages](page), which are the items of a [`Tree`]. Each page is stored under
+//! its *lower bound*: it has the keys from that bound up to the bound of the next page.
 //!
 //! A page has exactly the size of its contents, and short values are inside it. So a key costs little more than its
 //! bytes, and copying a page that a clone shares seldom touches other memory.
 
 mod page;
+mod record;
 
 use std::hint::black_box;
+use std::mem;
 use std::ops::Bound;
 
 use arrayvec::ArrayVec;
 
-pub(super) use self::page::touch;
-use self::page::{Draft, Page};
+use self::page::{Page, PageBuilder};
 use super::value::{Value, ValueRef};
 use crate::machine::key::{Key, Sought};
 use crate::machine::tree::{PREFETCHED, Tree};
 use crate::model::Index;
 
-/// So few keys are in the processor's cache anyway.
+/// Up to this many keys are in the processor's cache anyway.
 const CACHED_KEYS: usize = 4096;
 
+const CACHE_LINE_BYTES: usize = 64;
+
 /// Finding a page takes about as long as copying this many bytes.
-const VISITED_BYTES: usize = 4096;
+const PAGE_LOOKUP_BYTES: usize = 4096;
+
+/// The lower bound of the first page. No key is less.
+const FIRST_BOUND: &[u8] = b"";
 
 /// What the store knows of a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<V> {
     pub(super) value: V,
+    /// How often the key was written since it was created.
     pub(super) version: u64,
+    /// The entry that wrote it last.
     pub(super) mod_index: Index,
+    /// The entry that created it.
     pub(super) created: Index,
 }
 
 pub(super) type RecordRef<'a> = Record<ValueRef<'a>>;
 
 impl<V> Record<V> {
-    /// The same with another value.
+    /// A record with the same version and indexes, and another value.
     pub(super) const fn with<W>(&self, value: W) -> Record<W> {
         Record { value, version: self.version, mod_index: self.mod_index, created: self.created }
     }
@@ -50,25 +62,27 @@ impl Record<Value> {
 /// Cloning it takes no time.
 #[derive(Clone, Debug)]
 pub(super) struct Records {
-    /// The first page is under the empty key, and stays even without keys.
+    /// The first page stays even without keys, so every key has a page.
     pages: Tree<Key, Page>,
 }
 
-/// Where a key is, or would be.
+/// Where a key is, or would be inserted.
 pub(super) struct Slot<'a> {
     page: &'a mut Page,
     key: &'a [u8],
+    /// The result of [`Page::find`].
     place: Result<usize, usize>,
 }
 
 impl Slot<'_> {
     pub(super) fn record(&self) -> Option<RecordRef<'_>> {
-        self.place.ok().map(|at| self.page.record(at))
+        self.place.ok().map(|position| self.page.record(position))
     }
 
-    /// The value, which is empty if the key is absent. The record must be set afterwards.
+    /// Takes the value, which is empty if the key is absent. The caller must call [`Slot::set`]
+    /// afterwards.
     pub(super) fn take_value(&mut self) -> Value {
-        self.place.map_or(Value::Empty, |at| self.page.take_value(at))
+        self.place.map_or(Value::Empty, |position| self.page.take_value(position))
     }
 
     pub(super) fn set(self, record: RecordRef<'_>) {
@@ -79,66 +93,83 @@ impl Slot<'_> {
 impl Default for Records {
     fn default() -> Records {
         let mut pages = Tree::default();
-        pages.insert(Key::new(b""), Page::empty());
+        pages.insert(Key::new(FIRST_BOUND), Page::empty());
         Records { pages }
     }
 }
 
 impl Records {
+    /// The number of keys.
     pub(super) const fn len(&self) -> usize {
         self.pages.len()
     }
 
-    /// The page that a key belongs to, and its own key.
-    fn page(&self, key: &[u8]) -> (&Key, &Page) {
+    /// The page that a key belongs to, with its lower bound.
+    fn page_for(&self, key: &[u8]) -> (&Key, &Page) {
         self.pages.floor(&Sought::new(key)).expect("no key is before the first page")
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<RecordRef<'_>> {
-        let (_, page) = self.page(key);
-        Some(page.record(page.find(key).ok()?))
+        let (_, page) = self.page_for(key);
+        let position = page.find(key).ok()?;
+        Some(page.record(position))
     }
 
+    /// Lets `alter` read and set the record of a key, with a single search.
     pub(super) fn alter<T>(&mut self, key: &[u8], alter: impl FnOnce(Slot<'_>) -> T) -> T {
-        self.alter_page(key, |_, page| alter(Slot { place: page.find(key), page, key }))
+        self.alter_page(key, |_, page| {
+            let place = page.find(key);
+            alter(Slot { page, key, place })
+        })
     }
 
+    /// Lets `alter` change the page of a key, and splits the page if it has grown too large.
+    /// `alter` also gets the page's lower bound.
     fn alter_page<T>(&mut self, key: &[u8], alter: impl FnOnce(&Key, &mut Page) -> T) -> T {
         let mut result = None;
-        self.pages.alter_floor(&Sought::new(key), |low, page| {
-            result = Some(alter(low, page));
-            let right = page.split()?;
-            // The shortest key between both is more likely to fit into a branch.
-            let (last, first) = (page.key(page.len() - 1), right.key(0));
-            let common = last.iter().zip(first).take_while(|(one, other)| one == other).count();
-            Some((Key::new(&first[..=common]), right))
+        self.pages.alter_floor(&Sought::new(key), |lower_bound, page| {
+            result = Some(alter(lower_bound, page));
+            let right = page.split_if_too_large()?;
+            Some((shortest_separator(page.last_key(), right.key(0)), right))
         });
         result.expect("no key is before the first page")
     }
 
-    /// Removes a key. This copies what a clone shares even if the key is absent.
+    /// Removes a key, and returns its record. This copies what a clone shares even if the key is
+    /// absent.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record<Value>> {
-        let (record, sparse) = self.alter_page(key, |low, page| {
-            let at = page.find(key).ok()?;
-            let record = page.record(at).with(()).with(page.take_value(at));
-            page.remove(at);
-            Some((record, (page.is_sparse() && !low.bytes().is_empty()).then(|| low.clone())))
-        })?;
-        if let Some(low) = sparse {
-            let page = self.pages.remove_present(&low).expect("it was just there");
-            self.alter_page(low.bytes(), |_, left| left.append(page));
+        let mut sparse_page = None;
+        let record = self.alter_page(key, |lower_bound, page| {
+            let position = page.find(key).ok()?;
+            let without_value = page.record(position).with(());
+            let value = page.take_value(position);
+            page.remove(position);
+            if page.is_sparse() && lower_bound.bytes() != FIRST_BOUND {
+                sparse_page = Some(lower_bound.clone());
+            }
+            Some(without_value.with(value))
+        });
+        if let Some(lower_bound) = sparse_page {
+            self.merge_into_left_neighbour(&lower_bound);
         }
-        Some(record)
+        record
+    }
+
+    fn merge_into_left_neighbour(&mut self, lower_bound: &Key) {
+        let page = self.pages.remove_present(lower_bound).expect("the page exists");
+        // Without that page, its bound leads to the left neighbour.
+        self.alter_page(lower_bound.bytes(), |_, left| left.append(page));
     }
 
     /// Drops the pages between the first one and that of this key.
     pub(super) fn release_before(&mut self, key: &[u8]) {
-        let kept = self.page(key).0.clone();
-        let first = Key::new(b"");
-        while let Some((low, _)) = self.pages.from(Bound::Excluded(&first)).next()
-            && *low < kept
+        let (kept_bound, _) = self.page_for(key);
+        let kept_bound = kept_bound.clone();
+        let first_bound = Key::new(FIRST_BOUND);
+        while let Some((second_bound, _)) = self.pages.from(Bound::Excluded(&first_bound)).next()
+            && *second_bound < kept_bound
         {
-            self.pages.remove_present(&low.clone());
+            self.pages.remove_present(&second_bound.clone());
         }
     }
 
@@ -147,52 +178,71 @@ impl Records {
         &'a self,
         bound: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], RecordRef<'a>)> + use<'a> {
-        let key = if let Bound::Included(key) | Bound::Excluded(key) = bound { key } else { b"" };
-        let (low, first) = self.page(key);
-        let mut start = match (first.find(key), bound) {
-            (Ok(at), Bound::Excluded(_)) => at + 1,
-            (Ok(at) | Err(at), _) => at,
+        let key = match bound {
+            Bound::Included(key) | Bound::Excluded(key) => key,
+            Bound::Unbounded => FIRST_BOUND,
         };
-        self.pages.from(Bound::Included(&Sought::new(low.bytes()))).flat_map(move |(_, page)| {
-            (std::mem::take(&mut start)..page.len()).map(|at| (page.key(at), page.record(at)))
+        let (lower_bound, first_page) = self.page_for(key);
+        let mut skipped = match (first_page.find(key), bound) {
+            (Ok(position), Bound::Excluded(_)) => position + 1,
+            (Ok(position) | Err(position), _) => position,
+        };
+        let pages = self.pages.from(Bound::Included(&Sought::new(lower_bound.bytes())));
+        pages.flat_map(move |(_, page)| {
+            // Only the first page skips keys.
+            let start = mem::take(&mut skipped);
+            (start..page.len()).map(|position| (page.key(position), page.record(position)))
         })
     }
 
-    /// The keys before this one, the last one first; all keys if it is `None`.
+    /// The keys before this one, in descending order; all keys if it is `None`.
     pub(super) fn before<'a>(
         &'a self,
         key: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], RecordRef<'a>)> + use<'a> {
+        // Each page comes with the number of its keys that are wanted. Only the last one may have
+        // others.
         let mut pages = self.pages.before(key).map(|(_, page)| page);
-        let last = pages.next().map(|page| {
-            (page, key.map_or(page.len(), |key| page.find(key).unwrap_or_else(|at| at)))
-        });
-        let pages = last.into_iter().chain(pages.map(|page| (page, page.len())));
-        pages.flat_map(|(page, end)| (0..end).rev().map(|at| (page.key(at), page.record(at))))
+        let last_page =
+            pages.next().map(|page| (page, key.map_or(page.len(), |key| page.rank(key))));
+        let earlier_pages = pages.map(|page| (page, page.len()));
+        last_page.into_iter().chain(earlier_pages).flat_map(|(page, wanted)| {
+            (0..wanted).rev().map(|position| (page.key(position), page.record(position)))
+        })
     }
 
     /// How many keys are less than this one.
     pub(super) fn rank(&self, key: &[u8]) -> usize {
-        let (low, page) = self.page(key);
-        self.pages.rank(&Sought::new(low.bytes())) + page.find(key).unwrap_or_else(|at| at)
+        let (lower_bound, page) = self.page_for(key);
+        let in_earlier_pages = self.pages.rank(&Sought::new(lower_bound.bytes()));
+        in_earlier_pages + page.rank(key)
     }
 
-    /// The key that has so many before it.
+    /// The key that has `rank` keys before it.
     pub(super) fn nth(&self, rank: usize) -> Option<&[u8]> {
-        self.pages.nth(rank).map(|((_, page), at)| page.key(at))
+        let ((_, page), position) = self.pages.nth(rank)?;
+        Some(page.key(position))
     }
 
-    /// Brings these keys' records into the processor's cache. One look-up waits for memory at each step. Here
-    /// many take each step together, so they wait at the same time.
+    /// Loads the records of these keys into the processor's cache.
+    ///
+    /// A single look-up waits for memory at each step. Here many look-ups take each step together,
+    /// so their waits overlap.
     pub(super) fn prefetch(&self, keys: &[&[u8]]) {
         for keys in keys.chunks(PREFETCHED) {
             let sought: ArrayVec<_, PREFETCHED> = keys.iter().map(|key| Sought::new(key)).collect();
             let pages = self.pages.floors(&sought);
             black_box(pages.iter().map(|page| page.touch_keys()).sum::<usize>());
-            let found =
-                pages.iter().zip(keys).map(|(page, key)| Some((page, page.find(key).ok()?)));
-            let found: ArrayVec<_, PREFETCHED> = found.flatten().collect();
-            black_box(found.iter().map(|(page, at)| page.touch_record(*at)).sum::<usize>());
+
+            let mut found: ArrayVec<_, PREFETCHED> = ArrayVec::new();
+            for (page, key) in pages.iter().zip(keys) {
+                if let Ok(position) = page.find(key) {
+                    found.push((page, position));
+                }
+            }
+            black_box(
+                found.iter().map(|(page, position)| page.touch_record(*position)).sum::<usize>(),
+            );
         }
     }
 
@@ -201,45 +251,66 @@ impl Records {
         self.len() > CACHED_KEYS
     }
 
-    /// Gives the pages with the keys after `after` another place in memory, until that has taken about as long as
-    /// copying `most` bytes. Returns the last of these keys, if there are any.
-    pub(super) fn relocate_some(&mut self, after: &[u8], most: usize) -> Option<Key> {
-        let (mut last, mut bytes) = (None::<Key>, 0);
-        while bytes < most {
-            let after = last.as_ref().map_or(after, Key::bytes);
-            let next = self.from(Bound::Excluded(after)).next().map(|(key, _)| Key::new(key));
-            let Some(next) = next else { break };
-            last = self.alter_page(next.bytes(), |_, page| {
-                bytes += VISITED_BYTES + page.relocate();
-                Some(Key::new(page.key(page.len() - 1)))
+    /// Defragments memory: copies the pages with the keys after `after` to new allocations, until
+    /// that has taken about as long as copying `max_bytes`. Returns the last key that was copied,
+    /// if any was.
+    pub(super) fn relocate_some(&mut self, after: &[u8], max_bytes: usize) -> Option<Key> {
+        let mut last_key: Option<Key> = None;
+        let mut bytes = 0;
+        while bytes < max_bytes {
+            let after = last_key.as_ref().map_or(after, Key::bytes);
+            let next_key = self.from(Bound::Excluded(after)).next().map(|(key, _)| Key::new(key));
+            let Some(next_key) = next_key else { break };
+            self.alter_page(next_key.bytes(), |_, page| {
+                bytes += PAGE_LOOKUP_BYTES + page.relocate();
+                last_key = Some(Key::new(page.last_key()));
             });
         }
-        last
+        last_key
     }
 }
 
-/// Takes keys in order, and fills the pages without a search.
+/// The shortest prefix of `right` that is greater than `left`. A short bound is stored in the
+/// tree's node itself.
+pub(super) fn shortest_separator(left: &[u8], right: &[u8]) -> Key {
+    let common = left
+        .iter()
+        .zip(right)
+        .take_while(|(left_byte, right_byte)| left_byte == right_byte)
+        .count();
+    Key::new(&right[..=common])
+}
+
+/// Reads a byte of each cache line of these bytes, so that the processor loads them all at once.
+/// The caller passes the meaningless result to [`black_box`], or the compiler would remove the
+/// reads.
+pub(super) fn touch(bytes: &[u8]) -> usize {
+    let one_per_line = bytes.iter().step_by(CACHE_LINE_BYTES).chain(bytes.last());
+    one_per_line.map(|byte| usize::from(*byte)).sum()
+}
+
+/// Builds [`Records`] from keys that arrive in order. It fills the pages without a search.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Builder {
     pages: Tree<Key, Page>,
-    draft: Draft,
+    next_page: PageBuilder,
 }
 
 impl Builder {
     pub(super) fn push(&mut self, key: &[u8], record: RecordRef<'_>) {
-        if let Some(page) = self.draft.push(key, record) {
-            self.add(page);
+        if let Some(full_page) = self.next_page.push(key, record) {
+            self.add_page(full_page);
         }
     }
 
-    fn add(&mut self, page: Page) {
-        let low = if self.pages.len() == 0 { &[] } else { page.key(0) };
-        self.pages.insert(Key::new(low), page);
+    fn add_page(&mut self, page: Page) {
+        let lower_bound = if self.pages.len() == 0 { FIRST_BOUND } else { page.key(0) };
+        self.pages.insert(Key::new(lower_bound), page);
     }
 
     pub(super) fn finish(mut self) -> Records {
-        let last = self.draft.finish();
-        self.add(last);
+        let last_page = self.next_page.finish();
+        self.add_page(last_page);
         Records { pages: self.pages }
     }
 }

@@ -1,4 +1,4 @@
-//! Compares the records with the standard library's map.
+//! Compares the records with the standard library's `BTreeMap`.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,26 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::kv::{MAX_KEY_BYTES, MapKind};
 
-/// A record as plain data: its numbers, its value, and the fields of its map.
-type Plain = ([u64; 3], Vec<u8>, Option<(MapKind, Vec<(Vec<u8>, Vec<u8>)>)>);
-type Model = BTreeMap<Vec<u8>, Plain>;
+/// A record as data that can be compared.
+#[derive(Clone, PartialEq, Debug)]
+struct PlainRecord {
+    numbers: [u64; 3],
+    bytes: Vec<u8>,
+    map_kind: Option<MapKind>,
+    fields: Vec<(Vec<u8>, Vec<u8>)>,
+}
 
-fn plain(record: RecordRef<'_>) -> Plain {
-    let map = record.value.map().map(|map| {
-        (map.kind(), map.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect())
-    });
-    ([record.version, record.mod_index.0, record.created.0], record.value.bytes().to_vec(), map)
+type Model = BTreeMap<Vec<u8>, PlainRecord>;
+
+fn plain(record: RecordRef<'_>) -> PlainRecord {
+    let map = record.value.map();
+    let fields = map.into_iter().flat_map(|map| map.iter());
+    PlainRecord {
+        numbers: [record.version, record.mod_index.0, record.created.0],
+        bytes: record.value.bytes().to_vec(),
+        map_kind: map.map(|map| map.kind()),
+        fields: fields.map(|(field, value)| (field.to_vec(), value.to_vec())).collect(),
+    }
 }
 
 fn assert_same(records: &Records, model: &Model) {
@@ -29,77 +40,103 @@ fn assert_same(records: &Records, model: &Model) {
     records.prefetch(&keys);
     for (rank, &key) in keys.iter().enumerate() {
         assert_eq!(records.get(key).map(plain).as_ref(), model.get(key));
-        assert_eq!((records.rank(key), records.nth(rank)), (rank, Some(key)));
-        // The beginning of a key is often that of a page.
-        for sought in [key, &key[..key.len() - 1]] {
-            let rank = keys.partition_point(|other| *other < sought);
-            let (before, from) = keys.split_at(rank);
-            let after = from.iter().filter(|other| **other != sought);
-            assert_eq!(records.rank(sought), rank);
-            let some = |bound| records.from(bound).map(|(key, _)| key).take(3);
-            assert!(some(Bound::Included(sought)).eq(from.iter().take(3).copied()));
-            assert!(some(Bound::Excluded(sought)).eq(after.take(3).copied()));
-            let some = records.before(Some(sought)).map(|(key, _)| key).take(3);
-            assert!(some.eq(before.iter().rev().take(3).copied()));
-        }
+        assert_eq!(records.rank(key), rank);
+        assert_eq!(records.nth(rank), Some(key));
+        assert_same_neighbours(records, &keys, key);
+        // A prefix of a key is often the lower bound of a page.
+        assert_same_neighbours(records, &keys, &key[..key.len() - 1]);
     }
 }
 
-fn random_record(random: &mut StdRng, kinds: usize) -> Record<Value> {
-    let length = [20, 0, 21, 400, 401, 3000][random.random_range(0..kinds)];
+/// Checks the rank of `sought`, and the first keys of each iterator that begins there.
+fn assert_same_neighbours(records: &Records, keys: &[&[u8]], sought: &[u8]) {
+    const COMPARED: usize = 3;
+    let rank = keys.partition_point(|key| *key < sought);
+    assert_eq!(records.rank(sought), rank);
+
+    let (before, from) = keys.split_at(rank);
+    let after = from.iter().filter(|key| **key != sought);
+    let keys_from = |bound| records.from(bound).map(|(key, _)| key).take(COMPARED);
+    assert!(keys_from(Bound::Included(sought)).eq(from.iter().take(COMPARED).copied()));
+    assert!(keys_from(Bound::Excluded(sought)).eq(after.take(COMPARED).copied()));
+    let keys_before = records.before(Some(sought)).map(|(key, _)| key).take(COMPARED);
+    assert!(keys_before.eq(before.iter().rev().take(COMPARED).copied()));
+}
+
+/// The generators choose among the first `variety` entries of their tables, so this has them all.
+const MAX_VARIETY: usize = 6;
+
+fn random_record(random: &mut StdRng, variety: usize) -> Record<Value> {
+    // Around the longest inline value, and around the greatest number of 5 bytes.
+    const LENGTHS: [usize; MAX_VARIETY] = [20, 0, 21, 400, 401, 3000];
+    const NUMBERS: [u64; 4] = [1, (1 << 40) - 1, 1 << 40, u64::MAX];
+    let length = LENGTHS[random.random_range(0..variety)];
     let bytes = vec![random.random(); length];
-    let value = match random.random_range(0..kinds) {
+    let value = match random.random_range(0..variety) {
         3 => Value::Empty.with_field(MapKind::Hash, b"f", &bytes),
-        5 => (0..3).fold(Value::Empty, |map, it| map.with_field(MapKind::Stream, &[it], &bytes)),
+        5 => (0..3)
+            .fold(Value::Empty, |map, field| map.with_field(MapKind::Stream, &[field], &bytes)),
         _ => Value::new(&bytes),
     };
-    let mut number = || [1, (1 << 40) - 1, 1 << 40, u64::MAX][random.random_range(0..kinds.min(4))];
+    let mut number = || NUMBERS[random.random_range(0..variety.min(NUMBERS.len()))];
     Record { value, version: number(), mod_index: Index(number()), created: Index(number()) }
 }
 
-fn random_key(random: &mut StdRng, kinds: usize) -> Vec<u8> {
-    let longest = MAX_KEY_BYTES as usize - 2;
-    let mut key = vec![7; [0, 0, 14, 30, 30, longest][random.random_range(0..kinds)]];
-    key.extend(random.random_range(0..3000 / kinds as u16).to_be_bytes());
+/// A common prefix, followed by two random bytes.
+fn random_key(random: &mut StdRng, variety: usize) -> Vec<u8> {
+    const PREFIX_LENGTHS: [usize; MAX_VARIETY] = [0, 0, 14, 30, 30, MAX_KEY_BYTES as usize - 2];
+    let mut key = vec![7; PREFIX_LENGTHS[random.random_range(0..variety)]];
+    key.extend(random.random_range(0..3000 / variety as u16).to_be_bytes());
     key
 }
 
 #[test]
 fn random_changes_give_what_a_sorted_map_gives_and_leave_clones_alone() {
-    for kinds in 1..=6 {
-        let mut random = StdRng::seed_from_u64(kinds as u64);
-        let (mut records, mut model) = (Records::default(), Model::new());
-        let mut earlier = (records.clone(), model.clone());
+    for variety in 1..=MAX_VARIETY {
+        let mut random = StdRng::seed_from_u64(variety as u64);
+        let mut records = Records::default();
+        let mut model = Model::new();
+        let mut earlier_records = records.clone();
+        let mut earlier_model = model.clone();
         for step in 0..12_000 {
-            let key = random_key(&mut random, kinds);
-            // It grows, shrinks to a few keys, and grows again.
-            if random.random_ratio(if (3000..9000).contains(&step) { 99 } else { 10 }, 100) {
-                assert_eq!(records.take(&key).map(|it| plain(it.as_ref())), model.remove(&key));
+            let key = random_key(&mut random, variety);
+            // The store grows, shrinks to a few keys, and grows again.
+            let removal_percent = if (3000..9000).contains(&step) { 99 } else { 10 };
+            if random.random_ratio(removal_percent, 100) {
+                let removed = records.take(&key).map(|record| plain(record.as_ref()));
+                assert_eq!(removed, model.remove(&key));
             } else {
-                let record = random_record(&mut random, kinds);
-                let old = model.insert(key.clone(), plain(record.as_ref()));
+                let record = random_record(&mut random, variety);
+                let expected_old = model.insert(key.clone(), plain(record.as_ref()));
                 records.alter(&key, |mut slot| {
-                    if let Some(numbers) = slot.record().map(|it| it.with(())) {
-                        assert_eq!(Some(plain(numbers.with(slot.take_value()).as_ref())), old);
+                    if let Some(without_value) = slot.record().map(|old| old.with(())) {
+                        let old = without_value.with(slot.take_value());
+                        assert_eq!(Some(plain(old.as_ref())), expected_old);
                     }
                     slot.set(record.as_ref());
                 });
             }
             if step % 1500 == 0 {
                 assert_same(&records, &model);
-                assert_same(&earlier.0, &earlier.1);
-                earlier = (records.clone(), model.clone());
+                assert_same(&earlier_records, &earlier_model);
+                earlier_records = records.clone();
+                earlier_model = model.clone();
             }
         }
+
         let mut builder = Builder::default();
-        records.from(Bound::Unbounded).for_each(|(key, record)| builder.push(key, record));
+        for (key, record) in records.from(Bound::Unbounded) {
+            builder.push(key, record);
+        }
         assert_same(&builder.finish(), &model);
-        let last = records.relocate_some(b"", usize::MAX);
-        assert_eq!(last, model.keys().next_back().map(|key| Key::new(key)));
+
+        let last_relocated = records.relocate_some(b"", usize::MAX);
+        assert_eq!(last_relocated, model.keys().next_back().map(|key| Key::new(key)));
         assert_same(&records, &model);
     }
 }
 
+/// Records in which all these keys have this value.
 fn filled(keys: impl Iterator<Item = Vec<u8>>, value: &[u8]) -> Records {
     let record = Record {
         value: ValueRef::Plain(value),
@@ -108,7 +145,9 @@ fn filled(keys: impl Iterator<Item = Vec<u8>>, value: &[u8]) -> Records {
         created: Index(1),
     };
     let mut records = Records::default();
-    keys.for_each(|key| records.alter(&key, |slot| slot.set(record)));
+    for key in keys {
+        records.alter(&key, |slot| slot.set(record));
+    }
     records
 }
 
@@ -119,32 +158,42 @@ fn pages_that_lose_most_keys_are_merged() {
     for number in (0..10_000).filter(|number| number % 20 != 0) {
         records.take(&key(number)).unwrap();
     }
+    // 500 keys are left, and each page but the first has at least 4.
     assert!(records.pages.iter().count() <= 500 / 4 + 1);
 }
 
 #[test]
 fn the_longest_keys_fit_between_the_shortest_in_any_order() {
-    let long = |number: u8| [&[9][..], &[number; MAX_KEY_BYTES as usize - 1]].concat();
-    for order in [(0..200).collect::<Vec<_>>(), (0..200).rev().collect()] {
-        let keys = (1..=32).map(|byte| vec![byte]).chain(order.into_iter().map(long));
-        assert_eq!(filled(keys, &[0; 400]).from(Bound::Unbounded).count(), 232);
+    let long_key = |byte: u8| [&[9][..], &[byte; MAX_KEY_BYTES as usize - 1]].concat();
+    let ascending: Vec<u8> = (0..200).collect();
+    let descending: Vec<u8> = (0..200).rev().collect();
+    for order in [ascending, descending] {
+        let short_keys = (1..=32).map(|byte| vec![byte]);
+        let records = filled(short_keys.chain(order.into_iter().map(long_key)), &[0; 400]);
+        assert_eq!(records.from(Bound::Unbounded).count(), 32 + 200);
     }
 }
 
 #[test]
 fn a_value_of_the_same_length_is_written_in_place_unless_a_clone_has_it() {
+    fn value(records: &Records) -> &[u8] {
+        records.get(b"key").unwrap().value.bytes()
+    }
+    // One value is inline, and the other outside.
     for length in [20, 3000] {
         let mut records = filled([b"key".to_vec()].into_iter(), &vec![0; length]);
-        let place = |records: &Records| records.get(b"key").unwrap().value.bytes().as_ptr();
-        let set = |records: &mut Records, byte| {
-            let numbers = records.get(b"key").unwrap().with(());
-            records.alter(b"key", |it| it.set(numbers.with(ValueRef::Plain(&vec![byte; length]))));
+        let fill_value = |records: &mut Records, byte| {
+            let without_value = records.get(b"key").unwrap().with(());
+            let bytes = vec![byte; length];
+            records.alter(b"key", |slot| slot.set(without_value.with(ValueRef::Plain(&bytes))));
         };
-        let first = place(&records);
-        set(&mut records, 1);
-        assert_eq!(place(&records), first);
+        let address = value(&records).as_ptr();
+        fill_value(&mut records, 1);
+        assert_eq!(value(&records).as_ptr(), address);
+
         let clone = records.clone();
-        set(&mut records, 2);
-        assert_eq!([&clone, &records].map(|it| it.get(b"key").unwrap().value.bytes()[9]), [1, 2]);
+        fill_value(&mut records, 2);
+        assert_eq!(value(&clone), vec![1; length]);
+        assert_eq!(value(&records), vec![2; length]);
     }
 }

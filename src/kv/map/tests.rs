@@ -1,0 +1,115 @@
+//! Compares a map with the standard library's `BTreeMap`.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+
+type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The lengths of fields and values. The later ones need a long header, or a leaf of their own.
+const LENGTHS: [usize; 6] = [0, 3, 40, 255, 300, 1200];
+
+fn map(root: Option<&Node>) -> Map<'_> {
+    match root {
+        Some(root) => Map { kind: MapKind::Hash, root: root.as_ref() },
+        None => Map::empty(MapKind::Hash),
+    }
+}
+
+fn set(root: &mut Option<Node>, field: &[u8], value: &[u8]) {
+    *root = Some(match root.take() {
+        Some(root) => root.set(field, value),
+        None => Node::new(field, value),
+    });
+}
+
+/// A map and its model, which get the same changes.
+#[derive(Clone, Default)]
+struct Twins {
+    root: Option<Node>,
+    model: Model,
+}
+
+impl Twins {
+    fn set(&mut self, field: Vec<u8>, value: Vec<u8>) {
+        set(&mut self.root, &field, &value);
+        self.model.insert(field, value);
+    }
+
+    fn remove(&mut self, ranks: Range<usize>) {
+        let removed: Vec<_> =
+            self.model.keys().take(ranks.end).skip(ranks.start).cloned().collect();
+        for field in &removed {
+            self.model.remove(field);
+        }
+        self.root = self.root.take().and_then(|root| root.remove(ranks));
+    }
+
+    fn assert_same(&self) {
+        let map = map(self.root.as_ref());
+        let expected = || self.model.iter().map(|(field, value)| (&field[..], &value[..]));
+        assert!(map.iter().eq(expected()));
+        assert!(map.iter().rev().eq(expected().rev()));
+        let hashes = expected().map(|(field, value)| field_hash(field, value));
+        assert_eq!(map.sum(), hashes.fold(0, u64::wrapping_add));
+        for (rank, (field, value)) in expected().enumerate().step_by(7) {
+            assert_eq!(map.find(field), Ok(rank));
+            assert_eq!(map.get(field), Some(value));
+            let successor = [field, &[0]].concat();
+            assert_eq!(map.rank(&successor), rank + 1);
+        }
+    }
+}
+
+#[test]
+fn random_changes_give_what_a_sorted_map_gives_and_leave_clones_alone() {
+    // Each round adds one more length.
+    for round in 0..LENGTHS.len() {
+        let mut random = StdRng::seed_from_u64(round as u64);
+        let mut twins = Twins::default();
+        let mut earlier = Twins::default();
+        for step in 0..8000 {
+            let len = twins.model.len();
+            if random.random_ratio(1, 5) && len > 0 {
+                let start = random.random_range(0..len);
+                let max_removed = if random.random_ratio(1, 300) { len } else { 2 };
+                let end = len.min(start + random.random_range(1..=max_removed));
+                twins.remove(start..end);
+            } else {
+                let mut field = vec![7; LENGTHS[random.random_range(0..=round)]];
+                // Now and then the random suffix is shorter, so that a field is a prefix of others.
+                field.extend(random.random::<u16>().to_be_bytes().iter().take(step % 50));
+                let value = vec![step as u8; LENGTHS[random.random_range(0..=round)]];
+                twins.set(field, value);
+            }
+            if step % 500 == 0 {
+                twins.assert_same();
+                earlier.assert_same();
+                earlier = twins.clone();
+            }
+        }
+    }
+}
+
+#[test]
+fn fields_that_come_in_order_fill_their_leaves_wherever_they_go() {
+    const FIELDS: u32 = 10_000;
+    // A field and its value have 21 bytes.
+    const MAX_BYTES_PER_FIELD: u64 = 28;
+    for is_descending in [false, true] {
+        let mut root = None;
+        for field in [b"a", b"z"] {
+            set(&mut root, field, &[0; 900]);
+        }
+        for number in 0..FIELDS {
+            let number = if is_descending { u32::MAX - number } else { number };
+            let field = [&b"m"[..], &number.to_be_bytes()].concat();
+            set(&mut root, &field, &[0; 16]);
+        }
+        let bytes = map(root.as_ref()).bytes();
+        assert!(bytes < u64::from(FIELDS) * MAX_BYTES_PER_FIELD, "descending: {is_descending}");
+    }
+}
